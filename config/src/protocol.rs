@@ -98,6 +98,8 @@ features! {
 
     /// Draws from token buckets.
     Draws: 9,
+    /// OpenAPI documents with a stray key under `content`, or with a path such as `/{name=shelves/*}`.
+    ExtendedContractSyntax: 9,
     /// Larger draws from accounts.
     LargeDraws: 9,
     /// Local shares of accounts, for a loss of quorum.

@@ -11,6 +11,7 @@ pub mod fuzz;
 mod instance;
 mod parameter;
 mod paths;
+mod resource_names;
 mod schemas;
 pub mod security;
 mod shapes;
@@ -37,7 +38,7 @@ pub use self::paths::PathTree;
 use self::paths::Segments;
 use self::schemas::SchemaSet;
 use self::shapes::Shapes;
-use crate::{Api, Findings, Requirement, Schemas, Scheme};
+use crate::{Api, Findings, Requirement, ResourceName, Schemas, Scheme};
 
 pub struct CompiledContract {
     /// The bundled document as JSON.
@@ -59,10 +60,14 @@ pub struct Operation {
     /// A caller must meet one of them.
     pub security: Vec<Requirement>,
     pub method: String,
-    /// The path, with `{}` for each of `path_parameters`.
+    /// See [`crate::Operation::template_shape`].
     pub shape: String,
+    /// The path, with `{}` for each of `path_parameters`.
+    encoded_shape: String,
     pub path_parameters: Vec<String>,
-    /// The position of the path parameter that spans segments.
+    /// One for each of `path_parameters`.
+    resource_names: Vec<Option<ResourceName>>,
+    /// Which `{}` of `shape` spans segments.
     pub multi_segment: Option<usize>,
     /// The query parameters that select it.
     query: Vec<(String, Option<String>)>,
@@ -111,7 +116,12 @@ impl CompiledContract {
             let first = *endpoints.entry(endpoint).or_insert(index);
             let mut warn = |message| findings.warning(&operation.at.pointer, message);
             match operations.get_mut(first) {
-                Some(twin) if twin.security == operation.security => twin.twins.push(index),
+                Some(twin) if twin.security == operation.security => {
+                    // Twins share the values of their path parameters.
+                    if twin.resource_names == operation.resource_names {
+                        twin.twins.push(index);
+                    }
+                }
                 Some(_) => warn(
                     "An operation that matches the same requests as another, but has other `security`, is ignored.",
                 ),
@@ -128,6 +138,8 @@ impl CompiledContract {
                 security: operation.security.clone(),
                 method: operation.method.clone(),
                 shape,
+                encoded_shape: operation.encoded_shape(),
+                resource_names: operation.resource_names.clone(),
                 path_parameters: operation.path_parameters().map(str::to_owned).collect(),
                 multi_segment: operation.multi_segment,
                 query,
@@ -139,7 +151,13 @@ impl CompiledContract {
         }
         let paths = path_tree(&operations, |_| None);
         let schemas = SchemaSet::compile(schemas, findings)?;
-        let since_protocol = if findings.is_lenient { Feature::LenientContracts.since() } else { 0 };
+        let since_protocol = if findings.needs_extended_syntax {
+            Feature::ExtendedContractSyntax.since()
+        } else if findings.is_lenient {
+            Feature::LenientContracts.since()
+        } else {
+            0
+        };
         Some(Self {
             text,
             since_protocol,
@@ -183,6 +201,8 @@ impl CompiledContract {
                     );
                     None
                 });
+                let encoded = self.calls_with_encoded_names(tree, request, segments);
+                allowed.extend(encoded.iter().map(|call| call.operation.method.as_str()));
             }
             if allowed.is_empty() {
                 return Err(ContractViolation::UnknownPath.into());
@@ -214,15 +234,22 @@ impl CompiledContract {
 
     fn call(&self, tree: &PathTree, request: &Received, segments: &Segments<'_>) -> Option<Call<'_>> {
         let method = request.method();
-        let (index, path_parameters) = tree.find(segments, &mut |indexes| {
+        let found = tree.find(segments, &mut |indexes| {
             let with = |method: &str| {
                 let operations = indexes.iter().map(|index| &self.operations[*index]);
                 let matching = operations.filter(|it| it.method == method && it.matches_query(request));
                 matching.min_by_key(|it| std::cmp::Reverse(it.query.len())).map(|it| it.index)
             };
             with(method.as_str()).or_else(|| with("GET").filter(|_| method == Method::HEAD))
-        })?;
-        Some(Call { operation: &self.operations[index], path_parameters, contract: self })
+        });
+        let Some((index, wildcards)) = found else {
+            let is_served_by = |it: &str| it == method.as_str() || (it == "GET" && method == Method::HEAD);
+            let calls = self.calls_with_encoded_names(tree, request, segments);
+            return calls.into_iter().find(|call| is_served_by(&call.operation.method));
+        };
+
+        let operation = &self.operations[index];
+        Some(Call { operation, path_parameters: operation.parameter_values(wildcards), contract: self })
     }
 }
 
@@ -232,7 +259,15 @@ pub fn path_tree(operations: &[Operation], multi_segment: impl Fn(&Operation) ->
     tree.has_queries = operations.iter().any(|it| !it.query.is_empty());
     tree.folded = operations.iter().any(|it| it.security != operations[0].security).then(Box::default);
     for operation in operations {
-        let position = multi_segment(operation).or(operation.multi_segment);
+        // A resource name already has its segments in the shape.
+        let names = &operation.resource_names;
+        let declared = multi_segment(operation).filter(|position| names[*position].is_none());
+        let position =
+            declared.map(|it| ResourceName::count_wildcards(&names[..it])).or(operation.multi_segment);
+
+        if operation.has_resource_names() {
+            tree.encoded.get_or_insert_default().insert(&operation.encoded_shape, None, operation.index);
+        }
         tree.insert(&operation.shape, position, operation.index);
         if let Some(folded) = &mut tree.folded {
             folded.insert(&ambiguity::fold(&operation.shape), position, operation.index);

@@ -111,7 +111,10 @@ fn accept(api: &Api<'_>, schemes: &[Scheme]) -> String {
         || schemes
             .iter()
             .any(|it| matches!(&it.place, Some(CredentialLocation::Header(name)) if name.contains('_')));
-    let has_slashes = api.operations.iter().any(|operation| operation.multi_segment.is_some());
+    let has_slashes = api
+        .operations
+        .iter()
+        .any(|it| it.multi_segment.is_some() || it.resource_names.iter().any(Option::is_some));
     let values = [has_slashes.then_some("encoded-slashes"), has_underscores.then_some("underscores")];
     let values = Vec::from_iter(values.into_iter().flatten()).join(", ");
     if values.is_empty() { values } else { format!("    accept: [{values}]\n") }

@@ -22,7 +22,9 @@ use config::yaml::quote;
 use serde_json::Value;
 
 pub use self::bundle::Bundle;
-pub use self::model::{Api, Body, Credential, Operation, Parameter, Requirement, Scheme, Style};
+pub use self::model::{
+    Api, Body, Credential, Operation, Parameter, Requirement, ResourceName, Scheme, Style,
+};
 pub use self::schemas::Schemas;
 
 /// A value of a document, with its JSON pointer (RFC 6901).
@@ -79,6 +81,8 @@ pub struct Findings {
     pub warnings: Vec<Finding>,
     /// Whether the document has something that nodes before protocol 7 reject.
     pub is_lenient: bool,
+    /// Whether it has something that nodes before protocol 9 reject.
+    pub needs_extended_syntax: bool,
 }
 
 impl Findings {

@@ -1,10 +1,10 @@
 //! The operations of a bundled document, with their references resolved and their defaults filled in.
 
 mod body;
+mod multi_segment;
+mod resource_name;
 mod security;
 mod template;
-
-use std::collections::BTreeSet;
 
 use config::contract::Location;
 use config::reader::nearest;
@@ -12,6 +12,7 @@ use config::yaml::quote;
 use serde_json::Value;
 
 pub use self::body::Body;
+pub use self::resource_name::ResourceName;
 pub use self::security::{Credential, Requirement, Scheme};
 use self::template::{PATH_BYTES_MAX, is_template};
 use super::{Findings, Located, decode, elements, members};
@@ -43,7 +44,9 @@ pub struct Operation<'d> {
     pub method: String,
     /// Its key in `paths`, without the base path.
     pub path: &'d str,
-    /// The position of the path parameter that spans segments.
+    /// One for each path parameter, in order. `None`: an ordinary parameter.
+    pub resource_names: Vec<Option<ResourceName>>,
+    /// Which `{}` of [`Self::template_shape`] spans segments.
     pub multi_segment: Option<usize>,
     pub parameters: Vec<Parameter<'d>>,
     pub body: Body<'d>,
@@ -192,25 +195,20 @@ impl<'d> Api<'d> {
         if security.is_empty() {
             security.push(Requirement::default());
         }
-        let extended = parameters.iter().filter(|it| it.is_multi_segment);
-        let extended = extended.filter_map(|it| template::position(path, &it.name));
-        let spanning: BTreeSet<usize> = template::marked(path).chain(extended).collect();
-        if spanning.len() > 1 {
-            findings.warning(
-                &item.pointer,
-                "Only the last multi-segment parameter of a path matches several segments.",
-            );
-        }
-        Operation {
+
+        let mut operation = Operation {
             id,
             method,
             path,
-            multi_segment: spanning.last().copied(),
+            resource_names: Vec::new(),
+            multi_segment: None,
             parameters,
             body,
             security,
             at,
-        }
+        };
+        self.find_multi_segment(&mut operation, &item.pointer, findings);
+        operation
     }
 
     fn parameter(&self, at: Located<'d>, findings: &mut Findings) -> Option<Parameter<'d>> {

@@ -79,6 +79,39 @@ pub(super) fn normalize(pattern: &str) -> String {
     normal
 }
 
+/// Splits a [normalized](normalize) pattern at the slashes outside its groups and classes. `None`: a match may lack one of them.
+pub(super) fn split_at_slashes(pattern: &str) -> Option<Vec<&str>> {
+    let mut parts = Vec::new();
+    let mut start = 0;
+    let mut at = 0;
+    let mut depth = 0_usize;
+    let mut is_in_class = false;
+    while at < pattern.len() {
+        let end = at + token_len(&pattern[at..], is_in_class);
+        match &pattern[at..end] {
+            token if is_in_class => is_in_class = token != "]",
+            "[" => is_in_class = true,
+            // A flag such as `(?i)` also applies to the later parts.
+            "(" if pattern[end..].starts_with("?i") => return None,
+            "(" => depth += 1,
+            ")" => depth = depth.checked_sub(1)?,
+            "|" if depth == 0 => return None,
+            "/" | r"\/" if depth == 0 => {
+                if pattern[end..].starts_with(['?', '*', '+', '{']) {
+                    return None;
+                }
+                parts.push(&pattern[start..at]);
+                start = end;
+            }
+            _ => {}
+        }
+        at = end;
+    }
+
+    parts.push(&pattern[start..]);
+    Some(parts)
+}
+
 /// The length of the escape, quantifier, special class or character at the start of `rest`.
 fn token_len(rest: &str, is_in_class: bool) -> usize {
     let through = |end: u8| rest.bytes().take(64).position(|byte| byte == end).map(|at| at + 1);

@@ -27,9 +27,10 @@ impl Call<'_> {
             let is_repeated = |name: &str| named_values::parameters(request.query(), name).count() > 1;
             other.method == self.operation.method && other.query.iter().any(|(name, _)| is_repeated(name))
         };
-        if tree.has_queries
-            && tree.find(segments, &mut |it| it.iter().copied().find(has_repeated_query)).is_some()
-        {
+        let is_ambiguous = |tree: &PathTree| {
+            tree.find(segments, &mut |it| it.iter().copied().find(has_repeated_query)).is_some()
+        };
+        if tree.has_queries && (is_ambiguous(tree) || tree.encoded.as_deref().is_some_and(is_ambiguous)) {
             return Err(Rejection::Malformed {
                 why: "a query parameter that selects the operation is repeated",
             });

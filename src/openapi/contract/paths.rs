@@ -47,6 +47,8 @@ pub struct PathTree {
     pub(super) has_queries: bool,
     /// At the root, if the operations differ in `security`: their paths in lowercase and without a trailing slash.
     pub(super) folded: Option<Box<PathTree>>,
+    /// At the root: the operations with resource names, with one segment for each name.
+    pub(super) encoded: Option<Box<PathTree>>,
 }
 
 impl PathTree {

@@ -1,4 +1,5 @@
 mod forms;
+mod resource_names;
 mod security;
 mod soundness;
 mod tolerances;

@@ -250,7 +250,9 @@ impl<'a, 'd> OperationDiff<'a, 'd> {
     fn received_content(&mut self, place: &str, before: Option<Located<'d>>, after: Option<Located<'d>>) {
         let [before, after] = [before, after].map(|owner| {
             BTreeMap::from_iter(
-                entries(owner.and_then(|it| it.get("content"))).map(|(name, it)| (Body::normalize(name), it)),
+                entries(owner.and_then(|it| it.get("content")))
+                    .filter(|(name, _)| Body::is_media_type(name))
+                    .map(|(name, it)| (Body::normalize(name), it)),
             )
         });
         for (media_type, old) in &before {

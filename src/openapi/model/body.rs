@@ -19,17 +19,31 @@ pub struct Body<'d> {
 impl<'d> Body<'d> {
     pub(super) fn read(at: &Located<'d>, findings: &mut Findings) -> Self {
         let mut content = BTreeMap::new();
-        for (media_type, at) in findings.entries(Some(at.child("content", &at.value["content"]))) {
-            if !media_type.contains('/') {
-                let found = quote(media_type);
-                findings.error(
-                    &at.pointer,
-                    format!("found {found}, expected a media type such as application/json"),
+        let entries = findings.entries(Some(at.child("content", &at.value["content"])));
+        let has_entries = !entries.is_empty();
+        for (key, at) in entries {
+            if Self::is_media_type(key) {
+                content.insert(Self::normalize(key), at);
+            } else {
+                let message = format!(
+                    "found {}, expected a media type such as application/json. This key is ignored.",
+                    quote(key)
                 );
+                findings.tolerated(&at.pointer, message);
+                findings.needs_extended_syntax = true;
             }
-            content.insert(Self::normalize(media_type), at);
+        }
+
+        // The operation takes a body, and an ignored key must not cause its rejection.
+        if has_entries && content.is_empty() {
+            content.insert("*/*".to_owned(), at.child("content", &Value::Null));
         }
         Self { is_required: flag(at.get("required"), findings).unwrap_or(false), content }
+    }
+
+    /// False for a misplaced key of `content`, such as `examples`.
+    pub(crate) fn is_media_type(key: &str) -> bool {
+        key.contains('/')
     }
 
     /// The schema of one of `content`.

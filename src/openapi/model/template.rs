@@ -1,7 +1,7 @@
 //! The keys of `paths`. Beyond the specification, real documents have parameters that span segments, and a query or a fragment that
 //! distinguishes operations with the same path.
 
-use super::Operation;
+use super::{Operation, ResourceName};
 
 pub(super) const PATH_BYTES_MAX: usize = 1_024;
 
@@ -24,8 +24,22 @@ impl Operation<'_> {
         self.template_shape() + &self.path[self.template().len()..]
     }
 
-    /// The template with `{}` for each parameter.
+    /// The template with `{}` for each ordinary parameter, and with the segments of each resource name: `/v1/shelves/{}/books`.
     pub fn template_shape(&self) -> String {
+        let mut literals = self.template().split(['{', '}']).step_by(2);
+        let mut shape = literals.next().unwrap_or_default().to_owned();
+        for (name, literal) in self.resource_names.iter().zip(literals) {
+            match name {
+                Some(name) => shape += &name.fill(&mut std::iter::repeat("{}".to_owned())),
+                None => shape += "{}",
+            }
+            shape += literal;
+        }
+        shape
+    }
+
+    /// The template with `{}` for each parameter, also for a resource name: `/v1/{}/books`.
+    pub fn encoded_shape(&self) -> String {
         self.template().split(['{', '}']).step_by(2).collect::<Vec<_>>().join("{}")
     }
 
@@ -50,12 +64,17 @@ fn without_suffix(path: &str) -> &str {
     }
 }
 
-fn placeholders(path: &str) -> impl Iterator<Item = &str> {
+pub(super) fn placeholders(path: &str) -> impl Iterator<Item = &str> {
     without_suffix(path).split(['{', '}']).skip(1).step_by(2)
 }
 
-/// The name without a marker for several segments: `name+`, `+name`, `name*`, `*name`, `name:path` or `name=**`.
+/// The name without a marker for several segments: `name+`, `+name`, `name*`, `*name`, `name:path`, `name=**` or `name=shelves/*`.
 fn plain_name(placeholder: &str) -> &str {
+    if let Some((name, template)) = placeholder.split_once('=')
+        && template.contains('/')
+    {
+        return name;
+    }
     placeholder.trim_end_matches(":path").trim_end_matches("=**").trim_matches(['+', '*'])
 }
 
@@ -63,16 +82,25 @@ pub(super) fn position(path: &str, name: &str) -> Option<usize> {
     placeholders(path).position(|found| plain_name(found) == plain_name(name))
 }
 
-/// The positions of the parameters that have a marker for several segments.
-pub(super) fn marked(path: &str) -> impl Iterator<Item = usize> {
-    placeholders(path).enumerate().filter(|(_, it)| plain_name(it) != *it).map(|(position, _)| position)
+/// Whether a parameter has a marker for several segments.
+pub(super) fn is_marked(placeholder: &str) -> bool {
+    plain_name(placeholder) != placeholder
+}
+
+/// The resource name of `{name=shelves/*}`, which older versions of grpc-gateway write.
+pub(super) fn inline_resource_name(placeholder: &str) -> Option<ResourceName> {
+    ResourceName::from_wildcards(placeholder.split_once('=')?.1).filter(ResourceName::has_slash)
 }
 
 pub(super) fn is_template(path: &str) -> bool {
-    let is_balanced =
-        |segment: &str| segment.matches(['{', '}']).collect::<String>().replace("{}", "").is_empty();
+    let is_balanced = path.matches(['{', '}']).collect::<String>().replace("{}", "").is_empty();
     path.starts_with('/')
         && path.len() <= PATH_BYTES_MAX
         && !path.contains(char::is_control)
-        && path.split('/').all(is_balanced)
+        && is_balanced
+        && path
+            .split(['{', '}'])
+            .skip(1)
+            .step_by(2)
+            .all(|it| !it.contains('/') || inline_resource_name(it).is_some())
 }

@@ -180,3 +180,18 @@ fn independent_unions_are_not_compared_in_every_combination() {
         "1 | 2 | compatible\n2 | 1 | Breaking request body /a",
     );
 }
+
+#[test]
+fn operations_with_resource_names_are_paired_by_their_patterns() {
+    let version = |first: &str, second: &str| {
+        let text = "{openapi: 3.0.3, paths: {
+            '/{name}': {get: {parameters: [{name: name, in: path, schema: {pattern: 'FIRST/[^/]+'}}]}},
+            '/{name_1}': {get: {parameters: [{name: name_1, in: path, schema: {pattern: 'SECOND/[^/]+'}}]}}}}";
+        text.replace("FIRST", first).replace("SECOND", second)
+    };
+    assert_eq!(changes(&version("a", "b"), &version("b", "a")), []);
+    assert_eq!(
+        changes(&version("a", "b"), &version("a", "c")),
+        [(Breaking, "the operation was removed".to_owned())]
+    );
+}

@@ -42,6 +42,7 @@ pub fn warnings(configuration: &GatewayConfiguration, contracts: &ContractSet) -
         }
         let spans = |it: &&&Operation| {
             it.multi_segment.is_some()
+                || it.has_resource_names()
                 || settings.operations.get(&*it.id).is_some_and(|it| it.multi_segment.is_some())
         };
         if let Some(operation) =

@@ -150,3 +150,21 @@ fn only_documents_that_older_nodes_reject_need_a_newer_protocol() {
         assert_eq!(compile(&ORDERS.replace(from, to)).since_protocol, 7, "{to}");
     }
 }
+
+#[test]
+fn a_stray_key_under_content_is_ignored_with_a_warning() {
+    let json = request("POST /a", &[("content-type", "application/json")]);
+    for (content, is_validated) in [
+        ("examples: {}, application/json: {schema: {type: object}}", true),
+        ("schema: {type: object}", false),
+    ] {
+        let text = "{openapi: 3.0.3, paths: {/a: {post: {requestBody: {content: {CONTENT}}}}}}";
+        let (contract, findings) = try_compile(&text.replace("CONTENT", content));
+        let contract = contract.expect("it compiles");
+
+        assert!(findings.warnings[0].message.contains("expected a media type"), "{findings:?}");
+        assert_eq!(contract.since_protocol, 9);
+        let check = contract.operations()[0].body_check(&json).expect("JSON is accepted");
+        assert_eq!(check.is_some(), is_validated, "{content}");
+    }
+}

@@ -1,0 +1,92 @@
+use super::*;
+
+/// A document as grpc-gateway writes it. Each operation has an ID, a path, and the patterns of its parameters.
+fn document(operations: &[(&str, &str, &[&str])]) -> Value {
+    let paths = operations.iter().map(|(id, path, patterns)| {
+        let names = path.split(['{', '}']).skip(1).step_by(2);
+        let parameters = names.zip(*patterns).map(|(name, pattern)| {
+            json!({"name": name, "in": "path", "required": true, "type": "string", "pattern": pattern})
+        });
+        (*path, json!({"get": {"operationId": id, "parameters": Value::from_iter(parameters)}}))
+    });
+    json!({"swagger": "2.0", "paths": Value::from_iter(paths), "definitions": {"rpcStatus": {}}})
+}
+
+fn library() -> Value {
+    document(&[
+        ("shelf", "/v1/{name}", &["shelves/[^/]+"]),
+        ("book", "/v1/{name_1}", &["shelves/[^/]+/books/[^/]+"]),
+        ("mine", "/v1/{name_2}", &["shelves/mine"]),
+        ("operations", "/v1/{name_3}", &["operations"]),
+        ("operation", "/v1/{name_4}", &["operations/.+"]),
+        ("books", "/v1/{parent}/books", &["shelves/[^/]+"]),
+        ("export", "/v1/{name}:export", &["shelves/[^/]+"]),
+        ("file", "/v2/{shelf}/{owner}/{path}", &["shelves/[^/]+", r"^(users|teams)\/\d+$", ".+"]),
+        ("inline", "/v3/{name=rooms/*}/doors", &[]),
+    ])
+}
+
+/// The operation and its parameters, or the status of the rejection.
+fn outcome(contract: &CompiledContract, target: &str) -> String {
+    let request = request(&format!("GET {target}"), &[]);
+    let found = contract.find("", &request).and_then(|call| {
+        let call = call.expect("a call");
+        call.check_parameters(&request, &[], |_| false)?;
+        Ok(format!("{} {}", call.operation.id, call.path_parameters.join(" ")))
+    });
+    found.unwrap_or_else(|rejection| rejection.status().as_str().to_owned())
+}
+
+#[test]
+fn the_pattern_of_a_resource_name_selects_the_operation() {
+    let contract = compile(&library().to_string());
+    for (target, expected) in [
+        ("/v1/shelves/1", "shelf shelves/1"),
+        ("/v1/shelves/mine", "mine shelves/mine"),
+        ("/v1/shelves/1:export", "export shelves/1"),
+        ("/v1/shelves/1/books", "books shelves/1"),
+        ("/v1/shelves/1/books/books", "book shelves/1/books/books"),
+        ("/v1/operations", "operations operations"),
+        ("/v1/operations/a/b", "operation operations/a/b"),
+        ("/v2/shelves/1/teams/2/a/b", "file shelves/1 teams/2 a/b"),
+        ("/v2/shelves/1/teams/x/a/b", "400"),
+        ("/v3/rooms/1/doors", "inline rooms/1"),
+        ("/v1/shelves/1/undocumented", "404"),
+        ("/v1/bookshelves/1", "404"),
+    ] {
+        assert_eq!(outcome(&contract, target), expected, "{target}");
+    }
+}
+
+#[test]
+fn a_resource_name_with_encoded_slashes_selects_the_same_operation() {
+    let contract = compile(&library().to_string());
+    for (target, expected) in [
+        ("/v1/shelves%2F1/books", "books shelves/1"),
+        ("/v1/shelves%2Fmine", "mine shelves/mine"),
+        ("/v1/shelves%2F1:export", "export shelves/1"),
+        ("/v1/shelves%2F1%2Fbooks%2F2", "book shelves/1/books/2"),
+        ("/v1/operations%2Fa%2Fb", "operation operations/a/b"),
+        ("/v1/shelves%2F1%2Fundocumented", "404"),
+        // A shelf as it is sent, but a book to a server that decodes first.
+        ("/v1/shelves/1%2Fbooks%2F2", "400"),
+    ] {
+        assert_eq!(outcome(&contract, target), expected, "{target}");
+    }
+}
+
+#[test]
+fn a_pattern_that_requires_no_slash_matches_one_segment() {
+    for pattern in [".+", "[^/]+", "[a-z/]+", "a/?b", "a/b|ab", "(a/)?a?b"] {
+        let mut document = document(&[("get", "/{id}", &[pattern])]);
+        document["definitions"] = json!({});
+        let contract = compile(&document.to_string());
+        assert_eq!([outcome(&contract, "/ab"), outcome(&contract, "/a/b")], ["get ab", "404"], "{pattern}");
+    }
+}
+
+#[test]
+fn only_a_resource_name_inside_the_path_needs_protocol_9() {
+    let since = |path, patterns| compile(&document(&[("get", path, patterns)]).to_string()).since_protocol;
+    assert_eq!([since("/{name}", &["a/[^/]+"]), since("/{name=a/*}", &[])], [0, 9]);
+}
