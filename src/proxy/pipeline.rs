@@ -16,6 +16,7 @@ mod llm_fallback;
 mod login;
 pub mod quota_service;
 mod receive;
+mod resource_metadata;
 mod respond;
 mod routing;
 mod settle;
@@ -102,6 +103,10 @@ async fn pipeline(
     exchange: &mut Exchange,
     quotas: &mut QuotaStatuses,
 ) -> Result<ControlFlow<Box<Response<Bytes>>, Admitted>, Rejection> {
+    if let Some(metadata) = resource_metadata::serve(&gateway.services, &received, exchange)? {
+        return Ok(Break(metadata));
+    }
+
     let routed = match route(gateway, received, exchange).await? {
         Continue(routed) => routed,
         Break(response) => return Ok(Break(response)),

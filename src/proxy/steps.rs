@@ -279,6 +279,10 @@ pub struct Authenticated {
 }
 
 impl Authenticated {
+    pub fn routed(&self) -> &Routed {
+        &self.limited.routed
+    }
+
     /// `None`: the route is public.
     pub fn identity(&self) -> Option<&Arc<Identity>> {
         self.identity.as_ref()

@@ -63,6 +63,7 @@ use crate::policy::ip_restriction::IpRule;
 use crate::policy::lifecycle::LifecycleRule;
 use crate::policy::mirror::MirrorRule;
 use crate::policy::partition::PartitionRule;
+use crate::policy::resource_metadata::ResourceMetadata;
 use crate::policy::responses::ResponseRules;
 use crate::policy::split::SplitRule;
 use crate::policy::trusted_headers::{TrustedHeaders, identity_headers};
@@ -418,6 +419,7 @@ impl Compiler<'_> {
             meter: self.meter(route)?,
             flags: FlagsRule::new(flags, self.source.secret),
             forward_auth: forward_auth.map(Box::new),
+            resource_metadata: self.resource_metadata(route),
             cors: self.cors(route)?,
             ip_restrictions: self.ip_restrictions(route),
             responses: self.responses.for_route(route)?,
@@ -453,6 +455,10 @@ impl Compiler<'_> {
     fn usage(&self) -> Arc<UsageRule> {
         let compile = || Arc::new(UsageRule::compile(&self.source.document, self.source.secret));
         Arc::clone(self.usage.get_or_init(compile))
+    }
+
+    fn resource_metadata(&self, route: &Route) -> Option<Box<ResourceMetadata>> {
+        ResourceMetadata::compile(route.access.token()?, &self.source.document.issuers).map(Box::new)
     }
 
     fn cors(&self, route: &Route) -> Result<Option<Box<CorsRule>>, RouteError> {

@@ -116,6 +116,11 @@ pub trait FindRoute: Send + Sync {
         None
     }
 
+    /// The route whose OAuth metadata the request is for, if that route publishes it.
+    fn protected_resource(&self, _: Option<&Cohort>, _: &Received) -> Option<Arc<RouteRule>> {
+        None
+    }
+
     /// The client's cohort, or `None` if no canary is running.
     fn cohort(&self, _: &Received) -> Option<Cohort> {
         None

@@ -52,6 +52,7 @@ use super::{Cohort, Common, FindRoute, Found};
 use crate::RouteRule;
 use crate::matching::entry::Entry;
 use crate::matching::match_input::MatchInput;
+use crate::policy::resource_metadata::ResourceMetadata;
 
 /// Delay before a revision with problems is recompiled.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -256,6 +257,17 @@ impl FindRoute for Routes {
         active.of(cohort).table.nearest_on(listener, method, host, path).cloned()
     }
 
+    fn protected_resource(&self, cohort: Option<&Cohort>, received: &Received) -> Option<Arc<RouteRule>> {
+        let active = self.shared.active.load_full()?;
+        let published = active.of(cohort);
+        listeners::check_connection(&published.source.document, received).ok()?;
+
+        let path = ResourceMetadata::resource_path(received.path())?;
+        let path = if path.is_empty() { "/" } else { path };
+        let request = MatchInput { path, ..match_input(published, received) };
+        published.table.find_resource(&request, |rule| rule.resource_metadata.is_some()).cloned()
+    }
+
     fn cohort(&self, received: &Received) -> Option<Cohort> {
         let active = self.shared.active.load();
         let active = active.as_ref().filter(|it| it.baseline.is_some())?;
@@ -272,13 +284,7 @@ impl FindRoute for Routes {
         let looked = looked.filter(|looked| looked.is_from(&published.verifiers));
         let who_first = || Ok(Found::NeedsToken(Arc::clone(&published.pre_routing_auth)));
         let method = received.method();
-        let mut request = MatchInput::of(received);
-        if received.arrival().caller.public_port.is_none()
-            && published.source.document.listener(request.listener).is_some()
-        {
-            // A listener of the node file does not get the routes of its namesake in the configuration.
-            request.listener = "";
-        }
+        let request = match_input(published, received);
         let mut needs_token = false;
         let mut has_claims = |entry: &Entry<Arc<RouteRule>>| {
             let rule = match &entry.value().access {
@@ -324,6 +330,18 @@ impl FindRoute for Routes {
         }
         Err(Rejection::MethodNotAllowed { method: method.clone(), allowed: none.allowed })
     }
+}
+
+#[inline]
+fn match_input<'r>(published: &Published, received: &'r Received) -> MatchInput<'r> {
+    let mut request = MatchInput::of(received);
+    if received.arrival().caller.public_port.is_none()
+        && published.source.document.listener(request.listener).is_some()
+    {
+        // A listener of the node file does not get the routes of its namesake in the configuration.
+        request.listener = "";
+    }
+    request
 }
 
 enum Msg {

@@ -9,6 +9,8 @@
 //! cors              CORS preflights and response headers
 //! responses         compression, rate limit headers and custom error bodies
 //! forward_auth      forward auth requests and their cache keys
+//! challenge         what a 401 offers in `WWW-Authenticate`
+//! resource_metadata the OAuth metadata of a route
 //! lifecycle         deprecation and sunset of API versions
 //! contract_rule     the OpenAPI contract of a route, and its published document
 //! flags             feature flags
@@ -17,6 +19,7 @@
 //! contract_lint     warns of routes that do not apply their contract as it is meant
 //! ```
 
+pub mod challenge;
 pub mod contract_lint;
 pub mod contract_rule;
 pub mod cors;
@@ -29,6 +32,7 @@ pub mod ip_restriction;
 pub mod lifecycle;
 pub mod mirror;
 pub mod partition;
+pub mod resource_metadata;
 pub mod responses;
 pub mod split;
 pub(crate) mod trusted_headers;

@@ -32,6 +32,7 @@ use crate::policy::ip_restriction::IpRule;
 use crate::policy::lifecycle::LifecycleRule;
 use crate::policy::mirror::MirrorRule;
 use crate::policy::partition::PartitionRule;
+use crate::policy::resource_metadata::ResourceMetadata;
 use crate::policy::responses::ResponseRules;
 use crate::policy::split::SplitRule;
 
@@ -53,6 +54,7 @@ pub struct RouteRule {
     pub flags: Option<FlagsRule>,
     /// Forward auth.
     pub forward_auth: Option<Box<ForwardAuthRule>>,
+    pub resource_metadata: Option<Box<ResourceMetadata>>,
     pub cors: Option<Box<CorsRule>>,
     /// The top-level IP lists and the route's own. A client must pass all of them.
     pub ip_restrictions: Box<[Arc<IpRule>]>,
@@ -99,6 +101,7 @@ impl RouteRule {
             meter: None,
             flags: None,
             forward_auth: None,
+            resource_metadata: None,
             cors: None,
             ip_restrictions: Box::default(),
             responses: ResponseRules::default(),

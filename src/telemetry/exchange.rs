@@ -22,6 +22,7 @@ use message::trace_context;
 use message::variables::Variables;
 use quota::cost::Measurement;
 use router::charging::settlement::{Delivery, Settled, Settlement};
+use router::policy::challenge::Challenge;
 use router::{Cohort, RouteRule};
 use world::capacity::Owner;
 
@@ -97,6 +98,8 @@ pub struct Exchange {
     pub identity: Option<Arc<Identity>>,
     /// Whether the authentication step has rejected the request. `identity` then only names the credential's holder.
     pub is_identity_rejected: bool,
+    /// Extends `WWW-Authenticate` if the credential is missing or rejected.
+    pub challenge: Option<Box<Challenge>>,
     /// `Set-Cookie` values from the forward-auth service and from a session renewal.
     pub cookies: Vec<HeaderValue>,
     /// `None`: the route has no contract, or the request was rejected before validation.
@@ -244,6 +247,7 @@ impl Exchange {
             variables: None,
             identity: None,
             is_identity_rejected: false,
+            challenge: None,
             cookies: Vec::new(),
             validation: None,
             admitted_after: None,

@@ -1,5 +1,6 @@
 //! Authentication and authorization of clients and operators.
 
+mod challenges;
 mod forged_tokens;
 mod jwks;
 mod login;

@@ -15,6 +15,7 @@ mod ordered_routes;
 mod overflow;
 mod quotas;
 mod reservations;
+mod resource_metadata;
 mod routes;
 mod templates;
 

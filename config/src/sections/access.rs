@@ -68,6 +68,9 @@ section! {
         /// Required claims, each with its allowed values. A mismatch returns 403, whereas `match.claims`
         /// falls through to the next route.
         claims: BTreeMap<String, Vec<String>> = claims().or_empty("any"),
+        /// Whether to publish `issuers` and the scopes as OAuth protected resource metadata (RFC 9728), and to name that
+        /// document in `WWW-Authenticate`. MCP clients find their authorization server there.
+        resource_metadata: bool = Boolean.or("false").since(9),
         /// Whether to forward the credential to the upstream.
         forward_credential: bool = Boolean.or("false"),
         /// Which token of a login session `forward_credential` forwards.

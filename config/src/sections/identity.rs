@@ -153,6 +153,11 @@ impl Issuer {
         self.keys.is_empty() && verifies_locally
     }
 
+    /// The URL at which OAuth clients discover the provider with this `issuer`. `None`: it is not a URL.
+    pub fn authorization_server(issuer: &str) -> Option<String> {
+        WebUrl::parse(&issuer.replace(TENANT_PLACEHOLDER, "common")).ok().map(String::from)
+    }
+
     /// Whether the login needs endpoints from OIDC discovery.
     pub fn discovers_login(&self) -> bool {
         self.login.as_ref().is_some_and(Login::needs_discovery)

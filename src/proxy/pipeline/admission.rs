@@ -8,6 +8,7 @@ use config::ids::TenantId;
 use http::header;
 use message::rejection::Rejection;
 use quota::QuotaStatuses;
+use router::policy::challenge::Challenge;
 use telemetry::exchange::Exchange;
 
 use super::{Gateway, login};
@@ -53,6 +54,8 @@ async fn complete_authentication(
     exchange: &mut Exchange,
 ) -> Result<Authenticated, Rejection> {
     let login = login::LoginRedirect::of(pending.routed());
+    exchange.challenge = Challenge::of(pending.routed().rule(), pending.routed().received());
+
     // The identity of a known credential is recorded even if the request is rejected.
     let mut holder = None;
     let result = pending.complete(&gateway.services, &mut exchange.cookies, &mut holder).await;
@@ -91,6 +94,12 @@ pub(super) async fn inspect(
     authenticated: Authenticated,
     exchange: &mut Exchange,
 ) -> Result<Estimated, Rejection> {
+    // An operation of the contract can require further scopes.
+    let routed = authenticated.routed();
+    if routed.rule().resource_metadata.is_some() {
+        exchange.challenge = Challenge::of(routed.rule(), routed.received());
+    }
+
     let validated =
         Validated::check(&gateway.services, authenticated, &gateway.metered_bodies, &mut exchange.validation)
             .await?;

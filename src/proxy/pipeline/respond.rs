@@ -124,7 +124,12 @@ fn error_response(gateway: &Gateway, exchange: &Exchange, rejection: &Rejection)
         None if is_metered => ErrorFormat::ProblemWithErrorObject,
         None => ErrorFormat::Problem,
     };
-    problem::http_response(exchange.arrival.id, rejection, format)
+
+    let mut response = problem::http_response(exchange.arrival.id, rejection, format);
+    if let (Rejection::Auth(_), Some(challenge)) = (rejection, &exchange.challenge) {
+        challenge.extend(response.status(), response.headers_mut());
+    }
+    response
 }
 
 fn set_cookies(headers: &mut HeaderMap, cookies: &mut Vec<HeaderValue>) {

@@ -200,7 +200,7 @@ impl<T> Entry<T> {
 
     /// The first condition that does not hold, except for path, host, method and claims.
     pub(crate) fn unmet(&self, request: &MatchInput<'_>) -> Option<Unmet<'_>> {
-        let Match { headers, query, cookies, sources, scheme, .. } = &self.matches;
+        let Match { headers, query, cookies, .. } = &self.matches;
 
         for (name, condition) in headers {
             if !fits(condition, request.header(name)) {
@@ -221,6 +221,14 @@ impl<T> Entry<T> {
                 return Some(Unmet::Cookie(name, condition));
             }
         }
+
+        self.unmet_by_connection(request)
+    }
+
+    /// The first condition on the client's address, the listener or the scheme that does not hold.
+    #[inline]
+    pub(crate) fn unmet_by_connection(&self, request: &MatchInput<'_>) -> Option<Unmet<'_>> {
+        let Match { sources, scheme, .. } = &self.matches;
 
         let address = request.address.to_canonical();
         if !sources.is_empty() && !sources.iter().any(|net| net.contains(&address)) {

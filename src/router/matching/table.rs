@@ -24,6 +24,7 @@
 //! and a host, but not with the number of routes.
 
 mod ordered;
+mod resource;
 
 use std::collections::BTreeSet;
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::names::{Names, texts};
-use super::{actions, charges, overflow};
+use super::{actions, charges, overflow, resource_metadata};
 use crate::access::TokenAccess;
 use crate::action::Action;
 use crate::configuration::PartialConfiguration;
@@ -36,6 +36,7 @@ pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, fin
         }
         actions::check(names, route, &path, findings);
         check_access(names, route, &path, findings);
+        resource_metadata::check(configuration, route, &path, findings);
         check_charges(names, route, &path, findings);
         charges::check(names, route, &path, findings);
         check_protocols(route, &path, findings);
