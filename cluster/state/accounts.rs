@@ -14,6 +14,7 @@
 //! | `holders` | the gateway processes that hold leases |
 //! | `balance`, `draws`, `slots` | what is free, and for which holder |
 //! | `reports`, `constraint` | booking and leasing; when an account is nearly used up |
+//! | `overdraft`, `losses` | the request that may exceed a limit; which losses count against it |
 //! | `local_usage` | booking what was admitted without a quorum |
 //! | `billing_terms`, `overage` | the plan and limit of a bill; the part of it that is overage |
 //! | `billing_finality`, `gaps` | when a bill is final; whether it may lack usage |
@@ -41,9 +42,11 @@ mod holders;
 mod ids;
 mod label;
 mod local_usage;
+mod losses;
 mod models;
 mod notices;
 mod overage;
+mod overdraft;
 mod overrides;
 mod quotas;
 mod receipts;
@@ -79,6 +82,7 @@ pub use self::ids::{AccountId, BadAccountId, HolderId, Minute, PeriodId};
 pub use self::label::{Label, LabelParts};
 use self::local_usage::BookedJournals;
 pub use self::local_usage::LocalReport;
+pub(crate) use self::losses::SettledLosses;
 pub use self::models::ModelUsage;
 pub use self::notices::{Delivered, Notice, UsageEvent};
 use self::quotas::{AccountQuota, Quotas};
@@ -114,6 +118,8 @@ pub struct Accounts {
     sweep: Sweep,
     /// Whether the rules of `Feature::Billing` apply. Older entries replay by the older rules.
     has_billing: bool,
+    /// The same for `Feature::Waivers`.
+    has_waivers: bool,
     gaps: Vec<Gap>,
     /// Short periods that start at or after this minute have large draws. Earlier ones keep their rules, so
     /// that the protocol switch does not change what past crashes have cost. `None` before
@@ -304,6 +310,7 @@ impl Record for Accounts {
 
         into.unless_default(&self.has_billing).unless_default(&self.gaps);
         into.unless_default(&self.large_draws_from).unless_default(&self.journals);
+        into.unless_default(&self.has_waivers);
         self.fixed_windows.digest(into);
     }
 
@@ -336,9 +343,11 @@ impl State {
     fn accounts_mut(&mut self) -> &mut Accounts {
         let has_billing = self.protocol().supports(Feature::Billing);
         let has_large_draws = self.protocol().supports(Feature::LargeDraws);
+        let has_waivers = self.protocol().supports(Feature::Waivers);
 
         let accounts = Arc::make_mut(&mut self.records.accounts);
         accounts.version += 1;
+        accounts.has_waivers = has_waivers;
 
         if has_billing && !accounts.has_billing {
             accounts.has_billing = true;

@@ -73,6 +73,7 @@ use crate::outage::Outage;
 
 /// The accounts of one process.
 #[derive(Debug)]
+#[cfg_attr(test, derive(Clone))]
 pub struct Holder {
     /// Random. The process finds its registration in the replica by it.
     nonce: u128,

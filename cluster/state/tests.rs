@@ -5,6 +5,6 @@ pub(super) mod draws;
 pub(super) mod fixture;
 mod floods;
 mod limit_changes;
-mod model_check;
+pub(super) mod model_check;
 mod properties;
 mod rate_shares;

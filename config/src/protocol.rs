@@ -102,6 +102,8 @@ features! {
     ExtendedContractSyntax: 9,
     /// Larger draws from accounts.
     LargeDraws: 9,
+    /// Losses that the client has not caused do not count against a calendar quota.
+    Waivers: 9,
     /// Local shares of accounts, for a loss of quorum.
     AccountLocalShares: 9,
     /// Each header value has its own token bucket.

@@ -117,6 +117,7 @@ const ERRORS: &[(&str, &str, &str)] = &[
     ("limit: 10000", "limit: 10.000", "decimals or thousands"),
     ("limit: 10000", "limit: 99999999999999999999", "at most 1000000000000000000"),
     ("limit: 10000", "limit: 10000, burst: 5", "`burst` without a rate"),
+    ("concurrent: 20", "concurrent: 20, overdraft: one-request", "`overdraft` in a concurrency limit"),
     ("key: tenant, limit: 10000", "key: address, limit: 10000, keep_periods: 2", "`keep_periods` in a quota"),
     (
         "key: tenant, limit: 10000",
@@ -207,7 +208,17 @@ fn settings_without_effect_and_reservations_that_never_fit_are_warnings() {
         ("limit: 10000", "limit: 99", "reserves 100 requests, but the highest limit of `monthly` is 99"),
         ("cache_read: 0.075, ", "", "Without `cache_read`"),
         ("api: openai-chat", "api: anthropic", "Without `cache_write`"),
-        ("openai-chat}", "openai-chat, estimate: tight}, on_disconnect: cancel", "four times its budget"),
+        (
+            "openai-chat}, quotas: [spend,",
+            "openai-chat, estimate: tight}, on_disconnect: cancel, quotas: [",
+            "four times its budget",
+        ),
+        ("openai-chat}", "openai-chat, estimate: tight}", "2000 of the 500 USD in `spend`"),
+        (
+            "100%]}",
+            "100%], overflow: paid}\n  paid: {key: tenant, unit: USD, limit: 0, period: never}",
+            "`paid` pays before `spend` is spent",
+        ),
         ("200000/min", "500/min", "a request for small that sets no maximum reserves 512 tokens"),
     ] {
         let text = VALID.replacen(from, to, 1);
@@ -215,6 +226,12 @@ fn settings_without_effect_and_reservations_that_never_fit_are_warnings() {
         let shown = render("f", &text, &warnings);
         assert!(warnings.len() == 1 && shown.contains(expected), "expected {expected:?} in\n{shown}");
     }
+}
+
+#[test]
+fn with_an_overdraft_a_reservation_may_exceed_the_limit() {
+    let text = VALID.replacen("limit: 10000", "limit: 99, overdraft: one-request", 1);
+    assert_eq!(gateway::parse(&text).expect("valid").warnings, []);
 }
 
 #[test]

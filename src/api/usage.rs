@@ -110,8 +110,11 @@ pub struct UsageRow {
     pub used: String,
     /// The cost above `included` and the grants or, in shadow mode, above `limit` and the grants.
     pub overage: String,
-    /// Reservations whose real cost is unknown. They count against the limit, but are not billed.
+    /// Reservations whose real cost is unknown. They are not billed, and count against the limit unless they are waived.
     pub lost: String,
+    /// The part of `lost` that does not count against the limit, because the upstream or the gateway failed. Absent if 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waived: Option<String>,
     /// An amount, or `unlimited`.
     pub remaining: String,
     /// Whether the period is over and all nodes have reported the key's requests. Its amounts no longer change.

@@ -70,10 +70,11 @@ fn explain_recent(failed: &FailedRequests) -> String {
     parts.join("\n")
 }
 
-fn charge_line(QuotaCharge { quota, unit, reserved, used, lost, usage_id }: &QuotaCharge) -> String {
+fn charge_line(QuotaCharge { quota, unit, reserved, used, lost, waived, usage_id }: &QuotaCharge) -> String {
     let lost = if lost == "0" { String::new() } else { format!(", lost {lost} (not billed)") };
+    let waived = waived.as_ref().map(|amount| format!(", of which {amount} waived")).unwrap_or_default();
     let row = usage_id.as_ref().map(|id| format!(", in usage row {id}")).unwrap_or_default();
-    format!("quota {quota}: reserved {reserved} {unit}, charged {used}{lost}{row}")
+    format!("quota {quota}: reserved {reserved} {unit}, charged {used}{lost}{waived}{row}")
 }
 
 fn setting_lines(

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use api::tenants::TenantImpactKind as Kind;
 use config::amount::{Amount, Decimal};
 use config::period::PeriodKind;
-use config::quota::{Mode, OnCrash};
+use config::quota::Mode;
 use state::accounts::{AccountId, Accounts, UsageRow};
 
 /// A limit in the ledger's unit. `u64::MAX` stands for unlimited.
@@ -31,7 +31,7 @@ impl ScaledLimit {
     /// What would be left of the account's grants and resets. The limit is spent first.
     fn unspent_grants(self, row: &UsageRow) -> u64 {
         let billed = billed(row);
-        let lost = if row.quota.on_crash == OnCrash::Forgive { 0 } else { row.lost };
+        let lost = row.lost - row.waived;
 
         // Lost amounts count against the bound, but not against the included amount.
         let above_included = billed.saturating_sub(self.included);

@@ -31,6 +31,7 @@ mod tenant_search;
 mod timeline;
 mod upstreams;
 mod usage_history;
+mod waived_costs;
 
 use std::path::PathBuf;
 use std::sync::Arc;

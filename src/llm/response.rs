@@ -20,10 +20,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use config::meter::Api;
 use http::{HeaderMap, StatusCode, header};
-use quota::cost::{Cost, Measurement, ResponseMeter};
+use quota::cost::{Cost, Delivered, Measurement, ResponseMeter};
 
 pub use self::billing::Billing;
-use self::billing::BodyState;
+use self::billing::{BodyBytes, BodyState};
 use self::fields::Fields;
 pub use self::json::Paths;
 use self::json::{Captures, JsonScanner};
@@ -118,6 +118,7 @@ pub struct ResponseScanner {
     first_byte: Option<u8>,
     is_success: bool,
     body: BodyState,
+    bytes: BodyBytes,
 }
 
 impl ResponseScanner {
@@ -141,6 +142,7 @@ impl ResponseScanner {
             first_byte: None,
             is_success: false,
             body: BodyState::Open,
+            bytes: BodyBytes::default(),
         }
     }
 }
@@ -157,7 +159,12 @@ impl ResponseMeter for ResponseScanner {
     }
 
     fn on_data(&mut self, data: Bytes) -> Bytes {
-        let Self { framing, json, report, filter, first_byte, .. } = self;
+        let Self { framing, json, report, filter, first_byte, bytes, .. } = self;
+        // Some providers send whitespace to keep the connection open while the model runs.
+        let counted = if bytes.total == 0 { data.trim_ascii_start().len() } else { data.len() };
+        bytes.total += counted as u64;
+        bytes.unparsed += counted as u64;
+
         let framer = match framing {
             Framing::Events(framer) => framer,
             Framing::Json => {
@@ -183,6 +190,9 @@ impl ResponseMeter for ResponseScanner {
                 json.reset();
             }
             at += length;
+            if boundary != Boundary::None {
+                bytes.unparsed = bytes.total.min((data.len() - at) as u64);
+            }
         }
 
         // Without a filter, the whole chunk is forwarded.
@@ -206,10 +216,13 @@ impl ResponseMeter for ResponseScanner {
         let is_stream = matches!(self.framing, Framing::Events(_)) || self.first_byte == Some(b'[');
         match &self.report {
             Report::Tokens { api, usage, billing } => {
-                let mut measurement = billing.measure(*api, usage, is_stream, self.body);
+                let mut measurement = billing.measure(*api, usage, is_stream, self.body, self.bytes);
                 if !self.is_success {
                     // For an error status, `refund_on` decides whether the reservation is lost.
                     measurement.lost_max = None;
+                }
+                if !self.is_success || matches!(self.framing, Framing::Unreadable) {
+                    measurement.delivered = Delivered::Unknown;
                 }
                 measurement
             }

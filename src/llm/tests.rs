@@ -2,7 +2,7 @@
 
 use config::meter::{Api, Model};
 use http::StatusCode;
-use quota::cost::{Cost, Measurement};
+use quota::cost::{Cost, Delivered, Measurement};
 use serde_json::{Value, json};
 
 use super::fuzz::request::{priced_model, quote, settings};
@@ -195,6 +195,25 @@ fn a_stream_that_stops_after_its_input_count_loses_only_output() {
             meter.on_break();
         }
         assert_eq!(meter.measurement().lost_max.map(millionths), Some(5 * lost), "{estimate}");
+    }
+}
+
+#[test]
+fn a_cut_response_is_worth_the_output_that_the_client_has_received() {
+    let role = stream(&[&json!({"choices": [{"delta": {"role": "assistant"}}]})]);
+    let hello = stream(&[&json!({"choices": [{"delta": {"content": "Hello"}}]})]);
+    let tokens = |tokens| Delivered::Worth(Cost { tokens: Some(tokens), money: Some(5_000 * tokens) });
+    for (content_type, body, expected) in [
+        (EVENTS, format!("{role}: ping\n"), Delivered::Nothing),
+        (EVENTS, format!("{role}{hello}"), tokens(5)),
+        (EVENTS, format!("{hello}data: {{"), tokens(12)),
+        ("application/json", "\n \n".to_owned(), Delivered::Nothing),
+        ("application/json", r#" {"choices":["#.to_owned(), tokens(12)),
+    ] {
+        let mut meter = quoted(Api::OpenaiChat, "worst-case", &json!({})).meter;
+        meter.on_head(StatusCode::OK, &mut headers(content_type));
+        meter.on_data(body.clone().into());
+        assert_eq!(meter.measurement().delivered, expected, "{body}");
     }
 }
 

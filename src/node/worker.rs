@@ -217,13 +217,12 @@ impl Worker {
 
     async fn drain(&mut self, timeout: Duration) {
         let deadline = Instant::now() + timeout;
+        self.gateway.observers.drain_deadline.get_or_init(|| deadline);
         join_all(self.listeners.values().cloned().map(|listener| drain_listener(listener, timeout))).await;
         // The remaining connections of removed listeners close with the worker.
         let _ = timeout_at(deadline, async { while self.draining.join_next().await.is_some() {} }).await;
         if timeout_at(deadline, self.gateway.detached.finished()).await.is_err() {
-            warn!(
-                "cancelled upstream requests whose clients had disconnected; their reservations count as lost"
-            );
+            warn!("cancelled upstream requests whose clients had disconnected; their costs are unknown");
         }
     }
 

@@ -29,6 +29,16 @@ impl Cost {
     }
 }
 
+/// The output in an incomplete response.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Delivered {
+    Nothing,
+    /// Output of this value, in addition to the reported usage.
+    Worth(Cost),
+    #[default]
+    Unknown,
+}
+
 /// The usage that a response has reported so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Measurement {
@@ -37,6 +47,10 @@ pub struct Measurement {
     pub is_complete: bool,
     /// The cost of what has not been reported, if the meter can bound it.
     pub lost_max: Option<Cost>,
+    /// What the client has received. It pays only for that if the upstream or the gateway cuts the response.
+    pub delivered: Delivered,
+    /// The upstream has reported an error in a successful response, or has ended it prematurely.
+    pub has_failed: bool,
     /// Includes `cached_tokens`.
     pub input_tokens: u64,
     pub cached_tokens: u64,

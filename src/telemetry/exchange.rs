@@ -4,13 +4,14 @@
 //! the hooks of [`Exchange::on_end`] each see it exactly once.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use auth::Identity;
+use config::cost::StatusPattern;
 use config::ids::{QuotaName, RouteName, TenantId, UpstreamName};
-use http::{HeaderMap, HeaderValue, Method, Uri, Version};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version};
 use message::body::{BodyError, RequestEnd};
 use message::content_coding::AcceptedCoding;
 use message::header_set::HeaderSet;
@@ -24,6 +25,7 @@ use quota::cost::Measurement;
 use router::charging::settlement::{Delivery, Settled, Settlement};
 use router::policy::challenge::Challenge;
 use router::{Cohort, RouteRule};
+use tokio::time::Instant;
 use world::capacity::Owner;
 
 use super::model_calls::ModelAttempts;
@@ -56,6 +58,8 @@ pub struct Observers {
     pub is_credential_valid: Box<dyn Fn(&Identity) -> bool + Send + Sync>,
     /// Changes whenever API keys or revocations do.
     pub keyring_changed_at: Arc<AtomicU64>,
+    /// When a node that shuts down closes its remaining connections.
+    pub drain_deadline: OnceLock<Instant>,
 }
 
 /// One request and its outcome. Dropping it ends it, so no path through the gateway can skip its listeners
@@ -333,11 +337,23 @@ impl Exchange {
         self.attempts.count > self.model_attempts.as_ref().map_or(0, |models| models.sent_before)
     }
 
+    /// Whether the node's shutdown, and not the client, closes the connection.
+    pub fn is_past_drain_timeout(&self) -> bool {
+        self.observers.drain_deadline.get().is_some_and(|deadline| *deadline <= Instant::now())
+    }
+
     /// Tells the settlement about a request that has ended early.
     fn settle_interruption(&mut self) {
         let was_sent = self.was_sent();
+        let is_cut = self.status == 0 && self.is_past_drain_timeout();
         let Some(settlement) = &mut self.settlement else { return };
-        if self.status == 0 {
+        if is_cut
+            && was_sent
+            && let Some(rule) = &self.rule
+            && !rule.route.refunded_statuses().is_empty()
+        {
+            settlement.on_head(Delivery::Failed(StatusCode::SERVICE_UNAVAILABLE), &[StatusPattern::Class(5)]);
+        } else if self.status == 0 {
             let delivery = match self.request_end.result() {
                 _ if !was_sent => Delivery::NotSent,
                 Some(Ok(())) => Delivery::Abandoned,

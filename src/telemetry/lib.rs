@@ -79,6 +79,7 @@ pub fn observers(
     listeners.extend(recent.map(|recent| recent as Arc<dyn ExchangeObserver>));
     listeners.extend(traces.clone().map(|traces| traces as Arc<dyn ExchangeObserver>));
     Arc::new(Observers {
+        drain_deadline: Default::default(),
         listeners,
         traces,
         keyring_changed_at: tokens.keyring_changed_at(),

@@ -77,6 +77,7 @@ struct Charge {
     reserved: u64,
     used: u64,
     lost: u64,
+    waived: u64,
 }
 
 /// The records of one data-plane thread.
@@ -261,13 +262,8 @@ impl Record {
             Some(Rejection::OverQuota { violated, .. }) => violated.clone().into(),
             _ => Box::default(),
         };
-        let charge = |Settled { quota, account, unit, reserved, used, lost, .. }: Settled<'_>| Charge {
-            quota: quota.clone(),
-            account,
-            unit,
-            reserved,
-            used,
-            lost,
+        let charge = |Settled { quota, account, unit, reserved, used, lost, waived, .. }: Settled<'_>| {
+            Charge { quota: quota.clone(), account, unit, reserved, used, lost, waived }
         };
         let validation = exchange.validation.as_deref();
         Self {
@@ -308,7 +304,7 @@ impl Record {
             left: violation.status.left,
             retry_after_ms: violation.retry_after.as_millis() as u64,
         };
-        let charge = |Charge { quota, account, unit, reserved, used, lost }: &Charge| {
+        let charge = |Charge { quota, account, unit, reserved, used, lost, waived }: &Charge| {
             let [reserved, used, lost] =
                 [reserved, used, lost].map(|scaled| unit.unscale(*scaled).to_string());
             QuotaCharge {
@@ -317,6 +313,7 @@ impl Record {
                 reserved,
                 used,
                 lost,
+                waived: (*waived > 0).then(|| unit.unscale(*waived).to_string()),
                 usage_id: account.map(AccountId::row_id),
             }
         };

@@ -8,6 +8,7 @@ mod key_flood;
 mod llm_budgets;
 mod llm_meter;
 mod ordinary_limits;
+mod overdraft;
 mod quota_durability;
 mod quota_keys;
 mod quota_renames;

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::billing_terms::{EarlierTerms, Terms};
 use super::ids::{AccountId, HolderId, Minute};
 use super::label::Label;
+use super::losses::SettledLosses;
 use super::models::ModelUsage;
 use super::notices::Events;
 use crate::digest::Digester;
@@ -64,6 +65,9 @@ pub(super) struct Details {
     /// The calendar when overage was last booked.
     pub overage_at: Minute,
     pub lost: u64,
+    /// A part of `lost`. Snapshots store it separately.
+    #[serde(skip)]
+    pub settled_losses: SettledLosses,
     pub granted: u64,
     /// The part of `granted` that came from resets.
     pub restored: u64,
@@ -81,6 +85,7 @@ static NO_DETAILS: Details = Details {
     overage: 0,
     overage_at: 0,
     lost: 0,
+    settled_losses: SettledLosses::NONE,
     granted: 0,
     restored: 0,
     leases: Vec::new(),
@@ -135,6 +140,7 @@ impl Details {
     fn digest(&self, into: &mut Digester) {
         into.number(self.overage).number(self.lost).number(self.granted).number(self.restored);
         into.number(self.reached.into()).number(self.notified.into()).number(self.overage_at.into());
+        into.unless_default(&self.settled_losses);
 
         if let Some(constraint) = self.constraint {
             into.number(constraint.version).number(constraint.since.0);

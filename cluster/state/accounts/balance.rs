@@ -19,7 +19,7 @@ pub(crate) struct Balance {
     pub limit: u64,
     pub granted: u64,
     pub used: u64,
-    /// What can be leased now. Negative after an overrun, or if the limit was lowered.
+    /// What can be leased now. Negative after an overrun or an overdraft, or if the limit was lowered.
     pub free: i128,
     /// What would be free if every live holder returned its lease and its draw.
     pub remaining: i128,
@@ -137,10 +137,10 @@ impl Accounts {
         let crashes = drawing.crashed.max(account.map_or(0, |account| account.crashes));
         let draws = Draws::new(limit, self.allows_large_draws(quota, draw_period));
 
-        // With `on_crash: forgive`, losses are still shown, but do not count against the limit.
+        // With `on_crash: forgive`, what crashes have lost is shown, but does not count against the limit.
         let is_forgiving = quota.definition.on_crash == OnCrash::Forgive;
         let counted_crashes = if is_forgiving { 0 } else { crashes };
-        let counted_loss = if is_forgiving { 0 } else { lost };
+        let counted_loss = details.settled_losses.counted(lost, quota.definition.on_crash);
         let counted_holders = counted_crashes.saturating_add(drawing.live);
 
         let used = account.map_or(0, |account| account.used);

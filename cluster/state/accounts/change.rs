@@ -146,7 +146,7 @@ pub struct ReportItem {
     /// Present if the account may not exist yet.
     pub label: Option<Label>,
     pub used: u64,
-    /// The cost of requests that a shadow quota would have rejected.
+    /// The cost of requests that a shadow quota would have rejected. See also [`ReportItem::waived`].
     pub overage: u64,
     /// Reserved by requests whose cost remained unknown.
     pub lost: u64,

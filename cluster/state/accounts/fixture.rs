@@ -16,6 +16,7 @@ use crate::tests::fixture::{SECRET, stamped, through_snapshot};
 /// 2027-01-15T08:00Z.
 pub(crate) const START: Minute = 30_000_000;
 
+#[derive(Clone)]
 pub(crate) struct Ledger {
     pub state: State,
     pub nodes: Vec<RaftId>,

@@ -71,7 +71,7 @@ impl Accounts {
         let free = clamp_to_u64(balance.free);
         let used = if has_ceiling { item.used.min(free) } else { item.used };
         let lost = item.lost.saturating_add(item.used - used);
-        let billed = ReportItem { used, lost, models: item.models.up_to(used), ..ReportItem::empty(id) };
+        let billed = ReportItem { account: id, lost, ..item.with_cost(used) };
         self.book(quota, &mut account, &billed);
 
         if !self.has_ended(id) {

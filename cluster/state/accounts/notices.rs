@@ -306,7 +306,7 @@ impl Accounts {
         if let Some(shortfall) = events.shortfall {
             // The recorded rejection is obsolete if the request would fit now, or if the key has spent so
             // much since that the request was merely too large.
-            let would_fit_now = remaining >= i128::from(shortfall.amount);
+            let would_fit_now = remaining >= quota.definition.required_for(shortfall.amount).into();
             let spent_since = i128::from(shortfall.remaining) - remaining;
             let total = account.limit_with_grants() - i128::from(events.baseline);
             let has_kept_spending = spent_since > total / RECOVERY_DIVISOR;
@@ -336,6 +336,10 @@ impl Accounts {
         // If nothing remains, the ledger detects the exhaustion without a report.
         let balance = &position.balance;
         if balance.remaining <= 0 {
+            return false;
+        }
+        // With an overdraft, no request is rejected while anything remains.
+        if position.quota.has_overdraft() {
             return false;
         }
         // A request that exceeds the whole limit is rejected at any usage.

@@ -94,7 +94,12 @@ impl Accounts {
 
     /// Adds the item's usage, overage and losses to the account.
     pub(super) fn book(&self, quota: &AccountQuota, account: &mut Account, item: &ReportItem) {
-        if self.has_billing && !quota.is_concurrency() {
+        if self.has_waivers
+            && let Some(waived) = item.waived()
+        {
+            account.bill(&quota.definition, item.used);
+            account.details_mut().settled_losses.add(item.lost, waived);
+        } else if self.has_billing && !quota.is_concurrency() {
             // The ledger computes overage from the totals, and ignores how the holder has divided the cost.
             account.bill(&quota.definition, item.used.saturating_add(item.overage));
         } else {
@@ -114,7 +119,7 @@ impl Accounts {
     }
 
     /// Increases the holder's lease by what its waiting requests need and by a prefetch, as far as both are
-    /// free.
+    /// free. With an overdraft, one request gets its whole amount if anything is free.
     fn lease_budget(
         &self,
         quota: &AccountQuota,
@@ -126,10 +131,10 @@ impl Accounts {
         let free = clamp_to_u64(balance.free);
         // A lease that admits not even the smallest waiting request would only be withheld from other
         // holders.
-        if free < item.needed_min {
+        if free < quota.definition.required_for(item.needed_min) {
             return Demand::Unmet;
         }
-        let for_requests = item.needed.min(free);
+        let for_requests = item.needed.min(free.max(item.needed_min));
 
         let waiting_since = item.queued_since();
         let prefetch = if balance.is_constrained || waiting_since.is_some() {
@@ -137,7 +142,7 @@ impl Accounts {
         } else {
             // Half of an equal share leaves enough for the other holders to prefetch too.
             let holders = self.holders.live().count().max(1) as u64;
-            item.prefetch.min((free - for_requests) / (2 * holders))
+            item.prefetch.min(free.saturating_sub(for_requests) / (2 * holders))
         };
 
         let amount = item.retained.saturating_add(for_requests + prefetch);

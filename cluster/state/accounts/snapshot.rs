@@ -11,6 +11,7 @@ use super::gaps::Gap;
 use super::holders::Holders;
 use super::ids::{AccountId, Minute};
 use super::local_usage::BookedJournals;
+use super::losses::SettledLosses;
 use super::overrides::{TenantBilling, TenantOverride};
 use super::quotas::{AccountQuota, QuotaHistory, Schedule};
 use super::receipts::{AdjustmentId, GrantEntry, Receipt};
@@ -42,6 +43,10 @@ pub enum AccountsPartV1 {
     FixedWindows(Vec<(AccountId, Account, Option<Arc<Billing>>)>),
     FixedWindowCursor(AccountId),
     Journals(BookedJournals),
+    /// The accounts follow the rules of `Feature::Waivers`.
+    Waivers,
+    /// Of preceding accounts.
+    SettledLosses(Vec<(AccountId, SettledLosses)>),
 }
 
 /// Puts each value's `#[serde(skip)]` field beside it, which is how the layouts from protocol 6 store it.
@@ -100,6 +105,8 @@ impl Accounts {
             .chain(fixed_windows)
             .chain(fixed_window_cursor)
             .chain(journals)
+            .chain(self.has_waivers.then_some(AccountsPartV1::Waivers))
+            .chain(in_parts(self.settled_losses(), PART_MAX).map(AccountsPartV1::SettledLosses))
     }
 
     /// `None` until a quota needs accounts.
@@ -213,6 +220,12 @@ impl Accounts {
                 for (id, mut account, billing) in accounts {
                     account.billing = billing;
                     self.fixed_windows.store_mut().set(id, account);
+                }
+            }
+            AccountsPartV1::Waivers => self.has_waivers = true,
+            AccountsPartV1::SettledLosses(accounts) => {
+                for (id, losses) in accounts {
+                    self.restore_settled_losses(id, losses);
                 }
             }
             AccountsPartV1::Journals(journals) => self.journals = journals,

@@ -40,6 +40,10 @@ pub struct UsageRow {
     /// Whether `overage` was booked in shadow mode.
     pub is_dry_run: bool,
     pub lost: u64,
+    /// The part of `lost` that does not count against the limit.
+    pub waived: u64,
+    /// `waived` without the draws of crashed nodes, which even an idle key loses.
+    pub waived_reservations: u64,
     /// Leased to nodes: open reservations, prefetched amounts and concurrency slots.
     pub reserved: u64,
     /// `None` if unlimited. For a calendar quota, it includes `reserved`.
@@ -169,6 +173,10 @@ impl Accounts {
         };
 
         let details = account.details();
+        let waived_of =
+            |lost: u64| lost.saturating_sub(details.settled_losses.counted(lost, quota.definition.on_crash));
+        let lost_draws = balance.draws.set_aside(balance.crashes);
+
         let bounds = quota.bounds(id);
         Some(UsageRow {
             id,
@@ -183,6 +191,8 @@ impl Accounts {
             overage: account.overage(),
             is_dry_run: account.billing().is_dry_run || details.overage > 0,
             lost: balance.lost,
+            waived: waived_of(balance.lost),
+            waived_reservations: waived_of(balance.lost - lost_draws),
             reserved: balance.leased,
             remaining,
             plan: terms.plan,

@@ -131,7 +131,7 @@ impl Context<'_> {
                 continue;
             };
             ticket.funding = Funding::Reserved;
-            ticket.status.reserve(charge.amount);
+            ticket.deduct_from_status();
             // With `deny`, the exchange must end if its slot expires, because another node may then get the
             // slot.
             ticket.is_revocable =

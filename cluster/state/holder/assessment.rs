@@ -156,7 +156,7 @@ impl<'a> Context<'a> {
         }
 
         let remaining = remaining(position, cell);
-        if remaining < i128::from(charge.amount) {
+        if remaining < position.required(charge.amount) {
             let reason = if position.is_slots {
                 RejectionReason::ConcurrencyExceeded
             } else {
@@ -192,7 +192,7 @@ impl<'a> Context<'a> {
     /// Whether `amount` could only be paid from what unreachable nodes hold.
     pub(super) fn is_stranded(&self, position: &Position<'_>, cell: Option<&Cell>, amount: u64) -> bool {
         let stranded = self.accounts.held_by_silent_holders(position, self.age_ns);
-        remaining(position, cell) - i128::from(stranded) < amount.into()
+        remaining(position, cell) - i128::from(stranded) < position.required(amount)
     }
 
     /// How much this node may still take from the account without a lease.
@@ -293,11 +293,14 @@ fn default_wait(position: &Position<'_>, charge: &Charge) -> Duration {
 /// as it sees the constraint.
 fn lacks_only_large_draws(position: &Position<'_>, amount: u64) -> bool {
     let balance = &position.balance;
-    balance.draws.has_large() && balance.remaining - i128::from(balance.leased) >= i128::from(amount)
+    balance.draws.has_large() && balance.remaining - i128::from(balance.leased) >= position.required(amount)
 }
 
 /// What a cell may spend. Idle slots are not used while the nodes hold more than the limit, which happens
 /// after the limit was lowered.
 fn usable(position: &Position<'_>, cell: &Cell) -> u64 {
+    if position.is_overdrawn(cell.available) {
+        return 0;
+    }
     if position.is_slots && position.balance.free < 0 { 0 } else { cell.available }
 }

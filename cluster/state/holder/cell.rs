@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use config::quota::{OnCrash, Quota};
+use config::quota::Quota;
 use world::BootNs;
 
 use super::request::Owner;
 use super::waiters::WaiterId;
-use crate::accounts::{AccountId, Label, Minute, ModelUsage, ReportItem, UNLIMITED};
+use crate::accounts::{AccountId, Label, Minute, ModelUsage, ReportItem, SettledLosses, UNLIMITED};
 use crate::times::ns;
 
 /// A key prefetches as much as it has reserved in a window of this length, if the window had at least
@@ -36,6 +36,8 @@ pub(super) struct Unbooked {
     pub used: u64,
     pub overage: u64,
     pub lost: u64,
+    /// A part of `lost`.
+    pub settled_losses: SettledLosses,
     pub models: ModelUsage,
     /// Taken without a lease.
     pub drawn: u64,
@@ -45,7 +47,10 @@ impl Unbooked {
     /// An item that reports these amounts, and returns the whole lease.
     pub fn to_item(&self, account: AccountId) -> ReportItem {
         let Self { used, overage, lost, .. } = *self;
-        ReportItem { used, overage, lost, models: self.models.clone(), ..ReportItem::empty(account) }
+        let mut item =
+            ReportItem { used, overage, lost, models: self.models.clone(), ..ReportItem::empty(account) };
+        self.settled_losses.report_in(&mut item);
+        item
     }
 
     pub fn is_empty(&self) -> bool {
@@ -109,6 +114,7 @@ impl Demand {
 }
 
 #[derive(Debug, Default)]
+#[cfg_attr(test, derive(Clone))]
 pub(super) struct Cell {
     /// Kept while the account may have to be opened.
     pub label: Option<Label>,
@@ -160,7 +166,7 @@ impl Cell {
 
     /// What counts against the limit, and is not in the replica yet.
     pub fn consumed(&self, quota: &Quota) -> u64 {
-        let lost = |usage: &Unbooked| if quota.on_crash == OnCrash::Forgive { 0 } else { usage.lost };
+        let lost = |usage: &Unbooked| usage.settled_losses.counted(usage.lost, quota.on_crash);
         self.unbooked().fold(0, |sum, usage| sum.saturating_add(usage.used).saturating_add(lost(usage)))
     }
 

@@ -16,6 +16,7 @@ use crate::ids::Key;
 /// Cells in the order in which they became due. An entry is stale if its cell has another urgency, or is in a
 /// pending report.
 #[derive(Debug, Default)]
+#[cfg_attr(test, derive(Clone))]
 pub(super) struct ReportQueue {
     immediate: VecDeque<AccountId>,
     routine: VecDeque<AccountId>,
@@ -60,6 +61,7 @@ impl ReportQueue {
 }
 
 #[derive(Debug)]
+#[cfg_attr(test, derive(Clone))]
 pub(super) struct Cells {
     by_id: BTreeMap<AccountId, Box<Cell>>,
     queue: ReportQueue,

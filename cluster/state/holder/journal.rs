@@ -72,6 +72,7 @@ impl LocalUsage {
 }
 
 #[derive(Debug)]
+#[cfg_attr(test, derive(Clone))]
 struct Entry {
     usage: LocalUsage,
     /// The key of its record on disk.
@@ -85,6 +86,7 @@ struct Entry {
 }
 
 #[derive(Debug, Default)]
+#[cfg_attr(test, derive(Clone))]
 pub(super) struct Journal {
     head: Head,
     entries: BTreeMap<AccountId, Entry>,
@@ -194,11 +196,11 @@ impl Journal {
     pub fn settle(&mut self, id: AccountId, reserved: u64, cost: Settlement<'_>) {
         let Some(Entry { usage, open, .. }) = self.entries.get_mut(&id) else { return };
         *open = open.saturating_sub(1);
-        usage.spent =
-            usage.spent.saturating_sub(reserved).saturating_add(cost.used).saturating_add(cost.lost);
+        usage.spent = usage.spent.saturating_sub(reserved).saturating_add(cost.spent());
 
         usage.unreported.used = usage.unreported.used.saturating_add(cost.used);
         usage.unreported.lost = usage.unreported.lost.saturating_add(cost.lost);
+        usage.unreported.add_waived(cost.waived);
         if let Some(model) = cost.model {
             usage.unreported.models.add(model, cost.used);
         }

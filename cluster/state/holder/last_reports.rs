@@ -12,7 +12,7 @@ use world::BootNs;
 use super::Holder;
 use super::cell::Cell;
 use super::reporting::REPORT_NAME_BYTES;
-use crate::accounts::{AccountCommand, AccountId, HolderRecord, Report, ReportItem};
+use crate::accounts::{AccountCommand, AccountId, Accounts, HolderRecord, Report, ReportItem};
 
 /// The least time between two checkpoints.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
@@ -69,16 +69,22 @@ fn empty_report(holder: &HolderRecord, seq: u64) -> Report {
     }
 }
 
-/// An item that reports a cell's usage and returns its whole lease. Open reservations count as lost.
-fn last_item(id: AccountId, cell: &Cell) -> ReportItem {
+/// An item that reports a cell's usage and returns its whole lease. Open reservations are lost as in a crash.
+fn last_item(accounts: &Accounts, id: AccountId, cell: &Cell) -> ReportItem {
     let open = if cell.is_slots { 0 } else { cell.reserved };
-    ReportItem {
+    let mut item = ReportItem {
         label: cell.label.clone(),
         lost: cell.unreported.lost.saturating_add(open),
         // While no request waits, this field carries `ReportItem::rejected`.
         needed_min: cell.rejected,
         ..cell.unreported.to_item(id)
+    };
+
+    // The ledger does not apply `on_crash` to an item that states what is waived.
+    if item.waived().is_some() && accounts.forgives_crashes(id) {
+        item.add_waived(open);
     }
+    item
 }
 
 impl Holder {
@@ -111,7 +117,7 @@ impl Holder {
                 && name_bytes < REPORT_NAME_BYTES
                 && let Some((id, cell)) = cells.next()
             {
-                let item = last_item(id, cell);
+                let item = last_item(&self.accounts, id, cell);
                 name_bytes += item.name_bytes();
                 report.items.push(item);
             }

@@ -100,7 +100,7 @@ impl<'a> Context<'a> {
         let Some(terms) = self.local_terms else { return false };
         self.has_no_quorum
             && position.quota.on_quorum_loss == OnQuorumLoss::LocalShare
-            && share_of(position, terms.outage.nodes) < amount
+            && i128::from(share_of(position, terms.outage.nodes)) < position.required(amount)
     }
 
     /// Takes the charge at `index` from the local share.
@@ -116,7 +116,7 @@ impl<'a> Context<'a> {
         let id = position.id;
         ticket.account = id;
         ticket.funding = Funding::Local { is_overage: fit.is_overage, needs_write: fit.needs_write };
-        ticket.status.reserve(ticket.amount);
+        ticket.deduct_from_status();
 
         if position.is_slots {
             *cells.local_slots.entry(id).or_default() += 1;
@@ -164,7 +164,7 @@ fn check_amount(
     let usage = journal.get(id);
     let unreported = usage.map_or(0, |usage| usage.unreported.used);
     let left = remaining(position, cells.get(id)) - i128::from(unreported);
-    let is_exhausted = position.balance.limit != UNLIMITED && left < charge.amount.into();
+    let is_exhausted = position.balance.limit != UNLIMITED && left < position.required(charge.amount);
     if share == UNLIMITED || charge.is_shadow {
         return Check::Local(LocalFit { share, needs_write: false, is_overage: is_exhausted });
     }
@@ -177,7 +177,7 @@ fn check_amount(
         Some(usage) => usage.share.min(share).saturating_sub(usage.spent),
         None => share,
     };
-    if available < charge.amount {
+    if i128::from(available) < position.required(charge.amount) {
         // The other nodes' shares may be unused, so the client need not have reached its limit.
         return Check::Rejected(RejectionReason::ShareSpent);
     }

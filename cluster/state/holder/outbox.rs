@@ -16,6 +16,7 @@ const RESEND_AFTER_FAILURE: Duration = Duration::from_millis(50);
 const RESEND_AFTER_COMMIT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
+#[cfg_attr(test, derive(Clone))]
 struct PendingCommand {
     command: AccountCommand,
     first_sent_at: BootNs,
@@ -27,6 +28,7 @@ struct PendingCommand {
 
 /// Either one registration, or reports with consecutive sequence numbers.
 #[derive(Debug, Default)]
+#[cfg_attr(test, derive(Clone))]
 pub(super) struct Outbox(VecDeque<PendingCommand>);
 
 impl Outbox {

@@ -61,7 +61,7 @@ impl Context<'_> {
         }
 
         let stranded = self.accounts.held_by_silent_holders(position, self.age_ns);
-        if remaining - i128::from(stranded) < charge.amount.into() {
+        if remaining - i128::from(stranded) < position.required(charge.amount) {
             return None;
         }
 
@@ -94,8 +94,9 @@ impl Context<'_> {
         // Earlier requests that already wait for a lease have the first claim on what is free.
         let earlier = cell.into_iter().flat_map(|cell| cell.blocked.range(..arrival.id));
         let claimed: i128 = earlier.take(WAITERS_EXAMINED_MAX).map(|(_, amount)| i128::from(*amount)).sum();
-        let free = position.balance.free.max(0) + i128::from(cell.map_or(0, |cell| cell.available));
-        free - claimed < amount.into()
+        let available = cell.map_or(0, |cell| cell.available);
+        let free = position.balance.free.max(0) + i128::from(available);
+        position.is_overdrawn(available) || free - claimed < position.required(amount)
     }
 
     /// What to report about a cell's queue: the second in which its oldest request arrived.

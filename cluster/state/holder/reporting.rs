@@ -43,6 +43,7 @@ pub struct Poll {
 }
 
 #[derive(Debug, Default)]
+#[cfg_attr(test, derive(Clone))]
 pub(super) struct Reporter {
     pub outbox: Outbox,
     /// The last poll left an urgent report for later, so further urgent cells need no poll of their own.

@@ -101,11 +101,13 @@ impl Status {
 
 /// The reservation of one charge. It must be passed to [`Holder::settle`](super::Holder::settle).
 #[derive(Debug, PartialEq, Eq)]
+#[cfg_attr(test, derive(Clone))]
 #[must_use]
 pub struct Ticket {
     pub(super) account: AccountId,
     pub(super) amount: u64,
     pub(super) status: Status,
+    pub(super) overdraft: u64,
     pub(super) funding: Funding,
     pub(super) is_slot: bool,
     /// The exchange must end when its slot expires.
@@ -133,6 +135,7 @@ impl Ticket {
             account: AccountId { key: charge.key, period: PeriodId::ENDLESS },
             amount: charge.amount,
             status: Status::UNKNOWN,
+            overdraft: 0,
             funding: Funding::Uncounted,
             is_slot: false,
             is_revocable: false,
@@ -143,6 +146,16 @@ impl Ticket {
 
     pub fn amount(&self) -> u64 {
         self.amount
+    }
+
+    pub(super) fn deduct_from_status(&mut self) {
+        self.overdraft = self.amount.saturating_sub(self.status.remaining);
+        self.status.reserve(self.amount);
+    }
+
+    /// The part of the amount that exceeded what the account had left, as this node saw it.
+    pub fn overdraft(&self) -> u64 {
+        self.overdraft
     }
 
     pub fn status(&self) -> Status {
@@ -191,9 +204,18 @@ pub type Decision = Result<Tickets, HolderRejection>;
 pub struct Settlement<'a> {
     /// Billed. It may exceed the reservation.
     pub used: u64,
-    /// Counts against the limit, but is not billed.
+    /// May have been spent, but is not billed.
     pub lost: u64,
+    /// The part of `lost` that does not count against the limit.
+    pub waived: u64,
     pub model: Option<&'a str>,
+}
+
+impl Settlement<'_> {
+    /// What counts against the limit.
+    pub(super) fn spent(self) -> u64 {
+        self.used.saturating_add(self.lost.saturating_sub(self.waived))
+    }
 }
 
 /// Why a request was not admitted. If several reasons apply, the first of these is reported.
@@ -241,6 +263,8 @@ pub struct QuotaCounters {
     /// The billed amount.
     pub used: u64,
     pub lost: u64,
+    /// A part of `lost`.
+    pub waived: u64,
     pub slots_in_use: u64,
 }
 

@@ -69,7 +69,7 @@ impl<'a> Context<'a> {
         {
             return self.accounts.has_slot_for(position.id, balance.limit, holder, self.age_ns);
         }
-        balance.free + i128::from(available) >= i128::from(amount)
+        balance.free + i128::from(available) >= position.required(amount)
     }
 
     /// How much the cell should have available for future requests.
@@ -85,6 +85,10 @@ impl<'a> Context<'a> {
     pub fn available_max(&self, position: Option<&Position<'_>>, cell: &Cell) -> u64 {
         let Some(position) = position else { return 0 };
         let balance = &position.balance;
+
+        if position.is_overdrawn(cell.available) {
+            return 0;
+        }
 
         // A part of a request's amount helps no request here, but may complete one elsewhere.
         let is_too_little = cell.smallest_blocked().is_some_and(|amount| cell.available < amount);
@@ -179,6 +183,7 @@ impl<'a> Context<'a> {
 
 /// The progress of the scan.
 #[derive(Debug, Default)]
+#[cfg_attr(test, derive(Clone))]
 pub(super) struct Scan {
     /// The last reviewed cell, while a scan is in progress.
     after: Option<AccountId>,

@@ -12,7 +12,10 @@ impl Holder {
     /// - `settlement`: `None` if the request was not admitted after all.
     pub fn settle(&mut self, ticket: Ticket, settlement: Option<Settlement<'_>>) {
         let was_admitted = settlement.is_some();
-        let cost = if ticket.is_slot { Settlement::default() } else { settlement.unwrap_or_default() };
+        let mut cost = if ticket.is_slot { Settlement::default() } else { settlement.unwrap_or_default() };
+        if !self.accounts.has_waivers() {
+            cost.waived = 0;
+        }
         self.count_settlement(&ticket, cost, was_admitted);
 
         if ticket.is_local() {
@@ -50,6 +53,7 @@ impl Holder {
         }
         counters.used = counters.used.saturating_add(cost.used);
         counters.lost = counters.lost.saturating_add(cost.lost);
+        counters.waived = counters.waived.saturating_add(cost.waived);
     }
 
     /// Adds the cost to the cell's unreported usage, releases the reservation, and schedules a report.
@@ -82,6 +86,9 @@ impl Holder {
             }
         } else {
             settle_budget(cell, ticket.amount, cost);
+            if cost.lost > 0 && self.accounts.has_waivers() {
+                cell.unreported.settled_losses.add(cost.lost, cost.waived);
+            }
             cell.constrained_since.is_some()
         };
 
@@ -104,7 +111,7 @@ fn settle_budget(cell: &mut Cell, reserved: u64, cost: Settlement<'_>) {
     cell.unreported.used = cell.unreported.used.saturating_add(cost.used);
     cell.unreported.lost = cell.unreported.lost.saturating_add(cost.lost);
 
-    let spent = cost.used.saturating_add(cost.lost);
+    let spent = cost.spent();
     cell.reserved = cell.reserved.saturating_sub(reserved);
     cell.available = cell.available.saturating_add(reserved).saturating_sub(spent);
 }

@@ -2,6 +2,8 @@
 
 mod billing;
 mod faults;
+mod overdraft;
+mod overdraft_model;
 mod queue;
 mod rig;
 mod scenarios;

@@ -32,6 +32,7 @@ struct WaitingRequest {
 }
 
 #[derive(Debug)]
+#[cfg_attr(test, derive(Clone))]
 struct Waiter {
     request: Arc<WaitingRequest>,
     arrival: Arrival,
@@ -41,6 +42,7 @@ struct Waiter {
 }
 
 #[derive(Debug)]
+#[cfg_attr(test, derive(Clone))]
 pub(super) struct Waiters {
     by_id: BTreeMap<WaiterId, Waiter>,
     last_id: u64,

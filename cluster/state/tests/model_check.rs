@@ -90,7 +90,7 @@ struct Model {
 
 /// More was admitted than a perfect bucket holds.
 #[derive(Debug, PartialEq, Eq)]
-struct OverAdmission;
+pub(crate) struct OverAdmission;
 
 fn amounts(burst: u64) -> EffectiveLimits {
     EffectiveLimits::of(KEY.limit, Limit { tokens: 1, per_ns: 1, burst })
@@ -330,7 +330,7 @@ impl Model {
 }
 
 /// Explores all states, breadth first or depth first, and counts them.
-fn explore<M>(
+pub(crate) fn explore<M>(
     start: M,
     successors: impl Fn(&M) -> Result<Vec<M>, OverAdmission>,
     fingerprint: impl Fn(&M) -> u64,

@@ -2,6 +2,7 @@
 //!
 //! Their meaning is released, so it stays. These checks run only on files, and never when a node reads a stored revision.
 
+mod budgets;
 mod combinations;
 mod literals;
 mod model_routing;
@@ -20,6 +21,7 @@ pub(crate) fn gateway(tree: &Node, configuration: &GatewayConfiguration) -> Vec<
     literals::check(tree, literals::GATEWAY, &mut findings);
     combinations::check_gateway(configuration, &mut findings);
     model_routing::check(configuration, &mut findings);
+    budgets::check(configuration, &mut findings);
     pricing::check(configuration, &mut findings);
     findings.finish()
 }

@@ -24,6 +24,7 @@ section! {
         /// The models that the route serves. Requires `api`.
         models: Vec<ModelName> = texts(name(ModelName::parse), 1_000).at_least(1, "at least one model").or_empty("all `models`"),
         /// `tight` reserves a quarter of the worst case, so a budget can be exceeded by three times the open reservations.
+        /// Prefer `overdraft` on the quota.
         estimate: Estimate = Words(&Estimate::WORDS).or("worst-case").since(7),
         /// What happens to a request with a field or a tool whose effect on the cost the meter does not know.
         unknown_fields: UnknownFields = Words(&UnknownFields::WORDS).or("forward").since(7),

@@ -291,6 +291,11 @@ impl Quota {
         self.overdraft == Overdraft::OneRequest
     }
 
+    /// How much must be left to admit a request that reserves `amount`. Both are scaled as by [`Unit::scale`].
+    pub fn required_for(&self, amount: u64) -> u64 {
+        if self.has_overdraft() { amount.min(1) } else { amount }
+    }
+
     /// Whether it is a calendar quota with usage rows, grants and webhooks.
     pub fn records_usage(&self) -> bool {
         self.period.is_some() && !self.is_fixed_window()

@@ -54,7 +54,7 @@ type Finding = (TrueNs, String);
 type Check = fn(&Books<'_>, &mut Coverage) -> Result<(), Finding>;
 
 /// Causes come before their effects, because only the first violation is reported.
-const CHECKS: [(&str, Check); 24] = [
+const CHECKS: [(&str, Check); 26] = [
     ("calendar", calendar::check),
     ("periods", key_periods::check),
     ("suspended", suspension::check),
@@ -64,6 +64,7 @@ const CHECKS: [(&str, Check); 24] = [
     ("final", finality::check),
     ("voids", voids::check),
     ("grants", bill::check_grants),
+    ("overdraft", budget::check_overdraft),
     ("budget", budget::check_budget),
     ("account-shares", local_shares::check_shares),
     ("hard-limit", local_shares::check_hard_limit),
@@ -74,6 +75,7 @@ const CHECKS: [(&str, Check); 24] = [
     ("overage", terms::check_overage),
     ("bill-history", bill_history::check),
     ("loss", bill::check_loss),
+    ("waivers", bill::check_waivers),
     ("full-use", rejections::check_full_use),
     ("slots", concurrency::check_slots_return),
     ("starvation", starvation::check),

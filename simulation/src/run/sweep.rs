@@ -304,6 +304,8 @@ pub const COVERAGE: &[&str] = &[
     "calendars checked with a wrong clock",
     "minutes that began while all nodes were down",
     "accounts spent to the last unit",
+    "accounts with an overdraft checked",
+    "accounts with a waived loss",
     "accounts of a later period in a time zone",
     "accounts whose limit changed",
     "accounts with a grant or a reset",

@@ -12,7 +12,7 @@ use config::ids::RouteName;
 use config::path::Path;
 use config::period::PeriodKind;
 use config::quorum_loss::QuorumLoss;
-use config::quota::{OnCrash, OnQuorumLoss, Threshold};
+use config::quota::{OnCrash, OnQuorumLoss, Overdraft, Threshold};
 use config::route::Access;
 
 use super::client::{ClientPlan, Spread, every};
@@ -50,6 +50,9 @@ impl Setup {
             }
             if random.one_in(6) {
                 self.edit(fail_open);
+            }
+            if random.one_in(3) {
+                self.edit(allow_overdrafts);
             }
         }
     }
@@ -185,6 +188,12 @@ fn use_api_keys(configuration: &mut GatewayConfiguration) {
     }
 }
 
+fn allow_overdrafts(configuration: &mut GatewayConfiguration) {
+    for quota in configuration.quotas.iter_mut().filter(|quota| quota.period.is_some()) {
+        quota.overdraft = Overdraft::OneRequest;
+    }
+}
+
 fn fail_open(configuration: &mut GatewayConfiguration) {
     let serve_for = Duration::from_secs(3_600);
     configuration.quorum_loss = Some(QuorumLoss { serve_for });
@@ -210,6 +219,7 @@ mod tests {
             "x-weight",
             "api_keys: true",
             "on_crash: forgive",
+            "overdraft: one-request",
             "notify_final",
             "quorum_loss",
         ];

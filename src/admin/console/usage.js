@@ -11,7 +11,7 @@ import { adjustButtons } from "./grants.js";
  * @typedef {import("./format.js").Terms
  *   & Record<"id" | "quota" | "unit" | "period" | "granted" | "used" | "overage" | "lost" | "remaining", string>
  *   & Record<"period_start" | "period_end", string | null> & Record<"shadow" | "final" | "incomplete", boolean>
- *   & {key: import("./format.js").Key, earlier_terms: import("./format.js").ReplacedTerms[], models?: Record<string, string>}} Usage
+ *   & {key: import("./format.js").Key, earlier_terms: import("./format.js").ReplacedTerms[], models?: Record<string, string>, waived?: string}} Usage
  * @typedef {{usage: Usage, points: {at_ms: number, billed: string}[]}} Series
  */
 
@@ -55,6 +55,7 @@ function usageCard(series) {
       ["Limit", usage.period_end ? amount(usage.limit) : nonZero(usage.limit)],
       ["Granted", nonZero(usage.granted)],
       ["Lost", nonZero(usage.lost)],
+      ["Of which waived", nonZero(usage.waived ?? "0")],
       [usage.period_end ? "Remaining" : "Credit left", amount(usage.remaining)],
     ]), adjustButtons(usage)),
     ...usage.earlier_terms.map((terms) => usage.period_end && hint(replacedTerms(terms))),

@@ -105,6 +105,7 @@ pub enum AlertRule {
     CalendarAhead,
     PeriodOpen,
     UsageWebhooks,
+    WaivedCosts,
     ClockSkew,
     DiskSlow,
     DiskSpace,

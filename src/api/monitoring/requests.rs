@@ -237,6 +237,9 @@ pub struct QuotaCharge {
     pub used: String,
     /// The part of the reservation whose real cost is unknown.
     pub lost: String,
+    /// The part of `lost` that does not count against the limit. Absent if 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waived: Option<String>,
     /// The `id` of the usage row that has these amounts. Absent for a rate limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage_id: Option<String>,

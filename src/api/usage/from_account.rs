@@ -51,6 +51,7 @@ impl From<&accounts::UsageRow> for UsageRow {
             used: amount(row.used),
             overage: amount(row.overage),
             lost: amount(row.lost),
+            waived: (row.waived > 0).then(|| amount(row.waived)),
             remaining: bound(row.remaining),
             is_final: row.is_final,
             incomplete: row.has_gap,

@@ -8,7 +8,7 @@ use config::printable;
 
 use crate::command::top::shadow_rejections;
 
-const HEADINGS: [&str; 13] = [
+const HEADINGS: [&str; 14] = [
     "quota",
     "key",
     "period",
@@ -20,16 +20,17 @@ const HEADINGS: [&str; 13] = [
     "used",
     "overage",
     "lost",
+    "waived",
     "remaining",
     "state",
 ];
-const AMOUNTS: Range<usize> = 5..12;
+const AMOUNTS: Range<usize> = 5..13;
 const KEY: usize = 1;
 const PLAN: usize = 3;
 const INCLUDED: usize = 5;
 const LIMIT: usize = 6;
 const USED: usize = 8;
-const STATE: usize = 12;
+const STATE: usize = 13;
 
 type Line = [String; HEADINGS.len()];
 
@@ -98,9 +99,25 @@ fn cells(row: &UsageRow) -> Line {
     let key = row.key.to_string();
     let plan = row.plan.clone().unwrap_or_default();
     let included = row.included.clone().unwrap_or_default();
+    let waived = row.waived.clone().unwrap_or_default();
     let UsageRow { quota, period, unit, limit, granted, used, overage, lost, remaining, .. } = row;
-    [quota, &key, period, &plan, unit, &included, limit, granted, used, overage, lost, remaining, &state(row)]
-        .map(String::clone)
+    [
+        quota,
+        &key,
+        period,
+        &plan,
+        unit,
+        &included,
+        limit,
+        granted,
+        used,
+        overage,
+        lost,
+        &waived,
+        remaining,
+        &state(row),
+    ]
+    .map(String::clone)
 }
 
 fn state(row: &UsageRow) -> String {

@@ -136,6 +136,9 @@ catalog! {
         QUOTA_SETTLED: Counter "quorumgate_quota_settled_total" ["quota", "unit", "part"]
             "Amounts that this node has settled in a calendar quota."
             "`part` is `billed` or `lost`. What a crash loses appears only in `quorumgate_quota_period_amount`.";
+        QUOTA_PERIOD_WAIVED: Gauge "quorumgate_quota_period_waived" ["quota", "unit"]
+            "Lost reservations of the current periods that do not count against their limits, in the whole cluster."
+            "An upstream or a node failed during these requests. The upstream may still charge for them.";
         QUOTA_COST_ERRORS: Counter "quorumgate_quota_cost_errors_total" ["quota", "reason"]
             "Requests whose cost the upstream did not report. Their reservations are lost."
             "`reason` is `missing` or `invalid`.";

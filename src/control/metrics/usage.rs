@@ -13,8 +13,10 @@ use super::registry::Scrape;
 /// The sums over all keys of one quota in their current periods.
 #[derive(Clone, Debug)]
 pub struct PeriodTotals {
-    quota: QuotaName,
-    unit: Unit,
+    pub(crate) quota: QuotaName,
+    pub(crate) unit: Unit,
+    /// Scaled. See [`UsageRow::waived_reservations`].
+    pub(crate) waived: u64,
     /// Scaled, in the order of [`PARTS`].
     amounts: [u128; PARTS.len()],
     keys: u64,
@@ -29,6 +31,7 @@ impl PeriodTotals {
             quota: quota.name.clone(),
             unit: quota.unit,
             amounts: [0; PARTS.len()],
+            waived: 0,
             keys: 0,
             exhausted_keys: 0,
         }
@@ -38,6 +41,7 @@ impl PeriodTotals {
         for (sum, amount) in self.amounts.iter_mut().zip([row.used, row.overage, row.lost, row.granted]) {
             *sum += u128::from(amount);
         }
+        self.waived = self.waived.saturating_add(row.waived_reservations);
         self.keys += 1;
         self.exhausted_keys += u64::from(row.remaining == Some(0));
     }
@@ -70,6 +74,10 @@ pub(super) fn collect(scrape: &mut Scrape, totals: &[PeriodTotals], delays: Bill
         for (part, scaled) in PARTS.into_iter().zip(scaled) {
             amounts.add(&[quota.as_str(), unit.as_str(), part], unscaled(*unit, *scaled));
         }
+    }
+    let waived = scrape.family(&catalog::QUOTA_PERIOD_WAIVED);
+    for total in totals {
+        waived.add(&[total.quota.as_str(), total.unit.as_str()], unscaled(total.unit, total.waived.into()));
     }
     let keys = scrape.family(&catalog::QUOTA_PERIOD_KEYS);
     for total in totals {

@@ -68,6 +68,7 @@ pub struct ClusterSnapshot {
     pub pending_rollback: Option<PendingRollback>,
     pub calendar_jump: Option<CalendarJump>,
     pub billing: Arc<BillingBacklog>,
+    pub waived_costs: Vec<Alert>,
     pub certificates: CertificateReport,
 }
 
@@ -90,6 +91,7 @@ pub fn evaluate(snapshot: &ClusterSnapshot) -> Vec<Alert> {
     alerts.extend(snapshot.calendar_jump.map(calendar::alert));
     alerts.extend(calendar::ahead_alert(nodes));
     alerts.extend(snapshot.billing.alerts());
+    alerts.extend_from_slice(&snapshot.waived_costs);
     alerts.extend(snapshot.certificates.alerts());
     alerts.extend(nodes.iter().flat_map(machine::alerts));
     alerts.sort_by_key(|alert| Reverse(alert.severity));

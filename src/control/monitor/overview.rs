@@ -60,6 +60,7 @@ impl Monitor {
             slos: view.configuration.as_ref().map(|config| slo::statuses(config, &slo_counts)),
             pending_rollback: pending_rollback(&view),
             billing: self.usage_samples.backlog(),
+            waived_costs: self.usage_samples.waived_cost_alerts(),
             certificates: CertificateReport::of(&view, self.node.world.clock.wall()),
             calendar_jump: calendar::recent_jump(&self.node.replica.accounts().borrow()),
         };
@@ -153,6 +154,7 @@ impl Monitor {
             slos: view.configuration.as_ref().map(|config| slo::statuses(config, &slo_counts)),
             pending_rollback: pending_rollback(&view),
             billing: self.usage_samples.backlog(),
+            waived_costs: self.usage_samples.waived_cost_alerts(),
             certificates: CertificateReport::of(&view, self.node.world.clock.wall()),
             calendar_jump: calendar::recent_jump(&self.node.replica.accounts().borrow()),
         }

@@ -79,7 +79,7 @@ pub(super) struct FullestAccounts(Vec<TenantQuotaUsage>);
 impl FullestAccounts {
     pub(super) fn add(&mut self, row: &UsageRow) {
         let Some(remaining) = row.remaining else { return };
-        let spent = u128::from(row.used) + u128::from(row.lost);
+        let spent = u128::from(row.used) + u128::from(row.lost - row.waived);
         let percent = (100 * spent).checked_div(spent + u128::from(remaining)).unwrap_or(0) as u64;
         if percent < RESOLVE_PERCENT {
             return;

@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::monitoring::TenantQuotaUsage;
+use api::monitoring::{Alert, TenantQuotaUsage};
 use api::usage::{UsageHistory, UsagePoint, UsageSeries};
+use config::ids::QuotaName;
 use parking_lot::Mutex;
 use state::accounts::{AccountId, Accounts, UsageRow};
 use state::ids::LimitId;
@@ -19,6 +20,7 @@ use super::Monitor;
 use super::billing_backlog::BillingBacklog;
 use super::fan_out::MonitorQuery;
 use super::quota_usage::FullestAccounts;
+use super::waived_costs::WaivedCosts;
 use crate::metrics::PeriodTotals;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
@@ -38,6 +40,7 @@ pub(super) struct UsageSamples {
     totals: Mutex<Vec<PeriodTotals>>,
     near_limits: Mutex<Vec<TenantQuotaUsage>>,
     backlog: Mutex<Arc<BillingBacklog>>,
+    waived_costs: Mutex<WaivedCosts>,
 }
 
 impl UsageSamples {
@@ -56,6 +59,10 @@ impl UsageSamples {
 
     pub(super) fn backlog(&self) -> Arc<BillingBacklog> {
         self.backlog.lock().clone()
+    }
+
+    pub(super) fn waived_cost_alerts(&self) -> Vec<Alert> {
+        self.waived_costs.lock().alerts()
     }
 
     /// Visits all accounts. `active` are the calendar quotas of the configuration.
@@ -120,9 +127,13 @@ impl Monitor {
             let monitor = Arc::clone(self);
             let now = world.clock.wall();
             let boot = world.clock.boot();
+            let counters = self.node.account_manager.stats().quotas;
             let sample = move || {
                 let samples = &monitor.usage_samples;
                 samples.sample(&accounts, &active, now);
+                let waived_here =
+                    |quota: &QuotaName| counters.get(quota).map_or(0, |counters| counters.waived);
+                samples.waived_costs.lock().sample(&samples.totals(), waived_here, boot);
                 let backlog = samples.backlog().next(&view, &accounts, boot);
                 *samples.backlog.lock() = Arc::new(backlog);
             };

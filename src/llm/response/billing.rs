@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use config::ids::ModelName;
 use config::meter::{Api, Estimate};
 use config::prices::STANDARD_NAMES;
-use quota::cost::Measurement;
+use quota::cost::{Delivered, Measurement};
 
 use super::counts::Counts;
 use super::fields::Count;
@@ -29,6 +29,14 @@ pub enum BodyState {
     Open,
     Complete,
     Broken,
+}
+
+/// How much of a response body has passed, without leading whitespace.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BodyBytes {
+    pub total: u64,
+    /// Those after the last complete event. The meter has not seen their text.
+    pub unparsed: u64,
 }
 
 /// What a request or a response can name to select other prices than the standard ones.
@@ -62,7 +70,14 @@ pub struct Billing {
 
 impl Billing {
     /// Prices the usage reported so far. If it is not final, also bounds what the provider may charge on top.
-    pub fn measure(&self, api: Api, usage: &ReportedUsage, is_stream: bool, body: BodyState) -> Measurement {
+    pub fn measure(
+        &self,
+        api: Api,
+        usage: &ReportedUsage,
+        is_stream: bool,
+        body: BodyState,
+        bytes: BodyBytes,
+    ) -> Measurement {
         // `extra` has further runs of the same model, such as compaction, and `advisor` those of a second
         // one.
         let Parts { extra, advisor, .. } = &usage.parts;
@@ -81,11 +96,17 @@ impl Billing {
         let is_cut = is_stream && body != BodyState::Open && !usage.has_finished();
         let unreported = if is_complete { None } else { self.unreported_max(usage, is_cut, conditions) };
 
+        let delivered =
+            if is_complete { Delivered::Unknown } else { self.delivered(usage, bytes, conditions) };
+        let is_empty = body == BodyState::Complete && bytes.total == 0;
+
         let sum = |count: fn(&Counts) -> u64| count(main) + count(extra) + count(advisor);
         Measurement {
             cost: self.prices.cost(total),
             is_complete,
             lost_max: unreported.map(|subtotal| self.prices.cost(subtotal)),
+            delivered,
+            has_failed: usage.has_failed || is_cut || is_empty,
             input_tokens: sum(Counts::input),
             cached_tokens: sum(Counts::cached),
             output_tokens: sum(Counts::output),
@@ -227,10 +248,29 @@ impl Billing {
         // continue up to its maximum.
         let left = self.output_max.saturating_sub(main.output());
         let output = if has_stopped { left.min(usage.uncounted_bytes) } else { left };
+        Some(input + self.output_price_max(output, conditions))
+    }
+
+    /// What the client has received beyond the reported usage, at one token per byte of output.
+    fn delivered(&self, usage: &ReportedUsage, bytes: BodyBytes, conditions: Conditions<'_>) -> Delivered {
+        if !usage.has_content && (usage.has_failed || bytes.unparsed == 0) {
+            return Delivered::Nothing;
+        }
+
+        let reported_input = usage.parts.main.input();
+        let prompt_tokens = if reported_input > 0 { reported_input } else { self.reserved_input };
+        let conditions = Conditions { prompt_tokens, ..conditions };
+
+        // The results of server tools, such as images, are not counted as text.
+        let may_have_tool_results = self.may_run_repeatedly && usage.are_blocks_plain != Some(true);
+        let output = if may_have_tool_results { bytes.total } else { usage.uncounted_bytes + bytes.unparsed };
+        Delivered::Worth(self.prices.cost(self.output_price_max(output, conditions)))
+    }
+
+    fn output_price_max(&self, tokens: u64, conditions: Conditions<'_>) -> Subtotal {
         let kinds = self.token_kinds.iter().copied().filter(|kind| kind.is_output());
         let rate = self.prices.rate_max(kinds.chain([TokenKind::Output, TokenKind::ImageOutput]), conditions);
-
-        Some(input + Subtotal::of(output, rate))
+        Subtotal::of(tokens, rate)
     }
 
     fn warn_of_exceeded_limits(&self, counts: &Counts) {

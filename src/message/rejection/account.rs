@@ -66,8 +66,9 @@ impl AccountRejection {
             let credit = charge.overflow.and_then(|key| accounts.usage(key));
             violation.credit = credit.as_ref().map(AccountStatus::of_credit);
 
-            let limit = accounts.usage(charge.key).and_then(|row| row.limit);
-            violation.insufficient_limit = limit.filter(|limit| *limit < charge.amount && !may_change);
+            let Some(row) = accounts.usage(charge.key) else { continue };
+            let required = row.quota.required_for(charge.amount);
+            violation.insufficient_limit = row.limit.filter(|limit| *limit < required && !may_change);
             if violation.insufficient_limit.is_some() {
                 violation.status.reset_s = None;
                 self.retry_after = None;

@@ -254,7 +254,11 @@ impl ResponseBody {
 
     fn end(&mut self, how: ResponseEnd) {
         if let Some(mut exchange) = self.exchange.take() {
+            let is_cut = how == ResponseEnd::ClientLeft && exchange.is_past_drain_timeout();
             if let Some(settlement) = &mut exchange.settlement {
+                if is_cut {
+                    settlement.set_cut_by_shutdown();
+                }
                 self.content.report_cost(settlement);
             }
             exchange.ended(how, self.bytes);
@@ -389,6 +393,7 @@ mod tests {
         let next = async |identity: Option<Arc<Identity>>, is_valid: bool, after: Duration| {
             let keyring_changed_at = Arc::<std::sync::atomic::AtomicU64>::default();
             let around = Observers {
+                drain_deadline: Default::default(),
                 listeners: vec![],
                 traces: None,
                 is_credential_valid: Box::new(move |_| is_valid),

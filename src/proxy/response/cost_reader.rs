@@ -10,7 +10,7 @@ use http_body_util::BodyExt;
 use llm::buffer::BodyBuffer;
 use message::body::BodyError;
 use quota::cost::{Measurement, ResponseMeter};
-use router::charging::settlement::Settlement;
+use router::charging::settlement::{Settlement, Transfer};
 use tokio::time::{Instant, timeout_at};
 
 pub(super) struct CostReader<B> {
@@ -25,6 +25,9 @@ pub(super) struct CostReader<B> {
     are_trailers_sent: bool,
     /// What was read ahead, in reverse order. It has passed the meter.
     held: Vec<Held>,
+    transfer: Transfer,
+    /// When data was last returned, if the source has not been polled since.
+    unpolled_since: Option<Instant>,
 }
 
 /// The result of one later poll.
@@ -52,6 +55,8 @@ impl<B: Body> CostReader<B> {
             trailers: None,
             are_trailers_sent: false,
             held: Vec::new(),
+            transfer: Transfer::default(),
+            unpolled_since: None,
         };
         if reader.source.is_end_stream() {
             reader.complete();
@@ -61,7 +66,8 @@ impl<B: Body> CostReader<B> {
 
     /// Settles the costs from what has been read so far.
     pub(super) fn report(&self, settlement: &mut Settlement) {
-        settlement.on_body(self.trailers.as_ref(), self.meter.as_ref().map(|meter| meter.measurement()));
+        let measurement = self.meter.as_ref().map(|meter| meter.measurement());
+        settlement.on_body(self.trailers.as_ref(), measurement, self.transfer);
     }
 
     pub(super) fn source(&self) -> &B {
@@ -134,6 +140,7 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> CostReader<B> {
             }
         };
 
+        self.transfer.has_data |= !data.is_empty();
         if let Some(meter) = &mut self.meter {
             data = meter.on_data(data);
         }
@@ -164,15 +171,22 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Body for CostReader<B> {
             };
         }
 
+        if !this.is_source_complete
+            && let Some(since) = this.unpolled_since.take()
+        {
+            this.transfer.stalled += since.elapsed();
+        }
         while !this.is_source_complete {
             match ready!(Pin::new(&mut this.source).poll_frame(cx)) {
                 Some(Ok(frame)) => {
                     let data = this.on_frame(frame);
                     if !data.is_empty() {
+                        this.unpolled_since = Some(Instant::now());
                         return Poll::Ready(Some(Ok(Frame::data(data))));
                     }
                 }
                 Some(Err(error)) => {
+                    this.transfer.is_broken = true;
                     if let Some(meter) = &mut this.meter {
                         meter.on_break();
                     }

@@ -105,6 +105,11 @@ impl AccountHold {
         self.ticket().amount()
     }
 
+    /// See [`Ticket::overdraft`].
+    pub fn overdraft(&self) -> u64 {
+        self.ticket().overdraft()
+    }
+
     /// The account's state directly after the reservation.
     pub fn status(&self) -> AccountStatus {
         AccountStatus::new(self.ticket().status(), self.unix_s)
@@ -116,11 +121,8 @@ impl AccountHold {
     }
 
     /// Books the cost to the period that admitted the request, and returns the rest of the reservation.
-    ///
-    /// - `used`: is billed, even if it exceeds the reservation.
-    /// - `lost`: counts against the limit, but is not billed.
-    pub fn settle(mut self, used: u64, lost: u64, model: Option<&str>) {
-        self.finish(Some(Settlement { used, lost, model }));
+    pub fn settle(mut self, cost: Settlement<'_>) {
+        self.finish(Some(cost));
     }
 
     /// For a concurrency slot: completes when the slot has expired because this node cannot reach the ledger.
@@ -146,7 +148,7 @@ impl Drop for AccountHold {
     fn drop(&mut self) {
         if self.is_admitted {
             let lost = self.ticket.as_ref().map_or(0, Ticket::amount);
-            self.finish(Some(Settlement { used: 0, lost, model: None }));
+            self.finish(Some(Settlement { lost, ..Settlement::default() }));
         } else {
             self.finish(None);
         }

@@ -100,7 +100,7 @@ impl TestLedger {
         let founder =
             Member { name: NodeName::parse("n1").expect("a valid name"), address: "n1:1".to_owned() };
         ledger.apply(&Command::Bootstrap { cluster_id: 1, secret: SecretKey::new(secret), founder });
-        ledger.apply(&Command::SetProtocol(Feature::Billing.since()));
+        ledger.apply(&Command::SetProtocol(Feature::Waivers.since()));
         let json = serde_json::to_string(configuration).expect("plain data").into();
         ledger.commit(Some(ConfigChange { json, expected: None, request_id: 1, note: None }), Vec::new());
 

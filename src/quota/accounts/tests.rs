@@ -1,6 +1,7 @@
 //! The handle and the actor, with paused time. The protocol itself is tested in `state::holder`.
 
 use futures_util::FutureExt;
+use state::holder::Settlement;
 use state::key::{KeyValues, key};
 use tokio::time::sleep;
 use world::testing::TestWorld;
@@ -9,6 +10,8 @@ use super::testing::TestLedger;
 use super::*;
 
 const SECRET: [u8; 16] = [7; 16];
+
+const ONE_USED: Settlement<'_> = Settlement { used: 1, lost: 0, waived: 0, model: None };
 
 struct Fixture {
     ledger: TestLedger,
@@ -49,7 +52,7 @@ async fn only_a_settled_hold_is_billed_and_exhaustion_lasts_until_the_period_end
     drop(fixture.admit().await);
     let hold = fixture.admit().await;
     assert_eq!((hold.status().limit, hold.status().remaining), (Some(2), 0));
-    hold.settle(1, 0, Some("small"));
+    hold.settle(Settlement { model: Some("small"), ..ONE_USED });
 
     sleep(Duration::from_secs(10)).await;
     let error = fixture.reserve().await.expect_err("the limit is reached");
@@ -98,12 +101,12 @@ async fn a_slot_lasts_while_the_ledger_is_reachable_and_expires_without_it() {
 async fn neither_an_actor_restart_nor_a_drain_loses_anything() {
     let mut fixture = Fixture::new("limit: 10000, period: month").await;
     fixture.ledger.disconnect();
-    fixture.admit().await.settle(1, 0, None);
+    fixture.admit().await.settle(ONE_USED);
     sleep(Duration::from_secs(2)).await;
     fixture.ledger.restart_actor();
     fixture.ledger.reconnect();
     for _ in 0..99 {
-        fixture.admit().await.settle(1, 0, None);
+        fixture.admit().await.settle(ONE_USED);
     }
 
     fixture.manager.drain().await;

@@ -6,6 +6,7 @@
 
 mod billing;
 mod reported_costs;
+mod waiver;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,14 +18,17 @@ use http::HeaderMap;
 use message::grpc;
 use message::request_id::RequestId;
 use quota::accounts::{AccountHold, AccountRule, AccountStatus};
-use quota::cost::{Cost, Measurement, Metered, ResponseMeter};
+use quota::cost::{Cost, Delivered, Measurement, Metered, ResponseMeter};
 use quota::{LateCosts, QuotaRule, ShadowAdmission};
 use smallvec::SmallVec;
 use state::accounts::AccountId;
+use state::holder;
+use tokio::time::Instant;
 use world::BoxFuture;
 
 pub use self::billing::{Bill, Delivery, SettlementOutcome};
 use self::billing::{Evidence, Stage, is_cost_optional};
+pub use self::waiver::Transfer;
 use crate::charging::charges::{ChargePhase, ChargeRule, CostRule, CostSource};
 
 /// How long the slots of a cancelled request stay taken. The upstream must see its connection close, or its stream reset,
@@ -45,6 +49,9 @@ pub struct Settlement {
     has_refunds: bool,
     /// Whether the response is free unless it reports a cost.
     is_cost_optional: bool,
+    /// From when a failure is due to the client's own timeout.
+    client_deadline: Option<Instant>,
+    is_cut_by_shutdown: bool,
 }
 
 /// One quota's reservation.
@@ -102,6 +109,8 @@ pub struct Settled<'s> {
     pub reserved: u64,
     pub used: u64,
     pub lost: u64,
+    /// The part of `lost` that does not count against the limit.
+    pub waived: u64,
     pub outcome: SettlementOutcome,
 }
 
@@ -123,6 +132,8 @@ impl Settlement {
             is_cancelled: false,
             has_refunds: false,
             is_cost_optional: false,
+            client_deadline: None,
+            is_cut_by_shutdown: false,
         })
     }
 
@@ -168,7 +179,7 @@ impl Settlement {
                 return true;
             }
             if let Some(hold) = account.hold.take() {
-                hold.settle(0, 0, None);
+                hold.settle(holder::Settlement::default());
             }
             false
         });
@@ -206,7 +217,15 @@ impl Settlement {
     pub fn on_head(&mut self, delivery: Delivery<'_>, refunded: &[StatusPattern]) {
         self.is_cancelled = !matches!(delivery, Delivery::NotSent | Delivery::Responded { .. });
         self.has_refunds = !refunded.is_empty();
-        self.settle(Stage::Head { delivery, refunded });
+
+        let is_waived = match delivery {
+            Delivery::Failed(status) => {
+                refunded.iter().any(|pattern| pattern.matches(status.as_u16()))
+                    && !self.is_past_client_deadline()
+            }
+            _ => false,
+        };
+        self.settle(Stage::Head { delivery, refunded }, is_waived.then_some(Delivered::Nothing));
 
         // A redirect is free unless it reports a cost. So is a client error other than 499, on a route
         // without a meter. Neither is free with `refund_on: []`.
@@ -229,7 +248,12 @@ impl Settlement {
     }
 
     /// Settles the remaining costs from what the response body has reported.
-    pub fn on_body(&mut self, trailers: Option<&HeaderMap>, measurement: Option<Measurement>) {
+    pub fn on_body(
+        &mut self,
+        trailers: Option<&HeaderMap>,
+        measurement: Option<Measurement>,
+        transfer: Transfer,
+    ) {
         if let (Some(metered), Some(measurement)) = (&mut self.metered, &measurement) {
             metered.measurement = measurement.clone();
         }
@@ -241,13 +265,15 @@ impl Settlement {
         }
 
         let is_cost_optional = self.is_cost_optional;
-        self.settle(Stage::End(Evidence { trailers, measurement: measurement.as_ref(), is_cost_optional }));
+        let measurement = measurement.as_ref();
+        let failure = self.delivered_before_failure(measurement, transfer);
+        self.settle(Stage::End(Evidence { trailers, measurement, is_cost_optional }), failure);
     }
 
     /// Settles whatever is left as missing, and collects the decisions of the shadow quotas. Slots stay taken.
     pub fn finish(&mut self) {
         if self.has_pending_cost() {
-            self.on_body(None, None);
+            self.on_body(None, None, Transfer { has_data: true, ..Transfer::default() });
         }
         for group in &mut self.buckets {
             group.settle(&mut self.shadow_rejections);
@@ -260,19 +286,21 @@ impl Settlement {
     }
 
     /// Computes the bills that are known at `stage`, and books them.
-    fn settle(&mut self, stage: Stage<'_>) {
+    ///
+    /// - `failure`: what the client has received, if the request has failed through no fault of its own.
+    fn settle(&mut self, stage: Stage<'_>, failure: Option<Delivered>) {
         let model = self.metered.as_ref().and_then(|metered| metered.model.as_deref());
         let worst_case = self.metered.as_ref().map(|metered| &metered.worst_case);
 
         for account in &mut self.accounts {
-            account.line.decide(self.request, stage, worst_case);
+            account.line.decide(self.request, stage, worst_case, failure);
             account.settle(model);
         }
 
         for group in &mut self.buckets {
             for line in &mut group.lines {
                 if line.cost.is_late() {
-                    line.decide(self.request, stage, worst_case);
+                    line.decide(self.request, stage, worst_case, failure);
                 }
             }
 
@@ -368,18 +396,20 @@ impl AccountLine {
         if hold.is_overage() {
             // A shadow quota that would have rejected the request has reserved nothing, so nothing is lost.
             bill.lost = 0;
+            bill.waived = 0;
         }
 
         let bill = *bill;
         self.status = self.status_after(bill, &hold);
-        hold.settle(bill.used, bill.lost, model);
+        hold.settle(holder::Settlement { used: bill.used, lost: bill.lost, waived: bill.waived, model });
     }
 
     /// The status with `bill` in place of the reservation.
     fn status_after(&self, bill: Bill, hold: &AccountHold) -> AccountStatus {
         let reserved = self.line.reserved;
         let mut status = self.status;
-        status.remaining = status.remaining.saturating_add(reserved).saturating_sub(bill.spent());
+        let covered = reserved - hold.overdraft();
+        status.remaining = status.remaining.saturating_add(covered).saturating_sub(bill.spent());
 
         // A soft limit also shows what is left of its included amount.
         if bill.used != reserved
@@ -416,8 +446,17 @@ impl AccountLine {
 
 impl Line {
     fn settled<'s>(&self, quota: &'s QuotaName, account: Option<AccountId>) -> Option<Settled<'s>> {
-        let Bill { used, lost, outcome } = self.bill?;
-        Some(Settled { quota, account, unit: self.cost.unit, reserved: self.reserved, used, lost, outcome })
+        let Bill { used, lost, waived, outcome } = self.bill?;
+        Some(Settled {
+            quota,
+            account,
+            unit: self.cost.unit,
+            reserved: self.reserved,
+            used,
+            lost,
+            waived,
+            outcome,
+        })
     }
 
     fn is_slot(&self) -> bool {
@@ -429,7 +468,13 @@ impl Line {
     }
 
     /// Sets the bill if the cost is known at `stage`. The first bill is final.
-    fn decide(&mut self, request: RequestId, stage: Stage<'_>, worst_case: Option<&Cost>) {
+    fn decide(
+        &mut self,
+        request: RequestId,
+        stage: Stage<'_>,
+        worst_case: Option<&Cost>,
+        failure: Option<Delivered>,
+    ) {
         if self.bill.is_some() {
             return;
         }
@@ -447,6 +492,9 @@ impl Line {
                 Some(Bill::unknown(self.reserved, SettlementOutcome::CostInvalid))
             }
         };
+        if let (Some(delivered), Some(bill)) = (failure, &mut self.bill) {
+            bill.waive(delivered, self.cost.unit);
+        }
     }
 }
 

@@ -16,15 +16,18 @@ pub(super) struct Billed<'s> {
     usage_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     lost: Option<Decimal>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waived: Option<Decimal>,
 }
 
 impl<'s> From<Settled<'s>> for Billed<'s> {
-    fn from(Settled { quota, account, unit, used, lost, .. }: Settled<'s>) -> Self {
+    fn from(Settled { quota, account, unit, used, lost, waived, .. }: Settled<'s>) -> Self {
         Self {
             quota,
             amount: unit.unscale(used),
             usage_id: account.map(AccountId::row_id),
             lost: (lost > 0).then(|| unit.unscale(lost)),
+            waived: (waived > 0).then(|| unit.unscale(waived)),
         }
     }
 }

@@ -17,6 +17,7 @@ const RESEND_AFTER: Duration = Duration::from_millis(500);
 const PASS_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Default)]
+#[cfg_attr(test, derive(Clone))]
 pub(super) struct Booking {
     /// The number of the write that saves the pending report.
     write: u64,

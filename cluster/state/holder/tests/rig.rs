@@ -92,6 +92,8 @@ pub struct Truth {
     /// Settled costs up to their reservations, and the reservations of all other admitted requests.
     pub exposure: u64,
     pub cost: u64,
+    /// With an overdraft: one less than the largest reservation.
+    overdraft_max: u64,
 }
 
 pub struct Rig {
@@ -107,6 +109,8 @@ pub struct Rig {
     /// The chance that a message is duplicated, and that a copy is seconds late.
     pub late_percent: u64,
     pub bounds: Bounds,
+    /// If set, requests lose what they do not use, and this share of the loss is waived.
+    pub waived_percent: Option<u64>,
     pub truth: BTreeMap<AccountId, Truth>,
     pub denials: BTreeMap<RejectionReason, u64>,
     /// Requests that were not decided at once.
@@ -143,6 +147,7 @@ impl Rig {
             loss_percent: 0,
             late_percent: 0,
             bounds: Bounds { keys_max: 100_000, waiters_max: 10_000 },
+            waived_percent: None,
             truth: BTreeMap::new(),
             denials: BTreeMap::new(),
             waited: 0,
@@ -360,8 +365,11 @@ impl Rig {
             let granted = self.ledger.accounts().usage_of(id).map_or(0, |row| row.granted);
             let truth = self.truth.entry(id).or_default();
             truth.exposure += ticket.amount();
+            if self.ledger.quota(name).has_overdraft() {
+                truth.overdraft_max = truth.overdraft_max.max(ticket.amount().saturating_sub(1));
+            }
             assert!(
-                truth.exposure <= limit + granted,
+                truth.exposure <= limit + granted + truth.overdraft_max,
                 "{name} admitted too much at {} ms: {truth:?}",
                 self.now_ms
             );
@@ -390,7 +398,9 @@ impl Rig {
                 truth.exposure -= ticket.amount().saturating_sub(used);
                 truth.cost += used;
             }
-            process.holder.settle(ticket, Some(Settlement { used, lost: 0, model: Some("m") }));
+            let lost = if self.waived_percent.is_some() { ticket.amount().saturating_sub(used) } else { 0 };
+            let waived = lost * self.waived_percent.unwrap_or(0) / 100;
+            process.holder.settle(ticket, Some(Settlement { used, lost, waived, model: Some("m") }));
         }
     }
 

@@ -199,7 +199,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The cost of requests in quota {{ $labels.quota }} is {{ $labels.reason }}"
-          description: Their reservations count against the limit, but are not billed. Check the cost header or the usage in the upstream's responses.
+          description: Their reservations are lost, and are not billed. Check the cost header or the usage in the upstream's responses.
+
+      - alert: QuorumgateCostsWaived
+        expr: max by (cluster, quota, unit) (quorumgate_quota_period_waived - min_over_time(quorumgate_quota_period_waived[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Quota {{ $labels.quota }} has waived {{ $value | humanize }} {{ $labels.unit }} after upstream or node failures"
+          description: This does not count against any limit, but the upstream may charge up to that amount. `quorumgate usage` shows the keys.
 
       - alert: QuorumgateEndpointSick
         expr: min by (cluster, upstream, endpoint) (quorumgate_endpoint_up) == 0

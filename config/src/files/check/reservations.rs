@@ -11,7 +11,7 @@ use crate::amount::{Amount, Decimal, Unit};
 use crate::configuration::PartialConfiguration;
 use crate::findings::{Findings, ValuePath};
 use crate::meter::{Api, Meter, Model};
-use crate::quota::{Limit, LimitValue};
+use crate::quota::{Limit, LimitValue, Overdraft};
 use crate::section::Partial;
 
 pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, findings: &mut Findings<'_>) {
@@ -26,6 +26,9 @@ pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, fin
             let Some(quota) = names.quotas.get(name).filter(|quota| credit_of(quota).is_none()) else {
                 continue;
             };
+            if quota.overdraft == Some(Overdraft::OneRequest) {
+                continue;
+            }
             let Some(own) = quota.limit else { continue };
             // A limit of 0 is deliberate.
             let Some(limit) = highest.get(name).and_then(|it| it.finite()).filter(|it| *it > Decimal::ZERO)

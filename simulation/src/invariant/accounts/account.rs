@@ -182,6 +182,20 @@ impl<'b> Account<'b> {
         reported.map(|entry| entry.booking.used.min).sum()
     }
 
+    /// The most by which one request in each period may exceed the limit.
+    pub fn overdraft_max(&self) -> u128 {
+        if !self.key.quota.has_overdraft() {
+            return 0;
+        }
+        let largest = self.possible().map(|entry| entry.booking.reserved).max().unwrap_or(0);
+        largest.saturating_sub(1) * self.periods.clone().count() as u128
+    }
+
+    /// The most that its requests may cost, apart from overruns and local shares.
+    pub fn spendable_max(&self) -> u128 {
+        self.capacity_max() + self.forgiven_max() + self.overdraft_max()
+    }
+
     /// The most that `on_crash: forgive` lets it spend again.
     pub fn forgiven_max(&self) -> u128 {
         match self.key.quota.on_crash {

@@ -4,7 +4,10 @@
 //!   what a crashed process had not reported may be missing, and what local shares admitted beyond the limit.
 //! * `loss`: no more is lost than the reservations of failed requests, and for each crash a draw, L/256 and
 //!   the node's unreported reservations. No reservation without a cost is returned.
+//! * `waivers`: nothing is waived of a delivered response, or of one that its client has cut.
 //! * `grants`: each grant and each reset is applied once, although it is sent again. A void takes back what it reports.
+
+use config::quota::OnCrash;
 
 use super::account::Account;
 use super::books::{Books, Entry};
@@ -19,6 +22,7 @@ pub(super) struct Reading {
     pub at: TrueNs,
     pub billed: u128,
     pub lost: u128,
+    waived: u128,
     granted: u128,
     /// It includes the requests that finished before this time.
     complete_until: TrueNs,
@@ -44,6 +48,7 @@ impl Reading {
             reading.at = reading.at.max(*at);
             reading.billed += key.parse(&row.used) + key.parse(&row.overage);
             reading.lost += key.parse(&row.lost);
+            reading.waived += row.waived.as_ref().map_or(0, |waived| key.parse(waived));
             reading.granted += key.parse(&row.granted);
             if !row.is_final {
                 reading.complete_until = audited_until?;
@@ -132,6 +137,18 @@ pub(super) fn check_loss(books: &Books<'_>, coverage: &mut Coverage) -> Result<(
         let kind = if script.usage.is_some() { "metered" } else { "scripted" };
         coverage
             .count(&format!("{kind} responses: {}", script.failure.map_or("complete", |it| it.word())), true);
+    }
+    Ok(())
+}
+
+pub(super) fn check_waivers(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    for (account, reading) in readings(books) {
+        if account.key.quota.on_crash == OnCrash::Forgive {
+            continue;
+        }
+        let waived_max = account.possible().map(|entry| entry.booking.waived_max).sum();
+        reading.compare(&account, "waived", reading.waived, Bounds::up_to(waived_max))?;
+        coverage.count("accounts with a waived loss", account.is_single() && reading.waived > 0);
     }
     Ok(())
 }

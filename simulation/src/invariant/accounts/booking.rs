@@ -7,6 +7,8 @@
 //! the client disconnects, `on_disconnect: finish`  the cost        0
 //! no cost, or the response broke off             up to the cost    up to the rest of the reservation
 //! ```
+//!
+//! A late cost may be waived unless the response was delivered, or the client has cut it.
 
 use config::cost::{Cost, OnDisconnect};
 use config::quota::{Quota, QuotaKind};
@@ -24,6 +26,8 @@ pub struct Booking {
     pub reserved: u128,
     pub used: Bounds,
     pub lost_max: u128,
+    /// The part of `lost_max` that may be waived.
+    pub waived_max: u128,
     /// The most by which `used` exceeds the reservation.
     pub overrun_max: u128,
     /// `used` and `lost` together.
@@ -51,14 +55,22 @@ impl Booking {
         let used = Bounds::up_to(true_cost.filter(|_| is_sent || is_fixed).map_or(0, |cost| cost.max));
         let spent = Bounds::up_to(used.max.max(reservation.max));
         let overrun_max = used.max.saturating_sub(reservation.min);
-        let unknown = Self { used, lost_max: reservation.max, overrun_max, spent, ..nothing };
+        let waived_max = if is_fixed || refunds.is_empty() { 0 } else { spent.max };
+        let unknown = Self {
+            used,
+            lost_max: reservation.max.max(waived_max),
+            waived_max,
+            overrun_max,
+            spent,
+            ..nothing
+        };
         let counted = true_cost.map_or(reservation.min, |cost| cost.min.min(reservation.min));
         // The gateway has seen all that the upstream sent.
         let delivered = match true_cost {
             Some(cost) => Self { used: cost, spent: cost, overrun_max, counted, ..nothing },
             // A response without a body need not report a cost.
             None if matches!(trace.request.route.method.as_str(), "HEAD" | "OPTIONS") => unknown,
-            None => Self { spent: reservation, counted, ..unknown },
+            None => Self { spent: reservation, counted, waived_max: 0, ..unknown },
         };
         match &trace.end {
             RequestEnd::Responded { status: 400..=499, echo: None, .. } if !is_sent => nothing,
@@ -83,15 +95,19 @@ impl Booking {
                 let reads_on = !is_fixed && route.on_disconnect == OnDisconnect::Finish;
                 let is_truncated =
                     trace.script.as_ref().is_some_and(|it| it.failure == Some(Failure::Truncated));
+                let has_client_left =
+                    trace.script.as_ref().is_some_and(|it| it.failure == Some(Failure::Disconnect));
                 if is_healthy && reads_on && exchange.is_complete {
                     delivered
                 } else if trace.has_fallbacks() {
                     // The node may have moved on to a fallback that it could not reach.
                     unknown
                 } else if is_healthy && is_truncated && *cost == Cost::Metered {
-                    Self { spent: Bounds { min: counted, ..spent }, counted, ..unknown }
+                    Self { spent: Bounds { min: counted, ..spent }, ..unknown }
+                } else if waived_max == 0 || (is_healthy && has_client_left && !reads_on) {
+                    Self { counted, waived_max: 0, ..unknown }
                 } else {
-                    Self { counted, ..unknown }
+                    unknown
                 }
             }
         }
@@ -105,6 +121,7 @@ impl Booking {
             reserved: self.reserved.max(other.reserved),
             used: either(self.used, other.used),
             lost_max: self.lost_max.max(other.lost_max),
+            waived_max: self.waived_max.max(other.waived_max),
             overrun_max: self.overrun_max.max(other.overrun_max),
             spent: either(self.spent, other.spent),
             counted: self.counted.min(other.counted),

@@ -240,8 +240,9 @@ impl<'h> Key<'h> {
         let quota = gateway.iter().find_map(|revision| revision.quota(&bucket.quota))?;
         let tenant = bucket.tenant().unwrap_or_default();
         let all = || gateway.iter().flat_map(|revision| &revision.document.quotas);
-        let identity =
-            |it: &'h Quota| (it.kind(), it.unit, it.mode, it.on_crash, &it.key, it.time_zone.name());
+        let identity = |it: &'h Quota| {
+            (it.kind(), it.unit, it.mode, it.on_crash, it.overdraft, &it.key, it.time_zone.name())
+        };
         // Credit can only be checked together with the quotas that overflow into it.
         let mut charged = all().filter(|it| it.overflow.as_ref() == Some(&quota.name)).chain([quota]);
         let is_stable =

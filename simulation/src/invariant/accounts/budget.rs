@@ -1,6 +1,7 @@
 //! No account spends more than L, the highest limit of its period plus the grants that were not voided.
 //!
 //! * `budget`: the sum of min(cost, reservation) over all requests that no local share paid is at most L.
+//! * `overdraft`: with `overdraft: one-request`, that sum is below L without its costliest request.
 //! * `overruns`: overruns count against L too, from when they are booked. Only what nodes hold by then can
 //!   still be spent.
 
@@ -10,7 +11,7 @@ use super::{Coverage, Finding};
 
 pub(super) fn check_budget(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     for account in books.accounts().filter(|account| account.key.is_enforced()) {
-        let bound = account.capacity_max() + account.forgiven_max();
+        let bound = account.spendable_max();
         let mut total = 0;
         for entry in account.certain().filter(|entry| !entry.may_be_local) {
             total += entry.booking.counted;
@@ -38,6 +39,35 @@ pub(super) fn check_budget(books: &Books<'_>, coverage: &mut Coverage) -> Result
     Ok(())
 }
 
+pub(super) fn check_overdraft(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    for account in books.accounts().filter(|account| account.is_single() && account.key.is_enforced()) {
+        if !account.key.quota.has_overdraft() {
+            continue;
+        }
+
+        let limit = account.capacity_max() + account.forgiven_max();
+        let mut total = 0;
+        let mut costliest = 0;
+        for entry in account.certain().filter(|entry| !entry.may_be_local) {
+            total += entry.booking.counted;
+            costliest = entry.booking.counted.max(costliest);
+            if total > limit && total - costliest >= limit {
+                let [total, limit, costliest] =
+                    [total, limit, costliest].map(|amount| account.key.show(amount));
+                return Err((
+                    entry.trace.sent,
+                    format!(
+                        "{account} has spent {total} of {limit}, but no request cost more than {costliest}"
+                    ),
+                ));
+            }
+        }
+        coverage.count("accounts with an overdraft checked", total > 0);
+        coverage.count("accounts overdrawn by one request", total > limit);
+    }
+    Ok(())
+}
+
 pub(super) fn check_overruns(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     let disruptions = &books.history.disruptions;
     for account in books.accounts().filter(|account| account.is_single() && account.key.is_enforced()) {
@@ -48,7 +78,7 @@ pub(super) fn check_overruns(books: &Books<'_>, coverage: &mut Coverage) -> Resu
             |entry: &&Entry<'_>| entry.is_reported && entry.booking.used.min > entry.booking.reserved;
         let mut overruns: Vec<&Entry<'_>> = account.certain().filter(is_overrun).collect();
         overruns.sort_by_key(|entry| entry.finished);
-        let bound = account.capacity_max() + account.forgiven_max();
+        let bound = account.spendable_max();
         let mut total: u128 = account.certain().map(|entry| entry.booking.counted).sum();
         for overrun in overruns {
             coverage.count("overruns booked", true);

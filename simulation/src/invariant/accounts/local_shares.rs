@@ -38,7 +38,7 @@ pub(super) fn check_shares(books: &Books<'_>, coverage: &mut Coverage) -> Result
             let share = left.div_ceil(history.members_min.into()) + u128::from(!account.is_single());
             let spent: u128 = entries.iter().map(|entry| entry.booking.counted).sum();
             let until = entries[entries.len() - 1].trace.sent;
-            if spent > share {
+            if spent > share + account.overdraft_max() {
                 let [spent, share] = [spent, share].map(|amount| account.key.show(amount));
                 return Err((
                     until,
@@ -78,7 +78,7 @@ pub(super) fn check_hard_limit(books: &Books<'_>, coverage: &mut Coverage) -> Re
         let key = account.key;
         let billed = key.parse(&row.used) + key.parse(&row.overage);
         let overruns: u128 = account.possible().map(|entry| entry.booking.overrun_max).sum();
-        let bound = account.capacity_max() + overruns;
+        let bound = account.capacity_max() + account.overdraft_max() + overruns;
         if billed > bound {
             return Err((*at, format!("{account} is billed {} of {}", key.show(billed), key.show(bound))));
         }

@@ -83,7 +83,7 @@ fn check_pool(books: &Books<'_>, pool: &[&Key<'_>], coverage: &mut Coverage) -> 
     let mut capacity = 0;
     let mut readings = Vec::new();
     for account in pool.iter().flat_map(|key| key.accounts()) {
-        let bound = account.capacity_max() + account.forgiven_max();
+        let bound = account.spendable_max();
         capacity += bound;
         let reading = Reading::of(books, &account);
         let overruns: u128 = account.possible().map(|entry| entry.booking.overrun_max).sum();

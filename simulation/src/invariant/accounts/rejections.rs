@@ -64,7 +64,9 @@ pub fn room(account: &Account<'_>, entry: &Entry<'_>, until: TrueNs, spent: &mut
     // Most rejections follow another one, whose figure is enough to justify them.
     let known = spent.entry((account.key.bucket.clone(), *account.periods.start())).or_default();
     let own = entry.booking.spent.max;
-    let room = |spent: u128| capacity.checked_sub(spent.saturating_sub(own) + entry.booking.reserved);
+    let reserved = entry.booking.reserved;
+    let required = if account.key.quota.has_overdraft() { reserved.min(1) } else { reserved };
+    let room = |spent: u128| capacity.checked_sub(spent.saturating_sub(own) + required);
     if known.0 > until || room(known.1).is_some() {
         *known = (until, account.spent_max(until));
     }
@@ -109,8 +111,7 @@ pub(super) fn check_shadow(books: &Books<'_>, _: &mut Coverage) -> Result<(), Fi
     for (account, (at, row)) in books.billed_accounts().filter(|(account, _)| !account.key.is_enforced()) {
         let key = account.key;
         let overruns = account.possible().map(|it| it.booking.used.max.saturating_sub(it.booking.counted));
-        let is_over_limit =
-            key.parse(&row.used) > account.capacity_max() + account.forgiven_max() + overruns.sum::<u128>();
+        let is_over_limit = key.parse(&row.used) > account.spendable_max() + overruns.sum::<u128>();
         let is_healthy = books.history.disruptions.is_healthy(0, NEVER);
         if is_over_limit && is_healthy {
             return Err((*at, format!("{account} has used {} and an overage of {}", row.used, row.overage)));

@@ -394,6 +394,7 @@ async fn a_403_is_recorded_with_the_tenant_of_its_token() {
     let tenants = Arc::new(Tenants::default());
     let mut gateway = Arc::into_inner(gateway(net.clone(), rule, &telemetry)).expect("the only reference");
     gateway.observers = Arc::new(Observers {
+        drain_deadline: Default::default(),
         listeners: vec![tenants.clone()],
         traces: None,
         is_credential_valid: Box::new(|_| false),

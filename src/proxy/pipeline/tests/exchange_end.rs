@@ -78,6 +78,7 @@ async fn an_exchange_records_its_endpoint_attempts_and_byte_counts() {
     let mut gateway =
         Arc::into_inner(gateway(net.clone(), rule(80), &telemetry)).expect("the only reference");
     gateway.observers = Arc::new(Observers {
+        drain_deadline: Default::default(),
         listeners: vec![notes.clone()],
         traces: None,
         is_credential_valid: Box::new(|_| true),

@@ -127,6 +127,7 @@ impl Fixture {
         gateway.services.quotas =
             QuotaManager::new(world, Arc::new(buckets), seen_views, seen_pushes, &gateway.limits);
         gateway.observers = Arc::new(Observers {
+            drain_deadline: Default::default(),
             listeners: vec![log.clone()],
             traces: None,
             is_credential_valid: Box::new(|_| true),
@@ -155,6 +156,11 @@ impl Fixture {
 
     /// What the ledger has booked as used, lost and overage, in the first account of `/v1`, which has `key: all`.
     async fn booked(&self) -> [u64; 3] {
+        let row = self.booked_row().await;
+        [row.used, row.lost, row.overage]
+    }
+
+    async fn booked_row(&self) -> state::accounts::UsageRow {
         sleep(A_WHILE).await;
         let headers = http::HeaderMap::new();
         let source = KeySource {
@@ -165,8 +171,7 @@ impl Fixture {
             model: None,
         };
         let key = self.rule().charges.accounts[0].key.of(&source);
-        let row = self.ledger.row(key).await;
-        [row.used, row.lost, row.overage]
+        self.ledger.row(key).await
     }
 
     /// The route of `/v1`.

@@ -1,7 +1,8 @@
 //! Decides how much of a reservation is used, lost or refunded. Pure.
 //!
 //! Used and lost amounts both count against the limit, but only used ones are billed. A cost that the upstream may have
-//! incurred without reporting it is lost, so neither the budget nor the bill is ever too high.
+//! incurred without reporting it is lost, so neither the budget nor the bill is ever too high. A loss that the
+//! client has not caused is then waived: see [`super::waiver`].
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -69,23 +70,26 @@ pub enum SettlementOutcome {
 pub struct Bill {
     pub used: u64,
     pub lost: u64,
+    /// The part of `lost` that does not count against the limit.
+    pub waived: u64,
     pub outcome: SettlementOutcome,
 }
 
 impl Bill {
-    pub(super) const REFUND: Self = Self { used: 0, lost: 0, outcome: SettlementOutcome::Refunded };
+    pub(super) const REFUND: Self =
+        Self { used: 0, lost: 0, waived: 0, outcome: SettlementOutcome::Refunded };
 
-    fn charged(used: u64) -> Self {
-        Self { used, lost: 0, outcome: SettlementOutcome::Charged }
+    pub(super) fn charged(used: u64) -> Self {
+        Self { used, lost: 0, waived: 0, outcome: SettlementOutcome::Charged }
     }
 
     pub(super) fn unknown(reserved: u64, outcome: SettlementOutcome) -> Self {
-        Self { used: 0, lost: reserved, outcome }
+        Self { used: 0, lost: reserved, waived: 0, outcome }
     }
 
     /// What counts against the limit.
     pub(super) fn spent(self) -> u64 {
-        self.used.saturating_add(self.lost)
+        self.used.saturating_add(self.lost - self.waived)
     }
 
     /// `None`: the cost is not known at this stage, or is a concurrency slot.
@@ -165,7 +169,7 @@ impl Bill {
             Some(lost_max) => unused.min(lost_max),
             None => unused,
         };
-        Self { used, lost, outcome: SettlementOutcome::CostMissing }
+        Self { used, lost, waived: 0, outcome: SettlementOutcome::CostMissing }
     }
 }
 

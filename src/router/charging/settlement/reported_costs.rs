@@ -2,7 +2,7 @@
 
 use quota::accounts::{AccountHold, AccountRule};
 
-use super::{Bill, Settlement, SettlementOutcome};
+use super::{Bill, Settlement};
 use crate::charging::charges::ChargeRule;
 
 impl Settlement {
@@ -13,7 +13,7 @@ impl Settlement {
         self.shadow_rejections.clear();
         if let Some(account) = self.accounts.last_mut() {
             let used = rule.cost.reservation(None);
-            account.line.bill = Some(Bill { used, lost: 0, outcome: SettlementOutcome::Charged });
+            account.line.bill = Some(Bill::charged(used));
         }
     }
 }

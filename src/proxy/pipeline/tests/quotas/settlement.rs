@@ -174,3 +174,58 @@ async fn a_client_error_or_a_redirect_is_free_unless_it_reports_a_cost() {
     let (head, _) = fixture.client.request(GET).await;
     assert!(head.contains(";r=1000;"), "{head}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_loss_is_waived_only_if_the_upstream_fails_before_it_delivers_anything() {
+    const SILENT: Script = |_, _| UpstreamAction::RespondAfter(WEEK, COSTS_3);
+    const ONLY_HEAD: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
+    let impatient = GET.replacen("\r\n", "\r\ncontent-type: application/grpc\r\ngrpc-timeout: 1S\r\n", 1);
+    let cases: [(&str, &str, Script, u64); 8] = [
+        (POST, "", |_, _| UpstreamAction::HangUp, 8),
+        (POST, "", SILENT, 8),
+        (POST, "", |_, _| UpstreamAction::RespondAndClose(ONLY_HEAD), 8),
+        (POST, "", |_, _| UpstreamAction::RespondAndClose(STREAM_COSTS_3[0]), 0),
+        (POST, "", |_, _| UpstreamAction::Respond(OK), 0),
+        (POST, ", refund_on: [502]", SILENT, 0),
+        (POST, ", refund_on: []", |_, _| UpstreamAction::RespondAndClose(ONLY_HEAD), 0),
+        (&impatient, "", SILENT, 0),
+    ];
+    for (number, (request, keys, script, waived)) in cases.into_iter().enumerate() {
+        let fixture = Fixture::public(MONTHLY, &format!("upstream: blue, {LATE}{keys}"), script).await;
+        let _client = fixture.begin(request).await;
+        let row = fixture.booked_row().await;
+        assert_eq!((row.lost, row.waived, row.remaining), (8, waived, Some(992 + waived)), "case {number}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_closed_connection_is_waived_only_after_the_drain_timeout() {
+    for (drain_timeout, waived) in [(WEEK, 0), (Duration::ZERO, 8)] {
+        let route = format!("upstream: blue, {LATE}, on_disconnect: cancel");
+        let fixture =
+            Fixture::public(MONTHLY, &route, |_, _| UpstreamAction::RespondAfter(WEEK, COSTS_3)).await;
+        let client = fixture.begin(GET).await;
+
+        let deadline = tokio::time::Instant::now() + drain_timeout;
+        fixture.client.gateway.observers.drain_deadline.get_or_init(|| deadline);
+        drop(client);
+
+        let row = fixture.booked_row().await;
+        assert_eq!((row.lost, row.waived), (8, waived));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_overdraft_admits_requests_until_the_limit_is_spent() {
+    let quota = "q: {key: all, limit: 7, period: month, overdraft: one-request}";
+    let script: Script = |_, _| UpstreamAction::Respond(COSTS_3);
+    let mut fixture = Fixture::public(quota, &format!("upstream: blue, {LATE}"), script).await;
+    for remaining in [4, 1, 0] {
+        let (head, _) = fixture.client.request(GET).await;
+        assert!(head.contains(" 200 ") && head.contains(&format!(";r={remaining};")), "{head}");
+    }
+
+    let (_, problem) = fixture.client.request(GET).await;
+    assert!(problem.contains("is exhausted. It resets in"), "{problem}");
+    assert_eq!(fixture.booked().await, [9, 0, 0]);
+}

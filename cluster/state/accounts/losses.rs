@@ -1,0 +1,109 @@
+//! Which part of an account's losses counts against its limit.
+//!
+//! A provider breaks off a response that had reserved 100, after output worth 4. All 100 are lost, because
+//! the real cost is unknown: 4 are deducted, and 96 are waived. Nothing is known about what a crash has lost,
+//! so `on_crash` decides about that.
+
+use config::quota::OnCrash;
+use serde::{Deserialize, Serialize};
+
+use super::Accounts;
+use super::change::ReportItem;
+use super::ids::AccountId;
+
+/// The losses of requests that were settled from protocol 9. This is also the layout in snapshots.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettledLosses {
+    waived: u64,
+    deducted: u64,
+}
+
+impl SettledLosses {
+    pub(super) const NONE: Self = Self { waived: 0, deducted: 0 };
+
+    /// `waived` is a part of `lost`.
+    pub(crate) fn add(&mut self, lost: u64, waived: u64) {
+        self.waived = self.waived.saturating_add(waived.min(lost));
+        self.deducted = self.deducted.saturating_add(lost.saturating_sub(waived));
+    }
+
+    /// What counts against the limit, if `lost` is the total of these and all other losses.
+    pub(crate) fn counted(self, lost: u64, on_crash: OnCrash) -> u64 {
+        match on_crash {
+            OnCrash::Deduct => lost.saturating_sub(self.waived),
+            OnCrash::Forgive => self.deducted,
+        }
+    }
+
+    pub(crate) fn report_in(self, item: &mut ReportItem) {
+        if self != Self::NONE {
+            item.add_waived(self.waived);
+        }
+    }
+}
+
+impl ReportItem {
+    /// Set in `overage` if that field holds [`ReportItem::waived`]. The field can serve both purposes,
+    /// because the ledger computes the overage of a budget itself, and slots have no losses.
+    const WAIVED: u64 = 1 << 63;
+
+    /// From protocol 9: the part of `lost` that does not count against the limit. The rest always counts.
+    /// `None` if `on_crash` decides about all of it.
+    pub fn waived(&self) -> Option<u64> {
+        if self.lost == 0 { None } else { self.overage.checked_sub(Self::WAIVED) }
+    }
+
+    /// What it bills to a budget.
+    pub fn cost(&self) -> u64 {
+        if self.waived().is_some() { self.used } else { self.used.saturating_add(self.overage) }
+    }
+
+    /// The same item with another [`ReportItem::cost`].
+    pub(super) fn with_cost(&self, used: u64) -> Self {
+        let overage = if self.waived().is_some() { self.overage } else { 0 };
+        Self { used, overage, models: self.models.up_to(used), ..self.clone() }
+    }
+
+    /// Increases [`ReportItem::waived`]. `lost` must already include the amount.
+    pub fn add_waived(&mut self, amount: u64) {
+        if self.lost == 0 {
+            return;
+        }
+
+        if self.waived().is_none() {
+            self.used = self.cost();
+            self.overage = Self::WAIVED;
+        }
+        self.overage = self.overage.saturating_add(amount);
+    }
+}
+
+impl Accounts {
+    /// Whether reports can have [`ReportItem::waived`].
+    pub(crate) fn has_waivers(&self) -> bool {
+        self.has_waivers
+    }
+
+    pub(crate) fn forgives_crashes(&self, id: AccountId) -> bool {
+        self.quotas.get(id.key.limit).is_some_and(|quota| quota.definition.on_crash == OnCrash::Forgive)
+    }
+
+    /// The accounts that have settled losses. Snapshots store these after the accounts.
+    pub(super) fn settled_losses(&self) -> impl Iterator<Item = (AccountId, SettledLosses)> + Send {
+        let accounts = self.store.after(None).chain(self.fixed_windows.store.after(None));
+        accounts
+            .map(|(id, account)| (*id, account.details().settled_losses))
+            .filter(|(_, losses)| *losses != SettledLosses::NONE)
+    }
+
+    pub(super) fn restore_settled_losses(&mut self, id: AccountId, losses: SettledLosses) {
+        let Some(mut account) = self.stored(id).cloned() else { return };
+        account.details_mut().settled_losses = losses;
+
+        if self.store.get(id).is_some() {
+            self.store.set(id, account);
+        } else {
+            self.fixed_windows.store_mut().set(id, account);
+        }
+    }
+}

@@ -1,0 +1,285 @@
+//! An exhaustive model check of the overdraft, on the real ledger and two real holders.
+//!
+//! It explores every order in which requests arrive, are cancelled and settle, reports are built and
+//! committed, replicas catch up, and a holder crashes. Time stands still, so no request times out. The
+//! closed-loop tests cover timeouts, and lost and duplicated reports.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::protocol::Feature;
+use world::BootNs;
+
+use crate::accounts::fixture::Ledger;
+use crate::accounts::{AccountCommand, Accounts, Label};
+use crate::digest::Digester;
+use crate::holder::{Bounds, Charge, Holder, RejectionReason, Request, Settlement, Ticket, WaiterId};
+use crate::ids::Key;
+use crate::tests::model_check::{OverAdmission, explore};
+
+const LIMIT: u64 = 20;
+const NOW: BootNs = BootNs(1);
+
+#[derive(Clone, Copy)]
+struct Scenario {
+    /// With `minute`, each holder can draw 1.
+    period: &'static str,
+    wait: Option<Duration>,
+    /// The node and the reservation of each request, in order of arrival. The first one may be cancelled or
+    /// refunded, and the others cost what they reserve.
+    requests: &'static [(usize, u64)],
+    may_crash: bool,
+}
+
+#[derive(Clone)]
+enum Call {
+    Waiting(WaiterId),
+    Running(Ticket),
+    /// With its cost.
+    Finished(u64),
+}
+
+impl Call {
+    fn cost_max(&self) -> u64 {
+        match self {
+            Self::Waiting(_) => 0,
+            Self::Running(ticket) => ticket.amount(),
+            Self::Finished(cost) => *cost,
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Event {
+    Arrive,
+    Cancel(usize, WaiterId),
+    Settle { call: usize, used: u64 },
+    Poll(usize),
+    Commit(usize),
+    Replicate(usize),
+    Crash,
+}
+
+#[derive(Clone)]
+struct Model {
+    scenario: Scenario,
+    key: Key,
+    ledger: Arc<Ledger>,
+    holders: [Holder; 2],
+    /// Each holder's commands on their way to the log.
+    sent: [Vec<AccountCommand>; 2],
+    calls: Vec<Call>,
+    has_crashed: bool,
+}
+
+impl Model {
+    fn new(scenario: Scenario) -> Self {
+        let protocol = Feature::Waivers.since();
+        let quota = format!(
+            "q: {{key: tenant, limit: {LIMIT}, period: {}, overdraft: one-request}}",
+            scenario.period
+        );
+        let ledger = Ledger::with_protocol(protocol, 2, &quota);
+        let holders = [10, 20].map(|nonce| {
+            let mut holder = Holder::new(nonce, Bounds { keys_max: 100, waiters_max: 100 });
+            holder.set_protocol(protocol);
+            holder.set_view_lease(BootNs(u64::MAX));
+            holder
+        });
+
+        let key = ledger.key("q", "acme");
+        let mut model = Self {
+            scenario,
+            key,
+            ledger: Arc::new(ledger),
+            holders,
+            sent: Default::default(),
+            calls: Vec::new(),
+            has_crashed: false,
+        };
+        for step in [Event::Replicate, Event::Poll, Event::Commit, Event::Replicate] {
+            model.apply(step(0));
+            model.apply(step(1));
+        }
+        assert!(model.holders.iter().all(|holder| holder.id.is_some()), "both have registered");
+        model
+    }
+
+    fn events(&self) -> Vec<Event> {
+        let mut events = Vec::new();
+        if self.calls.len() < self.scenario.requests.len() {
+            events.push(Event::Arrive);
+        } else if !self.calls.iter().any(|call| matches!(call, Call::Waiting(_))) {
+            // No decision is left to check.
+            return events;
+        }
+
+        match self.calls.first() {
+            Some(Call::Waiting(id)) => events.push(Event::Cancel(0, *id)),
+            Some(Call::Running(_)) => events.push(Event::Settle { call: 0, used: 0 }),
+            _ => {}
+        }
+        for (call, state) in self.calls.iter().enumerate() {
+            if let Call::Running(ticket) = state {
+                events.push(Event::Settle { call, used: ticket.amount() });
+            }
+        }
+
+        for (node, holder) in self.holders.iter().enumerate() {
+            events.push(if self.sent[node].is_empty() { Event::Poll(node) } else { Event::Commit(node) });
+            if holder.accounts().version() < self.ledger.accounts().version() {
+                events.push(Event::Replicate(node));
+            }
+        }
+        if self.scenario.may_crash && !self.has_crashed {
+            events.push(Event::Crash);
+        }
+        events
+    }
+
+    fn apply(&mut self, event: Event) {
+        let requests = self.scenario.requests;
+        match event {
+            Event::Arrive => {
+                let (node, amount) = requests[self.calls.len()];
+                let charges = [Charge {
+                    key: self.key,
+                    overflow: None,
+                    amount,
+                    is_shadow: false,
+                    wait: self.scenario.wait,
+                }];
+                let request =
+                    Request { tenant: None, charges: &charges, label: &|_| Label::of_tenant("acme") };
+                self.calls.push(Call::Waiting(self.holders[node].enqueue(NOW, &request)));
+            }
+            Event::Cancel(call, id) => {
+                self.holders[requests[call].0].cancel(id);
+                self.calls[call] = Call::Finished(0);
+            }
+            Event::Settle { call, used } => {
+                if let Call::Running(ticket) = std::mem::replace(&mut self.calls[call], Call::Finished(used))
+                {
+                    self.holders[requests[call].0]
+                        .settle(ticket, Some(Settlement { used, ..Settlement::default() }));
+                }
+            }
+            Event::Poll(node) => self.sent[node] = self.holders[node].poll(NOW).commands,
+            Event::Commit(node) => {
+                Arc::make_mut(&mut self.ledger).commit(None, std::mem::take(&mut self.sent[node]));
+            }
+            Event::Replicate(node) => {
+                self.holders[node].observe(
+                    NOW,
+                    Some(self.ledger.nodes[node]),
+                    Arc::clone(self.ledger.accounts()),
+                );
+            }
+            Event::Crash => {
+                self.has_crashed = true;
+                self.holders[0].restart();
+            }
+        }
+        (0..self.holders.len()).for_each(|node| self.take_decisions(node));
+    }
+
+    fn take_decisions(&mut self, node: usize) {
+        self.holders[node].serve(NOW);
+        for (id, decision) in self.holders[node].take_verdicts() {
+            if decision.as_ref().is_err_and(|rejection| rejection.reason == RejectionReason::Exhausted) {
+                let finished = self.calls.iter().filter(|call| matches!(call, Call::Finished(_)));
+                let spent: u64 = finished.map(Call::cost_max).sum();
+                assert!(spent >= LIMIT || self.has_crashed, "exhausted after {spent} of {LIMIT}");
+            }
+
+            let mut calls = self.calls.iter_mut().zip(self.scenario.requests);
+            let (call, _) = calls
+                .find(|(call, (at, _))| *at == node && matches!(call, Call::Waiting(waiter) if *waiter == id))
+                .expect("the request waits");
+            *call = decision.map_or(Call::Finished(0), |mut tickets| Call::Running(tickets.remove(0)));
+        }
+    }
+
+    /// Checks the bound: without the costliest request, less than the limit is spent.
+    fn after(&self, event: Event) -> Result<Self, OverAdmission> {
+        let mut next = self.clone();
+        next.apply(event);
+
+        let costs = || next.calls.iter().map(Call::cost_max);
+        let without_costliest = costs().sum::<u64>() - costs().max().unwrap_or(0);
+        if without_costliest < LIMIT { Ok(next) } else { Err(OverAdmission) }
+    }
+
+    /// Versions and sequence numbers count only by their order, so that equivalent histories meet.
+    fn fingerprint(&self) -> u64 {
+        let mut digester = Digester::new();
+        let ledger = self.ledger.accounts();
+        digester.number(self.has_crashed.into());
+        self.digest_accounts(ledger, &mut digester);
+        for call in &self.calls {
+            digester.number(call.cost_max()).number(matches!(call, Call::Finished(_)).into());
+        }
+
+        for (holder, sent) in self.holders.iter().zip(&self.sent) {
+            self.digest_accounts(holder.accounts(), &mut digester);
+            let outbox = &holder.reporter.outbox;
+            digester
+                .number(sent.len() as u64)
+                .number(outbox.is_empty().into())
+                .number(holder.id.is_some().into());
+            for report in outbox.reports() {
+                digester.unless_default(&report.items);
+                digester.number((report.synced_version >= ledger.constrained_version()).into());
+            }
+            for (_, cell) in holder.cells.iter() {
+                digester.bytes(format!("{cell:?}").as_bytes());
+            }
+        }
+        digester.finish()
+    }
+
+    fn digest_accounts(&self, accounts: &Accounts, into: &mut Digester) {
+        let position = accounts.position(self.key).expect("the quota exists");
+        into.bytes(format!("{:?}", position.balance).as_bytes());
+        for holder in self.ledger.nodes.iter().filter_map(|node| accounts.holder_on(*node)) {
+            into.number(accounts.lease(position.id, holder.id)).bytes(&holder.nonce.to_le_bytes());
+            into.number((holder.synced_version >= accounts.constrained_version()).into());
+        }
+    }
+}
+
+fn check(scenario: Scenario) {
+    let successors = |model: &Model| model.events().into_iter().map(|event| model.after(event)).collect();
+    let states =
+        explore(Model::new(scenario), successors, Model::fingerprint, false).expect("the bound holds");
+    println!("{states} states");
+    assert!(states > 200, "the search ended after {states} states");
+}
+
+const TWO_NODES: Scenario =
+    Scenario { period: "never", wait: None, requests: &[(0, 19), (1, 30), (0, 20)], may_crash: false };
+
+#[test]
+fn only_one_request_overdraws_an_account() {
+    check(TWO_NODES);
+}
+
+#[test]
+fn only_one_queued_request_overdraws_an_account() {
+    check(Scenario { wait: Some(Duration::from_secs(600)), ..TWO_NODES });
+}
+
+#[test]
+fn an_unused_overdraft_does_not_pay_for_several_requests() {
+    check(Scenario { requests: &[(0, 50), (0, 20), (0, 20)], ..TWO_NODES });
+}
+
+#[test]
+fn an_overdraft_leaves_room_for_unreported_draws() {
+    check(Scenario { period: "minute", requests: &[(0, 19), (0, 30), (1, 1)], ..TWO_NODES });
+}
+
+#[test]
+fn a_crash_does_not_renew_the_overdraft() {
+    check(Scenario { requests: &[(0, 30), (1, 30)], may_crash: true, ..TWO_NODES });
+}
