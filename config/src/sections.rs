@@ -19,6 +19,7 @@ pub mod listener;
 pub(crate) mod matching;
 pub mod meter;
 pub mod model_routing;
+pub mod profile;
 pub mod quorum_loss;
 pub mod quota;
 pub mod response;

@@ -245,7 +245,9 @@ fn explain(
         .filter_map(|charge| Some(describe_charge(&charge.cost, document.quota(charge.quota.as_str())?)));
     let route = explained.winner.as_ref().ok().map(|entry| *entry.value());
     let mut settings = route
-        .filter(|_| document.route_defaults.is_some())
+        .filter(|route| {
+            document.route_defaults.is_some() || route.profile != config::profile::Profile::Strict
+        })
         .map(config::export::inheritable_settings)
         .unwrap_or_default();
     settings.remove("quotas");

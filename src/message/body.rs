@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::edits::RouteEdits;
+use super::grpc_framing::MessageScanner;
 use super::head;
 use super::interim::Interim;
 use super::received::plain_length;
@@ -277,6 +278,8 @@ struct Streamed {
     reporter: Reporter,
     tee: Option<Tee>,
     is_grpc: bool,
+    /// Set while `bytes_max` applies to each gRPC message instead of their sum.
+    messages: Option<MessageScanner>,
     /// Headers that the route removes are removed from the trailers, too.
     edits: Option<Arc<RouteEdits>>,
 }
@@ -331,6 +334,7 @@ impl ClientBody {
             reporter,
             tee: None,
             is_grpc: false,
+            messages: None,
             edits: None,
         };
         Self { streamed: Some(Box::new(streamed)), upload_tracker: None }
@@ -356,6 +360,18 @@ impl ClientBody {
             streamed.read_timeout.credit = Credit::unlimited();
             streamed.read_timeout.idle_timeout = idle_timeout.unwrap_or(streamed.read_timeout.idle_timeout);
         }
+    }
+
+    /// Applies the size limit to each gRPC message instead of the whole body. No data must have been read yet.
+    pub fn limit_each_message(&mut self) {
+        if let Some(streamed) = &mut self.streamed {
+            streamed.messages = Some(MessageScanner::default());
+        }
+    }
+
+    /// Whether the client has nothing more to send.
+    pub fn is_in_memory(&self) -> bool {
+        self.streamed.as_ref().is_none_or(|streamed| matches!(streamed.source, Source::Memory(_)))
     }
 
     /// Applies the route's edits to the trailers.
@@ -443,13 +459,25 @@ impl Streamed {
             head::clean_client_trailers(trailers);
         }
 
-        if let Some(data) = frame.data_ref() {
-            match self.left_bytes.checked_sub(data.len() as u64) {
-                Some(left) => self.left_bytes = left,
-                None => return Poll::Ready(Some(Err(BodyError::TooLarge { bytes_max: self.bytes_max }))),
-            }
+        if frame.data_ref().is_some_and(|data| !self.count_against_limit(data)) {
+            return Poll::Ready(Some(Err(BodyError::TooLarge { bytes_max: self.bytes_max })));
         }
         Poll::Ready(Some(Ok(frame)))
+    }
+
+    /// Returns whether the body is still within its size limit.
+    fn count_against_limit(&mut self, data: &[u8]) -> bool {
+        if let Some(messages) = &mut self.messages {
+            match messages.scan(data) {
+                Some(largest) => return u64::from(largest) <= self.bytes_max,
+                // A content type alone does not lift the limit.
+                None => self.messages = None,
+            }
+        }
+
+        let Some(left) = self.left_bytes.checked_sub(data.len() as u64) else { return false };
+        self.left_bytes = left;
+        true
     }
 
     /// Accounts for a frame that goes to the upstream.

@@ -8,6 +8,7 @@ pub mod credential;
 pub mod edits;
 pub mod forwarded;
 pub mod grpc;
+mod grpc_framing;
 pub mod head;
 pub mod header_names;
 pub mod header_set;

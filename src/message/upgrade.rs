@@ -1,5 +1,6 @@
 //! Protocol upgrades, of an HTTP/1.1 connection (RFC 9110 section 7.8) or of one HTTP/2 stream (RFC 8441). Pure.
 
+use config::route::Route;
 use http::header::{self, HeaderMap, HeaderValue};
 use http::request::Parts;
 use http::{StatusCode, Version};
@@ -24,19 +25,12 @@ enum Client {
     Stream(Option<Handshake>),
 }
 
-/// Whether a route permits a protocol.
-///
-/// - `permitted`: in lower case.
-pub fn permits(permitted: &[String], protocol: &str) -> bool {
-    permitted.iter().any(|name| name.eq_ignore_ascii_case(protocol))
-}
-
 /// The first requested protocol that a route could permit, if the route permits none of them.
-pub fn not_permitted<'h>(headers: &'h HeaderMap, permitted: &[String]) -> Option<&'h str> {
-    if listed(headers, &header::UPGRADE).any(|offer| permits(permitted, offer)) {
+pub fn not_permitted<'h>(headers: &'h HeaderMap, route: &Route) -> Option<&'h str> {
+    if listed(headers, &header::UPGRADE).any(|offer| route.allows_upgrade(offer)) {
         return None;
     }
-    listed(headers, &header::UPGRADE).find(|offer| config::route::Route::can_upgrade_to(offer))
+    listed(headers, &header::UPGRADE).find(|offer| Route::can_upgrade_to(offer))
 }
 
 /// The first requested protocol that the route permits. `None`: the request is handled as a normal one.
@@ -45,12 +39,11 @@ pub fn not_permitted<'h>(headers: &'h HeaderMap, permitted: &[String]) -> Option
 /// upgrade` is missing, with other versions, or if the request has a body. Over HTTP/2, the protocol was already checked
 /// when the route was selected.
 ///
-/// - `permitted`: in lower case.
 /// - `nonce`: random.
 pub fn negotiate(
     parts: &mut Parts,
     has_body: bool,
-    permitted: &[String],
+    permits: impl Fn(&str) -> bool,
     nonce: impl FnOnce() -> [u8; NONCE_BYTES],
 ) -> Option<Upgrade> {
     // HTTP/2: an extended CONNECT.
@@ -60,7 +53,7 @@ pub fn negotiate(
         return Some(Upgrade { protocol: HeaderValue::from_str(protocol.as_str()).ok()?, client });
     }
 
-    if permitted.is_empty() || has_body || parts.version != Version::HTTP_11 {
+    if has_body || parts.version != Version::HTTP_11 {
         return None;
     }
     if !listed(&parts.headers, &header::CONNECTION).any(|option| option.eq_ignore_ascii_case("upgrade")) {
@@ -68,7 +61,7 @@ pub fn negotiate(
     }
 
     let mut offers = listed(&parts.headers, &header::UPGRADE);
-    let offer = offers.find(|offer| permits(permitted, offer))?;
+    let offer = offers.find(|offer| permits(offer))?;
     Some(Upgrade { protocol: HeaderValue::from_str(offer).ok()?, client: Client::Connection })
 }
 
@@ -136,7 +129,9 @@ mod tests {
 
     fn upgrade(request: http::request::Builder, has_body: bool) -> Option<Upgrade> {
         let (mut parts, ()) = request.body(()).expect("well-formed").into_parts();
-        negotiate(&mut parts, has_body, &["websocket".to_owned(), "chat/2".to_owned()], || [7; NONCE_BYTES])
+        let permits =
+            |offer: &str| ["websocket", "chat/2"].iter().any(|name| name.eq_ignore_ascii_case(offer));
+        negotiate(&mut parts, has_body, permits, || [7; NONCE_BYTES])
     }
 
     fn stream(protocol: &'static str) -> Upgrade {

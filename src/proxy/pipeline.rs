@@ -61,7 +61,7 @@ pub struct Gateway {
     pub pool: Arc<Pool>,
     pub mirrors: Mirrors,
     pub compressors: Compressors,
-    /// The memory for the bodies that meters and contracts buffer, shared by all worker threads.
+    /// The memory for the bodies that meters, contracts and `request_buffering` hold, shared by all worker threads.
     pub metered_bodies: BufferBudget,
     pub detached: Arc<DetachedRequests>,
     /// The `stale_if_error` cache, shared by all worker threads.
@@ -118,7 +118,7 @@ async fn pipeline(
     }
 
     let authenticated = authenticate(gateway, limited, exchange).await?;
-    // `Err` is no rejection: it hands the request back if its route has a contract or a meter.
+    // `Err` is no rejection: it hands the request back if its route may need the whole body.
     let estimated = match Estimated::without_inspection(authenticated) {
         Ok(estimated) => estimated,
         Err(authenticated) => Box::pin(inspect(gateway, authenticated, exchange)).await?,

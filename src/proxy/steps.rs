@@ -21,10 +21,10 @@ use gateway_io::cpu_pool::CpuPool;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response};
 use message::body::ClientBody;
+use message::credential;
 use message::received::{Arrival, Received};
 use message::rejection::{MismatchedSetting, Rejection, RouteMismatch};
 use message::variables::Variables;
-use message::{credential, upgrade};
 use quota::QuotaManager;
 use quota::accounts::AccountManager;
 use router::charging::tenant_cache::TenantCache;
@@ -168,7 +168,7 @@ impl Routed {
                 Variables::of(&rule.route, &received, rule.query_to_show(received.query()).as_deref());
             received.set_variables(variables);
         }
-        if received.protocol().is_some_and(|protocol| !upgrade::permits(&rule.route.upgrades, protocol)) {
+        if received.protocol().is_some_and(|protocol| !rule.route.allows_upgrade(protocol)) {
             return Err(Rejection::from(RouteMismatch {
                 why: "the route does not allow an upgrade to this protocol",
                 route: rule.route.name.clone(),
@@ -247,7 +247,7 @@ impl PreAuthLimited {
         for lists in &routed.rule.ip_restrictions {
             lists.check(routed.received.address())?;
         }
-        routed.received.limit_body(routed.rule.route.body_bytes_max.unwrap_or(body_bytes_max))?;
+        routed.received.limit_body(routed.rule.route.body_limit().unwrap_or(body_bytes_max))?;
 
         let rule = &routed.rule;
         let received = &routed.received;

@@ -186,7 +186,7 @@ fn reply(
     let is_subrequest = outgoing.is_subrequest();
     let idle_timeout = match rule.route.stream_idle_timeout {
         Some(timeout) if !is_subrequest => timeout,
-        _ => upstream.body_idle_timeout,
+        _ => outgoing.traffic.profile().body_idle_timeout(upstream),
     };
     let mut body = UpstreamBody::new(connection, idle_timeout, end, kind);
     if !is_subrequest && let Some(timeout) = rule.route.total_timeout {
@@ -253,8 +253,8 @@ fn switch_protocols(
     head.prepare_for_client();
     head.parts.status = upgrade.write_response(&mut head.parts.headers);
 
-    let idle_timeout =
-        outgoing.rule.route.stream_idle_timeout.unwrap_or(outgoing.upstream.tunnel_idle_timeout);
+    let tunnel_idle_timeout = outgoing.traffic.profile().tunnel_idle_timeout(&outgoing.upstream);
+    let idle_timeout = outgoing.rule.route.stream_idle_timeout.unwrap_or(tunnel_idle_timeout);
     let tunnel = SwitchedConnection { stream, early, connection, idle_timeout };
     Ok(Reply { response: Box::new(Response::from_parts(*head.parts, Content::Tunnel(Box::new(tunnel)))) })
 }

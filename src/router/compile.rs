@@ -429,7 +429,7 @@ impl Compiler<'_> {
             usage: is_usage.then(|| self.usage()),
             host: host_of(route)?,
             lookalikes: Lookalikes {
-                keeps_underscores: route.accept.contains(&Accept::Underscores),
+                keeps_underscores: route.accepts(Accept::Underscores),
                 known: self.known_header_names(route),
             },
             edits: Arc::new(RouteEdits::compile(route, request_edits)?),

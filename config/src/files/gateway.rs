@@ -2,6 +2,7 @@
 
 mod inheritance;
 mod pattern_count;
+mod profile_overrides;
 mod route_syntax;
 
 use super::misplaced_keys::{self, FileKind};
@@ -34,7 +35,9 @@ pub fn parse(text: &str) -> Parsed<GatewayConfiguration> {
     let Diagnostics { list: mut diagnostics, left_out, .. } = diagnostics;
     let mut findings = Findings::in_file(&tree, left_out);
     quorum_loss::apply(&mut partial, &tree, &mut findings);
+    let empty_defaults = profile_overrides::empty_defaults(&partial);
     let inherited = inheritance::apply(&mut partial, &mut findings);
+    profile_overrides::record(&mut partial, &empty_defaults);
     check(&partial, &mut findings);
     diagnostics.extend(findings.finish());
     variables::check(&tree, variables::Expansion::Nothing, &mut diagnostics);

@@ -16,7 +16,8 @@ use crate::path::{Path, Template, has_trailing_slash};
 use crate::period::{BillingAnchor, PeriodKind};
 use crate::protocol::Feature;
 use crate::quota::{OnQuorumLoss, Quota, Threshold};
-use crate::route::Route;
+use crate::route::{Accept, Route};
+use crate::route_defaults::DefaultKey;
 
 impl GatewayConfiguration {
     /// The keys in use that were introduced after `protocol`, sorted by name.
@@ -73,6 +74,17 @@ impl GatewayConfiguration {
         // Older nodes know these keys, but not these values.
         if self.quotas.iter().any(|it| it.period.is_some() && it.on_quorum_loss == OnQuorumLoss::LocalShare) {
             findings.versioned_keys.insert(("local-share with a period", 9));
+        }
+        let accepted_by_default = self.route_defaults.iter().flat_map(|defaults| &defaults.accept);
+        let mut accepted = self.routes.iter().flat_map(|route| &route.accept).chain(accepted_by_default);
+        if accepted.any(|it| {
+            matches!(it, Accept::EncodedDots | Accept::EncodedBackslashes | Accept::EncodedControls)
+        }) {
+            findings.versioned_keys.insert(("accept with encoded dots, backslashes or controls", 9));
+        }
+        let mut ignored = self.routes.iter().flat_map(|route| &route.ignore_defaults);
+        if ignored.any(|key| matches!(key, DefaultKey::Profile | DefaultKey::RequestBuffering)) {
+            findings.versioned_keys.insert(("ignore_defaults with profile or request_buffering", 9));
         }
         if self.routes.iter().any(has_extended_template) {
             findings.versioned_keys.insert(("template with regex groups, partial segments or a query", 7));

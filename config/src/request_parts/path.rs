@@ -285,7 +285,10 @@ pub(crate) fn is_plain(path: &str) -> bool {
     let plain = |b: u8| b.is_ascii_graphic() && !matches!(b, b'?' | b'#' | b'\\');
     let inner = if has_trailing_slash(path) { &path[..path.len() - 1] } else { path };
     let segments = inner.split('/').skip(1).all(|segment| !matches!(segment, "" | "." | ".."));
-    segments && path.len() <= Path::LEN_BYTES_MAX && path.bytes().all(plain) && check_codes(path).is_ok()
+    segments
+        && path.len() <= Path::LEN_BYTES_MAX
+        && path.bytes().all(plain)
+        && check_codes(path).is_ok_and(|it| it.are_ordinary())
 }
 
 /// Whether `path` ends in `/` and is not the root.

@@ -1,9 +1,9 @@
 //! Path normalization, so that a request matches the same route however its path is encoded.
 //!
-//! Normalization removes path parameters (`;v=1`) from each segment and percent-decodes it once. Three things
-//! stay encoded, so that different paths never normalize alike: a slash within a segment (`%2F`), bytes that
-//! are not UTF-8, and a `%` before two hexadecimal digits (`%25`). Route paths are normalized in the same
-//! way.
+//! Normalization removes path parameters (`;v=1`) from each segment and percent-decodes it once. Some things
+//! stay encoded, so that different paths never normalize alike, and so that `.` in a regex matches all of a path: a
+//! slash within a segment (`%2F`), backslashes, control characters, bytes that are not UTF-8, and a `%` before two
+//! hexadecimal digits (`%25`). Route paths are normalized in the same way.
 //!
 //! Upstream servers differ in how they interpret a path. [`NormalizedPath::interpretations`] lists the other possible
 //! interpretations, and the router rejects a request if one of them matches a different route.
@@ -16,12 +16,27 @@ use std::fmt::Write as _;
 pub struct NormalizedPath {
     /// The normalized path, which routes match against.
     pub normalized: String,
-    /// Whether there is a `%2F`.
-    pub has_encoded_slashes: bool,
+    pub escapes: Escapes,
     /// Whether a segment before the last is empty, as in `/a//b`.
     pub has_empty_segments: bool,
     /// Other interpretations, all different from `form`.
     pub interpretations: Vec<Interpretation>,
+}
+
+/// The percent-encoded characters of a path that its route must accept.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Escapes {
+    pub has_slashes: bool,
+    pub has_backslashes: bool,
+    pub has_dots: bool,
+    pub has_controls: bool,
+}
+
+impl Escapes {
+    /// Whether the path of a route may have them.
+    pub(crate) fn are_ordinary(self) -> bool {
+        !(self.has_backslashes || self.has_dots || self.has_controls)
+    }
 }
 
 /// One way in which an upstream may interpret a path.
@@ -57,55 +72,91 @@ pub fn read(path: &str) -> Result<Option<Box<NormalizedPath>>, &'static str> {
             Ok(None)
         };
     }
-    check_codes(path)?;
-    let as_sent = Interpreter {
-        decodes_before_splitting: false,
-        parameters: ParameterStart::AtSemicolons,
-        merges_slashes: false,
-    };
+    let escapes = check_codes(path)?;
+    let as_sent = Interpreter { parameters: ParameterStart::AtSemicolons, merges_slashes: false };
     let form = as_sent.read(path)?;
     let mut spelled = NormalizedPath {
-        has_encoded_slashes: path.contains("%2F") || path.contains("%2f"),
+        escapes,
         has_empty_segments: form.contains("//"),
         normalized: form,
         interpretations: Vec::new(),
     };
-    spelled.add_interpretations(path)?;
+    for variant in decoded_early(path, escapes) {
+        spelled.add_interpretations(&variant)?;
+    }
     Ok(Some(Box::new(spelled)))
 }
 
+/// The path itself, and what it becomes at a server that decodes it before splitting it. Such a server may split at `%2F`,
+/// split at `%5C` as Windows does, or discard control characters as URL parsers do.
+fn decoded_early(path: &str, escapes: Escapes) -> Vec<Cow<'_, str>> {
+    let mut variants = vec![Cow::Borrowed(path)];
+    let mut add_variants = |is_replaced: fn(u8) -> bool, replacement: &str| {
+        for index in 0..variants.len() {
+            let variant = replace_codes(&variants[index], is_replaced, replacement);
+            variants.push(variant.into());
+        }
+    };
+
+    if escapes.has_slashes {
+        add_variants(|byte| byte == b'/', "/");
+    }
+    if escapes.has_backslashes {
+        add_variants(|byte| byte == b'\\', "/");
+    }
+    if escapes.has_controls {
+        add_variants(|byte| byte.is_ascii_control(), "");
+    }
+    variants
+}
+
+/// Replaces the `%XX` whose byte `is_replaced` selects.
+fn replace_codes(path: &str, is_replaced: fn(u8) -> bool, replacement: &str) -> String {
+    let mut replaced = String::with_capacity(path.len());
+    let mut copied = 0;
+    for (at, _) in path.match_indices('%') {
+        if code(&path.as_bytes()[at..]).is_some_and(is_replaced) {
+            replaced.push_str(&path[copied..at]);
+            replaced.push_str(replacement);
+            copied = at + 3;
+        }
+    }
+    replaced + &path[copied..]
+}
+
 impl NormalizedPath {
-    /// Adds the interpretations for every combination of splitting at encoded slashes, handling path
-    /// parameters and merging slashes.
+    /// Adds the interpretations for every combination of handling path parameters and merging slashes.
     fn add_interpretations(&mut self, path: &str) -> Result<(), &'static str> {
         let has_parameters = path.contains(';') || path.contains("%3B") || path.contains("%3b");
-        let splits: &[bool] = if self.has_encoded_slashes { &[false, true] } else { &[false] };
         let parameters: &[ParameterStart] =
             if has_parameters { &ParameterStart::ALL } else { &[ParameterStart::AtSemicolons] };
-        let merges_slashes: &[bool] =
-            if self.has_encoded_slashes || self.has_empty_segments { &[false, true] } else { &[false] };
-        for decodes_before_splitting in splits.iter().copied() {
-            for parameters in parameters.iter().copied() {
-                for merges_slashes in merges_slashes.iter().copied() {
-                    let path =
-                        Interpreter { decodes_before_splitting, parameters, merges_slashes }.read(path)?;
-                    let keeps_parameters = parameters == ParameterStart::Never;
-                    match self.interpretations.iter_mut().find(|reading| reading.path == path) {
-                        Some(known) => known.keeps_parameters &= keeps_parameters,
-                        None if path == self.normalized => {}
-                        None => self.interpretations.push(Interpretation { path, keeps_parameters }),
-                    }
-                }
+
+        for parameters in parameters.iter().copied() {
+            let unmerged = Interpreter { parameters, merges_slashes: false }.read(path)?;
+            let has_empty_segments = unmerged.contains("//");
+            self.add_interpretation(unmerged, parameters);
+            if has_empty_segments {
+                self.add_interpretation(
+                    Interpreter { parameters, merges_slashes: true }.read(path)?,
+                    parameters,
+                );
             }
         }
         Ok(())
+    }
+
+    fn add_interpretation(&mut self, path: String, parameters: ParameterStart) {
+        let keeps_parameters = parameters == ParameterStart::Never;
+        match self.interpretations.iter_mut().find(|reading| reading.path == path) {
+            Some(known) => known.keeps_parameters &= keeps_parameters,
+            None if path == self.normalized => {}
+            None => self.interpretations.push(Interpretation { path, keeps_parameters }),
+        }
     }
 }
 
 /// The path handling of one kind of upstream server.
 struct Interpreter {
-    /// Whether it decodes a path before it splits it.
-    decodes_before_splitting: bool,
     parameters: ParameterStart,
     /// Whether it merges consecutive slashes.
     merges_slashes: bool,
@@ -127,11 +178,6 @@ impl ParameterStart {
 
 impl Interpreter {
     fn read(&self, path: &str) -> Result<String, &'static str> {
-        let path = if self.decodes_before_splitting {
-            Cow::Owned(path.replace("%2F", "/").replace("%2f", "/"))
-        } else {
-            Cow::Borrowed(path)
-        };
         let mut form = String::with_capacity(path.len());
         let mut segments = path.split('/').skip(1).peekable();
         while let Some(segment) = segments.next() {
@@ -141,15 +187,15 @@ impl Interpreter {
                 ParameterStart::Never => &[],
             };
             let end = ends.iter().filter_map(|end| segment.find(end)).min().unwrap_or(segment.len());
-            let name = &segment[..end];
-            if is_dots(name) {
+            let name = decoded(&segment[..end]);
+            if is_dots(&name) {
                 return Err(DOTS);
             }
             if name.is_empty() && self.merges_slashes && segments.peek().is_some() {
                 continue;
             }
             form.push('/');
-            form.push_str(&decoded(name));
+            form.push_str(&name);
         }
         Ok(form)
     }
@@ -162,22 +208,26 @@ fn is_dots(segment: &str) -> bool {
 }
 
 /// Rejects percent-encoding that is malformed, or that hides a forbidden character.
-pub(crate) fn check_codes(path: &str) -> Result<(), &'static str> {
+pub(crate) fn check_codes(path: &str) -> Result<Escapes, &'static str> {
+    let mut escapes = Escapes::default();
     let mut rest = path.as_bytes();
     while let Some(at) = rest.iter().position(|byte| *byte == b'%') {
         rest = &rest[at..];
         match code(rest) {
             None => return Err("the path contains an invalid percent-encoding"),
-            Some(b'\\') => return Err("the path contains an encoded backslash"),
-            Some(0..=0x1f | 0x7f) => return Err("the path contains an encoded control character"),
-            Some(b'.') => return Err("the path contains an encoded dot"),
+            Some(0) => return Err("the path contains an encoded control character"),
+            Some(b'/') => escapes.has_slashes = true,
+            Some(b'\\') => escapes.has_backslashes = true,
+            Some(b'.') => escapes.has_dots = true,
+            Some(1..=0x1f | 0x7f) => escapes.has_controls = true,
             Some(lead) if is_overlong(lead, code(&rest[3..])) => {
                 return Err("the path contains an overlong UTF-8 sequence");
             }
-            Some(_) => rest = &rest[3..],
+            Some(_) => {}
         }
+        rest = &rest[3..];
     }
-    Ok(())
+    Ok(escapes)
 }
 
 /// Whether two bytes start an overlong UTF-8 sequence, which lenient decoders may read as a slash or a dot
@@ -222,6 +272,9 @@ pub fn decoded(text: &str) -> Cow<'_, str> {
             at += char.len_utf8();
             match char {
                 '\0' => form.push_str("%2F"),
+                '\\' | '\x01'..='\x1f' | '\x7f' => {
+                    write!(form, "%{:02X}", u32::from(char)).expect("writing to a String cannot fail");
+                }
                 '%' if after.is_some_and(|after| after.iter().all(u8::is_ascii_hexdigit)) => {
                     form.push_str("%25");
                 }
@@ -268,6 +321,7 @@ mod tests {
             ("/a%2fb", "/a%2Fb"),
             ("/a%252fb", "/a%252fb"),
             ("/a%25%32f", "/a%252f"),
+            ("/a%2eb%5cc%0a", "/a.b%5Cc%0A"),
             ("/100%25", "/100%"),
             ("/%ff%c3x", "/%FF%C3x"),
             ("/a;v=1/b;/;c", "/a/b/"),
@@ -281,6 +335,9 @@ mod tests {
     fn other_interpretations_are_listed() {
         assert_eq!(readings("/a%20b"), [""; 0]);
         assert_eq!(readings("/a%2Fb"), ["/a/b"]);
+        assert_eq!(readings("/a%2Eb"), [""; 0]);
+        assert_eq!(readings("/a%5cb%2Fc"), ["/a%5Cb/c", "/a/b%2Fc", "/a/b/c"]);
+        assert_eq!(readings("/a%0a"), ["/a"]);
         assert_eq!(readings("//a"), ["/a"]);
         assert_eq!(readings("/a;b/c"), ["/a;b/c"]);
         assert_eq!(readings("/a%3bb/c"), ["/a/c"]);
@@ -297,12 +354,14 @@ mod tests {
             "/a/./b",
             "/..",
             "/a/..",
-            "/a%5cb",
+            "/a%5c..%5cb",
+            "/a/.%2E",
+            "/a/%2e;x/b",
+            "/a%2F%2e%2E",
             "/a\\b",
             "/%2e%2e/b",
             "/%00",
-            "/a%0d%0ab",
-            "/%7F",
+            "/a/.%09./b",
             "/%c0%af",
             "/%C0%AE%C0%AE/b",
             "/%e0%80%af",
@@ -329,14 +388,14 @@ mod tests {
     fn names() -> impl Strategy<Value = (Vec<u8>, Vec<bool>)> {
         let bytes = prop_oneof![
             3 => proptest::sample::select(b"%25Ff/;".to_vec()),
-            1 => any::<u8>().prop_filter("may be encoded", |b| !matches!(b, 0..=0x1f | 0x7f | b'.' | b'\\')),
+            1 => any::<u8>().prop_filter("may be encoded", |b| *b != 0),
         ];
         proptest::collection::vec((bytes, any::<bool>()), 1..8).prop_map(|bytes| bytes.into_iter().unzip())
     }
 
     fn spelled((name, codes): &(Vec<u8>, Vec<bool>)) -> String {
         let byte = |(byte, coded): (&u8, &bool)| {
-            let may_stay = byte.is_ascii_graphic() && !matches!(byte, b'%' | b'/' | b';');
+            let may_stay = byte.is_ascii_graphic() && !matches!(byte, b'%' | b'/' | b';' | b'\\');
             if may_stay && !coded { char::from(*byte).to_string() } else { format!("%{byte:02x}") }
         };
         name.iter().zip(codes).map(byte).collect()

@@ -21,6 +21,7 @@ use crate::kind::{
 use crate::lifecycle::Lifecycle;
 use crate::meter::Meter;
 use crate::path::Path;
+use crate::profile::Profile;
 use crate::response::{Compression, ErrorResponse, RateLimitHeaders};
 use crate::route_defaults::DefaultKey;
 use crate::section::{exactly_one, section};
@@ -38,8 +39,12 @@ section! {
         matches as "match": Match = section().required(),
         /// Among the matching routes, the highest priority wins, then the most specific match.
         priority: i16 = Number(-Self::PRIORITY_MAX..=Self::PRIORITY_MAX).or("0"),
-        /// Path forms and header names that are otherwise rejected or dropped: `%2F`, `//`, and `_` in header
-        /// names.
+        /// The defaults for the keys that the route and its upstream leave out. `transparent` keeps the client's `Host`, allows
+        /// upgrades and all of `accept`, has no body limit, has timeouts of 1 h, does not retry after a response, and lifts
+        /// `connections_max`.
+        profile: Profile = Words(&Profile::WORDS).or("strict").since(9),
+        /// Path forms and header names that the strict profile rejects or drops: `%2F`, `%2E`, `%5C`, encoded control
+        /// characters, `//`, and `_` in header names.
         accept: Vec<Accept> = texts(Words(&Accept::WORDS), Accept::WORDS.len()).or_empty("none"),
         /// How requests are handled.
         #[serde(flatten)]
@@ -50,6 +55,9 @@ section! {
         ip_restriction: Option<IpRestriction> = section().optional("none").since(4),
         /// The largest request body. It replaces the node's limit, and may be higher or lower.
         body_bytes_max: Option<u64> = Size(0..=1 << 40).optional("`limits.body_bytes_max` of the node").since(4),
+        /// Whether to read the whole request body, up to 64 MiB, before contacting the upstream, which then receives it with a
+        /// `Content-Length`. Larger bodies and gRPC calls are streamed.
+        request_buffering: bool = Boolean.or("false").since(9),
         /// Forward auth (external authorization): a service that allows or denies each request, after
         /// `access`.
         #[serde(rename = "permission")]
@@ -108,7 +116,8 @@ section! {
         rewrite_cookies: Option<Box<RewriteCookies>> = section().boxed().optional("none").since(7),
         /// Whether the upstream and the client receive the `X-Request-Id` of a trusted proxy instead of the gateway's.
         keep_request_id: bool = Boolean.or("false").since(7),
-        /// The keys of `route_defaults` that this route does not inherit.
+        /// The keys of `route_defaults` that this route does not inherit. `accept` and `upgrades` are then not taken from the
+        /// profile either.
         ignore_defaults: Vec<DefaultKey> = texts(Words(&DefaultKey::WORDS), DefaultKey::WORDS.len()).or_empty("none").since(7),
         /// Protocols that clients may upgrade to, such as `websocket`.
         upgrades: Vec<String> = texts(text(parse_protocol), 8).or_empty("none"),
@@ -220,14 +229,23 @@ pub enum Accept {
     /// Header names with `_`, unless an upstream could confuse one with a header that the gateway or its
     /// configuration uses.
     Underscores,
+    /// `%2E` within a name. A dot segment is rejected however it is encoded.
+    EncodedDots,
+    /// `%5C` within a path segment.
+    EncodedBackslashes,
+    /// `%01` to `%1F`, and `%7F`.
+    EncodedControls,
 }
 
 impl Accept {
     /// The YAML spelling of each variant.
-    pub const WORDS: [(&str, Self); 3] = [
+    pub const WORDS: [(&str, Self); 6] = [
         ("encoded-slashes", Self::EncodedSlashes),
         ("empty-segments", Self::EmptySegments),
         ("underscores", Self::Underscores),
+        ("encoded-dots", Self::EncodedDots),
+        ("encoded-backslashes", Self::EncodedBackslashes),
+        ("encoded-controls", Self::EncodedControls),
     ];
 
     pub fn as_str(self) -> &'static str {

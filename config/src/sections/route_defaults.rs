@@ -11,6 +11,7 @@ use crate::declare::section;
 use crate::headers::{HeaderValues, Headers};
 use crate::http::parse_protocol;
 use crate::kind::{Boolean, DurationIn, Kind, Size, Words, list, text, texts, timeout};
+use crate::profile::Profile;
 use crate::route::{Accept, Charge, Route, charge};
 use crate::section::{Partial, defaults, section};
 use crate::slo::Objectives;
@@ -18,10 +19,14 @@ use crate::slo::Objectives;
 section! {
     /// The keys of a route that can have a default.
     stored pub struct RouteDefaults {
+        /// The profile of routes that name none. The other keys of this section take precedence over any profile.
+        profile: Profile = Words(&Profile::WORDS).or("strict").since(9),
         /// Path forms and header names that are otherwise rejected or dropped.
         accept: Vec<Accept> = texts(Words(&Accept::WORDS), Accept::WORDS.len()).or_empty("none"),
         /// The largest request body.
         body_bytes_max: Option<u64> = Size(0..=1 << 40).optional("none"),
+        /// Whether to read the whole request body before contacting the upstream.
+        request_buffering: bool = Boolean.or("false").since(9),
         /// The quotas of routes that list none.
         charges as "quotas": Vec<Charge> = list(charge(), 8).or_empty("none"),
         /// Timeout from the request headers to the response headers.
@@ -54,7 +59,7 @@ macro_rules! replaced_keys {
         }
 
         impl DefaultKey {
-            pub(crate) const WORDS: [(&str, Self); 10] = [$(($key, Self::$variant),)+ ("headers", Self::Headers)];
+            pub(crate) const WORDS: [(&str, Self); 12] = [$(($key, Self::$variant),)+ ("headers", Self::Headers)];
         }
 
         impl RouteDefaults {
@@ -97,8 +102,10 @@ macro_rules! replaced_keys {
 }
 
 replaced_keys! {
+    Profile = "profile": profile,
     Accept = "accept": accept,
     BodyBytesMax = "body_bytes_max": body_bytes_max,
+    RequestBuffering = "request_buffering": request_buffering,
     Quotas = "quotas": charges,
     Timeout = "timeout": timeout,
     StreamIdleTimeout = "stream_idle_timeout": stream_idle_timeout,
@@ -111,8 +118,14 @@ replaced_keys! {
 impl DefaultKey {
     /// `forwards`: whether the route has an upstream.
     fn applies(self, forwards: bool, ignored: &[Self]) -> bool {
-        let needs_upstream =
-            matches!(self, Self::Timeout | Self::StreamIdleTimeout | Self::RewriteLocation | Self::Upgrades);
+        let needs_upstream = matches!(
+            self,
+            Self::Timeout
+                | Self::StreamIdleTimeout
+                | Self::RewriteLocation
+                | Self::Upgrades
+                | Self::RequestBuffering
+        );
         (forwards || !needs_upstream) && !ignored.contains(&self)
     }
 }

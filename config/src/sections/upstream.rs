@@ -21,6 +21,7 @@ use crate::host::{parse_host_header, split_port};
 use crate::http::{parse_cookie_name, parse_header_name};
 use crate::ids::{EndpointSetName, UpstreamName};
 use crate::kind::{Boolean, DurationIn, Kind, Number, Words, any_text, name, short_or, text, texts, timeout};
+use crate::profile::ProfileKey;
 use crate::reader::{Diagnostics, Expected, Fields};
 use crate::section::{OwnName, Partial, Section, Source, one_key, section};
 use crate::shape::{Key, Presence};
@@ -100,6 +101,9 @@ section! {
         /// Whether to forward the client's `Host` instead of the endpoint's. A route's `rewrite.host` takes
         /// precedence.
         preserve_host: bool = Boolean.or("false"),
+        /// The keys that keep their strict default on transparent routes. Spelling out a default, as in `preserve_host: false`,
+        /// adds its key here.
+        ignore_profile: Vec<ProfileKey> = texts(Words(&ProfileKey::WORDS), ProfileKey::WORDS.len()).or_empty("none").since(9),
         /// Maximum number of headers in an HTTP/1.1 response. With more, the client gets 502. A higher limit costs CPU
         /// time for every response.
         response_headers_max: u32 = Number(1..=1_000).or("160"),

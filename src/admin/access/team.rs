@@ -150,8 +150,23 @@ impl Scope {
         after: &GatewayConfiguration,
     ) -> Result<(), Violation> {
         let on_listeners = check_listener_routes(before, after);
+        let was_transparent: BTreeSet<_> = before.transparent_upstreams().collect();
+        let is_transparent: BTreeSet<_> = after.transparent_upstreams().collect();
         let before = self.split(before);
-        let after = self.split(after);
+        let mut after = self.split(after);
+
+        // Parsing extends an upstream's `ignore_profile` only while a transparent route uses it. That route may be the team's.
+        for (old, new) in before.foreign.upstreams.iter().zip(&mut after.foreign.upstreams) {
+            let is_implied = match (was_transparent.contains(&old.name), is_transparent.contains(&old.name)) {
+                (false, true) => old.ignore_profile.iter().all(|key| new.ignore_profile.contains(key)),
+                (true, false) => new.ignore_profile.iter().all(|key| old.ignore_profile.contains(key)),
+                _ => false,
+            };
+            if is_implied {
+                new.ignore_profile.clone_from(&old.ignore_profile);
+            }
+        }
+
         // A change of the defaults is reported as such, and not as a change of the first route that inherits them.
         if before.foreign.route_defaults == after.foreign.route_defaults
             && before.foreign.quorum_loss == after.foreign.quorum_loss

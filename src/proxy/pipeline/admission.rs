@@ -88,7 +88,8 @@ pub(super) fn for_monitoring(gateway: &Gateway, identity: Arc<Identity>) -> Arc<
     identity
 }
 
-/// Applies the route's contract and its meter, which computes the worst-case cost. Both may read the body.
+/// Applies the route's contract, its meter, which computes the worst-case cost, and its `request_buffering`. Each may
+/// read the body.
 pub(super) async fn inspect(
     gateway: &Gateway,
     authenticated: Authenticated,
@@ -113,7 +114,7 @@ pub(super) async fn inspect(
     if estimated.is_metered() {
         exchange.step("meter");
     }
-    Ok(estimated)
+    estimated.buffer(&gateway.metered_bodies).await
 }
 
 /// Selects the upstream and charges the remaining quotas.

@@ -2,13 +2,18 @@
 //! worker thread.
 
 use bytes::Bytes;
+use http::header::{CONTENT_TYPE, HeaderMap};
 use http_body::Body;
 use http_body_util::BodyExt;
 use llm::buffer::{BodyBuffer, BufferBudget};
 use message::body::{BodyError, ClientBody};
+use message::grpc;
 use message::rejection::Rejection;
 
 use super::{Authenticated, Routed, StepServices, owner_of};
+
+/// The largest body that `request_buffering` holds. A caller's share of the budget has room for three.
+const REQUEST_BYTES_MAX: u64 = 64 << 20;
 
 /// The result of reading a request body into memory.
 pub(super) enum Buffered<T> {
@@ -33,6 +38,38 @@ impl Authenticated {
                 what: "too many large bodies are waiting for inspection",
             })
         })
+    }
+
+    /// With `request_buffering`, reads the whole body, so that a slow client does not occupy the upstream, and gives it a
+    /// `Content-Length`.
+    pub(super) async fn buffer_for_upstream(&mut self, buffers: &BufferBudget) -> Result<(), Rejection> {
+        let Routed { received, rule, .. } = &mut self.limited.routed;
+        if !rule.route.request_buffering || received.body_mut().is_in_memory() {
+            return Ok(());
+        }
+        // These clients may wait for a response before they finish their stream.
+        if received.protocol().is_some() || is_rpc_stream(received.headers()) {
+            return Ok(());
+        }
+
+        let has_length = received.declared_bytes() > 0;
+        let overloaded = Rejection::Overloaded { what: "too many buffered bodies are in memory" };
+        let buffered = self.buffer_body(REQUEST_BYTES_MAX, buffers, overloaded).await?;
+
+        let Routed { received, rule, .. } = &mut self.limited.routed;
+        match buffered {
+            Buffered::Whole(buffer) => received.replace_body(buffer.finish(Vec::new())),
+            // The upstream receives the same request either way.
+            Buffered::OverLimit(_) if has_length => {}
+            Buffered::OverLimit(Rejection::BodyTooLarge { bytes_max }) => tracing::warn!(
+                route = rule.route.name.as_str(),
+                bytes_max,
+                "a request body exceeds the buffer of `request_buffering`, and is forwarded without a Content-Length; if the \
+                 upstream requires one, set the route's `body_bytes_max` to 64MiB or less"
+            ),
+            Buffered::OverLimit(overloaded) => return Err(overloaded),
+        }
+        Ok(())
     }
 
     /// Moves the request's body into a buffer. `overloaded` is the rejection for a caller that has used up
@@ -63,6 +100,12 @@ impl Authenticated {
         }
         Ok(Buffered::Whole(buffer))
     }
+}
+
+/// Whether a request is a gRPC call, or a streaming call of the Connect protocol.
+fn is_rpc_stream(headers: &HeaderMap) -> bool {
+    grpc::content_type(headers).is_some()
+        || headers.get(CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(b"application/connect+"))
 }
 
 /// The next piece of `body`, or `None` at its end. Trailers are discarded.

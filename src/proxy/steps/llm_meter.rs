@@ -34,10 +34,10 @@ impl Estimated {
     /// Skips validation and metering.
     ///
     /// # Errors
-    /// The request, if its route has a contract or a meter.
+    /// The request, if its route has a contract, a meter or `request_buffering`.
     pub fn without_inspection(request: Authenticated) -> Result<Self, Authenticated> {
         let rule = &request.limited.routed.rule;
-        if rule.contract.is_none() && rule.meter.is_none() {
+        if rule.contract.is_none() && rule.meter.is_none() && !rule.route.request_buffering {
             Ok(Self { request, metered: None })
         } else {
             Err(request)
@@ -56,6 +56,15 @@ impl Estimated {
         let mut request = validated.into_inner();
         let metered = request.meter(services, buffers).await?;
         Ok(Self { request, metered })
+    }
+
+    /// Applies the route's `request_buffering`.
+    ///
+    /// # Errors
+    /// The body cannot be read, or the caller's share of `buffers` is used up.
+    pub async fn buffer(mut self, buffers: &BufferBudget) -> Result<Self, Rejection> {
+        self.request.buffer_for_upstream(buffers).await?;
+        Ok(self)
     }
 
     pub fn is_metered(&self) -> bool {

@@ -191,13 +191,17 @@ impl<'t> AttemptContext<'t> {
         if let Some(name) = &upstream.deadline_header {
             let time_left = match self.deadline {
                 Some(deadline) => deadline.at.saturating_duration_since(now),
-                None => upstream.response_timeout,
+                None => self.response_timeout(),
             };
             head::set_deadline_header(request.to_mut().headers_mut(), name, time_left);
         }
 
         // The route's `rewrite.host` takes precedence over the client's `Host`, and that over the endpoint's.
-        let client_host = if upstream.preserve_host { request.headers().get(header::HOST) } else { None };
+        let client_host = if self.traffic.profile().preserves_host(upstream) {
+            request.headers().get(header::HOST)
+        } else {
+            None
+        };
         let host = self.head.host.or(client_host).or(address.host_header.as_ref());
         connection.start(&RequestHead { request: &request, host, ..self.head }, body)
     }
@@ -208,8 +212,12 @@ impl<'t> AttemptContext<'t> {
         }
     }
 
+    fn response_timeout(&self) -> Duration {
+        self.traffic.profile().response_timeout(self.upstream)
+    }
+
     fn response_deadline(&self, from: Instant) -> Deadline {
-        Deadline::after(from, self.upstream.response_timeout)
+        Deadline::after(from, self.response_timeout())
     }
 
     /// Returns the length of the timeout once it has expired.
@@ -233,7 +241,7 @@ impl<'t> AttemptContext<'t> {
             None => {
                 ready!(self.end.poll(cx));
                 if wait.connection.upload().is_some_and(Upload::is_timed_out) {
-                    return Poll::Ready(self.upstream.body_idle_timeout);
+                    return Poll::Ready(self.traffic.profile().body_idle_timeout(self.upstream));
                 }
                 *deadline.insert(self.response_deadline(Instant::now()))
             }
@@ -279,7 +287,7 @@ impl<'t> AttemptContext<'t> {
             }
             (Failure::TimedOut(waited), upload) => {
                 // A short client deadline or a slow upload is not the endpoint's failure.
-                let response_timeout = self.upstream.response_timeout;
+                let response_timeout = self.response_timeout();
                 let configured_timeout =
                     self.rule.route.timeout.unwrap_or(response_timeout).min(response_timeout);
                 let is_request_sent = upload == Some(Ok(()));

@@ -123,11 +123,12 @@ impl IdempotentRequest {
         attempts: &mut Attempts,
     ) -> Result<IdempotentResponse, Rejection> {
         let payload = payload_digest(&outgoing.request, &body);
-        let timeout = outgoing.rule.route.timeout.unwrap_or(outgoing.upstream.response_timeout);
+        let profile = outgoing.traffic.profile();
+        let timeout = outgoing.rule.route.timeout.unwrap_or(profile.response_timeout(&outgoing.upstream));
         let mut records = Records {
             store,
             attempt: u128::from_le_bytes(attempt),
-            within: timeout + outgoing.upstream.body_idle_timeout + MARGIN,
+            within: timeout + profile.body_idle_timeout(&outgoing.upstream) + MARGIN,
             keep: self.keep,
             origin: self.origin,
             held: Vec::new(),

@@ -163,7 +163,11 @@ impl Outgoing {
 
         adjust_framing_headers(&mut parts, present, &body);
         if upstream.protocol == Protocol::Http2 && grpc::content_type(&parts.headers).is_some() {
-            body.set_grpc(rule.route.stream_idle_timeout);
+            body.set_grpc(rule.route.grpc_idle_timeout());
+            // The node's limit is meant for one request, but a stream may carry messages for days.
+            if rule.route.body_limit().is_none() {
+                body.limit_each_message();
+            }
         }
         body.set_trailer_edits(&rule.edits);
 
@@ -171,8 +175,8 @@ impl Outgoing {
             upstream: Arc::clone(upstream),
             // A second attempt would cost what no quota has reserved.
             is_at_most_once: rule.meter.is_some(),
+            traffic: Traffic::of(rule.route.effective_profile()),
             rule,
-            traffic: Traffic::Requests,
             owner,
             request: Request::from_parts(parts, ()),
             body,
@@ -317,7 +321,7 @@ fn head_timeout(
     let route_timeout = rule.route.timeout.into_iter().chain(rule.route.total_timeout).min();
     if present.has(HeaderSet::GRPC)
         && let Some(grpc_timeout) = grpc::timeout(headers)
-        && grpc_timeout < route_timeout.unwrap_or(upstream.response_timeout)
+        && grpc_timeout < route_timeout.unwrap_or(rule.route.effective_profile().response_timeout(upstream))
     {
         return Some(grpc_timeout);
     }
@@ -334,12 +338,17 @@ fn negotiate_upgrade(
     parts: &mut Parts,
     body: &ClientBody,
 ) -> Result<Option<Box<Upgrade>>, Rejection> {
+    if !rule.route.allows_upgrades() {
+        return Ok(None);
+    }
+
+    let permits = |protocol: &str| rule.route.allows_upgrade(protocol);
     let nonce = || {
         let mut nonce = [0; message::websocket::NONCE_BYTES];
         world.rng.fill(&mut nonce);
         nonce
     };
-    let Some(upgrade) = upgrade::negotiate(parts, !body.is_empty(), &rule.route.upgrades, nonce) else {
+    let Some(upgrade) = upgrade::negotiate(parts, !body.is_empty(), permits, nonce) else {
         return Ok(None);
     };
 

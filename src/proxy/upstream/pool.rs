@@ -5,6 +5,7 @@ mod connect;
 mod discovery;
 mod http2;
 mod idle;
+mod limits;
 mod long_lived;
 mod maintenance;
 mod pooled;
@@ -12,20 +13,21 @@ mod transport;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use config::ids::UpstreamName;
 use config::meter::Api;
+use config::profile::Profile;
 use config::upstream::{Protocol, Upstream};
-use gateway_io::fair_semaphore::{FairSemaphore, Permit, QueueFull};
+use gateway_io::fair_semaphore::FairSemaphore;
 use gateway_io::stream::tls_client::TlsClient;
 use http::HeaderMap;
-use message::rejection::{Rejection, UpstreamLimit};
+use message::rejection::Rejection;
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use world::capacity::{Owner, Usage};
 use world::{BootNs, World};
 
@@ -46,6 +48,7 @@ pub struct Pool {
     folder: PathBuf,
     endpoints: AllEndpoints,
     requests: Groups,
+    transparent: Groups,
     mirrored: Groups,
     long_lived: WorkerLimit,
 }
@@ -57,10 +60,28 @@ type Groups = Mutex<BTreeMap<UpstreamName, Vec<Arc<Group>>>>;
 /// takes no connections from a route that uses the same upstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Traffic {
-    /// Client and forward-auth requests.
+    /// Requests of strict routes, and forward-auth requests.
     Requests,
+    /// Requests of transparent routes.
+    Transparent,
     /// Mirrored requests.
     Mirrored,
+}
+
+impl Traffic {
+    /// For the client requests of a route.
+    #[inline]
+    pub fn of(profile: Profile) -> Self {
+        match profile {
+            Profile::Strict => Self::Requests,
+            Profile::Transparent => Self::Transparent,
+        }
+    }
+
+    #[inline]
+    pub fn profile(self) -> Profile {
+        if self == Self::Transparent { Profile::Transparent } else { Profile::Strict }
+    }
 }
 
 /// The connections for one kind of traffic to one upstream definition.
@@ -68,6 +89,14 @@ pub enum Traffic {
 struct Group {
     world: World,
     upstream: Arc<Upstream>,
+    profile: Profile,
+    /// For a transparent group: the strict one of the same definition, with which it shares limits.
+    strict: Option<Arc<Group>>,
+    /// The inverse of `strict`.
+    transparent: Mutex<Weak<Group>>,
+    connections_max: usize,
+    /// Whether `connections_max` follows from the node's limit on open files.
+    has_node_limit: bool,
     /// An equal definition from a later revision. Comparing pointers avoids a deep comparison per request.
     alias: ArcSwapOption<Upstream>,
     /// `None`: plaintext.
@@ -89,16 +118,25 @@ struct Group {
     survives_streams: AtomicBool,
 }
 
-/// The length of the wait queue, per unit of `connections_max`.
-const WAITERS_PER_CONNECTION: usize = 4;
-
 impl Group {
-    fn new(upstream: Arc<Upstream>, endpoints: Arc<Endpoints>, pool: &Pool) -> Self {
-        let in_flight_max = match upstream.protocol {
-            Protocol::Http1 => upstream.connections_max as usize,
-            Protocol::Http2 => upstream.connections_max as usize * upstream.streams_max as usize,
+    /// With `strict`, the group is for transparent routes.
+    fn new(
+        upstream: Arc<Upstream>,
+        endpoints: Arc<Endpoints>,
+        strict: Option<Arc<Self>>,
+        pool: &Pool,
+    ) -> Self {
+        let profile = if strict.is_some() { Profile::Transparent } else { Profile::Strict };
+        let own_limit = profile.connections_max(&upstream);
+        let connections_max = own_limit.map_or_else(|| pool.connections_max(), |limit| limit as usize);
+        let permits = match &strict {
+            Some(strict) if own_limit.is_some() => strict.permits.clone(),
+            _ => limits::permits(&upstream, connections_max),
         };
-        let queue_max = WAITERS_PER_CONNECTION * upstream.connections_max as usize;
+        let long_lived = match &strict {
+            Some(strict) => strict.long_lived.clone(),
+            None => LongLivedLimit::new(upstream.long_lived_max, pool.long_lived.clone()),
+        };
 
         let tls_client = upstream
             .tls
@@ -112,7 +150,12 @@ impl Group {
         Self {
             world: pool.world.clone(),
             credential: credential.map(Box::new),
-            long_lived: LongLivedLimit::new(upstream.long_lived_max, pool.long_lived.clone()),
+            long_lived,
+            profile,
+            strict,
+            transparent: Mutex::default(),
+            connections_max,
+            has_node_limit: own_limit.is_none(),
             upstream,
             alias: ArcSwapOption::empty(),
             tls_client,
@@ -120,7 +163,7 @@ impl Group {
             http2: Mutex::default(),
             last_used: Mutex::new(Instant::now()),
             is_used: AtomicBool::new(true),
-            permits: FairSemaphore::new(in_flight_max, queue_max),
+            permits,
             idle: Mutex::default(),
             survives_streams: AtomicBool::new(false),
         }
@@ -142,12 +185,8 @@ impl Group {
         self.http2.lock().values().map(|http2| http2.count()).sum()
     }
 
-    fn connections_max(&self) -> usize {
-        self.upstream.connections_max as usize
-    }
-
     fn in_flight(&self) -> usize {
-        self.connections_max().saturating_sub(self.permits.available_permits())
+        self.connections_max.saturating_sub(self.permits.available_permits())
     }
 
     /// A connection to `address` that is available now.
@@ -202,20 +241,6 @@ impl Group {
     fn has_room(&self) -> bool {
         self.permits.available_permits() > 0
     }
-
-    /// Waits at most `connect_timeout` for a permit.
-    async fn permit(&self, owner: &Owner) -> Result<Permit<Owner>, Rejection> {
-        if let Some(permit) = self.permits.try_acquire(owner) {
-            return Ok(permit);
-        }
-
-        let what = match timeout(self.upstream.connect_timeout, self.permits.acquire(owner)).await {
-            Ok(Ok(permit)) => return Ok(permit),
-            Ok(Err(QueueFull)) => "too many requests waiting for an upstream connection",
-            Err(_) => "no upstream connection became free in time",
-        };
-        Err(Rejection::UpstreamFull { what, limit: UpstreamLimit::ConnectionsMax })
-    }
 }
 
 impl Pool {
@@ -230,6 +255,7 @@ impl Pool {
             folder,
             endpoints,
             requests: Groups::default(),
+            transparent: Groups::default(),
             mirrored: Groups::default(),
         });
         tokio::spawn(maintenance::run(Arc::downgrade(&pool)));
@@ -246,7 +272,7 @@ impl Pool {
         now: Instant,
     ) -> Option<Box<PooledConnection>> {
         let group = self.group(upstream, traffic);
-        let permit = group.permits.try_acquire(owner)?;
+        let permit = group.try_permit(owner)?;
         let address = group.endpoints.pick(constraints, || self.world.clock.boot())?;
         let acquired = group.try_reuse(&address, constraints, now)?;
         group.endpoints.advance_turn();
@@ -338,8 +364,14 @@ impl Pool {
 
     /// Requests in flight to each upstream, without mirrored ones.
     pub(super) fn usage(&self) -> Vec<(UpstreamName, Usage)> {
-        let groups = self.requests.lock();
-        groups.values().flatten().map(|group| (group.upstream.name.clone(), group.permits.usage())).collect()
+        let mut usage = Vec::new();
+        for groups in [&self.requests, &self.transparent] {
+            let groups = groups.lock();
+            usage.extend(
+                groups.values().flatten().map(|group| (group.upstream.name.clone(), group.permits.usage())),
+            );
+        }
+        usage
     }
 
     /// Tunnels and streamed responses, by upstream and for the whole worker.
@@ -356,6 +388,7 @@ impl Pool {
     fn group(&self, upstream: &Arc<Upstream>, traffic: Traffic) -> Arc<Group> {
         let groups = match traffic {
             Traffic::Requests => &self.requests,
+            Traffic::Transparent => &self.transparent,
             Traffic::Mirrored => &self.mirrored,
         };
         let mut groups = groups.lock();
@@ -378,7 +411,11 @@ impl Pool {
         }
 
         let endpoints = self.endpoints.of(upstream);
-        let group = Arc::new(Group::new(upstream.clone(), endpoints, self));
+        let strict = (traffic == Traffic::Transparent).then(|| self.group(upstream, Traffic::Requests));
+        let group = Arc::new(Group::new(upstream.clone(), endpoints, strict, self));
+        if let Some(strict) = &group.strict {
+            *strict.transparent.lock() = Arc::downgrade(&group);
+        }
         groups.entry(upstream.name.clone()).or_default().push(group.clone());
         group
     }

@@ -9,7 +9,8 @@
 //!
 //! A retry goes only to a healthy endpoint, and is subject to the retry budget, so a failing upstream gets
 //! little extra load. If no retry does better, the client gets the first endpoint's response. A request
-//! with session affinity is not repeated at another endpoint, which would not know the session.
+//! with session affinity is not repeated at another endpoint, which would not know the session. The transparent
+//! profile does not retry a 5xx.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use super::attempt::{AttemptContext, AttemptResult, FailedAttempt};
 use super::endpoints::{EndpointConstraints, Endpoints};
-use super::pool::PooledConnection;
+use super::pool::{PooledConnection, Traffic};
 use super::response_head::ResponseHead;
 
 /// The largest request body that is buffered for a retry.
@@ -77,7 +78,9 @@ impl AttemptContext<'_> {
 
         loop {
             let (rejection, unsent) = match last {
-                Ok((response, connection)) if !response.is_failure() => return Ok((response, connection)),
+                Ok((response, connection)) if !response.is_failure() || !self.retries_responses() => {
+                    return Ok((response, connection));
+                }
                 // A failure status. The first such response is kept, in case no retry does better.
                 Ok((response, connection)) => {
                     constraints.tried.push(connection.address().id);
@@ -121,6 +124,11 @@ impl AttemptContext<'_> {
             retries_left -= 1;
             last = self.next_attempt(body, false, &constraints, attempts).await;
         }
+    }
+
+    /// Whether a 5xx response is a reason to retry. A transparent route passes it on, unless the route is `idempotent`.
+    fn retries_responses(&self) -> bool {
+        self.traffic != Traffic::Transparent || self.rule.route.idempotent
     }
 
     /// Whether the request may go to another endpoint now. If so, the retry budget is charged, unless the

@@ -1,7 +1,8 @@
 //! Rejects ambiguous paths, to prevent path confusion attacks. Pure.
 //!
 //! An upstream may interpret a path differently from the gateway: it may strip path parameters differently,
-//! split at encoded slashes, or merge slashes. If such an interpretation matches another route, the request
+//! split at encoded slashes or backslashes, discard control characters, or merge slashes.
+//! If such an interpretation matches another route, the request
 //! is rejected. Otherwise a client could bypass that route's checks.
 
 use config::path_normalization::NormalizedPath;
@@ -25,6 +26,9 @@ impl<T> Ambiguity<'_, '_, T> {
     pub fn why(&self) -> &'static str {
         match self {
             Self::NotAccepted(_, Accept::EncodedSlashes) => "the path contains an encoded slash",
+            Self::NotAccepted(_, Accept::EncodedDots) => "the path contains an encoded dot",
+            Self::NotAccepted(_, Accept::EncodedBackslashes) => "the path contains an encoded backslash",
+            Self::NotAccepted(_, Accept::EncodedControls) => "the path contains an encoded control character",
             Self::NotAccepted(..) => "the path contains an empty segment",
             Self::Another(..) => "the path is ambiguous",
         }
@@ -59,13 +63,15 @@ impl<T> Table<T> {
 
         // No interpretation leads to another route. The route must still accept the unusual spelling.
         let entry = best?.entry;
-        if path.has_encoded_slashes && !entry.accepts(Accept::EncodedSlashes) {
-            return Some(Ambiguity::NotAccepted(entry, Accept::EncodedSlashes));
-        }
-        if path.has_empty_segments && !entry.accepts(Accept::EmptySegments) {
-            return Some(Ambiguity::NotAccepted(entry, Accept::EmptySegments));
-        }
-        None
+        let forms = [
+            (path.escapes.has_slashes, Accept::EncodedSlashes),
+            (path.escapes.has_dots, Accept::EncodedDots),
+            (path.escapes.has_backslashes, Accept::EncodedBackslashes),
+            (path.escapes.has_controls, Accept::EncodedControls),
+            (path.has_empty_segments, Accept::EmptySegments),
+        ];
+        let (_, form) = forms.into_iter().find(|&(is_present, form)| is_present && !entry.accepts(form))?;
+        Some(Ambiguity::NotAccepted(entry, form))
     }
 }
 

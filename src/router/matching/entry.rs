@@ -121,7 +121,11 @@ impl<T> Entry<T> {
             name: route.name.clone(),
             matches: matches.clone(),
             rank,
-            accept: route.accept.clone(),
+            accept: Accept::WORDS
+                .into_iter()
+                .map(|(_, what)| what)
+                .filter(|what| route.accepts(*what))
+                .collect(),
             position: None,
             value,
         }

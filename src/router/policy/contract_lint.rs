@@ -46,7 +46,7 @@ pub fn warnings(configuration: &GatewayConfiguration, contracts: &ContractSet) -
                 || settings.operations.get(&*it.id).is_some_and(|it| it.multi_segment.is_some())
         };
         if let Some(operation) =
-            operations.iter().find(spans).filter(|_| !route.accept.contains(&Accept::EncodedSlashes))
+            operations.iter().find(spans).filter(|_| !route.accepts(Accept::EncodedSlashes))
         {
             messages.push(format!(
                 "Generated clients send the slashes in the multi-segment parameter of {} as %2F, which the route rejects. \

@@ -31,7 +31,7 @@ impl Dropped {
             return None;
         }
 
-        let upgrade = upgrade::not_permitted(headers, &rule.route.upgrades).map(Box::from);
+        let upgrade = upgrade::not_permitted(headers, &rule.route).map(Box::from);
         let lookalikes: Vec<_> =
             headers.keys().filter(|name| rule.lookalikes.drops(name)).take(NAMES_MAX).cloned().collect();
         (upgrade.is_some() || !lookalikes.is_empty()).then(|| Box::new(Self { upgrade, lookalikes }))

@@ -144,6 +144,7 @@ fn check_upstream_only_keys(
     let given = [
         (path.key("timeout"), "timeout", matches!(route.timeout, Some(Some(_)))),
         (path.key("total_timeout"), "total_timeout", matches!(route.total_timeout, Some(Some(_)))),
+        (path.key("request_buffering"), "request_buffering", route.request_buffering == Some(true)),
         (path.key("strip_prefix"), "strip_prefix", route.strip_prefix == Some(true)),
         (path.key("rewrite"), "rewrite", matches!(route.rewrite, Some(Some(_)))),
         (path.key("rewrite_cookies"), "rewrite_cookies", matches!(route.rewrite_cookies, Some(Some(_)))),

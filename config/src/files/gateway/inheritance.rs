@@ -6,6 +6,7 @@ use crate::configuration::{GatewayConfiguration, PartialConfiguration};
 use crate::diagnostic::Diagnostic;
 use crate::findings::{Findings, ValuePath};
 use crate::headers::Edits;
+use crate::profile::Profile;
 use crate::route::Route;
 use crate::route_defaults::{DefaultKey, RouteDefaults};
 use crate::section::{Partial, Section, names};
@@ -27,7 +28,12 @@ pub(super) fn apply(configuration: &mut PartialConfiguration, findings: &mut Fin
     for (index, route) in configuration.routes.iter_mut().enumerate() {
         let path = routes.index(index);
         check_provider_headers(route, &defaults.headers.request, &configuration.upstreams, &path, findings);
+        let is_transparent_itself =
+            route.profile == Some(Profile::Transparent) && defaults.profile == Profile::Strict;
         let keys = defaults.apply(route);
+        if is_transparent_itself {
+            check_profile(&keys, &path, findings);
+        }
         if keys.contains(&"timeout") {
             check_timeout(route, &configuration.upstreams, &path.key("timeout"), findings);
         }
@@ -110,6 +116,14 @@ fn describe_provider(route: &Partial<Route>, upstreams: &[Partial<Upstream>]) ->
         position.is_ok_and(|position| matches!(upstreams[position].credential, Some(Some(_))))
     })?;
     Some(format!("upstream \"{name}\", which has a `credential` and may be a third party"))
+}
+
+/// Warns if defaults that were written for strict routes limit a transparent one. `inherited` are the keys that it takes.
+fn check_profile(inherited: &[&str], path: &ValuePath<'_>, findings: &mut Findings<'_>) {
+    for key in ["body_bytes_max", "timeout"].into_iter().filter(|key| inherited.contains(key)) {
+        findings
+            .key_warning(&path.key(key), format!("The default `{key}` also limits this transparent route."));
+    }
 }
 
 /// Warns if the inherited timeout cuts short a route that is known to be slow.

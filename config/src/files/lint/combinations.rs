@@ -131,7 +131,7 @@ fn check_forwarding(route: &Route, path: &ValuePath<'_>, findings: &mut Findings
         findings.warning(&path.key("hedge_after"), sentence, "make `hedge_after` shorter than `timeout`");
     }
     let upgrade = route.matches.headers.get("upgrade");
-    if route.upgrades.is_empty() && upgrade.is_some_and(|it| *it != Condition::Present(false)) {
+    if !route.allows_upgrades() && upgrade.is_some_and(|it| *it != Condition::Present(false)) {
         let sentence = "The route matches upgrade requests, but allows no upgrade.";
         findings.warning(
             &path.key("match").key("headers"),

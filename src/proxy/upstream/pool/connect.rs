@@ -62,7 +62,7 @@ impl Pool {
                 Protocol::Http2 => self.open_http2(group, address, fresh).await.map(Acquired::from),
             }
         };
-        let connect_timeout = group.upstream.connect_timeout;
+        let connect_timeout = group.profile.connect_timeout(&group.upstream);
         let opened =
             timeout(connect_timeout, opening).await.unwrap_or(Err(ConnectError::Timeout(connect_timeout)));
 
@@ -79,9 +79,9 @@ impl Pool {
         group: &Group,
         address: &Address,
     ) -> Result<Box<Http1Connection>, ConnectError> {
-        group.make_room(&mut group.idle.lock());
+        self.make_room_for(group);
         let stream = self.connect(group, address).await?;
-        let stream = Box::new(WriteTimeout::new(stream, group.upstream.body_idle_timeout));
+        let stream = Box::new(WriteTimeout::new(stream, group.profile.body_idle_timeout(&group.upstream)));
         let client = Http1Client::new(stream, group.upstream.response_headers_max as usize);
         let retires_at = Instant::now() + group.upstream.connection_age_max;
         Ok(Box::new(Http1Connection { client, retires_at, timer: LazyTimer::default() }))
@@ -100,19 +100,19 @@ impl Pool {
         if !fresh && let Some(stream) = connections.stream() {
             return Ok(stream);
         }
-        if group.http2_count() >= group.connections_max() {
+        if group.http2_count() >= group.connections_max {
             // A connection that refused the request unprocessed may accept it the second time.
             return connections.stream_on_any().ok_or(ConnectError::AtCapacity);
         }
 
         let stream = self.connect(group, address).await?;
-        let connection = http2::handshake(&group.upstream, stream).await?;
+        let connection = http2::handshake(&group.upstream, group.profile, stream).await?;
         connections.add(connection).ok_or(ConnectError::NoStream)
     }
 
     /// Frees the file descriptors of all idle connections, to any upstream.
     fn close_idle(&self) {
-        for groups in [&self.requests, &self.mirrored] {
+        for groups in [&self.requests, &self.transparent, &self.mirrored] {
             for group in groups.lock().values().flatten() {
                 group.idle.lock().clear();
                 group.http2.lock().values().for_each(|http2| http2.sweep(Duration::ZERO));

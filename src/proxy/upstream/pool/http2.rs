@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use config::profile::Profile;
 use config::upstream::Upstream;
 use futures_util::FutureExt;
 use gateway_io::lazy_timer::LazyTimer;
@@ -215,10 +216,14 @@ impl Connection {
 }
 
 /// Performs the HTTP/2 handshake, with prior knowledge or after ALPN.
-pub(crate) async fn handshake(upstream: &Upstream, stream: Box<dyn Stream>) -> hyper::Result<NewConnection> {
+pub(crate) async fn handshake(
+    upstream: &Upstream,
+    profile: Profile,
+    stream: Box<dyn Stream>,
+) -> hyper::Result<NewConnection> {
     let streams_max = upstream.streams_max as usize;
-    let stream = TokioIo::new(WriteTimeout::new(stream, upstream.body_idle_timeout));
-    let tasks = UploadExecutor::new(upstream.body_idle_timeout);
+    let stream = TokioIo::new(WriteTimeout::new(stream, profile.body_idle_timeout(upstream)));
+    let tasks = UploadExecutor::new(profile.body_idle_timeout(upstream));
     let (sender, mut connection) = Builder::new(tasks.clone())
         .timer(TokioTimer::new())
         .keep_alive_interval(upstream.ping_interval)

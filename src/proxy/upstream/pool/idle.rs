@@ -32,7 +32,7 @@ impl Group {
     /// Closes the oldest idle connections, if there are too many.
     pub(super) fn make_room(&self, idle: &mut VecDeque<Idle>) {
         let in_flight = self.in_flight();
-        while idle.len() + in_flight > self.connections_max() && idle.pop_front().is_some() {}
+        while idle.len() + in_flight > self.connections_max && idle.pop_front().is_some() {}
     }
 
     /// Closes the oldest idle connection to an address, if a request that cannot be retried would no longer

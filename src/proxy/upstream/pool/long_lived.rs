@@ -24,7 +24,7 @@ impl WorkerLimit {
 }
 
 /// The long-lived connections of one worker thread to one upstream.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct LongLivedLimit {
     upstream: FairSemaphore<Owner>,
     worker: WorkerLimit,

@@ -30,11 +30,15 @@ pub(super) async fn run(pool: Weak<Pool>) {
         let Some(pool) = pool.upgrade() else { return };
 
         for upstream in pool.endpoints.always_maintained() {
-            pool.group(&upstream, Traffic::Requests).is_used.store(true, Ordering::Relaxed);
+            let group = pool.group(&upstream, Traffic::Requests);
+            group.is_used.store(true, Ordering::Relaxed);
+            if let Some(transparent) = group.transparent.lock().upgrade() {
+                transparent.is_used.store(true, Ordering::Relaxed);
+            }
         }
         pool.endpoints.forget_unused();
 
-        for groups in [&pool.requests, &pool.mirrored] {
+        for groups in [&pool.transparent, &pool.requests, &pool.mirrored] {
             groups.lock().retain(|_, definitions| {
                 pool.maintain(definitions);
                 !definitions.is_empty()

@@ -135,7 +135,7 @@ impl PooledConnection {
 
         if let Some(permit) = self.group.long_lived.try_acquire(owner) {
             self.slot = Slot::LongLived { _permit: Box::new(permit) };
-        } else if self.group.permits.available_permits() < self.group.connections_max() / 4 {
+        } else if self.group.permits.available_permits() < self.group.connections_max / 4 {
             return Err(Rejection::UpstreamFull {
                 what: "too many open streams to the upstream",
                 limit: UpstreamLimit::LongLivedMax,

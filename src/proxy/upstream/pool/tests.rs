@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use config::upstream::Endpoint;
 use futures_util::FutureExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use world::testing::TestWorld;
 use world::{BoxFuture, Listener, Net, Share, Stream};
 
@@ -180,7 +180,7 @@ async fn a_tenant_can_use_every_connection_but_cannot_starve_another() {
     let checkout = |owner| Box::pin(pool.checkout(&upstream, Traffic::Requests, owner, false, &wish));
     let first = checkout(&greedy).await.expect("a connection");
     let _second = checkout(&greedy).await.expect("a second connection");
-    let mut queued: Vec<_> = (0..2 * WAITERS_PER_CONNECTION).map(|_| checkout(&greedy)).collect();
+    let mut queued: Vec<_> = (0..2 * limits::WAITERS_PER_CONNECTION).map(|_| checkout(&greedy)).collect();
     assert!(queued.iter_mut().all(|request| request.now_or_never().is_none()));
     assert!(matches!(checkout(&greedy).now_or_never(), Some(Err(Rejection::UpstreamFull { .. }))));
     let (_, usage) = pool.usage().remove(0);

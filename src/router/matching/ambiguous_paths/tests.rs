@@ -40,7 +40,7 @@ fn outcome(table: &Table<String>, path: &str) -> String {
     }
 }
 
-const LAX: &str = "accept: [encoded-slashes, empty-segments]";
+const LAX: &str = "profile: transparent";
 
 #[test]
 fn encoded_slashes_stay_within_a_segment_if_the_route_accepts_them() {
@@ -87,7 +87,8 @@ struct Encoding {
 
 fn encodings() -> impl Strategy<Value = Encoding> {
     let parameters = select(vec!["", "", "", ";", ";v=1", "%3Bv", "%3b", ";a%3Bb;c"]);
-    let slash = select(vec!["/", "/", "/", "%2F", "%2f", "//", "/%2F", "/;x/"]);
+    let slash =
+        select(vec!["/", "/", "/", "%2F", "%2f", "//", "/%2F", "/;x/", "%5C", "/%5c", "%0A/", "/%09/"]);
     (vec(any::<bool>(), 3), parameters, slash).prop_map(|(encodes, parameters, slash)| Encoding {
         encodes,
         parameters,
@@ -117,7 +118,7 @@ proptest! {
 
     #[test]
     fn no_encoding_of_a_protected_path_matches_another_route(
-        guards in vec(vec("[ab=+]{1,2}", 1..4), 1..4),
+        guards in vec(vec("[ab=+]{1,2}|a\\.b", 1..4), 1..4),
         requests in vec((any::<prop::sample::Index>(), vec("[ab: ]{1,3}", 0..3), vec(encodings(), 6)), 8),
         kinds in vec(0..3, 4),
     ) {

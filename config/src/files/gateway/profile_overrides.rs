@@ -1,0 +1,53 @@
+//! Records the values of a file that override the transparent profile with a strict default, such as `upgrades: []`.
+//!
+//! The stored configuration cannot tell such a value from an omitted key, so the key is added to `ignore_defaults` of the
+//! route, or to `ignore_profile` of the upstream. A configuration without a transparent route is left unchanged.
+
+use std::collections::BTreeSet;
+
+use crate::configuration::PartialConfiguration;
+use crate::profile::{Profile, ProfileKey};
+use crate::route_defaults::DefaultKey;
+
+/// The keys that `route_defaults` sets to an empty list. Inheritance discards them.
+pub(super) fn empty_defaults(configuration: &PartialConfiguration) -> Vec<DefaultKey> {
+    let Some(defaults) = &configuration.route_defaults else { return Vec::new() };
+    let lists = [
+        (DefaultKey::Accept, defaults.accept.as_ref().map(Vec::is_empty)),
+        (DefaultKey::Upgrades, defaults.upgrades.as_ref().map(Vec::is_empty)),
+    ];
+    lists.into_iter().filter(|(_, is_empty)| *is_empty == Some(true)).map(|(key, _)| key).collect()
+}
+
+/// Call it once the routes have inherited their profile.
+pub(super) fn record(configuration: &mut PartialConfiguration, empty_defaults: &[DefaultKey]) {
+    let mut upstreams = BTreeSet::new();
+    for route in configuration.routes.iter_mut().filter(|route| route.profile == Some(Profile::Transparent)) {
+        upstreams.extend(route.action.iter().flat_map(|action| action.upstreams()).cloned());
+        for (key, is_empty) in [
+            (DefaultKey::Accept, route.accept.as_ref().map(Vec::is_empty)),
+            (DefaultKey::Upgrades, route.upgrades.as_ref().map(Vec::is_empty)),
+        ] {
+            if is_empty.unwrap_or(empty_defaults.contains(&key)) {
+                add(route.ignore_defaults.get_or_insert_default(), key);
+            }
+        }
+    }
+
+    for upstream in &mut configuration.upstreams {
+        if !upstream.name.as_ref().is_some_and(|name| upstreams.contains(name)) {
+            continue;
+        }
+        for (_, key) in ProfileKey::WORDS {
+            if key.is_spelled_out(upstream) {
+                add(upstream.ignore_profile.get_or_insert_default(), key);
+            }
+        }
+    }
+}
+
+fn add<K: PartialEq>(keys: &mut Vec<K>, key: K) {
+    if !keys.contains(&key) {
+        keys.push(key);
+    }
+}

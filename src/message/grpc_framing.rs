@@ -1,0 +1,55 @@
+//! Follows the message boundaries of a gRPC stream, so that a size limit can apply to each message. Pure.
+
+/// A flag byte, and the length of the message in four bytes.
+const PREFIX_BYTES: usize = 5;
+
+/// The position within a stream of length-prefixed messages.
+#[derive(Debug, Default)]
+pub(crate) struct MessageScanner {
+    prefix: [u8; PREFIX_BYTES],
+    prefix_len: usize,
+    /// The rest of the current message.
+    left_bytes: usize,
+}
+
+impl MessageScanner {
+    /// Reads the next piece of the stream. Returns the largest message length that it announces, or `None` if it is not gRPC.
+    pub(crate) fn scan(&mut self, mut data: &[u8]) -> Option<u32> {
+        let mut largest = 0;
+        loop {
+            let skipped = self.left_bytes.min(data.len());
+            self.left_bytes -= skipped;
+            let Some((byte, rest)) = data[skipped..].split_first() else { return Some(largest) };
+            data = rest;
+
+            self.prefix[self.prefix_len] = *byte;
+            self.prefix_len = (self.prefix_len + 1) % PREFIX_BYTES;
+            if self.prefix_len == 0 {
+                let [0 | 1, length @ ..] = self.prefix else { return None };
+                let length = u32::from_be_bytes(length);
+                self.left_bytes = length as usize;
+                largest = largest.max(length);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lengths_are_found_however_the_stream_is_split() {
+        let stream = b"\0\0\0\0\x02ab\0\0\0\0\0\x01\0\0\0\x07payload\0\0\0\0\x01z";
+        for size in 1..=stream.len() {
+            let mut scanner = MessageScanner::default();
+            let largest = stream.chunks(size).map(|piece| scanner.scan(piece).expect("gRPC")).max();
+            assert_eq!(largest, Some(7), "pieces of {size} bytes");
+        }
+    }
+
+    #[test]
+    fn other_data_is_not_taken_for_messages() {
+        assert_eq!(MessageScanner::default().scan(b"AAAAAAJhYg=="), None);
+    }
+}

@@ -1,0 +1,87 @@
+//! The limits on the requests in flight to one upstream.
+//!
+//! Transparent routes have their own limit, so that their long polls leave the connections of strict routes free. If the
+//! upstream sets `connections_max` itself, both profiles share that.
+
+use config::profile::Profile;
+use config::upstream::{Protocol, Upstream};
+use gateway_io::fair_semaphore::{FairSemaphore, Permit, QueueFull};
+use message::rejection::{Rejection, UpstreamLimit};
+use tokio::time::timeout;
+use world::capacity::Owner;
+
+use super::{Group, Pool};
+
+/// The length of the wait queue, per unit of `connections_max`.
+pub(super) const WAITERS_PER_CONNECTION: usize = 4;
+/// For a worker without a limit on open files.
+const WORKER_SOCKETS_MAX: u64 = 1 << 20;
+
+/// One permit for each request that so many connections can carry.
+pub(super) fn permits(upstream: &Upstream, connections_max: usize) -> FairSemaphore<Owner> {
+    let in_flight_max = match upstream.protocol {
+        Protocol::Http1 => connections_max,
+        Protocol::Http2 => connections_max * upstream.streams_max as usize,
+    };
+    FairSemaphore::new(in_flight_max, WAITERS_PER_CONNECTION * upstream.connections_max as usize)
+}
+
+impl Pool {
+    /// The connections to an upstream without a limit of its own. An eighth of the worker's sockets is left to the others.
+    pub(super) fn connections_max(&self) -> usize {
+        let sockets = self.world.net.descriptors_max().unwrap_or(u64::MAX).min(WORKER_SOCKETS_MAX);
+        (sockets - sockets / 8) as usize
+    }
+
+    /// Closes idle connections of either profile, so that a new one stays within `connections_max`.
+    pub(super) fn make_room_for(&self, group: &Group) {
+        let mut idle = group.idle.lock();
+        group.make_room(&mut idle);
+        let own = idle.len() + group.in_flight();
+        drop(idle);
+
+        if Profile::Transparent.connections_max(&group.upstream).is_none() {
+            return;
+        }
+        let Some(other) = group.strict.clone().or_else(|| group.transparent.lock().upgrade()) else { return };
+        let mut idle = other.idle.lock();
+        while own + idle.len() > group.connections_max && idle.pop_front().is_some() {}
+    }
+}
+
+impl Group {
+    /// Whether `owner` is held to a share of the permits. The queue alone is not fair to the other tenants if a request may
+    /// keep its permit for an hour.
+    #[inline]
+    fn is_held_to_share(&self, owner: &Owner) -> bool {
+        self.has_node_limit
+            && !matches!(owner, Owner::Route(_))
+            && self.in_flight() >= self.connections_max / 2
+    }
+
+    #[inline]
+    pub(super) fn try_permit(&self, owner: &Owner) -> Option<Permit<Owner>> {
+        if self.is_held_to_share(owner) {
+            self.permits.try_acquire_share(owner)
+        } else {
+            self.permits.try_acquire(owner)
+        }
+    }
+
+    /// Waits at most `connect_timeout` for a permit.
+    pub(super) async fn permit(&self, owner: &Owner) -> Result<Permit<Owner>, Rejection> {
+        if let Some(permit) = self.try_permit(owner) {
+            return Ok(permit);
+        }
+        let full = |what| Rejection::UpstreamFull { what, limit: UpstreamLimit::ConnectionsMax };
+        if self.is_held_to_share(owner) && self.has_room() {
+            return Err(full("the caller holds too many upstream connections"));
+        }
+
+        match timeout(self.profile.connect_timeout(&self.upstream), self.permits.acquire(owner)).await {
+            Ok(Ok(permit)) => Ok(permit),
+            Ok(Err(QueueFull)) => Err(full("too many requests waiting for an upstream connection")),
+            Err(_) => Err(full("no upstream connection became free in time")),
+        }
+    }
+}
