@@ -6,6 +6,7 @@
 mod access;
 mod consumers;
 mod entities;
+mod forwarding_headers;
 mod limits;
 mod matching;
 mod paths;

@@ -40,6 +40,8 @@ fn a_plugin_that_is_not_fully_converted_closes_its_route() {
         "{name: key-auth, protocols: [https]}",
         "{name: key-auth}, {name: acl, config: {alow: [a]}}",
         "{name: key-auth}, {name: rate-limiting, consumer_group: g, config: {day: 1}}",
+        "{name: key-auth, config: {identity_realms: [{scope: realm, id: a, region: eu}]}}",
+        "{name: key-auth, config: {principals: {enabled: true}}}",
         "{name: jwt}",
         "{name: acl, config: {allow: [a]}}",
         "{name: rate-limiting, config: {minute: 5, limit_by: path}}",
@@ -53,6 +55,33 @@ fn a_plugin_that_is_not_fully_converted_closes_its_route() {
         assert_has(&imported, &["in.yaml:2:", "Route \"r\" responds with 503"]);
     }
     assert!(!is_closed(&with_plugins("{name: file-log}, {name: my-auth, enabled: no}", "")));
+}
+
+#[test]
+fn the_defaults_that_a_dump_spells_out_change_nothing() {
+    let spelled_out = "{name: key-auth, enabled: true, cache_key: 'plugins:key-auth', protocols: [grpc, grpcs, http, https], \
+        config: {anonymous: null, key_names: [apikey], identity_realms: [{scope: cp, id: null, region: null}], \
+        principals: {enabled: false, directory: default, error_on_miss: true}}}";
+    assert_eq!(with_plugins(spelled_out, "").text, with_plugins("{name: key-auth}", "").text);
+
+    let methods = "[GET, HEAD, PUT, PATCH, POST, DELETE, OPTIONS, TRACE, CONNECT]";
+    assert!(!is_closed(&with_plugins(&format!("{{name: cors, config: {{methods: {methods}}}}}"), "")));
+}
+
+#[test]
+fn a_group_that_hides_a_variable_costs_one_header_and_not_the_route() {
+    let (imported, _) = deck("paths: ['~/a/(?<path>[a-z]+)']", "").expect("it converts");
+    assert!(!is_closed(&imported));
+    assert_has(&imported, &["x-forwarded-path cannot be derived", "/{stripped}"]);
+}
+
+#[test]
+fn requests_are_buffered_unless_the_route_streams() {
+    for (keys, is_buffered) in [("", true), ("request_buffering: false", false), ("protocols: [grpc]", false)]
+    {
+        let (imported, _) = deck(&format!("paths: [/a], {keys}"), "").expect("it converts");
+        assert_eq!(imported.text.contains("request_buffering: true"), is_buffered, "{keys}");
+    }
 }
 
 #[test]

@@ -98,7 +98,10 @@ impl<'a> Converter<'a> {
     }
 
     fn key_auth(&mut self, config: &Item<'a>, acl: &Acl<'_>, draft: &mut Draft) -> Result<Value> {
-        draft.block_others(config, "key_names key_in_header key_in_query key_in_body hide_credentials anonymous run_on_preflight realm")?;
+        let known = "key_names key_in_header key_in_query key_in_body hide_credentials anonymous run_on_preflight realm \
+            identity_realms principals";
+        draft.block_others(config, known)?;
+        block_external_keys(config, draft)?;
         self.warn(config, "Of Kong's consumer headers, upstreams receive only X-Consumer-Username.");
         if config.get("key_in_body").flag_or(false)? {
             self.warn(&config.get("key_in_body"), "A key in the request body gets 401.");
@@ -107,9 +110,6 @@ impl<'a> Converter<'a> {
         for name in config.get("key_names").texts_or(&["apikey"])? {
             if config.get("key_in_header").flag_or(true)? {
                 locations.push(json!({"header": name.to_ascii_lowercase()}));
-                if name.contains('_') {
-                    draft.route["accept"] = json!(["underscores"]);
-                }
             }
             if config.get("key_in_query").flag_or(true)? {
                 locations.push(json!({"query": name}));
@@ -165,6 +165,21 @@ impl<'a> Converter<'a> {
         }
         Ok(json!({"issuers": issuers, "credential_from": credential_from(locations, config, draft)}))
     }
+}
+
+/// Closes the route if key-auth finds keys outside the file. The defaults of these settings do not.
+fn block_external_keys(config: &Item<'_>, draft: &mut Draft) -> Result<()> {
+    for realm in config.get("identity_realms").items()? {
+        if realm.get("scope").text()?.is_some_and(|scope| scope != "cp") {
+            draft.block(&realm, "The keys of a Konnect realm are not in the file.");
+        }
+    }
+
+    let principals = config.get("principals");
+    if principals.get("enabled").flag_or(false)? {
+        draft.block(&principals, "The keys of Konnect principals are not in the file.");
+    }
+    Ok(())
 }
 
 fn credential_from(locations: Vec<Value>, config: &Item<'_>, draft: &mut Draft) -> Vec<Value> {

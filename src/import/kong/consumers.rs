@@ -65,9 +65,11 @@ impl<'a> Converter<'a> {
             }
         }
         for (index, item) in entities.consumers.items.iter().enumerate() {
-            let known = format!("username custom_id keyauth_credentials jwt_secrets acls plugins {METADATA}");
+            let known = format!(
+                "username username_lower custom_id keyauth_credentials jwt_secrets acls plugins {METADATA}"
+            );
             item.reject_others(&format!(
-                "{known} groups basicauth_credentials hmacauth_credentials oauth2_credentials mtls_auth_credentials"
+                "{known} type groups basicauth_credentials hmacauth_credentials oauth2_credentials mtls_auth_credentials"
             ))?;
             self.warnings.extend(item.unconverted(&known)?);
             let name = entities.consumers.name(index)?.filter(|name| TenantId::parse(name).is_ok());

@@ -6,7 +6,7 @@ use crate::Note;
 use crate::source::{Item, Result};
 
 /// Keys of any entity that do not affect traffic.
-pub(super) const METADATA: &str = "id tags created_at updated_at ws_id _comment _ignore";
+pub(super) const METADATA: &str = "id tags created_at updated_at ws_id cache_key _comment _ignore";
 const SECTIONS: &str = "_format_version _transform _info _workspace _konnect _comment _ignore _plugin_configs services routes \
     upstreams targets consumers consumer_groups plugins keyauth_credentials jwt_secrets acls";
 const UNCONVERTED_SECTIONS: &str = "certificates ca_certificates snis vaults keys key_sets licenses partials parameters \

@@ -79,6 +79,8 @@ impl<'a> Converter<'a> {
             return Ok(None);
         }
         let mut draft = Draft::default();
+        // On each route, because `route_defaults` would also change the routes of other files.
+        draft.route["profile"] = json!("transparent");
         let mut name = entities.routes.name(index)?;
         let service = entities.route_services[index];
         if let Some(service) = service {
@@ -102,6 +104,8 @@ impl<'a> Converter<'a> {
             remove_upstream_settings(&mut draft.route);
         } else if let Some(service) = service {
             let base = self.add_upstream(service, get("preserve_host").flag_or(false)?, &mut draft)?;
+            let is_buffered = get("request_buffering").flag_or(true)? && has("http https");
+            draft.route["request_buffering"] = json!(is_buffered.then_some(true));
             if get("path_handling").text()? == Some("v1") && !base.ends_with('/') {
                 self.warn(&get("path_handling"), "Paths are joined with a slash, as with v0.");
             }
@@ -205,12 +209,20 @@ impl<'a> Converter<'a> {
                 Some((key, new)) => route["rewrite"][key] = json!(new),
                 None => {}
             }
+            if route.get("upstream").is_some() {
+                self.add_forwarding_headers(
+                    kong.item,
+                    kong.forwarding.strips.then_some(candidate.path),
+                    &mut route,
+                );
+            }
             if let Some(status) = kong.plaintext_status {
                 route["match"]["scheme"] = json!("http");
                 let plaintext = json!({
                     "name": self.name("routes", &format!("{}-http", kong.name)),
                     "match": route["match"],
                     "access": "public",
+                    "profile": route["profile"],
                     "respond": (status == 426).then(|| json!({"status": status})),
                     "redirect": (status != 426).then(|| json!({"status": status, "scheme": "https"})),
                 });

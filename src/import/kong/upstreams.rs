@@ -8,6 +8,8 @@ use super::{Converter, Draft};
 use crate::source::{Item, Result};
 
 const WEIGHT_MAX: i64 = 1_000;
+/// Kong's default, which is also the highest `retries_max`.
+const RETRIES: i64 = 5;
 
 impl<'a> Converter<'a> {
     /// Sets the route's upstream, and returns the service's path.
@@ -48,8 +50,8 @@ impl<'a> Converter<'a> {
         let mut upstream = json!({
             "endpoints": url.authority().map(|authority| format!("{scheme}://{authority}")),
             "protocol": is_grpc.then_some("http2"),
-            "preserve_host": preserve_host.then_some(true),
-            "retries_max": get("retries").count()?.map(|retries| retries.min(5)),
+            "preserve_host": preserve_host,
+            "retries_max": get("retries").count()?.unwrap_or(RETRIES).min(RETRIES),
             "connect_timeout": self.timeout(service, milliseconds("connect_timeout")?),
             "response_timeout": self.timeout(service, read_ms),
             "body_idle_timeout": self.timeout(service, read_ms.max(milliseconds("write_timeout")?)),
@@ -69,7 +71,6 @@ impl<'a> Converter<'a> {
         let wanted = format!("{}{suffix}", entities.services.name(index)?.unwrap_or("service"));
         let name = draft.or_block(self.define("upstreams", index, &wanted, service, upstream));
         draft.route["upstream"] = json!(name);
-        draft.route["upgrades"] = json!((!is_grpc).then_some(["websocket"]));
         Ok(url.path().to_owned())
     }
 

@@ -59,6 +59,25 @@ fn paths_precedence_and_plugins_are_those_of_kong() {
 }
 
 #[test]
+fn the_upstream_receives_what_kong_sends_by_default() {
+    let cluster = start();
+    let sent = [("user_id", "7"), ("x-forwarded-prefix", "/forged"), ("x-real-ip", "forged")];
+    for (path, prefix) in
+        [("/files/a%2Fb", Some("/files/")), ("/item/12/x", Some("/item/12")), ("/a//b", None)]
+    {
+        let received = send(&cluster, "GET", path, &sent).body;
+        let header =
+            |name: &str| received.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+
+        assert_eq!(header("x-forwarded-prefix"), prefix, "{received}");
+        assert_eq!(header("x-forwarded-path"), Some(path), "{received}");
+        assert_eq!(header("x-real-ip"), Some("127.0.0.1"));
+        assert_eq!(header("user_id"), Some("7"));
+        assert_ne!(header("host"), header("x-forwarded-host"), "the service gets its own name");
+    }
+}
+
+#[test]
 fn existing_keys_keep_their_groups_and_limits() {
     let cluster = start();
     for _ in 0..2 {
