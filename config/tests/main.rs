@@ -12,6 +12,7 @@ mod model_routing;
 mod never_panics;
 mod ordered_routes;
 mod pricing;
+mod profiles;
 mod quotas;
 mod route_defaults;
 mod schema;

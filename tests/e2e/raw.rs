@@ -18,6 +18,7 @@ use std::net::SocketAddr;
 
 use case::{Case, Expected};
 use client::Client;
+use config::profile::Profile;
 use message::Message;
 use recorder::{Event, Recorder};
 
@@ -28,6 +29,7 @@ pub struct Harness {
     cluster: Cluster,
     recorder: Recorder,
     upstream: SocketAddr,
+    profile: Profile,
     victims: usize,
     /// Messages of which at most a prefix may reach the upstream, at any later time.
     cuts: Vec<Message>,
@@ -43,27 +45,31 @@ const ALWAYS: [&str; 4] = [
 const REQUEST_ID: &[u8] = b"x-request-id: ";
 
 impl Harness {
-    pub fn start() -> Self {
-        Self::with_timeouts("head_timeout: 3s, body_idle_timeout: 3s")
+    pub fn start(profile: Profile) -> Self {
+        Self::with_timeouts(profile, "head_timeout: 3s, body_idle_timeout: 3s")
     }
 
     /// With very short timeouts.
-    pub fn impatient() -> Self {
-        Self::with_timeouts("head_timeout: 1s, body_idle_timeout: 1s, idle_timeout: 1s")
+    pub fn impatient(profile: Profile) -> Self {
+        Self::with_timeouts(profile, "head_timeout: 1s, body_idle_timeout: 1s, idle_timeout: 1s")
     }
 
-    fn with_timeouts(timeouts: &str) -> Self {
+    fn with_timeouts(profile: Profile, timeouts: &str) -> Self {
         let (recorder, upstream) = Recorder::start();
+        let keys = match profile {
+            Profile::Strict => "",
+            Profile::Transparent => ", profile: transparent, body_bytes_max: 64KiB",
+        };
         let gateway = format!(
             "upstreams:\n  recorder: {{endpoints: [\"http://{upstream}\"]}}\n\
-             routes:\n  - {{name: raw, match: {{path: /}}, upstream: recorder, access: public}}\n"
+             routes:\n  - {{name: raw, match: {{path: /}}, upstream: recorder, access: public{keys}}}\n"
         );
         let settings = format!(
             "limits: {{head_bytes_max: 8KiB, headers_max: 50, body_bytes_max: 64KiB, {timeouts}}}
 "
         );
         let cluster = Cluster::start_with(1, &gateway, &settings);
-        Self { cluster, recorder, upstream, victims: 0, cuts: Vec::new() }
+        Self { cluster, recorder, upstream, profile, victims: 0, cuts: Vec::new() }
     }
 
     pub fn gateway(&self) -> SocketAddr {
@@ -160,7 +166,14 @@ impl Harness {
     fn differ(&self, found: &Message, wanted: &Message, is_cut: bool) -> Vec<String> {
         let mut wanted = wanted.clone();
         let port = self.cluster.nodes[0].http.port();
-        let here = [format!("host: {}", self.upstream), format!("x-forwarded-port: {port}")];
+        let requested_host = wanted.fields.iter().find_map(|field| field.strip_prefix(b"x-forwarded-host: "));
+        let host = match self.profile {
+            Profile::Strict => self.upstream.to_string(),
+            Profile::Transparent => {
+                String::from_utf8_lossy(requested_host.unwrap_or(b"api.example")).into_owned()
+            }
+        };
+        let here = [format!("host: {host}"), format!("x-forwarded-port: {port}")];
         for field in ALWAYS.iter().map(|field| (*field).to_owned()).chain(here) {
             let name = &field[..=field.find(':').expect("a field")];
             if !wanted.fields.iter().any(|output| output.starts_with(name.as_bytes())) {
@@ -212,7 +225,7 @@ fn show(message: &Message) -> String {
 }
 
 /// All topics.
-pub fn corpus() -> Vec<Case> {
+pub fn corpus(profile: Profile) -> Vec<Case> {
     let topics = [
         ("codings", include_str!("raw/codings.txt")),
         ("lengths", include_str!("raw/lengths.txt")),
@@ -224,7 +237,11 @@ pub fn corpus() -> Vec<Case> {
         ("pipelines", include_str!("raw/pipelines.txt")),
         ("fields", include_str!("raw/fields.txt")),
     ];
-    topics.into_iter().flat_map(|(topic, text)| case::read(topic, text)).collect()
+    let own = match profile {
+        Profile::Strict => ("strict", include_str!("raw/strict.txt")),
+        Profile::Transparent => ("transparent", include_str!("raw/transparent.txt")),
+    };
+    topics.into_iter().chain([own]).flat_map(|(topic, text)| case::read(topic, text)).collect()
 }
 
 /// Self-test of the harness: wrong expectations for a plain request, each with the mismatch that it must

@@ -26,3 +26,23 @@ impl<F: Fn()> Drop for Defer<F> {
         (self.0)();
     }
 }
+
+/// Declares a test of each profile for functions that take a `Profile`.
+macro_rules! test_each_profile {
+    ($($test:ident),+ $(,)?) => {$(
+        mod $test {
+            use config::profile::Profile;
+
+            #[test]
+            fn strict() {
+                super::$test(Profile::Strict);
+            }
+
+            #[test]
+            fn transparent() {
+                super::$test(Profile::Transparent);
+            }
+        }
+    )+};
+}
+pub(crate) use test_each_profile;

@@ -35,6 +35,7 @@ pub fn parse(text: &str) -> Parsed<GatewayConfiguration> {
     let Diagnostics { list: mut diagnostics, left_out, .. } = diagnostics;
     let mut findings = Findings::in_file(&tree, left_out);
     quorum_loss::apply(&mut partial, &tree, &mut findings);
+    profile_overrides::check_llm_routes(&partial, &mut findings);
     let empty_defaults = profile_overrides::empty_defaults(&partial);
     let inherited = inheritance::apply(&mut partial, &mut findings);
     profile_overrides::record(&mut partial, &empty_defaults);

@@ -62,11 +62,13 @@ mod messages;
 mod methods;
 mod mirror;
 mod quotas;
+mod request_buffering;
 mod responses;
 mod restrictions;
 mod retries;
 mod stopping;
 mod streams;
+mod transparent;
 mod upgrades;
 
 /// What the upstream does with a request, given the index of its connection and of the request on it.

@@ -11,6 +11,7 @@ use config::flag::Flag;
 use config::gateway::GatewayConfiguration;
 use config::quota::{KeyPart, Quota};
 use config::route::Route;
+use config::upstream::Upstream;
 use message::header_names::lookalike_of;
 
 use super::Compiler;
@@ -28,7 +29,10 @@ impl Compiler<'_> {
         let mirror = route.mirror.iter().map(|mirror| &mirror.upstream);
         let forward_auth = route.forward_auth.iter().map(|forward_auth| &forward_auth.upstream);
         let upstreams = route.upstreams_with_models(&document.models).chain(mirror).chain(forward_auth);
-        let trusted = upstreams.flat_map(|name| self.trusted.by(name)).cloned();
+        let trusted = upstreams.flat_map(|name| {
+            let own = self.upstreams.get(name).into_iter().flat_map(|upstream| names_set_for(upstream));
+            self.trusted.by(name).chain(own).cloned()
+        });
         if is_ordered(document, route) {
             let flags = route.flags.iter().filter_map(|name| self.flags.get(name));
             let quotas = route.charges.iter().filter_map(|charge| self.quotas.get(&charge.quota));
@@ -44,6 +48,12 @@ impl Compiler<'_> {
         }
         names
     }
+}
+
+/// The request headers that the gateway sets because of an upstream's settings.
+fn names_set_for(upstream: &Upstream) -> impl Iterator<Item = &String> {
+    let credential = upstream.credential.iter().flat_map(|credential| &credential.header);
+    credential.chain(&upstream.deadline_header)
 }
 
 fn is_ordered(document: &GatewayConfiguration, route: &Route) -> bool {

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use config::profile::Profile;
+
 use crate::raw::case::Case;
 use crate::raw::client::Client;
 use crate::raw::http2_client::Http2Client;
@@ -10,25 +12,33 @@ use crate::raw::recorder::Event;
 use crate::raw::sequence::{self, Sequence};
 use crate::raw::sequences;
 use crate::raw::{self, Harness};
-use crate::support::{self, assert_timing, wait_until};
+use crate::support::{self, assert_timing, test_each_profile, wait_until};
 
-#[test]
-fn every_raw_request_has_its_expected_outcome_and_affects_no_other() {
+test_each_profile!(
+    every_raw_request_has_its_expected_outcome_and_affects_no_other,
+    the_outcome_is_the_same_byte_by_byte,
+    every_frame_sequence_has_its_expected_outcome_and_floods_leak_nothing,
+    the_outcome_of_frames_is_the_same_byte_by_byte,
+    mutated_requests_reach_the_upstream_only_as_valid_messages_with_one_response_each,
+    mutated_frames_reach_the_upstream_only_as_valid_messages,
+);
+
+fn every_raw_request_has_its_expected_outcome_and_affects_no_other(profile: Profile) {
     support::retry_on_stall(|| {
         // given a gateway in front of an upstream that records every byte
-        let mut bench = Harness::start();
-        let corpus = raw::corpus();
+        let mut bench = Harness::start(profile);
+        let corpus = raw::corpus(profile);
         assert!(corpus.len() >= 150, "{} cases", corpus.len());
         // when all are sent, then each has its expected outcome
         expect_all(&mut bench, &corpus, |sent| sent.len().max(1));
     });
 }
 
-#[test]
-fn the_outcome_is_the_same_byte_by_byte() {
+fn the_outcome_is_the_same_byte_by_byte(profile: Profile) {
     support::retry_on_stall(|| {
-        let mut bench = Harness::start();
-        let corpus: Vec<Case> = raw::corpus().into_iter().filter(|case| !case.depends_on_timing()).collect();
+        let mut bench = Harness::start(profile);
+        let corpus: Vec<Case> =
+            raw::corpus(profile).into_iter().filter(|case| !case.depends_on_timing()).collect();
         expect_all(&mut bench, &corpus, |sent| if sent.len() < 2000 { 1 } else { 500 });
     });
 }
@@ -44,7 +54,7 @@ fn expect_all(bench: &mut Harness, corpus: &[Case], piece: impl Fn(&[u8]) -> usi
 #[test]
 fn a_wrong_expectation_is_reported() {
     // given a plain request
-    let mut bench = Harness::start();
+    let mut bench = Harness::start(Profile::Strict);
     let sent = b"POST /a HTTP/1.1\r\nhost: api.example\r\ncontent-length: 5\r\n\r\nhello".to_vec();
     for (expected, complaint) in raw::wrong_expectations() {
         // when something else is expected of it
@@ -55,13 +65,12 @@ fn a_wrong_expectation_is_reported() {
     }
 }
 
-#[test]
-fn every_frame_sequence_has_its_expected_outcome_and_floods_leak_nothing() {
+fn every_frame_sequence_has_its_expected_outcome_and_floods_leak_nothing(profile: Profile) {
     support::retry_on_stall(|| {
         // given a gateway that has served
-        let mut bench = Harness::for_frames();
+        let mut bench = Harness::for_frames(profile);
         let (floods, others): (Vec<_>, Vec<_>) =
-            sequences::corpus().into_iter().partition(Sequence::is_flood);
+            sequences::corpus(profile).into_iter().partition(Sequence::is_flood);
         assert!(floods.len() >= 10 && others.len() >= 80, "{} and {}", floods.len(), others.len());
         // when all are sent, then each has its expected outcome
         let mut wrong = wrong_of(&mut bench, &others, A_FRAME);
@@ -80,12 +89,11 @@ fn every_frame_sequence_has_its_expected_outcome_and_floods_leak_nothing() {
     });
 }
 
-#[test]
-fn the_outcome_of_frames_is_the_same_byte_by_byte() {
+fn the_outcome_of_frames_is_the_same_byte_by_byte(profile: Profile) {
     support::retry_on_stall(|| {
-        let mut bench = Harness::for_frames();
+        let mut bench = Harness::for_frames(profile);
         let corpus: Vec<_> =
-            sequences::corpus().into_iter().filter(|case| case.bytes().len() < 1000).collect();
+            sequences::corpus(profile).into_iter().filter(|case| case.bytes().len() < 1000).collect();
         assert!(corpus.len() >= 100, "{}", corpus.len());
         let wrong = wrong_of(&mut bench, &corpus, 1);
         assert_no_mismatch(&wrong);
@@ -149,7 +157,7 @@ const SLACK_KIB: usize = 16 << 10;
 #[test]
 fn a_wrong_expectation_of_frames_is_reported() {
     // given a stream that gets a response, and one that is reset
-    let mut bench = Harness::for_frames();
+    let mut bench = Harness::for_frames(Profile::Strict);
     for (expected, complaint) in sequences::WRONG {
         // when something else is expected of them
         let case = &sequence::read("wrong", &[sequences::OF_WRONG, expected].concat())[0];
@@ -163,11 +171,10 @@ fn a_wrong_expectation_of_frames_is_reported() {
 const DAMAGED: usize = 32;
 const ROUNDS: u64 = 60;
 
-#[test]
-fn mutated_requests_reach_the_upstream_only_as_valid_messages_with_one_response_each() {
+fn mutated_requests_reach_the_upstream_only_as_valid_messages_with_one_response_each(profile: Profile) {
     support::retry_on_stall(|| {
-        let bench = Harness::impatient();
-        let corpus = raw::corpus();
+        let bench = Harness::impatient(profile);
+        let corpus = raw::corpus(profile);
         let good = b"GET /end HTTP/1.1\r\nhost: api.example\r\nconnection: close\r\n\r\n";
         for round in 0..ROUNDS {
             // given mutated requests of the corpus, each followed by a valid one
@@ -205,10 +212,9 @@ const ROUNDS_OF_FRAMES: u64 = 15;
 /// A stream that no sequence opens.
 const BEHIND_ALL: u32 = 1001;
 
-#[test]
-fn mutated_frames_reach_the_upstream_only_as_valid_messages() {
-    let bench = Harness::impatient();
-    let corpus: Vec<_> = sequences::corpus().into_iter().filter(|case| !case.is_flood()).collect();
+fn mutated_frames_reach_the_upstream_only_as_valid_messages(profile: Profile) {
+    let bench = Harness::impatient(profile);
+    let corpus: Vec<_> = sequences::corpus(profile).into_iter().filter(|case| !case.is_flood()).collect();
     let mut seen = 0;
     for round in 0..ROUNDS_OF_FRAMES {
         // given mutated sequences of the corpus, each followed by a valid request

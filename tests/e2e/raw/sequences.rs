@@ -3,6 +3,8 @@
 //! The victims are a request on a new connection, and one more stream on the case's connection if that stays
 //! open. In a flood case, they are served during the flood.
 
+use config::profile::Profile;
+
 use super::http2_client::Http2Client;
 use super::message::Message;
 use super::sequence::{self, Event, Sequence, Step};
@@ -27,8 +29,8 @@ impl Harness {
         }
     }
 
-    pub fn for_frames() -> Self {
-        Self::with_timeouts(TIMEOUTS)
+    pub fn for_frames(profile: Profile) -> Self {
+        Self::with_timeouts(profile, TIMEOUTS)
     }
 
     /// Runs a sequence, sending `piece` bytes at a time, and returns its mismatches.
@@ -121,13 +123,17 @@ impl Sequence {
 }
 
 /// All topics.
-pub fn corpus() -> Vec<Sequence> {
+pub fn corpus(profile: Profile) -> Vec<Sequence> {
     let topics = [
         ("http2", include_str!("http2.txt")),
         ("http2-fields", include_str!("http2_fields.txt")),
         ("http2-floods", include_str!("http2_floods.txt")),
     ];
-    topics.into_iter().flat_map(|(topic, text)| sequence::read(topic, text)).collect()
+    let own = match profile {
+        Profile::Strict => ("http2-strict", include_str!("http2_strict.txt")),
+        Profile::Transparent => ("http2-transparent", include_str!("http2_transparent.txt")),
+    };
+    topics.into_iter().chain([own]).flat_map(|(topic, text)| sequence::read(topic, text)).collect()
 }
 
 /// Wrong expectations for a plain request and a reset one, each with the mismatch that must be reported.

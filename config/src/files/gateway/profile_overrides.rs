@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use crate::configuration::PartialConfiguration;
+use crate::findings::{Findings, ValuePath};
 use crate::profile::{Profile, ProfileKey};
 use crate::route_defaults::DefaultKey;
 
@@ -17,6 +18,21 @@ pub(super) fn empty_defaults(configuration: &PartialConfiguration) -> Vec<Defaul
         (DefaultKey::Upgrades, defaults.upgrades.as_ref().map(Vec::is_empty)),
     ];
     lists.into_iter().filter(|(_, is_empty)| *is_empty == Some(true)).map(|(key, _)| key).collect()
+}
+
+/// Warns of an LLM route that names the transparent profile itself. Call it before the routes inherit a profile.
+pub(super) fn check_llm_routes(configuration: &PartialConfiguration, findings: &mut Findings<'_>) {
+    for (index, route) in configuration.routes.iter().enumerate() {
+        if route.profile == Some(Profile::Transparent)
+            && route.meter.iter().flatten().any(|meter| meter.is_llm())
+        {
+            findings.warning(
+                &ValuePath::section("routes").index(index).key("profile"),
+                "A route with an LLM `meter` is always strict, with timeouts of 10 minutes.",
+                "remove `profile`, and set `timeout`, `body_bytes_max` or the upstream's `connections_max` as needed",
+            );
+        }
+    }
 }
 
 /// Call it once the routes have inherited their profile.

@@ -57,6 +57,17 @@ fn a_team_changes_only_what_it_owns() {
 }
 
 #[test]
+fn a_transparent_route_of_a_team_keeps_the_settings_of_a_granted_upstream() {
+    let limit = ", connections_max: 256";
+    let active = with_grants("upstreams: pay-eu").replace("10.0.0.3:80\"", &format!("10.0.0.3:80\"{limit}"));
+    let added =
+        with_route(&active, "match: {path: /pay}, access: public, upstream: pay-eu, profile: transparent");
+    assert_verdict(&active, &added, "");
+    assert_verdict(&added, &active, "");
+    assert_verdict(&added, &added.replace(limit, ""), "only its own upstreams");
+}
+
+#[test]
 fn a_team_inherits_default_quotas_and_needs_a_grant_to_drop_them() {
     let defaults = "route_defaults: {quotas: shop}\n";
     let active = format!("{defaults}{ACTIVE}");

@@ -517,3 +517,22 @@ async fn a_grpc_content_type_does_not_lift_the_minimum_rate_for_an_http1_upstrea
     client.read_response().await;
     assert_eq!(begin.elapsed().as_secs(), 30);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_nodes_body_limit_applies_to_each_grpc_message() {
+    // given a node whose limit is 10 bytes
+    let small_messages = "\0\0\0\0\x0a0123456789".repeat(5);
+    for (kind, body, passes) in [
+        ("application/grpc", small_messages.as_str(), true),
+        ("application/grpc", "\0\0\0\0\x0b0123456789a", false),
+        ("application/grpc", "no messages at all", false),
+        ("text/plain", small_messages.as_str(), false),
+    ] {
+        let (mut client, _) = Client::of_http2(|_, _| SAY, 100, 1).await;
+        let head =
+            format!("POST /v1 HTTP/1.1\r\nhost: h\r\ntransfer-encoding: chunked\r\ncontent-type: {kind}");
+        let (head, text) =
+            client.request(&format!("{head}\r\n\r\n{:x}\r\n{body}\r\n0\r\n\r\n", body.len())).await;
+        assert_eq!(text == "hi", passes, "{kind} {body:?}: {head}");
+    }
+}

@@ -1,6 +1,7 @@
 //! The pool with endpoints that respond, hang and recover, under paused time.
 
 mod endpoint_sets;
+mod profiles;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -21,6 +22,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// A network in which connections to the `silent` hosts hang.
 #[derive(Default)]
 struct Hosts {
+    descriptors_max: Option<u64>,
     silent: Mutex<BTreeSet<String>>,
     /// The remote ends of the connections, in the order in which they were opened.
     made: Mutex<Vec<(String, DuplexStream)>>,
@@ -36,6 +38,10 @@ impl Net for Hosts {
             self.made.lock().push((host.to_owned(), far));
             Ok(Box::new(near) as Box<dyn Stream>)
         })
+    }
+
+    fn descriptors_max(&self) -> Option<u64> {
+        self.descriptors_max
     }
 
     fn bind(&self, _: SocketAddr, _: Share) -> io::Result<Box<dyn Listener>> {

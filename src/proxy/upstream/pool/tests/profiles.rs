@@ -1,0 +1,65 @@
+//! Strict and transparent routes to one upstream.
+
+use super::*;
+
+/// The pool of a worker with 800 sockets.
+fn pool() -> Arc<Pool> {
+    let net = Arc::new(Hosts { descriptors_max: Some(800), ..Hosts::default() });
+    Pool::new(World { net, ..TestWorld::new().world() }, "/".into(), AllEndpoints::default())
+}
+
+/// Takes connections until one is rejected.
+async fn fill(
+    pool: &Pool,
+    upstream: &Arc<Upstream>,
+    traffic: Traffic,
+    owner: &Owner,
+) -> VecDeque<Box<PooledConnection>> {
+    let mut held = VecDeque::new();
+    while let Ok(connection) =
+        pool.checkout(upstream, traffic, owner, false, &EndpointConstraints::default()).await
+    {
+        held.push_back(connection);
+    }
+    held
+}
+
+#[tokio::test(start_paused = true)]
+async fn transparent_requests_grow_to_the_nodes_limit_and_leave_the_strict_limit_alone() {
+    let pool = pool();
+    let upstream = Arc::new(upstream(&["a"]));
+    let owner = Owner::Route(config::ids::RouteName::parse("public").expect("a valid name"));
+
+    let held = fill(&pool, &upstream, Traffic::Transparent, &owner).await;
+    assert_eq!(held.len(), 700);
+    assert_eq!(fill(&pool, &upstream, Traffic::Requests, &owner).await.len(), 256);
+
+    let endpoints = |traffic| pool.endpoints(&upstream, traffic);
+    assert!(Arc::ptr_eq(&endpoints(Traffic::Requests), &endpoints(Traffic::Transparent)), "health is shared");
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_tenant_gets_half_of_the_nodes_limit() {
+    let pool = pool();
+    let upstream = Arc::new(upstream(&["a"]));
+    let held = fill(&pool, &upstream, Traffic::Transparent, &tenant("greedy")).await;
+    assert_eq!(held.len(), 350);
+    assert_eq!(fill(&pool, &upstream, Traffic::Transparent, &tenant("quiet")).await.len(), 175);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_upstreams_own_limit_covers_both_profiles() {
+    let pool = pool();
+    let upstream = Arc::new(Upstream { connections_max: 2, ..upstream(&["a"]) });
+    let owner = tenant("acme");
+    let held = fill(&pool, &upstream, Traffic::Transparent, &owner).await;
+    assert_eq!(held.len(), 2);
+    assert!(fill(&pool, &upstream, Traffic::Requests, &owner).await.is_empty());
+
+    // Idle connections give way to the other profile.
+    let idle_count = || pool.group(&upstream, Traffic::Transparent).idle.lock().len();
+    held.into_iter().for_each(|connection| connection.put_back());
+    assert_eq!(idle_count(), 2);
+    assert_eq!(fill(&pool, &upstream, Traffic::Requests, &owner).await.len(), 2);
+    assert_eq!(idle_count(), 0);
+}
