@@ -287,6 +287,11 @@ impl Operation {
         self.security.iter().any(|requirement| requirement.schemes.is_empty())
     }
 
+    /// The names of its header parameters, in lower case.
+    pub fn header_names(&self) -> impl Iterator<Item = &str> {
+        self.parameters.iter().filter_map(ParameterRule::header)
+    }
+
     fn matches_query(&self, request: &Received) -> bool {
         self.query.iter().all(|(name, expected)| {
             let value = form::only(named_values::parameters(request.query(), name)).flatten();

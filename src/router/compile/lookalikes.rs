@@ -33,6 +33,7 @@ impl Compiler<'_> {
             let own = self.upstreams.get(name).into_iter().flat_map(|upstream| names_set_for(upstream));
             self.trusted.by(name).chain(own).cloned()
         });
+        let trusted = trusted.chain(self.validated_names(route));
         if is_ordered(document, route) {
             let flags = route.flags.iter().filter_map(|name| self.flags.get(name));
             let quotas = route.charges.iter().filter_map(|charge| self.quotas.get(&charge.quota));
@@ -47,6 +48,19 @@ impl Compiler<'_> {
             Arc::make_mut(&mut names).insert(name);
         }
         names
+    }
+
+    /// The headers that the route's contract validates, except those for which it also declares a look-alike.
+    fn validated_names(&self, route: &Route) -> Vec<String> {
+        let Some(served) = route.contract.as_ref().and_then(|it| self.contracts.get(&it.name)) else {
+            return Vec::new();
+        };
+
+        let operations = served.compiled.operations().iter();
+        let mut names: BTreeSet<&str> = operations.flat_map(|operation| operation.header_names()).collect();
+        let imitated: BTreeSet<String> = names.iter().copied().filter_map(lookalike_of).collect();
+        names.retain(|name| lookalike_of(name).is_none() && !imitated.contains(*name));
+        names.into_iter().map(str::to_owned).collect()
     }
 }
 

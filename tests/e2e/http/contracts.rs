@@ -260,3 +260,28 @@ fn each_operation_gets_the_credentials_and_the_settings_that_it_declares() {
         assert!(String::from_utf8_lossy(&output.stderr).contains(expected), "{to}: {output:?}");
     }
 }
+
+#[test]
+fn on_a_transparent_route_no_spelling_avoids_the_contract() {
+    let cluster = Cluster::start(1, EMPTY);
+    let contract = "openapi: 3.1.0
+info: {title: Files, version: '1'}
+paths:
+  /files/{name}:
+    get: {parameters: [{name: name, in: path, required: true}, {name: X-Region, in: header, schema: {enum: [eu]}}]}
+  /files/all/purge: {get: {}}";
+    std::fs::write(cluster.folder.path().join("files.yaml"), contract).expect("written");
+    ok(&cluster.apply(
+        "upstreams: {a: {endpoints: 'http://@UPSTREAM@'}}
+contracts: {files: {file: files.yaml}}
+routes: [{name: r, match: {path: /}, upstream: a, access: public, profile: transparent, contract: {name: files, mode: enforce}}]",
+    ));
+    let headers = [("x_region", "us"), ("x_other", "1")];
+    let get = |path| request(cluster.nodes[0].http, "GET", path, &headers, "").expect("it listens");
+
+    let seen = get("/files/src%2Fmain%2Ec").body;
+    assert!(seen.contains("x_other") && !seen.contains("x_region"), "{seen}");
+    for path in ["/files/all%2Fpurge", "/files/all%5Cpurge"] {
+        assert_eq!(get(path).status, 400, "{path}");
+    }
+}
