@@ -13,6 +13,7 @@ use gateway_io::bounded_read;
 use gateway_io::print::{notice, output};
 use kubernetes::{
     CONTROLLER_NAME, Kind, Object, ObjectKey, Objects, Observed, Settings, Translation, Translator,
+    is_valid_name,
 };
 use loader::input::list_files;
 use serde_json::json;
@@ -126,13 +127,6 @@ fn translate_with_services(
         objects.insert(Object::new(Kind::Service, service.manifest));
     }
     translator.translate(&objects, &observed)
-}
-
-/// The API server requires a DNS subdomain (RFC 1123).
-fn is_valid_name(name: &str) -> bool {
-    name.len() <= 253
-        && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'))
-        && name.split('.').all(|label| !label.is_empty() && label.trim_matches('-') == label)
 }
 
 fn files_of(paths: &[PathBuf]) -> Result<Vec<PathBuf>, ControllerError> {

@@ -52,6 +52,8 @@ pub(crate) struct Builder<'a> {
     pub budget: Budget,
     pub policies: BTreeMap<ObjectKey, Result<Arc<Policy>, PolicyError>>,
     pub certificates: BTreeMap<String, Option<Arc<Certificate>>>,
+    /// The Secrets and ConfigMaps that were looked up, by namespace.
+    pub references: BTreeMap<String, BTreeSet<ObjectKey>>,
     pub services: Vec<DesiredService>,
     /// For each Service, the target port of each public port.
     pub service_ports: BTreeMap<String, BTreeMap<u16, u16>>,
@@ -95,6 +97,7 @@ impl<'a> Builder<'a> {
             budget: installation.budget.reserving(&observed.usage),
             policies: BTreeMap::new(),
             certificates: BTreeMap::new(),
+            references: BTreeMap::new(),
             services: Vec::new(),
             service_ports: BTreeMap::new(),
             retained_services: BTreeSet::new(),
@@ -214,6 +217,7 @@ impl<'a> Builder<'a> {
             endpoint_sets: backends.endpoint_sets(self.objects),
             backends,
             certificates: self.certificates,
+            references: self.references.into_values().flatten().collect(),
             services: self.services,
             stale_services: stale.map(str::to_owned).collect(),
             statuses: self.statuses,

@@ -11,13 +11,18 @@ use crate::builder::Builder;
 use crate::hosts::wildcard_of;
 use crate::names;
 use crate::object::{Kind, Object, ObjectKey};
-use crate::spec::Spec;
-use crate::spec::builtin::TlsSecret;
+use crate::references::ReferenceError;
 
 /// Begins the stored name of each Secret: `k8s_NAMESPACE_NAME`. Kubernetes names have no underscores.
 pub const CERTIFICATE_PREFIX: &str = "k8s_";
 /// How far the clock of a CA may be ahead. The admin API allows more.
 const NOT_BEFORE_LEEWAY_MS: u64 = 30_000;
+
+/// The entries `tls.crt` and `tls.key` of a Secret of any type.
+struct TlsSecret<'a> {
+    chain: &'a str,
+    key: &'a str,
+}
 
 /// A validated chain and its key, in PEM.
 #[derive(Clone, PartialEq, Eq)]
@@ -40,8 +45,8 @@ impl fmt::Debug for Certificate {
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum CertificateError {
-    #[error("{0} does not exist, or its type is not kubernetes.io/tls.")]
-    NotFound(ObjectKey),
+    #[error(transparent)]
+    Reference(#[from] ReferenceError),
     #[error("{0}: {1}")]
     Invalid(ObjectKey, Arc<InvalidCertificate>),
     #[error("The certificate in {} is only valid from {} to {}.", .0.secret, api::rfc3339(.0.not_before), api::rfc3339(.0.not_after))]
@@ -62,18 +67,19 @@ impl Builder<'_> {
     ) -> Result<String, CertificateError> {
         let key = ObjectKey::new(Kind::Secret, namespace, secret);
         let name = format!("{CERTIFICATE_PREFIX}{namespace}_{secret}");
-        let secret = match self.objects.get(Kind::Secret, namespace, secret).map(|object| &object.spec) {
-            Some(Spec::Secret(secret)) => secret,
-            None if self.settings.assumes_references && config::listener::is_certificate_name(&name) => {
-                return Ok(name);
-            }
-            _ => return Err(CertificateError::NotFound(key)),
+        let secret = match self.secret(namespace, secret)? {
+            Some(entries) => TlsSecret {
+                chain: entries.get("tls.crt").unwrap_or_default(),
+                key: entries.get("tls.key").unwrap_or_default(),
+            },
+            None if config::listener::is_certificate_name(&name) => return Ok(name),
+            None => return Err(ReferenceError::NotFound(key).into()),
         };
-        let digest = names::digest(&[&name, &secret.chain, &secret.key]);
+        let digest = names::digest(&[&name, secret.chain, secret.key]);
         let parsed = self
             .memos
             .certificates
-            .get(digest, || parse(&name, &key, secret).map(Arc::new).map_err(Arc::new));
+            .get(digest, || parse(&name, &key, &secret).map(Arc::new).map_err(Arc::new));
         let parsed = parsed.map_err(|error| CertificateError::Invalid(key, error));
         let upload = match parsed.and_then(|certificate| self.check_usable(&name, certificate)) {
             Ok(certificate) => Some(certificate),
@@ -136,12 +142,12 @@ impl Builder<'_> {
 }
 
 /// Applies the checks of the admin API that do not depend on the time.
-fn parse(name: &str, key: &ObjectKey, secret: &TlsSecret) -> Result<Certificate, InvalidCertificate> {
-    let parsed = stored::parse(name.to_owned(), &secret.chain, stored::parse_key(&secret.key)?)?;
-    stored::validate_for_listeners(name, &secret.chain, &secret.key, parsed.not_before)?;
+fn parse(name: &str, key: &ObjectKey, secret: &TlsSecret<'_>) -> Result<Certificate, InvalidCertificate> {
+    let parsed = stored::parse(name.to_owned(), secret.chain, stored::parse_key(secret.key)?)?;
+    stored::validate_for_listeners(name, secret.chain, secret.key, parsed.not_before)?;
     Ok(Certificate {
-        chain: secret.chain.clone(),
-        key: secret.key.clone(),
+        chain: secret.chain.to_owned(),
+        key: secret.key.to_owned(),
         chain_fingerprint: stored::fingerprint(&parsed.chain),
         secret: key.clone(),
         hosts: parsed.hosts,

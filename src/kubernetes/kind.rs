@@ -36,6 +36,7 @@ kinds! {
     Service = "Service", "services", "";
     EndpointSlice = "EndpointSlice", "endpointslices", "discovery.k8s.io";
     Secret = "Secret", "secrets", "";
+    ConfigMap = "ConfigMap", "configmaps", "";
     GatewayClass = "GatewayClass", "gatewayclasses", GATEWAY_GROUP;
     Gateway = "Gateway", "gateways", GATEWAY_GROUP;
     HttpRoute = "HTTPRoute", "httproutes", GATEWAY_GROUP;

@@ -85,6 +85,18 @@ impl Object {
         Self { key, metadata, status, spec }
     }
 
+    /// Stands for a Secret or a ConfigMap that the controller has no room for.
+    pub fn oversized(key: ObjectKey) -> Self {
+        Self { key, metadata: Metadata::default(), status: Value::Null, spec: Spec::Oversized }
+    }
+
+    /// The approximate memory for the entries of a Secret or a ConfigMap.
+    pub fn entry_bytes(&self) -> usize {
+        const OVERHEAD_BYTES: usize = 96;
+        let Spec::Entries(entries) = &self.spec else { return 0 };
+        entries.iter().map(|(key, value)| key.len() + value.len() + OVERHEAD_BYTES).sum()
+    }
+
     /// The `spec` of a kind without a type in [`Spec`].
     pub(crate) fn raw_spec(&self) -> &Value {
         match &self.spec {
@@ -99,6 +111,13 @@ impl Object {
             && self.status == other.status
             && other.metadata == Metadata { resource_version, ..self.metadata.clone() }
     }
+}
+
+/// The API server requires a DNS subdomain (RFC 1123).
+pub fn is_valid_name(name: &str) -> bool {
+    name.len() <= 253
+        && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'))
+        && name.split('.').all(|label| !label.is_empty() && label.trim_matches('-') == label)
 }
 
 /// As the API server does before it applies defaults.

@@ -1,6 +1,6 @@
 //! The translator's output.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::Arc;
 
@@ -24,6 +24,8 @@ pub struct Translation {
     pub backends: Backends,
     /// By stored name. `None`: there is nothing to upload, and the stored certificate stays.
     pub certificates: BTreeMap<String, Option<Arc<Certificate>>>,
+    /// The Secrets and ConfigMaps that the translation depends on, including the missing ones.
+    pub references: BTreeSet<ObjectKey>,
     pub services: Vec<DesiredService>,
     /// The names of the generated Services that are no longer needed.
     pub stale_services: Vec<String>,

@@ -16,7 +16,9 @@ use crate::kind::Kind;
 pub(crate) enum Spec {
     Service(builtin::ServiceSpec),
     EndpointSlice(builtin::EndpointSlice),
-    Secret(builtin::TlsSecret),
+    Entries(builtin::Entries),
+    /// A Secret or a ConfigMap whose entries were dropped.
+    Oversized,
     GatewayClass(gateway::GatewayClassSpec),
     Gateway(Box<gateway::GatewaySpec>),
     Route(route::RouteSpec),
@@ -34,7 +36,8 @@ impl Spec {
             Kind::Namespace => Ok(Self::Unused),
             Kind::Service => read(spec).map(Self::Service),
             Kind::EndpointSlice => read(object).map(Self::EndpointSlice),
-            Kind::Secret => Ok(builtin::TlsSecret::read(object).map_or(Self::Unused, Self::Secret)),
+            Kind::Secret => Ok(Self::Entries(builtin::Entries::of_secret(object))),
+            Kind::ConfigMap => Ok(Self::Entries(builtin::Entries::of_config_map(object))),
             Kind::GatewayClass => read(spec).map(Self::GatewayClass),
             Kind::Gateway => read(spec).map(Self::Gateway),
             Kind::HttpRoute | Kind::GrpcRoute => read(spec).map(Self::Route),

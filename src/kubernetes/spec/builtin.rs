@@ -1,4 +1,4 @@
-//! Services, EndpointSlices, Secrets and label selectors.
+//! Services, EndpointSlices, Secrets, ConfigMaps and label selectors.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -74,35 +74,42 @@ impl Default for EndpointConditions {
     }
 }
 
-/// Both parts are PEM, or empty if they cannot be decoded.
+/// The decoded entries of a Secret or a ConfigMap, without the binary ones.
 #[derive(Clone, PartialEq)]
-pub(crate) struct TlsSecret {
-    pub chain: String,
-    pub key: String,
-}
+pub(crate) struct Entries(BTreeMap<String, String>);
 
-impl TlsSecret {
-    /// `None` for a Secret of another type. Does without serde, whose errors quote values.
-    pub(super) fn read(secret: &Value) -> Option<Self> {
-        let decoded = |name: &str| {
-            let encoded = secret["data"][name].as_str()?.replace(['\r', '\n'], "");
-            String::from_utf8(STANDARD.decode(encoded).ok()?).ok()
-        };
-        let entry = |name: &str| {
-            secret["stringData"][name]
-                .as_str()
-                .map(str::to_owned)
-                .or_else(|| decoded(name))
-                .unwrap_or_default()
-        };
-        (secret["type"] == "kubernetes.io/tls")
-            .then(|| Self { chain: entry("tls.crt"), key: entry("tls.key") })
+impl Entries {
+    pub(super) fn of_secret(secret: &Value) -> Self {
+        Self::read(&secret["data"], &secret["stringData"])
+    }
+
+    pub(super) fn of_config_map(config_map: &Value) -> Self {
+        Self::read(&config_map["binaryData"], &config_map["data"])
+    }
+
+    /// Does without serde, whose errors quote values.
+    fn read(encoded: &Value, plain: &Value) -> Self {
+        let decoded = encoded.as_object().into_iter().flatten().filter_map(|(key, value)| {
+            let bytes = STANDARD.decode(value.as_str()?.replace(['\r', '\n'], "")).ok()?;
+            Some((key.clone(), String::from_utf8(bytes).ok()?))
+        });
+        let plain = plain.as_object().into_iter().flatten();
+        let plain = plain.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())));
+        Self(decoded.chain(plain).collect())
+    }
+
+    pub(crate) fn get(&self, key: &str) -> Option<&str> {
+        self.0.get(key).map(String::as_str)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(key, value)| (key.as_str(), value.as_str()))
     }
 }
 
-impl fmt::Debug for TlsSecret {
+impl fmt::Debug for Entries {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TlsSecret").finish_non_exhaustive()
+        f.debug_struct("Entries").finish_non_exhaustive()
     }
 }
 

@@ -1,0 +1,82 @@
+//! Reads the Secrets and ConfigMaps that other objects name.
+//!
+//! A cluster has many more of them than its routes need, so the controller does not cache them all. A translation records each one
+//! that it looks up. The controller fetches those, and translates again before it applies the result.
+
+use crate::builder::Builder;
+use crate::object::{Kind, ObjectKey, is_valid_name};
+use crate::spec::builtin::Entries;
+use crate::spec::{Malformed, Spec};
+
+/// Per namespace. Bounds the requests to the API server that one namespace can cause.
+const REFERENCES_MAX: usize = 4_000;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ReferenceError {
+    #[error("{0} does not exist.")]
+    NotFound(ObjectKey),
+    #[error("{0} has no key `{1}`.")]
+    NoEntry(ObjectKey, &'static str),
+    #[error("{0} cannot be read. {1}")]
+    Malformed(ObjectKey, Malformed),
+    #[error("The Secret {0} is in another namespace. Copy it to the namespace of the Ingress.")]
+    OtherNamespace(String),
+    #[error(
+        "{0} is not read, because the namespace has used its share of Secrets and ConfigMaps. Name fewer or smaller ones."
+    )]
+    Limit(ObjectKey),
+}
+
+/// The name in an annotation of the form `NAME` or `NAMESPACE/NAME`.
+pub(crate) fn local_name<'v>(namespace: &str, value: &'v str) -> Result<&'v str, ReferenceError> {
+    match value.split_once('/') {
+        None => Ok(value),
+        Some((named, name)) if named == namespace => Ok(name),
+        Some(_) => Err(ReferenceError::OtherNamespace(value.to_owned())),
+    }
+}
+
+impl<'a> Builder<'a> {
+    /// The caller checks that the reference is permitted. `None` if a missing Secret is assumed to exist.
+    pub(crate) fn secret(
+        &mut self,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<&'a Entries>, ReferenceError> {
+        self.entries(ObjectKey::new(Kind::Secret, namespace, name))
+    }
+
+    /// One entry of a Secret or a ConfigMap. `None` if a missing object is assumed to exist.
+    pub(crate) fn entry(
+        &mut self,
+        kind: Kind,
+        namespace: &str,
+        name: &str,
+        key: &'static str,
+    ) -> Result<Option<&'a str>, ReferenceError> {
+        let object = ObjectKey::new(kind, namespace, name);
+        let Some(entries) = self.entries(object.clone())? else { return Ok(None) };
+        entries.get(key).map(Some).ok_or(ReferenceError::NoEntry(object, key))
+    }
+
+    fn entries(&mut self, key: ObjectKey) -> Result<Option<&'a Entries>, ReferenceError> {
+        // The name becomes a part of a URL of the API server.
+        if !is_valid_name(&key.name) {
+            return Err(ReferenceError::NotFound(key));
+        }
+
+        let recorded = self.references.entry(key.namespace.clone()).or_default();
+        if recorded.len() >= REFERENCES_MAX && !recorded.contains(&key) {
+            return Err(ReferenceError::Limit(key));
+        }
+        recorded.insert(key.clone());
+
+        match self.objects.get(key.kind, &key.namespace, &key.name).map(|object| &object.spec) {
+            Some(Spec::Entries(entries)) => Ok(Some(entries)),
+            Some(Spec::Malformed(error)) => Err(ReferenceError::Malformed(key, error.clone())),
+            Some(Spec::Oversized) => Err(ReferenceError::Limit(key)),
+            None if self.settings.assumes_references => Ok(None),
+            _ => Err(ReferenceError::NotFound(key)),
+        }
+    }
+}
