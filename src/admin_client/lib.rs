@@ -159,7 +159,8 @@ impl AdminAddress {
             }
             Err(_) => None,
         };
-        let tls = UpstreamTls { ca, server_name: options.server_name.clone(), client };
+        let tls =
+            UpstreamTls { ca, server_name: options.server_name.clone(), client, ..UpstreamTls::default() };
         let directory = std::env::current_dir().map_err(|error| Failure::Tls(error.into()))?;
         let connector = TlsClient::new(world, directory, tls, Protocol::Http1);
         connector.connect(Box::new(stream), host).await.map_err(|error| match error {

@@ -12,6 +12,7 @@ mod sni;
 pub mod stored;
 #[cfg(test)]
 mod tests;
+pub mod upstream;
 pub mod virtual_hosts;
 
 use std::collections::BTreeMap;

@@ -241,7 +241,7 @@ impl HttpClient {
     }
 
     fn tls_client(&self, ca: Option<&str>) -> TlsClient {
-        let tls = UpstreamTls { ca: ca.map(str::to_owned), server_name: None, client: None };
+        let tls = UpstreamTls { ca: ca.map(str::to_owned), ..UpstreamTls::default() };
         TlsClient::new(self.world.clone(), self.folder.clone(), tls, Protocol::Http1)
     }
 }

@@ -110,6 +110,7 @@ fn gateway(services: Services) -> Gateway {
     let file = &services.file;
     let pool =
         Pool::new(services.descriptors.for_upstreams(world), file.folder.clone(), services.endpoints.clone());
+    pool.present_stored(StoredKeys::new(services.replica.views()));
     let recorder = services.telemetry.recorder();
     let records_max = file.limits.records_max as usize / usize::from(worker_count(world, file));
     let recent = services.telemetry.recent(world, records_max, telemetry::settings::NodeSettings::of(file));

@@ -36,7 +36,7 @@ section! {
         /// host.
         hosts: Vec<String> = texts(text(parse_host), 256).or_empty("none"),
         /// Files on the nodes that the `tls` and `credential` sections of its upstreams may reference. `env:NAME` grants an
-        /// environment variable.
+        /// environment variable, and `certificate:NAME` a stored certificate.
         files: Vec<String> = texts(any_text(), 256).or_empty("its current files, and the CA files of all upstreams"),
         /// Restricts its new endpoints to these host names and to `endpoint_networks`. `*.example.com` matches subdomains.
         endpoint_hosts: Vec<String> = texts(text(parse_host), 256).or_empty("any, unless `endpoint_networks` is set"),

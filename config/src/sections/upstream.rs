@@ -3,6 +3,7 @@
 mod credential;
 mod endpoint_source;
 mod endpoint_url;
+mod tls;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,17 +15,16 @@ pub(crate) use self::endpoint_source::check_endpoint_sources;
 use self::endpoint_source::{alternative, parse_address};
 pub(crate) use self::endpoint_url::ENDPOINT_RULE;
 use self::endpoint_url::parse_endpoint;
+pub use self::tls::{ClientFiles, UpstreamTls};
 use crate::access::parse_target;
 use crate::declare::{choice, section};
-use crate::findings::{Findings, ValuePath};
-use crate::host::{parse_host_header, split_port};
+use crate::host::parse_host_header;
 use crate::http::{parse_cookie_name, parse_header_name};
 use crate::ids::{EndpointSetName, UpstreamName};
 use crate::kind::{Boolean, DurationIn, Kind, Number, Words, any_text, name, short_or, text, texts, timeout};
 use crate::profile::ProfileKey;
 use crate::reader::{Diagnostics, Expected, Fields};
-use crate::section::{OwnName, Partial, Section, Source, one_key, section};
-use crate::shape::{Key, Presence};
+use crate::section::{OwnName, Partial, Section, one_key, section};
 use crate::units::Percentage;
 
 section! {
@@ -205,18 +205,6 @@ fn balance() -> impl Kind<Value = Balance> {
     short_or(short, one_key::<BalanceBy>().then(|BalanceBy::Hash(by)| Balance::Hash(by)))
 }
 
-section! {
-    /// TLS to an upstream. Each node reads the files itself, relative to the directory of its node file.
-    stored pub struct UpstreamTls {
-        /// PEM file of the CAs that verify the endpoints' certificates.
-        ca: Option<String> = CaFile,
-        /// The name to send as SNI and to verify in the endpoints' certificates.
-        server_name: Option<String> = text(parse_server_name).optional("the host of the endpoint"),
-        /// PEM file of the client certificate that the gateway presents to endpoints (mTLS).
-        client: Option<ClientFiles> = CertificateAndKey,
-    }
-}
-
 /// One address of an upstream.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Endpoint {
@@ -300,15 +288,6 @@ pub enum Protocol {
     Http2,
 }
 
-/// PEM files of the client certificate that the gateway presents to an upstream.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClientFiles {
-    /// The certificate, then intermediates.
-    pub certificate: String,
-    /// Its private key.
-    pub key: String,
-}
-
 /// Bounds of the DNS refresh, health check and ping intervals.
 const POLL_INTERVALS: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(3_600);
@@ -390,97 +369,6 @@ fn check_upstream(upstream: &mut Partial<Upstream>, fields: &Fields<'_>, diagnos
     }
     let Some(value) = fields.get("endpoints") else { return };
     endpoint_url::check_scheme(upstream, value, fields.get("tls").is_some(), diagnostics);
-}
-
-/// The key `ca`, which protocols before 4 require.
-struct CaFile;
-
-impl CaFile {
-    fn setting() -> impl Source<Value = Option<String>> {
-        any_text().optional("the system CA bundle")
-    }
-}
-
-impl Source for CaFile {
-    type Value = Option<String>;
-
-    fn keys(&self, name: &'static str, about: &'static str) -> Vec<Key> {
-        Self::setting().keys(name, about)
-    }
-
-    fn read(
-        &self,
-        name: &'static str,
-        fields: &Fields<'_>,
-        diagnostics: &mut Diagnostics,
-    ) -> Option<Self::Value> {
-        Self::setting().read(name, fields, diagnostics)
-    }
-
-    fn absent(&self) -> Option<Self::Value> {
-        Some(None)
-    }
-
-    fn check(
-        &self,
-        name: &'static str,
-        value: &Self::Value,
-        section: &ValuePath<'_>,
-        findings: &mut Findings<'_>,
-    ) {
-        if value.is_none() {
-            findings.versioned_keys.insert(("https endpoints without tls.ca", 4));
-        }
-        Self::setting().check(name, value, section, findings);
-    }
-}
-
-/// The keys `certificate` and `key`, which must be set together.
-struct CertificateAndKey;
-
-impl Source for CertificateAndKey {
-    type Value = Option<ClientFiles>;
-
-    fn keys(&self, _: &'static str, about: &'static str) -> Vec<Key> {
-        let key = |name, about| Key {
-            name,
-            alias: None,
-            about,
-            presence: Presence::Optional("none"),
-            shape: any_text().shape(),
-        };
-        vec![key("certificate", about), key("key", "PEM file of the private key of `certificate`.")]
-    }
-
-    fn read(
-        &self,
-        _: &'static str,
-        fields: &Fields<'_>,
-        diagnostics: &mut Diagnostics,
-    ) -> Option<Self::Value> {
-        let certificate = fields.get("certificate");
-        let key = fields.get("key");
-        if let (Some(alone), None) | (None, Some(alone)) = (certificate, key) {
-            alone.report_key(diagnostics, "only one of `certificate` and `key`", "both or neither");
-        }
-        let certificate = any_text().read(certificate?, diagnostics);
-        let key = any_text().read(key?, diagnostics);
-        Some(Some(ClientFiles { certificate: certificate?, key: key? }))
-    }
-
-    fn absent(&self) -> Option<Self::Value> {
-        Some(None)
-    }
-}
-
-/// A host name or an IP address, as in a certificate.
-fn parse_server_name(text: &str) -> Result<String, Expected> {
-    let is_address = text.parse::<std::net::IpAddr>().is_ok();
-    match split_port(text) {
-        Some((_, None)) => Ok(text.to_ascii_lowercase()),
-        _ if is_address => Ok(text.to_owned()),
-        _ => Err("a name without a port, such as shop.internal".into()),
-    }
 }
 
 #[cfg(test)]

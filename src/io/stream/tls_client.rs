@@ -1,6 +1,6 @@
 //! The TLS and mTLS client for upstreams, outbound calls and the CLI.
 //!
-//! Server certificates are always verified, against the configured or the system's CA file and the world's wall
+//! Server certificates are verified, by default against the system's CA file and the world's wall
 //! clock. A new connection re-reads the certificate files if they were last checked more than 10 s ago, so renewed files
 //! are picked up. If the files become unreadable or the disk hangs, the previous configuration stays in use.
 
@@ -13,16 +13,20 @@ use std::time::Duration;
 use config::encoding::{EncryptedKey, normalize_pem, private_key_pem};
 use config::upstream::{Protocol, UpstreamTls};
 use parking_lot::Mutex;
-use rustls::client::ClientConfig;
+use rustls::SignatureScheme;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::client::{ClientConfig, ResolvesClientCert};
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName};
+use rustls::sign::CertifiedKey;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 use tracing::warn;
 use world::{Disk, Stream, World};
 
+use self::unverified::AnyCertificate;
 use self::verifier::Verifier;
 use super::wall_clock::WallClock;
 
@@ -68,6 +72,8 @@ pub enum TlsClientError {
     ReadInterrupted,
     #[error("CA file {file} contains no valid PEM certificate")]
     NoCa { file: String },
+    #[error("the client certificate {name} is not stored; add it with `quorumgate certificate add`")]
+    NotStored { name: String },
     #[error("invalid client key: {0}")]
     Key(rustls::pki_types::pem::Error),
     #[error("invalid client key: {0}")]
@@ -78,12 +84,35 @@ pub enum TlsClientError {
     Config(rustls::Error),
 }
 
+/// The certificates that `stored_certificate` can name.
+pub trait CertificateStore: std::fmt::Debug + Send + Sync {
+    fn find(&self, name: &str) -> Option<Arc<CertifiedKey>>;
+}
+
+/// Looks the certificate up in each handshake, so that a renewal applies at once.
+#[derive(Debug)]
+struct StoredIdentity {
+    store: Arc<dyn CertificateStore>,
+    name: String,
+}
+
+impl ResolvesClientCert for StoredIdentity {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.store.find(&self.name)
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
 /// The TLS settings and cached certificates for one upstream or service.
 pub struct TlsClient {
     world: World,
     folder: PathBuf,
     tls: UpstreamTls,
     protocol: Protocol,
+    store: Option<Arc<dyn CertificateStore>>,
     loaded: Mutex<Option<Loaded>>,
     /// Held for the whole duration of a read of the files.
     reading: Arc<tokio::sync::Mutex<()>>,
@@ -115,7 +144,12 @@ impl std::fmt::Debug for TlsClient {
 impl TlsClient {
     /// Relative files are resolved against `folder`. The server must support `protocol`.
     pub fn new(world: World, folder: PathBuf, tls: UpstreamTls, protocol: Protocol) -> Self {
-        Self { world, folder, tls, protocol, loaded: Mutex::new(None), reading: Arc::default() }
+        Self { world, folder, tls, protocol, store: None, loaded: Mutex::new(None), reading: Arc::default() }
+    }
+
+    #[must_use]
+    pub fn with_store(self, store: Option<Arc<dyn CertificateStore>>) -> Self {
+        Self { store, ..self }
     }
 
     /// Performs the handshake on a connection to `host`. The caller enforces the timeout.
@@ -124,6 +158,12 @@ impl TlsClient {
         stream: Box<dyn Stream>,
         host: &str,
     ) -> Result<Box<dyn Stream>, TlsClientError> {
+        if let Some(name) = &self.tls.stored_certificate
+            && self.store.as_ref().and_then(|store| store.find(name)).is_none()
+        {
+            return Err(TlsClientError::NotStored { name: name.clone() });
+        }
+
         let config = self.config().await?;
         let name = self.tls.server_name.as_deref().unwrap_or(host);
         let name = ServerName::try_from(name.to_owned())
@@ -205,14 +245,20 @@ impl TlsClient {
 
     fn compile(&self, files: &Files) -> Result<Arc<ClientConfig>, TlsClientError> {
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let verifier = Verifier::new(certificates(&files.ca).collect(), provider.clone())
-            .ok_or_else(|| TlsClientError::NoCa { file: files.ca_file.clone() })?;
+        let verifier: Arc<dyn ServerCertVerifier> = if self.tls.verify {
+            let verifier = Verifier::new(certificates(&files.ca).collect(), provider.clone())
+                .ok_or_else(|| TlsClientError::NoCa { file: files.ca_file.clone() })?;
+            Arc::new(verifier.with_alt_names(self.tls.subject_alt_names.clone()))
+        } else {
+            Arc::new(AnyCertificate(provider.clone()))
+        };
+
         let now = Arc::new(WallClock(self.world.clock.clone()));
         let builder = ClientConfig::builder_with_details(provider, now)
             .with_safe_default_protocol_versions()
             .map_err(TlsClientError::Config)?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier));
+            .with_custom_certificate_verifier(verifier);
         let mut config = match &files.client {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
@@ -222,6 +268,9 @@ impl TlsClient {
                 builder.with_client_auth_cert(chain, key).map_err(TlsClientError::ClientCertificate)?
             }
         };
+        if let (Some(store), Some(name)) = (self.store.clone(), self.tls.stored_certificate.clone()) {
+            config.client_auth_cert_resolver = Arc::new(StoredIdentity { store, name });
+        }
         config.alpn_protocols = vec![match self.protocol {
             Protocol::Http1 => b"http/1.1".to_vec(),
             Protocol::Http2 => b"h2".to_vec(),
@@ -242,9 +291,11 @@ impl Files {
             Some(files) => Some((read(&files.certificate)?, read(&files.key)?)),
             None => None,
         };
-        let (ca_file, ca) = match &tls.ca {
-            Some(file) => (file.as_str(), read(file)?),
-            None => {
+        let (ca_file, ca) = match (&tls.ca, &tls.ca_pem) {
+            _ if !tls.verify => ("", Vec::new()),
+            (Some(file), _) => (file.as_str(), read(file)?),
+            (None, Some(pem)) => ("`ca_pem`", pem.clone().into_bytes()),
+            (None, None) => {
                 let found = SYSTEM_CA_FILES.into_iter().find_map(|file| Some((file, read(file).ok()?)));
                 found.ok_or(TlsClientError::NoSystemCa)?
             }
@@ -262,4 +313,5 @@ fn certificates(pem: &[u8]) -> impl Iterator<Item = CertificateDer<'static>> {
 
 #[cfg(test)]
 mod tests;
+mod unverified;
 mod verifier;

@@ -14,7 +14,7 @@ mod transport;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -23,7 +23,7 @@ use config::meter::Api;
 use config::profile::Profile;
 use config::upstream::{Protocol, Upstream};
 use gateway_io::fair_semaphore::FairSemaphore;
-use gateway_io::stream::tls_client::TlsClient;
+use gateway_io::stream::tls_client::{CertificateStore, TlsClient};
 use http::HeaderMap;
 use message::rejection::Rejection;
 use parking_lot::Mutex;
@@ -46,6 +46,7 @@ pub struct Pool {
     world: World,
     /// The base of relative file paths in the configuration.
     folder: PathBuf,
+    certificates: OnceLock<Arc<dyn CertificateStore>>,
     endpoints: AllEndpoints,
     requests: Groups,
     transparent: Groups,
@@ -138,10 +139,10 @@ impl Group {
             None => LongLivedLimit::new(upstream.long_lived_max, pool.long_lived.clone()),
         };
 
-        let tls_client = upstream
-            .tls
-            .clone()
-            .map(|tls| TlsClient::new(pool.world.clone(), pool.folder.clone(), tls, upstream.protocol));
+        let tls_client = upstream.tls.clone().map(|tls| {
+            TlsClient::new(pool.world.clone(), pool.folder.clone(), tls, upstream.protocol)
+                .with_store(pool.certificates.get().cloned())
+        });
         let credential = upstream
             .credential
             .clone()
@@ -253,6 +254,7 @@ impl Pool {
             long_lived: WorkerLimit::new(world.net.descriptors_max()),
             world,
             folder,
+            certificates: OnceLock::new(),
             endpoints,
             requests: Groups::default(),
             transparent: Groups::default(),
@@ -260,6 +262,11 @@ impl Pool {
         });
         tokio::spawn(maintenance::run(Arc::downgrade(&pool)));
         pool
+    }
+
+    /// Provides the client certificates for `tls.stored_certificate`. Call it before the first request.
+    pub fn present_stored(&self, certificates: Arc<dyn CertificateStore>) {
+        self.certificates.get_or_init(|| certificates);
     }
 
     /// An idle connection to the next endpoint, if there is one. Never waits.

@@ -134,12 +134,13 @@ fn is_number(label: &str) -> bool {
     label.starts_with("0x") || label.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// The TLS files of an upstream.
+/// The TLS files of an upstream, and its stored certificate as `certificate:NAME`.
 fn files(upstream: &Upstream) -> impl Iterator<Item = String> {
     let tls = upstream.tls.iter().flat_map(|tls| {
         tls.ca.iter().chain(tls.client.iter().flat_map(|client| [&client.certificate, &client.key]))
     });
-    tls.cloned()
+    let stored = upstream.tls.iter().flat_map(|tls| &tls.stored_certificate);
+    tls.cloned().chain(stored.map(|name| format!("certificate:{name}")))
 }
 
 /// Where an upstream's credential is read from. Without a grant, a team could have any secret sent to its own endpoint.

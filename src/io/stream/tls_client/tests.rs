@@ -32,6 +32,9 @@ impl Authority {
     /// A certificate for `name` that is valid until the year `until`, and its key.
     fn signs(&self, name: &str, until: i32) -> (String, String) {
         let mut params = CertificateParams::new(vec![name.to_owned()]).expect("a name");
+        params
+            .subject_alt_names
+            .push(rcgen::SanType::URI(format!("spiffe://{name}/app").try_into().expect("ASCII")));
         (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(until, 1, 1));
         let key = KeyPair::generate().expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
@@ -83,7 +86,11 @@ async fn call(tls_client: &TlsClient, host: &str, endpoint: &TlsAcceptor) -> Res
 }
 
 fn tls(server_name: Option<&str>) -> UpstreamTls {
-    UpstreamTls { ca: Some("ca.pem".into()), server_name: server_name.map(str::to_owned), client: None }
+    UpstreamTls {
+        ca: Some("ca.pem".into()),
+        server_name: server_name.map(str::to_owned),
+        ..UpstreamTls::default()
+    }
 }
 
 fn put(world: &Arc<TestWorld>, file: &str, text: &str) {
@@ -187,6 +194,62 @@ async fn renewed_files_are_reloaded_and_deleted_files_are_ignored() {
     // and stays in use when the file is removed
     world.remove(Path::new("/keys/ca.pem")).expect("it is removed");
     tokio::time::sleep(RELOAD_INTERVAL).await;
+    assert_eq!(call(&tls_client, "shop.test", &endpoint).await.as_deref(), Ok("word"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_inline_ca_and_alternative_names_decide_unless_verification_is_off() {
+    let ca = Authority::new();
+    let world = TestWorld::new();
+    let good = endpoint(ca.signs("shop.test", 2090), &[], None);
+    let untrusted = endpoint(Authority::new().signs("shop.test", 2090), &[], None);
+
+    for (name, server_name, is_accepted) in [
+        ("shop.test", "sni.test", true),
+        ("spiffe://shop.test/app", "sni.test", true),
+        ("spiffe://shop.test/other", "shop.test", false),
+        ("other.test", "shop.test", false),
+    ] {
+        let tls = UpstreamTls {
+            ca_pem: Some(ca.pem.clone()),
+            subject_alt_names: vec![name.to_owned()],
+            ..UpstreamTls::default()
+        };
+        let tls_client = tls_client(&world, tls, Protocol::Http1);
+        assert_eq!(call(&tls_client, server_name, &good).await.is_ok(), is_accepted, "{name}");
+        assert!(call(&tls_client, server_name, &untrusted).await.is_err(), "{name}");
+    }
+
+    let unverified =
+        tls_client(&world, UpstreamTls { verify: false, ..UpstreamTls::default() }, Protocol::Http1);
+    assert_eq!(call(&unverified, "10.0.0.1", &untrusted).await.as_deref(), Ok("word"));
+}
+
+#[derive(Debug, Default)]
+struct OneCertificate(Mutex<Option<Arc<CertifiedKey>>>);
+
+impl CertificateStore for OneCertificate {
+    fn find(&self, _: &str) -> Option<Arc<CertifiedKey>> {
+        self.0.lock().clone()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stored_client_certificate_is_presented_once_it_exists() {
+    let ca = Authority::new();
+    let store = Arc::new(OneCertificate::default());
+    let tls =
+        UpstreamTls { verify: false, stored_certificate: Some("gateway".into()), ..UpstreamTls::default() };
+    let tls_client = tls_client(&TestWorld::new(), tls, Protocol::Http1).with_store(Some(store.clone()));
+    let endpoint = endpoint(ca.signs("shop.test", 2090), &[], Some(&ca));
+    let error = call(&tls_client, "shop.test", &endpoint).await.expect_err("nothing is stored");
+    assert!(error.contains("gateway is not stored"), "{error}");
+
+    let (chain, key) = ca.signs("gateway.test", 2090);
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).expect("a key");
+    let certified =
+        CertifiedKey::from_der(certificates(chain.as_bytes()).collect(), key, &aws_lc_rs::default_provider());
+    *store.0.lock() = Some(Arc::new(certified.expect("the key matches")));
     assert_eq!(call(&tls_client, "shop.test", &endpoint).await.as_deref(), Ok("word"));
 }
 

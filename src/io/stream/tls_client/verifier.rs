@@ -6,16 +6,21 @@
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use x509_parser::extensions::GeneralName;
 
 #[derive(Debug)]
 pub struct Verifier {
     web_pki: Arc<WebPkiServerVerifier>,
     trusted: Vec<CertificateDer<'static>>,
+    roots: Arc<RootCertStore>,
+    provider: Arc<CryptoProvider>,
+    /// If there are any, they replace the server name.
+    alt_names: Vec<String>,
 }
 
 impl Verifier {
@@ -24,9 +29,40 @@ impl Verifier {
         let mut roots = RootCertStore::empty();
         // Large CA bundles contain certificates that the verifier cannot parse.
         roots.add_parsable_certificates(trusted.iter().cloned());
-        let web_pki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build().ok()?;
-        Some(Self { web_pki, trusted })
+        let roots = Arc::new(roots);
+        let web_pki =
+            WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build().ok()?;
+        Some(Self { web_pki, trusted, roots, provider, alt_names: Vec::new() })
     }
+
+    pub fn with_alt_names(self, alt_names: Vec<String>) -> Self {
+        Self { alt_names, ..self }
+    }
+}
+
+fn check_validity(leaf: &CertificateDer<'_>, now: UnixTime) -> Result<(), CertificateError> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(leaf).map_err(|_| CertificateError::BadEncoding)?;
+    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+    if now < parsed.validity().not_before.timestamp() {
+        return Err(CertificateError::NotValidYet);
+    }
+    if now > parsed.validity().not_after.timestamp() {
+        return Err(CertificateError::Expired);
+    }
+    Ok(())
+}
+
+/// A URI or a wildcard must be listed as it is. A host name may also match a wildcard of the certificate.
+fn has_alt_name(leaf: &CertificateDer<'_>, parsed: &ParsedCertificate<'_>, wanted: &str) -> bool {
+    if let Ok(name) = ServerName::try_from(wanted) {
+        return verify_server_name(parsed, &name).is_ok();
+    }
+
+    let Ok((_, certificate)) = x509_parser::parse_x509_certificate(leaf) else { return false };
+    let Ok(Some(names)) = certificate.subject_alternative_name() else { return false };
+    let wanted =
+        if wanted.starts_with("*.") { GeneralName::DNSName(wanted) } else { GeneralName::URI(wanted) };
+    names.value.general_names.contains(&wanted)
 }
 
 impl ServerCertVerifier for Verifier {
@@ -35,22 +71,22 @@ impl ServerCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if !self.trusted.iter().any(|trusted| trusted[..] == leaf[..]) {
-            return self.web_pki.verify_server_cert(leaf, intermediates, name, ocsp_response, now);
+        let parsed = ParsedCertificate::try_from(leaf)?;
+        if self.trusted.iter().any(|trusted| trusted[..] == leaf[..]) {
+            check_validity(leaf, now)?;
+        } else {
+            let algorithms = self.provider.signature_verification_algorithms.all;
+            verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms)?;
         }
-        let (_, parsed) =
-            x509_parser::parse_x509_certificate(leaf).map_err(|_| CertificateError::BadEncoding)?;
-        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        if now < parsed.validity().not_before.timestamp() {
-            return Err(CertificateError::NotValidYet.into());
+
+        if self.alt_names.is_empty() {
+            verify_server_name(&parsed, name)?;
+        } else if !self.alt_names.iter().any(|wanted| has_alt_name(leaf, &parsed, wanted)) {
+            return Err(CertificateError::NotValidForName.into());
         }
-        if now > parsed.validity().not_after.timestamp() {
-            return Err(CertificateError::Expired.into());
-        }
-        verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
         Ok(ServerCertVerified::assertion())
     }
 

@@ -1,0 +1,40 @@
+//! Certificates for TLS to upstreams that do not come from a node's files.
+
+use std::fmt;
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use config::encoding::normalize_pem;
+use gateway_io::stream::tls_client::CertificateStore;
+use rustls::RootCertStore;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::sign::CertifiedKey;
+
+use super::stored::StoredKeys;
+
+/// The usable CA certificates of a PEM file, without its comments and private keys. Empty if there are none.
+pub fn ca_certificates(pem: &str) -> String {
+    let pem = normalize_pem(pem.as_bytes());
+    let mut usable = String::new();
+    for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()).flatten() {
+        let encoded = STANDARD.encode(&certificate);
+        if RootCertStore::empty().add(certificate).is_ok() {
+            usable.extend(["-----BEGIN CERTIFICATE-----\n", &encoded, "\n-----END CERTIFICATE-----\n"]);
+        }
+    }
+    usable
+}
+
+impl CertificateStore for StoredKeys {
+    fn find(&self, name: &str) -> Option<Arc<CertifiedKey>> {
+        self.key_of(self.certificates().get(name)?)
+    }
+}
+
+impl fmt::Debug for StoredKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("StoredKeys")
+    }
+}
