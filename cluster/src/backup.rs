@@ -80,6 +80,7 @@ pub(crate) fn stream(
     let info = BackupInfo::new(node, world.clock.wall(), &content);
     let (sender, chunks) = mpsc::channel(QUEUE_MAX);
     let encode = async move {
+        let content = Content { meta: content.meta, state: content.state.for_backup() };
         let send_all = async {
             for chunk in file::chunks(&info, &content) {
                 sender.send(Bytes::from(chunk?)).await.map_err(|_| io::ErrorKind::BrokenPipe)?;

@@ -370,6 +370,13 @@ impl State {
         &self.records.certificates
     }
 
+    /// The state without the private keys that the Kubernetes controller uploads again after a restore.
+    #[must_use]
+    pub fn for_backup(mut self) -> Self {
+        self.records.certificates = Arc::new(self.records.certificates.without_those_from_controller());
+        self
+    }
+
     /// The addresses of upstreams with `endpoint_set`.
     pub fn endpoint_sets(&self) -> &Arc<EndpointSets> {
         &self.records.endpoint_sets

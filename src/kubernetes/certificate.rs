@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use auth::tls::stored::{self, InvalidCertificate};
+use state::certificates::StoredCertificate;
 use world::UnixMs;
 
 use crate::budget::{LimitExceeded, Portion, Resource};
@@ -14,7 +15,7 @@ use crate::object::{Kind, Object, ObjectKey};
 use crate::references::ReferenceError;
 
 /// Begins the stored name of each Secret: `k8s_NAMESPACE_NAME`. Kubernetes names have no underscores.
-pub const CERTIFICATE_PREFIX: &str = "k8s_";
+pub const CERTIFICATE_PREFIX: &str = StoredCertificate::CONTROLLER_PREFIX;
 /// How far the clock of a CA may be ahead. The admin API allows more.
 const NOT_BEFORE_LEEWAY_MS: u64 = 30_000;
 

@@ -40,6 +40,8 @@ pub struct StoredCertificate {
 impl StoredCertificate {
     /// Marks a certificate for clients whose server name matches no other.
     pub const ANY_HOST: &str = "*";
+    /// Begins the names that are reserved for the Kubernetes controller.
+    pub const CONTROLLER_PREFIX: &str = "k8s_";
     const ACME_PREFIX: &str = "acme:";
 
     /// The name of a host's certificate from ACME.
@@ -50,6 +52,12 @@ impl StoredCertificate {
     /// The inverse of [`Self::acme_name`].
     pub fn acme_host(name: &str) -> Option<&str> {
         name.strip_prefix(Self::ACME_PREFIX)
+    }
+
+    /// Whether it is the copy of a Secret, named `k8s_NAMESPACE_NAME`. A certificate with hosts is an operator's, whatever its name.
+    fn is_from_controller(&self) -> bool {
+        self.hosts.is_empty()
+            && self.name.strip_prefix(Self::CONTROLLER_PREFIX).is_some_and(|rest| rest.contains('_'))
     }
 
     pub fn is_valid_at(&self, now: UnixMs) -> bool {
@@ -207,6 +215,14 @@ impl StoredCertificates {
     pub fn key_authorization(&self, host: &str, token: &str) -> Option<&str> {
         let response = self.acme_host(host)?.order.as_ref()?.key_authorization.as_deref()?;
         (response.rsplit_once('.')?.0 == token).then_some(response)
+    }
+
+    pub(crate) fn without_those_from_controller(&self) -> Self {
+        let mut rest = self.clone();
+        for certificate in self.all().filter(|certificate| certificate.is_from_controller()) {
+            rest.remove(&certificate.name);
+        }
+        rest
     }
 
     fn has_room_for(&self, certificate: &StoredCertificate) -> bool {

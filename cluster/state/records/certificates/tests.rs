@@ -77,3 +77,20 @@ fn certificate_changes_keep_their_bytes_and_hide_their_keys() {
     );
     assert!(!format!("{put:?} {order:?}").contains("201"));
 }
+
+#[test]
+fn a_backup_leaves_out_only_the_certificates_of_the_controller() {
+    let mut state = Cluster::bootstrapped().state;
+    assert!(put(&mut state, "k8s_with_hosts", "h", 1));
+    for name in ["k8s_shop_tls", "listener"] {
+        let without_hosts =
+            StoredCertificate { hosts: Vec::new(), ..Arc::unwrap_or_clone(certificate(name, "h", 1)) };
+        assert!(is_applied(&mut state, CertificateChange::Put(Arc::new(without_hosts))));
+    }
+
+    let restored = through_snapshot(&state.clone().for_backup());
+    let kept = ["k8s_with_hosts", "listener", "k8s_shop_tls"]
+        .map(|name| restored.certificates().get(name).is_some());
+    assert_eq!(kept, [true, true, false]);
+    assert_eq!(state.certificates().all().count(), 3);
+}
