@@ -144,8 +144,8 @@ pub fn encode(text: &str, out: &mut String) {
 
 /// Fills the placeholders of a path template with the captures from the request's `path`.
 ///
-/// Whole segments that stay whole segments, as in `/users/{id}`, are copied as they were sent. All other
-/// captures, as in `/user-{id}`, come from the normalized path.
+/// Whole segments that stay whole segments, as in `/users/{id}`, are copied as they were sent, and so is the rest of the
+/// path that an expression captures. All other captures, as in `/user-{id}`, come from the normalized path.
 fn fill_path(parts: &[Part], matched: &Path, path: &str) -> String {
     let as_sent = matches!(matched, Path::Template(_)).then(|| Captures::of(matched, path));
     let normalized = LazyCell::new(|| normalize(path));
@@ -162,6 +162,15 @@ fn fill_path(parts: &[Part], matched: &Path, path: &str) -> String {
             Part::Placeholder { name, .. } => name,
         };
 
+        if index + 1 == parts.len()
+            && matches!(matched, Path::Regex(_))
+            && path.contains(['%', ';'])
+            && let Some(rest) = rest_as_sent(matched, name, path, captured.get(name))
+        {
+            out.push_str(rest);
+            break;
+        }
+
         let is_whole_segment = || out.ends_with('/') && parts.get(index + 1).is_none_or(starts_segment);
         match &as_sent {
             Some(as_sent) if is_whole_segment() => out.push_str(as_sent.get(name)),
@@ -169,6 +178,16 @@ fn fill_path(parts: &[Part], matched: &Path, path: &str) -> String {
         }
     }
     out
+}
+
+/// The end of `path` that the group `name` captures, if it is only another spelling of `captured`, the capture from the normalized path.
+fn rest_as_sent<'p>(matched: &Path, name: &str, path: &'p str, captured: &str) -> Option<&'p str> {
+    let start = path.strip_suffix(Captures::of(matched, path).get(name))?.len();
+    let rest = &path[start..];
+
+    // A leading parameter belongs to the segment that the rewrite replaces.
+    let is_same = !rest.starts_with(';') && normalize(&format!("/{rest}"))[1..] == *captured;
+    is_same.then_some(rest)
 }
 
 fn fill_query(parts: &[Part], matched: &Path, path: &str) -> String {
@@ -232,6 +251,16 @@ mod tests {
         ] {
             assert_eq!(target(matched, template, request).as_deref(), Some(expected), "{request}");
         }
+    }
+
+    #[test]
+    fn an_expression_passes_on_the_rest_of_the_path_as_it_was_sent() {
+        for rest in ["a%40b/%7eann", "cart;jsessionid=1/x", "a%2fb%2Bc+d", "a//b%3Bc", "%c3%a9"] {
+            let rewritten = target("/api(/|$)(?<rest>.*)", "/{rest}", &format!("/api/{rest}"));
+            assert_eq!(rewritten, Some(format!("/{rest}")));
+        }
+        assert_eq!(target("/i/(?<id>[0-9]+)", "/{id}", "/i/7;x").as_deref(), Some("/7"));
+        assert_eq!(target("/i(?<rest>.*)", "/j{rest}", "/i;x/a").as_deref(), Some("/j/a"));
     }
 
     #[test]
