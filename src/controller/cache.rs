@@ -6,8 +6,10 @@ use kubernetes::{Kind, Object, ObjectKey, Objects};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-#[derive(Default)]
+use crate::scope::{Collection, WatchScope};
+
 pub struct Cache {
+    collections: BTreeSet<Collection>,
     state: Mutex<State>,
     /// Signals a change that can affect the configuration.
     pub spec_changes: watch::Sender<()>,
@@ -21,21 +23,33 @@ pub struct Cache {
 #[derive(Default)]
 struct State {
     objects: Objects,
-    /// The kinds that were listed, and whose watch has not failed since.
-    synced: BTreeSet<Kind>,
+    /// The collections that were not listed yet, or whose watch has failed since.
+    stale: BTreeSet<Collection>,
     /// The API versions of CRDs that do not serve the usual one.
     versions: BTreeMap<Kind, String>,
 }
 
 impl Cache {
+    pub fn new(scope: &WatchScope) -> Self {
+        let collections = scope.cached();
+        Self {
+            state: Mutex::new(State { stale: collections.clone(), ..State::default() }),
+            collections,
+            spec_changes: watch::Sender::default(),
+            status_changes: watch::Sender::default(),
+            endpoint_changes: watch::Sender::default(),
+            invalidations: watch::Sender::default(),
+        }
+    }
+
     pub fn is_synced(&self) -> bool {
-        self.state.lock().synced.len() == Kind::ALL.len()
+        self.state.lock().stale.is_empty()
     }
 
     /// `None` unless all of `kinds` are synced.
     pub fn snapshot(&self, kinds: &[Kind]) -> Option<Objects> {
         let state = self.state.lock();
-        kinds.iter().all(|kind| state.synced.contains(kind)).then(|| state.objects.clone())
+        state.stale.iter().all(|stale| !kinds.contains(&stale.kind)).then(|| state.objects.clone())
     }
 
     pub fn version(&self, kind: Kind) -> String {
@@ -47,13 +61,21 @@ impl Cache {
     }
 
     /// Swaps in a complete list.
-    pub fn replace(&self, kind: Kind, objects: Vec<Object>) {
-        let mut state = self.state.lock();
-        let was_synced = !state.synced.insert(kind);
-        if was_synced && objects.is_empty() && state.objects.of_kind(kind).next().is_none() {
-            return;
+    pub fn replace(&self, collection: &Collection, objects: Vec<Object>) {
+        if self.state.lock().objects.replace(collection.kind, collection.namespace.as_deref(), objects) {
+            self.signal_all();
         }
-        state.objects.replace(kind, objects);
+        self.mark_synced(collection);
+    }
+
+    /// Lets readers use the objects that the cache has of a collection.
+    pub fn mark_synced(&self, collection: &Collection) {
+        if self.state.lock().stale.remove(collection) {
+            self.signal_all();
+        }
+    }
+
+    fn signal_all(&self) {
         self.spec_changes.send_replace(());
         self.endpoint_changes.send_replace(());
     }
@@ -77,12 +99,12 @@ impl Cache {
         }
     }
 
-    pub fn mark_stale(&self, kind: Kind) {
-        self.state.lock().synced.remove(&kind);
+    pub fn mark_stale(&self, collection: &Collection) {
+        self.state.lock().stale.insert(collection.clone());
     }
 
     pub fn invalidate(&self) {
-        self.state.lock().synced.clear();
+        self.state.lock().stale.clone_from(&self.collections);
         self.invalidations.send_replace(());
     }
 
@@ -116,37 +138,50 @@ mod tests {
 
     #[test]
     fn there_is_no_snapshot_until_every_kind_is_listed_or_while_a_watch_fails() {
-        let cache = Cache::default();
+        let cache = Cache::new(&WatchScope::default());
         for kind in Kind::ALL {
             assert!(cache.snapshot(&Kind::ALL).is_none());
-            cache.replace(kind, Vec::new());
+            cache.replace(&kind.into(), Vec::new());
         }
         assert!(cache.snapshot(&Kind::ALL).is_some());
-        cache.mark_stale(Kind::Secret);
+        cache.mark_stale(&Kind::Secret.into());
         assert!(cache.snapshot(&Kind::ALL).is_none());
         assert!(cache.snapshot(&[Kind::EndpointSlice]).is_some());
     }
 
     #[test]
     fn a_relist_removes_what_was_deleted_during_an_outage() {
-        let cache = Cache::default();
-        cache.replace(Kind::HttpRoute, vec![route("kept", 1), route("deleted", 1)]);
+        let cache = Cache::new(&WatchScope::default());
+        cache.replace(&Kind::HttpRoute.into(), vec![route("kept", 1), route("deleted", 1)]);
         cache.invalidate();
-        cache.replace(Kind::HttpRoute, vec![route("kept", 1)]);
+        cache.replace(&Kind::HttpRoute.into(), vec![route("kept", 1)]);
         let objects = cache.snapshot(&[Kind::HttpRoute]).expect("synced");
         assert_eq!(Vec::from_iter(objects.of_kind(Kind::HttpRoute).map(|it| it.key.name.as_str())), ["kept"]);
     }
 
     #[test]
+    fn the_list_of_one_namespace_leaves_the_others_alone() {
+        let scope =
+            WatchScope { namespaces: ["a".to_owned(), "b".to_owned()].into(), ..WatchScope::default() };
+        let cache = Cache::new(&scope);
+        let routes = Vec::from_iter(scope.cached().into_iter().filter(|it| it.kind == Kind::HttpRoute));
+
+        cache.replace(&routes[0], vec![route("kept", 1)]);
+        assert!(cache.snapshot(&[Kind::HttpRoute]).is_none());
+        cache.replace(&routes[1], Vec::new());
+        assert_eq!(cache.snapshot(&[Kind::HttpRoute]).expect("synced").of_kind(Kind::HttpRoute).count(), 1);
+    }
+
+    #[test]
     fn neither_a_status_write_nor_a_missing_crd_signals_a_spec_change() {
-        let cache = Cache::default();
+        let cache = Cache::new(&WatchScope::default());
         cache.insert(route("a", 1));
-        cache.replace(Kind::GrpcRoute, Vec::new());
+        cache.replace(&Kind::GrpcRoute.into(), Vec::new());
         let changes = cache.spec_changes.subscribe();
         let mut written = route("a", 1);
         written.status = json!({"parents": []});
         cache.insert(written);
-        cache.replace(Kind::GrpcRoute, Vec::new());
+        cache.replace(&Kind::GrpcRoute.into(), Vec::new());
         assert!(!changes.has_changed().expect("open"));
         cache.insert(route("a", 2));
         assert!(changes.has_changed().expect("open"));

@@ -125,7 +125,8 @@ impl<'a> Certificates<'a> {
         let Context { admin, health, .. } = self.context;
         let Some(wanted) = &self.wanted else { return };
         let hosts = active.listeners.iter().flat_map(|listener| listener.hosts.values());
-        let served: BTreeSet<&String> = hosts.flat_map(|host| &host.certificates).collect();
+        let presented = active.upstreams.iter().filter_map(|it| it.tls.as_ref()?.stored_certificate.as_ref());
+        let served: BTreeSet<&String> = hosts.flat_map(|host| &host.certificates).chain(presented).collect();
         let unused = self.stored.keys().filter(|name| !wanted.contains(*name) && !served.contains(name));
         let mut expired = self.garbage.collect(unused, Instant::now());
         expired.truncate(CONCURRENT_WRITES);

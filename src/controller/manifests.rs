@@ -19,6 +19,7 @@ use loader::input::list_files;
 use serde_json::json;
 
 use crate::error::ControllerError;
+use crate::routing_options::RoutingOptions;
 use crate::{base, system};
 
 /// The kinds that belong to one controller.
@@ -47,6 +48,8 @@ pub struct Options {
     /// Exit with code 1 also if there is a warning.
     #[arg(long)]
     deny_warnings: bool,
+    #[command(flatten)]
+    routing: RoutingOptions,
 }
 
 pub fn check(options: &Options) -> Result<ExitCode, ControllerError> {
@@ -115,8 +118,12 @@ fn translate_with_services(
     mut objects: Objects,
     options: &Options,
 ) -> Translation {
-    let mut translator =
-        Translator::new(base, Settings { assumes_references: !options.complete, ..Settings::default() });
+    let settings = Settings {
+        assumes_references: !options.complete,
+        ingress_classes: ["quorumgate".to_owned(), options.ingress_class.clone()].into(),
+        ..options.routing.settings()
+    };
+    let mut translator = Translator::new(base, settings);
     let mut observed = Observed { now: system::now(), ..Observed::default() };
     let first = translator.translate(&objects, &observed);
     observed.listeners =

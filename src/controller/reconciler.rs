@@ -2,6 +2,7 @@
 //!
 //! There is no debounce. Changes that arrive during one pass are all handled by the next.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -244,13 +245,31 @@ impl<'a> Reconciler<'a> {
             pending: activation.pending,
             failed_listeners: activation.failed_listeners,
         };
+
+        // Only a translation shows which Secrets and ConfigMaps are needed, so it is repeated once it has named a new one.
+        let Context { api_server, references, health, .. } = self.context;
+        loop {
+            references.refresh(api_server, &health.leader).await;
+            let translation =
+                self.translate_once(merger, references.added_to(objects), observed.clone()).await;
+
+            let named = translation.references.iter();
+            let uncached: BTreeSet<_> =
+                named.filter(|key| objects.get(key.kind, &key.namespace, &key.name).is_none()).collect();
+            if !references.extend(&uncached) {
+                references.retain(&uncached);
+                return Arc::new(translation);
+            }
+        }
+    }
+
+    async fn translate_once(&self, merger: &Merger, objects: Objects, observed: Observed) -> Translation {
         let translator = Arc::clone(&merger.translator);
-        let objects = Arc::clone(objects);
         let started = Instant::now();
         let translation = blocking(move || translator.lock().translate(&objects, &observed)).await;
         tracing::debug!(took = ?started.elapsed(), "translated the objects");
         self.context.health.metrics.lock().translations += 1;
-        Arc::new(translation)
+        translation
     }
 
     /// Returns the revision that has the translation's configuration.

@@ -10,7 +10,7 @@ use admin_client::AdminAddress;
 use futures_util::future::join_all;
 use gateway_io::log_writer::EscapingWriter;
 use gateway_io::os::signals::terminated;
-use kubernetes::{CONTROLLER_NAME, Kind, NamespaceUsage, Settings};
+use kubernetes::{CONTROLLER_NAME, IngressExposure, NamespaceUsage, Settings};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::net::TcpListener;
@@ -24,6 +24,9 @@ use crate::cache::Cache;
 use crate::election::Election;
 use crate::error::ControllerError;
 use crate::health::{self, Health};
+use crate::references::References;
+use crate::routing_options::RoutingOptions;
+use crate::scope::{self, WatchScope};
 use crate::token::AdminToken;
 use crate::{leader, watcher};
 
@@ -76,6 +79,20 @@ pub struct Options {
     /// The labels, annotations and spec fields of the Gateways' Services, as a partial Service.
     #[arg(long, value_name = "JSON", default_value = "{}", value_parser = parse_template)]
     service_template: ServiceTemplate,
+    /// The `loadBalancerIP`, `externalIPs`, `nodePort`, `httpsNodePort` and `annotations` of the Service of Ingresses.
+    #[arg(long, value_name = "JSON", default_value = "{}", value_parser = parse_exposure)]
+    ingress_service: IngressExposure,
+    /// Watch only these namespaces, separated by commas. The controller then needs no ClusterRole, and serves only --class-name.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    watch_namespaces: Vec<String>,
+    /// The name of this installation's GatewayClass and IngressClass.
+    #[arg(long, value_name = "NAME", default_value = "quorumgate")]
+    class_name: String,
+    /// With --watch-namespaces, also serve the Ingresses that name no class.
+    #[arg(long, requires = "watch_namespaces")]
+    default_ingress_class: bool,
+    #[command(flatten)]
+    routing: RoutingOptions,
     /// Serve the GatewayClasses and IngressClasses that name this controller.
     #[arg(long, value_name = "NAME", default_value = CONTROLLER_NAME)]
     pub controller_name: String,
@@ -111,6 +128,10 @@ struct TemplateSpec {
     rest: serde_json::Map<String, serde_json::Value>,
 }
 
+fn parse_exposure(json: &str) -> serde_json::Result<IngressExposure> {
+    serde_json::from_str(json)
+}
+
 fn parse_template(json: &str) -> serde_json::Result<ServiceTemplate> {
     serde_json::from_str(json)
 }
@@ -135,7 +156,10 @@ impl Options {
             service_labels: metadata.labels.unwrap_or_default(),
             service_annotations: metadata.annotations.unwrap_or_default(),
             service_spec: spec.rest,
-            ..Settings::default()
+            ingress_service: self.ingress_service.clone(),
+            ingress_classes: [self.class_name.clone()].into(),
+            is_namespaced: !self.watch_namespaces.is_empty(),
+            ..self.routing.settings()
         }
     }
 }
@@ -146,6 +170,7 @@ pub struct Context {
     pub api_server: ApiServer,
     pub admin: Admin,
     pub cache: Cache,
+    pub references: References,
     pub files: watch::Sender<Files>,
     /// Of the active revision. The Lease passes it on to the next leader.
     pub usage: Mutex<NamespaceUsage>,
@@ -176,19 +201,39 @@ async fn serve(options: Options) -> Result<(), ControllerError> {
     let secrets = kube::Api::namespaced(api_server.client(), &options.namespace);
     let token = options.token_secret.clone().map(|name| AdminToken::start(secrets, name));
     tracing::info!(version = env!("CARGO_PKG_VERSION"), identity = options.identity, "starting");
+
+    let scope = WatchScope {
+        namespaces: options.watch_namespaces.iter().cloned().collect(),
+        own_namespace: options.namespace.clone(),
+    };
+    let cache = Cache::new(&scope);
+    if !scope.namespaces.is_empty() {
+        for class in scope::assumed_classes(
+            &options.class_name,
+            &options.controller_name,
+            options.default_ingress_class,
+        ) {
+            cache.insert(class);
+        }
+    }
+
     let context = Context {
         admin: Admin::new(&options.admin, token),
         options,
         api_server,
-        cache: Cache::default(),
+        cache,
+        references: References::default(),
         files: watch::Sender::new(Files::Unread),
         usage: Mutex::default(),
         health: Arc::default(),
     };
     let election = Election::new(&context);
-    let watchers = Kind::ALL
+    let watchers = scope
+        .cached()
         .into_iter()
-        .map(|kind| watcher::run(&context.api_server, &context.cache, &context.health, kind));
+        .map(|collection| watcher::run(&context.api_server, &context.cache, &context.health, collection));
+    let followers =
+        scope.referenced().into_iter().map(|collection| watcher::follow_references(&context, collection));
     let lead = async {
         loop {
             election.during_term(Box::pin(leader::run(&context))).await;
@@ -205,6 +250,7 @@ async fn serve(options: Options) -> Result<(), ControllerError> {
         () = base::follow_files(&context) => {}
         () = lead => {}
         _ = join_all(watchers) => {}
+        _ = join_all(followers) => {}
     }
     election.release().await;
     Ok(())

@@ -1,7 +1,8 @@
-//! Keeps one kind in the cache up to date.
+//! Keeps one collection in the cache up to date.
 //!
-//! After any error the kind is listed again, because only a list shows when the cache has caught up.
+//! After any error the collection is listed again, because only a list shows when the cache has caught up.
 
+mod metadata;
 mod raw_object;
 #[cfg(test)]
 mod tests;
@@ -9,26 +10,32 @@ mod tests;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use http::Method;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{APIGroup, APIResourceList};
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::runtime::watcher::{self, Event};
 use kubernetes::{Kind, Object};
 use serde::Deserialize;
 use tokio::time::{Instant, sleep, timeout};
 
+pub use self::metadata::follow_references;
 use self::raw_object::RawObject;
-use crate::api_server::{ApiServer, KubeError};
+use crate::api_server::{ApiServer, JSON, KubeError};
 use crate::cache::Cache;
 use crate::health::Health;
+use crate::scope::Collection;
 use crate::system::backoff;
 
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 const CRD_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// After this many responses with 403 in a row, an optional collection keeps its last objects. A starting API server sends fewer.
+const DENIALS_MAX: u32 = 8;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A watch is renewed after this time, which reveals a connection that broke silently.
 const WATCH_TIMEOUT_S: u32 = 30;
 
-pub async fn run(api_server: &ApiServer, cache: &Cache, health: &Health, kind: Kind) {
-    let watcher = Watcher { api_server, cache, health, kind };
+pub async fn run(api_server: &ApiServer, cache: &Cache, health: &Health, collection: Collection) {
+    let watcher = Watcher { api_server, cache, health, collection };
     let mut invalidations = cache.invalidations.subscribe();
     loop {
         tokio::select! {
@@ -43,22 +50,34 @@ struct Watcher<'a> {
     api_server: &'a ApiServer,
     cache: &'a Cache,
     health: &'a Health,
-    kind: Kind,
+    collection: Collection,
 }
 
 impl Watcher<'_> {
     async fn repeat(&self) {
         let mut failures = 0;
+        let mut denials = 0;
         let mut was_missing = false;
         loop {
             let started = Instant::now();
             let Err(error) = self.attempt().await else {
                 if !std::mem::replace(&mut was_missing, true) {
-                    tracing::info!("the CRD of {} is not installed; waiting for it", self.kind);
+                    tracing::info!("the CRD of {} is not installed; waiting for it", self.collection.kind);
                 }
                 sleep(CRD_POLL_INTERVAL).await;
                 continue;
             };
+
+            let is_denied =
+                self.collection.is_optional && matches!(error, KubeError::Status { code: 403, .. });
+            denials = if is_denied { DENIALS_MAX.min(denials + 1) } else { 0 };
+            if denials == DENIALS_MAX {
+                self.cache.mark_synced(&self.collection);
+                self.update_readiness();
+            } else {
+                self.cache.mark_stale(&self.collection);
+            }
+
             // 410 is routine: the API server no longer has the changes since the last event.
             if !matches!(error, KubeError::Status { code: 410, .. }) {
                 self.health.replica.fail(&self.task(), &error);
@@ -71,13 +90,17 @@ impl Watcher<'_> {
     /// Watches until there is an error. Succeeds if the kind's CRD is not installed.
     async fn attempt(&self) -> Result<(), KubeError> {
         let mut error = self.list_and_watch().await;
-        let is_custom = matches!(self.kind.group(), "gateway.networking.k8s.io" | "quorumgate.dev");
+        let is_custom =
+            matches!(self.collection.kind.group(), "gateway.networking.k8s.io" | "quorumgate.dev");
         // An API server that is starting, or that serves another version of the kind, also responds with 404.
         if is_custom && matches!(error, KubeError::Status { code: 404, .. }) {
-            let name = format!("{}.{}", self.kind.plural(), self.kind.group());
-            let path = format!("/apis/apiextensions.k8s.io/v1/customresourcedefinitions/{name}");
-            match self.api_server.get::<Crd>(&path).await.map(|crd| crd.served_version(self.kind.version())) {
-                Ok(Some(version)) => self.cache.set_version(self.kind, version),
+            let served = if self.collection.namespace.is_some() {
+                self.discovered_version().await
+            } else {
+                self.crd_version().await
+            };
+            match served {
+                Ok(Some(version)) => self.cache.set_version(self.collection.kind, version),
                 Ok(None) | Err(KubeError::Status { code: 404, .. }) => {
                     self.publish(Vec::new());
                     return Ok(());
@@ -85,15 +108,38 @@ impl Watcher<'_> {
                 Err(other) => error = other,
             }
         }
-        self.cache.mark_stale(self.kind);
         Err(error)
     }
 
+    async fn crd_version(&self) -> Result<Option<String>, KubeError> {
+        let kind = self.collection.kind;
+        let path = format!(
+            "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/{}.{}",
+            kind.plural(),
+            kind.group()
+        );
+        Ok(self.api_server.get::<Crd>(&path).await?.served_version(kind.version()))
+    }
+
+    /// A Role cannot make a CRD readable. Discovery needs no right, but is complete only once the API server is ready.
+    async fn discovered_version(&self) -> Result<Option<String>, KubeError> {
+        let kind = self.collection.kind;
+        self.api_server.send(Method::GET, "/readyz", JSON, Vec::new()).await?;
+
+        let group: APIGroup = self.api_server.get(&format!("/apis/{}", kind.group())).await?;
+        for version in group.versions {
+            let list: APIResourceList =
+                self.api_server.get(&format!("/apis/{}", version.group_version)).await?;
+            if list.resources.iter().any(|resource| resource.name == kind.plural()) {
+                return Ok(Some(version.version));
+            }
+        }
+        Ok(None)
+    }
+
     async fn list_and_watch(&self) -> KubeError {
-        let kind = self.kind;
-        let gvk = GroupVersionKind::gvk(kind.group(), &self.cache.version(kind), kind.name());
-        let resource = ApiResource::from_gvk_with_plural(&gvk, kind.plural());
-        let api = kube::Api::<RawObject>::all_with(self.api_server.client(), &resource);
+        let kind = self.collection.kind;
+        let api = api_of(self.api_server, &self.collection, &self.cache.version(kind));
         let mut config = watcher::Config::default().timeout(WATCH_TIMEOUT_S);
         config.field_selector = (kind == Kind::Secret).then(|| "type=kubernetes.io/tls".to_owned());
         let mut events = watcher::watcher(api, config).boxed();
@@ -118,15 +164,29 @@ impl Watcher<'_> {
     }
 
     fn publish(&self, objects: Vec<Object>) {
-        self.cache.replace(self.kind, objects);
+        self.cache.replace(&self.collection, objects);
         self.health.replica.succeed(&self.task());
+        self.update_readiness();
+    }
+
+    fn update_readiness(&self) {
         if self.cache.is_synced() && !std::mem::replace(&mut self.health.metrics.lock().is_ready, true) {
             tracing::info!("the caches have synced");
         }
     }
 
     fn task(&self) -> String {
-        format!("watch {}", self.kind.plural())
+        format!("watch {}", self.collection)
+    }
+}
+
+fn api_of(api_server: &ApiServer, collection: &Collection, version: &str) -> kube::Api<RawObject> {
+    let kind = collection.kind;
+    let gvk = GroupVersionKind::gvk(kind.group(), version, kind.name());
+    let resource = ApiResource::from_gvk_with_plural(&gvk, kind.plural());
+    match &collection.namespace {
+        Some(namespace) => kube::Api::namespaced_with(api_server.client(), namespace, &resource),
+        None => kube::Api::all_with(api_server.client(), &resource),
     }
 }
 

@@ -1,6 +1,5 @@
 //! Resolves a reference to a Service port into an upstream.
 
-use std::collections::HashSet;
 use std::fmt;
 use std::net::SocketAddr;
 
@@ -8,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use crate::builder::Builder;
 use crate::names;
-use crate::object::{Kind, ObjectKey, Objects};
+use crate::object::{Kind, ObjectKey};
 use crate::spec::Spec;
 use crate::spec::builtin::ServiceSpec;
 
@@ -38,9 +37,11 @@ pub(crate) enum BackendError {
     )]
     ExternalName(ObjectKey),
     #[error(
-        "{0} requires TLS by its `appProtocol` or a BackendTLSPolicy, and TLS to backends is not supported."
+        "{0} requires TLS by its `appProtocol`. Add a BackendTLSPolicy, or to an Ingress `backend-protocol: HTTPS`."
     )]
     Tls(ObjectKey),
+    #[error("{0} is invalid: {1}")]
+    TlsPolicy(ObjectKey, String),
     #[error("{0} has the unsupported `appProtocol` {1}. Use http, kubernetes.io/h2c or kubernetes.io/ws.")]
     Protocol(ObjectKey, String),
 }
@@ -50,7 +51,7 @@ impl BackendError {
         match self {
             Self::NotFound(_) | Self::NoPort(..) => "BackendNotFound",
             Self::ExternalName(_) => "InvalidKind",
-            Self::Tls(_) | Self::Protocol(..) => "UnsupportedProtocol",
+            Self::Tls(_) | Self::TlsPolicy(..) | Self::Protocol(..) => "UnsupportedProtocol",
         }
     }
 }
@@ -146,24 +147,6 @@ impl Backend {
     }
 }
 
-/// The namespace, name and optional port name of each Service that a BackendTLSPolicy targets.
-pub(crate) type TlsTargets<'a> = HashSet<(&'a str, &'a str, Option<&'a str>)>;
-
-pub(crate) fn tls_targets(objects: &Objects) -> TlsTargets<'_> {
-    let mut targets = HashSet::new();
-    for object in objects.of_kind(Kind::BackendTlsPolicy) {
-        let Spec::BackendTlsPolicy(policy) = &object.spec else { continue };
-        for target in policy.target_refs.iter().filter(|target| target.kind == Kind::Service.name()) {
-            targets.insert((
-                object.key.namespace.as_str(),
-                target.name.as_str(),
-                target.section_name.as_deref(),
-            ));
-        }
-    }
-    targets
-}
-
 impl Builder<'_> {
     pub(crate) fn backend(
         &self,
@@ -171,19 +154,46 @@ impl Builder<'_> {
         name: &str,
         wanted: &PortRef,
     ) -> Result<Backend, BackendError> {
+        self.backend_with_tls(namespace, name, wanted, None)
+    }
+
+    /// The upstream's keys for TLS. A BackendTLSPolicy replaces the `requested` verification, and keeps the client certificate.
+    fn tls_settings(
+        &self,
+        service: &ObjectKey,
+        port_name: &str,
+        requested: Option<Value>,
+    ) -> Result<Map<String, Value>, BackendError> {
+        let Some(policy) = self.backend_tls.of(service, port_name) else {
+            return Ok(Map::from_iter(requested.map(|tls| ("tls".to_owned(), tls))));
+        };
+
+        let mut tls = policy
+            .tls
+            .clone()
+            .map_err(|cause| BackendError::TlsPolicy(policy.object.key.clone(), cause.message))?;
+        if let Some(certificate) = requested.as_ref().and_then(|tls| tls.get("stored_certificate")) {
+            tls["stored_certificate"] = certificate.clone();
+        }
+        Ok(Map::from_iter([("tls".to_owned(), tls)]))
+    }
+
+    /// `tls` is in the syntax of the configuration.
+    pub(crate) fn backend_with_tls(
+        &self,
+        namespace: &str,
+        name: &str,
+        wanted: &PortRef,
+        tls: Option<Value>,
+    ) -> Result<Backend, BackendError> {
         let service = ObjectKey::new(Kind::Service, namespace, name);
         let spec = match self.objects.get(Kind::Service, namespace, name).map(|object| &object.spec) {
             Some(Spec::Service(spec)) => spec,
             None if self.settings.assumes_references => {
+                let settings = self.tls_settings(&service, &wanted.to_string(), tls)?;
                 let workload = Workload::WithoutSelector(service.clone());
                 let port = ServicePort { service, number: wanted.to_string(), name: String::new() };
-                return Ok(Backend {
-                    port,
-                    workload,
-                    is_http2: false,
-                    cluster_address: None,
-                    settings: Map::new(),
-                });
+                return Ok(Backend { port, workload, is_http2: false, cluster_address: None, settings });
             }
             _ => return Err(BackendError::NotFound(service)),
         };
@@ -195,17 +205,15 @@ impl Builder<'_> {
             PortRef::Name(name) => port.name == *name,
         });
         let Some(port) = port else { return Err(BackendError::NoPort(service, wanted.clone())) };
-        if [None, Some(port.name.as_str())]
-            .iter()
-            .any(|port| self.tls_targets.contains(&(namespace, name, *port)))
-        {
-            return Err(BackendError::Tls(service));
-        }
+
+        let settings = self.tls_settings(&service, &port.name, tls)?;
         let protocol = port.app_protocol.as_deref().unwrap_or("http").to_ascii_lowercase();
         let is_http2 = match protocol.strip_prefix("kubernetes.io/").unwrap_or(&protocol) {
-            "http" | "ws" | "tcp" | "grpc-web" => false,
-            "h2c" | "http2" | "grpc" => true,
-            "https" | "wss" | "grpcs" | "tls" | "h2" => return Err(BackendError::Tls(service)),
+            "https" | "wss" | "grpcs" | "tls" | "h2" if !settings.contains_key("tls") => {
+                return Err(BackendError::Tls(service));
+            }
+            "http" | "ws" | "tcp" | "grpc-web" | "https" | "wss" | "tls" => false,
+            "h2c" | "http2" | "grpc" | "grpcs" | "h2" => true,
             _ => return Err(BackendError::Protocol(service, protocol)),
         };
         let workload = if spec.selector.is_empty() {
@@ -219,6 +227,6 @@ impl Builder<'_> {
         let cluster_ip = spec.cluster_ips.first().and_then(|ip| ip.parse().ok());
         let cluster_address = cluster_ip.map(|ip| SocketAddr::new(ip, port.port));
         let port = ServicePort { service, number: port.port.to_string(), name: port.name.clone() };
-        Ok(Backend { port, workload, is_http2, cluster_address, settings: Map::new() })
+        Ok(Backend { port, workload, is_http2, cluster_address, settings })
     }
 }

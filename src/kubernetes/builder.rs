@@ -1,6 +1,7 @@
 //! The state of one translation. The modules for backends, certificates, policies and Services add their own methods.
 
 mod bypass;
+mod default_headers;
 mod drafts;
 mod placement;
 mod policy_warnings;
@@ -17,10 +18,10 @@ use serde_json::Value;
 
 use self::bypass::UnroutedRules;
 use self::routes::GeneratedRoutes;
-use crate::backend::{TlsTargets, tls_targets};
+use crate::backend_tls_policy::BackendTlsPolicies;
 use crate::budget::{Budget, LimitExceeded, Portion, Resource};
 use crate::certificate::Certificate;
-use crate::condition::Cause;
+use crate::condition::{self, Cause};
 use crate::endpoints::Backends;
 use crate::hosts::{self, ReservedHosts};
 use crate::input::{Observed, Settings};
@@ -46,7 +47,7 @@ pub(crate) struct Builder<'a> {
     public_policy: &'a Arc<Policy>,
 
     pub grants: ReferenceGrants<'a>,
-    pub tls_targets: TlsTargets<'a>,
+    pub backend_tls: BackendTlsPolicies,
     pub existing_services: BTreeMap<&'a str, (&'a Object, &'a ServiceSpec)>,
 
     pub budget: Budget,
@@ -92,7 +93,7 @@ impl<'a> Builder<'a> {
             reserved: &installation.reserved,
             public_policy: &installation.public_policy,
             grants: ReferenceGrants::new(objects),
-            tls_targets: tls_targets(objects),
+            backend_tls: BackendTlsPolicies::default(),
             existing_services,
             budget: installation.budget.reserving(&observed.usage),
             policies: BTreeMap::new(),
@@ -200,16 +201,49 @@ impl<'a> Builder<'a> {
         self.statuses.push(StatusUpdate { object: object.clone(), status });
     }
 
+    /// Replaces our entries in a `list` of the status that several controllers share. The field `reference` identifies an entry.
+    pub(crate) fn set_status_entries(
+        &mut self,
+        object: &Arc<Object>,
+        list: &str,
+        reference: &str,
+        mut own: Vec<Value>,
+        len_max: usize,
+    ) {
+        let current = condition::items(&object.status[list]);
+        let is_foreign = |entry: &Value| entry["controllerName"] != self.settings.controller_name;
+        if own.is_empty() && current.iter().all(is_foreign) {
+            return;
+        }
+
+        // Entries keep their positions. Otherwise two controllers could reorder them forever.
+        let mut merged = Vec::new();
+        for entry in current {
+            if is_foreign(entry) {
+                merged.push(entry.clone());
+            } else if let Some(index) = own.iter().position(|new| new[reference] == entry[reference]) {
+                merged.push(own.remove(index));
+            }
+        }
+        merged.append(&mut own);
+        merged.truncate(len_max);
+        self.set_status(object, condition::status_with(object, [(list, merged.into())]));
+    }
+
     pub(crate) fn finish(mut self) -> Translation {
         let mut configuration = self.base.clone();
         for listener in std::mem::take(&mut configuration.listeners) {
             self.listeners.entry(listener.name.clone()).or_insert(listener);
         }
         configuration.listeners = self.listeners.into_values().collect();
-        let named: BTreeSet<&String> =
-            configuration.listeners.iter().flat_map(Listener::certificate_names).collect();
-        self.certificates.retain(|name, _| named.contains(name));
         let backends = Backends::new(self.routes.merge_into(&mut configuration), &self.base.teams);
+
+        let presented =
+            configuration.upstreams.iter().filter_map(|it| it.tls.as_ref()?.stored_certificate.as_ref());
+        let named: BTreeSet<&String> =
+            configuration.listeners.iter().flat_map(Listener::certificate_names).chain(presented).collect();
+        self.certificates.retain(|name, _| named.contains(name));
+
         self.retained_services.extend(self.services.iter().map(|service| service.name.clone()));
         let stale = self.existing_services.into_keys().filter(|name| !self.retained_services.contains(*name));
         Translation {

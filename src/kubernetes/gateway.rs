@@ -177,7 +177,7 @@ fn validate(object: &Object, body: &GatewayBody) -> Result<(), Cause> {
     } else if body.infrastructure.parameters_ref.is_some() {
         Err(Cause::new("InvalidParameters", "`infrastructure.parametersRef` is not supported."))
     } else if !body.tls.backend.is_empty() {
-        Err(Cause::new("Invalid", "`tls.backend` is set, but TLS to backends is not supported."))
+        Err(Cause::new("Invalid", "A client certificate for backends (`tls.backend`) is not supported."))
     } else {
         Ok(())
     }

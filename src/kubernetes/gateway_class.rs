@@ -10,6 +10,8 @@ use crate::spec::Spec;
 
 /// The API requires ascending order.
 const SUPPORTED_FEATURES: &[&str] = &[
+    "BackendTLSPolicy",
+    "BackendTLSPolicySANValidation",
     "GRPCRoute",
     "GRPCRouteNamedRouteRule",
     "Gateway",
@@ -53,6 +55,10 @@ pub(crate) fn accept(class: &Object, settings: &Settings) -> Option<Result<(), C
 }
 
 pub(crate) fn set_statuses(builder: &mut Builder<'_>) {
+    if builder.settings.is_namespaced {
+        return;
+    }
+
     for class in builder.objects.of_kind(Kind::GatewayClass) {
         let Some(problem) = accept(class, builder.settings).map(Result::err) else { continue };
         builder.report(class, &problem);

@@ -4,6 +4,7 @@
 //! example. So the hosts of all Ingresses are assigned first, and the rules of each follow.
 
 mod annotations;
+mod backend_tls;
 mod catalog;
 mod host_paths;
 mod regex_path;
@@ -86,6 +87,7 @@ impl Ingresses {
                 ingresses.admitted.insert(ingress.object.key.clone(), ingress);
             }
         }
+        hosts.report_conflicts(builder);
         hosts.add_to_listeners(builder);
         hosts.report_missing_certificates(builder);
         ingresses.hosts = Some(hosts);
@@ -148,6 +150,16 @@ impl Ingress {
             .inspect_err(|error| builder.error(object, "Invalid", format!("The spec is invalid: {error}.")))
             .ok()?;
         let class = builder.objects.get(Kind::IngressClass, "", classes.class_of(object)?)?;
+        if classes.has_several() && !builder.settings.ingress_classes.contains(&class.key.name) {
+            let message = format!(
+                "The IngressClass {0} shares the address of this release's other Ingresses, which may be public. For an address of its \
+                 own, install another release with `controller.className: {0}`.",
+                class.key.name
+            );
+            builder.warn(object, "SharedAddress", &message);
+            builder.warn(class, "SharedAddress", message);
+        }
+
         // They may have been meant to select an internal load balancer.
         if !class.raw_spec()["parameters"].is_null() {
             let handling =

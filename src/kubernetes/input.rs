@@ -1,8 +1,10 @@
 //! The translator's input apart from the objects.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
+use serde::Deserialize;
 use serde_json::{Map, Value};
 use world::UnixMs;
 
@@ -12,6 +14,30 @@ use crate::ports::PortHistory;
 
 /// The default of [`Settings::controller_name`].
 pub const CONTROLLER_NAME: &str = "quorumgate.dev/controller";
+
+/// What happens if the Ingresses of several namespaces name a host that no team reserves.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum HostSharing {
+    /// The first namespace gets the whole host.
+    #[default]
+    Exclusive,
+    /// Each gets its own paths, as in ingress-nginx.
+    Merge,
+}
+
+/// The settings that only the Service of Ingresses has, because no two Services can share them.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub struct IngressExposure {
+    #[serde(rename = "loadBalancerIP")]
+    pub load_balancer_ip: Option<IpAddr>,
+    #[serde(rename = "externalIPs")]
+    pub external_ips: Vec<IpAddr>,
+    pub node_port: Option<u16>,
+    pub https_node_port: Option<u16>,
+    /// Many load balancers take their address from an annotation.
+    pub annotations: BTreeMap<String, String>,
+}
 
 /// The settings of one installation.
 #[derive(Clone, Debug, PartialEq)]
@@ -30,6 +56,12 @@ pub struct Settings {
     pub service_annotations: BTreeMap<String, String>,
     /// Further fields of each Service's `spec`.
     pub service_spec: Map<String, Value>,
+    pub ingress_service: IngressExposure,
+    /// The IngressClasses that are meant to have the address of that Service.
+    pub ingress_classes: BTreeSet<String>,
+    pub host_sharing: HostSharing,
+    /// Whether the controller has no access to cluster-scoped objects, such as Namespaces and classes.
+    pub is_namespaced: bool,
     /// The ports of the gateway pods that listeners may use.
     pub ports: RangeInclusive<u16>,
     /// Whether missing Services and Secrets are assumed to exist, because the objects are only a part of a cluster.
@@ -47,6 +79,10 @@ impl Default for Settings {
             service_labels: BTreeMap::new(),
             service_annotations: BTreeMap::new(),
             service_spec: Map::new(),
+            ingress_service: IngressExposure::default(),
+            ingress_classes: BTreeSet::from(["quorumgate".to_owned()]),
+            host_sharing: HostSharing::default(),
+            is_namespaced: false,
             ports: 10_000..=10_999,
             assumes_references: false,
         }

@@ -36,6 +36,7 @@ mod service;
 mod validation;
 
 // The translation of each kind.
+mod backend_tls_policy;
 mod gateway;
 mod gateway_class;
 mod ingress;
@@ -51,7 +52,7 @@ pub use assumed::assumed_gateways;
 pub use budget::NamespaceUsage;
 pub use certificate::{CERTIFICATE_PREFIX, Certificate};
 pub use endpoints::{Backends, EndpointSets};
-pub use input::{CONTROLLER_NAME, Observed, Settings};
+pub use input::{CONTROLLER_NAME, HostSharing, IngressExposure, Observed, Settings};
 pub use kind::Kind;
 pub use manifest::{ManifestError, read_manifests};
 pub use names::{base_of, is_generated};

@@ -149,10 +149,19 @@ impl Objects {
         self.kind_mut(key.kind).remove(key).is_some()
     }
 
-    /// Replaces all objects of a kind.
-    pub fn replace(&mut self, kind: Kind, objects: Vec<Object>) {
-        let by_key = objects.into_iter().map(|object| (object.key.clone(), Arc::new(object)));
-        self.0.insert(kind, Arc::new(by_key.collect()));
+    /// Replaces all objects of a kind in one namespace, or with `None` in all. Returns false if there were and are none.
+    pub fn replace(&mut self, kind: Kind, namespace: Option<&str>, objects: Vec<Object>) -> bool {
+        let by_key = self.kind_mut(kind);
+        let len_before = by_key.len();
+        by_key.retain(|key, _| namespace.is_some_and(|replaced| key.namespace != replaced));
+
+        let is_changed = by_key.len() < len_before || !objects.is_empty();
+        by_key.extend(objects.into_iter().map(|object| (object.key.clone(), Arc::new(object))));
+        is_changed
+    }
+
+    pub fn insert_if_absent(&mut self, object: &Arc<Object>) {
+        self.kind_mut(object.key.kind).entry(object.key.clone()).or_insert_with(|| Arc::clone(object));
     }
 
     pub fn get(&self, kind: Kind, namespace: &str, name: &str) -> Option<&Arc<Object>> {

@@ -283,7 +283,7 @@ impl Builder<'_> {
         Ok(())
     }
 
-    fn team(&self, name: &str) -> Option<&Team> {
+    pub(crate) fn team(&self, name: &str) -> Option<&Team> {
         let teams = &self.base.teams;
         teams.binary_search_by(|team| team.name.as_str().cmp(name)).ok().map(|index| &teams[index])
     }

@@ -3,6 +3,10 @@
 //! A cluster has many more of them than its routes need, so the controller does not cache them all. A translation records each one
 //! that it looks up. The controller fetches those, and translates again before it applies the result.
 
+use auth::tls::upstream::ca_certificates;
+use config::upstream::UpstreamTls;
+
+use crate::budget::{Portion, Resource};
 use crate::builder::Builder;
 use crate::object::{Kind, ObjectKey, is_valid_name};
 use crate::spec::builtin::Entries;
@@ -17,6 +21,8 @@ pub(crate) enum ReferenceError {
     NotFound(ObjectKey),
     #[error("{0} has no key `{1}`.")]
     NoEntry(ObjectKey, &'static str),
+    #[error("`ca.crt` in {0} must have CA certificates in PEM, and at most 64 KiB.")]
+    InvalidCa(ObjectKey),
     #[error("{0} cannot be read. {1}")]
     Malformed(ObjectKey, Malformed),
     #[error("The Secret {0} is in another namespace. Copy it to the namespace of the Ingress.")]
@@ -57,6 +63,26 @@ impl<'a> Builder<'a> {
         let object = ObjectKey::new(kind, namespace, name);
         let Some(entries) = self.entries(object.clone())? else { return Ok(None) };
         entries.get(key).map(Some).ok_or(ReferenceError::NoEntry(object, key))
+    }
+
+    /// The CA certificates in the entry `ca.crt`. `None` if a missing object is assumed to exist.
+    pub(crate) fn ca_pem(
+        &mut self,
+        kind: Kind,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<String>, ReferenceError> {
+        let Some(pem) = self.entry(kind, namespace, name, "ca.crt")? else { return Ok(None) };
+        let key = ObjectKey::new(kind, namespace, name);
+        if pem.len() > UpstreamTls::CA_PEM_BYTES_MAX {
+            return Err(ReferenceError::InvalidCa(key));
+        }
+        if self.budget.take(namespace, Portion::Half, &[(Resource::ValidationBytes, pem.len())]).is_err() {
+            return Err(ReferenceError::Limit(key));
+        }
+
+        let usable = ca_certificates(pem);
+        if usable.is_empty() { Err(ReferenceError::InvalidCa(key)) } else { Ok(Some(usable)) }
     }
 
     fn entries(&mut self, key: ObjectKey) -> Result<Option<&'a Entries>, ReferenceError> {

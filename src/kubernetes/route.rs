@@ -77,28 +77,11 @@ impl<'a> AddedRoute<'a> {
     pub(crate) fn set_status(self, closed: &BTreeMap<ObjectKey, Cause>, builder: &mut Builder<'_>) {
         let Self { object, attachments, mut report } = self;
         report.ineffective = closed.get(&object.key).cloned().or(report.ineffective);
-        let mut parents: Vec<Value> = attachments
+        let parents: Vec<Value> = attachments
             .iter()
             .map(|attachment| parent_status(object, attachment, &report, builder))
             .collect();
-        let current = condition::items(&object.status["parents"]);
-        let is_foreign = |entry: &Value| entry["controllerName"] != builder.settings.controller_name;
-        if parents.is_empty() && current.iter().all(is_foreign) {
-            return;
-        }
-        // Entries keep their positions. Otherwise two controllers could reorder them forever.
-        let mut merged = Vec::new();
-        for entry in current {
-            if is_foreign(entry) {
-                merged.push(entry.clone());
-            } else if let Some(index) = parents.iter().position(|own| own["parentRef"] == entry["parentRef"])
-            {
-                merged.push(parents.remove(index));
-            }
-        }
-        merged.append(&mut parents);
-        merged.truncate(PARENTS_MAX);
-        builder.set_status(object, condition::status_with(object, [("parents", merged.into())]));
+        builder.set_status_entries(object, "parents", "parentRef", parents, PARENTS_MAX);
     }
 }
 
@@ -119,6 +102,12 @@ fn add_rules(
     let contested = union(attachments.iter().map(|attachment| &attachment.contested));
     let mut unresolved = Vec::new();
     let (mut rules, mut invalid) = rules::convert(object, body, &hosts, &mut unresolved, builder);
+    for service in rules.iter().flat_map(|rule| &rule.services) {
+        for attachment in attachments.iter().filter(|attachment| attachment.rejection.is_none()) {
+            builder.backend_tls.add_ancestor(service, &attachment.gateway);
+        }
+    }
+
     let count = rules.len();
     // The route of the other kind must not receive the requests that this one protects.
     let protected = rules.iter().filter(|rule| rule.is_protected() && !contested.is_empty());

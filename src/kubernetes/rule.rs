@@ -29,6 +29,8 @@ pub(crate) struct Rule {
     pub matches: Vec<RuleMatch>,
     /// With their weights. The share of an invalid backend, which is `None`, gets 500.
     pub backends: Vec<(Option<Backend>, u32)>,
+    /// The Services that a route's rule names and may use, including those of invalid backends.
+    pub services: Vec<ObjectKey>,
     /// With its percentage, such as `100%`.
     pub mirror: Option<(Backend, String)>,
     /// Further keys of the route, in the syntax of the configuration.
@@ -65,6 +67,14 @@ pub(crate) enum RuleError {
     Semicolon,
     #[error("Host {0} is reserved for another namespace by `teams`.")]
     ReservedHost(String),
+    #[error(
+        "`route_defaults` controls the header {header}. Remove the edit, or let an operator add the header to `teams.{namespace}.headers`."
+    )]
+    DefaultHeader { namespace: String, header: String },
+    #[error(
+        "The default quota {quota} counts by the header {header}. Do not set it, or let an operator add the quota to `teams.{namespace}.quotas`."
+    )]
+    DefaultQuotaKey { namespace: String, quota: String, header: String },
     #[error("The generated route name {0} is already in use. Give each rule a unique name.")]
     DuplicateName(String),
     #[error(transparent)]
@@ -78,6 +88,7 @@ impl RuleError {
         match self {
             Self::Policy(_, error) => error.reason(),
             Self::ReservedHost(_) => "HostnameReserved",
+            Self::DefaultHeader { .. } | Self::DefaultQuotaKey { .. } => "HeaderNotPermitted",
             Self::Limit(_) => "LimitExceeded",
             Self::Shadowed(_) => "Shadowed",
             _ => "UnsupportedValue",

@@ -123,8 +123,13 @@ impl Builder<'_> {
     fn service_fields(&self, request: Option<ServiceRequest<'_>>) -> Value {
         let mut spec = json!(self.settings.service_spec);
         spec["type"] = json!(self.settings.service_type);
-        if let Some(address) = request.and_then(|request| request.address) {
+
+        let ingress = &self.settings.ingress_service;
+        if let Some(address) = request.map_or(ingress.load_balancer_ip, |request| request.address) {
             spec["loadBalancerIP"] = json!(address);
+        }
+        if request.is_none() && !ingress.external_ips.is_empty() {
+            spec["externalIPs"] = json!(ingress.external_ips);
         }
         spec
     }
@@ -155,6 +160,18 @@ impl Builder<'_> {
             .iter()
             .map(|(port, target)| json!({"name": format!("port-{port}"), "protocol": "TCP", "port": port, "targetPort": target}))
             .collect();
+
+        if request.is_none() {
+            let ingress = &self.settings.ingress_service;
+            annotations.extend(ingress.annotations.clone());
+            for port in spec["ports"].as_array_mut().into_iter().flatten() {
+                let fixed = if port["port"] == 443 { ingress.https_node_port } else { ingress.node_port };
+                if let Some(number) = fixed {
+                    port["nodePort"] = number.into();
+                }
+            }
+        }
+
         let mut manifest = json!({
             "apiVersion": "v1",
             "kind": "Service",

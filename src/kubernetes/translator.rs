@@ -32,6 +32,7 @@ impl Translator {
         }
         gateway_class::set_statuses(&mut builder);
         builder.add_policies();
+        builder.add_backend_tls_policies();
         let mut ingresses = Ingresses::new(&mut builder);
         let mut gateways = Gateways::new(&mut builder);
         let mut routes = Vec::new();
@@ -49,6 +50,7 @@ impl Translator {
         }
         ingresses.finish(&mut builder);
         gateways.set_statuses(&mut builder);
+        builder.set_backend_tls_statuses();
         let translation = builder.finish();
         self.0.memos.routes.sweep();
         self.0.memos.policies.sweep();

@@ -10,6 +10,7 @@ pub mod forwarded;
 pub mod grpc;
 mod grpc_framing;
 pub mod head;
+pub mod header_effect;
 pub mod header_names;
 pub mod header_set;
 pub mod header_values;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use auth::tls::stored::StoredKeys;
 use futures_util::future::join_all;
 use gateway_io::restart_budget::{RestartBudget, RestartDecision};
 use gateway_io::stream::connection_limit::ConnectionLimit;

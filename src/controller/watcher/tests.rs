@@ -26,8 +26,13 @@ async fn cache_after(kind: Kind, list: (u16, &str), crd: (u16, &str)) -> Cache {
         }
     };
     let api_server = ApiServer::new(kube::Config::new(url.parse().expect("a URL"))).expect("a client");
-    let cache = Cache::default();
-    let watcher = Watcher { api_server: &api_server, cache: &cache, health: &Health::default(), kind };
+    let cache = Cache::new(&crate::scope::WatchScope::default());
+    let watcher = Watcher {
+        api_server: &api_server,
+        cache: &cache,
+        health: &Health::default(),
+        collection: kind.into(),
+    };
     tokio::select! {
         () = serve => panic!("the server has stopped"),
         _ = watcher.attempt() => {}

@@ -59,6 +59,7 @@ impl Builder<'_> {
         let mut drafts = Vec::new();
         for conditions in &rule.matches {
             let mut draft = self.draft(namespace, Portion::Half, conditions, &handling, Some(&policy))?;
+            self.check_default_headers(namespace, rule, &draft.template.route)?;
             draft.string_bytes += string_bytes;
             drafts.push(draft);
         }

@@ -10,11 +10,13 @@ use crate::builder::Builder;
 use crate::cert_manager;
 use crate::condition::{self, ACCEPTED, CONFLICTED, Cause, PROGRAMMED, RESOLVED_REFS, StatusCondition};
 use crate::hosts::ANY;
+use crate::input::Settings;
 use crate::kind::GATEWAY_GROUP;
 use crate::object::{Kind, Object, ObjectKey, Objects};
 use crate::spec::gateway::{FromNamespaces, GatewayBody, ListenerSpec};
 use crate::spec::{Isolated, ObjectRef, refers_to};
 
+const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 const ROUTE_KINDS: [Kind; 2] = [Kind::HttpRoute, Kind::GrpcRoute];
 
 pub(crate) struct GatewayListener<'a> {
@@ -75,7 +77,7 @@ impl<'a> GatewayListener<'a> {
         }
         Self {
             spec,
-            rejection: validate(spec, body).err().or_else(|| conflict.clone()),
+            rejection: validate(spec, body, builder.settings).err().or_else(|| conflict.clone()),
             serving: None,
             node_failure: None,
             attached_routes: 0,
@@ -94,7 +96,7 @@ impl<'a> GatewayListener<'a> {
     /// Evaluates `allowedRoutes`.
     pub(crate) fn allows(&self, gateway: &ObjectKey, route: &ObjectKey, objects: &Objects) -> bool {
         let label = |key: &str| match key {
-            "kubernetes.io/metadata.name" => Some(route.namespace.as_str()),
+            NAME_LABEL => Some(route.namespace.as_str()),
             _ => objects
                 .get(Kind::Namespace, "", &route.namespace)?
                 .metadata
@@ -199,7 +201,7 @@ fn has_supported_protocol(spec: &ListenerSpec) -> bool {
     spec.protocol == "HTTP" || is_https(spec)
 }
 
-fn validate(spec: &ListenerSpec, gateway: &GatewayBody) -> Result<(), Cause> {
+fn validate(spec: &ListenerSpec, gateway: &GatewayBody, settings: &Settings) -> Result<(), Cause> {
     if !has_supported_protocol(spec) {
         return Err(Cause::new(
             "UnsupportedProtocol",
@@ -221,6 +223,13 @@ fn validate(spec: &ListenerSpec, gateway: &GatewayBody) -> Result<(), Cause> {
     match (namespaces.from, &namespaces.selector) {
         (FromNamespaces::Selector, None) => Err(Cause::unsupported("`from: Selector` needs a `selector`.")),
         (FromNamespaces::Selector, Some(Isolated(Err(error)))) => Err(Cause::unsupported(error)),
+        (FromNamespaces::Selector, Some(Isolated(Ok(selector))))
+            if settings.is_namespaced && selector.keys().any(|key| key != NAME_LABEL) =>
+        {
+            Err(Cause::unsupported(format_args!(
+                "With `controller.watchNamespaces`, the labels of namespaces are unknown. Select them by {NAME_LABEL}."
+            )))
+        }
         _ => Ok(()),
     }
 }

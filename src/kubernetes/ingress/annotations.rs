@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
+use super::backend_tls;
 use super::catalog::{BACKEND_TLS, Handling, UNKNOWN, classify};
 use crate::policy::{POLICY_ANNOTATION, resembles_annotation};
 
@@ -232,10 +233,11 @@ impl<'a> AnnotationParser<'a> {
             .to_ascii_uppercase()
             .as_str()
         {
-            "HTTP" => Some(false),
-            "GRPC" => Some(true),
+            "HTTP" | "HTTPS" => Some(false),
+            "GRPC" | "GRPCS" => Some(true),
             _ => None,
         });
+        self.unread.retain(|name, _| !backend_tls::ANNOTATIONS.contains(name));
         self.result.is_grpc = is_grpc == Some(true);
         if self.result.is_grpc {
             // A stream is one body.

@@ -28,7 +28,7 @@ pub(super) const UNKNOWN: &str = concat!(
     "It is unknown, and may restrict access. Check its spelling, or remove it. To restrict access, name a ",
     "RoutePolicy in the annotation `quorumgate.dev/policy`."
 );
-pub(super) const BACKEND_TLS: &str = "Only HTTP and GRPC without TLS reach a Service. Use such a port, or give the Service a load balancer of its own.";
+pub(super) const BACKEND_TLS: &str = "Write `backend-protocol` with HTTP, HTTPS, GRPC or GRPCS, or give the Service a load balancer of its own.";
 const SNIPPET: &str =
     "Write headers, redirects and rewrites as filters of an HTTPRoute, and access rules as a RoutePolicy.";
 
@@ -113,6 +113,10 @@ const CATALOG: &[(&str, Handling)] = &[
         ),
     ),
     ("custom-headers", Handling::ClosePaths("Use an HTTPRoute with a ResponseHeaderModifier filter.")),
+    (
+        "proxy-ssl-ciphers proxy-ssl-protocols proxy-ssl-verify-depth",
+        Handling::Ignore("Services are reached with TLS 1.2 or 1.3, and may send intermediate certificates."),
+    ),
     (
         "proxy-ssl-* fastcgi-* secure-backends secure-verify-ca-secret ssl-services",
         Handling::ClosePaths(BACKEND_TLS),

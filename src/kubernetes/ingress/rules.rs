@@ -7,13 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, json};
 
-use super::Ingress;
 use super::annotations::{HttpsRedirect, redirect_to};
 use super::regex_path::{RegexPath, RegexPathError, has_operators, is_prefix_like, string_prefix};
 use super::spec::{IngressBackend, IngressPath, PathType};
 use super::virtual_hosts::{IngressHost, IngressHosts};
+use super::{Ingress, backend_tls};
 use crate::backend::Backend;
 use crate::builder::Builder;
+use crate::cert_manager;
+use crate::object::{Kind, ObjectKey};
 use crate::rule::{PathMatch, Rule, RuleMatch};
 
 // The lowest tier wins. That of a prefix or an expression is its negative length.
@@ -198,8 +200,10 @@ impl HostTranslator<'_, '_> {
         } else {
             rule.settings.extend(annotations.route.clone());
             // ingress-nginx sets it by default.
-            rule.settings.entry("headers").or_insert_with(|| json!({}))["request"]["set"]["x-real-ip"] =
-                json!({"template": "{client_address}"});
+            if !self.builder.has_default_request_edit("x-real-ip") {
+                rule.settings.entry("headers").or_insert_with(|| json!({}))["request"]["set"]["x-real-ip"] =
+                    json!({"template": "{client_address}"});
+            }
             if let Some(host) = &annotations.upstream_host {
                 rule.settings.entry("rewrite").or_insert_with(|| json!({}))["host"] = json!(host);
             }
@@ -236,7 +240,19 @@ impl HostTranslator<'_, '_> {
             );
             return None;
         };
-        let found = self.builder.backend(&object.key.namespace, &service.name, &service.port());
+
+        let namespace = &object.key.namespace;
+        self.builder
+            .backend_tls
+            .add_ancestor(&ObjectKey::new(Kind::Service, namespace, &service.name), &object.key);
+        let tls = if cert_manager::is_solver(&service.name) {
+            None
+        } else {
+            let tls = backend_tls::upstream_tls(object, &service.name, self.builder);
+            tls.inspect_err(|error| self.builder.error(object, "InvalidCertificateRef", error)).ok()?
+        };
+
+        let found = self.builder.backend_with_tls(namespace, &service.name, &service.port(), tls);
         found.inspect_err(|error| self.builder.error(object, error.reason(), error)).ok()
     }
 }

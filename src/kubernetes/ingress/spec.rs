@@ -124,6 +124,10 @@ impl IngressClasses {
         Self { default: defaults.first().filter(|_| defaults.is_subset(&names)).cloned(), names }
     }
 
+    pub fn has_several(&self) -> bool {
+        self.names.len() > 1
+    }
+
     pub fn is_empty(&self) -> bool {
         self.names.is_empty()
     }

@@ -15,6 +15,7 @@ use super::tls::tls_entries;
 use crate::budget::LimitExceeded;
 use crate::builder::Builder;
 use crate::hosts::{ANY, enclosing, wildcard_of};
+use crate::input::HostSharing;
 use crate::object::{Object, ObjectKey};
 
 pub(super) struct IngressHost {
@@ -36,13 +37,15 @@ pub(super) struct IngressHosts {
     pub http: ListenerName,
     pub https: ListenerName,
     hosts: BTreeMap<String, IngressHost>,
+    /// Each Ingress that did not get a host, with that host.
+    conflicts: Vec<(Arc<Object>, String)>,
 }
 
 impl IngressHosts {
     pub fn open(builder: &mut Builder<'_>) -> Result<Self, LimitExceeded> {
         let http = builder.open_listener(None, 80, false)?;
         let https = builder.open_listener(None, 443, true)?;
-        Ok(Self { http, https, hosts: BTreeMap::new() })
+        Ok(Self { http, https, hosts: BTreeMap::new(), conflicts: Vec::new() })
     }
 
     pub fn get(&self, host: &str) -> Option<&IngressHost> {
@@ -73,29 +76,60 @@ impl IngressHosts {
                     shared.add_tls(object, host, tls, builder);
                 }
                 claimed.insert(host.clone());
-            } else if host == ANY {
-                builder.error(
-                    object,
-                    "HostConflict",
-                    "Rules without a host belong to another namespace. Name a host.",
-                );
             } else {
-                let namespace = &object.key.namespace;
-                let message = format!(
-                    "The host {host} belongs to another namespace. The platform team can list it in \
-                     `teams.{namespace}.hosts`."
-                );
-                builder.error(object, "HostConflict", message);
+                self.conflicts.push((Arc::clone(object), host.clone()));
             }
         }
         ingress.paths.retain(|host, _| claimed.contains(host));
     }
 
-    /// Namespaces share a host only if `teams` lists that very host for each of them.
+    /// Says where the requests go instead. Call it after all claims.
+    pub fn report_conflicts(&self, builder: &mut Builder<'_>) {
+        for (object, host) in &self.conflicts {
+            let namespace = &object.key.namespace;
+            let problem = if host == ANY {
+                "Rules without a host belong to another namespace".to_owned()
+            } else {
+                format!("The host {host} belongs to another namespace")
+            };
+
+            let destination = match self.closest(host) {
+                Some(IngressHost { owner, .. }) => format!(
+                    "go to {} or another Ingress of that namespace, with their cookies, if a path there matches",
+                    owner.key
+                ),
+                None => "get 404".to_owned(),
+            };
+
+            let advice = if !builder.may_use_host(namespace, host) {
+                format!("The platform team can list the host in `teams.{namespace}.hosts`.")
+            } else if host == ANY {
+                "Name a host, or let the platform team set `controller.hostSharing: merge`.".to_owned()
+            } else {
+                "To serve both, the platform team can set `controller.hostSharing: merge`, or list the host in \
+                 `teams.NAMESPACE.hosts` for each namespace.".to_owned()
+            };
+            builder.error(
+                object,
+                "HostConflict",
+                format!("{problem}, so the requests for this Ingress {destination}. {advice}"),
+            );
+        }
+    }
+
+    fn closest(&self, host: &str) -> Option<&IngressHost> {
+        self.hosts.get(host).or_else(|| self.hosts.get(&wildcard_of(host)?))
+    }
+
+    /// Unless hosts are merged, namespaces share a host only if `teams` lists that very host for each of them.
     fn is_available(&self, host: &str, namespace: &str, builder: &Builder<'_>) -> bool {
+        if builder.settings.host_sharing == HostSharing::Merge {
+            return builder.may_use_host(namespace, host);
+        }
+
         let team = builder.base.teams.iter().find(|team| team.name.as_str() == namespace);
         let is_listed = team.is_some_and(|team| team.hosts.iter().any(|listed| listed == host));
-        let older = self.hosts.get(host).or_else(|| self.hosts.get(&wildcard_of(host)?));
+        let older = self.closest(host);
         builder.may_use_host(namespace, host)
             && (is_listed || older.is_none_or(|it| it.owner.key.namespace == namespace))
     }

@@ -21,7 +21,7 @@ pub(super) struct Attachment<'a> {
     pub hosts: ListenerHosts,
     /// What it would get without an older route of the other kind.
     pub contested: ListenerHosts,
-    gateway: ObjectKey,
+    pub gateway: ObjectKey,
     /// Indexes of the listeners that accept it.
     listeners: Vec<usize>,
 }

@@ -10,8 +10,12 @@ use super::rules::RuleConverter;
 use crate::condition::Cause;
 use crate::object::Kind;
 use crate::rule::escape_path;
-use crate::spec::route::{Filter, HeaderModifier, MirrorFilter, PathModifier};
+use crate::spec::route::{CorsFilter, Filter, HeaderModifier, MirrorFilter, PathModifier};
 use crate::spec::{ObjectRef, refers_to};
+
+/// The default of the CRD.
+const CORS_AGE_S: u32 = 5;
+const CORS_AGE_S_MAX: u32 = 86_400;
 
 impl RuleConverter<'_> {
     pub(super) fn apply_filters(&mut self, filters: &[Filter]) -> Result<(), Cause> {
@@ -61,6 +65,7 @@ impl RuleConverter<'_> {
                     self.rule.mirror =
                         self.backend(&request_mirror.backend_ref).zip(percentage(request_mirror));
                 }
+                Filter::Cors { cors } => self.apply_cors(cors),
                 Filter::ExtensionRef { extension_ref } => self.apply_extension(extension_ref),
             }
         }
@@ -70,6 +75,37 @@ impl RuleConverter<'_> {
             }
         }
         Ok(())
+    }
+
+    fn apply_cors(&mut self, filter: &CorsFilter) {
+        if filter.allow_origins.is_empty() {
+            self.warnings.push("A CORS filter without `allowOrigins` has no effect.");
+            return;
+        }
+
+        let allows_any_origin = filter.allow_origins.iter().any(|origin| origin == "*");
+        if allows_any_origin && filter.allow_credentials {
+            self.warnings.push("`allowCredentials` has no effect with the origin `*`, because any website could act as its visitors. List the origins.");
+        }
+
+        // In the configuration, an empty list allows everything. Here it allows only what browsers always do.
+        let methods = match filter.allow_methods.as_slice() {
+            [] => json!(["GET", "HEAD", "POST"]),
+            [any] if any == "*" => json!([]),
+            listed => json!(listed),
+        };
+        let headers =
+            if filter.allow_headers.is_empty() { json!(["accept"]) } else { json!(filter.allow_headers) };
+
+        let cors = json!({
+            "origins": filter.allow_origins,
+            "credentials": filter.allow_credentials && !allows_any_origin,
+            "methods": methods,
+            "headers": headers,
+            "expose": filter.expose_headers,
+            "max_age": format!("{}s", filter.max_age.unwrap_or(CORS_AGE_S).min(CORS_AGE_S_MAX)),
+        });
+        self.set("cors", cors);
     }
 
     fn apply_extension(&mut self, reference: &ObjectRef) {

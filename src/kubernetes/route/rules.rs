@@ -66,7 +66,7 @@ pub(super) struct RuleConverter<'a> {
     builder: &'a Builder<'a>,
     pub rule: Rule,
     pub unresolved: Vec<Cause>,
-    warnings: Vec<&'static str>,
+    pub warnings: Vec<&'static str>,
 }
 
 impl RuleConverter<'_> {
@@ -120,7 +120,7 @@ impl RuleConverter<'_> {
         self.resolve(reference).map_err(|cause| self.unresolved.push(cause)).ok()
     }
 
-    fn resolve(&self, reference: &BackendRef) -> Result<Backend, Cause> {
+    fn resolve(&mut self, reference: &BackendRef) -> Result<Backend, Cause> {
         let name = &reference.name;
         if !refers_to(Kind::Service, &reference.group, &reference.kind) {
             return Err(Cause::new(
@@ -130,6 +130,7 @@ impl RuleConverter<'_> {
         }
         let namespace = reference.namespace.as_ref().unwrap_or(&self.route.namespace);
         self.builder.grants.check(self.route, Kind::Service, namespace, name)?;
+        self.rule.services.push(ObjectKey::new(Kind::Service, namespace, name));
         let port = reference
             .port
             .ok_or_else(|| Cause::new("BackendNotFound", format_args!("Backend {name} needs a `port`.")))?;

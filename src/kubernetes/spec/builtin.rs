@@ -138,6 +138,10 @@ enum SelectorOperator {
 }
 
 impl LabelSelector {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &String> {
+        self.match_labels.keys().chain(self.match_expressions.iter().map(|requirement| &requirement.key))
+    }
+
     pub(crate) fn matches<'a>(&self, label: impl Fn(&str) -> Option<&'a str>) -> bool {
         let is_met = |requirement: &Requirement| {
             let value = label(&requirement.key);

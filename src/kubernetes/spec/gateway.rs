@@ -155,6 +155,32 @@ pub(crate) struct GrantTo {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct BackendTlsPolicySpec {
     pub target_refs: Vec<TargetRef>,
+    /// A policy that cannot be read must still keep its targets from receiving plain HTTP.
+    pub validation: Option<Isolated<BackendValidation>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct BackendValidation {
+    pub hostname: Hostname,
+    #[serde(default)]
+    pub ca_certificate_refs: Vec<ObjectRef>,
+    #[serde(default, rename = "wellKnownCACertificates")]
+    pub well_known_ca_certificates: String,
+    #[serde(default)]
+    pub subject_alt_names: Vec<SubjectAltName>,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(tag = "type")]
+pub(crate) enum SubjectAltName {
+    Hostname {
+        hostname: String,
+    },
+    #[serde(rename = "URI")]
+    Uri {
+        uri: String,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]

@@ -194,6 +194,10 @@ pub(crate) enum Filter {
     RequestMirror {
         request_mirror: MirrorFilter,
     },
+    #[serde(rename = "CORS")]
+    Cors {
+        cors: CorsFilter,
+    },
     ExtensionRef {
         extension_ref: ObjectRef,
     },
@@ -251,4 +255,16 @@ pub(crate) struct MirrorFilter {
 pub(crate) struct Fraction {
     pub numerator: u32,
     pub denominator: Option<std::num::NonZeroU32>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct CorsFilter {
+    pub allow_origins: Vec<String>,
+    pub allow_credentials: bool,
+    pub allow_methods: Vec<String>,
+    pub allow_headers: Vec<String>,
+    pub expose_headers: Vec<String>,
+    /// In seconds.
+    pub max_age: Option<u32>,
 }

@@ -4,13 +4,14 @@
 //! exception that it already has, as long as it matches the same requests.
 
 use config::gateway::GatewayConfiguration;
-use config::headers::{EditValue, Edits, HeaderValues, Headers, ResponseEdits};
+use config::headers::Headers;
 use config::quota::KeyPart;
 use config::route::Route;
 use config::route_defaults::RouteDefaults;
+use message::header_effect::{HeaderEffect, is_same_header};
 
 use super::protections::predecessor;
-use super::references::{destinations, identity_headers, is_same_header};
+use super::references::{destinations, identity_headers};
 use super::{Scope, Split, Violation};
 
 /// Checks the new and modified routes of a team.
@@ -127,34 +128,5 @@ impl RouteChange<'_> {
     /// Only a route with an upstream has request edits.
     fn forwards(&self) -> bool {
         self.new.upstreams().next().is_some()
-    }
-}
-
-/// What a route's edits do to one header.
-#[derive(PartialEq)]
-struct HeaderEffect<'a> {
-    is_removed: bool,
-    /// The operation, name and value of each edit that writes the header in any spelling.
-    values: Vec<(&'static str, &'a String, &'a EditValue)>,
-}
-
-impl<'a> HeaderEffect<'a> {
-    fn on_request(headers: &'a Headers, name: &str) -> Self {
-        let Edits { remove, set, add } = &headers.request;
-        Self::new(name, remove, &[("set", set), ("add", add)])
-    }
-
-    fn on_response(headers: &'a Headers, name: &str) -> Self {
-        let ResponseEdits { remove, set, add, always } = &headers.response;
-        Self::new(name, remove, &[("set", set), ("add", add), ("always", always)])
-    }
-
-    fn new(name: &str, removed: &[String], operations: &[(&'static str, &'a HeaderValues)]) -> Self {
-        let mut values = Vec::new();
-        for &(operation, edits) in operations {
-            let matching = edits.iter().filter(|(other, _)| is_same_header(other, name));
-            values.extend(matching.map(|(other, value)| (operation, other, value)));
-        }
-        Self { is_removed: removed.iter().any(|other| other == name), values }
     }
 }

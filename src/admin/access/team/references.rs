@@ -9,7 +9,7 @@ use config::identity::SecretSource;
 use config::ids::{EndpointSetName, RouteName, UpstreamName};
 use config::route::Route;
 use config::upstream::{Endpoint, Upstream};
-use message::header_names::lookalike_of;
+use message::header_effect::is_same_header;
 
 use super::overlap::host_covers;
 use super::{Scope, Split, Violation};
@@ -265,9 +265,4 @@ fn identity_conflicts(split: &Split) -> Vec<(&RouteName, &UpstreamName, &String)
         }
     }
     conflicts
-}
-
-/// Many services read `x_user` as `x-user`.
-pub fn is_same_header(a: &str, b: &str) -> bool {
-    lookalike_of(a).as_deref().unwrap_or(a) == lookalike_of(b).as_deref().unwrap_or(b)
 }

@@ -1,0 +1,65 @@
+//! TLS to the Services of an Ingress: `backend-protocol` and the `proxy-ssl-*` annotations.
+//!
+//! As in ingress-nginx, a pod's certificate is verified only on request, and only against the CA in `proxy-ssl-secret`.
+
+use serde_json::{Value, json};
+
+use crate::builder::Builder;
+use crate::certificate::CertificateError;
+use crate::object::{Kind, Object};
+use crate::references;
+
+/// Without their prefix.
+pub(super) const ANNOTATIONS: [&str; 4] =
+    ["proxy-ssl-secret", "proxy-ssl-verify", "proxy-ssl-name", "proxy-ssl-server-name"];
+
+const UNVERIFIED: &str = "The certificates of the pods are not verified. That needs `proxy-ssl-verify: \"on\"`, and a CA in `proxy-ssl-secret`.";
+
+/// The `tls` of the upstream for one Service of the Ingress. `None` for plain HTTP.
+pub(super) fn upstream_tls(
+    ingress: &Object,
+    service: &str,
+    builder: &mut Builder<'_>,
+) -> Result<Option<Value>, CertificateError> {
+    let protocol = annotation(ingress, "backend-protocol").unwrap_or_default().to_ascii_uppercase();
+    let secret = annotation(ingress, "proxy-ssl-secret");
+    if !matches!(protocol.as_str(), "HTTPS" | "GRPCS") {
+        if secret.is_some() {
+            builder.warn(
+                ingress,
+                "IgnoredAnnotation",
+                "`proxy-ssl-secret` has no effect without `backend-protocol: HTTPS`.",
+            );
+        }
+        return Ok(None);
+    }
+
+    let verify = annotation(ingress, "proxy-ssl-verify").unwrap_or("off");
+    let verifies = verify == "on" && secret.is_some();
+    if !verifies && verify != "off" {
+        builder.warn(ingress, "IgnoredAnnotation", UNVERIFIED);
+    }
+    let mut tls = json!({"verify": verifies});
+
+    let namespace = &ingress.key.namespace;
+    if verifies || annotation(ingress, "proxy-ssl-server-name") == Some("on") {
+        let default = format!("{service}.{namespace}.svc");
+        tls["server_name"] = annotation(ingress, "proxy-ssl-name").unwrap_or(&default).into();
+    }
+
+    let Some(secret) = secret else { return Ok(Some(tls)) };
+    let secret = references::local_name(namespace, secret)?;
+    if verifies && let Some(pem) = builder.ca_pem(Kind::Secret, namespace, secret)? {
+        tls["ca_pem"] = pem.into();
+    }
+    let key = builder.secret(namespace, secret)?.and_then(|entries| entries.get("tls.key"));
+    if key.is_some_and(|key| !key.is_empty()) {
+        tls["stored_certificate"] = builder.certificate(ingress, namespace, secret)?.into();
+    }
+    Ok(Some(tls))
+}
+
+fn annotation<'o>(ingress: &'o Object, name: &str) -> Option<&'o str> {
+    let value = ingress.metadata.annotations.get(&format!("nginx.ingress.kubernetes.io/{name}"))?.trim();
+    (!value.is_empty()).then_some(value)
+}
