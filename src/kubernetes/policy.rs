@@ -24,7 +24,7 @@ use crate::validation::{self, InvalidRoute, RouteValidator};
 /// Names the policy of an Ingress, or the default for the rules of a route.
 pub(crate) const POLICY_ANNOTATION: &str = "quorumgate.dev/policy";
 /// The keys of a route that `spec` may have.
-const KEYS: [&str; 4] = ["access", "quotas", "ip_restriction", "forward_auth"];
+pub(crate) const KEYS: [&str; 4] = ["access", "quotas", "ip_restriction", "forward_auth"];
 /// Distinct claims and identity headers per namespace. Nodes keep the claims with every cached token.
 const IDENTITY_NAMES_MAX: usize = 64;
 

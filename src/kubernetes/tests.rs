@@ -1,6 +1,9 @@
 //! Tests of whole translations. Requests are routed by the gateway's own route table.
 
+mod backend_tls;
+mod crd;
 mod endpoints;
+mod filters;
 mod gateways;
 mod isolation;
 mod policies;
@@ -23,14 +26,19 @@ const OPEN_LISTENER: &str =
 const TO_CART: &str = "backendRefs: [{name: cart, port: 80}]";
 
 pub(crate) fn translate(base: &str, manifests: &str) -> Translation {
+    translate_with(Settings::default(), base, manifests)
+}
+
+pub(crate) fn translate_with(settings: Settings, base: &str, manifests: &str) -> Translation {
     let mut cluster = TestCluster::empty(base);
+    cluster.configure(settings);
     cluster.apply(manifests);
     cluster.translate()
 }
 
 pub(crate) fn tls_secret(namespace: &str, name: &str, host: &str) -> String {
     let pair = rcgen::generate_simple_self_signed([host.to_owned()]).expect("a certificate");
-    let data = json!({"tls.crt": pair.cert.pem(), "tls.key": pair.signing_key.serialize_pem()});
+    let data = json!({"tls.crt": pair.cert.pem(), "ca.crt": pair.cert.pem(), "tls.key": pair.signing_key.serialize_pem()});
     manifest(
         Kind::Secret,
         &format!("{namespace}/{name}"),
@@ -84,6 +92,10 @@ impl TestCluster {
         cluster.gateway("infra/web", OPEN_LISTENER);
         cluster.apply(&(service("shop", "cart") + &service("blog", "cart")));
         cluster
+    }
+
+    fn configure(&mut self, settings: Settings) {
+        self.translator = Translator::new(self.base.clone(), settings);
     }
 
     fn apply(&mut self, manifests: &str) {

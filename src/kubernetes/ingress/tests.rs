@@ -1,7 +1,9 @@
 //! Translates Ingresses, and routes requests with the gateway's own route table.
 
 mod annotations;
+mod installation;
 mod routing;
+mod secrets;
 
 use config::action::{Action, Scheme};
 use config::route::Route;

@@ -198,3 +198,17 @@ fn a_gateway_gets_a_warning_if_cert_manager_cannot_use_its_host() {
         assert_eq!(reasons(&cluster.translate()), expected);
     }
 }
+
+#[test]
+fn without_access_to_namespaces_a_selector_by_label_admits_no_route() {
+    let mut cluster = TestCluster::new("");
+    cluster.configure(Settings { is_namespaced: true, ..Settings::default() });
+    cluster.route("shop/r", "", &rule("/", ""));
+    for (key, expected) in [("tier", "404"), ("kubernetes.io/metadata.name", "shop.r.0")] {
+        let selector = format!(
+            "Selector, selector: {{matchExpressions: [{{key: {key}, operator: NotIn, values: [a]}}]}}"
+        );
+        cluster.gateway("infra/web", &OPEN_LISTENER.replace("All", &selector));
+        assert_eq!(outcome(&cluster.translate(), "h/"), expected);
+    }
+}

@@ -1,0 +1,59 @@
+use super::*;
+use crate::tests::translate_with;
+use crate::{HostSharing, Settings};
+
+#[test]
+fn namespaces_share_a_host_only_on_request_and_while_no_team_reserves_it() {
+    let both = [ingress("shop").prefix("a.test/", "web"), ingress("blog").prefix("a.test/api", "api")];
+    let exclusive = serve(&both);
+    exclusive.assert_routes(&[("a.test/api/x", "shop.web")]);
+    let message = &exclusive.0.events[0].message;
+    assert!(
+        message.contains("go to Ingress shop/i0") && message.contains("controller.hostSharing: merge"),
+        "{message}"
+    );
+
+    let settings = Settings { host_sharing: HostSharing::Merge, ..Settings::default() };
+    let merged = Served(translate_with(settings.clone(), "", &manifests(&both)));
+    merged.assert_routes(&[("a.test/api/x", "blog.api"), ("a.test/", "shop.web")]);
+    merged.assert_events(&[]);
+
+    let reserved =
+        Served(translate_with(settings, "{routes: [], teams: {shop: {hosts: [a.test]}}}", &manifests(&both)));
+    reserved.assert_routes(&[("a.test/api/x", "shop.web")]);
+    reserved.assert_events(&["i1 error HostConflict"]);
+}
+
+#[test]
+fn a_second_class_gets_a_warning_about_the_shared_address() {
+    let internal = ingress("shop").prefix("b.test/", "admin").spec("ingressClassName", json!("internal"));
+    let all = manifests(&[ingress("shop").prefix("a.test/", "web"), internal])
+        + &class("internal", CONTROLLER_NAME, false);
+    let settings = Settings { ingress_classes: ["ours".to_owned()].into(), ..Settings::default() };
+    Served(translate_with(settings, "", &all))
+        .assert_events(&["internal warning SharedAddress", "i1 warning SharedAddress"]);
+}
+
+#[test]
+fn the_service_can_have_a_fixed_address_and_node_ports() {
+    let fixed = r#"{"loadBalancerIP": "192.0.2.7", "nodePort": 30080, "httpsNodePort": 30443}"#;
+    let settings =
+        Settings { ingress_service: serde_json::from_str(fixed).expect("valid"), ..Settings::default() };
+    let translation = translate_with(settings, "", &manifests(&[ingress("shop").prefix("a.test/", "web")]));
+
+    let spec = &translation.services[0].manifest["spec"];
+    assert_eq!(spec["loadBalancerIP"], "192.0.2.7");
+    assert_eq!(spec["ports"][0]["nodePort"], 30080);
+    assert_eq!(spec["ports"][1]["nodePort"], 30443);
+}
+
+#[test]
+fn the_client_address_header_yields_to_the_defaults_and_may_key_a_default_quota() {
+    for base in [
+        "{routes: [], route_defaults: {headers: {request: {remove: [x-real-ip]}}}}",
+        "{routes: [], quotas: {q: {key: {header: x-real-ip}, limit: 9/s}}, route_defaults: {quotas: [q]}}",
+    ] {
+        serve_with(base, "", &[ingress("shop").prefix("a.test/", "web")])
+            .assert_routes(&[("a.test/", "shop.web")]);
+    }
+}

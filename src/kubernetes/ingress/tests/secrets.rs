@@ -1,0 +1,56 @@
+use config::upstream::Protocol;
+
+use super::*;
+use crate::tests::tls_secret;
+
+fn https() -> TestIngress {
+    ingress("shop").prefix("a.test/", "web").annotate("backend-protocol", "HTTPS")
+}
+
+#[test]
+fn an_opaque_secret_provides_a_certificate() {
+    let secret = tls_secret("shop", "tls", "a.test").replace("kubernetes.io/tls", "Opaque");
+    let served = serve_with("", &secret, &[ingress("shop").prefix("a.test/", "web").tls("a.test")]);
+    served.assert_events(&[]);
+    assert_eq!(served.certificate_owner("a.test"), Some("shop"));
+}
+
+#[test]
+fn a_tls_backend_is_not_verified_by_default_and_a_solver_stays_plain() {
+    for (value, protocol) in [("https", Protocol::Http1), ("GRPCS", Protocol::Http2)] {
+        let with_solver = https().prefix("a.test/.well-known/acme-challenge/t", "cm-acme-http-solver-x");
+        let served = serve(&[with_solver.annotate("backend-protocol", value)]);
+        served.assert_events(&[]);
+
+        let [solver, web] = &served.0.configuration.upstreams[..] else { panic!("two upstreams") };
+        assert_eq!(solver.tls, None);
+        assert_eq!(web.protocol, protocol);
+        assert!(web.tls.as_ref().is_some_and(|tls| !tls.verify));
+    }
+    serve(&[https().annotate("proxy-ssl-verify", "on")]).assert_events(&["i0 warning IgnoredAnnotation"]);
+}
+
+#[test]
+fn a_secret_of_the_same_namespace_provides_the_ca_and_the_client_certificate() {
+    let secrets = tls_secret("shop", "tls", "a.test") + &tls_secret("blog", "tls", "a.test");
+    let with = |secret| {
+        serve_with(
+            "",
+            &secrets,
+            &[https().annotate("proxy-ssl-verify", "on").annotate("proxy-ssl-secret", secret)],
+        )
+    };
+
+    let served = with("shop/tls");
+    served.assert_events(&[]);
+    let tls = served.0.configuration.upstreams[0].tls.as_ref().expect("TLS");
+    assert!(tls.verify && tls.ca_pem.is_some());
+    assert_eq!(tls.server_name.as_deref(), Some("web.shop.svc"));
+    assert!(served.0.certificates.contains_key(tls.stored_certificate.as_ref().expect("a certificate")));
+
+    for secret in ["blog/tls", "shop/../../blog/secrets/tls"] {
+        let served = with(secret);
+        served.assert_routes(&[("a.test/", "500")]);
+        assert!(served.0.references.is_empty(), "{secret}");
+    }
+}
