@@ -1,6 +1,7 @@
 # docs/operate/kubernetes.md explains these values.
 
 # The prefix of all resource names. Default: the release name, followed by `-quorumgate` unless it contains that word.
+# A release name of more than 40 characters needs it.
 fullnameOverride: ""
 
 image:
@@ -38,7 +39,8 @@ gateway:
 controller:
   # Changing this value restarts the voters.
   enabled: false
-  # Turn the controller on or off, or change `className` or `gateway.config`, even if that breaks routes. Set it for one upgrade only.
+  # Turn the controller on or off, or change `className`, `hostSharing`, `watchNamespaces` or `gateway.config`, even if that breaks routes.
+  # Set it for one upgrade only.
   allowRouteLoss: false
   # The name of the GatewayClass and the IngressClass, and the prefix of the ClusterRoles. Each release needs its own.
   className: quorumgate
@@ -46,6 +48,16 @@ controller:
   gatewayClass: auto
   # Also serve Ingresses that name no class.
   defaultIngressClass: false
+  # If the Ingresses of several namespaces name one host: `exclusive` gives all of its requests to the first namespace, and `merge` gives
+  # each its own paths, as ingress-nginx does. `teams.NAMESPACE.hosts` reserves a host in both cases.
+  hostSharing: exclusive
+  # Serve only these namespaces, with a Role in each instead of a ClusterRole. They must exist. Default: all.
+  watchNamespaces: []
+  # The profile of routes whose policy names none: `transparent` or `strict`. Default: `route_defaults.profile` of `gateway.config`, or
+  # else `transparent`. The other keys of `route_defaults` take precedence over it.
+  profile: ""
+  # The most connections from one worker to one Service port, unless a policy has `connections_max`. With 0, the profile decides.
+  connectionsMax: 0
   # Install the RoutePolicy CRD, unless another release has. It stays after an uninstall.
   installCRD: true
   # Add routes and policies to the roles `admin`, `edit` and `view`. For Gateways, bind the ClusterRole CLASSNAME-gateway-editor.
@@ -59,6 +71,15 @@ controller:
     loadBalancerClass: ""
     loadBalancerSourceRanges: []
     ipFamilyPolicy: ""
+  # Only for the Service of Ingresses. A Gateway requests its address in `spec.addresses`.
+  ingressService:
+    loadBalancerIP: ""
+    externalIPs: []
+    # For the ports 80 and 443. With 0, Kubernetes chooses.
+    nodePort: 0
+    httpsNodePort: 0
+    # For load balancers that take their address from an annotation.
+    annotations: {}
   # One replica writes, and the others stand by.
   replicas: 2
   resources:
@@ -219,7 +240,7 @@ podLabels: {}
 # For the pods of hooks, backups and restores, for example to keep the sidecar of a service mesh out.
 hookPodAnnotations: {}
 hookPodLabels: {}
-# For the nodes and the configuration check, such as secrets that the gateway configuration refers to.
+# The secrets and files that the gateway configuration refers to. Volumes are also mounted where that configuration is read.
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []

@@ -32,10 +32,12 @@ spec:
             metadata: {type: object}
             spec:
               description: >-
-                `access` (required), `quotas`, `ip_restriction` and `forward_auth`, in the syntax of a route. They may name only what
-                `teams` grants to this namespace. Errors and unknown keys are reported in the condition Accepted.
+                Keys in the syntax of a route. They may name only what `teams` grants to this namespace. Errors are reported in the
+                condition Accepted.
               type: object
-              # With a schema, the API server would drop a misspelled key, and with it a restriction.
+              required: [access]
+              # The chart adds the `properties` of routepolicy-spec.json, and an admission policy that rejects unknown keys. They are
+              # preserved here, because the API server would otherwise drop a misspelled key, and with it a restriction.
               x-kubernetes-preserve-unknown-fields: true
             status:
               type: object

@@ -4,6 +4,20 @@
 {{- .Values.fullnameOverride | default $name | trunc 40 | trimSuffix "-" -}}
 {{- end }}
 
+{{/*
+Two release names that differ only after the cut would share their resources. A hash would rename the claims of an existing release, so
+such a name is rejected, unless that release is already installed.
+*/}}
+{{- define "quorumgate.checkName" -}}
+{{- if and (gt (len .Release.Name) 40) (not .Values.fullnameOverride) -}}
+{{- $name := include "quorumgate.fullname" . -}}
+{{- $owner := dig "metadata" "labels" "app.kubernetes.io/instance" "" (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) -}}
+{{- if ne $owner .Release.Name -}}
+{{- fail (printf "The release name is longer than 40 characters, so its resources could get the names of another release's. Set fullnameOverride to a unique name. An existing release keeps its data only with fullnameOverride=%s." $name) -}}
+{{- end -}}
+{{- end -}}
+{{- end }}
+
 {{/* Selects voters and non-voters. */}}
 {{- define "quorumgate.selector" -}}
 app.kubernetes.io/name: quorumgate

@@ -26,3 +26,19 @@ those that may be unset.
 {{- end -}}
 {{- dict "env" $env "variables" $variables "volumes" $volumes "mounts" $mounts | toJson -}}
 {{- end }}
+
+{{/*
+The part of extraVolumes and extraVolumeMounts that can hold public keys and contracts, as `volumes` and `mounts`. It is for the pods
+that read the gateway configuration and are not members. They may run on any machine, so they cannot share a claim or a host path.
+*/}}
+{{- define "quorumgate.configurationExtras" -}}
+{{- $volumes := list -}}
+{{- $mounts := list -}}
+{{- range $volume := .Values.extraVolumes -}}
+{{- if pick $volume "secret" "configMap" "projected" -}}
+{{- $volumes = append $volumes $volume -}}
+{{- range $.Values.extraVolumeMounts }}{{ if eq .name $volume.name }}{{ $mounts = append $mounts . }}{{ end }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- dict "volumes" $volumes "mounts" $mounts | toJson -}}
+{{- end }}

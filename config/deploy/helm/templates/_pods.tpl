@@ -171,6 +171,9 @@ spec:
       resources: {{ toJson $.Values.gateway.resources }}
       volumeMounts:
         - {name: {{ if $hasController }}placeholder{{ else }}gateway{{ end }}, mountPath: /gateway, readOnly: true}
+        {{- if and $.Values.extraVolumeMounts (not $hasController) }}
+        {{- toYaml $.Values.extraVolumeMounts | nindent 8 }}
+        {{- end }}
     {{- end }}
   volumes:
     {{- if $hasController }}

@@ -9,25 +9,35 @@ kind: ServiceAccount
 metadata:
   {{- include "quorumgate.metadata" (list . "-controller") | nindent 2 }}
 automountServiceAccountToken: false
+{{- range $controller.watchNamespaces }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  {{- include "quorumgate.clusterMetadata" (list $ (print $class "-watcher")) | nindent 2 }}
+  namespace: {{ quote . }}
+rules:
+  {{- include "quorumgate.namespaceRules" $ | nindent 2 }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  {{- include "quorumgate.clusterMetadata" (list $ (print $class "-watcher")) | nindent 2 }}
+  namespace: {{ quote . }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $class }}-watcher}
+subjects: [{kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote $.Release.Namespace }}}]
+{{- else }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   {{- include "quorumgate.clusterMetadata" (list $ (print $class "-controller")) | nindent 2 }}
 rules:
-  - {apiGroups: [""], resources: [namespaces, services, secrets], verbs: [list, watch]}
-  - {apiGroups: [""], resources: [events], verbs: [create]}
-  - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
-  - {apiGroups: [networking.k8s.io], resources: [ingressclasses, ingresses], verbs: [list, watch]}
-  - {apiGroups: [networking.k8s.io], resources: [ingresses/status], verbs: [patch]}
-  - apiGroups: [gateway.networking.k8s.io]
-    resources: [gatewayclasses, gateways, httproutes, grpcroutes, referencegrants, backendtlspolicies]
-    verbs: [list, watch]
-  - apiGroups: [gateway.networking.k8s.io]
-    resources: [gatewayclasses/status, gateways/status, httproutes/status, grpcroutes/status]
-    verbs: [patch]
-  - {apiGroups: [quorumgate.dev], resources: [routepolicies], verbs: [list, watch]}
-  - {apiGroups: [quorumgate.dev], resources: [routepolicies/status], verbs: [patch]}
+  {{- include "quorumgate.namespaceRules" $ | nindent 2 }}
+  - {apiGroups: [""], resources: [namespaces], verbs: [list, watch]}
+  - {apiGroups: [networking.k8s.io], resources: [ingressclasses], verbs: [list, watch]}
+  - {apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses], verbs: [list, watch]}
+  - {apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses/status], verbs: [patch]}
   # To confirm that a kind is not installed, before it counts as having no objects.
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
@@ -44,13 +54,14 @@ metadata:
   {{- include "quorumgate.clusterMetadata" (list $ (print $class "-controller")) | nindent 2 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $class }}-controller}
 subjects: [{kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote .Release.Namespace }}}]
+{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   {{- include "quorumgate.metadata" (list . "-controller") | nindent 2 }}
 rules:
-  - {apiGroups: [""], resources: [services], verbs: [create, patch, delete]}
+  - {apiGroups: [""], resources: [services], verbs: [list, watch, create, patch, delete]}
   - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}], verbs: [get]}
   - {apiGroups: [""], resources: [secrets], resourceNames: [{{ $name }}], verbs: [get, patch]}
   # Kubernetes cannot limit `create` to a name.
@@ -63,6 +74,7 @@ metadata:
   {{- include "quorumgate.metadata" (list . "-controller") | nindent 2 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
 subjects: [{kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote .Release.Namespace }}}]
+{{- if or $controller.aggregateRoles (not $controller.watchNamespaces) }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -70,7 +82,7 @@ metadata:
   {{- include "quorumgate.clusterMetadata" (list $ (print $class "-route-viewer")) | nindent 2 }}
     rbac.authorization.k8s.io/aggregate-to-view: {{ quote $controller.aggregateRoles }}
 rules:
-  - {apiGroups: [gateway.networking.k8s.io], resources: [gateways, httproutes, grpcroutes, referencegrants], verbs: [get, list, watch]}
+  - {apiGroups: [gateway.networking.k8s.io], resources: [gateways, httproutes, grpcroutes, referencegrants, backendtlspolicies], verbs: [get, list, watch]}
   - {apiGroups: [quorumgate.dev], resources: [routepolicies], verbs: [get, list, watch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -80,7 +92,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-edit: {{ quote $controller.aggregateRoles }}
     rbac.authorization.k8s.io/aggregate-to-admin: {{ quote $controller.aggregateRoles }}
 rules:
-  - {apiGroups: [gateway.networking.k8s.io], resources: [httproutes, grpcroutes, referencegrants], verbs: {{ $edit }}}
+  - {apiGroups: [gateway.networking.k8s.io], resources: [httproutes, grpcroutes, referencegrants, backendtlspolicies], verbs: {{ $edit }}}
   - {apiGroups: [quorumgate.dev], resources: [routepolicies], verbs: {{ $edit }}}
 ---
 # Not aggregated, because each Gateway costs a load balancer. Bind it in the namespaces that may have Gateways.
@@ -90,4 +102,5 @@ metadata:
   {{- include "quorumgate.clusterMetadata" (list $ (print $class "-gateway-editor")) | nindent 2 }}
 rules:
   - {apiGroups: [gateway.networking.k8s.io], resources: [gateways], verbs: {{ $edit }}}
+{{- end }}
 {{- end }}

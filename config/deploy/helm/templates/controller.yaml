@@ -2,10 +2,30 @@
 {{- if $controller.enabled }}
 {{- $name := printf "%s-controller" (include "quorumgate.fullname" .) }}
 {{- $selector := include "quorumgate.controllerSelector" . | fromYaml }}
+{{- $files := include "quorumgate.configurationExtras" . | fromJson }}
 {{- $serviceSpec := dict "type" "LoadBalancer" }}
 {{- range $key, $value := omit $controller.service "annotations" "labels" }}{{ if $value }}{{ $_ := set $serviceSpec $key $value }}{{ end }}{{ end }}
 {{- $service := dict "metadata" (pick $controller.service "annotations" "labels") "spec" $serviceSpec }}
-{{- $deployedClass := dig "metadata" "annotations" "quorumgate.dev/class" $controller.className (lookup "v1" "ConfigMap" .Release.Namespace $name) }}
+{{- $ingressService := dict }}
+{{- range $key, $value := $controller.ingressService }}{{ if $value }}{{ $_ := set $ingressService $key $value }}{{ end }}{{ end }}
+{{- if and (pick $ingressService "nodePort" "httpsNodePort") (eq $serviceSpec.type "ClusterIP") }}
+{{- fail "The node ports of controller.ingressService need controller.service.type NodePort or LoadBalancer." }}
+{{- end }}
+{{- if and $ingressService.loadBalancerIP (ne $serviceSpec.type "LoadBalancer") }}
+{{- fail "controller.ingressService.loadBalancerIP needs controller.service.type LoadBalancer. Otherwise use externalIPs." }}
+{{- end }}
+{{- $deployed := dig "metadata" "annotations" dict (lookup "v1" "ConfigMap" .Release.Namespace $name) }}
+{{- if and $deployed (not $controller.allowRouteLoss) }}
+{{- if and (eq (get $deployed "quorumgate.dev/host-sharing") "merge") (ne $controller.hostSharing "merge") }}
+{{- fail "Without controller.hostSharing=merge, one namespace gets all requests of a shared host. To change it anyway, set controller.allowRouteLoss=true." }}
+{{- end }}
+{{- range get $deployed "quorumgate.dev/namespaces" | splitList "," }}
+{{- if and $controller.watchNamespaces (not (has . $controller.watchNamespaces)) }}
+{{- fail (printf "This controller.watchNamespaces removes the routes of %s. To change it anyway, set controller.allowRouteLoss=true." (default "all other namespaces" .)) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- $deployedClass := get $deployed "quorumgate.dev/class" | default $controller.className }}
 {{- if and (ne $deployedClass $controller.className) (not $controller.allowRouteLoss) }}
 {{- fail (printf "Changing controller.className removes all routes of the class %q. To change it anyway, set controller.allowRouteLoss=true." $deployedClass) }}
 {{- end }}
@@ -21,7 +41,10 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   {{- include "quorumgate.metadata" (list . "-controller") | nindent 2 }}
-  annotations: {quorumgate.dev/class: {{ quote $controller.className }}}
+  annotations:
+    quorumgate.dev/class: {{ quote $controller.className }}
+    quorumgate.dev/host-sharing: {{ $controller.hostSharing }}
+    quorumgate.dev/namespaces: {{ join "," $controller.watchNamespaces | quote }}
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -66,6 +89,28 @@ spec:
             - --selector=app.kubernetes.io/name=quorumgate,app.kubernetes.io/instance={{ .Release.Name }}
             - {{ printf "--service-template=%s" (toJson $service) | quote }}
             - --health={{ ternary "[::]" "0.0.0.0" (eq .Values.ipFamily "IPv6") }}:9102
+            {{- /* Versions before 0.4 reject the following flags, so defaults are left out. */}}
+            {{- if and (ne $controller.className "quorumgate") (not (regexMatch "^v?0\\.[0-3]\\." (toString .Values.image.tag))) }}
+            - --class-name={{ $controller.className }}
+            {{- end }}
+            {{- with $ingressService }}
+            - {{ printf "--ingress-service=%s" (toJson .) | quote }}
+            {{- end }}
+            {{- if eq $controller.hostSharing "merge" }}
+            - --host-sharing=merge
+            {{- end }}
+            {{- if eq $controller.profile "strict" }}
+            - --profile=strict
+            {{- end }}
+            {{- with $controller.connectionsMax }}
+            - --connections-max={{ int . }}
+            {{- end }}
+            {{- with $controller.watchNamespaces }}
+            - --watch-namespaces={{ join "," . }}
+            {{- if $controller.defaultIngressClass }}
+            - --default-ingress-class
+            {{- end }}
+            {{- end }}
             {{- if eq (toString (.Values.node.log).format) "json" }}
             - --log-format=json
             {{- end }}
@@ -92,10 +137,16 @@ spec:
           resources: {{ toJson $controller.resources }}
           volumeMounts:
             - {name: gateway, mountPath: /gateway, readOnly: true}
-            - {name: ca, mountPath: /tls/cluster, readOnly: true}
+            - {name: tls-cluster, mountPath: /tls/cluster, readOnly: true}
+            {{- range $files.mounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
         - {name: gateway, configMap: {name: {{ include "quorumgate.gatewayConfigMap" . }}}}
-        - {name: ca, secret: {secretName: {{ include "quorumgate.votersSecret" . }}, items: [{key: ca.crt, path: ca.crt}]}}
+        - {name: tls-cluster, secret: {secretName: {{ include "quorumgate.votersSecret" . }}, items: [{key: ca.crt, path: ca.crt}]}}
+        {{- range $files.volumes }}
+        - {{ toJson . }}
+        {{- end }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

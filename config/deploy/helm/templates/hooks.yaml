@@ -6,6 +6,7 @@
 {{- $hasConfig := or $hasFiles .Values.gateway.existingConfigMap }}
 {{- $controller := .Values.controller | default dict }}
 {{- $extras := include "quorumgate.optionalExtras" . | fromJson }}
+{{- $files := include "quorumgate.configurationExtras" . | fromJson }}
 {{- $roles := ternary (list "voter" "non-voter") (list "voter") .Values.nonVoters.enabled }}
 {{- $nodeFiles := dict }}
 {{- range $roles }}{{ $_ := set $nodeFiles (printf "quorumgate/%s.yaml" .) (include "quorumgate.nodeFile" (list $ .)) }}{{ end }}
@@ -111,6 +112,12 @@ spec:
           resources: {{ toJson .Values.gateway.resources }}
           volumeMounts:
             - {name: gateway, mountPath: /gateway, readOnly: true}
+            {{- range $files.mounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
         - {name: gateway, configMap: {name: {{ include "quorumgate.gatewayConfigMap" . }}}}
+        {{- range $files.volumes }}
+        - {{ toJson . }}
+        {{- end }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- include "quorumgate.checkName" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
