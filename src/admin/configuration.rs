@@ -124,6 +124,7 @@ pub async fn rollout(State(admin): State<Arc<AdminState>>) -> Json<Rollout> {
         && listeners > 0
         && last_change.is_some_and(|note| note.by == controller::NAME);
     Json(Rollout {
+        protocol: Some(view.protocol),
         quorum,
         revision: view.revision.0,
         content_id: applied_content_id(&view).filter(|_| !is_orphaned),

@@ -157,6 +157,8 @@ pub struct Rollout {
     pub untracked: bool,
     /// The number of `listeners` in the active revision.
     pub listeners: usize,
+    /// The protocol that the cluster uses. Versions before 0.4 leave it out.
+    pub protocol: Option<u16>,
     /// Null unless this node has `admin.controller`.
     pub controller: Option<ControllerState>,
 }

@@ -32,6 +32,9 @@ const FAILURES_UNTIL_PENDING: u32 = 7;
 /// Every namespace reads this, so it does not quote the error.
 const PENDING_MESSAGE: &str = "The controller cannot update the gateway cluster. Its log has the reason.";
 
+/// The protocol of nodes that do not report one.
+const UNREPORTED_PROTOCOL: u16 = 8;
+
 /// How many of the objects that a new base would break are logged.
 const REGRESSIONS_LOGGED_MAX: usize = 10;
 
@@ -63,6 +66,8 @@ pub struct Reconciler<'a> {
     /// Of the base that the cluster has accepted.
     merger: Option<Merger>,
     ports: PortHistory,
+    /// Of the gateway cluster.
+    protocol: u16,
     /// When the last pass succeeded. `None` if another is due.
     reconciled_at: Option<Instant>,
     failures: u32,
@@ -78,6 +83,7 @@ impl<'a> Reconciler<'a> {
             active: None,
             merger: None,
             ports: PortHistory::default(),
+            protocol: UNREPORTED_PROTOCOL,
             reconciled_at: None,
             failures: 0,
         }
@@ -137,6 +143,13 @@ impl<'a> Reconciler<'a> {
     /// Reads what the cluster has. After a failure even a known revision is read again, because the cluster may have been restored.
     async fn observe(&mut self) -> Result<Arc<Active>, AdminError> {
         let rollout = self.context.admin.rollout().await?;
+        let protocol = rollout.protocol.unwrap_or(UNREPORTED_PROTOCOL);
+        // A node that lags behind must not take newer settings away from routes.
+        if protocol > self.protocol || (protocol < self.protocol && rollout.quorum) {
+            self.protocol = protocol;
+            self.reconciled_at = None;
+        }
+
         let is_current = |it: &Arc<Active>| {
             self.failures == 0 && it.revision == rollout.revision && it.content_id == rollout.content_id
         };
@@ -236,6 +249,7 @@ impl<'a> Reconciler<'a> {
     ) -> Arc<Translation> {
         let observed = Observed {
             now: system::now(),
+            protocol: Some(self.protocol),
             listeners: active.document.listeners.iter().map(|it| (it.name.to_string(), it.port)).collect(),
             ingress_hosts: kubernetes::ActiveIngressHosts::of(&active.document),
             certificates: self.certificates.stored(),

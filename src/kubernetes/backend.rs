@@ -126,13 +126,8 @@ pub(crate) struct Backend {
 impl Backend {
     /// The upstream's name, and its keys except `endpoint_set`. Routes share an upstream only if they agree on its settings.
     pub(crate) fn upstream(&self) -> (String, Value) {
-        let mut upstream = json!({
-            "preserve_host": true,
-            "connect_timeout": "5s",
-            "response_timeout": "1h",
-            "body_idle_timeout": "1h",
-            "tunnel_idle_timeout": "1h",
-        });
+        // The Gateway API requires it, whatever the profile.
+        let mut upstream = json!({"preserve_host": true});
         let mut own = self.settings.clone();
         own.extend(self.is_http2.then(|| ("protocol".to_owned(), json!("http2"))));
         let name = if own.is_empty() {

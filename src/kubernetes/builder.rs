@@ -5,6 +5,7 @@ mod default_headers;
 mod drafts;
 mod placement;
 mod policy_warnings;
+mod profile;
 mod routes;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
+use config::profile::Profile;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use world::UnixMs;
@@ -60,6 +61,9 @@ pub struct Settings {
     /// The IngressClasses that are meant to have the address of that Service.
     pub ingress_classes: BTreeSet<String>,
     pub host_sharing: HostSharing,
+    /// This and `connections_max` apply unless a policy overrides them.
+    pub profile: Profile,
+    pub connections_max: Option<u32>,
     /// Whether the controller has no access to cluster-scoped objects, such as Namespaces and classes.
     pub is_namespaced: bool,
     /// The ports of the gateway pods that listeners may use.
@@ -82,6 +86,8 @@ impl Default for Settings {
             ingress_service: IngressExposure::default(),
             ingress_classes: BTreeSet::from(["quorumgate".to_owned()]),
             host_sharing: HostSharing::default(),
+            profile: Profile::Transparent,
+            connections_max: None,
             is_namespaced: false,
             ports: 10_000..=10_999,
             assumes_references: false,
@@ -93,6 +99,8 @@ impl Default for Settings {
 #[derive(Clone, Debug, Default)]
 pub struct Observed {
     pub now: UnixMs,
+    /// The protocol that the cluster uses. `None`: the newest.
+    pub protocol: Option<u16>,
     /// The port of each listener of the active configuration.
     pub listeners: BTreeMap<String, u16>,
     pub ingress_hosts: ActiveIngressHosts,

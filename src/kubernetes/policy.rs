@@ -1,4 +1,4 @@
-//! RoutePolicy: the protections of a route, limited to what `teams` grants to its namespace.
+//! RoutePolicy: the protections and limits of a route, limited to what `teams` grants to its namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use config::quota::KeyPart;
 use config::reader::nearest;
 use config::route::{Charge, Route};
 use config::team::Team;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use crate::budget::{LimitExceeded, Portion, Resource};
 use crate::builder::Builder;
@@ -23,8 +23,24 @@ use crate::validation::{self, InvalidRoute, RouteValidator};
 
 /// Names the policy of an Ingress, or the default for the rules of a route.
 pub(crate) const POLICY_ANNOTATION: &str = "quorumgate.dev/policy";
-/// The keys of a route that `spec` may have.
-pub(crate) const KEYS: [&str; 4] = ["access", "quotas", "ip_restriction", "forward_auth"];
+/// The keys that `spec` may have. The last is a key of an upstream, and the others are those of a route.
+pub(crate) const KEYS: [&str; 12] = [
+    "access",
+    "quotas",
+    "ip_restriction",
+    "forward_auth",
+    "profile",
+    "accept",
+    "body_bytes_max",
+    "request_buffering",
+    "timeout",
+    "stream_idle_timeout",
+    "upgrades",
+    "connections_max",
+];
+/// Those that follow the protections.
+const TRAFFIC_KEYS: &[&str] = KEYS.split_at(4).1;
+const CONNECTIONS_MAX: u64 = 65_536;
 /// Distinct claims and identity headers per namespace. Nodes keep the claims with every cached token.
 const IDENTITY_NAMES_MAX: usize = 64;
 
@@ -38,6 +54,8 @@ pub(crate) enum PolicyError {
     NoAccess,
     #[error("`{0}` has no value. Give it one, or remove it.")]
     NoValue(String),
+    #[error("`spec.connections_max` must be a number from 1 to {CONNECTIONS_MAX}.")]
+    ConnectionsMax,
     #[error(transparent)]
     Invalid(#[from] InvalidRoute),
     #[error(
@@ -74,6 +92,9 @@ pub(crate) struct Policy {
     pub bytes: usize,
     /// The definitions that it refers to.
     pub context: GatewayConfiguration,
+    /// Its keys that override the profile, in the syntax of a route.
+    pub traffic: Map<String, Value>,
+    pub connections_max: Option<u64>,
     access: Access,
     /// Includes those of `route_defaults`.
     charges: Vec<Charge>,
@@ -88,6 +109,8 @@ impl Policy {
             digest: "public".to_owned(),
             bytes: 0,
             context: validator.context(BTreeSet::new()),
+            traffic: Map::new(),
+            connections_max: None,
             access: Access::Public,
             charges: validator.default_charges().to_vec(),
             ip_restriction: None,
@@ -106,9 +129,19 @@ impl Policy {
         if let Some(key) = key_without_value(spec) {
             return Err(PolicyError::NoValue(key.clone()));
         }
+
+        let mut keys = keys.clone();
+        let connections_max = match keys.remove("connections_max").map(|value| value.as_u64()) {
+            None => None,
+            Some(Some(count @ 1..=CONNECTIONS_MAX)) => Some(count),
+            Some(_) => return Err(PolicyError::ConnectionsMax),
+        };
+        let mut traffic = keys.clone();
+        traffic.retain(|key, _| TRAFFIC_KEYS.contains(&key.as_str()));
+
         let context = validator.context(strings(spec).into_iter().collect());
         let Route { access, charges: own, ip_restriction, forward_auth, .. } =
-            validation::parse_keys(&context, keys)?;
+            validation::parse_keys(&context, &keys)?;
         if forward_auth.is_some() && access.token().is_some_and(|access| !access.identity_headers.is_empty())
         {
             return Err(PolicyError::SharedIdentityHeaders);
@@ -123,7 +156,17 @@ impl Policy {
         }
         let text = spec.to_string();
         let digest = names::digest(&[&text]).map(|byte| format!("{byte:02x}")).concat();
-        Ok(Self { digest, bytes: text.len(), context, access, charges, ip_restriction, forward_auth })
+        Ok(Self {
+            digest,
+            bytes: text.len(),
+            context,
+            traffic,
+            connections_max,
+            access,
+            charges,
+            ip_restriction,
+            forward_auth,
+        })
     }
 
     pub(crate) fn apply(&self, route: &mut Route) {

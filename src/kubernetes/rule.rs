@@ -41,6 +41,8 @@ pub(crate) struct Rule {
     pub failure: Option<String>,
     /// Whether it may restrict access by other means than `policy`.
     pub is_restricted: bool,
+    /// Whether headers with `_` in their names are dropped although the profile accepts them.
+    pub drops_underscores: bool,
     /// Among the rules of a host, a lower tier comes first whatever the match.
     pub tier: i32,
 }
@@ -75,6 +77,8 @@ pub(crate) enum RuleError {
         "The default quota {quota} counts by the header {header}. Do not set it, or let an operator add the quota to `teams.{namespace}.quotas`."
     )]
     DefaultQuotaKey { namespace: String, quota: String, header: String },
+    #[error("The rule needs the setting `{0}`, which is available once all gateway nodes are upgraded.")]
+    NewerKey(&'static str),
     #[error("The generated route name {0} is already in use. Give each rule a unique name.")]
     DuplicateName(String),
     #[error(transparent)]
@@ -108,6 +112,7 @@ pub(crate) struct Handling {
     pub upstreams: Value,
     /// In the order of the placeholders.
     pub bindings: Vec<UpstreamBinding>,
+    pub drops_underscores: bool,
 }
 
 impl Handling {
@@ -118,9 +123,12 @@ impl Handling {
     }
 
     fn without_action() -> Self {
-        let route =
-            json!({"access": "public", "accept": ["encoded-slashes", "empty-segments", "underscores"]});
-        Self { route, upstreams: json!({}), bindings: Vec::new() }
+        Self {
+            route: json!({"access": "public"}),
+            upstreams: json!({}),
+            bindings: Vec::new(),
+            drops_underscores: false,
+        }
     }
 
     fn add_upstream(&mut self, backend: &Backend) -> String {
@@ -171,9 +179,19 @@ impl Rule {
         keeps_url && is_https && self.settings.len() == 1 && !self.is_protected()
     }
 
+    /// Its backends get upstreams of their own, so that the limit does not affect other rules.
+    pub(crate) fn with_connections_max(&self, connections_max: u64) -> Self {
+        let mut rule = self.clone();
+        for backend in rule.backends.iter_mut().filter_map(|(backend, _)| backend.as_mut()) {
+            backend.settings.insert("connections_max".to_owned(), connections_max.into());
+        }
+        rule
+    }
+
     /// `None` if the rule has nowhere to send its requests.
     pub(crate) fn handling(&self) -> Option<Handling> {
         let mut handling = Handling::without_action();
+        handling.drops_underscores = self.drops_underscores;
         if !self.responds_itself() {
             self.targets().next()?;
             self.forward(&mut handling);
@@ -206,7 +224,8 @@ impl Rule {
                 json!({"upstream": upstream, "percentage": percentage, "body_bytes_max": "1MiB"});
         }
         handling.route["rewrite_location"] = false.into();
-        let has_http2 = self.targets().any(|backend| backend.is_http2);
-        handling.route["upgrades"] = if has_http2 { json!([]) } else { json!(["websocket"]) };
+        if self.targets().any(|backend| backend.is_http2) {
+            handling.route["upgrades"] = json!([]);
+        }
     }
 }

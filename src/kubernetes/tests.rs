@@ -7,6 +7,7 @@ mod filters;
 mod gateways;
 mod isolation;
 mod policies;
+mod profiles;
 mod routes;
 mod statuses;
 

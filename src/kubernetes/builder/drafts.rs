@@ -52,7 +52,11 @@ impl Builder<'_> {
             None => self.public_policy.clone(),
             Some(name) => self.policy(namespace, name)?,
         };
-        let Some(handling) = rule.handling() else { return Ok(None) };
+        let handling = match policy.connections_max {
+            Some(connections_max) => rule.with_connections_max(connections_max).handling(),
+            None => rule.handling(),
+        };
+        let Some(handling) = handling else { return Ok(None) };
         let upstream_names = handling.bindings.iter().map(|binding| &binding.upstream);
         let string_bytes =
             json_bytes(&rule.settings) + policy.bytes + upstream_names.map(String::len).sum::<usize>();
@@ -116,13 +120,13 @@ impl Builder<'_> {
         if rule_match.has_semicolon() {
             return Err(RuleError::Semicolon);
         }
-        let mut route = handling.route.clone();
+        let (mut route, upstreams) = self.with_profile(handling, policy);
         route["match"] = rule_match.to_value();
         let conditions = route["match"].to_string();
         let values =
             rule_match.headers.values().chain(rule_match.query.values()).chain([&route["match"]["path"]]);
         let regexes = values.filter(|value| value.get("regex").is_some()).count();
-        let source = validation::source(route, &handling.upstreams);
+        let source = validation::source(route, &upstreams);
         let bytes = source.len() + policy.map_or(0, |policy| policy.bytes) + regexes * REGEX_VALIDATION_BYTES;
         self.budget.take(namespace, portion, &[(Resource::ValidationBytes, bytes)])?;
         let mut key = vec![source.as_str(), policy.map_or("", |policy| &policy.digest)];
@@ -135,6 +139,7 @@ impl Builder<'_> {
         let template = memo.get(names::digest(&key), || {
             Ok(Arc::new(unbound.bind(&handling.bindings, &self.validator.base)))
         })?;
+        self.check_protocol(&template)?;
         Ok(Draft {
             template,
             string_bytes: conditions.len(),

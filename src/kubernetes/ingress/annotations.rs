@@ -243,9 +243,6 @@ impl<'a> AnnotationParser<'a> {
             // A stream is one body.
             self.result.route.insert("body_bytes_max".into(), BODY_BYTES_MAX.into());
             self.result.route.insert("stream_idle_timeout".into(), duration(STREAM_TIMEOUT_S_MAX));
-        } else {
-            // Applications may rely on nginx to drop headers with underscores.
-            self.result.route.insert("accept".into(), json!(["encoded-slashes", "empty-segments"]));
         }
         let if_invalid = Handling::ClosePaths("Write a size such as 8m, or \"0\" for no limit.");
         if let Some(bytes) = self.value("proxy-body-size", if_invalid, parse_size) {

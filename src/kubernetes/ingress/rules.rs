@@ -199,6 +199,8 @@ impl HostTranslator<'_, '_> {
             rule.settings.clone_from(redirect);
         } else {
             rule.settings.extend(annotations.route.clone());
+            // Applications may rely on nginx to drop these headers.
+            rule.drops_underscores = !annotations.is_grpc;
             // ingress-nginx sets it by default.
             if !self.builder.has_default_request_edit("x-real-ip") {
                 rule.settings.entry("headers").or_insert_with(|| json!({}))["request"]["set"]["x-real-ip"] =

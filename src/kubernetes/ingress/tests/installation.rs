@@ -1,6 +1,17 @@
+use config::route::Accept;
+
 use super::*;
 use crate::tests::translate_with;
 use crate::{HostSharing, Settings};
+
+#[test]
+fn an_ingress_is_transparent_but_drops_underscores_as_nginx_does() {
+    let served = serve(&[ingress("shop").prefix("a.test/", "web")]);
+    let route = served.route("a.test/").expect("a route");
+    assert!(route.allows_upgrade("SPDY/3.1") && route.accepts(Accept::EncodedDots));
+    assert!(!route.accepts(Accept::Underscores));
+    assert_eq!(route.effective_profile().connections_max(&served.0.configuration.upstreams[0]), None);
+}
 
 #[test]
 fn namespaces_share_a_host_only_on_request_and_while_no_team_reserves_it() {

@@ -1,0 +1,104 @@
+//! Gives a route its profile, and the limits of its policy.
+//!
+//! The policy takes precedence, then the object's own annotations and fields, then `route_defaults`, and then the profile.
+
+use config::gateway::GatewayConfiguration;
+use config::profile::Profile;
+use config::route::Accept;
+use serde_json::{Value, json};
+
+use super::Builder;
+use crate::policy::Policy;
+use crate::rule::{Handling, RuleError};
+use crate::validation::RouteTemplate;
+
+/// The protocol that introduced `profile`.
+const PROFILE_SINCE: u16 = 9;
+
+impl Builder<'_> {
+    /// The route and its upstreams, in the syntax of the configuration.
+    pub(super) fn with_profile(&self, handling: &Handling, policy: Option<&Policy>) -> (Value, Value) {
+        let mut route = handling.route.clone();
+        let mut upstreams = handling.upstreams.clone();
+        let forwards = route.get("upstream").or(route.get("split")).is_some();
+
+        route["profile"] = json!(self.settings.profile);
+        for (key, value) in policy.iter().flat_map(|policy| &policy.traffic) {
+            let applies = match key.as_str() {
+                "profile" | "accept" | "body_bytes_max" => true,
+                // A rule sets it only to turn upgrades off for HTTP/2.
+                "upgrades" => forwards && route.get(key).is_none(),
+                _ => forwards,
+            };
+            if applies {
+                route[key] = value.clone();
+            }
+        }
+
+        if let Some(connections_max) = self.settings.connections_max {
+            for upstream in each(&mut upstreams) {
+                set_default(upstream, "connections_max", connections_max.into());
+            }
+        }
+
+        if route["profile"] != json!(Profile::Transparent) {
+            return (route, upstreams);
+        }
+        if self.observed.protocol.is_some_and(|protocol| protocol < PROFILE_SINCE) {
+            replace_transparent(&mut route, &mut upstreams, forwards, handling.drops_underscores);
+        } else if handling.drops_underscores
+            && self.base.route_defaults.as_ref().is_none_or(|it| it.accept.is_empty())
+        {
+            let others = Accept::WORDS.iter().filter(|(_, accept)| *accept != Accept::Underscores);
+            set_default(&mut route, "accept", others.map(|(word, _)| *word).collect());
+        }
+        (route, upstreams)
+    }
+
+    /// During an upgrade, one route with a newer key would make the cluster reject the routes of all namespaces.
+    pub(super) fn check_protocol(&self, template: &RouteTemplate) -> Result<(), RuleError> {
+        let Some(protocol) = self.observed.protocol.filter(|it| *it < state::PROTOCOL_MAX) else {
+            return Ok(());
+        };
+        let document = GatewayConfiguration {
+            routes: vec![template.route.clone()],
+            upstreams: template.upstreams.iter().map(|(upstream, _)| upstream.clone()).collect(),
+            ..GatewayConfiguration::default()
+        };
+        match document.keys_newer_than(protocol).first() {
+            Some(key) => Err(RuleError::NewerKey(key)),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The closest settings for a cluster that has not switched to [`PROFILE_SINCE`].
+fn replace_transparent(route: &mut Value, upstreams: &mut Value, forwards: bool, drops_underscores: bool) {
+    route["profile"] = json!(Profile::Strict);
+    let underscores = (!drops_underscores).then_some("underscores");
+    set_default(
+        route,
+        "accept",
+        ["encoded-slashes", "empty-segments"].into_iter().chain(underscores).collect(),
+    );
+    if forwards {
+        set_default(route, "upgrades", json!(["websocket"]));
+    }
+
+    for upstream in each(upstreams) {
+        set_default(upstream, "connect_timeout", "5s".into());
+        for key in ["response_timeout", "body_idle_timeout", "tunnel_idle_timeout"] {
+            set_default(upstream, key, "1h".into());
+        }
+    }
+}
+
+fn each(upstreams: &mut Value) -> impl Iterator<Item = &mut Value> {
+    upstreams.as_object_mut().into_iter().flat_map(|by_name| by_name.values_mut())
+}
+
+fn set_default(section: &mut Value, key: &str, value: Value) {
+    if section.get(key).is_none() {
+        section[key] = value;
+    }
+}

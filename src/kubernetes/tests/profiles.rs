@@ -1,0 +1,48 @@
+use config::profile::Profile;
+use config::route::Accept;
+
+use super::*;
+
+fn connections_max(translation: &Translation, url: &str) -> Option<u32> {
+    let route = find(translation, url).expect("a route");
+    let mut upstreams = translation.configuration.upstreams.iter();
+    let upstream = upstreams.find(|it| route.upstreams().any(|name| *name == it.name));
+    route.effective_profile().connections_max(upstream.expect("an upstream"))
+}
+
+#[test]
+fn routes_are_transparent_unless_the_installation_or_a_policy_overrides_that() {
+    let mut cluster = TestCluster::new("{routes: [], route_defaults: {body_bytes_max: 2000}}");
+    cluster.put(
+        Kind::RoutePolicy,
+        "shop/tight",
+        "access: public, upgrades: [], body_bytes_max: 1000, connections_max: 256",
+    );
+    cluster.route("shop/r", "", &[rule("/", ""), rule("/tight", &with_policy("tight"))].join(", "));
+
+    let translation = cluster.translate();
+    let [plain, tight] = ["h/", "h/tight"].map(|url| find(&translation, url).expect("a route"));
+    assert!(plain.allows_upgrade("SPDY/3.1") && plain.accepts(Accept::EncodedDots));
+    assert!(!tight.allows_upgrades());
+    assert_eq!([plain.body_limit(), tight.body_limit()], [Some(2000), Some(1000)]);
+    assert_eq!(["h/", "h/tight"].map(|url| connections_max(&translation, url)), [None, Some(256)]);
+
+    cluster.configure(Settings { profile: Profile::Strict, connections_max: Some(9), ..Settings::default() });
+    let translation = cluster.translate();
+    assert!(!find(&translation, "h/").expect("a route").allows_upgrades());
+    assert_eq!(["h/", "h/tight"].map(|url| connections_max(&translation, url)), [Some(9), Some(256)]);
+}
+
+#[test]
+fn before_the_protocol_switch_only_the_rules_with_newer_settings_wait() {
+    let mut cluster = TestCluster::new("");
+    cluster.observed.protocol = Some(8);
+    cluster.put(Kind::RoutePolicy, "shop/new", "access: public, request_buffering: true");
+    cluster.route("shop/r", "", &[rule("/", ""), rule("/new", &with_policy("new"))].join(", "));
+
+    let translation = cluster.translate();
+    assert!(translation.configuration.keys_newer_than(8).is_empty());
+    assert!(find(&translation, "h/").expect("a route").allows_upgrade("websocket"));
+    assert_eq!(translation.configuration.upstreams[0].response_timeout.as_secs(), 3_600);
+    assert_eq!(outcome(&translation, "h/new"), "500");
+}
