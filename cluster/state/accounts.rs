@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | `change` | log commands |
 //! | `calendar`, `quotas`, `configuration` | the current minute; limits and periods; their source |
-//! | `overrides`, `anchors` | each tenant's limits; its periods |
+//! | `overrides`, `anchors`, `closed_periods` | each tenant's limits; its periods; ending one early |
 //! | `account`, `label`, `models`, `store`, `shares` | what is stored, and its bounds |
 //! | `fixed_windows` | the separate table for keys with an address or a header |
 //! | `holders` | the gateway processes that hold leases |
@@ -17,6 +17,7 @@
 //! | `overdraft`, `losses` | the request that may exceed a limit; which losses count against it |
 //! | `local_usage` | booking what was admitted without a quorum |
 //! | `billing_terms`, `overage` | the plan and limit of a bill; the part of it that is overage |
+//! | `credit` | prepaid credit that pays before overage |
 //! | `billing_finality`, `gaps` | when a bill is final; whether it may lack usage |
 //! | `adjustments`, `receipts`, `grants` | grants, resets and voids; their table; what is left of them |
 //! | `usage`, `notices` | queries for the admin API and for webhooks |
@@ -30,8 +31,10 @@ mod billing_finality;
 mod billing_terms;
 mod calendar;
 mod change;
+mod closed_periods;
 mod configuration;
 mod constraint;
+mod credit;
 mod draws;
 mod fixed_windows;
 #[cfg(test)]
@@ -73,6 +76,7 @@ pub use self::change::{
     AccountCommand, AccountOutcome, AccountsChange, AdjustError, Adjusted, Adjustment, AdjustmentKind,
     CalendarChange, Registration, Report, ReportItem,
 };
+pub use self::closed_periods::{CloseError, ClosureFingerprint};
 use self::fixed_windows::FixedWindows;
 pub use self::gaps::Gap;
 pub use self::grants::GrantRow;
@@ -138,6 +142,12 @@ impl Accounts {
         self.has_billing
     }
 
+    /// Whether the rules of `Feature::Subscriptions` apply.
+    fn has_subscriptions(&self) -> bool {
+        const { assert!(Feature::Subscriptions.since() == Feature::LargeDraws.since()) };
+        self.large_draws_from.is_some()
+    }
+
     pub(crate) fn constrained_version(&self) -> u64 {
         self.constrained_version
     }
@@ -156,16 +166,13 @@ impl Accounts {
         // A change of the billing anchor can give the period other bounds than those in the ID.
         let tenant = quota.overrides.of(id.key.tenant);
         let period = tenant.bounds(id.period);
-        let has_ended = period.has_ended_by(self.calendar.minute);
+        let has_ended = period.has_ended_by(self.calendar.minute) || tenant.has_closed(id.period);
 
         let mut account = match self.stored(id) {
             Some(stored) => stored.clone(),
             None => {
-                let terms = match tenant.billing.previous.as_deref() {
-                    // The first report arrives after its period, and the tenant's terms have changed since.
-                    Some((valid_until, terms)) if has_ended && period.has_ended_by(*valid_until) => {
-                        terms.clone()
-                    }
+                let terms = match period.end() {
+                    Some(end) if has_ended => self.terms_at_end(quota, id.key, end),
                     _ => quota.terms(id.key, tenant),
                 };
                 Account::new(label.cloned().unwrap_or_default(), terms)
@@ -284,8 +291,8 @@ impl Record for Accounts {
                     self.holders.register(registration, self.version, minute, entry.now);
                 }
             }
-            AccountCommand::Report(report) => self.apply_report(report, entry.protocol),
-            AccountCommand::LocalReport(report) => self.apply_local_report(report),
+            AccountCommand::Report(report) => self.apply_report(report, entry),
+            AccountCommand::LocalReport(report) => self.apply_local_report(report, entry.secret),
             AccountCommand::Adjust(adjustment) => return AccountOutcome::Adjusted(self.adjust(adjustment)),
             AccountCommand::MarkNotified(marks) => {
                 marks.iter().for_each(|(id, share)| self.mark_notified(*id, *share));

@@ -77,6 +77,9 @@ impl Command {
         match self {
             Self::Keyring(change) => change.protocol(),
             Self::Stamped(stamped) if !stamped.draws.is_empty() => Feature::Draws.since(),
+            Self::Stamped(Stamped { tenants: Some(TenantsChange::ClosePeriod(_)), .. }) => {
+                Feature::Subscriptions.since()
+            }
             Self::Stamped(Stamped { document: Some(change), .. })
                 if stored_json::is_compressed(&change.json) =>
             {

@@ -193,7 +193,12 @@ impl State {
     }
 
     fn entry_context(&self, index: u64) -> EntryContext {
-        EntryContext { index, protocol: self.protocol(), now: self.ledger.cluster_time() }
+        EntryContext {
+            index,
+            protocol: self.protocol(),
+            now: self.ledger.cluster_time(),
+            secret: self.secret(),
+        }
     }
 
     fn set_protocol(&mut self, protocol: u16) {

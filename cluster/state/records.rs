@@ -29,6 +29,7 @@ use std::sync::Arc;
 use super::digest::Digester;
 use super::ids::ClusterTime;
 use super::snapshot::PartV1;
+use crate::secret::SecretKey;
 
 /// What a record may know about the log entry that changes it. It is the same on every node.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +38,8 @@ pub(super) struct EntryContext {
     /// The cluster protocol at this index. A rule that changes must depend on it, so that old logs replay unchanged.
     pub protocol: u16,
     pub now: ClusterTime,
+    /// The key for hashing quota keys.
+    pub secret: Option<SecretKey>,
 }
 
 /// Snapshot parts, produced lazily.

@@ -8,20 +8,47 @@ use config::ids::{PlanName, TenantId};
 use config::quota::{Plan, Tenant};
 
 use crate::State;
-use crate::accounts::Minute;
+use crate::accounts::{CloseError, Minute};
 use crate::ids::Key;
 use crate::key::{limit_id, tenant_hash};
 use crate::limits::{EffectiveLimits, InvalidLimit};
 use crate::records::Record;
-use crate::tenants::{Tenants, TenantsChange, TenantsError};
+use crate::tenants::{PeriodClosure, Tenants, TenantsChange, TenantsError};
 
 impl State {
     pub(crate) fn change_tenants(&mut self, index: u64, change: &TenantsChange) -> Result<(), TenantsError> {
+        if let TenantsChange::ClosePeriod(closure) = change {
+            return self.close_period(index, closure);
+        }
+
         let entry = self.entry_context(index);
         let change = self.tenants().resolve(change, &self.configuration().cloned().unwrap_or_default())?;
         Arc::make_mut(&mut self.records.tenants).apply(&change, entry)?;
         self.update_limits(&change.ids());
         self.follow_period_ends(index, change.ids());
+        Ok(())
+    }
+
+    /// Ends the tenant's periods under its old settings, and starts the next ones under the new settings.
+    fn close_period(&mut self, index: u64, closure: &PeriodClosure) -> Result<(), TenantsError> {
+        let secret = self.secret().ok_or(CloseError::NoPeriod)?;
+        let document = self.configuration().cloned().ok_or(CloseError::NoPeriod)?;
+
+        // A late repetition must not bring back settings that have been replaced since.
+        let is_repeat = !closure.closed_periods(self.accounts(), &secret)?.is_empty();
+        if is_repeat {
+            // The proposer waits until every node shows this index.
+            self.tenants_mut(index);
+            return Ok(());
+        }
+
+        let mut next = closure.next_records(self.tenants(), &document)?;
+        self.close_accounts(&closure.keys(&secret), closure.fingerprint())?;
+
+        next.changed_at = index;
+        self.records.tenants = Arc::new(next);
+        self.update_limits(&[&closure.tenant]);
+        self.follow_period_ends(index, [&closure.tenant]);
         Ok(())
     }
 
@@ -59,7 +86,7 @@ impl State {
         let change = self.tenants().scheduled(id)?;
         let tenant = tenant_hash(&*self.secret()?, id.as_str());
         let key = Key { limit: change.period_of?, tenant, value: tenant };
-        self.accounts().bounds_at(key, self.accounts().calendar()?)?.end().filter(|end| *end != change.at)
+        self.accounts().current_bounds(key)?.end().filter(|end| *end != change.at)
     }
 
     fn tenants_mut(&mut self, index: u64) -> &mut Tenants {

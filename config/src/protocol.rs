@@ -104,6 +104,9 @@ features! {
     LargeDraws: 9,
     /// Losses that the client has not caused do not count against a calendar quota.
     Waivers: 9,
+    /// Closed periods. Also, a late first report is billed under its API key's own limit, and a place in a queue
+    /// keeps no bill open.
+    Subscriptions: 9,
     /// Local shares of accounts, for a loss of quorum.
     AccountLocalShares: 9,
     /// Each header value has its own token bucket.

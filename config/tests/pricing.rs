@@ -7,7 +7,7 @@ use quorumgate_config::{export, schema};
 const VALID: &str = r#"
 upstreams: {a: {endpoints: "http://a"}}
 quotas:
-  yearly: {key: tenant, unit: EUR, limit: {included: 9.5, up_to: 19}, period: year, overflow: credit, notify_at: [80%, 200%]}
+  yearly: {key: tenant, unit: EUR, limit: {included: 9.5, up_to: 19}, period: year, overflow: credit, overflow_after: overage, notify_at: [80%, 200%]}
   daily: {key: tenant, unit: EUR, limit: 5, period: day, notify_final: true}
   credit: {period: never, key: tenant, limit: 0, unit: EUR, renamed_from: prepaid}
   rate: {key: tenant, limit: 10/s}
@@ -38,10 +38,10 @@ fn the_configuration_survives_canonical_json_and_export() {
 
 #[test]
 fn these_settings_need_protocol_6() {
-    let expected = "billing_anchor with a time, notify_at above 100%, notify_final, overflow, period: year, renamed_from, \
+    let expected = "billing_anchor with a time, notify_at above 100%, notify_final, overflow, overflow_after, period: year, renamed_from, \
                     soft limits, unlimited for a rate limit";
     assert_eq!(valid().keys_newer_than(5).join(", "), expected);
-    assert_eq!(valid().keys_newer_than(6), [""; 0]);
+    assert_eq!(valid().keys_newer_than(6), ["overflow_after"]);
 }
 
 #[test]
@@ -51,6 +51,7 @@ fn invalid_combinations_are_errors() {
         ("concurrent: 20", "concurrent: '{included: 1, up_to: 2}'", "a soft limit in a concurrency limit"),
         ("rate: unlimited", "parallel: {included: 1, up_to: 2}", "a soft limit in a concurrency limit"),
         ("daily: {included: 0,", "rate: {included: 0,", "`rate` is a rate limit"),
+        (" overflow: credit,", "", "`overflow_after` without `overflow`"),
         ("up_to: 19", "up_to: 9", "at least `included`"),
         ("10/s", "10/s, overflow: credit", "`overflow` in a rate limit"),
         ("concurrent: 20", "concurrent: 20, notify_final: true", "`notify_final` in a concurrency limit"),
@@ -77,6 +78,7 @@ fn settings_that_usage_cannot_reach_are_warnings() {
     for (from, to, expected) in [
         ("period: year", "period: year, mode: shadow", "no effect with `mode: shadow`"),
         ("up_to: 19", "up_to: unlimited", "never exhausted"),
+        (" overflow_after: overage,", "", "with unspent credit is invoiced"),
         ("200%", "201%", "never reaches 201%"),
         ("{included: 9.5, up_to: 19}", "0", "never reaches 200%"),
         ("never,", "never, notify_final: true,", "`notify_final` has no effect"),

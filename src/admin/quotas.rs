@@ -283,6 +283,7 @@ async fn commit(admin: &AdminState, adjustment: Adjustment) -> Result<Json<Quota
         }
         warnings.extend(warnings::revived_credit(&grant));
     }
+    warnings.extend(warnings::credit_after_overage(&admin.replica.view(), &accounts, &row));
     warnings.extend(warnings::no_effect(&admin.replica.view(), &row));
 
     Ok(Json(QuotaAdjusted {

@@ -31,6 +31,7 @@ pub fn all() -> Vec<Route> {
         route(&api::tenants::GET_TENANT, tenants::get),
         route(&api::tenants::UPDATE_TENANT, tenants::update),
         route(&api::tenants::DELETE_TENANT, tenants::delete),
+        route(&api::tenants::CLOSE_PERIOD, tenants::close_period),
         route(&api::tenants::SUSPEND_TENANT, tenants::suspend),
         route(&api::tenants::RESUME_TENANT, tenants::resume),
         route(&api::tenants::UNSCHEDULE_TENANT, tenants::unschedule),

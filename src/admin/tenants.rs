@@ -3,6 +3,7 @@
 //! A handler prepares a change against a [`TenantContext`], which validates it and finds its side effects without I/O. Unless the
 //! request is a dry run, the handler then proposes the change.
 
+mod closure;
 mod context;
 mod error;
 mod impact;
@@ -17,8 +18,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::tenants::{
-    DryRunQuery, TenantDeleted, TenantPatch, TenantPatches, TenantStatusChanged, TenantSuspension,
-    TenantUpdateQuery, TenantsSet, TenantsUpdateQuery,
+    ClosePeriod, DryRunQuery, PeriodsClosed, TenantDeleted, TenantPatch, TenantPatches, TenantStatusChanged,
+    TenantSuspension, TenantUpdateQuery, TenantsSet, TenantsUpdateQuery,
 };
 use axum::Json;
 use axum::extract::{Path, Query, State};
@@ -35,6 +36,7 @@ pub use self::references::{PlanInUse, check_plans, overridden_by_records};
 use super::extract::JsonBody;
 use super::offload::Lane;
 use super::rejection::AdminRejection;
+use super::usage::latest_accounts;
 use super::{AdminState, known_tenants};
 
 /// Creates or replaces records. The body is the `tenants` section of a gateway configuration.
@@ -100,6 +102,36 @@ pub async fn delete(
     // The deletion is proposed regardless, because this node's view may lag.
     let unconfirmed = if query.dry_run { Vec::new() } else { commit(&admin, write).await? };
     Ok(Json(TenantDeleted { tenant, warnings: report?.warnings, unconfirmed }))
+}
+
+pub async fn close_period(
+    State(admin): State<Arc<AdminState>>,
+    Path(tenant): Path<String>,
+    Query(query): Query<DryRunQuery>,
+    JsonBody(request): JsonBody<ClosePeriod>,
+) -> Result<Json<PeriodsClosed>, AdminRejection> {
+    let id = TenantId::parse(&tenant)?;
+    let (closure, mut response) =
+        offload(&admin, move |context| closure::prepare(context, id, request)).await?;
+    if query.dry_run {
+        return Ok(Json(response));
+    }
+
+    // A repetition is proposed too, because the first request may not have reached every node yet.
+    let closure = Arc::new(closure);
+    let applied = admin.replica.change_tenants(TenantsChange::ClosePeriod(Arc::clone(&closure))).await;
+    let applied =
+        applied.map_err(|error| AdminRejection::proposal(&error, "It is safe to repeat the request."))?;
+    response.unconfirmed = applied.unconfirmed;
+
+    // The calendar may have advanced since the request was prepared.
+    let (accounts, _) = latest_accounts(&admin).await;
+    response.closed =
+        closure::already_closed(&TenantContext { accounts, ..TenantContext::of(&admin) }, &closure)?;
+    if response.closed.is_empty() {
+        return Err(TenantError::ClosureNotVisible.into());
+    }
+    Ok(Json(response))
 }
 
 pub async fn suspend(

@@ -19,7 +19,7 @@ use state::ids::{Key, LimitId};
 use state::key::limit_id;
 use state::view::View;
 
-use self::selection::{BadQuery, Cursor, Periods, scheduled_end_of_next};
+use self::selection::{BadQuery, Cursor, Periods, closed_is_previous_until, scheduled_end_of_next};
 use super::AdminState;
 use super::known_tenants::hash_of;
 use super::offload::Lane;
@@ -223,7 +223,17 @@ impl Selection {
         let Some(quota) = self.quotas.get(&id.key.limit) else { return false };
         let Some(kind) = quota.period else { return false };
         let period = accounts.bounds(id).to_period(kind);
-        self.periods.include(period, &quota.time_zone, self.now, || scheduled_end_of_next(accounts, id))
+        match self.periods {
+            Periods::Current if accounts.is_closed(id) => false,
+            Periods::Previous if accounts.is_closed(id) => self.now < closed_is_previous_until(period),
+            // The successor of a closed period is current before its recorded start.
+            Periods::Current if period.start > self.now => {
+                accounts.closed_ends(id.key).any(|end| end == period.start)
+            }
+            _ => self
+                .periods
+                .include(period, &quota.time_zone, self.now, || scheduled_end_of_next(accounts, id)),
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 //! suspensions and scheduled changes.
 
 mod change_time;
+mod close_period;
 mod impact;
 
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use serde_json::Value;
 use state::tenants::{TenantRecord, TenantUpdate};
 
 pub use self::change_time::{BadChangeTime, ChangeTime};
+pub use self::close_period::{CLOSE_PERIOD, ClosePeriod, ClosedQuotaPeriod, PeriodsClosed};
 pub use self::impact::{TenantImpact, TenantImpactKind};
 use super::monitoring::QuotaLimit;
 use super::operation::YAML;

@@ -110,6 +110,9 @@ pub struct UsageRow {
     pub used: String,
     /// The cost above `included` and the grants or, in shadow mode, above `limit` and the grants.
     pub overage: String,
+    /// With `overflow_after: included`: the cost that was billed to the credit instead of becoming `overage`. Omitted if 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub paid_by_credit: Option<String>,
     /// Reservations whose real cost is unknown. They are not billed, and count against the limit unless they are waived.
     pub lost: String,
     /// The part of `lost` that does not count against the limit, because the upstream or the gateway failed. Absent if 0.

@@ -287,8 +287,13 @@ fn describe_charge(cost: &Cost, quota: &Quota) -> String {
         QuotaKind::Calendar(period) => format!("{limit} {unit} per {period}"),
     };
     let mode = if quota.mode == Mode::Shadow { ", in shadow mode" } else { "" };
-    let overflow =
-        quota.overflow.as_ref().map(|credit| format!(", then paid by {credit}")).unwrap_or_default();
+    let overflow = match &quota.overflow {
+        Some(credit) if quota.spends_credit_before_overage() => {
+            format!(", paid by {credit} before any overage")
+        }
+        Some(credit) => format!(", then paid by {credit}"),
+        None => String::new(),
+    };
     format!("{name}: {cost}, default limit {limit}{overflow}{mode}")
 }
 

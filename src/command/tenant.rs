@@ -1,5 +1,6 @@
-//! `quorumgate tenant`: assigns plans, per-tenant limits and billing anchors, and suspends tenants.
+//! `quorumgate tenant`: assigns plans, per-tenant limits and billing anchors, closes periods, and suspends tenants.
 
+mod close_period;
 mod import;
 mod list;
 mod older_node;
@@ -35,6 +36,9 @@ pub struct Tenant {
 enum TenantCommand {
     /// Set a tenant's plan, limits or billing anchor. Settings that are not given stay unchanged.
     Set(set::SetArgs),
+    /// End a tenant's billing period now, so that its usage becomes final and the next period starts at 0. A plan, limit or
+    /// billing anchor that is given applies from the next period. Safe to repeat.
+    ClosePeriod(close_period::ClosePeriodArgs),
     /// Import tenants from CSV with a header row such as `tenant,plan`, or from YAML with a `tenants` section. A missing CSV
     /// column leaves its setting unchanged. A YAML entry replaces the whole record.
     Import {
@@ -98,6 +102,7 @@ impl Tenant {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
         match self.command {
             TenantCommand::Set(args) => args.run(format).await,
+            TenantCommand::ClosePeriod(args) => args.run(format).await,
             TenantCommand::Import { file, dry_run, admin } => {
                 import::run(admin, &Input::load(&file)?, dry_run, format).await
             }

@@ -136,6 +136,11 @@ pub(crate) async fn propose(context: &Context, mut change: Change) -> Result<App
     if !protocol.supports(Feature::TenantAmounts) && change.has_amounts_or_anchor() {
         return Err(too_old("tenant records with amounts or a billing anchor"));
     }
+    if !protocol.supports(Feature::Subscriptions)
+        && matches!(change, Change::Tenants(TenantsChange::ClosePeriod(_)))
+    {
+        return Err(too_old("closed periods"));
+    }
     if !protocol.supports(Feature::Billing) && change.needs_billing() {
         return Err(too_old("soft limits, billing anchors with a time, suspensions and scheduled changes"));
     }

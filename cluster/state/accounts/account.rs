@@ -46,6 +46,9 @@ pub struct Billing {
     /// Whether `excess` and `overage_before_reset` were booked in shadow mode.
     pub(super) is_dry_run: bool,
     pub(super) events: Events,
+    /// What was billed to the key's credit instead of becoming overage. Snapshots store it separately.
+    #[serde(skip)]
+    pub(super) paid_by_credit: u64,
 }
 
 static NO_BILLING: Billing = Billing {
@@ -56,6 +59,7 @@ static NO_BILLING: Billing = Billing {
     overage_before_reset: 0,
     is_dry_run: false,
     events: Events::NONE,
+    paid_by_credit: 0,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -217,6 +221,7 @@ impl Account {
         if let Some(details) = &self.details {
             details.digest(&mut digester);
         }
+        digester.unless_default(&self.billing().paid_by_credit);
         digester.unless_default(&self.billing).finish()
     }
 }

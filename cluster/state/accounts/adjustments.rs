@@ -160,6 +160,10 @@ impl Accounts {
         for (id, mut receipt) in future_grants {
             let future = receipt.account;
             let Some(period) = self.period_of(future.key, 0) else { continue };
+            // The successor of a closed period has begun, even if its start is ahead of the calendar.
+            if future.period.start() <= period.start() {
+                continue;
+            }
             let current = AccountId { key: future.key, period };
             // A voided part of the grant does not move.
             let amount = receipt.net().min(self.topped_up(future));

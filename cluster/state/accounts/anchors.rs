@@ -15,14 +15,15 @@ use super::quotas::AccountQuota;
 /// A tenant has at most one move for each period, and a quota keeps up to 400 periods.
 const MOVES_MAX: usize = 512;
 
-/// A period during which the anchor changed. This is also the layout in snapshots.
+/// A period during which the anchor changed, a closed period, or the successor of a closed period. This is
+/// also the layout in snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MovedPeriod {
     /// The period in the IDs of its accounts.
     pub id: PeriodId,
     pub bounds: PeriodId,
     /// The cycle of the periods before it.
-    cycle_before: Cycle,
+    pub cycle_before: Cycle,
 }
 
 impl TenantOverride {
@@ -32,6 +33,18 @@ impl TenantOverride {
             Some(moved) => moved.bounds,
             None => period,
         }
+    }
+
+    /// Gives the current period another end. A second change within one period updates the record of the first.
+    pub(super) fn move_end(&mut self, id: PeriodId, end: Minute, cycle_before: Cycle) {
+        let moves = &mut self.billing.moves;
+        let earlier_move = moves.pop_if(|last| last.id == id);
+        let mut moved = earlier_move.unwrap_or(MovedPeriod { id, bounds: id, cycle_before });
+        moved.bounds = moved.bounds.ending_at(end);
+        if moves.len() == MOVES_MAX {
+            moves.remove(0);
+        }
+        moves.push(moved);
     }
 }
 
@@ -72,22 +85,20 @@ impl AccountQuota {
         let cycle_before = std::mem::replace(&mut tenant.cycle, cycle);
 
         let Some(id) = current else { return };
-        let Some(period_of_new_cycle) = self.current_of_cycle(cycle, minute) else { return };
+        let begun_until = tenant.begun_until(minute);
+        let period_of_new_cycle = if begun_until > minute {
+            // The period follows a closed one, and must end after its own start.
+            self.rest_of_cycle(tenant, minute, begun_until)
+        } else {
+            self.current_of_cycle(cycle, minute)
+        };
+        let Some(period_of_new_cycle) = period_of_new_cycle else { return };
         let Some(end) = period_of_new_cycle.end() else { return };
 
-        let moves = &mut tenant.billing.moves;
         if is_unused {
-            moves.clear();
-            moves.push(MovedPeriod { id, bounds: period_of_new_cycle, cycle_before: cycle });
+            tenant.billing.moves = vec![MovedPeriod { id, bounds: period_of_new_cycle, cycle_before: cycle }];
         } else {
-            // A second change within one period updates the record of the first.
-            let earlier_move = moves.pop_if(|last| last.id == id);
-            let mut moved = earlier_move.unwrap_or(MovedPeriod { id, bounds: id, cycle_before });
-            moved.bounds = moved.bounds.ending_at(end);
-            if moves.len() == MOVES_MAX {
-                moves.remove(0);
-            }
-            moves.push(moved);
+            tenant.move_end(id, end, cycle_before);
         }
 
         // A moved period can be longer than a regular one. The sweep keeps crashed holders and removed quotas
@@ -103,9 +114,13 @@ impl AccountQuota {
         let affected: Vec<_> = affected.cloned().collect();
 
         for (hash, mut tenant) in affected {
+            // A period that had begun stays closed, because it may have been invoiced.
+            let begun_until = tenant.begun_until(minute);
+            tenant.closed.retain(|closed| closed.id.start() <= begun_until);
+
             // Undo the later changes, newest first, and then switch to the latest cycle in one step.
             let latest_cycle = tenant.cycle;
-            while let Some(moved) = tenant.billing.moves.pop_if(|moved| is_later(moved)) {
+            while let Some(moved) = tenant.billing.moves.pop_if(|moved| moved.id.start() > begun_until) {
                 tenant.cycle = moved.cycle_before;
             }
             let is_unused = false;

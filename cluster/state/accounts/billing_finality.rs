@@ -1,6 +1,6 @@
 //! Decides when the bill of a period is final. An account passes through three stages:
 //!
-//! 1. **Ended**: the calendar has reached the end of its period.
+//! 1. **Ended**: the calendar has reached the end of its period, or an operator has closed the period.
 //! 2. **Settled**: every live holder has reported the period's finished requests, and has a lease for each
 //!    request that is still open.
 //! 3. **Final**: no live holder has a lease in the account, so its bill can no longer change.
@@ -20,8 +20,9 @@ impl Accounts {
         self.quotas.get(id.key.limit).map_or(id.period, |quota| quota.bounds(id))
     }
 
+    /// Whether the period admits no more requests.
     pub fn has_ended(&self, id: AccountId) -> bool {
-        self.bounds(id).has_ended_by(self.calendar.minute)
+        self.bounds(id).has_ended_by(self.calendar.minute) || self.is_closed(id)
     }
 
     /// Periods that end by this minute get no new account. Only requests that are still open can add to their
@@ -52,8 +53,10 @@ impl Accounts {
         }
 
         // The lease of a live holder stands for open requests, whose costs are still to be reported.
-        let leases = &details_of(self.stored(id)).leases;
-        !leases.iter().any(|lease| self.holders.is_live(lease.holder))
+        // A lease of 0 is only a place in the queue, and its holder can no longer report to the account.
+        let leases = details_of(self.stored(id)).leases.iter();
+        let mut open = leases.filter(|lease| lease.amount > 0 || !self.has_subscriptions());
+        !open.any(|lease| self.holders.is_live(lease.holder))
     }
 
     /// Whether a live holder can still report to the account.

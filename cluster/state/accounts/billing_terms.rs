@@ -4,9 +4,12 @@ use config::ids::PlanName;
 use config::quota::{LimitValue, Quota};
 use serde::{Deserialize, Serialize};
 
-use super::UNLIMITED;
 use super::account::Account;
 use super::ids::Minute;
+use super::overrides::TenantOverride;
+use super::quotas::AccountQuota;
+use super::{Accounts, UNLIMITED};
+use crate::ids::Key;
 
 /// An account remembers its first terms and the latest ones, up to this number.
 const EARLIER_TERMS_MAX: usize = 16;
@@ -48,6 +51,36 @@ pub struct EarlierTerms {
     pub until: Minute,
     /// The account's whole bill at that time.
     pub billed: u64,
+}
+
+impl TenantOverride {
+    /// The terms of the period that ended at `end`, if they were recorded before a change.
+    fn recorded_terms(&self, end: Minute) -> Option<&Terms> {
+        let closed = self.closed.iter().map(|closed| (closed.end, &closed.terms));
+        let previous = self.billing.previous.as_deref().map(|(until, terms)| (*until, terms));
+
+        let later = closed.chain(previous).filter(|(until, _)| *until >= end);
+        later.min_by_key(|(until, _)| *until).map(|(_, terms)| terms)
+    }
+}
+
+impl Accounts {
+    /// The terms with which a key's period ended, for an account whose first report arrives after that.
+    pub(super) fn terms_at_end(&self, quota: &AccountQuota, key: Key, end: Minute) -> Terms {
+        let tenant = quota.overrides.of(key.tenant);
+        let terms = tenant.recorded_terms(end).cloned().unwrap_or_else(|| quota.terms(key, tenant));
+        if !self.has_subscriptions() || !quota.definition.is_per_client() {
+            return terms;
+        }
+
+        // An API key's own limit has precedence over that of its tenant.
+        let api_key = quota.overrides.of(key.value);
+        match (api_key.recorded_terms(end), api_key.limit) {
+            (Some(recorded), _) => Terms { plan: terms.plan, ..*recorded },
+            (None, Some(limit)) => Terms { plan: terms.plan, limit, included: api_key.billing.included },
+            (None, None) => terms,
+        }
+    }
 }
 
 impl Account {

@@ -11,6 +11,7 @@ use config::quota::{KeyPart, LimitValue, Quota, QuotaKind};
 
 use super::Accounts;
 use super::billing_terms::Terms;
+use super::ids::PeriodId;
 use super::overrides::{Overrides, TenantBilling, TenantOverride};
 use super::quotas::{AccountQuota, Schedule};
 use super::sweep::SWEEP_LARGE;
@@ -170,18 +171,34 @@ impl Accounts {
 
     /// Sets or removes an API key's own limit.
     fn set_key_override(&mut self, key: Key, limit: Option<LimitValue>) {
-        let Some(quota) = self.quotas.get_mut(key.limit) else { return };
+        let Some(quota) = self.quotas.get(key.limit) else { return };
 
+        let old = quota.overrides.of(key.value);
         let mut new = TenantOverride::default();
+        if self.has_subscriptions() {
+            new.billing.previous.clone_from(&old.billing.previous);
+        }
         if let Some(terms) = limit.and_then(|limit| Terms::of(&quota.definition, limit)) {
             new.limit = Some(terms.limit);
             new.billing.included = terms.included;
         }
-
-        if new != *quota.overrides.of(key.value) {
-            quota.overrides.set(key.value, new);
-            self.refresh_current(key);
+        if new == *old {
+            return;
         }
+
+        // A late report for the previous period is billed under the limit with which that period ended.
+        if self.has_subscriptions()
+            && let Some(previous_end) = self.current_bounds(key).map(PeriodId::start)
+            && previous_end > self.settled_until()
+        {
+            new.billing.previous =
+                Some(Box::new((previous_end, self.terms_at_end(quota, key, previous_end))));
+        }
+
+        if let Some(quota) = self.quotas.get_mut(key.limit) {
+            quota.overrides.set(key.value, new);
+        }
+        self.refresh_current(key);
     }
 
     /// Applies the plan, the limit and the billing anchor of the tenant with this hash to one quota.
@@ -189,7 +206,7 @@ impl Accounts {
         let minute = self.calendar.minute;
         // The tenant's key in a quota that is keyed by tenant alone.
         let key = Key { limit: id, tenant: hash, value: hash };
-        let current_period = self.bounds_at(key, minute);
+        let current_period = self.current_bounds(key);
         let Some(quota) = self.quotas.get_mut(id) else { return };
 
         let old = quota.overrides.of(hash);
@@ -208,7 +225,8 @@ impl Accounts {
             let previous_end = current_period.start();
             let is_previous_settled = previous_end <= self.calendar.final_until;
             let has_previous_terms =
-                old.billing.previous.as_deref().is_some_and(|(end, _)| *end == previous_end);
+                old.billing.previous.as_deref().is_some_and(|(end, _)| *end == previous_end)
+                    || old.closed.last().is_some_and(|closed| closed.end == previous_end);
             if !is_previous_settled && !has_previous_terms {
                 new.billing.previous = Some(Box::new((previous_end, quota.terms(key, old))));
             }
@@ -219,7 +237,7 @@ impl Accounts {
                     || self.store.shares().held(hash) > 0
                     || (quota.definition.is_fixed_window()
                         && self.fixed_windows.store.shares().held(hash) > 0);
-                let is_tenant_unused = is_previous_settled && !has_accounts;
+                let is_tenant_unused = is_previous_settled && !has_accounts && old.closed.is_empty();
 
                 // `change_cycle` finds the current period by the old cycle, and then sets the new one.
                 let new_cycle = std::mem::replace(&mut new.cycle, old.cycle);
@@ -250,6 +268,7 @@ fn updated_override(
     TenantOverride {
         limit: terms.as_ref().map(|terms| terms.limit),
         cycle,
+        closed: old.closed.clone(),
         billing: TenantBilling {
             plan: plan.map(|plan| plan.name.clone()),
             included: terms.and_then(|terms| terms.included),

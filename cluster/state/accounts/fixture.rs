@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use config::ids::NodeName;
+use config::ids::{NodeName, TenantId};
 use config::quota::Quota;
 
 use super::*;
@@ -11,6 +11,7 @@ use crate::command::{Command, ConfigChange, Member, Outcome, Stamped, StampedOut
 use crate::ids::{Key, LimitId};
 use crate::key::{KeyValues, key};
 use crate::secret::SecretKey;
+use crate::tenants::{PeriodClosure, TenantUpdate, TenantsChange, TenantsError};
 use crate::tests::fixture::{SECRET, stamped, through_snapshot};
 
 /// 2027-01-15T08:00Z.
@@ -111,6 +112,24 @@ impl Ledger {
             AccountOutcome::Adjusted(result) => result,
             AccountOutcome::None => panic!("an adjustment has a result"),
         }
+    }
+
+    /// Closes the tenant's period in one quota.
+    pub fn close(
+        &mut self,
+        id: Option<&str>,
+        quota: &str,
+        tenant: &str,
+        update: Option<TenantUpdate>,
+    ) -> Result<(), TenantsError> {
+        let closure = PeriodClosure {
+            tenant: TenantId::parse(tenant).expect("a valid ID"),
+            quotas: [self.key(quota, tenant).limit].into(),
+            id: id.map(str::to_owned),
+            update,
+        };
+        let tenants = Some(TenantsChange::ClosePeriod(Arc::new(closure)));
+        self.stamp(Stamped { tenants, ..stamped(0) }).tenants.expect("it was proposed").map(drop)
     }
 
     pub fn accounts(&self) -> &Arc<Accounts> {

@@ -1,8 +1,14 @@
 //! The readable name of an account. Keys are hashes, so usage could not be attributed without it.
 
+use std::borrow::Cow;
+
 use config::quota::{KeyPart, Quota};
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
+
+use crate::ids::{Key, LimitId};
+use crate::key::{ClientOrigin, KeyValues, unshared_key_in};
+use crate::secret::SecretKey;
 
 /// ASCII's unit separator. Control characters in values are replaced, so it cannot occur in one.
 const SEPARATOR: char = '\u{1f}';
@@ -73,6 +79,40 @@ impl Label {
         let mut other_parts = quota.key.iter().filter(|part| !is_named(part));
         let position = other_parts.position(|part| *part == KeyPart::Model)?;
         self.other(position)
+    }
+
+    /// Converts the labelled `key` to that of the same caller in the quota `other`. Both quotas have the key parts
+    /// of `quota`.
+    ///
+    /// A key with other parts than the tenant must be hashed again. The result is then `None` without the cluster's
+    /// `secret`, or if the label does not have the exact values.
+    pub fn key_in(&self, other: LimitId, key: Key, quota: &Quota, secret: Option<SecretKey>) -> Option<Key> {
+        if quota.key == [KeyPart::Tenant] && key.tenant != 0 {
+            return Some(Key { limit: other, ..key });
+        }
+        let secret = secret?;
+
+        let others: Vec<_> =
+            (0..quota.key.len()).map(|position| self.other(position).map(Cow::Borrowed)).collect();
+        let values = KeyValues {
+            tenant: self.tenant(),
+            client: self.client(),
+            route: self.route(),
+            address: None,
+            others: &others,
+        };
+        let origin = match self.origin() {
+            None => None,
+            Some("api-key") => Some(ClientOrigin::ApiKey),
+            Some("certificate") => Some(ClientOrigin::Certificate),
+            Some(issuer) => Some(ClientOrigin::Issuer(issuer.strip_prefix("issuer:")?)),
+        };
+        let hash = |limit| {
+            let plain = unshared_key_in(limit, &secret, quota, &values);
+            origin.map_or(plain, |origin| origin.qualify(plain, quota))
+        };
+
+        (hash(key.limit) == key).then(|| hash(other))
     }
 
     fn value(&self, position: usize) -> Option<&str> {

@@ -15,6 +15,7 @@ use super::ids::AccountId;
 use super::quotas::AccountQuota;
 use super::{Accounts, UNLIMITED};
 use crate::ids::RaftId;
+use crate::secret::SecretKey;
 
 /// Beyond this number, the journal that reported longest ago is forgotten.
 const JOURNALS_MAX: usize = 1024;
@@ -41,7 +42,7 @@ impl Accounts {
         self.journals.iter().rfind(|(id, _)| *id == journal).map_or(0, |(_, seq)| *seq)
     }
 
-    pub(super) fn apply_local_report(&mut self, report: &LocalReport) {
+    pub(super) fn apply_local_report(&mut self, report: &LocalReport, secret: Option<SecretKey>) {
         if report.seq <= self.journal_seq(report.journal) {
             return;
         }
@@ -54,10 +55,10 @@ impl Accounts {
         }
         journals.push((report.journal, report.seq));
 
-        report.items.iter().for_each(|item| self.book_local(item));
+        report.items.iter().for_each(|item| self.book_local(item, secret));
     }
 
-    fn book_local(&mut self, item: &ReportItem) {
+    fn book_local(&mut self, item: &ReportItem, secret: Option<SecretKey>) {
         let Some(quota) = self.quotas.get(item.account.key.limit) else { return };
         if quota.is_concurrency() {
             return;
@@ -72,12 +73,13 @@ impl Accounts {
         let used = if has_ceiling { item.used.min(free) } else { item.used };
         let lost = item.lost.saturating_add(item.used - used);
         let billed = ReportItem { account: id, lost, ..item.with_cost(used) };
-        self.book(quota, &mut account, &billed);
+        let payment = self.book_with_credit(quota, &mut account, &billed, secret);
 
         if !self.has_ended(id) {
             self.update_constraint(quota, id, &mut account, Demand::Met);
         }
         self.save(id, account);
+        self.save_payment(payment);
     }
 
     /// The account in which to book usage that a node has `reported`. `None` if the usage no longer counts.

@@ -39,6 +39,16 @@ impl ModelUsage {
         cut
     }
 
+    /// What [`ModelUsage::up_to`] cuts off.
+    pub(super) fn beyond(&self, mut total: u64) -> Self {
+        let mut rest = Self::default();
+        for (model, amount) in self.iter() {
+            rest.add(model, amount.saturating_sub(total));
+            total = total.saturating_sub(amount);
+        }
+        rest
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (&str, u64)> {
         self.0.iter().map(|(model, amount)| (&**model, *amount))
     }

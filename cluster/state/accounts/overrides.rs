@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::anchors::MovedPeriod;
 use super::billing_terms::Terms;
+use super::closed_periods::ClosedPeriod;
 use super::ids::Minute;
 use crate::digest::Digester;
 use crate::paged::Paged;
@@ -20,6 +21,9 @@ pub struct TenantOverride {
     /// Snapshots store it beside the override.
     #[serde(skip)]
     pub(super) billing: TenantBilling,
+    /// Oldest first. Snapshots store them separately.
+    #[serde(skip)]
+    pub(super) closed: Vec<ClosedPeriod>,
 }
 
 /// What an override records from protocol 6. This is also the layout in snapshots.
@@ -38,6 +42,7 @@ static NO_OVERRIDE: TenantOverride = TenantOverride {
     limit: None,
     cycle: Cycle(0),
     billing: TenantBilling { plan: None, included: None, previous: None, moves: Vec::new() },
+    closed: Vec::new(),
 };
 
 impl TenantOverride {
@@ -47,7 +52,7 @@ impl TenantOverride {
         if let Some(limit) = self.limit {
             digester.number(limit);
         }
-        digester.unless_default(&self.billing).finish()
+        digester.unless_default(&self.billing).unless_default(&self.closed).finish()
     }
 }
 

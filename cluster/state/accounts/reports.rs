@@ -9,17 +9,19 @@ use super::change::{Report, ReportItem};
 use super::constraint::Demand;
 use super::ids::HolderId;
 use super::quotas::AccountQuota;
+use crate::records::EntryContext;
+use crate::secret::SecretKey;
 
 impl Accounts {
     /// Applies the next report of a live holder. Ignores a duplicate, and a report from another node.
-    pub(super) fn apply_report(&mut self, report: &Report, protocol: u16) {
+    pub(super) fn apply_report(&mut self, report: &Report, entry: EntryContext) {
         let minute = self.calendar.minute;
         let Some(holder) = self.holders.get_mut(report.holder) else { return };
         if holder.has_crashed || holder.node != report.node || report.seq <= holder.seq {
             return;
         }
         // The preceding report is lost or late. The holder sends both reports again.
-        if protocol.supports(Feature::Pipelining) && report.seq != holder.seq + 1 {
+        if entry.protocol.supports(Feature::Pipelining) && report.seq != holder.seq + 1 {
             return;
         }
 
@@ -37,7 +39,7 @@ impl Accounts {
         }
 
         for item in &report.items {
-            self.apply_item(report.holder, item);
+            self.apply_item(report.holder, item, entry.secret);
         }
 
         if report.is_last {
@@ -46,7 +48,7 @@ impl Accounts {
     }
 
     /// Books the usage of one account, and replaces the holder's lease in it.
-    fn apply_item(&mut self, holder: HolderId, item: &ReportItem) {
+    fn apply_item(&mut self, holder: HolderId, item: &ReportItem, secret: Option<SecretKey>) {
         let id = item.account;
         let Some(quota) = self.quotas.get(id.key.limit) else { return };
         if !self.accepts_reports_from(id, holder) {
@@ -57,7 +59,7 @@ impl Accounts {
         }
 
         let mut account = self.open(quota, id, item.label.as_ref());
-        self.book(quota, &mut account, item);
+        let payment = self.book_with_credit(quota, &mut account, item, secret);
 
         // The holder returns what it does not retain. Its place in the queue for slots is kept by the ledger,
         // whereas its place in the queue of a budget comes with each report.
@@ -70,7 +72,7 @@ impl Accounts {
 
         // A full table rejects a new account only if there is nothing to record. Admitted usage is always
         // booked, even beyond the table's capacity.
-        if account.is_blank() && self.stored(id).is_none() && !self.has_room(id.key) {
+        if account.is_blank() && payment.is_none() && self.stored(id).is_none() && !self.has_room(id.key) {
             return;
         }
 
@@ -90,6 +92,7 @@ impl Accounts {
         }
 
         self.save(id, account);
+        self.save_payment(payment);
     }
 
     /// Adds the item's usage, overage and losses to the account.

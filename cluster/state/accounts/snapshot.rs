@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Accounts;
 use super::account::{Account, Billing};
 use super::calendar::Calendar;
+use super::closed_periods::ClosedPeriod;
 use super::gaps::Gap;
 use super::holders::Holders;
 use super::ids::{AccountId, Minute};
@@ -47,6 +48,10 @@ pub enum AccountsPartV1 {
     Waivers,
     /// Of preceding accounts.
     SettledLosses(Vec<(AccountId, SettledLosses)>),
+    /// The closed periods of a preceding override.
+    ClosedPeriods(LimitId, u64, Vec<ClosedPeriod>),
+    /// What credit has paid for preceding accounts.
+    PaidByCredit(Vec<(AccountId, u64)>),
 }
 
 /// Puts each value's `#[serde(skip)]` field beside it, which is how the layouts from protocol 6 store it.
@@ -81,6 +86,10 @@ impl Accounts {
         let accounts =
             self.parts_of(self.store.after(None), ACCOUNTS_PER_PART, AccountsPartV1::Accounts, accounts_v2);
 
+        let paid = self.store.after(None).map(|(id, account)| (*id, account.billing().paid_by_credit));
+        let paid_by_credit =
+            in_parts(paid.filter(|(_, paid)| *paid > 0), PART_MAX).map(AccountsPartV1::PaidByCredit);
+
         let receipts_v2 =
             |list| AccountsPartV1::ReceiptsV2(with_skipped_field(list, |receipt| receipt.entry.clone()));
         let receipts =
@@ -101,6 +110,7 @@ impl Accounts {
             .chain(large_draws)
             .chain(quotas)
             .chain(accounts)
+            .chain(paid_by_credit)
             .chain(receipts)
             .chain(fixed_windows)
             .chain(fixed_window_cursor)
@@ -138,7 +148,11 @@ impl Accounts {
         };
         let overrides = self.parts_of(quota.overrides.iter(), PART_MAX, v1, v2);
 
-        std::iter::once(definition).chain(history).chain(overrides)
+        let with_closed = quota.overrides.iter().filter(|(_, tenant)| !tenant.closed.is_empty());
+        let closed = with_closed
+            .map(move |(hash, tenant)| AccountsPartV1::ClosedPeriods(id, *hash, tenant.closed.clone()));
+
+        std::iter::once(definition).chain(history).chain(overrides).chain(closed)
     }
 
     /// Divides a table into parts, in the layout of the cluster's protocol.
@@ -216,6 +230,18 @@ impl Accounts {
 
             // The parts of protocol 9.
             AccountsPartV1::LargeDrawsFrom(minute) => self.large_draws_from = Some(minute),
+            AccountsPartV1::ClosedPeriods(id, hash, closed) => {
+                let Some(quota) = self.quotas.get_mut(id) else { return };
+                let tenant = TenantOverride { closed, ..quota.overrides.of(hash).clone() };
+                quota.overrides.set(hash, tenant);
+            }
+            AccountsPartV1::PaidByCredit(amounts) => {
+                for (id, paid) in amounts {
+                    let Some(mut account) = self.store.get(id).cloned() else { continue };
+                    account.billing_mut().paid_by_credit = paid;
+                    self.store.set(id, account);
+                }
+            }
             AccountsPartV1::FixedWindows(accounts) => {
                 for (id, mut account, billing) in accounts {
                     account.billing = billing;

@@ -135,6 +135,7 @@ impl Accounts {
                     new.billing.previous = None;
                 }
                 new.billing.moves.retain(|moved| !moved.bounds.has_ended_by(expired_until));
+                new.closed.retain(|closed| closed.end > expired_until);
                 if new != *old {
                     changes.push((id, *hash, new));
                 }

@@ -2,6 +2,8 @@
 
 mod anchors;
 mod bills;
+mod closed_periods;
+mod credit;
 mod events;
 mod fixed_windows;
 mod grants;
@@ -116,6 +118,13 @@ fn selling(quotas: &str) -> Ledger {
     let mut ledger = started(1, quotas);
     ledger.apply(&Command::SetProtocol(Feature::Billing.since()));
     ledger.configure(quotas, PLANS);
+    ledger
+}
+
+/// As [`selling`], on protocol 9.
+fn subscribing(quotas: &str) -> Ledger {
+    let mut ledger = selling(quotas);
+    ledger.apply(&Command::SetProtocol(Feature::Subscriptions.since()));
     ledger
 }
 

@@ -37,6 +37,8 @@ pub struct UsageRow {
     pub used: u64,
     /// For a concurrency limit: the number of requests that it would have rejected.
     pub overage: u64,
+    /// What was billed to the key's credit instead of becoming overage. It is not part of this bill.
+    pub paid_by_credit: u64,
     /// Whether `overage` was booked in shadow mode.
     pub is_dry_run: bool,
     pub lost: u64,
@@ -115,6 +117,12 @@ impl Accounts {
         Some(period)
     }
 
+    /// The real bounds of the period to which the key's requests are billed now. Just after a period was closed,
+    /// they start later than the calendar.
+    pub fn current_bounds(&self, key: Key) -> Option<PeriodId> {
+        Some(self.bounds(AccountId { key, period: self.period_of(key, 0)? }))
+    }
+
     /// The real bounds of the key's period at a minute up to the calendar's. Only the key's quota and tenant
     /// matter.
     pub fn bounds_at(&self, key: Key, minute: Minute) -> Option<PeriodId> {
@@ -159,7 +167,7 @@ impl Accounts {
         // The items are booked in a copy that is never saved.
         let mut account = self.open(quota, id, None);
         for item in items {
-            self.book(quota, &mut account, &item);
+            drop(self.book_with_credit(quota, &mut account, &item, None));
         }
 
         let balance = self.balance(quota, id, &account);
@@ -189,6 +197,7 @@ impl Accounts {
             granted: details.granted,
             used: account.billed() - account.overage(),
             overage: account.overage(),
+            paid_by_credit: account.billing().paid_by_credit,
             is_dry_run: account.billing().is_dry_run || details.overage > 0,
             lost: balance.lost,
             waived: waived_of(balance.lost),

@@ -8,3 +8,4 @@ mod queue;
 mod rig;
 mod scenarios;
 mod short_periods;
+mod subscriptions;

@@ -3,6 +3,7 @@
 //!
 //! A record overrides the configuration's entry for the same tenant.
 
+mod closure;
 mod effective;
 mod rename;
 mod status;
@@ -17,10 +18,12 @@ use config::period::BillingAnchor;
 use config::quota::{Limit, LimitValue, Tenant};
 use serde::{Deserialize, Serialize};
 
+pub use self::closure::PeriodClosure;
 pub use self::effective::EffectiveTenant;
 pub use self::status::{ScheduledChange, Suspension, TenantStatus};
 pub use self::update::{TenantUpdate, TenantWrite};
 use super::{EntryContext, Parts, Record};
+use crate::accounts::CloseError;
 use crate::digest::Digester;
 use crate::ledger::key::tenant_hash;
 use crate::paged::{PageKey, Paged, mixed};
@@ -131,6 +134,8 @@ pub enum TenantsChange {
     /// Replaces the tenant's scheduled change.
     Schedule(Arc<ScheduledChange>),
     Unschedule(TenantId),
+    /// From protocol 9.
+    ClosePeriod(Arc<PeriodClosure>),
 }
 
 impl TenantsChange {
@@ -155,6 +160,7 @@ impl TenantsChange {
             Self::Remove(ids) => ids.iter().collect(),
             Self::Merge(updates) => updates.iter().map(|update| &update.set.id).collect(),
             Self::Suspend(id, _) | Self::Resume(id) | Self::Unschedule(id) => vec![id],
+            Self::ClosePeriod(closure) => vec![&closure.tenant],
             Self::Schedule(change) => vec![&change.update.set.id],
         }
     }
@@ -168,6 +174,7 @@ impl TenantsChange {
             | Self::Suspend(..)
             | Self::Resume(_)
             | Self::Schedule(_)
+            | Self::ClosePeriod(_)
             | Self::Unschedule(_) => true,
         }
     }
@@ -199,6 +206,8 @@ pub enum TenantsError {
     ReasonTooLong,
     #[error("Quota \"{0}\" is no longer in the gateway configuration.")]
     UnknownQuota(QuotaName),
+    #[error(transparent)]
+    Close(#[from] CloseError),
 }
 
 /// All records. Cheap to clone.
@@ -312,6 +321,7 @@ impl Record for Tenants {
                 }
             }
             TenantsChange::Merge(_) => unreachable!("`Tenants::resolve` replaces it"),
+            TenantsChange::ClosePeriod(_) => unreachable!("`State::close_period` applies it"),
             TenantsChange::Suspend(id, suspension) => {
                 if suspension.reason.as_ref().is_some_and(|it| it.len() > Suspension::REASON_BYTES_MAX) {
                     return Err(TenantsError::ReasonTooLong);

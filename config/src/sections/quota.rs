@@ -98,6 +98,16 @@ pub enum OnQuorumLoss {
     LocalShare,
 }
 
+/// The part of a soft limit after which prepaid credit pays.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OverflowAfter {
+    /// The included amount pays first, then the credit. The rest is overage.
+    Included,
+    /// The credit pays only once the overage has reached `up_to`.
+    Overage,
+}
+
 /// Whether a quota rejects requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -189,6 +199,10 @@ section! {
         /// A quota with `period: never` and the same key and unit, which pays for a request when this one is exhausted.
         /// Requires a `period`.
         overflow: Option<QuotaName> = name(QuotaName::parse).optional("requests are rejected").since(6),
+        /// When the `overflow` credit pays under a soft limit. With `included`, a key spends its included amount, then its
+        /// credit, and only then has overage. With `overage`, the credit pays only beyond `up_to`.
+        overflow_after: Option<OverflowAfter> =
+            Words(&[("included", OverflowAfter::Included), ("overage", OverflowAfter::Overage)]).optional("`overage`").since(9),
         /// The quota's previous name. The quota keeps its usage, credit and history, and the limits of tenant records.
         renamed_from: Option<QuotaName> = name(QuotaName::parse).optional("a new name starts a new quota").since(6),
         /// How long a request may wait for tokens, amounts or slots that another node or request holds. More than 10s requires
@@ -304,6 +318,11 @@ impl Quota {
     /// Whether the quota is charged before authentication, because its key does not depend on the credential or the body.
     pub fn is_pre_auth(&self) -> bool {
         !self.key.iter().any(|part| part.is_authenticated()) && !self.is_per_model()
+    }
+
+    /// Whether the `overflow` credit pays for usage that would otherwise be overage.
+    pub fn spends_credit_before_overage(&self) -> bool {
+        self.overflow_after == Some(OverflowAfter::Included) && self.mode == Mode::Enforce
     }
 
     pub fn is_per_model(&self) -> bool {

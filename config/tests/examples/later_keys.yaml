@@ -70,7 +70,7 @@ quotas:
   monthly: {key: tenant, limit: 10000, period: month, time_zone: Europe/Berlin, keep_periods: 3, notify_at: [80%]}
   spend: {key: tenant, unit: USD, limit: 19.99, period: never, mode: shadow, on_crash: forgive}
   parallel: {key: tenant, concurrent: 20}
-  yearly: {key: tenant, limit: {included: 10, up_to: 50}, period: year, overflow: credit, notify_final: true}
+  yearly: {key: tenant, limit: {included: 10, up_to: 50}, period: year, overflow: credit, overflow_after: included, notify_final: true}
   credit: {key: tenant, limit: 0, period: never, renamed_from: prepaid}
 plans:
   gold: {limits: {monthly: unlimited}, models: [small]}

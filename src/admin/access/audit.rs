@@ -72,6 +72,8 @@ enum Field {
     Anchor,
     Reason,
     Sets,
+    Quotas,
+    Set,
     #[serde(other)]
     Unrecorded,
 }
@@ -209,6 +211,7 @@ pub(super) fn is_dry_run(uri: &Uri) -> bool {
     let has_dry_runs = APPLY_CONFIG.has_path(path)
         || ROLL_BACK_CONFIG.has_path(path)
         || SET_TENANTS.has_path(path)
+        || path.strip_prefix(TENANTS_PREFIX).is_some_and(|rest| rest.ends_with("/close-period"))
         || path.strip_prefix(TENANTS_PREFIX).is_some_and(|id| !id.contains('/'));
     has_dry_runs
         && uri.query().is_some_and(|query| query.split('&').any(|parameter| parameter == "dry_run=true"))

@@ -72,6 +72,24 @@ pub fn spent_at_once(grant: &GrantRow, before: &UsageRow) -> Option<String> {
     ))
 }
 
+/// The key has a soft limit, and its quota does not say whether the credit or the overage comes first.
+pub fn credit_after_overage(view: &View, accounts: &Accounts, credit: &UsageRow) -> Option<String> {
+    let has_soft_limit = |limit| {
+        let key = credit.label.key_in(limit, credit.id.key, &credit.quota, view.secret);
+        key.and_then(|key| accounts.current_usage(key)).is_some_and(|row| row.included.is_some())
+    };
+    let (_, quota) = accounts.active_quotas().find(|&(limit, quota)| {
+        quota.overflow.as_ref() == Some(&credit.quota.name)
+            && quota.overflow_after.is_none()
+            && has_soft_limit(limit)
+    })?;
+    Some(format!(
+        "The key is invoiced for overage in quota {} before this credit pays. To spend the credit first, add \
+         `overflow_after: included` to that quota.",
+        quota.name
+    ))
+}
+
 pub fn revived_credit(reset: &GrantRow) -> Option<String> {
     let is_prepaid = reset.bounds.end().is_none();
     if !reset.is_reset || reset.amount == 0 || !is_prepaid {

@@ -70,7 +70,7 @@ impl TenantContext {
 
     /// The end of the tenant's current period, if the quota has periods that end.
     pub fn period_end(&self, id: &TenantId, quota: &Quota) -> Option<Minute> {
-        self.accounts.bounds_at(self.key(id, quota), self.accounts.calendar()?)?.end()
+        self.accounts.current_bounds(self.key(id, quota))?.end()
     }
 
     pub fn describe(&self, change: &ScheduledChange) -> ScheduledTenantChange {

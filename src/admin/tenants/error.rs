@@ -4,7 +4,7 @@ use api::tenants::BadChangeTime;
 use axum::http::StatusCode;
 use config::ids::{BadName, QuotaName, TenantId};
 use config::protocol::Feature;
-use state::tenants::{Suspension, TenantsError};
+use state::tenants::{PeriodClosure, Suspension, TenantsError};
 use state::view::UPGRADE_ALL;
 
 use crate::rejection::AdminRejection;
@@ -62,6 +62,18 @@ pub(super) enum TenantError {
     NoPeriodIn(QuotaName),
     #[error("A quota's period can only be selected for a change at `period-end`.")]
     UnusedPeriod,
+    #[error(
+        "No monthly or yearly quota is keyed by tenant. To close the period of another quota, name it with `--quota`."
+    )]
+    NoBillingPeriod,
+    #[error("The ID must have 1 to {} bytes.", PeriodClosure::ID_BYTES_MAX)]
+    BadClosureId,
+    #[error("Closed periods need cluster protocol {protocol}: {UPGRADE_ALL}.", protocol = Feature::Subscriptions.since())]
+    ClosureUnsupported,
+    #[error(
+        "The period was closed, but this node has not applied that yet. Repeat the request to see the result."
+    )]
+    ClosureNotVisible,
 }
 
 impl From<TenantError> for AdminRejection {
@@ -74,8 +86,11 @@ impl From<TenantError> for AdminRejection {
             | TenantError::Rejected(_)
             | TenantError::NotInFuture { .. }
             | TenantError::NoCalendar
+            | TenantError::NoBillingPeriod
+            | TenantError::ClosureUnsupported
             | TenantError::NoPeriod => StatusCode::CONFLICT,
             TenantError::Time(_) | TenantError::UnusedPeriod => StatusCode::BAD_REQUEST,
+            TenantError::ClosureNotVisible => StatusCode::GATEWAY_TIMEOUT,
             TenantError::CalendarPending => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::UNPROCESSABLE_ENTITY,
         };

@@ -14,7 +14,8 @@ use config::quota::{KeyPart, LimitValue, Mode, Quota, QuotaKind};
 use control::limit_change::{GrantCheck, on_account};
 use state::accounts::{AccountId, Minute, UsageRow};
 use state::ids::LimitId;
-use state::tenants::TenantRecord;
+use state::key::limit_id;
+use state::tenants::{PeriodClosure, TenantRecord};
 
 use super::context::{TenantContext, timestamp};
 
@@ -22,15 +23,17 @@ use super::context::{TenantContext, timestamp};
 const DETAILS_MAX: usize = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum WriteKind {
+pub(super) enum WriteKind<'a> {
     Immediate,
+    /// The settings start with the periods that follow the closed ones.
+    Closure(&'a PeriodClosure),
     Scheduled(Minute),
     /// The tenant falls back to its entry in the configuration.
     Removal,
 }
 
 /// The effects of giving tenants the settings in `records`.
-pub(super) fn report(context: &TenantContext, records: &[TenantRecord], write: WriteKind) -> TenantsSet {
+pub(super) fn report(context: &TenantContext, records: &[TenantRecord], write: WriteKind<'_>) -> TenantsSet {
     let mut analysis = Analysis {
         context,
         write,
@@ -73,7 +76,7 @@ pub(super) fn report(context: &TenantContext, records: &[TenantRecord], write: W
 
 struct Analysis<'a> {
     context: &'a TenantContext,
-    write: WriteKind,
+    write: WriteKind<'a>,
     grants: GrantCheck<'a>,
     found: BTreeMap<Kind, BTreeMap<&'a TenantId, Vec<String>>>,
     /// The new limits in quotas whose key has further parts, by quota and tenant hash.
@@ -92,18 +95,29 @@ impl<'a> Analysis<'a> {
     fn minute(&self) -> Option<Minute> {
         match self.write {
             WriteKind::Scheduled(at) => Some(at),
-            WriteKind::Immediate | WriteKind::Removal => self.context.accounts.calendar(),
+            WriteKind::Immediate | WriteKind::Closure(_) | WriteKind::Removal => {
+                self.context.accounts.calendar()
+            }
         }
     }
 
-    /// An immediate write leaves the tenant's scheduled change pending. Any other write cancels it.
+    /// Whether the quota's period ends before the new settings apply.
+    fn closes(&self, quota: &Quota) -> bool {
+        matches!(self.write, WriteKind::Closure(closure) if closure.quotas.contains(&limit_id(quota)))
+    }
+
+    /// Reports a scheduled change that the write cancels or leaves pending.
     fn check_schedule(&mut self, after: &'a TenantRecord) {
         let id = &after.id;
         let Some(change) = self.context.view.tenants.scheduled(id) else { return };
         let mut described = self.context.describe(change);
-        if self.write != WriteKind::Immediate {
-            self.add(Kind::ScheduleCancelled, id, described.to_string());
-            return;
+        match self.write {
+            WriteKind::Scheduled(_) | WriteKind::Removal => {
+                self.add(Kind::ScheduleCancelled, id, described.to_string());
+                return;
+            }
+            WriteKind::Closure(closure) if closure.due_change(&self.context.view.tenants).is_some() => return,
+            WriteKind::Immediate | WriteKind::Closure(_) => {}
         }
 
         // A new anchor moves the end of the period, and with it a change that is scheduled for that end.
@@ -126,7 +140,7 @@ impl<'a> Analysis<'a> {
 
     fn check_removed_settings(&mut self, before: &TenantRecord, after: &'a TenantRecord) {
         /// A value that the request replaces is not lost, but one that the configuration's entry replaces is.
-        fn lost<T: PartialEq>(write: WriteKind, old: Option<T>, new: Option<T>) -> Option<T> {
+        fn lost<T: PartialEq>(write: WriteKind<'_>, old: Option<T>, new: Option<T>) -> Option<T> {
             let is_lost = new.is_none() || (write == WriteKind::Removal && new != old);
             if is_lost { old } else { None }
         }
@@ -150,7 +164,7 @@ impl<'a> Analysis<'a> {
         let cycle = |record: &TenantRecord| {
             record.billing_anchor.map(|anchor| anchor.cycle(kind)).unwrap_or_default()
         };
-        if cycle(before) == cycle(after) {
+        if cycle(before) == cycle(after) || self.closes(quota) {
             return;
         }
 
@@ -264,8 +278,21 @@ impl<'a> Analysis<'a> {
 
     fn check_account(&mut self, id: &'a TenantId, row: &UsageRow, limit: Amount) {
         let Some(minute) = self.minute() else { return };
-        if row.bounds.has_ended_by(minute) {
+        if row.bounds.has_ended_by(minute)
+            || self.context.accounts.is_closed(row.id)
+            || self.closes(&row.quota)
+        {
             return;
+        }
+
+        let starts_subscription = row.included.is_none() && limit.included().is_some();
+        if starts_subscription && row.used > 0 && row.bounds.end().is_some() {
+            let unit = row.quota.unit;
+            self.add(
+                Kind::UsageCarriedOver,
+                id,
+                format!("{}: {} {unit}", row.quota.name, unit.unscale(row.used)),
+            );
         }
 
         let consumed = self.grants.consumed(row, limit);

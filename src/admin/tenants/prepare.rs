@@ -107,7 +107,7 @@ fn parse(context: &TenantContext, yaml: &str) -> Result<Vec<Tenant>, TenantError
     Ok(checked.value)
 }
 
-fn parse_patches(
+pub(super) fn parse_patches(
     context: &TenantContext,
     patches: &TenantPatches,
 ) -> Result<BTreeMap<TenantId, TenantUpdate>, TenantError> {
@@ -174,7 +174,7 @@ fn check_protocol(context: &TenantContext, tenant: &Tenant) -> Result<(), Tenant
 }
 
 /// Checks that there is room for the records, and that they stay valid if a trial is rolled back.
-fn check(context: &TenantContext, records: &[TenantRecord]) -> Result<(), TenantError> {
+pub(super) fn check(context: &TenantContext, records: &[TenantRecord]) -> Result<(), TenantError> {
     let view = &context.view;
     let new = records.iter().filter(|record| view.tenants.get(&record.id).is_none()).count();
     if new > 0 && view.tenants.count() + new > Tenants::RECORDS_MAX {

@@ -83,6 +83,6 @@ fn period_ends<'a>(context: &'a TenantContext, update: &TenantUpdate) -> Vec<(&'
     ends
 }
 
-fn has_billing_period(quota: &Quota) -> bool {
+pub(super) fn has_billing_period(quota: &Quota) -> bool {
     quota.period.is_some_and(PeriodKind::uses_anchor)
 }

@@ -41,6 +41,13 @@ pub(super) fn warnings(
                 review.check_calendar(quota, limit, tenant);
             }
         }
+
+        // So does a tenant whose period was closed.
+        if visits_all && tenant.is_none() {
+            for tenant in accounts.tenants_with_closed_periods(limit) {
+                review.check_calendar(quota, limit, tenant);
+            }
+        }
     }
     if visits_all {
         review.check_rows(view);
@@ -94,7 +101,11 @@ impl Review<'_> {
         let Self { selection, accounts, .. } = *self;
         let key = Key { limit, tenant, value: tenant };
         let Some(kind) = quota.period else { return };
-        let Some(bounds) = accounts.bounds_at(key, selection.now) else { return };
+        // The successor of a closed period is current before its recorded start.
+        let last_closed_end = accounts.closed_ends(key).last();
+        let Some(bounds) = accounts.bounds_at(key, selection.now.max(last_closed_end.unwrap_or(0))) else {
+            return;
+        };
         let current = bounds.to_period(kind);
         let until_current = |start| PeriodId::from(Period { start, end: current.start, ..current });
 
@@ -113,7 +124,7 @@ impl Review<'_> {
                 let is_extended = accounts.period_of(key, 0).is_some_and(|scheduled| {
                     scheduled.start() == current.start && scheduled.has_ended_by(selection.now)
                 });
-                if is_extended {
+                if is_extended && last_closed_end != Some(current.start) {
                     self.found.has_period = true;
                     if selection.tenant.is_some() {
                         self.found.extended.insert(limit);

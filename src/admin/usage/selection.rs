@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::Range;
 use std::str::FromStr;
 
+use api::usage::time_of;
 use config::period::{BillingAnchor, Period, PeriodKind, TimeZone};
 use state::accounts::{AccountId, Accounts, Minute};
 
@@ -125,6 +126,14 @@ pub fn scheduled_end_of_next(accounts: &Accounts, id: AccountId) -> Option<Minut
     successor.end()
 }
 
+/// A closed month is a previous one for a whole month, although its successor is usually shorter. Otherwise, a monthly export
+/// would miss it.
+pub fn closed_is_previous_until(period: Period) -> Minute {
+    let anchor = BillingAnchor::parse(&time_of(period.end)).ok();
+    let regular = period.kind.at(period.end, &TimeZone::default(), anchor);
+    period.end + (regular.end - regular.start)
+}
+
 /// The end of the period that follows `period`, under the billing anchor that its dates imply.
 fn end_of_next(period: Period, zone: &TimeZone) -> Minute {
     if !period.kind.uses_time_zone() {
@@ -204,6 +213,14 @@ mod tests {
                 assert_eq!(selected(Periods::Previous), [false, true, true, false], "{kind} {period}");
                 assert_eq!(selected(Periods::Current), [true, false, false, false], "{kind} {period}");
             }
+        }
+    }
+
+    #[test]
+    fn a_closed_period_is_a_previous_one_for_a_regular_period() {
+        for (kind, days) in [(PeriodKind::Day, 1), (PeriodKind::Month, 31), (PeriodKind::Year, 365)] {
+            let closed = Period { end: day(14), ..kind.at(day(14), &TimeZone::default(), None) };
+            assert_eq!(closed_is_previous_until(closed), day(14 + days), "{kind}");
         }
     }
 

@@ -23,6 +23,7 @@ pub enum TenantImpactKind {
     AnchorRemoved,
     PeriodMoved,
     PeriodRestarted,
+    UsageCarriedOver,
     GrantsConsumed,
     CreditReduced,
     OverageReduced,
@@ -48,11 +49,16 @@ impl TenantImpactKind {
             Self::AnchorRemoved => ("removes the billing anchor of", RESTORE),
             Self::PeriodMoved => (
                 "moves the end of the billing period of",
-                "Usage and grants are kept until then, and the limit is not prorated.",
+                "Usage and grants are kept until then, and the limit is not prorated. To start a new period now, use \
+                 `quorumgate tenant close-period`.",
             ),
             Self::PeriodRestarted => (
                 "starts a new period, with a usage of 0 and without grants, for",
                 "From cluster protocol 6, changing a billing anchor renews nothing.",
+            ),
+            Self::UsageCarriedOver => (
+                "counts earlier usage against the new included amount of",
+                "That can cause overage. To start a subscription with a usage of 0, use `quorumgate tenant close-period`.",
             ),
             Self::GrantsConsumed => (
                 "consumes unspent grants of",

@@ -50,6 +50,7 @@ impl From<&accounts::UsageRow> for UsageRow {
             granted: amount(row.granted),
             used: amount(row.used),
             overage: amount(row.overage),
+            paid_by_credit: (row.paid_by_credit > 0).then(|| amount(row.paid_by_credit)),
             lost: amount(row.lost),
             waived: (row.waived > 0).then(|| amount(row.waived)),
             remaining: bound(row.remaining),

@@ -36,7 +36,7 @@ pub(super) struct SetArgs {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, clap::Args)]
-struct SettingArgs {
+pub(super) struct SettingArgs {
     /// A plan from the gateway configuration.
     #[arg(long)]
     plan: Option<String>,
@@ -51,7 +51,7 @@ struct SettingArgs {
     #[arg(long = "clear-limit", value_name = "QUOTA")]
     cleared_limits: Vec<String>,
     /// Start the tenant's months and years at this date or time, such as 2026-01-31 or 2026-01-31T14:30Z. `none` starts them on the
-    /// 1st. The current period keeps its usage, and ends when the new anchor next occurs.
+    /// 1st. The open period then ends when the new anchor next occurs. Only `close-period` resets its usage.
     #[arg(long, value_name = "DATE")]
     billing_anchor: Option<String>,
 }
@@ -111,7 +111,7 @@ fn dry_run_summary(tenant: &str, result: &TenantsSet) -> String {
 }
 
 impl SettingArgs {
-    fn to_patch(&self) -> Result<TenantPatch, SettingError> {
+    pub(super) fn to_patch(&self) -> Result<TenantPatch, SettingError> {
         if *self == Self::default() {
             return Err(SettingError::NothingToSet);
         }

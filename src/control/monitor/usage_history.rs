@@ -158,7 +158,9 @@ impl Monitor {
 
 fn series(row: &UsageRow, samples: &[(u64, u64)], now: UnixMs) -> UsageSeries {
     let period = row.bounds;
-    let start = period.end().map(|_| (u64::from(period.start()) * 60_000, 0));
+    // The successor of a closed period can have samples from before its recorded start.
+    let first_sample_ms = samples.first().map_or(u64::MAX, |(at_ms, _)| *at_ms);
+    let start = period.end().map(|_| (first_sample_ms.min(u64::from(period.start()) * 60_000), 0));
     let earlier = start.into_iter().chain(samples.iter().copied()).filter(|(at_ms, _)| *at_ms < now.0);
     let points = earlier.chain([(now.0, billed(row))]);
     let point = |(at_ms, billed)| UsagePoint { at_ms, billed: row.quota.unit.unscale(billed).to_string() };

@@ -160,6 +160,7 @@ fn every_command(check: impl Fn(&Path, &[&str]) -> Option<String>) {
         &["revoke", "--tenant", "a", "--admin", &node],
         &["tenant", "set", "a", "--plan", "gold", "--admin", &node],
         &["tenant", "import", "tenants.yaml", "--admin", &node],
+        &["tenant", "close-period", "a", "--admin", &node],
         &["tenant", "list", "--admin", &node],
         &["tenant", "show", "a", "--admin", &node],
         &["tenant", "suspend", "a", "--admin", &node],

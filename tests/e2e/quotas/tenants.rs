@@ -228,3 +228,78 @@ fn a_suspension_and_a_scheduled_downgrade_are_visible_survive_an_import_and_can_
     tenant(&cluster, "unschedule acme");
     assert_fails(&cluster.run(&["tenant", "unschedule", "acme"]), "has no scheduled change");
 }
+
+#[test]
+fn closing_a_period_starts_the_next_one_at_0_and_is_safe_to_repeat() {
+    // given a free tenant with usage and an unspent top-up
+    let cluster = selling("");
+    let token = cluster.token("acme", &[]);
+    let wait_for_row = |period: &str, used: &str, plan: Value| {
+        cluster.wait(0, &format!("/v1/usage?tenant=acme&period={period}"), "usage is reported", |it| {
+            let rows = &it.json()["usage"];
+            rows[0]["used"] == used && rows[0]["plan"] == plan && rows[1].is_null()
+        });
+    };
+    cluster.spend(4, "/many", &token);
+    ok(&cluster.run(&["quota", "grant", "monthly", "--tenant", "acme", "7", "--id", "top-up"]));
+    assert_contains(&tenant(&cluster, "close-period acme --dry-run"), "Unspent grants of 7 requests");
+    wait_for_row("current", "4", Value::Null);
+    let carried_over =
+        cluster.run(&["tenant", "set", "acme", "--limit", "monthly={included: 8, up_to: 50}", "--dry-run"]);
+    assert_contains(&String::from_utf8_lossy(&carried_over.stderr), "tenant close-period");
+
+    // when it subscribes, and the command is repeated
+    let subscribe = "close-period acme --plan gold --id evt-1";
+    assert_contains(
+        &tenant(&cluster, subscribe),
+        "Closed the period of tenant acme. The next one has plan gold.",
+    );
+    cluster.spend(2, "/many", &token);
+    assert_contains(&tenant(&cluster, subscribe), "already closed");
+
+    // then each period has its own requests and plan
+    wait_for_row("previous", "4", Value::Null);
+    wait_for_row("current", "2", json!("gold"));
+    assert_contains(&ok(&cluster.run(&["audit"])), "POST /v1/tenants/acme/close-period id=evt-1");
+
+    // and mistakes are reported
+    assert_contains(&tenant(&cluster, "close-period acmee --dry-run"), "warning");
+    for (flag, value, error) in [
+        ("--id", "evt-1", "with other settings"),
+        ("--id", "", "1 to 256 bytes"),
+        ("--quota", "plenty", "no period that ends"),
+        ("--plan", "glod", "glod"),
+    ] {
+        assert_fails(&cluster.run(&["tenant", "close-period", "acme", flag, value]), error);
+    }
+}
+
+#[test]
+fn a_period_cannot_be_closed_before_the_upgrade_is_complete() {
+    let cluster = selling("  protocol_max: 8\n");
+    assert_fails(&cluster.run(&["tenant", "close-period", "acme"]), "need cluster protocol 9");
+}
+
+#[test]
+fn credit_pays_before_overage_or_its_grant_gets_a_warning() {
+    for (order, overage) in [("overflow_after: included", "1"), ("", "3")] {
+        let quotas = format!(
+            "quotas:\n  monthly: {{key: [tenant, route], limit: 1, period: month, overflow: credit, {order}}}\n  \
+             credit: {{key: [tenant, route], limit: 0, period: never}}\n"
+        );
+        let cluster =
+            Cluster::start(1, &GATEWAY.replace("quotas:\n", &quotas).replace("[plenty]", "[monthly]"));
+        ok(&cluster.run(&["tenant", "set", "acme", "--limit", "monthly={included: 2, up_to: 50}"]));
+
+        let grant = cluster
+            .run(&["quota", "grant", "credit", "--tenant", "acme", "--route", "many", "2", "--id", "order"]);
+        ok(&grant);
+        assert_eq!(String::from_utf8_lossy(&grant.stderr).contains("overflow_after"), order.is_empty());
+
+        cluster.spend(5, "/many", &cluster.token("acme", &[]));
+        cluster.wait(0, "/v1/usage?quota=monthly", "usage is reported", |it| {
+            let row = &it.json()["usage"][0];
+            row["overage"] == overage && (order.is_empty() || row["paid_by_credit"] == "2")
+        });
+    }
+}

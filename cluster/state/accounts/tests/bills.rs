@@ -127,3 +127,44 @@ fn the_overage_of_a_dry_run_is_never_mixed_with_real_overage() {
         assert_eq!((row.overage, row.is_dry_run), expected);
     }
 }
+
+#[test]
+fn a_late_first_report_is_billed_under_the_limit_that_its_api_key_had() {
+    let limit = |amount: u64| update(&format!("limits: {{q: {amount}}}")).set.amounts[0].1.into();
+    let quotas = "q: {key: [tenant, client], limit: 99, period: month}";
+
+    // The first case is how the entries of older protocols replay.
+    for (mut ledger, before, after, expected) in [
+        (selling(quotas), Some(7), Some(7), 5000),
+        (subscribing(quotas), Some(7), Some(7), 7),
+        (subscribing(quotas), Some(7), None, 7),
+        (subscribing(quotas), None, Some(3), 5000),
+    ] {
+        ledger.set("plan: pro");
+        let late = ledger.item("acme", 1);
+        let id = late.account;
+        ledger.state.configure_key_accounts(&[(id.key, before.map(limit))]);
+
+        ledger.advance(FEBRUARY);
+        ledger.set("plan: free");
+        ledger.state.configure_key_accounts(&[(id.key, after.map(limit))]);
+        ledger.report(0, vec![late]);
+
+        let row = ledger.stored(id).expect("it is booked");
+        assert_eq!((row.limit, row.plan), (Some(expected), update("plan: pro").set.plan));
+    }
+}
+
+#[test]
+fn a_place_in_the_queue_keeps_no_bill_open() {
+    // The first case is how the entries of older protocols replay.
+    for (mut ledger, is_final) in [(selling(MONTHLY), false), (subscribing(MONTHLY), true)] {
+        let queued = ReportItem { prefetch: ReportItem::QUEUED | 1, ..ledger.item("acme", 1) };
+        let id = queued.account;
+        ledger.report(0, vec![queued]);
+
+        ledger.skip_to(FEBRUARY);
+        ledger.report(0, vec![ReportItem::empty(id)]);
+        assert_eq!(ledger.accounts().is_final(id), is_final);
+    }
+}

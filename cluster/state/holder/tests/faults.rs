@@ -8,6 +8,10 @@ const SEEDS: u64 = 4;
 /// Calendar minutes are shortened, so that a run has several periods.
 const MINUTE_MS: u64 = 15_000;
 
+pub(super) fn seeds() -> std::ops::Range<u64> {
+    0..std::env::var("ACCOUNT_SEEDS").map_or(SEEDS, |seeds| seeds.parse().expect("a number"))
+}
+
 fn quotas(main_limit: u64) -> String {
     format!(
         "tiny: {{key: tenant, limit: 7, period: minute, keep_periods: 50, notify_at: [100%], overflow: credit}},
@@ -136,8 +140,7 @@ fn run(seed: u64) {
 
 #[test]
 fn all_bounds_hold_under_faults() {
-    let seeds = std::env::var("ACCOUNT_SEEDS").map_or(SEEDS, |seeds| seeds.parse().expect("a number"));
-    for seed in 0..seeds {
+    for seed in seeds() {
         println!("seed {seed}");
         run(seed);
     }

@@ -447,10 +447,14 @@ impl Rig {
     /// Asserts that nothing is billed that was not used, and that no final row has changed.
     pub fn check_rows(&mut self) {
         self.ledger.state.check_all();
+        let paid_by_credit: u64 = self.ledger.accounts().usage(None).map(|row| row.paid_by_credit).sum();
         for row in self.ledger.accounts().usage(None) {
+            // Credit also pays for requests that other accounts have admitted.
+            let taken_over = if row.bounds.end().is_none() { paid_by_credit } else { 0 };
             assert!(
                 row.quota.mode == Mode::Shadow
-                    || row.used + row.overage <= self.truth.get(&row.id).map_or(0, |truth| truth.cost),
+                    || row.used + row.overage
+                        <= self.truth.get(&row.id).map_or(0, |truth| truth.cost) + taken_over,
                 "billed too much: {row:?}"
             );
             if let Some(before) = self.final_rows.get(&row.id) {

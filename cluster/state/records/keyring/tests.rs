@@ -7,7 +7,7 @@ use crate::ids::ClusterTime;
 const DAY: u64 = 86_400_000;
 
 fn entry(index: u64, protocol: u16) -> EntryContext {
-    EntryContext { index, protocol, now: ClusterTime(0) }
+    EntryContext { index, protocol, now: ClusterTime(0), secret: None }
 }
 
 impl Keyring {

@@ -88,7 +88,7 @@ impl Tenants {
         }
     }
 
-    fn check_update(
+    pub(super) fn check_update(
         &self,
         update: &TenantUpdate,
         document: &GatewayConfiguration,

@@ -22,8 +22,18 @@ pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, fin
     let quotas = ValuePath::section("quotas");
     let mut credits = BTreeMap::new();
     for (name, quota) in &names.quotas {
-        let Some(credit) = credit_of(quota) else { continue };
         let quota_path = quotas.key(name);
+        let Some(credit) = credit_of(quota) else {
+            if quota.overflow_after.flatten().is_some() {
+                let found = "`overflow_after` without `overflow`";
+                findings.key_error(
+                    &quota_path.key("overflow_after"),
+                    found,
+                    "an `overflow` that names the credit",
+                );
+            }
+            continue;
+        };
         let path = quota_path.key("overflow");
         match names.quotas.get(credit).map(|credit| unmet_requirement(quota, credit)) {
             None => drop(findings.unknown(&path, credit, "a quota", names.quotas.keys().copied())),

@@ -1,4 +1,5 @@
-//! Warns of an `overflow` or a threshold that no limit of the configuration lets usage reach.
+//! Warns of an `overflow` or a threshold that no limit of the configuration lets usage reach, and of credit that pays
+//! later than customers expect.
 
 use crate::amount::Amount;
 use crate::configuration::GatewayConfiguration;
@@ -16,12 +17,8 @@ pub(super) fn check(configuration: &GatewayConfiguration, findings: &mut Finding
             }
             continue;
         }
-        if quota.overflow.is_some() && limits(configuration, quota).all(|limit| limit.finite().is_none()) {
-            findings.warning(
-                &path.key("overflow"),
-                "`overflow` has no effect, because an unlimited quota is never exhausted.",
-                "set `limit` to the amount after which the credit pays; ignore this if tenant records do",
-            );
+        if quota.overflow.is_some() {
+            check_overflow(configuration, quota, &path.key("overflow"), findings);
         }
         for (index, share) in quota.notify_at.iter().enumerate() {
             if *share > Threshold::WHOLE && !limits(configuration, quota).any(|limit| allows(limit, *share)) {
@@ -32,6 +29,32 @@ pub(super) fn check(configuration: &GatewayConfiguration, findings: &mut Finding
                 );
             }
         }
+    }
+}
+
+fn check_overflow(
+    configuration: &GatewayConfiguration,
+    quota: &Quota,
+    path: &ValuePath<'_>,
+    findings: &mut Findings<'_>,
+) {
+    let has_soft_limit = limits(configuration, quota).any(|limit| limit.included().is_some());
+    if has_soft_limit && quota.spends_credit_before_overage() {
+        return;
+    }
+
+    if has_soft_limit && quota.overflow_after.is_none() {
+        findings.warning(
+            path,
+            "A customer with unspent credit is invoiced for overage, because the credit pays only beyond `up_to`.",
+            "add `overflow_after: included` to spend the credit first, or `overflow_after: overage` to keep this order",
+        );
+    } else if limits(configuration, quota).all(|limit| limit.finite().is_none()) {
+        findings.warning(
+            path,
+            "`overflow` has no effect, because an unlimited quota is never exhausted.",
+            "set `limit` to the amount after which the credit pays; ignore this if tenant records do",
+        );
     }
 }
 

@@ -25,6 +25,22 @@ pub fn suspensions(before: &Tenants, after: &Tenants) -> Vec<String> {
         .collect()
 }
 
+/// The periods that the restore opens again. Their rows may already have been invoiced.
+pub fn closed_periods(backup: &State, later: &State) -> BTreeSet<String> {
+    let accounts = later.accounts();
+    let reopened =
+        accounts.usage_where(None, |id| accounts.is_closed(id) && !backup.accounts().is_closed(id));
+    let lines = reopened.filter_map(|row| {
+        let id = TenantId::parse(row.label.tenant()?).ok()?;
+        let quota = &row.quota.name;
+        Some(format!(
+            "a period of tenant {id} was closed: quorumgate tenant close-period {} --quota {quota}",
+            quote(&id)
+        ))
+    });
+    lines.collect()
+}
+
 /// Changed records and scheduled changes. The commands assume that the later configuration has been applied again.
 pub fn settings(backup: &State, later: &State) -> Vec<String> {
     let Some(configuration) = later.configuration() else { return Vec::new() };

@@ -52,6 +52,7 @@ pub fn changes(backup: &State, later: &State) -> Vec<String> {
     }
     lines.sort();
     lines.extend(tenants::suspensions(backup.tenants(), later.tenants()));
+    lines.extend(tenants::closed_periods(backup, later));
     lines.extend(grants::changes(backup.accounts(), later.accounts()));
     lines.extend(tenants::settings(backup, later));
     lines

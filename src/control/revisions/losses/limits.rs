@@ -22,7 +22,9 @@ pub(super) fn check(change: &Comparison<'_>, losses: &mut Losses) {
     let mut consumed = BTreeMap::<LimitId, Total>::new();
     let mut impacts = BTreeMap::<(LimitId, Kind), Impact>::new();
     let rows = change.accounts.usage_where(None, |id| {
-        quotas.contains_key(&id.key.limit) && !change.accounts.bounds(id).has_ended_by(minute)
+        quotas.contains_key(&id.key.limit)
+            && !change.accounts.bounds(id).has_ended_by(minute)
+            && !change.accounts.is_closed(id)
     });
     for row in rows {
         let id = row.id.key.limit;
