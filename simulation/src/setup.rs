@@ -2,7 +2,7 @@
 //! Generated from the seed, unless a plan overrides it.
 
 mod accounts;
-mod billing;
+pub mod billing;
 mod changing_access;
 mod changing_limits;
 pub mod client;

@@ -1,6 +1,6 @@
 //! Generates the faults of the workload `billing`: those of any plan with accounts, and what support staff do to each tenant.
 
-use config::period::BillingAnchor;
+use config::period::{BillingAnchor, PeriodKind};
 use config::quota::Quota;
 use jiff::SignedDuration;
 
@@ -9,6 +9,7 @@ use crate::faults::kind::{Fault, FaultKind, TenantChange};
 use crate::machine::random::Random;
 use crate::revision;
 use crate::setup::Setup;
+use crate::setup::billing::SUBSCRIBER;
 use crate::setup::client::ClientPlan;
 
 const ANCHORS: [&str; 4] = ["2025-01-15", "2025-01-29", "2025-01-30", "2025-01-31"];
@@ -18,7 +19,11 @@ pub fn with_billing(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -
     let faults = with_accounts(seed, setup, until_ms, allowed);
     let mut generator = Generator { setup, random: Random::new(seed, "billing faults"), faults };
     for client in setup.clients.iter().filter(|client| client.tenants == 1) {
-        generator.change_plan(&client.tenant);
+        if client.tenant == SUBSCRIBER {
+            generator.close_periods(&client.tenant);
+        } else {
+            generator.change_plan(&client.tenant);
+        }
         generator.change_anchor(&client.tenant);
         generator.suspend(&client.tenant);
         for quota in budgets(setup, client) {
@@ -74,6 +79,22 @@ impl Generator<'_> {
                 self.change(at_ms + 2_000, tenant, TenantChange::Unschedule);
             }
             self.change(at_ms, tenant, change);
+        }
+    }
+
+    fn close_periods(&mut self, tenant: &str) {
+        let document = &self.setup.gateway[0].document;
+        let has_billing_period =
+            document.quotas.iter().any(|quota| quota.period.is_some_and(PeriodKind::uses_anchor));
+        if !has_billing_period {
+            return;
+        }
+
+        for _ in 0..self.random.within(1..=3) {
+            let at_ms = self.time();
+            let keeps_plan = document.plans.is_empty() || self.random.one_in(4);
+            let plan = if keeps_plan { None } else { Some(self.random.pick(&document.plans).name.clone()) };
+            self.change(at_ms, tenant, TenantChange::ClosePeriod(plan));
         }
     }
 

@@ -112,6 +112,8 @@ pub enum TenantChange {
     /// The tenant's own hard limit in a calendar quota, in whole units.
     Limit(QuotaName, u64),
     Anchor(BillingAnchor),
+    /// Ends the tenant's period now, and starts the next one on this plan, if any.
+    ClosePeriod(Option<PlanName>),
     Suspend,
     Resume,
 }
@@ -119,7 +121,7 @@ pub enum TenantChange {
 impl TenantChange {
     /// Whether it gives the tenant a record, which hides the tenant's entry in later revisions.
     pub fn writes_record(&self) -> bool {
-        !matches!(self, Self::Unschedule | Self::Suspend | Self::Resume)
+        !matches!(self, Self::ClosePeriod(None) | Self::Unschedule | Self::Suspend | Self::Resume)
     }
 }
 

@@ -97,7 +97,9 @@ pub(super) fn usage(name: &str) -> &'static str {
         "trial" | "canary" => "of TIME (1s to 10s)",
         "quota-grant" => "QUOTA TENANT COUNT",
         "quota-reset" | "quota-void" => "QUOTA TENANT",
-        "tenant" => "TENANT plan PLAN|schedule PLAN|unschedule|limit QUOTA COUNT|anchor DATE|suspend|resume",
+        "tenant" => {
+            "TENANT plan PLAN|schedule PLAN|unschedule|limit QUOTA COUNT|anchor DATE|close-period|subscribe PLAN|suspend|resume"
+        }
         "scale" => "to COUNT (0 to 25)",
         "non-voters" => "COUNT killed|lost|paused|isolated",
         "ca" => "fails|limits|rejects|resets|crawls|deactivates",
@@ -245,6 +247,8 @@ impl fmt::Display for TenantChange {
         match self {
             Self::Plan(plan) => write!(f, "plan {plan}"),
             Self::Schedule(plan) => write!(f, "schedule {plan}"),
+            Self::ClosePeriod(None) => f.write_str("close-period"),
+            Self::ClosePeriod(Some(plan)) => write!(f, "subscribe {plan}"),
             Self::Unschedule => f.write_str("unschedule"),
             Self::Limit(quota, amount) => write!(f, "limit {quota} {amount}"),
             Self::Anchor(anchor) => write!(f, "anchor {anchor}"),
@@ -336,6 +340,8 @@ impl<'a> Words<'a> {
         Some(match self.next()? {
             "plan" => TenantChange::Plan(PlanName::parse(self.next()?).ok()?),
             "schedule" => TenantChange::Schedule(PlanName::parse(self.next()?).ok()?),
+            "close-period" => TenantChange::ClosePeriod(None),
+            "subscribe" => TenantChange::ClosePeriod(Some(PlanName::parse(self.next()?).ok()?)),
             "unschedule" => TenantChange::Unschedule,
             "limit" => TenantChange::Limit(
                 QuotaName::parse(self.next()?).ok()?,

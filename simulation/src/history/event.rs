@@ -271,6 +271,12 @@ pub enum Event {
         id: u64,
         amount: String,
     },
+    /// The cluster reports the minute with which a change of a tenant has closed a period. Also recorded when the request is repeated.
+    PeriodClosed {
+        id: u64,
+        quota: String,
+        end: String,
+    },
     /// The operator begins to change a tenant.
     TenantChangeSent {
         id: u64,

@@ -14,7 +14,9 @@ mod booking;
 mod books;
 mod budget;
 mod calendar;
+mod closed_periods;
 mod concurrency;
+mod credit_order;
 mod disruptions;
 mod fallbacks;
 mod finality;
@@ -27,6 +29,7 @@ mod period;
 mod queue;
 mod rejections;
 mod starvation;
+mod subscriptions;
 mod suspension;
 mod tenants;
 mod terms;
@@ -57,6 +60,8 @@ type Check = fn(&Books<'_>, &mut Coverage) -> Result<(), Finding>;
 const CHECKS: [(&str, Check); 26] = [
     ("calendar", calendar::check),
     ("periods", key_periods::check),
+    ("closed-periods", closed_periods::check),
+    ("credit-order", credit_order::check),
     ("suspended", suspension::check),
     ("terms", terms::check_terms),
     ("shadow", rejections::check_shadow),

@@ -319,6 +319,7 @@ pub const COVERAGE: &[&str] = &[
     "voids of a partly spent grant",
     "rows of renamed quotas",
     "periods whose anchor changed",
+    "closed periods checked",
     "periods that began with a scheduled plan",
     "periods that began after a cancelled schedule",
     "periods that ended at a daylight saving change",

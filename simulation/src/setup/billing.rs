@@ -6,6 +6,7 @@
 //! hooli     has only credit
 //! initech   has a limit that is large enough for draws
 //! umbrella  has metered streams that outlast its period
+//! wayne     subscribes, changes its plan and cancels, each of which closes its period
 //! ```
 //! The second revision renames two quotas, the third renames one again and changes a billing anchor, and the last is a rollback.
 
@@ -38,6 +39,8 @@ const CALENDARS: [[&str; 4]; 14] = [
     ["month", "America/New_York", "2025-01-01T06:00Z", "2026-11-01T01:00:00-05:00"],
     ["day", "America/Santiago", "2025-01-31", "2026-09-06T01:00:00-03:00"],
 ];
+/// The tenant whose periods are closed.
+pub const SUBSCRIBER: &str = "wayne";
 const OTHER_ANCHOR: &str = "2025-01-15";
 
 pub fn draw(seed: u64, machines: Setup) -> Setup {
@@ -84,6 +87,12 @@ pub fn draw(seed: u64, machines: Setup) -> Setup {
         route: "stream".to_owned(),
         during_ms: Some((boundary_ms - 2_000, boundary_ms + 1_000)),
         ..targeted::client(500, Spread::Turns, (7_000, 10_000), &mut random)
+    });
+    let time_ms = *random.pick(&[(0, 0), (200, 2_000)]);
+    setup.clients.push(ClientPlan {
+        tenant: SUBSCRIBER.to_owned(),
+        route: "calls".to_owned(),
+        ..targeted::client(200, Spread::Turns, time_ms, &mut random)
     });
     setup
 }

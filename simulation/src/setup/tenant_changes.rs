@@ -30,6 +30,7 @@ impl Setup {
     pub fn check_change(&self, tenant: &str, change: &TenantChange) -> Result<(), Expected> {
         let plan = match change {
             TenantChange::Plan(plan) | TenantChange::Schedule(plan) => Some(plan),
+            TenantChange::ClosePeriod(plan) => plan.as_ref(),
             TenantChange::Limit(quota, _) => self.check_budget(quota.as_str()).map(|()| None)?,
             _ => None,
         };

@@ -19,7 +19,7 @@ const CURRENT_USAGE_INTERVAL: Duration = Duration::from_millis(1_500);
 const WATCHED_QUOTAS_MAX: usize = 8;
 const ADJUSTMENT_ATTEMPTS: usize = 10;
 /// An adjustment is sent again this long after it succeeded, as a payment provider's webhook may be.
-const REPEAT_AFTER: Duration = Duration::from_millis(1_500);
+pub(super) const REPEAT_AFTER: Duration = Duration::from_millis(1_500);
 /// A void first waits up to 2 s for nodes to return their leases.
 const VOID_TIMEOUT: Duration = Duration::from_secs(4);
 

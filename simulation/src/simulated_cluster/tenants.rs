@@ -1,7 +1,9 @@
 //! The operator's changes of tenants.
 
-use api::tenants::{self, TenantPatch, TenantSuspension, TenantUpdateQuery};
+use api::tenants::{self, ClosePeriod, DryRunQuery, TenantPatch, TenantSuspension, TenantUpdateQuery};
+use config::ids::PlanName;
 
+use super::billing::REPEAT_AFTER;
 use super::http::AdminError;
 use super::operator::{Operator, RETRY_INTERVAL};
 use crate::faults::TenantChange;
@@ -17,8 +19,18 @@ impl Operator {
         let mut may_recur = false;
         let first_turn = usize::try_from(id).expect("a plan has few faults");
         for attempt in 0..ATTEMPTS {
-            match self.send_change(self.member(first_turn + attempt), attempt, &tenant, &change).await {
-                Ok(()) => return self.recorder.record(Event::TenantChangeAccepted { id, may_recur }),
+            match self.send_change(self.member(first_turn + attempt), id, attempt, &tenant, &change).await {
+                Ok(()) => {
+                    self.recorder.record(Event::TenantChangeAccepted { id, may_recur });
+                    if let TenantChange::ClosePeriod(plan) = &change {
+                        tokio::time::sleep(REPEAT_AFTER).await;
+                        let other_node = self.member(first_turn + attempt + 1);
+                        if self.close_period(other_node, id, &tenant, plan.as_ref()).await.is_ok() {
+                            self.recorder.count("closures repeated", 1);
+                        }
+                    }
+                    return;
+                }
                 Err(error) => may_recur |= !error.is_rejection(),
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -26,15 +38,40 @@ impl Operator {
         self.recorder.skip(format!("`tenant {tenant} {change}`, which no node accepted"));
     }
 
+    async fn close_period(
+        &self,
+        node: HostNumber,
+        id: u64,
+        tenant: &str,
+        plan: Option<&PlanName>,
+    ) -> Result<(), AdminError> {
+        let set =
+            plan.map(|plan| TenantPatch { plan: Some(Some(plan.to_string())), ..TenantPatch::default() });
+        let request = ClosePeriod { id: Some(format!("event-{id}")), quotas: Vec::new(), set };
+        let response = self
+            .send(node, &tenants::CLOSE_PERIOD.with(&DryRunQuery::default(), &request).path(tenant))
+            .await?;
+
+        for closed in response.closed {
+            let quota = self.renames.get(&closed.quota).map_or(closed.quota, ToString::to_string);
+            self.recorder.record(Event::PeriodClosed { id, quota, end: closed.period_end });
+        }
+        Ok(())
+    }
+
     async fn send_change(
         &self,
         node: HostNumber,
+        id: u64,
         attempt: usize,
         tenant: &str,
         change: &TenantChange,
     ) -> Result<(), AdminError> {
         let mut patch = TenantPatch::default();
         match change {
+            TenantChange::ClosePeriod(plan) => {
+                return self.close_period(node, id, tenant, plan.as_ref()).await;
+            }
             TenantChange::Suspend => {
                 let call = tenants::SUSPEND_TENANT.with_body(&TenantSuspension { reason: None });
                 return self.send(node, &call.path(tenant)).await.map(drop);

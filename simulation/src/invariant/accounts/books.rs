@@ -11,7 +11,8 @@ use super::account::Account;
 use super::booking::Booking;
 use super::disruptions::{Crash, Interval, NEVER};
 use super::history::{AdjustmentTrace, History, Trace};
-use super::{key_periods, overflow, period};
+use super::subscriptions::Subscription;
+use super::{key_periods, overflow, period, subscriptions};
 use crate::invariant::grace_period::LEASE_EXPIRED_NS;
 use crate::machine::clock::{MS_NS, TrueNs};
 use crate::revision::bucket::{Bucket, Requester, charged_keys};
@@ -95,6 +96,8 @@ pub struct Key<'h> {
 pub struct Books<'h> {
     pub history: &'h History,
     pub keys: BTreeMap<Bucket, Key<'h>>,
+    /// The keys that have checks of their own. They are in neither `keys` nor `rows`.
+    pub subscriptions: BTreeMap<Bucket, Subscription<'h>>,
     /// For each trace, the quotas that it may be charged to, with their keys.
     pub charges: Vec<Vec<(Bucket, &'h Quota)>>,
     /// The rows of each key and period start, in the order in which they were read.
@@ -103,7 +106,13 @@ pub struct Books<'h> {
 
 impl<'h> Books<'h> {
     pub fn new(history: &'h History) -> Self {
-        let mut books = Self { history, keys: BTreeMap::new(), charges: Vec::new(), rows: BTreeMap::new() };
+        let mut books = Self {
+            history,
+            keys: BTreeMap::new(),
+            subscriptions: BTreeMap::new(),
+            charges: Vec::new(),
+            rows: BTreeMap::new(),
+        };
         for read @ (_, row) in &history.rows {
             let Some(bucket) = books.bucket_of(row) else { continue };
             books.rows.entry((bucket, period::parse(row.period_start.as_deref()))).or_default().push(read);
@@ -118,6 +127,7 @@ impl<'h> Books<'h> {
                 books.rows.remove(&account);
             }
         }
+        subscriptions::separate(&mut books);
         overflow::enter(&mut books);
         books
     }

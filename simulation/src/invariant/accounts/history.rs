@@ -9,6 +9,7 @@ use config::route::Access;
 
 use super::calendar::Calendar;
 use super::disruptions::{Disruptions, NEVER};
+use super::period;
 use super::tenants::ChangeTrace;
 use crate::history::event::{Adjustment, Charge, Event, Request, RequestEnd};
 use crate::history::request::RequestNumber;
@@ -110,6 +111,8 @@ pub struct History {
     pub pending_rows: Vec<(TrueNs, UsageRow)>,
     /// By tenant, in the order in which they were sent.
     pub tenant_changes: BTreeMap<String, Vec<ChangeTrace>>,
+    /// By change and quota: the end of the closed period in each response.
+    pub closed_ends: BTreeMap<(u64, String), Vec<i64>>,
     /// When the cluster switched to [`BILLING_PROTOCOL`], or [`NEVER`].
     pub billing_from: TrueNs,
     audit_began: TrueNs,
@@ -134,6 +137,7 @@ impl History {
             current_rows: Vec::new(),
             pending_rows: Vec::new(),
             tenant_changes: BTreeMap::new(),
+            closed_ends: BTreeMap::new(),
             billing_from: if plan.has_upgrades() { NEVER } else { 0 },
             audit_began: 0,
             audited: None,
@@ -176,6 +180,9 @@ impl History {
             Event::VoidAccepted { id, amount } => self.adjustment(*id).voided.push((at, amount.clone())),
             Event::ProtocolSwitched { protocol: BILLING_PROTOCOL.. } => {
                 self.billing_from = self.billing_from.min(at)
+            }
+            Event::PeriodClosed { id, quota, end } => {
+                self.closed_ends.entry((*id, quota.clone())).or_default().push(period::parse(Some(end)));
             }
             Event::UsagePending(row) => self.pending_rows.push((at, (**row).clone())),
             Event::CurrentUsageRead(row) => self.current_rows.push((at, (**row).clone())),

@@ -146,7 +146,7 @@ impl History {
     pub fn plans(&self, tenant: &str, during: Interval) -> Vec<Option<&PlanName>> {
         let configured = self.configured(tenant, during, |entry| entry.plan.as_ref());
         self.values(tenant, during, configured, |change| match change {
-            TenantChange::Plan(plan) => Some(Some(plan)),
+            TenantChange::Plan(plan) | TenantChange::ClosePeriod(Some(plan)) => Some(Some(plan)),
             _ => None,
         })
     }

@@ -130,3 +130,42 @@ fn only_its_own_requests_keep_a_row_from_becoming_final() {
     let verdict = |route| run.clone().serve_during(1_000, 20_000, route, None).verdict();
     assert_eq!(["calls", "soft"].map(verdict), ["ok", "final"]);
 }
+
+#[test]
+fn a_closed_period_bills_exactly_the_requests_before_the_closure_under_the_old_plan() {
+    const END: &str = "2026-03-29T22:00:00Z";
+    let closed_at = |end: &str| Event::PeriodClosed { id: 3_000, quota: "calls".into(), end: end.into() };
+    let run = Run::replacing("period: day, time_zone: Europe/Berlin", "period: month")
+        .serve(1_000, "calls", 2)
+        .change(3_000, "subscribe small")
+        .with(3_005, closed_at(END))
+        .serve(4_000, "calls", 1);
+    let closed = |used| row("calls", Some("2026-03-01T00:00:00Z"), used);
+    let next =
+        |used| UsageRow { period_end: Some("2026-04-01T00:00:00Z".into()), ..row("calls", Some(END), used) };
+
+    assert_eq!(run.clone().audit([closed(2), next(1)]).verdict(), "ok");
+    for rows in [
+        [closed(3), next(0)],
+        [closed(1), next(2)],
+        [closed(2), next(3)],
+        [on_small_plan(closed(2)), next(1)],
+    ] {
+        assert_eq!(run.clone().audit(rows).verdict(), "closed-periods");
+    }
+    assert_eq!(run.with(5_000, closed_at("2026-03-29T22:01:00Z")).verdict(), "closed-periods");
+}
+
+#[test]
+fn credit_that_comes_first_leaves_no_overage() {
+    let quota = "limit: {included: 2, up_to: 9}, overflow: credits, overflow_after: included,";
+    let run = Run::replacing("limit: 3,", quota).serve(1_000, "calls", 5);
+    let verdict = |[overage, paid, spent]: [u64; 3]| {
+        let own =
+            UsageRow { overage: overage.to_string(), paid_by_credit: Some(paid.to_string()), ..calls(2) };
+        run.clone().audit([own, row("credits", None, spent)]).verdict()
+    };
+
+    assert_eq!(verdict([0, 3, 3]), "ok");
+    assert_eq!([[1, 2, 2], [0, 3, 2], [3, 3, 3]].map(verdict), ["credit-order"; 3]);
+}
