@@ -1,10 +1,10 @@
 """What the export needs from a billing system."""
 
 from dataclasses import dataclass
-from decimal import Decimal
+from datetime import datetime
+from decimal import ROUND_HALF_UP, Decimal
 from typing import Protocol
 
-MINUTE_S = 60
 TIMEOUT_S = 10
 
 
@@ -13,29 +13,38 @@ class ExportError(Exception):
 
 
 @dataclass(frozen=True)
-class UsageEvent:
-    """One amount of a usage row. Every run derives the same event from the row. Times are in Unix seconds."""
+class Charge:
+    """The overage of one usage row. Every run derives the same charge from the row."""
 
-    id: str
+    row_id: str
     customer: str
-    meter: str
-    amount: Decimal
-    period_end: int
+    quantity: Decimal
+    unit: str
+    # In the currency's smallest unit, of which it may be a fraction.
+    unit_cents: Decimal
+    currency: str
+    first_second: datetime
+    last_second: datetime
 
-    def timestamp(self, next_invoice: bool) -> int:
-        """Selects the invoice. A minute's distance allows for the seconds of a Stripe anchor, which the gateway drops."""
-        return self.period_end + (MINUTE_S if next_invoice else -MINUTE_S)
+    @property
+    def cents(self) -> int:
+        return int((self.quantity * self.unit_cents).to_integral_value(ROUND_HALF_UP))
+
+    @property
+    def description(self) -> str:
+        return f"{self.quantity:f} {self.unit} of overage"
+
+    def check_invoiced(self, quantities: list[Decimal]) -> None:
+        """Raises ExportError unless the billing system has the row exactly once, with this quantity."""
+        if len(quantities) != 1:
+            raise ExportError(f"The billing system has the row {len(quantities)} times. Correct the invoices by hand.")
+        if quantities != [self.quantity]:
+            raise ExportError(f"The invoice has {quantities[0]:f} instead of {self.quantity:f}. Correct it by hand.")
 
 
 class BillingSystem(Protocol):
     # The exceptions of its SDK.
     errors: tuple[type[Exception], ...]
 
-    def recorded(self, event: UsageEvent) -> Decimal:
-        """The amount that an earlier run sent, with either timestamp. It may be 0 for a recent event."""
-
-    def is_invoiced(self, event: UsageEvent, timestamp: int) -> bool:
-        """Whether the invoice for this time is finalized. Raises ExportError if no subscription covers the time."""
-
-    def send(self, event: UsageEvent, timestamp: int) -> bool:
-        """Returns False if the event was rejected as a duplicate."""
+    def invoice_once(self, charge: Charge) -> bool:
+        """Returns False if an earlier run has invoiced the charge."""

@@ -1,6 +1,6 @@
-"""Sends the final rows of `quorumgate usage --output json`, read from standard input, to Stripe or Lago.
+"""Invoices the overage in the final rows of `quorumgate usage --output json`, read from standard input, with Stripe or Lago.
 
-It keeps no state. The billing system knows what was sent, so any number of runs on any machines bill a row once.
+It keeps no state. The billing system knows what was sent, so repeated runs bill a row once.
 """
 
 import argparse
@@ -11,26 +11,30 @@ import tomllib
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
-from decimal import ROUND_DOWN, Context, Decimal
+from decimal import Decimal
 from pathlib import Path
 from typing import Literal, TypedDict
 
-from usage_event import BillingSystem, ExportError, UsageEvent
+from charge import BillingSystem, Charge, ExportError
 
-# Stripe rejects a value with more significant digits.
-PRECISION = Context(prec=15, rounding=ROUND_DOWN)
-# The events of a shorter period could be mistaken for those of the period before it.
-PERIOD_MIN = timedelta(minutes=3)
+# The key in `prices` for tenants without a plan.
+NO_PLAN = "no plan"
 
 
-class Row(TypedDict):
+class Terms(TypedDict):
+    plan: str | None
+    included: str | None
+
+
+class Row(Terms):
     id: str
     quota: str
     key: dict[str, str]
     period: str
     period_start: str | None
     period_end: str | None
-    used: str
+    unit: str
+    earlier_terms: list[Terms]
     overage: str
     shadow: bool
     final: bool
@@ -44,8 +48,10 @@ class Settings:
     quota: str
     # Periods that start earlier were invoiced in another way.
     since: date
-    meters: dict[Literal["used", "overage"], str]
-    # By tenant: a Stripe customer ID, or the external ID of a Lago subscription.
+    currency: str
+    # By plan: the cents per unit of overage.
+    prices: dict[str, int | Decimal]
+    # By tenant: a Stripe customer ID, or the external ID of a Lago customer.
     tenants: dict[str, str]
     # The IDs of rows that were settled by hand.
     skip: Sequence[str] = ()
@@ -59,27 +65,25 @@ class Settings:
             raise ValueError("since must be a date such as 2026-01-01, without quotes")
         if not isinstance(self.ignore_quotas, list | tuple) or self.quota in self.ignore_quotas:
             raise ValueError("ignore_quotas must be a list of other quotas")
-        if "overage" not in self.meters or set(self.meters) - {"used", "overage"}:
-            raise ValueError("meters must have the key overage, and may have the key used")
-        if any(len(set(table.values())) < len(table) for table in (self.meters, self.tenants)):
-            raise ValueError("two meters or two tenants have the same value")
+        if not all(type(price) in (int, Decimal) and price >= 0 for price in self.prices.values()):
+            raise ValueError("each price must be a number of cents, without quotes")
 
 
 def connect(settings: Settings, api_key: str) -> BillingSystem:
     """Imports only the SDK that is needed."""
     if settings.system == "stripe":
-        from stripe_meters import StripeMeters
+        from stripe_invoices import StripeInvoices
 
-        return StripeMeters(settings.url, api_key)
-    from lago_events import LagoEvents
+        return StripeInvoices(settings.url, api_key)
+    from lago_invoices import LagoInvoices
 
-    return LagoEvents(settings.url, api_key)
+    return LagoInvoices(settings.url, api_key)
 
 
-def events(row: Row, settings: Settings) -> list[UsageEvent]:
-    """Raises ExportError if the row must not be invoiced."""
+def charge_of(row: Row, settings: Settings) -> Charge | None:
+    """None if nothing is owed. Raises ExportError if the row must not be invoiced."""
     if row["id"] in settings.skip or row["period"] < settings.since.isoformat():
-        return []
+        return None
     if row["quota"] != settings.quota:
         raise ExportError(
             f"The row is of the quota {row['quota']}. If {settings.quota} was renamed, correct `quota` in the settings. "
@@ -95,73 +99,75 @@ def events(row: Row, settings: Settings) -> list[UsageEvent]:
         raise ExportError("The quota was in shadow mode, which is a dry run.")
     if set(row["key"]) != {"tenant"}:
         raise ExportError("The quota must have `key: tenant`.")
-    end = datetime.fromisoformat(row["period_end"])
-    if end - datetime.fromisoformat(row["period_start"]) < PERIOD_MIN:
-        raise ExportError("The period is too short. Invoice it by hand.")
+
+    quantity = Decimal(row["overage"])
+    if not quantity:
+        return None
     customer = settings.tenants.get(row["key"]["tenant"])
     if not customer:
-        if Decimal(row["overage"]):
-            raise ExportError("The tenant has overage. Add it to [tenants].")
-        return []
-    return [
-        UsageEvent(f"{row['id']}-{field}", customer, meter, PRECISION.create_decimal(row[field]), int(end.timestamp()))
-        for field, meter in settings.meters.items()
-        if Decimal(row[field])
-    ]
+        raise ExportError("The tenant has overage. Add it to [tenants].")
+
+    charge = Charge(
+        row_id=row["id"],
+        customer=customer,
+        quantity=quantity,
+        unit=row["unit"],
+        unit_cents=price_of(row, settings),
+        currency=settings.currency,
+        first_second=datetime.fromisoformat(row["period_start"]),
+        last_second=datetime.fromisoformat(row["period_end"]) - timedelta(seconds=1),
+    )
+    return charge if charge.cents else None
+
+
+def price_of(row: Row, settings: Settings) -> Decimal:
+    """The price of the period's last plan that allowed overage. The tenant may have moved to an unmetered plan since."""
+    history: list[Terms] = [*row["earlier_terms"], row]
+    metered = [terms for terms in history if terms["included"] is not None]
+    plan = (metered or history)[-1]["plan"] or NO_PLAN
+    if plan not in settings.prices:
+        raise ExportError(f'The overage has no price. Add "{plan}" to [prices].')
+    return Decimal(settings.prices[plan])
 
 
 class Exporter:
-    def __init__(self, file: Path, next_invoice: bool) -> None:
+    def __init__(self, file: Path) -> None:
         try:
-            self.settings = Settings(**tomllib.loads(file.read_text()))
+            table = tomllib.loads(file.read_text(), parse_float=Decimal)
+            if "meters" in table:
+                raise ValueError("replace meters with currency and [prices], and move since past the periods that were sent to meters")
+            self.settings = Settings(**table)
         except (OSError, TypeError, ValueError) as error:
             raise ExportError(f"{file}: {error}") from error
+
         variable = f"{self.settings.system.upper()}_API_KEY"
         if not os.environ.get(variable):
             raise ExportError(f"Set {variable}.")
         self.system = connect(self.settings, os.environ[variable])
-        self.next_invoice = next_invoice
 
     def export(self, row: Row) -> bool:
         """Prints the outcome, and returns whether the billing system has all that the row bills."""
         name = f"{row['key'].get('tenant', row['quota'])} {row['period']}"
         errors: tuple[type[Exception], ...] = (ExportError, *self.system.errors)
         try:
-            for event in events(row, self.settings):
-                outcome = "sent" if self.send_once(event) else "already sent"
-                print(f"{name}: {event.meter} {event.amount:f} {outcome}", flush=True)
+            if charge := charge_of(row, self.settings):
+                outcome = "invoiced" if self.system.invoice_once(charge) else "already invoiced"
+                print(f"{name}: {charge.description} {outcome}", flush=True)
         except errors as error:
             print(f"{name}, row {row['id']}: {error}", file=sys.stderr)
             return False
         return True
 
-    def send_once(self, event: UsageEvent) -> bool:
-        recorded = self.system.recorded(event)
-        if recorded == event.amount:
-            return False
-        if recorded:
-            raise ExportError(f"{event.meter} already has {recorded:f} instead of {event.amount:f}. Correct the invoice by hand.")
-        timestamp = event.timestamp(self.next_invoice)
-        # Both systems would accept the event, and never bill it.
-        if self.system.is_invoiced(event, timestamp):
-            advice = "Invoice the row by hand." if self.next_invoice else "Repeat the export with --next-invoice."
-            raise ExportError(f"The invoice is already finalized. {advice}")
-        is_new = self.system.send(event, timestamp)
-        if self.system.is_invoiced(event, timestamp):
-            raise ExportError(f"The invoice was finalized during the export. Check that it has {event.meter} {event.amount:f}.")
-        return is_new
-
 
 def arguments(description: str | None) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description=description)
     parser.add_argument("settings", type=Path, help="a TOML file; see docs/guides/invoicing.md")
-    parser.add_argument("--next-invoice", action="store_true", help="put unsent usage on the invoice of the following period")
     return parser
 
 
 def main() -> None:
     options = arguments(__doc__).parse_args()
-    exporter = Exporter(options.settings, options.next_invoice)
+    exporter = Exporter(options.settings)
     try:
         usage = json.load(sys.stdin)
         rows: list[Row] = [row for row in usage["usage"] if row["quota"] == exporter.settings.quota]

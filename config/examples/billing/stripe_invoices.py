@@ -1,66 +1,66 @@
-"""Stripe's meter events.
+"""One Stripe invoice item per row, on an invoice of its own.
 
-Stripe rejects a repeated identifier for only 24 hours. An older event is found in the meter's summary around the end of the period.
-API v2 is used for sending, because v1 accepts an invalid event and reports the error later.
+A pending item would wait for the subscription's next invoice, which never comes after a cancellation. Stripe remembers an idempotency
+key for only 24 hours, so an older item is found by the row's ID in its metadata.
 """
 
-from datetime import UTC, datetime
-from decimal import Decimal
-from functools import cached_property
-
 import stripe
-from usage_event import MINUTE_S, TIMEOUT_S, ExportError, UsageEvent
+from charge import TIMEOUT_S, Charge
+from stripe.params import InvoiceCreateParams
 
 stripe.enable_telemetry = False
 
+METADATA_KEY = "quorumgate_usage_id"
 
-class StripeMeters:
+
+class StripeInvoices:
     errors: tuple[type[Exception], ...] = (stripe.StripeError,)
 
     def __init__(self, url: str, api_key: str) -> None:
         http = stripe.RequestsClient(timeout=TIMEOUT_S)
-        self.client = stripe.StripeClient(api_key, base_addresses={"api": url}, http_client=http, max_network_retries=2)
+        self.api = stripe.StripeClient(api_key, base_addresses={"api": url}, http_client=http, max_network_retries=2).v1
 
-    @cached_property
-    def meters(self) -> dict[str, stripe.billing.Meter]:
-        meters = self.client.v1.billing.meters.list({"status": "active"})
-        return {meter.event_name: meter for meter in meters.auto_paging_iter()}
+    def invoice_once(self, charge: Charge) -> bool:
+        earlier = self.find_items(charge)
+        items = earlier or [self.create_item(charge)]
+        charge.check_invoiced([item.quantity_decimal for item in items])
 
-    def meter(self, event: UsageEvent) -> stripe.billing.Meter:
-        meter = self.meters.get(event.meter)
-        if not meter or meter.default_aggregation.formula != "sum" or meter.event_time_window:
-            raise ExportError(f"Create the meter {event.meter} in Stripe, as a sum of raw events.")
-        return meter
+        # Stripe finalizes and collects the draft only after this step, which an earlier run may not have reached.
+        invoice = self.api.invoices.retrieve(str(items[0].invoice))
+        if invoice.status == "draft" and not invoice.auto_advance:
+            self.api.invoices.update(invoice.id, {"auto_advance": True})
+        return not earlier
 
-    def recorded(self, event: UsageEvent) -> Decimal:
-        start = event.timestamp(next_invoice=False)
-        end = event.timestamp(next_invoice=True) + MINUTE_S
-        summaries = self.client.v1.billing.meters.event_summaries.list(
-            self.meter(event).id, {"customer": event.customer, "start_time": start, "end_time": end}
+    def find_items(self, charge: Charge) -> list[stripe.InvoiceItem]:
+        items = self.api.invoice_items.list({"customer": charge.customer, "limit": 100}).auto_paging_iter()
+        return [item for item in items if item.metadata and item.metadata.to_dict().get(METADATA_KEY) == charge.row_id]
+
+    def create_item(self, charge: Charge) -> stripe.InvoiceItem:
+        return self.api.invoice_items.create(
+            {
+                "customer": charge.customer,
+                "invoice": self.create_draft(charge).id,
+                "currency": charge.currency.lower(),
+                "quantity_decimal": charge.quantity,
+                "unit_amount_decimal": charge.unit_cents,
+                "description": charge.description,
+                "period": {"start": int(charge.first_second.timestamp()), "end": int(charge.last_second.timestamp())},
+                "metadata": {METADATA_KEY: charge.row_id},
+            },
+            {"idempotency_key": f"{charge.row_id}-item"},
         )
-        return sum((Decimal(str(summary.aggregated_value)) for summary in summaries.data), Decimal(0))
 
-    def subscription(self, event: UsageEvent, timestamp: int) -> str:
-        for it in self.client.v1.subscriptions.list({"customer": event.customer, "status": "all"}).auto_paging_iter():
-            meters = [item.price.recurring.meter for item in it["items"].data if item.price.recurring]
-            if self.meter(event).id in meters and it.start_date <= timestamp and (not it.ended_at or timestamp < it.ended_at):
-                return it.id
-        raise ExportError(f"{event.customer} has no subscription with a price for {event.meter} at the end of the period.")
+    def create_draft(self, charge: Charge) -> stripe.Invoice:
+        draft: InvoiceCreateParams = {
+            "customer": charge.customer,
+            "currency": charge.currency.lower(),
+            "auto_advance": False,
+            "pending_invoice_items_behavior": "exclude",
+        }
 
-    def is_invoiced(self, event: UsageEvent, timestamp: int) -> bool:
-        later = self.client.v1.invoices.list({"subscription": self.subscription(event, timestamp), "created": {"gt": timestamp}})
-        return any(it.billing_reason == "subscription_cycle" and it.status != "draft" for it in later.auto_paging_iter())
-
-    def send(self, event: UsageEvent, timestamp: int) -> bool:
-        meter = self.meter(event)
-        payload = {meter.customer_mapping.event_payload_key: event.customer, meter.value_settings.event_payload_key: f"{event.amount:f}"}
-        time = datetime.fromtimestamp(timestamp, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-        try:
-            self.client.v2.billing.meter_events.create(
-                {"identifier": event.id, "event_name": event.meter, "timestamp": time, "payload": payload}
-            )
-        except stripe.StripeError as error:
-            if error.code == "duplicate_meter_event":
-                return False
-            raise
-        return True
+        # The card and the tax setting are often stored only in the subscription, which may have been cancelled.
+        for latest in self.api.subscriptions.list({"customer": charge.customer, "status": "all", "limit": 1}).data:
+            draft["automatic_tax"] = {"enabled": latest.automatic_tax.enabled}
+            if latest.default_payment_method:
+                draft["default_payment_method"] = str(latest.default_payment_method)
+        return self.api.invoices.create(draft, {"idempotency_key": f"{charge.row_id}-invoice"})

@@ -10,9 +10,9 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from threading import Thread
 
+from charge import TIMEOUT_S, ExportError
 from export import Exporter, arguments
 from standardwebhooks import Webhook, WebhookVerificationError
-from usage_event import TIMEOUT_S, ExportError
 
 BODY_BYTES_MAX = 1 << 20
 # The leader has at most this many final rows in flight.
@@ -22,10 +22,10 @@ THREADS = 8
 class Receiver(HTTPServer):
     request_queue_size = 64
 
-    def __init__(self, port: int, secret: str, settings: Path, next_invoice: bool) -> None:
+    def __init__(self, port: int, secret: str, settings: Path) -> None:
         self.verifier = Webhook(secret if secret.startswith("whsec_") else secret.encode())
         # Each event reads the settings again, so a new tenant needs no restart. The first call only validates them.
-        self.exporter = partial(Exporter, settings, next_invoice)
+        self.exporter = partial(Exporter, settings)
         self.exporter()
         super().__init__(("127.0.0.1", port), Handler)
 
@@ -60,7 +60,7 @@ def main() -> None:
     parser.add_argument("--port", type=int, required=True)
     parser.add_argument("--secret-file", type=Path, required=True, help="the secret of the nodes' usage_webhook")
     options = parser.parse_args()
-    receiver = Receiver(options.port, options.secret_file.read_text().rstrip("\n"), options.settings, options.next_invoice)
+    receiver = Receiver(options.port, options.secret_file.read_text().rstrip("\n"), options.settings)
     for _ in range(THREADS - 1):
         Thread(target=receiver.serve_forever, daemon=True).start()
     receiver.serve_forever()
