@@ -56,6 +56,7 @@ impl CallerId {
             None => "none",
             Some(_) if token.is_some() => "token",
             Some(identity) if identity.key.is_some() => "api-key",
+            Some(identity) if identity.is_basic_user => "basic-auth",
             Some(_) => "certificate",
         };
         let names = [

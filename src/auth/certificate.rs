@@ -7,6 +7,7 @@ use http::HeaderValue;
 use world::UnixMs;
 
 use super::identity::Identity;
+use super::tls::client_certificates::ClientChain;
 
 /// The attributes of a verified client certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,12 +16,13 @@ pub struct PeerCertificate {
     pub description: HeaderValue,
     /// Its SHA-256, to which tokens may be bound (RFC 8705).
     pub thumbprint: [u8; 32],
-    /// `None`: the certificate has no usable name.
+    /// `None`: the certificate has no usable name, or is from the CA of a virtual host.
     pub identity: Option<Arc<Identity>>,
     /// Its first email address.
     pub email: Option<Box<str>>,
     /// Its `notAfter`. A connection may outlive it, but cannot use it as a credential from then on.
     pub expires: UnixMs,
+    pub chain: Arc<ClientChain>,
 }
 
 impl PeerCertificate {

@@ -12,6 +12,15 @@ pub enum AuthError {
     /// The request has no credential in any of the route's locations: 401.
     #[error("no credential")]
     Missing,
+    /// Like `Missing`, on a route that accepts only passwords: 401.
+    #[error("no password")]
+    MissingPassword,
+    /// The user is unknown, or the password is not the one that was verified for it: 401.
+    #[error("wrong user name or password")]
+    WrongPassword,
+    /// The password was not verified, because the queue for hashes is full or slow: 503.
+    #[error("too many passwords are waiting for verification")]
+    TooManyPasswords,
     /// The value is not exactly one token or API key: 401.
     #[error("malformed token: {reason}")]
     Malformed {
@@ -84,7 +93,11 @@ impl AuthError {
     /// The `error` of a `WWW-Authenticate` header (RFC 6750 section 3.1). None if no token was sent.
     pub fn oauth_error(&self) -> Option<&'static str> {
         match self {
-            Self::Missing | Self::Login(_) => None,
+            Self::Missing
+            | Self::Login(_)
+            | Self::MissingPassword
+            | Self::WrongPassword
+            | Self::TooManyPasswords => None,
             Self::Malformed { .. }
             | Self::Invalid { .. }
             | Self::Unsupported { .. }
@@ -102,6 +115,8 @@ impl AuthError {
     pub fn client_detail(&self) -> Cow<'static, str> {
         match self {
             Self::Missing => Cow::Borrowed("this route requires a token, an API key or a client certificate"),
+            Self::MissingPassword => Cow::Borrowed("this route requires a user name and a password"),
+            Self::WrongPassword | Self::TooManyPasswords => Cow::Owned(self.to_string()),
             Self::Malformed { .. } => Cow::Borrowed("the credential is not a well-formed token or API key"),
             Self::Invalid { .. } | Self::UnknownKey => Cow::Borrowed("the token is not valid here"),
             Self::Unsupported { reason } => Cow::Borrowed(*reason),

@@ -27,6 +27,8 @@ pub struct Identity {
     pub is_id_token: bool,
     /// The client certificate's `notBefore`, for revocations. `None`: the credential is not a certificate.
     pub certificate_issued: Option<UnixMs>,
+    /// Whether the client is a user of the route's `basic_auth`.
+    pub is_basic_user: bool,
     /// From the issuer's tenant claim. `None`: the claim is missing, or is not a valid tenant ID.
     pub tenant: Option<TenantId>,
     /// From the issuer's client claim, or the name of the API key. `None`: the claim is missing, or is not a

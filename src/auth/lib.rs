@@ -7,6 +7,7 @@
 //! jwt            (pure) JWT parsing, keys, JWKS, and each issuer's policy
 //! jwks_refresh   lets a token with an unknown `kid` wait for new keys
 //! api_key        (pure) generates API keys, and looks them up in the cluster's keyring
+//! basic_auth     passwords of htpasswd users
 //! introspection  (pure) negative caching and stale results for opaque tokens
 //! login          browser login and session cookies
 //! token_kind     (pure) access, ID or refresh token
@@ -20,6 +21,7 @@
 pub mod actor;
 pub mod api_key;
 pub mod api_key_usage;
+mod basic_auth;
 pub mod cache;
 pub mod caller_id;
 pub mod certificate;
@@ -53,6 +55,7 @@ use world::{BoxFuture, Clock, UnixMs};
 use self::actor::{AuthHandle, IdentityProviders};
 use self::login::CookieCipher;
 pub use api_key_usage::ApiKeyUsage;
+pub use basic_auth::BasicAuthRule;
 pub use cache::{Cache, CacheStats};
 pub use caller_id::CallerId;
 pub use certificate::PeerCertificate;
@@ -84,6 +87,8 @@ pub struct TokenRule {
     pub api_keys: bool,
     /// Whether a client certificate alone is sufficient.
     pub client_certificates: bool,
+    /// The users who authenticate with a password.
+    pub basic_auth: Option<Arc<BasicAuthRule>>,
     /// Browser login.
     pub login: Option<LoginRule>,
     /// Where to look for the credential. The first location that is present is used.
@@ -136,6 +141,7 @@ pub struct KeyringSource {
 pub struct Authenticator {
     auth: Arc<AuthHandle>,
     api_key_usage: Arc<ApiKeyUsage>,
+    hashes: basic_auth::HashQueue,
 }
 
 impl std::fmt::Debug for Authenticator {
@@ -147,7 +153,11 @@ impl std::fmt::Debug for Authenticator {
 impl Authenticator {
     /// Caches up to `tokens_cached_max` verified credentials, once the actor is running.
     pub fn new(tokens_cached_max: u32, keyring: KeyringSource) -> Self {
-        Self { auth: Arc::new(AuthHandle::new(tokens_cached_max, keyring)), api_key_usage: Arc::default() }
+        Self {
+            auth: Arc::new(AuthHandle::new(tokens_cached_max, keyring)),
+            api_key_usage: Arc::default(),
+            hashes: Default::default(),
+        }
     }
 
     /// For a cluster without API keys and revocations.
@@ -513,6 +523,7 @@ impl TokenRule {
         match (&identity.token, &identity.key) {
             (Some(token), _) => self.issuers.contains(&token.issuer),
             (None, Some(_)) => self.api_keys,
+            (None, None) if identity.is_basic_user => self.basic_auth.is_some(),
             (None, None) => self.client_certificates,
         }
     }

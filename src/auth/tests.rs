@@ -25,6 +25,7 @@ fn rule() -> TokenRule {
         issuers: Box::new([issuer().name]),
         api_keys: false,
         client_certificates: false,
+        basic_auth: None,
         login: None,
         locations: Arc::new([CredentialLocation::Authorization]),
         scopes: Arc::from(["read".into()]),
@@ -88,6 +89,7 @@ fn presented(name: &str, organisation: Option<&str>, thumbprint: u8) -> PeerCert
         thumbprint: [thumbprint; 32],
         identity,
         email: None,
+        chain: Arc::default(),
         expires: UnixMs(u64::MAX),
     }
 }

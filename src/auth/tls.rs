@@ -5,6 +5,7 @@
 //! would skip their verification.
 
 pub mod chain;
+pub mod client_certificates;
 pub mod files;
 mod handshakes;
 pub mod selection;
@@ -40,9 +41,11 @@ use tokio_rustls::StartHandshake;
 use world::{Clock, Stream, UnixMs};
 use x509_parser::extensions::GeneralName;
 
+use self::client_certificates::ClientChain;
 use self::handshakes::HandshakeSlots;
 use self::selection::{FileCertificate, FileCertificates};
 use self::sni::{CertificateResolver, StoredSlot};
+use self::virtual_hosts::HostClientAuth;
 use crate::{PeerCertificate, certificate};
 
 const H2: &[u8] = b"h2";
@@ -113,6 +116,8 @@ pub struct TlsAcceptor {
     slots: HandshakeSlots,
     handshake_timeout: Duration,
     is_http1_only: bool,
+    /// Set for a listener of the gateway configuration.
+    client_auth: Option<Arc<HostClientAuth>>,
 }
 
 /// Why a handshake failed.
@@ -165,6 +170,7 @@ impl TlsAcceptor {
             slots: HandshakeSlots::new(handshakes_max as usize),
             handshake_timeout,
             is_http1_only: false,
+            client_auth: None,
         }
     }
 
@@ -182,6 +188,9 @@ impl TlsAcceptor {
             let hello = read_client_hello(&mut stream).await.map_err(failed)?;
             let mut slot = self.slots.take().await;
             let mut server = self.active.borrow().server.clone();
+            if let Some(client_auth) = &self.client_auth {
+                server = client_auth.configure(server, &hello.client_hello()).map_err(failed)?;
+            }
             if self.is_http1_only {
                 Arc::make_mut(&mut server).alpn_protocols = vec![HTTP11.to_vec()];
             }
@@ -195,8 +204,12 @@ impl TlsAcceptor {
             timeout(self.handshake_timeout, handshake).await.map_err(|_| HandshakeError::TimedOut)??;
         let session = stream.get_ref().1;
         let is_http2 = session.alpn_protocol() == Some(H2);
-        let leaf = session.peer_certificates().and_then(<[_]>::first);
-        let certificate = leaf.and_then(parse_client_certificate);
+        let mut certificate = session.peer_certificates().and_then(parse_client_certificate);
+        if self.client_auth.is_some()
+            && let Some(certificate) = &mut certificate
+        {
+            certificate.identity = None;
+        }
         let server_name = session.server_name().map(normalize_server_name);
         Ok(TlsConnection { stream: Box::new(stream), is_http2, certificate, server_name })
     }
@@ -248,7 +261,8 @@ fn failed(error: io::Error) -> HandshakeError {
 /// Extracts the identity from a verified certificate, and the header value for upstreams:
 /// `sha256=HEX;cn=NAME;dns=NAME,NAME`. Names with characters other than letters, digits, `.`, `-`, `_`, `*`,
 /// `@` and spaces are omitted, so that no name can imitate another part.
-fn parse_client_certificate(certificate: &CertificateDer<'_>) -> Option<PeerCertificate> {
+fn parse_client_certificate(chain: &[CertificateDer<'static>]) -> Option<PeerCertificate> {
+    let certificate = chain.first()?;
     let plain = |name: &&str| {
         let is_plain = |b: u8| b.is_ascii_alphanumeric() || b".-_*@ ".contains(&b);
         (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_plain)
@@ -284,6 +298,7 @@ fn parse_client_certificate(certificate: &CertificateDer<'_>) -> Option<PeerCert
         identity: name
             .map(|name| certificate::identity(name, organisation, unix_ms(parsed.validity().not_before))),
         email: email.map(Box::from),
+        chain: Arc::new(ClientChain::new(&parsed, chain)),
         expires: unix_ms(parsed.validity().not_after),
     })
 }

@@ -163,7 +163,7 @@ impl<'a> Builder<'a> {
         if certificates.len() > VirtualHost::CERTIFICATES_MAX {
             return Err(LimitExceeded(Resource::Certificates));
         }
-        let virtual_host = VirtualHost { certificates };
+        let virtual_host = VirtualHost { certificates, client_certificates: None };
         let bytes = json_bytes(&(host, &virtual_host));
         self.budget.take(
             namespace,

@@ -12,6 +12,7 @@ use ipnet::IpNet;
 
 use auth::PeerCertificate;
 use auth::service_tokens::ServiceTokens;
+use auth::tls::client_certificates::ConnectionVerifier;
 
 /// Which peers are proxies, as configured in the node file.
 #[derive(Debug, Default)]
@@ -48,6 +49,8 @@ pub struct ConfiguredConnection {
     pub port: u16,
     /// The normalized server name (SNI) of the TLS handshake.
     pub server_name: Option<Box<str>>,
+    /// Set if the client has presented a certificate.
+    pub verifier: Option<Box<ConnectionVerifier>>,
     /// Set for good when the listener is removed, even if a later one has the same name and port.
     pub is_removed: Arc<AtomicBool>,
 }

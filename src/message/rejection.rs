@@ -98,6 +98,8 @@ pub enum Rejection {
     RouteMismatch(Box<RouteMismatch>),
     #[error("{why}")]
     Misdirected { why: &'static str },
+    #[error("{why}")]
+    ClientCertificate { why: &'static str },
     /// Routes match the host and path, but not the method. `allowed` is sorted and has no duplicates.
     #[error("method {method} not allowed (allowed: {})", allowed.join(", "))]
     MethodNotAllowed { method: Method, allowed: Vec<String> },
@@ -200,6 +202,9 @@ fn names<'a>(quotas: impl IntoIterator<Item = &'a Arc<QuotaRule>>) -> String {
 impl From<AuthError> for Rejection {
     fn from(rejection: AuthError) -> Self {
         match rejection {
+            AuthError::TooManyPasswords => {
+                Self::Overloaded { what: "too many passwords are waiting for verification" }
+            }
             AuthError::Unusable { what } => Self::IncompleteConfiguration { what },
             AuthError::ProviderUnavailable | AuthError::Login(LoginError::Unavailable) => Self::ProviderDown,
             AuthError::Login(error) if error.is_misconfiguration() => Self::LoginFailed(error),
@@ -244,6 +249,7 @@ impl Rejection {
             | Self::NoRoute { .. }
             | Self::RouteMismatch(_)
             | Self::Misdirected { .. }
+            | Self::ClientCertificate { .. }
             | Self::MethodNotAllowed { .. }
             | Self::VersionGone { .. }
             | Self::NoPartition
@@ -303,13 +309,14 @@ impl Rejection {
             Self::StaleView => ProblemType::StaleView,
             Self::NoRoute { .. } => ProblemType::NoRoute,
             Self::RouteMismatch(mismatch) => mismatch.problem_type(),
+            Self::ClientCertificate { .. } => ProblemType::ClientCertificate,
             Self::Misdirected { .. } => ProblemType::MisdirectedRequest,
             Self::MethodNotAllowed { .. } => ProblemType::MethodNotAllowed,
             Self::VersionGone { .. } => ProblemType::VersionGone,
             Self::NoPartition => ProblemType::NoPartition,
             Self::NoBackend => ProblemType::NoBackend,
             Self::AddressDenied { .. } => ProblemType::AddressDenied,
-            Self::Auth(AuthError::Missing) => ProblemType::NoToken,
+            Self::Auth(AuthError::Missing | AuthError::MissingPassword) => ProblemType::NoToken,
             Self::Auth(AuthError::InsufficientScope { .. }) => ProblemType::InsufficientScope,
             Self::Auth(AuthError::WrongClaim { .. }) => ProblemType::WrongClaim,
             Self::Auth(AuthError::MissingClaim { .. }) => ProblemType::MissingClaim,
@@ -392,9 +399,9 @@ impl Rejection {
     /// What the client may learn about this occurrence: never an address, an internal name or a library's error text.
     pub fn detail(&self) -> Option<Cow<'static, str>> {
         Some(match self {
-            Self::Malformed { why } => (*why).into(),
             Self::RouteMismatch(mismatch) => mismatch.why.into(),
             Self::Contract(violation) => violation.client_detail().into(),
+            Self::Malformed { why } | Self::ClientCertificate { why } => (*why).into(),
             Self::NotSupported { what } => (*what).into(),
             Self::TooManyHeaders { fields_max } => format!("the limit is {fields_max} headers").into(),
             Self::BodyTooLarge { bytes_max } => format!("the limit is {bytes_max} bytes").into(),

@@ -4,8 +4,9 @@
 //! controls is validated or percent-encoded, so a value is always visible ASCII.
 
 use config::route::Route;
-use config::template::{HeaderTemplate, Part, Variable};
+use config::template::{CertificateField, HeaderTemplate, Part, Variable};
 use http::HeaderValue;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::captures::{self, Captures, IN_VALUE};
 use super::paths;
@@ -40,6 +41,7 @@ impl Variables {
                 None => received.arrival().id.to_string(),
             },
             Some(Variable::Route) => route.name.to_string(),
+            Some(Variable::ClientCertificate(field)) => certificate_field(received, field),
             // Any other name is a capture of the route's path.
             None => encoded(Captures::of(&route.matches.path, received.path()).get(name)),
         };
@@ -64,5 +66,22 @@ impl Variables {
         }
         // An empty capture can leave whitespace at an end, which HTTP/2 forbids.
         HeaderValue::from_bytes(text.trim().as_bytes()).ok()
+    }
+}
+
+/// The values of nginx's `$ssl_client_escaped_cert`, `$ssl_client_s_dn`, `$ssl_client_i_dn` and `$ssl_client_verify`.
+fn certificate_field(received: &Received, field: CertificateField) -> String {
+    const PEM_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
+
+    let chain = received.arrival().caller.certificate.as_ref().map(|certificate| &certificate.chain);
+    match (field, chain) {
+        (CertificateField::Verify, Some(_)) => "SUCCESS".to_owned(),
+        (CertificateField::Verify, None) => "NONE".to_owned(),
+        (CertificateField::Pem, Some(chain)) => {
+            utf8_percent_encode(&chain.leaf_pem(), PEM_ESCAPES).to_string()
+        }
+        (CertificateField::Subject, Some(chain)) => chain.subject.clone(),
+        (CertificateField::Issuer, Some(chain)) => chain.issuer.clone(),
+        (_, None) => String::new(),
     }
 }

@@ -8,6 +8,7 @@ mod detached;
 mod encoder;
 mod error_body;
 mod error_object;
+pub(crate) mod password_challenge;
 pub mod problem;
 pub mod rate_limit;
 mod slot_bound;

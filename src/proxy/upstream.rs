@@ -181,6 +181,7 @@ fn reply(
     }
     let kind = classify_body(outgoing, &head, &mut connection)?;
     head.prepare_for_client();
+    outgoing.set_sticky_cookie(connection.address(), &mut head.parts.headers);
 
     // A mirror or forward-auth request has its own timeout, so those of the route do not apply.
     let is_subrequest = outgoing.is_subrequest();
@@ -251,6 +252,7 @@ fn switch_protocols(
 
     connection.make_long_lived(&outgoing.owner)?;
     head.prepare_for_client();
+    outgoing.set_sticky_cookie(connection.address(), &mut head.parts.headers);
     head.parts.status = upgrade.write_response(&mut head.parts.headers);
 
     let tunnel_idle_timeout = outgoing.traffic.profile().tunnel_idle_timeout(&outgoing.upstream);

@@ -25,6 +25,7 @@ const ORIGIN: &str = "origin";
 /// The origin of a client that is the name of an API key.
 pub const API_KEY: &str = "api-key";
 const CERTIFICATE: &str = "certificate";
+const BASIC_AUTH: &str = "basic-auth";
 const ISSUER: &str = "issuer:";
 
 #[derive(Debug, thiserror::Error)]
@@ -197,6 +198,9 @@ impl Origins {
             if access.api_keys {
                 origins.insert(API_KEY.to_owned());
             }
+            if access.basic_auth.is_some() {
+                origins.insert(BASIC_AUTH.to_owned());
+            }
             if access.client_certificates {
                 origins.insert(CERTIFICATE.to_owned());
             }
@@ -221,6 +225,7 @@ impl Origins {
         let is_configured = |name: &&str| self.issuers.iter().any(|issuer| issuer.as_str() == *name);
         match origin {
             API_KEY => Ok(ClientOrigin::ApiKey),
+            BASIC_AUTH => Ok(ClientOrigin::BasicAuth),
             CERTIFICATE => Ok(ClientOrigin::Certificate),
             _ => {
                 let issuer = origin.strip_prefix(ISSUER).filter(is_configured);

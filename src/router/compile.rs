@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use auth::login::CookieCipher;
 use auth::secrets::{self, Secret, SecretError};
-use auth::{AccessRule, LoginRule, TokenRule, Verifiers};
+use auth::{AccessRule, BasicAuthRule, LoginRule, TokenRule, Verifiers};
 use config::access::{CredentialLocation, TokenAccess};
 use config::action::{Action, SplitBy};
 use config::flag::{Flag, FlagName};
@@ -262,6 +262,7 @@ pub fn prepare(
             problems.push(Unusable::of_credential(&upstream.name, error.to_string()));
         }
     }
+    problems.extend(auth::tls::client_certificates::problems(&document.listeners));
     // The cluster secret affects only hashes, so any value will do. That of `active` lets its routes be reused.
     let source = Source {
         revision: Revision(active.map_or(0, |active| active.revision.0 + 1)),
@@ -551,6 +552,7 @@ impl Compiler<'_> {
                     issuers: access.issuers.clone().into(),
                     api_keys: access.api_keys,
                     client_certificates: access.client_certificates,
+                    basic_auth: access.basic_auth.as_deref().map(BasicAuthRule::new).map(Arc::new),
                     login,
                     locations: access.credential_locations().into(),
                     scopes: sorted(&access.scopes),

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! split             weighted traffic splitting
+//! sticky_cookie     cookie affinity
 //! partition         sharding by tenant, claim or header
 //! mirror            request mirroring
 //! direct            redirects, static responses and fallbacks
@@ -35,4 +36,5 @@ pub mod partition;
 pub mod resource_metadata;
 pub mod responses;
 pub mod split;
+pub mod sticky_cookie;
 pub(crate) mod trusted_headers;

@@ -178,6 +178,9 @@ impl RouteRule {
         let identity = auth.identity;
         match choice {
             Choice::Split(split) => {
+                if let Some(index) = split.sticky_upstream(&self.upstreams, &request) {
+                    return Ok(Some(index));
+                }
                 let name = self.route.name.as_str();
                 let branch = split.branch(name, &request, identity, received.arrival().id);
                 split.upstream_index(branch).map(Some).ok_or(Rejection::NoBackend)

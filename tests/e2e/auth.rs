@@ -1,7 +1,9 @@
 //! Authentication and authorization of clients and operators.
 
+mod basic_auth;
 mod challenges;
 mod forged_tokens;
+mod forward_auth;
 mod jwks;
 mod login;
 mod operators;

@@ -17,6 +17,7 @@ mod responses;
 mod routing_example;
 mod shared_capacity;
 mod slow_clients;
+mod sticky_cookie;
 mod stored_certificates;
 mod traffic_splitting;
 mod trusted_proxies;

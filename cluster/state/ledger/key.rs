@@ -72,6 +72,8 @@ pub enum ClientOrigin<'a> {
     ApiKey,
     /// A client certificate.
     Certificate,
+    /// A user of a route's `basic_auth`.
+    BasicAuth,
 }
 
 impl ClientOrigin<'_> {
@@ -88,6 +90,7 @@ impl ClientOrigin<'_> {
             Self::Issuer(name) => (b'I', Some(name)),
             Self::ApiKey => (b'A', None),
             Self::Certificate => (b'C', None),
+            Self::BasicAuth => (b'B', None),
         };
 
         let mut parts = PartHasher::with_key(ORIGIN_KEY);

@@ -86,6 +86,11 @@ impl GatewayConfiguration {
         if ignored.any(|key| matches!(key, DefaultKey::Profile | DefaultKey::RequestBuffering)) {
             findings.versioned_keys.insert(("ignore_defaults with profile or request_buffering", 9));
         }
+        let mut copied =
+            self.routes.iter().flat_map(|route| &route.forward_auth).flat_map(|it| &it.copy_headers);
+        if copied.any(|name| name == "authorization") {
+            findings.versioned_keys.insert(("authorization in copy_headers", 9));
+        }
         if self.routes.iter().any(has_extended_template) {
             findings.versioned_keys.insert(("template with regex groups, partial segments or a query", 7));
         }

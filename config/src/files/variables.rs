@@ -1,6 +1,7 @@
 //! Detects values that the author expects a shell or another proxy to interpret: `${NAME}`, `$remote_addr`, `~/data`. Nothing is
 //! expanded in a gateway configuration, because it must mean the same on every node. A node file expands only `${NAME}`.
 
+use crate::access::HtpasswdEntry;
 use crate::diagnostic::limits::{push_bounded, truncate};
 use crate::diagnostic::{Diagnostic, Severity};
 use crate::lookalike::{has_invisible_edge, is_in_typographic_quotes};
@@ -96,6 +97,10 @@ fn check_value(key: &str, tree: &Node, expansion: Expansion, diagnostics: &mut V
 /// What was found, what is expected, and the help. Only a name is quoted: the rest of the value may be a secret.
 fn describe(key: &str, text: &str, expansion: Expansion) -> Option<(String, &'static str, String)> {
     if expansion == Expansion::Environment && text.contains("${") {
+        return None;
+    }
+    // `$` separates the fields of a password hash.
+    if key == "users" && HtpasswdEntry::parse(text).is_ok() {
         return None;
     }
     if let Some(name) = first(text) {

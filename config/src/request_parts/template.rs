@@ -142,6 +142,10 @@ impl HeaderTemplate {
         &self.parts
     }
 
+    pub(crate) fn has_client_certificate(&self) -> bool {
+        self.names().any(|name| matches!(Variable::named(name), Some(Variable::ClientCertificate(_))))
+    }
+
     /// The names of its placeholders.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.parts.iter().filter_map(|part| match part {
@@ -174,10 +178,21 @@ pub enum Variable {
     RequestUri,
     RequestId,
     Route,
+    ClientCertificate(CertificateField),
+}
+
+/// What a [`Variable`] shows of the client's verified certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CertificateField {
+    Pem,
+    Subject,
+    Issuer,
+    /// Whether there is one.
+    Verify,
 }
 
 impl Variable {
-    pub(crate) const ALL: [(&str, Self); 7] = [
+    pub(crate) const ALL: [(&str, Self); 11] = [
         ("client_address", Self::ClientAddress),
         ("scheme", Self::Scheme),
         ("host", Self::Host),
@@ -185,6 +200,10 @@ impl Variable {
         ("request_uri", Self::RequestUri),
         ("request_id", Self::RequestId),
         ("route", Self::Route),
+        ("client_certificate", Self::ClientCertificate(CertificateField::Pem)),
+        ("client_certificate_subject", Self::ClientCertificate(CertificateField::Subject)),
+        ("client_certificate_issuer", Self::ClientCertificate(CertificateField::Issuer)),
+        ("client_certificate_verify", Self::ClientCertificate(CertificateField::Verify)),
     ];
 
     pub fn named(name: &str) -> Option<Self> {

@@ -1,15 +1,22 @@
 //! Authentication and authorization of a route: `access` and `forward_auth`.
 
+mod basic_auth;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::basic_auth::{BasicAccess, HashScheme, HtpasswdEntry};
 use crate::declare::{choice, section};
 use crate::diagnostic::Expected;
 use crate::findings::{Findings, ValuePath};
-use crate::headers::parse_set;
-use crate::http::{parse_cookie_name, parse_header_name, parse_parameter_name, parse_subprotocol};
+use crate::headers::{parse_removed, parse_set};
+use crate::host::parse_host_header;
+use crate::http::{
+    parse_cookie_name, parse_header_name, parse_header_value, parse_method, parse_parameter_name,
+    parse_subprotocol,
+};
 use crate::identity::{parse_claim_name, parse_client_name};
 use crate::ids::{IssuerName, UpstreamName};
 use crate::kind::{Boolean, DurationIn, Kind, Words, map, name, plain_text, short_or, text, texts, timeout};
@@ -53,6 +60,8 @@ section! {
         api_keys: bool = Boolean.or("false"),
         /// Whether to accept a client certificate (mTLS) signed by the node file's `https.client_ca`.
         client_certificates: bool = Boolean.or("false"),
+        /// Users who authenticate with a password. The user name becomes the client, which has no tenant, scopes or claims.
+        basic_auth: Option<Box<BasicAccess>> = section::<BasicAccess>().boxed().optional("no passwords").since(9),
         /// Whether to redirect browsers without a credential to the OIDC login of the first of `issuers` that
         /// has `login`.
         login: bool = Boolean.or("false"),
@@ -112,10 +121,17 @@ fn check_access(access: &mut Partial<TokenAccess>, fields: &Fields<'_>, diagnost
     let is_invalid = |value: Option<bool>, key| value.is_none() && fields.get(key).is_some();
     let has_other = access.api_keys == Some(true)
         || access.client_certificates == Some(true)
+        || fields.get("basic_auth").is_some()
         || is_invalid(access.api_keys, "api_keys")
         || is_invalid(access.client_certificates, "client_certificates");
+    let lacks_authorization = access.credential_from.as_ref().is_some_and(|locations| {
+        !locations.is_empty() && !locations.iter().any(CredentialLocation::is_authorization)
+    });
+    if lacks_authorization && let Some(field) = fields.get("basic_auth") {
+        field.report_key(diagnostics, "`basic_auth`", "it only with `authorization` in `credential_from`");
+    }
     if !has_issuers && !has_other {
-        let expected = "at least one issuer, `api_keys: true` or `client_certificates: true`";
+        let expected = "at least one issuer, `basic_auth`, `api_keys: true` or `client_certificates: true`";
         fields.of.report_key(diagnostics, "no accepted credential", expected).help =
             Some("write `access: public` for a route without authentication".into());
     }
@@ -135,6 +151,11 @@ impl TokenAccess {
             _ => None,
         });
         self.claims.keys().chain(forwarded).map(String::as_str)
+    }
+
+    /// Whether a password is the only credential that a request header can carry.
+    pub fn has_only_passwords(&self) -> bool {
+        self.basic_auth.is_some() && self.issuers.is_empty() && !self.api_keys
     }
 
     /// Where credentials are read from.
@@ -165,12 +186,21 @@ section! {
         /// Whether the service receives the client's method instead of GET. oauth2-proxy needs this, because it
         /// ignores `x-forwarded-method`. The body is never sent.
         preserve_method: bool = Boolean.or("false").since(4),
+        /// The method of the request to the service, unless `preserve_method` is set.
+        method: String = text(parse_method).or("GET").since(9),
+        /// The `Host` header for the service.
+        host: Option<String> = text(parse_host_header).optional("the endpoint's").since(9),
+        /// Further headers for the service, which replace the client's. Those that the gateway sets take precedence.
+        headers: BTreeMap<String, String> = map(parse_set, text(parse_header_value), 32).or_empty("none").since(9),
+        /// Whether the service also gets the headers of ingress-nginx: `x-original-url`, `x-original-uri`,
+        /// `x-original-method` and `x-auth-request-redirect`.
+        original_request_headers: bool = Boolean.or("false").since(9),
         /// Where to redirect a browser navigation if the service returns 401. `{path}` stands for the requested
         /// path and query, and `{url}` for the whole URL, both percent-encoded.
         login_url: Option<String> = text(parse_login_url).optional("the client gets the 401").since(4),
         /// Headers to copy from the service's response to the upstream request. Client-supplied headers with
         /// these names are removed.
-        copy_headers: Vec<String> = texts(text(parse_set), 32).or_empty("none"),
+        copy_headers: Vec<String> = texts(text(parse_removed), 32).or_empty("none"),
         /// Timeout for the service's response. On expiry the client gets 503.
         timeout: Duration = timeout().or("2s"),
         /// How long an approval is cached for requests with the same method, host, target and `cache_by`

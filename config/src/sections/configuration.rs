@@ -156,7 +156,7 @@ configuration! {
     /// The identity providers whose tokens are accepted.
     issuers: Issuer by name = (Optional("none"), 1_000),
     /// Rate limits and quotas per tenant, client or address, enforced across the cluster.
-    quotas: Quota by name = (Optional("none"), 1_000),
+    quotas: Quota by name = (Optional("none"), GatewayConfiguration::QUOTAS_MAX),
     /// Rules by which the quota service matches Envoy's descriptors to quotas.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     descriptors: DescriptorRule = (Optional("descriptors name their quota"), 10_000),
@@ -209,6 +209,8 @@ impl GatewayConfiguration {
     pub const ROUTES_MAX: usize = 10_000;
     /// Maximum number of upstreams.
     pub const UPSTREAMS_MAX: usize = 10_000;
+    /// Maximum number of quotas.
+    pub const QUOTAS_MAX: usize = 1_000;
     /// Maximum number of tenants.
     pub const TENANTS_MAX: usize = 100_000;
 

@@ -103,8 +103,9 @@ impl EditValue {
 section! {
     /// A header value that depends on the request.
     stored pub struct Templated {
-        /// Fills in `{client_address}`, `{scheme}`, `{host}`, `{path}`, `{request_uri}`, `{request_id}`, `{route}` and the
-        /// captures of `match.path`.
+        /// Fills in `{client_address}`, `{scheme}`, `{host}`, `{path}`, `{request_uri}`, `{request_id}`, `{route}`,
+        /// `{client_certificate}` (percent-encoded PEM), `{client_certificate_subject}`, `{client_certificate_issuer}`,
+        /// `{client_certificate_verify}` (`SUCCESS` or `NONE`) and the captures of `match.path`.
         template: HeaderTemplate = text(HeaderTemplate::parse).required(),
     }
 }
@@ -134,6 +135,9 @@ impl Kind for EditValueKind {
     fn check(&self, value: &EditValue, _: &ValuePath<'_>, findings: &mut Findings<'_>) {
         findings.versioned_keys.extend(match value {
             EditValue::Literal(text) => (text.len() > 1 << 10).then_some(("header value above 1 KiB", 7)),
+            EditValue::Templated(value) if value.template.has_client_certificate() => {
+                Some(("client certificate variable", 9))
+            }
             EditValue::Templated(_) => Some(("header template", 7)),
         });
     }
@@ -173,7 +177,7 @@ impl Edits {
     }
 }
 
-fn parse_removed(name: &str) -> Result<String, Expected> {
+pub(crate) fn parse_removed(name: &str) -> Result<String, Expected> {
     let name = parse_header_name(name)?;
     if Edits::may_remove(&name) {
         return Ok(name);
@@ -200,13 +204,13 @@ section! {
     }
 }
 
-fn parse_cookie_path(text: &str) -> Result<String, Expected> {
+pub(crate) fn parse_cookie_path(text: &str) -> Result<String, Expected> {
     let path = parse_exact(text).ok().filter(|path| !path.contains(';'));
     path.ok_or_else(|| "a path such as /shop, without wildcards or further attributes".into())
 }
 
 /// A leading dot has no meaning (RFC 6265 section 5.2.3).
-fn parse_cookie_domain(text: &str) -> Result<String, Expected> {
+pub(crate) fn parse_cookie_domain(text: &str) -> Result<String, Expected> {
     parse_one_host(text.strip_prefix('.').unwrap_or(text))
 }
 

@@ -1,22 +1,25 @@
 //! The `listeners` of the gateway configuration, which every node opens and closes without a restart.
 
+mod client_certificates;
 mod failures;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 
+pub use self::client_certificates::HostClientCertificates;
 pub use self::failures::{ListenerFailure, describe_failures};
 use crate::declare::section;
 use crate::diagnostic::Expected;
 use crate::host::parse_host;
 use crate::ids::{BadName, ListenerName};
 use crate::kind::{Boolean, Kind, Number, map, name, texts};
-use crate::section::{OwnName, section};
+use crate::reader::{Diagnostics, Fields};
+use crate::section::{OwnName, Partial, section};
 
 section! {
     /// A client listener on every node. It serves only the routes that name it.
-    stored pub struct Listener {
+    stored pub struct Listener checked by check_listener {
         /// The name that routes use in `match.listeners`.
         name: ListenerName = OwnName(ListenerName::parse),
         /// The port, on the IP address of each node's `http.listen`, or else `https.listen`.
@@ -36,6 +39,9 @@ section! {
         /// Names of stored certificates.
         certificates: Vec<String> =
             texts(name(parse_certificate_reference), VirtualHost::CERTIFICATES_MAX).or_empty("those of the next wider host"),
+        /// Requests client certificates for this host. The listener needs `tls`.
+        client_certificates: Option<Box<HostClientCertificates>> =
+            section::<HostClientCertificates>().boxed().optional("none are requested").since(9),
     }
 }
 
@@ -68,6 +74,11 @@ impl Listener {
         lists.find(|names| !names.is_empty()).unwrap_or_default()
     }
 
+    /// What the closest virtual host of a normalized host requires of its clients.
+    pub fn client_certificates(&self, host: &str) -> Option<&HostClientCertificates> {
+        self.covering(host).next()?.1.client_certificates.as_deref()
+    }
+
     /// The certificates of all virtual hosts, with repetitions.
     pub fn certificate_names(&self) -> impl Iterator<Item = &String> {
         self.hosts.values().flat_map(|host| &host.certificates)
@@ -84,6 +95,13 @@ impl Listener {
         });
         let any = std::iter::once_with(|| self.hosts.get_key_value(Self::ANY_HOST)).flatten();
         self.hosts.get_key_value(host).into_iter().chain(wildcards).chain(any)
+    }
+}
+
+fn check_listener(listener: &mut Partial<Listener>, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
+    let has_mtls = listener.hosts.iter().flatten().any(|(_, host)| host.client_certificates.is_some());
+    if has_mtls && listener.tls != Some(true) {
+        fields.of.report_key(diagnostics, "`client_certificates` without TLS", "`tls: true`");
     }
 }
 

@@ -3,6 +3,7 @@
 mod credential;
 mod endpoint_source;
 mod endpoint_url;
+mod sticky_cookie;
 mod tls;
 
 use std::net::SocketAddr;
@@ -15,6 +16,7 @@ pub(crate) use self::endpoint_source::check_endpoint_sources;
 use self::endpoint_source::{alternative, parse_address};
 pub(crate) use self::endpoint_url::ENDPOINT_RULE;
 use self::endpoint_url::parse_endpoint;
+pub use self::sticky_cookie::{SameSite, StickyCookie};
 pub use self::tls::{ClientFiles, UpstreamTls};
 use crate::access::parse_target;
 use crate::declare::{choice, section};
@@ -46,6 +48,8 @@ section! {
         /// Excess requests and retries go to other endpoints, so it suits caches but not sessions. Requires
         /// `balance.hash`.
         hash_balance_factor: Option<u32> = Number(101..=10_000).optional("none; a key stays with its endpoint").since(4),
+        /// Cookie affinity (sticky sessions). `balance` chooses the first endpoint, and cannot be `hash`.
+        sticky_cookie: Option<Box<StickyCookie>> = section::<StickyCookie>().boxed().optional("none").since(9),
         /// How often host names are resolved again.
         resolve_every as "dns_refresh_interval" alias "resolve_every": Duration = DurationIn(POLL_INTERVALS).or("5s"),
         /// Maximum retries of a retryable request, on other endpoints.
@@ -304,9 +308,10 @@ impl Upstream {
         Self::complete(partial).expect("all other keys have a default")
     }
 
-    /// Whether requests with the same hash key must stay with one endpoint for as long as it is in service.
+    /// Whether requests with the same hash key or sticky cookie must stay with one endpoint for as long as it is in service.
     pub fn has_affinity(&self) -> bool {
-        matches!(self.balance, Balance::Hash(_)) && self.hash_balance_factor.is_none()
+        self.sticky_cookie.is_some()
+            || (matches!(self.balance, Balance::Hash(_)) && self.hash_balance_factor.is_none())
     }
 }
 
@@ -354,6 +359,9 @@ fn check_upstream(upstream: &mut Partial<Upstream>, fields: &Fields<'_>, diagnos
         || upstream.balance.as_ref().is_some_and(|balance| !matches!(balance, Balance::Hash(_)));
     if let Some(value) = fields.get("hash_balance_factor").filter(|_| has_no_hash) {
         value.report_key(diagnostics, "`hash_balance_factor` without hashing", "`balance: {hash: …}`");
+    }
+    if let (Some(value), Some(Balance::Hash(_))) = (fields.get("sticky_cookie"), &upstream.balance) {
+        value.report_key(diagnostics, "`sticky_cookie` together with `balance.hash`", "only one of them");
     }
     for key in ["streams_max", "ping_interval", "ping_timeout"] {
         if let Some(value) = fields.get(key).filter(|_| is_http1) {

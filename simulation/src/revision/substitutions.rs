@@ -115,6 +115,7 @@ impl Substitutions {
 
         self.note(access.client_certificates, name, "Client certificates are replaced by tokens or API keys");
         access.client_certificates = false;
+        self.note(access.basic_auth.take().is_some(), name, "Passwords are replaced by tokens or API keys");
         access.api_keys |= access.issuers.is_empty();
 
         self.note(!access.credential_from.is_empty(), name, "Credentials are sent in `Authorization`");

@@ -189,7 +189,8 @@ fn an_email_address_takes_precedence_as_the_operator_name() {
         params.subject_alt_names = names.to_vec();
         let key = KeyPair::generate().expect("a key");
         let certificate = params.self_signed(&key).expect("a certificate");
-        let parsed = parse_client_certificate(certificate.der()).expect("it can be read");
+        let parsed =
+            parse_client_certificate(std::slice::from_ref(certificate.der())).expect("it can be read");
         let client = parsed.identity.as_ref().and_then(|identity| identity.client.as_deref());
         (parsed.operator().map(str::to_owned), client.map(str::to_owned))
     };

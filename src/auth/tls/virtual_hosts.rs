@@ -2,10 +2,11 @@
 //! certificate never attract the clients of another host.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::listener::Listener;
+use config::listener::{HostClientCertificates, Listener};
 use config::node::{NodeFile, TlsVersion};
 use rustls::ServerConfig;
 use rustls::client::verify_server_name;
@@ -17,6 +18,7 @@ use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 use world::{Clock, UnixMs};
 
+use super::client_certificates::{ConnectionVerifier, verifier};
 use super::handshakes::HandshakeSlots;
 use super::stored::StoredKeys;
 use super::{ActiveTls, H2, HTTP11, TlsAcceptor, TlsError, provider, server_builder, tickets};
@@ -60,6 +62,9 @@ impl SharedTls {
 /// Returns the names of the certificates for a normalized server name, or for [`Listener::ANY_HOST`].
 pub type CertificateNames = Box<dyn Fn(&str) -> Vec<String> + Send + Sync>;
 
+/// Returns the `client_certificates` for a normalized server name, or for [`Listener::ANY_HOST`].
+pub type ClientCertificateSettings = Box<dyn Fn(&str) -> Option<HostClientCertificates> + Send + Sync>;
+
 /// The TLS settings of one listener, without certificates.
 pub struct ListenerTls {
     shared: SharedTls,
@@ -68,7 +73,7 @@ pub struct ListenerTls {
 
 impl ListenerTls {
     /// The acceptor for one connection. During a canary, the certificates depend on the client.
-    pub fn acceptor(&self, names: CertificateNames) -> TlsAcceptor {
+    pub fn acceptor(&self, names: CertificateNames, settings: ClientCertificateSettings) -> TlsAcceptor {
         let SharedTls { keys, clock, slots, handshake_timeout, .. } = self.shared.clone();
         let mut server = self.server.clone();
         server.cert_resolver = Arc::new(VirtualHostResolver { names, keys, clock });
@@ -83,8 +88,51 @@ impl ListenerTls {
             slots,
             handshake_timeout,
             is_http1_only: false,
+            client_auth: Some(Arc::new(HostClientAuth { settings, shared: self.shared.clone() })),
         }
     }
+
+    /// For a connection whose client has presented a certificate.
+    pub fn connection_verifier(&self) -> ConnectionVerifier {
+        ConnectionVerifier::new(Arc::clone(&self.shared.clock))
+    }
+}
+
+/// Requests a client certificate only for the hosts that have a CA, because browsers prompt for it.
+pub(super) struct HostClientAuth {
+    settings: ClientCertificateSettings,
+    shared: SharedTls,
+}
+
+impl std::fmt::Debug for HostClientAuth {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("HostClientAuth")
+    }
+}
+
+impl HostClientAuth {
+    /// The configuration for one handshake. With client certificates, it resumes no session.
+    pub(super) fn configure(
+        &self,
+        usual: Arc<ServerConfig>,
+        hello: &ClientHello<'_>,
+    ) -> io::Result<Arc<ServerConfig>> {
+        let Some(settings) = (self.settings)(&host_of(hello)) else { return Ok(usual) };
+
+        let verifier = verifier(&settings).map_err(io::Error::other)?;
+        let builder =
+            server_builder(Arc::clone(usual.crypto_provider()), self.shared.min_version, &self.shared.clock);
+        let builder = builder.map_err(io::Error::other)?.with_client_cert_verifier(verifier);
+        let mut server = builder.with_cert_resolver(Arc::clone(&usual.cert_resolver));
+        server.session_storage = Arc::new(NoServerSessionStorage {});
+        server.send_tls13_tickets = 0;
+        server.alpn_protocols.clone_from(&usual.alpn_protocols);
+        Ok(Arc::new(server))
+    }
+}
+
+fn host_of(hello: &ClientHello<'_>) -> Box<str> {
+    hello.server_name().map_or_else(|| Listener::ANY_HOST.into(), super::normalize_server_name)
 }
 
 struct VirtualHostResolver {
@@ -102,8 +150,7 @@ impl std::fmt::Debug for VirtualHostResolver {
 impl ResolvesServerCert for VirtualHostResolver {
     /// Of the certificates whose signature scheme the client supports, prefers one with the server name, then a valid one.
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let host =
-            hello.server_name().map_or_else(|| Listener::ANY_HOST.into(), super::normalize_server_name);
+        let host = host_of(&hello);
         let now = self.clock.wall();
         let stored = self.keys.certificates();
         let candidates = (self.names)(&host).into_iter().filter_map(|name| {

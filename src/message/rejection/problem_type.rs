@@ -150,6 +150,11 @@ problem_types! {
         cause: "The host has other certificates than the TLS server name, or the listener was removed.",
         remedy: "Retry on a new connection.",
     }
+    ClientCertificate("client-certificate", FORBIDDEN, PermissionDenied) {
+        title: "Client certificate required",
+        cause: "The client sent no certificate, or one that the host's `client_certificates` do not accept.",
+        remedy: "Connect with a valid certificate of the host's CA.",
+    }
     NoRoute("no-route", NOT_FOUND, Unimplemented) {
         title: "No matching route",
         cause: "No route matches the request.",

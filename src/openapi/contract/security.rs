@@ -147,7 +147,9 @@ impl SecurityPolicy {
 
     /// Whether credentials of another type stand in for those of a scheme.
     pub fn is_substituted(&self, scheme: &str) -> bool {
-        self.0.get(scheme).is_some_and(|rule| !rule.kinds.contains(&rule.declared))
+        self.0.get(scheme).is_some_and(|rule| {
+            !rule.kinds.contains(&rule.declared) && !rule.kinds.contains(&Credential::Basic)
+        })
     }
 
     /// Whether the holder of a credential for the scheme `held` can use it for `other`, given the scopes in the document.
@@ -164,6 +166,7 @@ impl SchemeRule {
         let kind = match (&identity.key, &identity.certificate_issued) {
             (Some(_), _) => Credential::ApiKey,
             (_, Some(_)) => Credential::Certificate,
+            _ if identity.is_basic_user => Credential::Basic,
             _ => Credential::Token,
         };
         self.kinds.contains(&kind)
@@ -202,6 +205,10 @@ fn kinds(
         accepted.retain(|kind| *kind == declared);
     } else {
         accepted.retain(|kind| all.iter().all(|other| other.credential.verified_as() != *kind));
+    }
+    if scheme.credential == Credential::Basic && access.basic_auth.is_some() && chosen.is_empty() {
+        accepted.retain(|kind| *kind == declared);
+        accepted.insert(Credential::Basic);
     }
     accepted
 }

@@ -33,10 +33,16 @@ impl ConfiguredPort {
     pub(super) fn acceptor(self: &Arc<Self>, client: IpAddr) -> Option<TlsAcceptor> {
         let tls = self.tls.as_ref()?;
         let port = self.clone();
-        Some(tls.acceptor(Box::new(move |host| {
+        let names = move |host: &str| {
             let names = |listener: &Listener| listener.certificates(host).to_vec();
             port.routes.read_listener(&port.id, client.to_canonical(), names).unwrap_or_default()
-        })))
+        };
+        let port = self.clone();
+        let client_certificates = move |host: &str| {
+            let settings = |listener: &Listener| listener.client_certificates(host).cloned();
+            port.routes.read_listener(&port.id, client.to_canonical(), settings).flatten()
+        };
+        Some(tls.acceptor(Box::new(names), Box::new(client_certificates)))
     }
 
     /// Marks `caller` as a client of this listener.
@@ -47,7 +53,9 @@ impl ConfiguredPort {
         caller.named_listener = Some(self.id.name.clone());
         caller.public_port = Some(public_port);
         caller.port_field = public_port.into();
+        let verifier =
+            caller.certificate.as_ref().and(self.tls.as_ref()).map(|tls| Box::new(tls.connection_verifier()));
         caller.configured =
-            Some(ConfiguredConnection { port, server_name, is_removed: self.is_removed.clone() });
+            Some(ConfiguredConnection { port, server_name, verifier, is_removed: self.is_removed.clone() });
     }
 }

@@ -129,6 +129,9 @@ fn error_response(gateway: &Gateway, exchange: &Exchange, rejection: &Rejection)
     if let (Rejection::Auth(_), Some(challenge)) = (rejection, &exchange.challenge) {
         challenge.extend(response.status(), response.headers_mut());
     }
+    if let Some(rule) = &exchange.rule {
+        response::password_challenge::add(&rule.route.access, rejection, response.headers_mut());
+    }
     response
 }
 

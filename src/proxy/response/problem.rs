@@ -168,6 +168,8 @@ fn add_status_headers(headers: &mut HeaderMap, rejection: &Rejection) {
         | Rejection::UpstreamFull { .. }
         | Rejection::Idempotency(IdempotencyConflict::InProgress | IdempotencyConflict::Undecided)
         | Rejection::Overloaded { .. } => put(header::RETRY_AFTER, "1".to_owned()),
+        // Only a new handshake can change the result.
+        Rejection::ClientCertificate { .. } => put(header::CONNECTION, "close".to_owned()),
         // The rest of the request is never read, so the connection cannot be reused.
         Rejection::BodyTooLarge { .. } | Rejection::BodyTooSlow | Rejection::ClientGone => {
             put(header::CONNECTION, "close".to_owned());

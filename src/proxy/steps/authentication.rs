@@ -1,5 +1,6 @@
-//! The authentication step: tokens, API keys, client certificates, browser login sessions and forward auth.
+//! The authentication step: tokens, API keys, passwords, client certificates, browser login sessions and forward auth.
 
+mod password;
 mod session;
 
 use std::sync::Arc;
@@ -107,6 +108,10 @@ impl PendingAuthentication {
                 Box::pin(limited.routed.introspect(services)).await?;
                 identified = limited.routed.identify(services);
             }
+            Err(Rejection::Auth(AuthError::WrongPassword)) => {
+                Box::pin(limited.routed.verify_password(services)).await?;
+                identified = limited.routed.identify(services);
+            }
             Err(Rejection::Auth(AuthError::UnknownKey)) => {
                 limited.routed = Box::pin(limited.routed.wait_for_signing_key(services)).await?;
                 identified = limited.routed.identify(services);
@@ -122,7 +127,7 @@ impl PendingAuthentication {
             Ok(identity) => identity.clone(),
             Err(rejection) => limited.routed.holder_of_rejected(services, rejection),
         };
-        let identity = identified?;
+        let identity = identified.map_err(|rejection| limited.routed.request_password(rejection))?;
         limited.routed.reject_suspended(services, identity.as_deref())?;
 
         let Routed { rule, received, .. } = &limited.routed;
@@ -257,8 +262,12 @@ impl Routed {
 
         let certificate = self.client_certificate();
         let credential = |places: &[CredentialLocation]| self.credential(places);
-        let identity =
-            services.tokens.authenticate(&self.rule.access, credential, verification, certificate, now)?;
+        let identity = match self.identify_user() {
+            Some(user) => Some(user?),
+            None => {
+                services.tokens.authenticate(&self.rule.access, credential, verification, certificate, now)?
+            }
+        };
         // Only a public route yields `None`. A missing credential is an error, which the caller may waive.
         let Some(identity) = identity else { return Ok(None) };
 

@@ -88,10 +88,16 @@ impl<'t> AttemptContext<'t> {
     #[inline]
     pub(super) fn new(pool: &'t Pool, outgoing: &'t Outgoing, end: &'t RequestEnd, is_hedged: bool) -> Self {
         // The route's `rewrite.host` is meant for its own upstreams only.
-        let rewrites_host = !outgoing.is_forward_auth && !outgoing.is_other_provider;
+        let host = if outgoing.is_forward_auth {
+            outgoing.rule.forward_auth.as_ref().and_then(|forward_auth| forward_auth.host.as_ref())
+        } else if outgoing.is_other_provider {
+            None
+        } else {
+            outgoing.rule.host.as_ref()
+        };
         let head = RequestHead {
             request: &outgoing.request,
-            host: if rewrites_host { outgoing.rule.host.as_ref() } else { None },
+            host,
             proxy_headers: outgoing.proxy_headers.as_ref().map(|headers| (headers, &outgoing.arrival)),
         };
 

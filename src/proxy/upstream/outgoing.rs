@@ -25,6 +25,7 @@ use message::request_id::X_REQUEST_ID;
 use message::upgrade::{self, Upgrade};
 use message::{credential, grpc, head};
 use router::RouteRule;
+use router::policy::sticky_cookie;
 use tokio::time::Instant;
 use world::World;
 use world::capacity::Owner;
@@ -58,7 +59,7 @@ pub struct Outgoing {
     pub(super) interim: Option<Arc<Interim>>,
     /// A forward-auth request, to which the route's host rewrite does not apply.
     pub(super) is_forward_auth: bool,
-    /// The key for consistent hashing.
+    /// The key for consistent hashing, or the id of the address that a sticky cookie names.
     pub(super) key: Option<u64>,
     /// The request must be sent at most once, whatever its method.
     pub(super) is_at_most_once: bool,
@@ -269,11 +270,28 @@ impl Outgoing {
         self.deadline.is_some_and(|deadline| deadline.at <= Instant::now())
     }
 
-    /// The key of a request in `upstream`, if that uses consistent hashing.
+    /// The key of a request in `upstream`, if that uses consistent hashing or a sticky cookie.
     pub fn hash_key(admitted: &Admitted, upstream: &Upstream) -> Option<u64> {
+        if upstream.sticky_cookie.is_some() {
+            return sticky_cookie::endpoint(upstream, admitted.received().headers());
+        }
         let Balance::Hash(by) = &upstream.balance else { return None };
         let identity = admitted.identity().map(Arc::as_ref);
         hash_key(by, &admitted.headers_for_decisions(), admitted.received().address(), identity)
+    }
+
+    /// Adds the sticky cookie to a response from `address`, unless the request's cookie names that address.
+    #[inline]
+    pub(super) fn set_sticky_cookie(&self, address: &endpoints::Address, response: &mut HeaderMap) {
+        if self.upstream.sticky_cookie.is_none() || self.key == Some(address.id) || self.is_subrequest() {
+            return;
+        }
+        let request = self.request.headers();
+        if let Some(cookie) =
+            sticky_cookie::start_session(&self.upstream, address.id, request, self.client_scheme)
+        {
+            response.append(header::SET_COOKIE, cookie);
+        }
     }
 
     /// A mirror or forward-auth request. The caller applies the timeout.

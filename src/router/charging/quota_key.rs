@@ -261,6 +261,7 @@ fn credential_origin(identity: &Identity) -> ClientOrigin<'_> {
     match (&identity.token, &identity.key) {
         (Some(token), _) => ClientOrigin::Issuer(token.issuer.as_str()),
         (None, Some(_)) => ClientOrigin::ApiKey,
+        (None, None) if identity.is_basic_user => ClientOrigin::BasicAuth,
         (None, None) => ClientOrigin::Certificate,
     }
 }
@@ -269,6 +270,7 @@ fn origin_label(identity: &Identity) -> String {
     match credential_origin(identity) {
         ClientOrigin::Issuer(name) => format!("issuer:{name}"),
         ClientOrigin::ApiKey => "api-key".to_owned(),
+        ClientOrigin::BasicAuth => "basic-auth".to_owned(),
         ClientOrigin::Certificate => "certificate".to_owned(),
     }
 }

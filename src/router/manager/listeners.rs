@@ -9,6 +9,7 @@ use config::action::Scheme;
 use config::gateway::GatewayConfiguration;
 use config::ids::ListenerName;
 use config::listener::Listener;
+use message::caller::{Caller, ConfiguredConnection};
 use message::received::Received;
 use message::rejection::Rejection;
 
@@ -101,5 +102,36 @@ pub(super) fn check_connection(
             why: "the host has other certificates than the TLS server name",
         });
     }
-    Ok(())
+    if listener.tls { check_client_certificate(listener, host, caller, connection) } else { Ok(()) }
+}
+
+/// Applies the host's `client_certificates`. No host sees a certificate that was verified for another.
+fn check_client_certificate(
+    listener: &Listener,
+    host: &str,
+    caller: &Caller,
+    connection: &ConfiguredConnection,
+) -> Result<(), Rejection> {
+    let settings = listener.client_certificates(host);
+    if settings.is_none() && caller.certificate.is_none() {
+        return Ok(());
+    }
+    let server_name = connection.server_name.as_deref().unwrap_or(Listener::ANY_HOST);
+    if server_name != host && (settings.is_none() || settings != listener.client_certificates(server_name)) {
+        return Err(Rejection::Misdirected {
+            why: "the host has another client CA than the TLS server name",
+        });
+    }
+    let Some(settings) = settings else { return Ok(()) };
+
+    match caller.certificate.as_ref().zip(connection.verifier.as_ref()) {
+        Some((certificate, verifier)) if verifier.accepts(certificate, settings) => Ok(()),
+        Some(_) => {
+            Err(Rejection::ClientCertificate { why: "the host does not accept this client certificate" })
+        }
+        None if settings.required => {
+            Err(Rejection::ClientCertificate { why: "the host requires a client certificate" })
+        }
+        None => Ok(()),
+    }
 }

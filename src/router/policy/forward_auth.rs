@@ -28,6 +28,7 @@ const METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");
 const TARGET: HeaderName = HeaderName::from_static("x-forwarded-uri");
 const HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const REDIRECT: &str = "x-auth-request-redirect";
 const REAL_IP_NAME: &str = "x-real-ip";
 const REAL_IP: HeaderName = HeaderName::from_static(REAL_IP_NAME);
 
@@ -98,6 +99,10 @@ pub struct ForwardAuthRule {
     /// The upstream that runs the service.
     pub upstream: Arc<Upstream>,
     path: Uri,
+    method: Method,
+    /// Replaces the endpoint's `Host`.
+    pub host: Option<HeaderValue>,
+    headers: HeaderMap,
     copied: Box<[HeaderName]>,
     /// Removes the client's headers that the service would trust as the gateway's.
     untrusted: HeaderEdits,
@@ -115,16 +120,32 @@ impl ForwardAuthRule {
         let name = |name: &String| name.parse().map_err(|_| RouteError::invalid("header name", name));
         let copied = forward_auth.copy_headers.iter().map(name).collect::<Result<_, RouteError>>()?;
         let path = forward_auth.path.parse().map_err(|_| RouteError::invalid("path", &forward_auth.path))?;
+        let method =
+            forward_auth.method.parse().map_err(|_| RouteError::invalid("method", &forward_auth.method))?;
+        let value = |value: &String| {
+            HeaderValue::try_from(value).map_err(|_| RouteError::invalid("header value", value))
+        };
+        let host = forward_auth.host.as_ref().map(value).transpose()?;
+        let mut headers = HeaderMap::new();
+        for (key, text) in &forward_auth.headers {
+            let key: HeaderName = name(key)?;
+            headers.insert(key, value(text)?);
+        }
+
         let needs_default_cache_by = forward_auth.cache_by.is_empty()
-            || forward_auth
-                .cache_by
-                .iter()
-                .any(|name| forward_auth.copy_headers.contains(name) || is_withheld(name));
+            || forward_auth.cache_by.iter().any(|name| {
+                forward_auth.copy_headers.contains(name)
+                    || forward_auth.headers.contains_key(name)
+                    || is_withheld(name)
+            });
         let untrusted = HeaderEdits::default();
         Ok(Self {
             settings: forward_auth.clone(),
             upstream,
             path,
+            method,
+            host,
+            headers,
             copied,
             untrusted,
             edits: ForwardAuthEdits::default(),
@@ -178,6 +199,7 @@ impl ForwardAuthRule {
         head::strip_hop_by_hop(headers);
         // The edits come before the removals, so that a path capture cannot fill a header that the service trusts.
         self.edits.apply(headers, received.variables().map(AsRef::as_ref));
+        headers.extend(self.headers.clone());
         let caller = &received.arrival().caller;
         head::remove(headers, |name| {
             is_withheld(name.as_str()) || (forwarded::is_forwarding_header(name) && !caller.is_trusted)
@@ -200,14 +222,15 @@ impl ForwardAuthRule {
             headers.remove(&name);
             HeaderValue::try_from(value).ok().map(|value| headers.insert(name, value));
         }
+        if self.settings.original_request_headers {
+            self.describe_original_request(headers, received);
+        }
         headers.insert(X_REQUEST_ID, received.request_id());
         rule.identity_headers.apply(headers, identity);
-        if self.settings.preserve_method {
-            parts.method = method.clone();
-            // Some servers reject these methods without a length.
-            if matches!(*method, Method::POST | Method::PUT | Method::PATCH) {
-                parts.headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
-            }
+        parts.method = if self.settings.preserve_method { method } else { &self.method }.clone();
+        // Some servers reject these methods without a length.
+        if matches!(parts.method, Method::POST | Method::PUT | Method::PATCH) {
+            parts.headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
         }
         if let Some(login) =
             self.settings.login_url.as_ref().and_then(|url| LoginLocation::of(url, rule, received))
@@ -215,6 +238,25 @@ impl ForwardAuthRule {
             parts.extensions.insert(login);
         }
         parts
+    }
+
+    /// Repeats the `X-Forwarded-*` headers under the names that services for nginx read.
+    fn describe_original_request(&self, headers: &mut HeaderMap, received: &Received) {
+        let [method, host, target] = [METHOD, HOST, TARGET]
+            .map(|name| headers.get(name).map(|it| it.as_bytes().to_vec()).unwrap_or_default());
+        let url = [received.scheme().as_str().as_bytes(), b"://", &host, &target].concat();
+        let redirect = self.headers.get(REDIRECT).map_or(&target[..], HeaderValue::as_bytes);
+
+        for (name, value) in [
+            ("x-original-method", &method[..]),
+            ("x-original-uri", &target),
+            ("x-original-url", &url),
+            (REDIRECT, redirect),
+        ] {
+            if let Ok(value) = HeaderValue::from_bytes(value) {
+                headers.insert(name, value);
+            }
+        }
     }
 
     /// The cache key of a forward auth request, or `None` if caching is disabled.

@@ -4,13 +4,17 @@
 //! configuration's order, divide this range by weight. So every node chooses alike, and changing the weights
 //! moves only the requests between the old and new boundaries.
 
+use std::sync::Arc;
+
 use auth::Identity;
 use config::action::{Split, SplitBy, SplitOverride};
 use config::ids::UpstreamName;
+use config::upstream::Upstream;
 use message::request_id::RequestId;
 use state::key::{ShareKey, ShareSalt, share};
 use state::secret::SecretKey;
 
+use super::sticky_cookie;
 use crate::error::RouteError;
 use crate::matching::match_input::MatchInput;
 
@@ -68,6 +72,27 @@ impl SplitRule {
     pub fn upstream_index(&self, branch: usize) -> Option<usize> {
         self.branches[branch].0.as_ref()?;
         Some(self.branches[..branch].iter().filter(|(upstream, _)| upstream.is_some()).count())
+    }
+
+    /// The index of the upstream that has the request's sticky session. An override takes precedence, and a branch without weight
+    /// loses its sessions, so that a rollback is complete.
+    pub(crate) fn sticky_upstream(
+        &self,
+        upstreams: &[Arc<Upstream>],
+        request: &MatchInput<'_>,
+    ) -> Option<usize> {
+        if upstreams.iter().all(|upstream| upstream.sticky_cookie.is_none()) || self.chosen(request).is_some()
+        {
+            return None;
+        }
+
+        let start = |branch: usize| branch.checked_sub(1).map_or(0, |previous| self.branches[previous].1);
+        let weighted = (0..self.branches.len()).filter(|branch| self.branches[*branch].1 > start(*branch));
+        sticky_cookie::newest(
+            upstreams,
+            weighted.filter_map(|branch| self.upstream_index(branch)),
+            request.headers,
+        )
     }
 
     /// The branch that the request selects with the override header or cookie.

@@ -48,7 +48,8 @@ impl<'c> TrustedHeaders<'c> {
 
     /// The headers that some endpoint of `upstream` trusts.
     pub(crate) fn by(&self, upstream: &UpstreamName) -> impl Iterator<Item = &'c String> + use<'_, 'c> {
-        self.0.get(upstream).into_iter().flatten().copied()
+        // A service verifies `Authorization` itself, and the clients of its other routes must be able to send it.
+        self.0.get(upstream).into_iter().flatten().copied().filter(|name| *name != "authorization")
     }
 }
 

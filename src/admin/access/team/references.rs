@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use config::access::IdentityPart;
+use config::access::{BasicAccess, IdentityPart};
 use config::gateway::GatewayConfiguration;
 use config::identity::SecretSource;
 use config::ids::{EndpointSetName, RouteName, UpstreamName};
@@ -192,7 +192,8 @@ fn normalized(host: &str) -> String {
 /// Where the value of an identity header comes from.
 #[derive(PartialEq)]
 pub enum Origin<'a> {
-    Credential(&'a IdentityPart),
+    /// The author of a route chooses the names of its `basic_auth` users, so other users are another origin.
+    Credential(&'a IdentityPart, Option<&'a BasicAccess>),
     ForwardAuth(&'a UpstreamName, &'a str),
 }
 
@@ -202,7 +203,8 @@ pub fn identity_headers(route: &Route) -> impl Iterator<Item = (&String, Origin<
         let origin = move || Origin::ForwardAuth(&forward_auth.upstream, &forward_auth.path);
         forward_auth.copy_headers.iter().map(move |name| (name, origin()))
     });
-    from_credential.map(|(name, part)| (name, Origin::Credential(part))).chain(from_forward_auth)
+    let users = route.access.token().and_then(|access| access.basic_auth.as_deref());
+    from_credential.map(move |(name, part)| (name, Origin::Credential(part, users))).chain(from_forward_auth)
 }
 
 /// The gateway strips an identity header from all requests to a service, and the service trusts it. So on a service that foreign routes

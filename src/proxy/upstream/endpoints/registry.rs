@@ -84,7 +84,8 @@ impl AllEndpoints {
             let mut upstreams = configuration.active_upstreams();
             upstreams.retain(|it| {
                 it.health_check.is_some()
-                    || (matches!(it.balance, Balance::Hash(_)) && it.endpoint_set.is_none())
+                    || ((matches!(it.balance, Balance::Hash(_)) || it.sticky_cookie.is_some())
+                        && it.endpoint_set.is_none())
             });
             *maintained = Maintained { revisions, upstreams };
         }

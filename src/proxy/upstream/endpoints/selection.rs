@@ -21,7 +21,7 @@ const OTHER_ZONE_PENALTY: u64 = 16;
 /// A request's constraints on the choice of endpoint and connection.
 #[derive(Clone, Debug, Default)]
 pub struct EndpointConstraints {
-    /// The key for consistent hashing.
+    /// The key for consistent hashing, or the id of the address that a sticky cookie names.
     pub key: Option<u64>,
     /// The ids of the addresses that were already tried.
     pub tried: SmallVec<[u64; 2]>,
@@ -53,7 +53,8 @@ impl Endpoints {
         let turn = self.turn.load(Ordering::Relaxed);
         let selection = Selection { upstream: &self.upstream, addresses: &addresses, constraints, turn };
         selection
-            .primary(&now)
+            .sticky(&now)
+            .or_else(|| selection.primary(&now))
             .or_else(|| selection.slow_starting_or_backup(&now))
             .or_else(|| selection.oldest_unchecked())
             .or_else(|| selection.ejected_but_reachable())
@@ -100,6 +101,16 @@ struct Selection<'a> {
 }
 
 impl Selection<'_> {
+    /// The address that the request's sticky cookie names, while it is in service.
+    #[inline]
+    fn sticky(&self, now: &impl Fn() -> BootNs) -> Option<Arc<Address>> {
+        let id = self.constraints.key?;
+        self.upstream.sticky_cookie.as_ref()?;
+        self.allowed()
+            .find(|address| address.id == id && !address.is_terminating && address.is_in_service(now))
+            .cloned()
+    }
+
     /// A healthy address that is not a backup.
     #[inline]
     fn primary(&self, now: &impl Fn() -> BootNs) -> Option<Arc<Address>> {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use config::access::TokenAccess;
+use config::access::{HtpasswdEntry, TokenAccess};
 use config::action::Action;
 use config::route::{Match, Route};
 
@@ -70,6 +70,7 @@ pub(super) fn missing_listeners(route: &Route, other: &Route) -> Option<Missing>
 fn missing_access(access: &TokenAccess, other: &TokenAccess) -> [Option<&'static str>; 3] {
     let has_more_credentials = (other.api_keys && !access.api_keys)
         || (other.client_certificates && !access.client_certificates)
+        || users(other).iter().any(|user| !users(access).contains(user))
         || other.issuers.iter().any(|issuer| !access.issuers.contains(issuer));
     let has_any_scope = access.any_scope.is_empty()
         || other.scopes.iter().any(|scope| access.any_scope.contains(scope))
@@ -83,6 +84,10 @@ fn missing_access(access: &TokenAccess, other: &TokenAccess) -> [Option<&'static
             .then_some("does not require the same scopes"),
         (!access.claims.iter().all(has_claim)).then_some("does not require the same claims"),
     ]
+}
+
+fn users(access: &TokenAccess) -> &[HtpasswdEntry] {
+    access.basic_auth.as_ref().map_or(&[], |basic_auth| &basic_auth.users)
 }
 
 fn is_subset(inner: &[String], outer: &[String]) -> bool {

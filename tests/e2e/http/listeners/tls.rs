@@ -1,5 +1,7 @@
 //! Certificates by virtual host.
 
+mod client_certificates;
+
 use std::net::TcpStream;
 use std::sync::Arc;
 

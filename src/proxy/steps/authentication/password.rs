@@ -1,0 +1,38 @@
+//! The part of the authentication step for `access.basic_auth`.
+
+use std::sync::Arc;
+
+use auth::{AccessRule, AuthError, Identity};
+use config::access::TokenAccess;
+use message::rejection::Rejection;
+
+use crate::steps::{Routed, StepServices};
+
+impl Routed {
+    /// `None`: the route has no users, or the request has no password for them.
+    #[inline]
+    pub(super) fn identify_user(&self) -> Option<Result<Arc<Identity>, AuthError>> {
+        let AccessRule::Token(rule) = &self.rule.access else { return None };
+        rule.basic_auth.as_ref()?;
+        rule.authenticate_user(&self.credential(&rule.locations).ok()?)
+    }
+
+    /// Afterwards, [`Self::identify_user`] accepts the request's password if it is correct.
+    pub(super) async fn verify_password(&mut self, services: &StepServices) -> Result<(), AuthError> {
+        let AccessRule::Token(rule) = &self.rule.access else { return Ok(()) };
+        let Some(users) = &rule.basic_auth else { return Ok(()) };
+
+        let credential = self.credential(&rule.locations)?;
+        let client = self.received.address().into();
+        services.tokens.verify_password(&services.world, users, credential, client).await
+    }
+
+    /// A route that accepts only passwords must not advise its clients to send a token.
+    pub(super) fn request_password(&self, rejection: Rejection) -> Rejection {
+        let has_only_passwords = self.rule.route.access.token().is_some_and(TokenAccess::has_only_passwords);
+        match rejection {
+            Rejection::Auth(AuthError::Missing) if has_only_passwords => AuthError::MissingPassword.into(),
+            other => other,
+        }
+    }
+}
