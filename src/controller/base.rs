@@ -60,7 +60,10 @@ pub fn read(path: &Path) -> Result<Option<Base>, ControllerError> {
     let routes = document.routes.iter().map(|route| route.name.as_str());
     let upstreams = document.upstreams.iter().map(|upstream| upstream.name.as_str());
     let listeners = document.listeners.iter().map(|listener| listener.name.as_str());
-    if let Some(name) = routes.chain(upstreams).chain(listeners).find(|name| kubernetes::is_generated(name)) {
+    let quotas = document.quotas.iter().map(|quota| quota.name.as_str());
+    if let Some(name) =
+        routes.chain(upstreams).chain(quotas).chain(listeners).find(|name| kubernetes::is_generated(name))
+    {
         return Err(ControllerError::ReservedName(name.to_owned()));
     }
     Ok(Some(Base { content_id: Some(content_id(&document)), document, contracts, warnings }))

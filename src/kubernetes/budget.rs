@@ -30,6 +30,7 @@ pub(crate) enum Resource {
     VirtualHosts,
     Certificates,
     CertificateBytes,
+    Quotas,
 }
 
 impl fmt::Display for Resource {
@@ -37,6 +38,7 @@ impl fmt::Display for Resource {
         f.write_str(match self {
             Self::Routes => "routes",
             Self::Upstreams => "upstreams",
+            Self::Quotas => "quotas",
             Self::Regexes => "regular expressions",
             Self::Bytes | Self::StringBytes | Self::ValidationBytes => "configuration size",
             Self::Ports => "listener ports",
@@ -95,6 +97,7 @@ impl Budget {
         let bounds = [
             (Resource::Routes, GatewayConfiguration::ROUTES_MAX, base.routes.len()),
             (Resource::Upstreams, GatewayConfiguration::UPSTREAMS_MAX, base.upstreams.len()),
+            (Resource::Quotas, GatewayConfiguration::QUOTAS_MAX, base.quotas.len()),
             (Resource::Regexes, Pattern::ALL_MAX, regexes),
             (Resource::Bytes, GatewayConfiguration::JSON_BYTES_MAX, json.len() + SPARE_BYTES),
             (Resource::StringBytes, STRING_BYTES_MAX, packed),

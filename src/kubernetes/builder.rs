@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
 use config::ids::ListenerName;
-use config::listener::{Listener, VirtualHost};
+use config::listener::{HostClientCertificates, Listener, VirtualHost};
 use serde_json::Value;
 
 use self::bypass::UnroutedRules;
@@ -172,6 +172,18 @@ impl<'a> Builder<'a> {
         )?;
         listener.hosts.insert(host.to_owned(), virtual_host);
         Ok(())
+    }
+
+    pub(crate) fn request_client_certificates(
+        &mut self,
+        listener: &ListenerName,
+        host: &str,
+        settings: HostClientCertificates,
+    ) {
+        if let Some(host) = self.listeners.get_mut(listener).and_then(|listener| listener.hosts.get_mut(host))
+        {
+            host.client_certificates = Some(Box::new(settings));
+        }
     }
 
     /// The closest virtual host that covers a host pattern.

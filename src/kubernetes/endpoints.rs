@@ -160,7 +160,7 @@ fn services_with_outdated_slices(objects: &Objects) -> BTreeSet<&ObjectKey> {
 }
 
 /// The other addresses would reach the gateway's own admin API, or services of its machine.
-fn is_remote(ip: IpAddr) -> bool {
+pub(crate) fn is_remote(ip: IpAddr) -> bool {
     let is_local = match ip {
         IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
         IpAddr::V6(ip) => ip.is_unicast_link_local(),

@@ -3,12 +3,21 @@
 //! The Ingresses of a host affect each other: one's `tls` entry redirects the paths of all to HTTPS, for
 //! example. So the hosts of all Ingresses are assigned first, and the rules of each follow.
 
+mod affinity;
 mod annotations;
 mod backend_tls;
+mod backends;
+mod basic_auth;
+mod canary;
 mod catalog;
+mod client_certificates;
+mod external_auth;
 mod host_paths;
+mod protections;
+mod rate_limits;
 mod regex_path;
 mod rules;
+mod server_alias;
 mod spec;
 #[cfg(test)]
 mod tests;
@@ -30,10 +39,10 @@ use crate::builder::Builder;
 use crate::object::{Kind, Object, ObjectKey};
 use crate::service::Address;
 
-const CANARY: &str = "A canary Ingress is not served, so the main Ingress gets all requests. Use an HTTPRoute with \
-                      weighted backendRefs or header matches.";
+/// The Ingresses that have got a host. A canary is never among them.
+type AdmittedIngresses = BTreeMap<ObjectKey, Ingress>;
 
-/// An Ingress of our classes that is not a canary.
+/// An Ingress of our classes.
 struct Ingress {
     object: Arc<Object>,
     spec: IngressSpec,
@@ -44,15 +53,17 @@ struct Ingress {
 pub(crate) struct Ingresses {
     /// `None` if there is no implicit gateway.
     hosts: Option<IngressHosts>,
-    /// The Ingresses that have got a host.
-    admitted: BTreeMap<ObjectKey, Ingress>,
+    admitted: AdmittedIngresses,
     /// Those of them that have a working rule.
     served: BTreeSet<ObjectKey>,
+    /// The main Ingress of each canary, whose status the canary shares.
+    mains: BTreeMap<ObjectKey, ObjectKey>,
 }
 
 impl Ingresses {
     pub(crate) fn new(builder: &mut Builder<'_>) -> Self {
-        let mut ingresses = Self { hosts: None, admitted: BTreeMap::new(), served: BTreeSet::new() };
+        let mut ingresses =
+            Self { hosts: None, admitted: BTreeMap::new(), served: BTreeSet::new(), mains: BTreeMap::new() };
         let objects = builder.objects;
         let classes = IngressClasses::new(objects, &builder.settings.controller_name);
         let selected: Vec<&Arc<Object>> = objects
@@ -74,10 +85,20 @@ impl Ingresses {
                 return ingresses;
             }
         };
-        let mut parsed: Vec<Ingress> =
-            selected.into_iter().filter_map(|object| Ingress::parse(object, &classes, builder)).collect();
+
+        let (canaries, mut parsed): (Vec<Ingress>, Vec<Ingress>) = selected
+            .into_iter()
+            .filter_map(|object| Ingress::parse(object, &classes, builder))
+            .partition(|ingress| ingress.annotations.canary.is_some());
+        for canary in &canaries {
+            report(&canary.object, &canary.annotations, builder);
+        }
+        ingresses.mains = canary::attach(canaries, &mut parsed, builder);
+        server_alias::add_hosts(&mut parsed);
         host_paths::add_aliases(&mut parsed);
-        for ingress in &parsed {
+
+        for ingress in &mut parsed {
+            client_certificates::read_ca(ingress, builder);
             report(&ingress.object, &ingress.annotations, builder);
             hosts.keep_active(ingress, builder);
         }
@@ -98,7 +119,7 @@ impl Ingresses {
     pub(crate) fn add(&mut self, object: &Arc<Object>, builder: &mut Builder<'_>) {
         if let Some(hosts) = &self.hosts
             && let Some(ingress) = self.admitted.get(&object.key)
-            && rules::add(ingress, hosts, builder)
+            && rules::add(ingress, hosts, &self.admitted, builder)
         {
             self.served.insert(object.key.clone());
         }
@@ -128,9 +149,10 @@ impl Ingresses {
         let addresses: Value = exposure.addresses.iter().map(entry).collect();
         let objects = builder.objects;
         for object in objects.of_kind(Kind::Ingress) {
-            if self.served.contains(&object.key) {
+            let key = self.mains.get(&object.key).unwrap_or(&object.key);
+            if self.served.contains(key) {
                 builder.set_status(object, json!({"loadBalancer": {"ingress": addresses}}));
-            } else if !self.admitted.contains_key(&object.key)
+            } else if !self.admitted.contains_key(key)
                 && object.status["loadBalancer"]["ingress"] == addresses
             {
                 builder.set_status(object, json!({"loadBalancer": {"ingress": []}}));
@@ -142,10 +164,6 @@ impl Ingresses {
 impl Ingress {
     fn parse(object: &Arc<Object>, classes: &IngressClasses, builder: &mut Builder<'_>) -> Option<Self> {
         let mut annotations = Annotations::parse(&object.metadata.annotations);
-        if annotations.is_canary {
-            builder.error(object, "UnsupportedAnnotation", CANARY);
-            return None;
-        }
         let spec = IngressSpec::deserialize(object.raw_spec())
             .inspect_err(|error| builder.error(object, "Invalid", format!("The spec is invalid: {error}.")))
             .ok()?;
@@ -187,6 +205,10 @@ fn report(object: &Object, annotations: &Annotations, builder: &mut Builder<'_>)
             Handling::Redundant => {}
             Handling::Ignore(advice) => {
                 builder.warn(object, "IgnoredAnnotation", format!("Ignored: {names}. {advice}"))
+            }
+            Handling::ClosePaths(_) | Handling::CloseHosts(_) if annotations.canary.is_some() => {
+                let message = format!("Ignored: {names}. A canary has the settings of its main Ingress.");
+                builder.warn(object, "IgnoredAnnotation", message);
             }
             Handling::ClosePaths(advice) | Handling::CloseHosts(advice) => {
                 let message = format!("The Ingress responds with 500 because of {names}. {advice}");

@@ -42,7 +42,7 @@ pub(crate) fn dns_label(parts: &[&str]) -> String {
     generate(parts, &[]).replace('.', "-")
 }
 
-/// Whether a route, upstream, listener or endpoint set has a name of the form that is reserved for the translator.
+/// Whether a route, upstream, quota, listener or endpoint set has a name of the form that is reserved for the translator.
 pub fn is_generated(name: &str) -> bool {
     name.rsplit_once("--")
         .is_some_and(|(_, hash)| hash.len() == HASH_CHARS && hash.chars().all(|c| c.is_digit(32)))
@@ -52,6 +52,7 @@ pub fn is_generated(name: &str) -> bool {
 pub fn base_of(mut merged: GatewayConfiguration) -> GatewayConfiguration {
     merged.listeners.retain(|listener| !is_generated(listener.name.as_str()));
     merged.upstreams.retain(|upstream| !is_generated(upstream.name.as_str()));
+    merged.quotas.retain(|quota| !is_generated(quota.name.as_str()));
     merged.routes.retain(|route| !is_generated(route.name.as_str()));
     merged
 }

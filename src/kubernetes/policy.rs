@@ -169,11 +169,28 @@ impl Policy {
         })
     }
 
+    /// Keeps the protections that the route has from annotations.
     pub(crate) fn apply(&self, route: &mut Route) {
-        route.access = self.access.clone();
-        route.charges = self.charges.clone();
+        if self.access != Access::Public {
+            route.access = self.access.clone();
+        }
+        route.charges.splice(..0, self.charges.iter().cloned());
         route.ip_restriction = self.ip_restriction.clone().or(route.ip_restriction.take());
-        route.forward_auth = self.forward_auth.clone();
+        route.forward_auth = self.forward_auth.clone().or(route.forward_auth.take());
+    }
+
+    /// The keys whose value it would replace in a route.
+    pub(crate) fn restrictions(&self) -> impl Iterator<Item = &'static str> {
+        let keys = [
+            ("access", self.access != Access::Public),
+            ("ip_restriction", self.ip_restriction.is_some()),
+            ("forward_auth", self.forward_auth.is_some()),
+        ];
+        keys.into_iter().filter_map(|(key, is_set)| is_set.then_some(key))
+    }
+
+    pub(crate) fn has_identity_headers(&self) -> bool {
+        self.access.token().is_some_and(|access| !access.identity_headers.is_empty())
     }
 
     /// One of its quotas that counts each route separately.
@@ -324,6 +341,12 @@ impl Builder<'_> {
             check("upstreams", upstream.as_str(), &|team| team.upstreams.contains(upstream))?;
         }
         Ok(())
+    }
+
+    /// The namespace's team, if that restricts its endpoints.
+    pub(crate) fn endpoint_grants(&self, namespace: &str) -> Option<&Team> {
+        self.team(namespace)
+            .filter(|team| !team.endpoint_hosts.is_empty() || !team.endpoint_networks.is_empty())
     }
 
     pub(crate) fn team(&self, name: &str) -> Option<&Team> {

@@ -25,7 +25,7 @@ pub(crate) enum ReferenceError {
     InvalidCa(ObjectKey),
     #[error("{0} cannot be read. {1}")]
     Malformed(ObjectKey, Malformed),
-    #[error("The Secret {0} is in another namespace. Copy it to the namespace of the Ingress.")]
+    #[error("{0} is in another namespace. Copy it to the namespace of the Ingress.")]
     OtherNamespace(String),
     #[error(
         "{0} is not read, because the namespace has used its share of Secrets and ConfigMaps. Name fewer or smaller ones."
@@ -85,7 +85,8 @@ impl<'a> Builder<'a> {
         if usable.is_empty() { Err(ReferenceError::InvalidCa(key)) } else { Ok(Some(usable)) }
     }
 
-    fn entries(&mut self, key: ObjectKey) -> Result<Option<&'a Entries>, ReferenceError> {
+    /// All entries of a Secret or a ConfigMap.
+    pub(crate) fn entries(&mut self, key: ObjectKey) -> Result<Option<&'a Entries>, ReferenceError> {
         // The name becomes a part of a URL of the API server.
         if !is_valid_name(&key.name) {
             return Err(ReferenceError::NotFound(key));

@@ -33,6 +33,10 @@ pub(crate) struct Rule {
     pub services: Vec<ObjectKey>,
     /// With its percentage, such as `100%`.
     pub mirror: Option<(Backend, String)>,
+    /// The upstream of the `forward_auth` in `settings`.
+    pub auth_service: Option<AuthService>,
+    /// The definitions of the quotas that it charges besides those of its policy, by generated name.
+    pub quotas: Map<String, Value>,
     /// Further keys of the route, in the syntax of the configuration.
     pub settings: Map<String, Value>,
     /// The name of a RoutePolicy in the object's namespace.
@@ -45,6 +49,16 @@ pub(crate) struct Rule {
     pub drops_underscores: bool,
     /// Among the rules of a host, a lower tier comes first whatever the match.
     pub tier: i32,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum AuthService {
+    Service(Box<Backend>),
+    /// Outside the cluster. `upstream` is in the syntax of the configuration.
+    External {
+        name: String,
+        upstream: Value,
+    },
 }
 
 #[derive(Clone, Debug)]
@@ -110,6 +124,8 @@ pub(crate) struct Handling {
     pub route: Value,
     /// Named by placeholders, so that routes which differ only in their Services are validated once.
     pub upstreams: Value,
+    /// The definitions of the route's own quotas.
+    pub quotas: Value,
     /// In the order of the placeholders.
     pub bindings: Vec<UpstreamBinding>,
     pub drops_underscores: bool,
@@ -126,23 +142,43 @@ impl Handling {
         Self {
             route: json!({"access": "public"}),
             upstreams: json!({}),
+            quotas: json!({}),
             bindings: Vec::new(),
             drops_underscores: false,
         }
     }
 
     fn add_upstream(&mut self, backend: &Backend) -> String {
-        let (name, mut upstream) = backend.upstream();
-        if let Some(index) = self.bindings.iter().position(|binding| binding.upstream == name) {
+        let (name, upstream) = backend.upstream();
+        let endpoint_set = upstream.get("endpoints").is_none().then(|| backend.port.endpoint_set());
+        self.bind(
+            UpstreamBinding { upstream: name, endpoint_set, cluster_address: backend.cluster_address },
+            upstream,
+        )
+    }
+
+    fn add_auth_service(&mut self, service: &AuthService) -> String {
+        match service {
+            AuthService::Service(backend) => self.add_upstream(backend),
+            AuthService::External { name, upstream } => {
+                let binding =
+                    UpstreamBinding { upstream: name.clone(), endpoint_set: None, cluster_address: None };
+                self.bind(binding, upstream.clone())
+            }
+        }
+    }
+
+    /// Returns the upstream's placeholder.
+    fn bind(&mut self, binding: UpstreamBinding, mut upstream: Value) -> String {
+        if let Some(index) = self.bindings.iter().position(|known| known.upstream == binding.upstream) {
             return upstream_placeholder(index);
         }
+
         let placeholder = upstream_placeholder(self.bindings.len());
-        self.bindings.push(UpstreamBinding {
-            upstream: name,
-            endpoint_set: backend.port.endpoint_set(),
-            cluster_address: backend.cluster_address,
-        });
-        upstream["endpoint_set"] = json!(placeholder);
+        if binding.endpoint_set.is_some() {
+            upstream["endpoint_set"] = json!(placeholder);
+        }
+        self.bindings.push(binding);
         self.upstreams[&placeholder] = upstream;
         placeholder
     }
@@ -161,6 +197,15 @@ impl Rule {
     /// The valid backends that get traffic.
     pub(crate) fn targets(&self) -> impl Iterator<Item = &Backend> {
         self.backends.iter().filter(|(_, weight)| *weight > 0).filter_map(|(backend, _)| backend.as_ref())
+    }
+
+    /// All backends that its routes connect to.
+    pub(crate) fn connected_backends(&self) -> impl Iterator<Item = &Backend> {
+        let auth_service = match &self.auth_service {
+            Some(AuthService::Service(backend)) => Some(&**backend),
+            _ => None,
+        };
+        self.targets().chain(self.mirror.iter().map(|(backend, _)| backend)).chain(auth_service)
     }
 
     /// The workloads that get its requests, or copies of them.
@@ -198,6 +243,14 @@ impl Rule {
         }
         for (key, value) in &self.settings {
             handling.route[key] = value.clone();
+        }
+
+        if let Some(service) = &self.auth_service {
+            handling.route["forward_auth"]["upstream"] = handling.add_auth_service(service).into();
+        }
+        if !self.quotas.is_empty() {
+            handling.route["quotas"] = self.quotas.keys().cloned().collect();
+            handling.quotas = json!(self.quotas);
         }
         Some(handling)
     }

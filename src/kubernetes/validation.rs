@@ -11,7 +11,7 @@ use config::action::{Action, BranchTarget};
 use config::diagnostic::{Diagnostic, Severity};
 use config::gateway::{self, GatewayConfiguration};
 use config::ids::{EndpointSetName, PlanName, QuotaName, UpstreamName};
-use config::quota::{LimitValue, Plan};
+use config::quota::{LimitValue, Plan, Quota};
 use config::route::{Charge, Route};
 use config::route_defaults::{DefaultKey, RouteDefaults};
 use config::upstream::Upstream;
@@ -47,12 +47,15 @@ pub(crate) struct RouteTemplate {
     pub bytes: usize,
     /// Each with the size of its canonical JSON.
     pub upstreams: Vec<(Upstream, usize)>,
+    /// The quotas that the base configuration lacks.
+    pub quotas: Vec<Quota>,
 }
 
 /// The generated names that replace one [`upstream_placeholder`].
 pub(crate) struct UpstreamBinding {
     pub upstream: String,
-    pub endpoint_set: String,
+    /// `None` for an upstream with `endpoints`.
+    pub endpoint_set: Option<String>,
     pub cluster_address: Option<SocketAddr>,
 }
 
@@ -61,9 +64,14 @@ pub(crate) fn upstream_placeholder(index: usize) -> String {
 }
 
 impl RouteTemplate {
-    fn new(route: Route, upstreams: Vec<Upstream>) -> Self {
+    fn new(route: Route, upstreams: Vec<Upstream>, quotas: Vec<Quota>) -> Self {
         let sizes: Vec<usize> = upstreams.iter().map(json_bytes).collect();
-        Self { bytes: json_bytes(&route), route, upstreams: upstreams.into_iter().zip(sizes).collect() }
+        Self {
+            bytes: json_bytes(&route),
+            route,
+            quotas,
+            upstreams: upstreams.into_iter().zip(sizes).collect(),
+        }
     }
 
     /// Replaces the placeholders of the upstreams.
@@ -89,28 +97,37 @@ impl RouteTemplate {
         if let Some(mirror) = &mut route.mirror {
             rename(&mut mirror.upstream);
         }
+        // That of a policy is an upstream of the base configuration.
+        if let Some(forward_auth) = &mut route.forward_auth
+            && by_placeholder.contains_key(forward_auth.upstream.as_str())
+        {
+            rename(&mut forward_auth.upstream);
+        }
         let mut upstreams: Vec<Upstream> =
             self.upstreams.iter().map(|(upstream, _)| upstream.clone()).collect();
         for upstream in &mut upstreams {
             let UpstreamBinding { endpoint_set: set, cluster_address, .. } =
                 by_placeholder[upstream.name.as_str()];
+            rename(&mut upstream.name);
+            let Some(set) = set else { continue };
             // A cluster that accepts `quorum_loss` also knows this key.
             if base.quorum_loss.is_some() {
                 upstream.quorum_loss_endpoint = *cluster_address;
             }
             upstream.endpoint_set = Some(EndpointSetName::parse(set).expect("generated names are valid"));
-            rename(&mut upstream.name);
         }
-        Self::new(route, upstreams)
+        Self::new(route, upstreams, self.quotas.clone())
     }
 }
 
 /// A configuration file with one route.
-pub(crate) fn source(mut route: Value, upstreams: &Value) -> String {
+pub(crate) fn source(mut route: Value, upstreams: &Value, quotas: &Value) -> String {
     route["name"] = PLACEHOLDER.into();
     route["match"]["listeners"] = json!([PLACEHOLDER]);
     route["match"]["hosts"] = json!(["*.example"]);
-    format!(r#"{{"listeners":{{"{PLACEHOLDER}":{{"port":1}}}},"upstreams":{upstreams},"routes":[{route}]}}"#)
+    format!(
+        r#"{{"listeners":{{"{PLACEHOLDER}":{{"port":1}}}},"upstreams":{upstreams},"quotas":{quotas},"routes":[{route}]}}"#
+    )
 }
 
 pub(crate) struct RouteValidator {
@@ -181,6 +198,8 @@ impl RouteValidator {
         document.routes = vec![route.clone()];
         document.upstreams.extend(parsed.upstreams.iter().cloned());
         document.upstreams.sort_by(|a, b| a.name.cmp(&b.name));
+        document.quotas.extend(parsed.quotas.iter().cloned());
+        document.quotas.sort_by(|a, b| a.name.cmp(&b.name));
         InvalidRoute::check(document.check())?;
         // Only nodes can load the keys of issuers, and a route compiles without them.
         document.issuers.clear();
@@ -193,7 +212,7 @@ impl RouteValidator {
         if let Some(problem) = compile(&source, None, |_| Err(SecretError::Empty)).problems.first() {
             return Err(InvalidRoute(problem.why.clone()));
         }
-        Ok(RouteTemplate::new(route, parsed.upstreams))
+        Ok(RouteTemplate::new(route, parsed.upstreams, parsed.quotas))
     }
 }
 
@@ -205,7 +224,7 @@ pub(crate) fn parse_keys(
     let mut route = json!(keys);
     route["match"] = json!({"path": "/"});
     route["upstream"] = PLACEHOLDER.into();
-    let source = source(route, &json!({PLACEHOLDER: {"endpoint_set": PLACEHOLDER}}));
+    let source = source(route, &json!({PLACEHOLDER: {"endpoint_set": PLACEHOLDER}}), &json!({}));
     Ok(parse(&config::export::to_yaml(context), &source)?.routes.remove(0))
 }
 

@@ -129,6 +129,7 @@ impl Context<'_> {
             | Rejection::IncompleteConfiguration { .. }
             | Rejection::NoRoute { .. }
             | Rejection::Misdirected { .. }
+            | Rejection::ClientCertificate { .. }
             | Rejection::NoBackend
             | Rejection::TenantSuspended { .. }
             | Rejection::LoginRequired { .. }

@@ -25,10 +25,10 @@ const WORKLOADS_MAX: usize = 256;
 
 /// Responds with 500. It still needs its name and its match.
 static CLOSED_ROUTE: LazyLock<Route> = LazyLock::new(|| {
-    let Handling { mut route, upstreams, .. } = Handling::respond(500);
+    let Handling { mut route, upstreams, quotas, .. } = Handling::respond(500);
     route["match"] = RuleMatch::default().to_value();
     let validator = RouteValidator::new(GatewayConfiguration::default());
-    validator.template(&validation::source(route, &upstreams), None).expect("a valid constant").route
+    validator.template(&validation::source(route, &upstreams, &quotas), None).expect("a valid constant").route
 });
 
 /// The protected rules that have a match without a route, by namespace and workload. `None`: the workload is unknown.

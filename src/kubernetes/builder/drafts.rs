@@ -126,7 +126,7 @@ impl Builder<'_> {
         let values =
             rule_match.headers.values().chain(rule_match.query.values()).chain([&route["match"]["path"]]);
         let regexes = values.filter(|value| value.get("regex").is_some()).count();
-        let source = validation::source(route, &upstreams);
+        let source = validation::source(route, &upstreams, &handling.quotas);
         let bytes = source.len() + policy.map_or(0, |policy| policy.bytes) + regexes * REGEX_VALIDATION_BYTES;
         self.budget.take(namespace, portion, &[(Resource::ValidationBytes, bytes)])?;
         let mut key = vec![source.as_str(), policy.map_or("", |policy| &policy.digest)];

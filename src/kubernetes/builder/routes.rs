@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Range;
 
 use config::gateway::GatewayConfiguration;
-use config::ids::{ListenerName, NAME_LEN_BYTES_MAX, RouteName, UpstreamName};
+use config::ids::{ListenerName, NAME_LEN_BYTES_MAX, QuotaName, RouteName, UpstreamName};
+use config::quota::Quota;
 use config::route::Route;
 use config::upstream::Upstream;
 
@@ -19,6 +20,7 @@ use crate::budget::{LimitExceeded, Portion, Resource};
 use crate::names::{self, Digest};
 use crate::object::{Kind, Object, ObjectKey};
 use crate::rule::{Handling, ListenerHosts, Precedence, Rule, RuleError, RuleMatch, RuleProblem};
+use crate::validation::json_bytes;
 
 /// The greater value wins.
 type Rank = (HostSource, Reverse<i32>, Precedence);
@@ -30,6 +32,7 @@ pub(super) struct GeneratedRoutes {
     pub forwarding: Vec<ForwardingRule>,
     names: HashSet<RouteName>,
     upstreams: BTreeMap<UpstreamName, Upstream>,
+    quotas: BTreeMap<QuotaName, Quota>,
     endpoint_sets: BTreeMap<String, ServicePort>,
     /// The wildcards whose guards exist.
     guarded: HashSet<(ListenerName, String)>,
@@ -168,6 +171,7 @@ impl Builder<'_> {
         const UPSTREAM_FIXED_BYTES: usize = 300;
         let mut amounts: BTreeMap<Resource, usize> = BTreeMap::new();
         let mut add = |resource, amount| *amounts.entry(resource).or_default() += amount;
+        let mut new_quotas = BTreeSet::new();
         let mut new_upstreams = BTreeSet::new();
         for group in groups {
             let name_bytes = (group.name.iter().map(String::len).sum::<usize>() + 16).min(NAME_LEN_BYTES_MAX);
@@ -179,6 +183,12 @@ impl Builder<'_> {
                 add(Resource::StringBytes, own_bytes + draft.string_bytes);
                 // The index of first users has an entry for each pair.
                 add(Resource::ValidationBytes, placement.listeners.len() * placement.hosts.len() * 128);
+            }
+            for quota in group.drafts[0].template.quotas.iter().filter(|quota| new_quotas.insert(&quota.name))
+            {
+                add(Resource::Quotas, 1);
+                add(Resource::Bytes, json_bytes(quota) + 1);
+                add(Resource::StringBytes, quota.name.as_str().len());
             }
             for (upstream, bytes) in &group.drafts[0].template.upstreams {
                 if !self.routes.upstreams.contains_key(&upstream.name) && new_upstreams.insert(&upstream.name)
@@ -226,6 +236,9 @@ impl GeneratedRoutes {
                 self.routes.push(((placement.source, Reverse(tier), draft.precedence), route));
             }
             let Some((index, rule)) = group.rule else { continue };
+            self.quotas.extend(
+                group.drafts[0].template.quotas.iter().map(|quota| (quota.name.clone(), quota.clone())),
+            );
             if !group.drafts[0].template.upstreams.is_empty() {
                 self.add_upstreams(rule, &group.drafts[0]);
                 self.forwarding.push(ForwardingRule {
@@ -247,7 +260,7 @@ impl GeneratedRoutes {
         for (upstream, _) in &draft.template.upstreams {
             self.upstreams.entry(upstream.name.clone()).or_insert_with(|| upstream.clone());
         }
-        for backend in rule.targets().chain(rule.mirror.iter().map(|(backend, _)| backend)) {
+        for backend in rule.connected_backends() {
             self.endpoint_sets.entry(backend.port.endpoint_set()).or_insert_with(|| backend.port.clone());
         }
     }
@@ -291,6 +304,8 @@ impl GeneratedRoutes {
             self.upstreams.entry(upstream.name.clone()).or_insert(upstream);
         }
         configuration.upstreams = self.upstreams.into_values().collect();
+        configuration.quotas.extend(self.quotas.into_values());
+        configuration.quotas.sort_by(|a, b| a.name.cmp(&b.name));
         self.endpoint_sets
     }
 }

@@ -4,8 +4,13 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
+use super::affinity::Affinity;
 use super::backend_tls;
-use super::catalog::{BACKEND_TLS, Handling, UNKNOWN, classify};
+use super::canary::CanaryPolicy;
+use super::catalog::{BACKEND_TLS, Handling, classify, classify_foreign};
+use super::client_certificates::ClientAuth;
+use super::protections::Protections;
+use super::server_alias;
 use crate::policy::{POLICY_ANNOTATION, resembles_annotation};
 
 const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
@@ -33,7 +38,13 @@ pub(super) enum HttpsRedirect {
 #[derive(Default)]
 pub(super) struct Annotations {
     pub policy: Option<String>,
-    pub is_canary: bool,
+    pub protections: Protections,
+    pub client_auth: Option<ClientAuth>,
+    pub canary: Option<CanaryPolicy>,
+    pub affinity: Option<Affinity>,
+    pub aliases: Vec<String>,
+    /// `service-upstream`.
+    pub uses_cluster_ip: bool,
     pub https_redirect: HttpsRedirect,
     uses_regex: bool,
     rewrite_target: Option<String>,
@@ -64,12 +75,18 @@ impl Annotations {
                 parser.result.untranslated.insert(key.clone(), handling);
             }
         }
-        parser.canary();
+
+        parser.result.protections = Protections::parse(&mut parser);
+        parser.result.client_auth = ClientAuth::parse(&mut parser);
+        parser.result.canary = CanaryPolicy::parse(&mut parser);
+        parser.result.affinity = Affinity::parse(&mut parser);
+        parser.result.aliases = server_alias::parse(&mut parser);
         parser.redirects();
         parser.forwarding();
         parser.timeouts();
         parser.load_balancing();
         parser.cors();
+
         while let Some((name, value)) = parser.unread.pop_first() {
             parser.report(name, classify(name, value));
         }
@@ -99,7 +116,7 @@ impl Annotations {
 
     /// Whether the requests for its paths must not reach another Ingress.
     pub fn is_restricted(&self) -> bool {
-        self.policy.is_some() || self.is_closed()
+        self.policy.is_some() || !self.protections.is_empty() || self.is_closed()
     }
 }
 
@@ -114,16 +131,7 @@ fn classify_other(key: &str, value: &str) -> Option<Handling> {
     if resembles_annotation(key) {
         return Some(Handling::ClosePaths("The only annotation of quorumgate is `quorumgate.dev/policy`."));
     }
-    OTHER_CONTROLLERS.iter().any(|part| prefix.contains(part)).then(|| match name {
-        "ssl-redirect" | "proxy-connect-timeout" | "proxy-read-timeout" | "proxy-send-timeout" => {
-            Handling::Ignore("Write it with the prefix `nginx.ingress.kubernetes.io/`.")
-        }
-        "force-ssl-redirect" | "rewrite-target" | "proxy-body-size" | "app-root" => {
-            Handling::ClosePaths("Write it with the prefix `nginx.ingress.kubernetes.io/`.")
-        }
-        _ if name == prefix => Handling::ClosePaths(UNKNOWN),
-        _ => classify(name, value),
-    })
+    OTHER_CONTROLLERS.iter().any(|part| prefix.contains(part)).then(|| classify_foreign(prefix, name, value))
 }
 
 /// The keys of a route that redirects to exactly `location`. A `redirect` would append the request's query.
@@ -134,27 +142,36 @@ pub(super) fn redirect_to(status: u16, location: &Value) -> Map<String, Value> {
     ])
 }
 
-struct AnnotationParser<'a> {
+pub(super) struct AnnotationParser<'a> {
     /// The annotations of ingress-nginx that no step has taken, without their prefix.
     unread: BTreeMap<&'a str, &'a str>,
     result: Annotations,
 }
 
 impl<'a> AnnotationParser<'a> {
-    fn report(&mut self, name: &str, handling: Handling) {
+    pub fn report(&mut self, name: &str, handling: Handling) {
         self.result.untranslated.insert(format!("{NGINX_PREFIX}{name}"), handling);
     }
 
-    fn string(&mut self, name: &str) -> Option<&'a str> {
-        let value = self.unread.remove(name)?;
+    pub fn has_unread(&self, prefix: &str) -> bool {
+        self.unread.keys().any(|name| name.starts_with(prefix))
+    }
+
+    /// For a value whose copies count against the namespace's budget.
+    pub fn long_string(&mut self, name: &str) -> Option<&'a str> {
+        self.unread.remove(name).filter(|value| !value.is_empty())
+    }
+
+    pub fn string(&mut self, name: &str) -> Option<&'a str> {
+        let value = self.long_string(name)?;
         if value.len() > VALUE_BYTES_MAX {
             self.report(name, Handling::ClosePaths("Shorten it to 4,096 bytes."));
             return None;
         }
-        (!value.is_empty()).then_some(value)
+        Some(value)
     }
 
-    fn value<T>(
+    pub fn value<T>(
         &mut self,
         name: &str,
         if_invalid: Handling,
@@ -167,30 +184,25 @@ impl<'a> AnnotationParser<'a> {
         parsed
     }
 
-    fn boolean(&mut self, name: &str) -> Option<bool> {
-        self.value(name, Handling::ClosePaths("Write \"true\" or \"false\"."), |value| {
-            match value.to_ascii_lowercase().as_str() {
-                "true" | "t" | "1" => Some(true),
-                "false" | "f" | "0" => Some(false),
-                _ => None,
-            }
+    pub fn boolean(&mut self, name: &str) -> Option<bool> {
+        // ingress-nginx uses the default, which for these two can leave a path unprotected.
+        let advice = "Write \"true\" or \"false\".";
+        let may_protect = matches!(name, "force-ssl-redirect" | "use-regex");
+        let if_invalid = if may_protect { Handling::ClosePaths(advice) } else { Handling::Ignore(advice) };
+        self.value(name, if_invalid, |value| match value.to_ascii_lowercase().as_str() {
+            "true" | "t" | "1" => Some(true),
+            "false" | "f" | "0" => Some(false),
+            _ => None,
         })
     }
 
-    fn seconds(&mut self, name: &str) -> Option<u64> {
+    pub fn seconds(&mut self, name: &str) -> Option<u64> {
         let if_invalid = Handling::Ignore("Write a number of seconds, such as \"60\".");
         self.value(name, if_invalid, |value| value.strip_suffix('s').unwrap_or(value).parse().ok())
     }
 
-    fn list(&mut self, name: &str, default: &'static str) -> Vec<&'a str> {
+    pub fn list(&mut self, name: &str, default: &'static str) -> Vec<&'a str> {
         self.string(name).unwrap_or(default).split(',').map(str::trim).filter(|it| !it.is_empty()).collect()
-    }
-
-    /// An Ingress with only `canary-weight` counts too, because it was not meant to get all requests.
-    fn canary(&mut self) {
-        let has_any = self.unread.keys().any(|name| name.starts_with("canary"));
-        self.result.is_canary = self.boolean("canary").unwrap_or(has_any);
-        self.unread.retain(|name, _| !name.starts_with("canary"));
     }
 
     fn redirects(&mut self) {
@@ -244,7 +256,7 @@ impl<'a> AnnotationParser<'a> {
             self.result.route.insert("body_bytes_max".into(), BODY_BYTES_MAX.into());
             self.result.route.insert("stream_idle_timeout".into(), duration(STREAM_TIMEOUT_S_MAX));
         }
-        let if_invalid = Handling::ClosePaths("Write a size such as 8m, or \"0\" for no limit.");
+        let if_invalid = Handling::Ignore("Write a size such as 8m, or \"0\" for no limit.");
         if let Some(bytes) = self.value("proxy-body-size", if_invalid, parse_size) {
             self.result.route.insert("body_bytes_max".into(), bytes.into());
         }
@@ -278,6 +290,8 @@ impl<'a> AnnotationParser<'a> {
     }
 
     fn load_balancing(&mut self) {
+        self.result.uses_cluster_ip = self.boolean("service-upstream") == Some(true);
+
         let if_invalid = Handling::Ignore("Write round_robin or ewma.");
         let algorithm = self.value("load-balance", if_invalid, |value| match value {
             "round_robin" => Some(json!("round-robin")),

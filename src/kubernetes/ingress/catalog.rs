@@ -1,7 +1,9 @@
 //! The annotations of ingress-nginx that are not translated.
 //!
-//! Only those that are known not to restrict access are ignored. Every other name, including a misspelled
-//! one, keeps the Ingress from being served.
+//! A protection that the gateway cannot apply keeps its Ingress from being served. A name that ingress-nginx does not know has
+//! never had an effect, so it causes only a warning, unless it looks like a protection that its author relies on.
+
+use config::reader::nearest;
 
 /// What an annotation does to its Ingress, with the advice for the event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,23 +16,22 @@ pub(super) enum Handling {
     CloseHosts(&'static str),
 }
 
-/// Advice that names what a RoutePolicy needs.
-macro_rules! policy {
-    ($content:literal) => {
-        concat!(
-            "Replace it with the annotation `quorumgate.dev/policy: NAME`, and a RoutePolicy with ",
-            $content
-        )
-    };
-}
+/// The annotations whose misspellings fail closed.
+const PROTECTIONS: &str = "auth-type auth-secret auth-url auth-tls-secret auth-tls-match-cn allowlist-source-range whitelist-source-range \
+    denylist-source-range limit-rps limit-rpm limit-connections force-ssl-redirect ssl-passthrough configuration-snippet \
+    server-snippet enable-modsecurity";
+/// Parts of the names of protections in any controller, without `-`, `_` and `.`.
+const PROTECTION_WORDS: &str = "auth jwt oidc saml ldap passw allowlist whitelist denylist blacklist blocklist blockcidr sourcerange \
+    allowip allowedip denyip ratelimit limitr limitconn snippet waf modsec appprotect middlewares plugins policies clientca clientcert \
+    mtls verifyclient tlsoptions configbackend";
 
-pub(super) const UNKNOWN: &str = concat!(
-    "It is unknown, and may restrict access. Check its spelling, or remove it. To restrict access, name a ",
-    "RoutePolicy in the annotation `quorumgate.dev/policy`."
-);
-pub(super) const BACKEND_TLS: &str = "Write `backend-protocol` with HTTP, HTTPS, GRPC or GRPCS, or give the Service a load balancer of its own.";
-const SNIPPET: &str =
-    "Write headers, redirects and rewrites as filters of an HTTPRoute, and access rules as a RoutePolicy.";
+const UNKNOWN: &str = "ingress-nginx has no such annotation. Check its spelling, or remove it.";
+const UNKNOWN_PROTECTION: &str = "It looks like a protection, but ingress-nginx has no such annotation. Check its spelling and its \
+    prefix `nginx.ingress.kubernetes.io/`, or remove it.";
+pub(super) const BACKEND_TLS: &str =
+    "Write `backend-protocol` with HTTP, HTTPS, GRPC or GRPCS, and use a port with that protocol.";
+const SNIPPET: &str = "Write headers, redirects and rewrites as filters of an HTTPRoute, and access rules as a RoutePolicy. An HTTPRoute \
+     does not inherit the protections of this Ingress.";
 
 /// `name` has no prefix. A `*` in the lists stands for any suffix.
 pub(super) fn classify(name: &str, value: &str) -> Handling {
@@ -41,70 +42,92 @@ pub(super) fn classify(name: &str, value: &str) -> Handling {
     let is_redundant = match value {
         "false" | "off" => is_listed(
             "enable-modsecurity enable-owasp-core-rules enable-global-auth ssl-passthrough auth-tls-verify-client \
-             proxy-buffering proxy-request-buffering service-upstream from-to-www-redirect",
+             proxy-buffering proxy-request-buffering session-cookie-change-on-failure from-to-www-redirect",
         ),
         "1.1" => name == "proxy-http-version",
         "true" => name == "preserve-trailing-slash",
-        // cert-manager gives each solver Ingress an allow list of all addresses.
-        _ => {
-            is_listed("whitelist-source-range allowlist-source-range")
-                && ["0.0.0.0/0", "::/0"].iter().all(|all| value.split(',').any(|it| it.trim() == *all))
-        }
+        "persistent" | "sticky" => is_listed("affinity-mode affinity-canary-behavior"),
+        _ => false,
     };
     if is_redundant {
         return Handling::Redundant;
     }
     let found = CATALOG.iter().find(|(names, _)| is_listed(names));
-    found.map_or(Handling::ClosePaths(UNKNOWN), |(_, handling)| *handling)
+    found.map_or_else(|| classify_unknown(name, value), |(_, handling)| *handling)
+}
+
+/// For an annotation with the prefix of another controller, or with a misspelled prefix.
+pub(super) fn classify_foreign(prefix: &str, name: &str, value: &str) -> Handling {
+    // Pomerium authenticates every route by default.
+    if prefix.ends_with("pomerium.io") {
+        return Handling::ClosePaths(UNKNOWN_PROTECTION);
+    }
+    match classify(name, value) {
+        Handling::Ignore(_) => {
+            Handling::Ignore("Only annotations with the prefix `nginx.ingress.kubernetes.io/` apply.")
+        }
+        handling => handling,
+    }
+}
+
+fn classify_unknown(name: &str, value: &str) -> Handling {
+    let letters = name.to_ascii_lowercase().replace(['-', '_', '.'], "");
+    let is_protection = PROTECTION_WORDS.split_whitespace().any(|word| letters.contains(word))
+        || nearest(name, PROTECTIONS.split_whitespace()).is_some();
+
+    if !is_protection || matches!(value, "" | "false" | "off") {
+        Handling::Ignore(UNKNOWN)
+    } else if letters.contains("authtls") {
+        Handling::CloseHosts(UNKNOWN_PROTECTION)
+    } else {
+        Handling::ClosePaths(UNKNOWN_PROTECTION)
+    }
 }
 
 /// The first entry that lists a name applies.
 const CATALOG: &[(&str, Handling)] = &[
     (
-        "auth-tls-*",
-        Handling::CloseHosts(policy!(
-            "`access: {api_keys: true}` or `access: {issuers: [ISSUER]}`. An Ingress cannot request client certificates."
-        )),
+        "auth-tls-error-page",
+        Handling::Ignore("A client without a valid certificate gets 403, or its handshake fails."),
+    ),
+    ("auth-tls-verify-client auth-tls-match-cn", Handling::CloseHosts("Name the CA in `auth-tls-secret`.")),
+    (
+        "auth-tls-verify-depth auth-tls-pass-certificate-to-upstream",
+        Handling::Ignore("It needs `auth-tls-secret`."),
     ),
     ("server-snippet server-snippets", Handling::CloseHosts(SNIPPET)),
     (
         "ssl-passthrough",
         Handling::CloseHosts(
-            "Terminate TLS with `spec.tls`, or give the Service a load balancer of its own.",
+            "Terminate TLS with `spec.tls` and `backend-protocol: HTTPS`. If the Service verifies client certificates, give it a \
+             load balancer of its own.",
         ),
     ),
     ("configuration-snippet stream-snippet location-snippets", Handling::ClosePaths(SNIPPET)),
     (
-        "auth-type auth-secret auth-secret-type auth-realm basic-auth-*",
-        Handling::ClosePaths(policy!(
-            "`access: {api_keys: true}`. Clients can send an API key as the password of Basic authentication."
-        )),
+        "auth-snippet",
+        Handling::ClosePaths(
+            "The service already gets X-Forwarded-Host, X-Forwarded-Method and X-Forwarded-Uri. Put other headers in `auth-proxy-set-headers`.",
+        ),
     ),
     (
-        "auth-* enable-global-auth",
-        Handling::ClosePaths(policy!(
-            "`access: public` and `forward_auth: {upstream: UPSTREAM, path: /PATH}`. The platform team defines \
-             that upstream, and grants it in `teams`."
-        )),
-    ),
-    ("jwt-*", Handling::ClosePaths(policy!("`access: {issuers: [ISSUER]}`."))),
-    (
-        "whitelist-source-range allowlist-source-range",
-        Handling::ClosePaths(policy!("`access: public` and `ip_restriction: {allow: [NETWORK]}`.")),
+        "auth-signin enable-global-auth",
+        Handling::ClosePaths("Name the service in `auth-url`. The ConfigMap of ingress-nginx is not read."),
     ),
     (
-        "denylist-source-range",
-        Handling::ClosePaths(policy!("`access: public` and `ip_restriction: {deny: [NETWORK]}`.")),
+        "auth-method auth-response-headers auth-request-redirect auth-signin-redirect-param auth-proxy-set-headers",
+        Handling::Ignore("It needs `auth-url`."),
     ),
+    ("auth-cache-key auth-cache-duration", Handling::Ignore("The service is called for every request.")),
+    ("auth-keepalive* auth-always-set-cookie", Handling::Redundant),
     (
-        "limit-rate limit-rate-after",
-        Handling::ClosePaths("Remove it, and limit the bandwidth in the application."),
+        "global-rate-limit*",
+        Handling::ClosePaths("Write `limit-rps` or `limit-rpm`, which apply across all nodes."),
     ),
+    ("limit-rate limit-rate-after", Handling::Ignore("The bandwidth of responses is not limited.")),
     (
-        "limit-* global-rate-limit*",
-        Handling::ClosePaths(policy!(
-            "`access: public` and `quotas: [QUOTA]`. The platform team defines that quota, and grants it in `teams`."
-        )),
+        "secure-backends secure-verify-ca-secret grpc-backend",
+        Handling::Ignore("ingress-nginx has replaced it with `backend-protocol`."),
     ),
     (
         "enable-modsecurity enable-owasp-core-rules modsecurity-* lua-resty-waf*",
@@ -112,29 +135,35 @@ const CATALOG: &[(&str, Handling)] = &[
             "Run a web application firewall in front of the gateway or the Service, then remove it.",
         ),
     ),
-    ("custom-headers", Handling::ClosePaths("Use an HTTPRoute with a ResponseHeaderModifier filter.")),
+    (
+        "custom-headers",
+        Handling::ClosePaths(
+            "Use an HTTPRoute with a ResponseHeaderModifier filter, and a RoutePolicy for any access rules.",
+        ),
+    ),
     (
         "proxy-ssl-ciphers proxy-ssl-protocols proxy-ssl-verify-depth",
         Handling::Ignore("Services are reached with TLS 1.2 or 1.3, and may send intermediate certificates."),
     ),
+    ("proxy-ssl-* fastcgi-* ssl-services", Handling::ClosePaths(BACKEND_TLS)),
     (
-        "proxy-ssl-* fastcgi-* secure-backends secure-verify-ca-secret ssl-services",
-        Handling::ClosePaths(BACKEND_TLS),
+        "affinity-mode affinity-canary-behavior session-cookie-change-on-failure",
+        Handling::Ignore("A session stays with its pod until that is ejected or removed."),
     ),
-    ("satisfy", Handling::Ignore("A request must pass every check of a RoutePolicy.")),
-    (
-        "affinity affinity-mode affinity-canary-behavior session-cookie-*",
-        Handling::Ignore(
-            "The gateway sets no cookie. For sticky sessions, write `upstream-hash-by: $remote_addr`.",
-        ),
-    ),
+    ("session-cookie-conditional-samesite-none", Handling::Ignore("All browsers get the same cookie.")),
+    ("session-cookie-hash", Handling::Ignore(UNKNOWN)),
+    ("session-cookie-*", Handling::Ignore("It needs `affinity: cookie`.")),
     ("upstream-hash-by-subset upstream-hash-by-subset-size", Handling::Ignore("Each key has one endpoint.")),
-    ("server-alias", Handling::Ignore("Add a rule for each host.")),
     (
         "from-to-www-redirect",
         Handling::Ignore("Add an Ingress for the other host, with `permanent-redirect`."),
     ),
-    ("mirror-*", Handling::Ignore("Use an HTTPRoute with a RequestMirror filter.")),
+    (
+        "mirror-*",
+        Handling::Ignore(
+            "Use an HTTPRoute with a RequestMirror filter, and a RoutePolicy for any access rules.",
+        ),
+    ),
     (
         "custom-http-errors enable-custom-http-errors disable-proxy-intercept-errors default-backend",
         Handling::Ignore("Clients receive the Service's own errors, or 503 if it has no endpoints."),
@@ -151,7 +180,6 @@ const CATALOG: &[(&str, Handling)] = &[
         Handling::Ignore("Bodies are streamed."),
     ),
     ("proxy-next-upstream*", Handling::Ignore("Safe requests are retried at up to two other endpoints.")),
-    ("service-upstream", Handling::Ignore("Requests go directly to the Service's endpoints.")),
     (
         "ssl-ciphers ssl-prefer-server-ciphers",
         Handling::Ignore("The gateway offers only AEAD ciphers with forward secrecy."),

@@ -106,7 +106,7 @@ impl Aliases {
 }
 
 /// cert-manager adds such a rule during each renewal, and its host must stay an alias.
-fn is_solver(paths: &[IngressPath]) -> bool {
+pub(super) fn is_solver(paths: &[IngressPath]) -> bool {
     !paths.is_empty() && paths.iter().all(IngressPath::is_acme_solver)
 }
 

@@ -8,14 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, json};
 
 use super::annotations::{HttpsRedirect, redirect_to};
+use super::protections::{ProtectionError, ResolvedProtections};
 use super::regex_path::{RegexPath, RegexPathError, has_operators, is_prefix_like, string_prefix};
 use super::spec::{IngressBackend, IngressPath, PathType};
 use super::virtual_hosts::{IngressHost, IngressHosts};
-use super::{Ingress, backend_tls};
-use crate::backend::Backend;
+use super::{AdmittedIngresses, Ingress, backends};
 use crate::builder::Builder;
-use crate::cert_manager;
-use crate::object::{Kind, ObjectKey};
 use crate::rule::{PathMatch, Rule, RuleMatch};
 
 // The lowest tier wins. That of a prefix or an expression is its negative length.
@@ -26,11 +24,16 @@ const EXACT_TIER: i32 = i32::MIN + 3;
 const DEFAULT_BACKEND_TIER: i32 = 1;
 
 /// Returns whether any path of the Ingress is served.
-pub(super) fn add(ingress: &Ingress, hosts: &IngressHosts, builder: &mut Builder<'_>) -> bool {
+pub(super) fn add(
+    ingress: &Ingress,
+    hosts: &IngressHosts,
+    all: &AdmittedIngresses,
+    builder: &mut Builder<'_>,
+) -> bool {
     let mut rules = Vec::new();
     for (name, paths) in &ingress.paths {
         if let Some(host) = hosts.get(name) {
-            HostTranslator { ingress, hosts, name, host, builder, rules: &mut rules }.translate(paths);
+            HostTranslator { ingress, hosts, name, host, builder, rules: &mut rules }.translate(paths, all);
         }
     }
     // The first of two equal paths wins.
@@ -63,11 +66,12 @@ struct HostTranslator<'a, 'b> {
 }
 
 impl HostTranslator<'_, '_> {
-    fn translate(&mut self, paths: &[IngressPath]) {
+    fn translate(&mut self, paths: &[IngressPath], all: &AdmittedIngresses) {
         let ingress = self.ingress;
         for path in paths.iter().filter(|path| path.is_acme_solver()) {
             let mut rule = self.rule(path.text(), PathMatch::Exact(path.text().to_owned()), SOLVER_TIER);
-            rule.backends = vec![(self.backend(&path.backend), 1)];
+            rule.backends =
+                vec![(backends::resolve(ingress, &path.backend, &ingress.object, self.builder), 1)];
             self.rules.push(rule);
         }
         if let Some(cause) = &self.host.closed_by {
@@ -85,13 +89,24 @@ impl HostTranslator<'_, '_> {
             let rule = self.rule(" (app-root)", PathMatch::Exact("/".to_owned()), APP_ROOT_TIER);
             self.rules.push(Rule { settings: redirect_to(302, &json!(root)), ..rule });
         }
+
+        let protections = self
+            .resolve_protections(all)
+            .inspect_err(|error| {
+                self.builder.error(
+                    &ingress.object,
+                    "InvalidAnnotation",
+                    format_args!("The Ingress responds with 500. {error}"),
+                );
+            })
+            .ok();
         for path in paths.iter().filter(|path| !path.is_acme_solver()) {
             let rule = self.path_rule(path);
-            self.serve(rule, &path.backend, !path.is_acme_challenge());
+            self.serve(rule, &path.backend, protections.as_ref(), !path.is_acme_challenge());
         }
         if let Some(backend) = &ingress.spec.default_backend {
             let rule = self.rule(" (defaultBackend)", everything(), DEFAULT_BACKEND_TIER);
-            self.serve(rule, backend, true);
+            self.serve(rule, backend, protections.as_ref(), true);
         }
     }
 
@@ -173,50 +188,77 @@ impl HostTranslator<'_, '_> {
         Rule { failure: Some(message), ..rule }
     }
 
-    /// Gives `rule` its action, and adds it after its redirect to HTTPS.
-    fn serve(&mut self, mut rule: Rule, backend: &IngressBackend, may_redirect: bool) {
+    /// Gives `rule` its action, and adds it after its redirect to HTTPS. `protections` is `None` if they are invalid.
+    fn serve(
+        &mut self,
+        mut rule: Rule,
+        backend: &IngressBackend,
+        protections: Option<&ResolvedProtections>,
+        may_redirect: bool,
+    ) {
         let ingress = self.ingress;
         let annotations = &ingress.annotations;
         rule.is_restricted = annotations.is_restricted();
-        if annotations.is_closed() {
+        if annotations.is_closed() || protections.is_none() {
             rule.failure = Some("an annotation is not supported".to_owned());
         }
-        if rule.failure.is_some() {
+        let (None, Some(protections)) = (&rule.failure, protections) else {
             self.rules.push(rule);
             return;
-        }
+        };
+
+        let needs_certificate = self.host.client_auth.as_ref().is_some_and(|it| it.settings.required);
         let needs_https = match annotations.https_redirect {
             HttpsRedirect::Never => false,
             HttpsRedirect::WithTls => self.host.has_tls,
             HttpsRedirect::Always => true,
         };
-        if needs_https && may_redirect {
+        if (needs_https || needs_certificate) && may_redirect {
             let redirect = self.https_redirect(&rule);
             self.rules.push(redirect);
         }
+        // A proxy that reports HTTPS on port 80 skips the redirect, but has presented no certificate.
+        if needs_certificate && may_redirect {
+            rule.hosts.remove(&self.hosts.http);
+        }
+
         rule.policy.clone_from(&annotations.policy);
         if let Some(redirect) = &annotations.redirect {
+            // nginx redirects before it checks access.
             rule.settings.clone_from(redirect);
-        } else {
-            rule.settings.extend(annotations.route.clone());
-            // Applications may rely on nginx to drop these headers.
-            rule.drops_underscores = !annotations.is_grpc;
-            // ingress-nginx sets it by default.
-            if !self.builder.has_default_request_edit("x-real-ip") {
-                rule.settings.entry("headers").or_insert_with(|| json!({}))["request"]["set"]["x-real-ip"] =
-                    json!({"template": "{client_address}"});
-            }
-            if let Some(host) = &annotations.upstream_host {
-                rule.settings.entry("rewrite").or_insert_with(|| json!({}))["host"] = json!(host);
-            }
-            let mut backend = self.backend(backend);
-            if let Some(backend) = &mut backend {
-                backend.is_http2 |= annotations.is_grpc;
-                backend.settings.extend(annotations.upstream.clone());
-            }
-            rule.backends = vec![(backend, 1)];
+            self.rules.push(rule);
+            return;
         }
-        self.rules.push(rule);
+
+        rule.settings.extend(annotations.route.clone());
+        // Applications may rely on nginx to drop these headers.
+        rule.drops_underscores = !annotations.is_grpc;
+        // ingress-nginx sets it by default.
+        if !self.builder.has_default_request_edit("x-real-ip") {
+            rule.settings.entry("headers").or_insert_with(|| json!({}))["request"]["set"]["x-real-ip"] =
+                json!({"template": "{client_address}"});
+        }
+        if let Some(host) = &annotations.upstream_host {
+            rule.settings.entry("rewrite").or_insert_with(|| json!({}))["host"] = json!(host);
+        }
+        if let Some(client_auth) = &self.host.client_auth {
+            client_auth.set_headers(&mut rule);
+        }
+        for variant in backends::forward(ingress, backend, rule, self.builder) {
+            self.rules.extend(protections.apply(variant));
+        }
+    }
+
+    fn resolve_protections(
+        &mut self,
+        all: &AdmittedIngresses,
+    ) -> Result<ResolvedProtections, ProtectionError> {
+        if let Some(own) = &self.ingress.annotations.client_auth
+            && self.host.client_auth.as_ref().is_none_or(|of_host| of_host.settings != own.settings)
+        {
+            return Err(ProtectionError::ClientCaConflict(self.name.to_owned()));
+        }
+        ResolvedProtections::new(self.ingress, self.name, all, self.builder)
     }
 
     /// Matches by scheme, because a load balancer that terminates TLS sends HTTPS requests to port 80.
@@ -230,32 +272,6 @@ impl HostTranslator<'_, '_> {
             matched.settings.insert("scheme".into(), "http".into());
         }
         redirect
-    }
-
-    fn backend(&mut self, backend: &IngressBackend) -> Option<Backend> {
-        let object = &self.ingress.object;
-        let Some(service) = &backend.service else {
-            self.builder.error(
-                object,
-                "InvalidKind",
-                "A `resource` backend responds with 500. Name a `service`.",
-            );
-            return None;
-        };
-
-        let namespace = &object.key.namespace;
-        self.builder
-            .backend_tls
-            .add_ancestor(&ObjectKey::new(Kind::Service, namespace, &service.name), &object.key);
-        let tls = if cert_manager::is_solver(&service.name) {
-            None
-        } else {
-            let tls = backend_tls::upstream_tls(object, &service.name, self.builder);
-            tls.inspect_err(|error| self.builder.error(object, "InvalidCertificateRef", error)).ok()?
-        };
-
-        let found = self.builder.backend_with_tls(namespace, &service.name, &service.port(), tls);
-        found.inspect_err(|error| self.builder.error(object, error.reason(), error)).ok()
     }
 }
 

@@ -1,9 +1,11 @@
 //! The fields of an Ingress that the translator reads, and the selection by IngressClass.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use serde::Deserialize;
 
+use super::canary::Canary;
 use crate::backend::PortRef;
 use crate::cert_manager;
 use crate::object::{Kind, Object, Objects};
@@ -56,6 +58,8 @@ pub(super) enum PathType {
 pub(super) struct IngressBackend {
     /// `None` for a `resource` backend.
     pub service: Option<IngressService>,
+    #[serde(skip)]
+    pub canary: Option<Arc<Canary>>,
 }
 
 #[derive(Clone, Deserialize)]

@@ -2,8 +2,10 @@
 
 mod annotations;
 mod installation;
+mod protections;
 mod routing;
 mod secrets;
+mod traffic;
 
 use config::action::{Action, Scheme};
 use config::route::Route;
@@ -103,12 +105,26 @@ fn manifests(oldest_first: &[TestIngress]) -> String {
 
 impl Served {
     fn route_on(&self, is_tls: bool, scheme: Scheme, url: &str) -> Option<&Route> {
+        self.route_with(is_tls, scheme, url, &[])
+    }
+
+    /// The client's address is 192.0.2.9.
+    fn route_with(
+        &self,
+        is_tls: bool,
+        scheme: Scheme,
+        url: &str,
+        headers: &[(&str, &str)],
+    ) -> Option<&Route> {
         let configuration = &self.0.configuration;
         let table =
             Table::with_listeners(&configuration.listeners, configuration.routes.iter().map(|it| (it, it)));
         let listener = configuration.listeners.iter().find(|it| it.tls == is_tls)?.name.as_str();
         let (host, path) = host_and_path(url);
-        let headers = http::HeaderMap::new();
+        let headers: http::HeaderMap = headers
+            .iter()
+            .map(|(name, value)| (name.parse().expect("a name"), value.parse().expect("a value")))
+            .collect();
         let request =
             MatchInput { listener, scheme, ..MatchInput::get(host, path, &headers, [192, 0, 2, 9].into()) };
         table.find(&request, |_| false).ok().copied()

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use config::ids::ListenerName;
 
 use super::Ingress;
+use super::client_certificates::ClientAuth;
 use super::regex_path::literal_prefix;
 use super::spec::{IngressPath, IngressTls};
 use super::tls::tls_entries;
@@ -20,7 +21,8 @@ use crate::object::{Object, ObjectKey};
 
 pub(super) struct IngressHost {
     /// The oldest Ingress of the namespace that owns the host.
-    owner: Arc<Object>,
+    pub owner: Arc<Object>,
+    pub client_auth: Option<ClientAuth>,
     certificate: Option<String>,
     /// An Ingress that relies on the certificate of another.
     without_secret: Option<Arc<Object>>,
@@ -163,6 +165,12 @@ impl IngressHosts {
         for (name, host) in oldest_first {
             match add(builder, &host.owner.key.namespace, &name, host.certificate.iter().cloned().collect()) {
                 Ok(()) => {
+                    // Only a Secret that is assumed to exist leaves `ca` empty.
+                    if let Some(client_auth) =
+                        host.client_auth.as_ref().filter(|it| !it.settings.ca.is_empty())
+                    {
+                        builder.request_client_certificates(&self.https, &name, client_auth.settings.clone());
+                    }
                     self.hosts.insert(name, host);
                 }
                 Err(error) => builder.error(&host.owner, "LimitExceeded", error),
@@ -175,6 +183,7 @@ impl IngressHost {
     fn new(owner: &Arc<Object>) -> Self {
         Self {
             owner: Arc::clone(owner),
+            client_auth: None,
             certificate: None,
             without_secret: None,
             has_tls: false,
@@ -189,6 +198,10 @@ impl IngressHost {
         self.has_regex |= paths.iter().any(|path| annotations.makes_regex(path.text()));
         if annotations.is_restricted() {
             self.restricted.extend(paths.iter().map(|path| literal_prefix(path.text()).to_ascii_lowercase()));
+        }
+        // The oldest settings apply. Only the namespace that owns the host decides who may connect.
+        if self.client_auth.is_none() && ingress.object.key.namespace == self.owner.key.namespace {
+            self.client_auth.clone_from(&annotations.client_auth);
         }
         if annotations.closes_hosts() {
             self.closed_by.get_or_insert_with(|| ingress.object.key.clone());

@@ -69,6 +69,13 @@ impl RuleMatch {
         value
     }
 
+    /// A narrower match with the same precedence.
+    pub(crate) fn with_setting(&self, key: &str, value: Value) -> Self {
+        let mut narrower = self.clone();
+        narrower.settings.insert(key.to_owned(), value);
+        narrower
+    }
+
     pub(crate) fn precedence(&self) -> Precedence {
         let (path_length, grpc_method_length) = match &self.path {
             PathMatch::Exact(_) => (0, 0),

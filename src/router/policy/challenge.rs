@@ -39,8 +39,10 @@ impl Challenge {
     pub fn of(rule: &RouteRule, request: &Received) -> Option<Box<Self>> {
         let AccessRule::Token(access) = &rule.access else { return None };
 
-        let accepts_basic =
-            access.api_keys && access.locations.iter().any(CredentialLocation::is_authorization);
+        // A route with users has a `Basic` challenge with its own realm.
+        let accepts_basic = access.api_keys
+            && access.basic_auth.is_none()
+            && access.locations.iter().any(CredentialLocation::is_authorization);
         let schemes = if !accepts_basic || has_bearer_token(request.headers()) || is_from_web_page(request) {
             Schemes::Bearer
         } else if request.path() == REGISTRY_PROBE_PATH && rule.resource_metadata.is_none() {

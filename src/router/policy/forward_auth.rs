@@ -249,8 +249,8 @@ impl ForwardAuthRule {
 
         for (name, value) in [
             ("x-original-method", &method[..]),
-            ("x-original-uri", &target),
-            ("x-original-url", &url),
+            ("x-original-uri", &target[..]),
+            ("x-original-url", &url[..]),
             (REDIRECT, redirect),
         ] {
             if let Ok(value) = HeaderValue::from_bytes(value) {

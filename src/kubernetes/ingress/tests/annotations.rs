@@ -5,20 +5,20 @@ use std::time::Duration;
 use super::*;
 use crate::ingress::regex_path::{RegexPath, RegexPathError};
 
-const BASE: &str = "
+pub(super) const BASE: &str = "
 routes: []
 upstreams: {login: {endpoints: 'http://192.0.2.7'}}
 quotas: {rate: {key: address, limit: 5/s}, foreign: {key: all, limit: 5/s}}
 teams: {shop: {upstreams: [login], quotas: [rate]}}";
 
-fn policy(spec: &str) -> String {
+pub(super) fn policy(spec: &str) -> String {
     format!(
         "\n---\n{{apiVersion: quorumgate.dev/v1alpha1, kind: RoutePolicy, metadata: {{namespace: shop, name: p}}, spec: {{{spec}}}}}\n"
     )
 }
 
 /// A public `/`, and `/admin` with the annotation.
-fn siblings(name: &str, value: &str) -> [TestIngress; 2] {
+pub(super) fn siblings(name: &str, value: &str) -> [TestIngress; 2] {
     let admin = ingress("shop").path("ImplementationSpecific", "a.test/admin", "admin");
     [ingress("shop").prefix("a.test/", "web"), admin.annotate(name, value)]
 }
@@ -26,12 +26,12 @@ fn siblings(name: &str, value: &str) -> [TestIngress; 2] {
 #[test]
 fn an_annotation_that_may_restrict_access_closes_its_paths_instead_of_leaving_them_to_a_sibling() {
     let names = "auth-url auth-type whitelist-source-range denylist-source-range limit-rps global-rate-limit \
-        configuration-snippet enable-modsecurity custom-headers backend-protocol proxy-body-size force-ssl-redirect \
+        configuration-snippet enable-modsecurity custom-headers backend-protocol auth-snippet auth-signin atuh-url limit_rps force-ssl-redirect \
         whitelist-sourcerange nginx.org/basic-auth-secret nginx.com/jwt-key ingress.kubernetes.io/auth-url \
         nginx.ingress.kubernetes.io.auth-url traefik.ingress.kubernetes.io/router.middlewares \
         quorumgate.dev/polcy quorumgate.io/policy qourumgate.dev/policy";
     for name in names.split_whitespace() {
-        let served = serve(&siblings(name, "0.0.0.0/0"));
+        let served = serve(&siblings(name, "x"));
         assert_eq!(served.events(), ["i1 error UnsupportedAnnotation"], "{name}");
         assert!(served.0.events[0].message.contains(name));
         served.assert_routes(&[
@@ -44,37 +44,10 @@ fn an_annotation_that_may_restrict_access_closes_its_paths_instead_of_leaving_th
 
 #[test]
 fn an_annotation_that_protects_a_whole_server_closes_the_whole_host() {
-    for name in ["auth-tls-secret", "server-snippet", "ssl-passthrough"] {
+    for name in ["auth-tls-secrt", "auth-tls-verify-client", "server-snippet", "ssl-passthrough"] {
         let served = serve(&siblings(name, "true"));
         served.assert_routes(&[("a.test/admin", "500"), ("a.test/", "500")]);
         assert_eq!(served.events()[0], "i0 error UnsupportedAnnotation");
-    }
-}
-
-#[test]
-fn the_policy_that_an_event_suggests_is_accepted() {
-    for name in ["auth-url", "auth-type", "allowlist-source-range", "denylist-source-range", "limit-rps"] {
-        let message = serve(&siblings(name, "x")).0.events.remove(0).message;
-        let keys: Vec<&str> =
-            message.split('`').skip(3).step_by(2).filter(|code| code.contains(':')).collect();
-        let spec = keys
-            .join(", ")
-            .replace("UPSTREAM", "login")
-            .replace("NETWORK", "10.0.0.0/8")
-            .replace("QUOTA", "rate");
-
-        let served = serve_with(BASE, &policy(&spec), &siblings("quorumgate.dev/policy", "p"));
-
-        served.assert_events(&[]);
-        served.assert_routes(&[("a.test/admin", "shop.admin")]);
-        let Route { access, charges, ip_restriction, forward_auth, .. } =
-            served.route("a.test/admin").expect("a route");
-        assert!(
-            access.token().is_some()
-                || !charges.is_empty()
-                || ip_restriction.is_some()
-                || forward_auth.is_some()
-        );
     }
 }
 
@@ -103,18 +76,20 @@ fn a_public_expression_does_not_bypass_a_restricted_path() {
 }
 
 #[test]
-fn a_canary_never_takes_the_requests_of_the_main_ingress() {
-    for (name, value) in [("canary", "true"), ("canary", "yes"), ("canary-weight", "5")] {
-        let canary = ingress("blog").prefix("a.test/", "api").annotate(name, value);
-        let served = serve(&[canary, ingress("shop").prefix("a.test/", "web")]);
-        served.assert_events(&["i0 error UnsupportedAnnotation"]);
-        served.assert_routes(&[("a.test/", "shop.web")]);
-    }
-}
-
-#[test]
 fn harmless_annotations_give_at_most_a_warning() {
-    for name in ["proxy-buffer-size", "affinity", "proxy-read-timeout", "nginx.org/proxy-buffers"] {
+    for name in [
+        "hsts",
+        "hsts-max-age",
+        "proxy-body-size",
+        "secure-backends",
+        "rewrite-taget",
+        "ingress.kubernetes.io/rewrite-target",
+        "traefik.ingress.kubernetes.io/router.entrypoints",
+        "proxy-buffer-size",
+        "affinity",
+        "proxy-read-timeout",
+        "nginx.org/proxy-buffers",
+    ] {
         let served = serve(&siblings(name, "x"));
         served.assert_events(&["i1 warning IgnoredAnnotation"]);
         served.assert_routes(&[("a.test/admin", "shop.admin")]);
@@ -216,9 +191,9 @@ fn a_restricted_expression_yields_to_another_restricted_path_only_if_it_is_a_pre
 
 #[test]
 fn an_annotation_may_be_repeated_with_the_prefix_of_another_controller() {
-    for (value, expected) in [("0", "shop.web"), ("1m", "500")] {
-        let plain = ingress("shop").prefix("a.test/", "web").annotate("proxy-body-size", "0");
-        serve(&[plain.annotate("ingress.kubernetes.io/proxy-body-size", value)])
+    for (value, expected) in [("5", "shop.web"), ("1", "500")] {
+        let plain = ingress("shop").prefix("a.test/", "web").annotate("limit-rps", "5");
+        serve(&[plain.annotate("ingress.kubernetes.io/limit-rps", value)])
             .assert_routes(&[("a.test/", expected)]);
     }
 }

@@ -1,0 +1,168 @@
+//! Decides where the requests for an `auth-url` go, and whether the namespace may send them there.
+//!
+//! A denial's body reaches the client, so an arbitrary URL would let a namespace read whatever the gateway pods can reach. Any DNS
+//! name can point to such an address. An external URL therefore needs HTTPS, where the certificate proves that the server has that
+//! name, or a grant in `teams`.
+
+use std::net::IpAddr;
+
+use config::web_url::WebUrl;
+use serde_json::json;
+
+use crate::backend::{BackendError, PortRef};
+use crate::builder::Builder;
+use crate::endpoints::is_remote;
+use crate::ingress::regex_path::{has_operators, literal_prefix};
+use crate::ingress::spec::{IngressPath, PathType};
+use crate::ingress::{AdmittedIngresses, Ingress, backends};
+use crate::object::{Kind, ObjectKey};
+use crate::rule::AuthService;
+use crate::{hosts, names};
+
+#[derive(Clone, Debug, thiserror::Error)]
+pub(in crate::ingress) enum AuthUrlError {
+    #[error("`auth-url` names a Service that cannot be used. {0}")]
+    Backend(#[from] BackendError),
+    #[error(
+        "`auth-url` names {service}, which is in another namespace. Its owner can create a ReferenceGrant with `from: [{{group: \
+         networking.k8s.io, kind: Ingress, namespace: {from}}}]` and `to: [{{group: \"\", kind: Service, name: {name}}}]`.",
+        name = service.name
+    )]
+    NoReferenceGrant { service: ObjectKey, from: String },
+    #[error(
+        "`auth-url` may not name {host}. Write http://SERVICE.NAMESPACE.svc, or an https URL with a public name. The platform \
+         team can list other destinations in `endpoint_hosts` or `endpoint_networks` of `teams.{namespace}`."
+    )]
+    NotGranted { host: String, namespace: String },
+    #[error(
+        "`auth-url` names a path that itself requires `auth-url`. Serve that path with an Ingress without this annotation."
+    )]
+    Loop,
+    #[error("`auth-url` names a path of {0}, whose backend is invalid.")]
+    InvalidPath(ObjectKey),
+    #[error(
+        "`auth-signin` has an unsupported variable. Use $host, $request_uri or $scheme://$host$request_uri."
+    )]
+    SigninVariable,
+    #[error("The header {0} of `auth-proxy-set-headers` has an nginx variable. Write a literal value.")]
+    HeaderVariable(String),
+}
+
+/// The host of `url` is in lower case, and may be a pattern of the Ingress.
+pub(super) fn find(
+    url: &WebUrl,
+    from: &ObjectKey,
+    all: &AdmittedIngresses,
+    builder: &mut Builder<'_>,
+) -> Result<AuthService, AuthUrlError> {
+    if let Some(service) = service_named(&url.host, from, builder) {
+        if builder.grants.check(from, Kind::Service, &service.namespace, &service.name).is_err() {
+            return Err(AuthUrlError::NoReferenceGrant { service, from: from.namespace.clone() });
+        }
+        // As in ingress-nginx, the certificate is not verified, unless the Service has a BackendTLSPolicy.
+        let tls = url.is_secure.then(|| json!({"verify": false, "server_name": url.host}));
+        let backend =
+            builder.backend_with_tls(&service.namespace, &service.name, &PortRef::Number(url.port), tls)?;
+        return Ok(AuthService::Service(Box::new(backend)));
+    }
+
+    // The pods may be unable to reach their own load balancer, so the namespace's own paths are called directly. Another
+    // namespace's are not: it could claim the name of an external service, and approve every request.
+    if let Some((ingress, path)) = serving_path(url, all)
+        && ingress.object.key.namespace == from.namespace
+    {
+        if ingress.annotations.protections.external_auth.is_some() {
+            return Err(AuthUrlError::Loop);
+        }
+        if only_forwards(ingress, path) {
+            let backend = backends::resolve(ingress, &path.backend, &ingress.object, builder)
+                .ok_or_else(|| AuthUrlError::InvalidPath(ingress.object.key.clone()))?;
+            return Ok(AuthService::Service(Box::new(backend)));
+        }
+    }
+
+    if !may_call(url, &from.namespace, builder) {
+        return Err(AuthUrlError::NotGranted { host: url.host.clone(), namespace: from.namespace.clone() });
+    }
+    let host = if url.host.contains(':') { format!("[{}]", url.host) } else { url.host.clone() };
+    let origin = format!("{}://{host}:{}", url.scheme(), url.port);
+    Ok(AuthService::External {
+        name: names::generate(&[&from.namespace, &url.host], &[&origin]),
+        upstream: json!({"endpoints": origin, "connect_timeout": "5s", "response_timeout": "60s"}),
+    })
+}
+
+/// `login.sso` is a Service only within the namespace `sso`, because `example.com` has the same form.
+fn service_named(host: &str, from: &ObjectKey, builder: &Builder<'_>) -> Option<ObjectKey> {
+    let labels: Vec<&str> = host.split('.').collect();
+    let exists = |namespace, name| {
+        builder.settings.assumes_references || builder.objects.get(Kind::Service, namespace, name).is_some()
+    };
+    match labels[..] {
+        [name, namespace, "svc"] | [name, namespace, "svc", .., "local"] => {
+            Some(ObjectKey::new(Kind::Service, namespace, name))
+        }
+        [name, namespace] | [name, namespace, "svc", ..]
+            if namespace == from.namespace && exists(namespace, name) =>
+        {
+            Some(ObjectKey::new(Kind::Service, namespace, name))
+        }
+        _ => None,
+    }
+}
+
+/// The path of an Ingress that gets the requests for `url`. A regular expression counts if it may match.
+fn serving_path<'a>(url: &WebUrl, all: &'a AdmittedIngresses) -> Option<(&'a Ingress, &'a IngressPath)> {
+    if !matches!(url.port, 80 | 443) {
+        return None;
+    }
+
+    let target = url.path.split('?').next().unwrap_or_default();
+    let may_match = |ingress: &Ingress, path: &IngressPath| {
+        let text = path.text();
+        if ingress.annotations.makes_regex(text) || has_operators(text) {
+            target.to_ascii_lowercase().starts_with(&literal_prefix(text).to_ascii_lowercase())
+        } else if path.path_type == PathType::Exact {
+            target == text
+        } else {
+            target
+                .strip_prefix(text.trim_end_matches('/'))
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        }
+    };
+    let paths = all.values().flat_map(|ingress| {
+        ingress.paths.get(&url.host).into_iter().flatten().map(move |path| (ingress, path))
+    });
+    paths.filter(|(ingress, path)| may_match(ingress, path)).max_by_key(|(ingress, path)| {
+        let age = std::cmp::Reverse(ingress.object.metadata.creation_timestamp.clone());
+        (path.path_type == PathType::Exact, path.text().len(), age)
+    })
+}
+
+/// Whether the Service's response to the unchanged request is the decision.
+fn only_forwards(ingress: &Ingress, path: &IngressPath) -> bool {
+    let annotations = &ingress.annotations;
+    let decides_itself = annotations.protections.basic_auth.is_some()
+        || annotations.policy.is_some()
+        || annotations.is_closed();
+    let changes_request = annotations.rewrite_target(path.text()).is_some()
+        || annotations.redirect.is_some()
+        || annotations.upstream_host.is_some();
+    !decides_itself && !changes_request && !has_operators(path.text())
+}
+
+fn may_call(url: &WebUrl, namespace: &str, builder: &Builder<'_>) -> bool {
+    let grants = builder.endpoint_grants(namespace);
+    if let Ok(address) = url.host.parse::<IpAddr>().map(|address| address.to_canonical()) {
+        return is_remote(address)
+            && grants.is_some_and(|team| team.endpoint_networks.iter().any(|it| it.contains(&address)));
+    }
+    if url.host.starts_with(['*', '_']) || url.host.rsplit('.').next() == Some("localhost") {
+        return false;
+    }
+
+    match grants {
+        Some(team) => team.endpoint_hosts.iter().any(|pattern| hosts::covers(pattern, &url.host)),
+        None => url.is_secure && url.host.contains('.'),
+    }
+}

@@ -1,0 +1,93 @@
+//! `server-alias`: further names for the first host of an Ingress.
+//!
+//! An alias gets that host's paths from all Ingresses of the namespace, including the protected ones, and its certificate. The alias
+//! is then claimed like any other host, so it cannot take a host from another namespace.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Ingress;
+use super::annotations::AnnotationParser;
+use super::catalog::Handling;
+use super::host_paths::is_solver;
+use super::spec::IngressTls;
+use crate::hosts::{self, ANY, wildcard_of};
+
+/// Per host. Each alias repeats the routes of its host.
+const ALIASES_MAX: usize = 100;
+
+pub(super) fn parse(parser: &mut AnnotationParser<'_>) -> Vec<String> {
+    let names = parser.list("server-alias", "").into_iter().flat_map(str::split_whitespace);
+    let (valid, invalid): (Vec<_>, Vec<_>) =
+        names.map(str::to_ascii_lowercase).partition(|name| name != ANY && hosts::is_valid(name));
+    if !invalid.is_empty() {
+        parser.report("server-alias", Handling::Ignore("Only its host names and `*.` wildcards are served."));
+    }
+    valid
+}
+
+pub(super) fn add_hosts(oldest_first: &mut [Ingress]) {
+    if oldest_first.iter().all(|ingress| ingress.annotations.aliases.is_empty()) {
+        return;
+    }
+
+    let aliases = by_host(oldest_first);
+    for ingress in oldest_first {
+        for (host, paths) in ingress.paths.clone() {
+            for alias in
+                aliases.get(&(ingress.object.key.namespace.clone(), host.clone())).into_iter().flatten()
+            {
+                ingress.paths.entry(alias.clone()).or_default().extend(paths.iter().cloned());
+                share_certificate(ingress.spec.tls.as_deref_mut().unwrap_or_default(), &host, alias);
+            }
+        }
+    }
+}
+
+/// The aliases for each namespace and host. As in ingress-nginx, a name with a rule of its own is no alias.
+fn by_host(oldest_first: &mut [Ingress]) -> BTreeMap<(String, String), Vec<String>> {
+    let mut taken = BTreeSet::new();
+    for ingress in &*oldest_first {
+        taken.extend(
+            ingress
+                .paths
+                .iter()
+                .filter(|(_, paths)| !is_solver(paths))
+                .map(|(host, _)| (ingress.object.key.namespace.clone(), host.clone())),
+        );
+    }
+
+    let mut aliases: BTreeMap<_, Vec<String>> = BTreeMap::new();
+    for ingress in oldest_first {
+        let namespace = &ingress.object.key.namespace;
+        let Some(host) = ingress.spec.rules.iter().flatten().find_map(|rule| rule.host.clone()) else {
+            continue;
+        };
+        let of_host = aliases.entry((namespace.clone(), host)).or_default();
+        of_host.extend(
+            ingress
+                .annotations
+                .aliases
+                .iter()
+                .filter(|alias| taken.insert((namespace.clone(), (*alias).clone())))
+                .cloned(),
+        );
+        if of_host.len() > ALIASES_MAX {
+            of_host.truncate(ALIASES_MAX);
+            let handling = Handling::Ignore("A host has at most 100 aliases.");
+            ingress.annotations.untranslated.insert("a part of its `server-alias`".to_owned(), handling);
+        }
+    }
+    aliases
+}
+
+fn share_certificate(entries: &mut [IngressTls], host: &str, alias: &str) {
+    let entry_of = |name: &str| {
+        let wildcard = wildcard_of(name);
+        entries
+            .iter()
+            .position(|tls| tls.hosts.iter().flatten().any(|it| it == name || Some(it) == wildcard.as_ref()))
+    };
+    if let (Some(index), None) = (entry_of(host), entry_of(alias)) {
+        entries[index].hosts.get_or_insert_default().push(alias.to_owned());
+    }
+}

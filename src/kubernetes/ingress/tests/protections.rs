@@ -1,0 +1,212 @@
+//! The annotations that restrict access.
+
+use config::upstream::Upstream;
+
+use super::annotations::{BASE, policy, siblings};
+use super::*;
+
+const HASH: &str = "{SHA}zNktil/Z2OZYj1TuhevHHchq4k8=";
+
+fn object(kind: &str, namespace: &str, data: &Value) -> String {
+    let key = if kind == "Secret" { "stringData" } else { "data" };
+    format!(
+        "\n---\n{}\n",
+        json!({"apiVersion": "v1", "kind": kind, "metadata": {"namespace": namespace, "name": "s"}, key: data})
+    )
+}
+
+fn htpasswd(namespace: &str) -> String {
+    object("Secret", namespace, &json!({"auth": format!("# operators\r\nann:{HASH}:Ann\r\n\n")}))
+}
+
+fn site() -> TestIngress {
+    ingress("shop").prefix("a.test/", "web")
+}
+
+fn with_password(secret: &str) -> TestIngress {
+    site().annotate("auth-type", "basic").annotate("auth-secret", secret)
+}
+
+impl Served {
+    #[track_caller]
+    fn root(&self) -> &Route {
+        self.assert_routes(&[("a.test/", "shop.web")]);
+        self.route("a.test/").expect("a route")
+    }
+
+    fn auth_upstream(&self) -> Option<&Upstream> {
+        let name = &self.route("a.test/")?.forward_auth.as_ref()?.upstream;
+        self.0.configuration.upstreams.iter().find(|upstream| upstream.name == *name)
+    }
+}
+
+#[test]
+fn basic_auth_accepts_only_the_users_of_its_secret() {
+    let map = object("Secret", "shop", &json!({"ann": HASH, "bob": "unhashed"}));
+    for (secret, kind, events) in
+        [(htpasswd("shop"), "auth-file", &[][..]), (map, "auth-map", &["i0 warning UnsupportedPasswordHash"])]
+    {
+        let served = serve_with(
+            "",
+            &secret,
+            &[with_password("shop/s").annotate("auth-secret-type", kind).annotate("auth-realm", "Ops")],
+        );
+
+        served.assert_events(events);
+        let access = served.root().access.token().expect("it is not public");
+        assert!(access.has_only_passwords());
+        assert_eq!(json!(access.basic_auth), json!({"users": [format!("ann:{HASH}")], "realm": "Ops"}));
+    }
+}
+
+#[test]
+fn a_foreign_missing_or_unusable_secret_fails_closed_and_is_not_quoted() {
+    let secrets =
+        htpasswd("blog") + &object("Secret", "shop", &json!({"auth": "ann:hunter2", "ca.crt": "hunter2"}));
+    for name in ["blog/s", "missing", "s"] {
+        for ingresses in [&[with_password(name)][..], &siblings("auth-tls-secret", name)] {
+            let served = serve_with("", &secrets, ingresses);
+            served.assert_routes(&[("https://a.test/", "500")]);
+            assert!(!format!("{:?}", served.0.events).contains("hunter2"));
+        }
+    }
+}
+
+#[test]
+fn a_source_range_replaces_only_the_default_list_of_its_kind() {
+    let base = "{routes: [], route_defaults: {ip_restriction: {allow: [10.0.0.0/8], deny: [10.9.0.0/16]}}}";
+    let own = ["10.1.0.0/16", "192.0.2.7/32"];
+    for (name, expected) in [
+        ("whitelist-source-range", json!({"allow": own, "deny": ["10.9.0.0/16"]})),
+        ("denylist-source-range", json!({"allow": ["10.0.0.0/8"], "deny": own})),
+    ] {
+        let served = serve_with(base, "", &[site().annotate(name, "192.0.2.7, 10.1.2.3/16,")]);
+        assert_eq!(json!(served.root().ip_restriction), expected);
+    }
+}
+
+#[test]
+fn the_paths_of_an_ingress_share_limits_that_no_other_ingress_charges() {
+    let limited = |it: TestIngress| {
+        it.annotate("limit-rps", "2").annotate("limit-rpm", "30").annotate("limit-connections", "4")
+    };
+    let served =
+        serve(&[limited(site().prefix("b.test/", "api")), limited(ingress("blog").prefix("c.test/", "web"))]);
+
+    served.assert_events(&[]);
+    let [a, b, c] = ["a.test/", "b.test/", "c.test/"].map(|url| &served.route(url).expect("a route").charges);
+    assert!(a.len() == 3 && a == b && c.iter().all(|charge| !a.contains(charge)));
+    let rates = a.iter().filter_map(|it| served.0.configuration.quota(it.quota.as_str())?.limit.rate());
+    assert_eq!(Vec::from_iter(rates.map(|rate| rate.burst)), [151, 11]);
+}
+
+#[test]
+fn each_exemption_lifts_only_its_own_protection() {
+    let range = |has_client| if has_client { "192.0.2.0/24" } else { "10.0.0.0/8" };
+    for (skips_auth, skips_limit) in [(false, false), (false, true), (true, false), (true, true)] {
+        let ingress = with_password("s")
+            .annotate("satisfy", "any")
+            .annotate("allowlist-source-range", range(skips_auth))
+            .annotate("limit-rps", "1")
+            .annotate("limit-whitelist", range(skips_limit));
+        let served = serve_with("", &htpasswd("shop"), &[ingress]);
+
+        let route = served.root();
+        assert_eq!((route.access.token().is_none(), route.charges.is_empty()), (skips_auth, skips_limit));
+        assert_eq!(route.ip_restriction, None);
+    }
+}
+
+#[test]
+fn a_policy_adds_to_the_annotations_and_never_replaces_one() {
+    let ingress = [with_password("s").annotate("limit-rps", "1").annotate("quorumgate.dev/policy", "p")];
+    let with_policy = |spec| serve_with(BASE, &(policy(spec) + &htpasswd("shop")), &ingress);
+
+    let served = with_policy("access: public, quotas: [rate]");
+    assert!(served.root().access.token().is_some() && served.root().charges.len() == 2);
+    with_policy("access: {api_keys: true}").assert_routes(&[("a.test/", "500")]);
+}
+
+#[test]
+fn external_auth_gets_its_login_and_its_headers() {
+    let ingress = site()
+        .annotate("auth-url", "http://api.shop.svc.cluster.local/auth?group=a")
+        .annotate("auth-signin", "https://$host/start?rd=$escaped_request_uri")
+        .annotate("auth-response-headers", "X-User, Authorization")
+        .annotate("auth-proxy-set-headers", "shop/s");
+    let headers = object("ConfigMap", "shop", &json!({"X-App": "wiki", "X-Forwarded-Host": "$http_host"}));
+    let served = serve_with("", &headers, &[ingress]);
+
+    served.assert_events(&[]);
+    let settings = served.root().forward_auth.as_ref().expect("forward auth");
+    assert_eq!(
+        (settings.path.as_str(), settings.login_url.as_deref()),
+        ("/auth?group=a", Some("/start?rd={path}"))
+    );
+    assert_eq!(settings.copy_headers, ["authorization", "x-user"]);
+    assert_eq!(json!(settings.headers), json!({"x-app": "wiki"}));
+    let set = served.auth_upstream().and_then(|it| it.endpoint_set.as_ref()).expect("an endpoint set");
+    assert!(served.0.endpoint_sets.sets.contains_key(set.as_str()));
+}
+
+#[test]
+fn auth_url_reaches_only_what_its_namespace_may_use() {
+    let grant = "\n---\n{apiVersion: gateway.networking.k8s.io/v1beta1, kind: ReferenceGrant, metadata: {namespace: blog, name: g}, spec: \
+                 {from: [{group: networking.k8s.io, kind: Ingress, namespace: shop}], to: [{group: '', kind: Service, name: api}]}}\n";
+    let team =
+        "{routes: [], teams: {shop: {endpoint_hosts: [id.test, localhost], endpoint_networks: [0.0.0.0/0]}}}";
+    for (base, url, expected) in [
+        ("", "https://$host/oauth2/auth", Some("shop.admin.80")),
+        ("", "http://api.shop/auth", Some("shop.api.80")),
+        ("", "http://api.blog.svc/auth", Some("blog.api.80")),
+        ("", "https://id.test/auth", Some("shop.id.test")),
+        (team, "http://id.test/auth", Some("shop.id.test")),
+        (team, "http://192.0.2.7/auth", Some("shop.192.0.2.7")),
+        ("", "https://$host/auth", None),
+        ("", "http://admin.blog.svc.cluster.local./", None),
+        ("", "http://admin.blog/", None),
+        ("", "http://id.test/auth", None),
+        ("", "https://192.0.2.7/", None),
+        ("", "https://id.test/$request_uri", None),
+        (team, "https://other.test/", None),
+        (team, "http://127.0.0.1:9901/", None),
+        (team, "http://[::ffff:127.0.0.1]:9901/", None),
+        (team, "http://localhost:9901/", None),
+    ] {
+        let all = [
+            site().annotate("auth-url", url),
+            ingress("shop").prefix("a.test/oauth2", "admin"),
+            ingress("blog").prefix("id.test/", "web"),
+        ];
+        let served = serve_with(base, grant, &all);
+
+        let upstream = served.auth_upstream().and_then(|it| it.name.as_str().split("--").next());
+        assert_eq!(upstream, expected, "{url}: {:?}", served.0.events);
+        served.assert_routes(&[("a.test/", if expected.is_some() { "shop.web" } else { "500" })]);
+    }
+}
+
+#[test]
+fn client_certificates_protect_every_path_and_alias_of_the_host() {
+    let ca = rcgen::generate_simple_self_signed([]).expect("a certificate").cert.pem();
+    let with_ca = |url| ingress("shop").prefix(url, "admin").annotate("auth-tls-secret", "shop/s");
+    let all = [
+        site().annotate("server-alias", "b.test"),
+        with_ca("a.test/admin"),
+        with_ca("a.test/ops").annotate("auth-tls-match-cn", "CN=ops"),
+    ];
+    let served = serve_with("", &object("Secret", "shop", &json!({"ca.crt": ca})), &all);
+
+    served.assert_routes(&[
+        ("a.test/", "redirect"),
+        ("https://a.test/", "shop.web"),
+        ("https://a.test/ops", "500"),
+    ]);
+    let listener = served.0.configuration.listeners.iter().find(|it| it.tls).expect("a listener");
+    for host in ["a.test", "b.test"] {
+        assert!(listener.client_certificates(host).is_some_and(|it| it.required && it.ca == ca));
+        assert_eq!(served.route_on(false, Scheme::Https, &format!("{host}/")), None);
+    }
+    let edits = &served.route("https://a.test/").expect("a route").headers.request;
+    assert!(edits.set.contains_key("ssl-client-subject-dn") && edits.remove == ["ssl-client-cert"]);
+}
