@@ -29,6 +29,7 @@ mod slo;
 mod startup;
 mod tenant_search;
 mod timeline;
+mod unpriced_tools;
 mod upstreams;
 mod usage_history;
 mod waived_costs;

@@ -11,7 +11,7 @@ mod rules;
 #[cfg(test)]
 mod tests;
 
-use config::meter::{Api, Estimate, Meter};
+use config::meter::{Api, Estimate, Meter, UnpricedTools};
 use config::prices::STANDARD_NAMES;
 
 use self::inspect::Features;
@@ -29,6 +29,7 @@ const MODEL_NAME: &str = "the name of a model";
 pub struct Request {
     api: Api,
     estimate: Estimate,
+    unpriced_tools: UnpricedTools,
     bytes_per_token: u64,
     bytes: u64,
     has_members: bool,
@@ -55,6 +56,7 @@ impl Request {
         let mut request = Self {
             api,
             estimate: settings.estimate,
+            unpriced_tools: settings.unpriced_tools,
             bytes_per_token: settings.input_bytes_per_token.into(),
             bytes: body.len() as u64,
             has_members: !root.members.is_empty(),
@@ -123,7 +125,8 @@ impl Request {
         self.is_stream
     }
 
-    /// Whether it refers to something that only one provider account has, such as a stored conversation.
+    /// Whether it refers to something that only one provider account can read, such as a stored conversation or
+    /// encrypted reasoning.
     pub fn has_provider_id(&self) -> bool {
         self.features.has_provider_id
     }
@@ -134,7 +137,10 @@ impl Request {
             Api::Gemini => self.model.replace(&format!("models/{provider_model}")),
             // Only an Azure deployment in the path has named the model. `base_path` replaces that part of
             // the path, so the body must name the model instead.
-            _ if model.base_path.is_some() && self.model.value.is_none() && self.has_members => {
+            _ if model.base_path_for(self.api).is_some()
+                && self.model.value.is_none()
+                && self.has_members =>
+            {
                 Some(self.model.set(serde_json::Value::from(provider_model)))
             }
             _ => self.model.replace(provider_model),

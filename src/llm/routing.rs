@@ -1,6 +1,7 @@
 //! Routing by model: which models may serve a request, and what each of them receives.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use config::gateway::GatewayConfiguration;
 use config::ids::{ModelName, UpstreamName};
@@ -44,6 +45,9 @@ pub struct Candidate {
     pub upstream: Option<UpstreamName>,
     pub path: String,
     pub quote: Quote,
+    /// The model's own timeout for this request. `None`: the route's applies.
+    pub timeout: Option<Duration>,
+    pub cooldown: Duration,
 }
 
 impl std::fmt::Debug for ModelRequest {
@@ -92,6 +96,7 @@ impl LlmMeter {
         }
 
         let request = Request::inspect(api, &call.path, body.as_ref(), &self.settings)?;
+        let is_stream = request.is_stream() || call.is_stream();
         let name = match call.model() {
             Some(name_in_path) => name_in_path,
             None => request.model()?,
@@ -109,8 +114,14 @@ impl LlmMeter {
                 quote: request.quote(target, advisor)?,
                 model: Some(found.model.name.as_str().into()),
                 upstream: found.model.upstream.clone(),
-                path: call.path_for(&provider_model, found.model.base_path.as_deref()),
+                path: call.path_for(&provider_model, found.model.base_path_for(api)),
                 provider_model: Some(provider_model),
+                timeout: if is_stream {
+                    found.model.stream_timeout.or(found.model.timeout)
+                } else {
+                    found.model.timeout
+                },
+                cooldown: found.model.cooldown,
             })
         };
 
@@ -121,13 +132,7 @@ impl LlmMeter {
             }
         }
 
-        Ok(ModelRequest {
-            api,
-            is_stream: request.is_stream() || call.is_stream(),
-            has_provider_id: request.has_provider_id(),
-            body,
-            candidates,
-        })
+        Ok(ModelRequest { api, is_stream, has_provider_id: request.has_provider_id(), body, candidates })
     }
 
     /// Tokens are counted by the model's own upstream. A fallback would count differently.
@@ -146,8 +151,15 @@ impl LlmMeter {
         // Counting is free. A request that names no model goes to the route's upstream as it is.
         let Metered { reservation, meter, .. } = free();
         let quote = Quote { reservation, edits: Vec::new(), meter };
-        let mut candidate =
-            Candidate { model: None, provider_model: None, upstream: None, path: call.path.clone(), quote };
+        let mut candidate = Candidate {
+            model: None,
+            provider_model: None,
+            upstream: None,
+            path: call.path.clone(),
+            quote,
+            timeout: None,
+            cooldown: Duration::ZERO,
+        };
         let Some(name) = call.model().or(name.as_deref()) else { return Ok(candidate) };
         let found = self.find(name, &[call.api], tenant)?;
         let provider_model = found.provider_model();
@@ -162,7 +174,7 @@ impl LlmMeter {
         }
 
         candidate.upstream = found.model.upstream.clone();
-        candidate.path = call.path_for(&provider_model, found.model.base_path.as_deref());
+        candidate.path = call.path_for(&provider_model, found.model.base_path_for(call.api));
         candidate.provider_model = Some(provider_model);
         Ok(candidate)
     }

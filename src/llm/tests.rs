@@ -1,6 +1,6 @@
 //! What a request and its response cost together. Amounts are in millionths, so one token costs its price per million.
 
-use config::meter::{Api, Model};
+use config::meter::{Api, Meter, Model, UnpricedTools};
 use http::StatusCode;
 use quota::cost::{Cost, Delivered, Measurement};
 use serde_json::{Value, json};
@@ -97,6 +97,36 @@ fn server_tools_are_billed_by_their_calls() {
 }
 
 #[test]
+fn an_offered_tool_without_a_price_is_counted_unless_the_operator_rejects_it() {
+    let body = br#"{"tools":[{"type":"web_search"}],"tool_choice":"auto"}"#;
+    let offer = |unpriced_tools| {
+        quote(Api::OpenaiResponses, body, &basic_model(), &Meter { unpriced_tools, ..settings("worst-case") })
+    };
+    assert!(offer(UnpricedTools::Reject).is_err());
+
+    for (item, expected) in [("message", vec![]), ("web_search_call", vec![("web_search", 2)])] {
+        let response = json!({"output": [{"type": item}, {"type": item}], "usage": {"input_tokens": 1}});
+        let usage = measure(offer(UnpricedTools::Forward).expect("it is forwarded"), &[&response]);
+        assert_eq!((millionths(usage.cost), usage.unpriced_tool_calls), (10, expected));
+    }
+}
+
+#[test]
+fn an_error_event_can_blame_the_request() {
+    for (event, expected) in [
+        (json!({"response": {"error": {"code": "context_length_exceeded"}}}), Progress::Rejected),
+        (json!({"error": {"type": "invalid_request_error", "code": null}}), Progress::Rejected),
+        (
+            json!({"error": {"type": "invalid_request_error", "code": "rate_limit_exceeded"}}),
+            Progress::Failed,
+        ),
+    ] {
+        let mut probe = ResponseProbe::new(Api::OpenaiResponses, &headers(EVENTS));
+        assert_eq!(probe.feed(stream(&[&event]).as_bytes()), expected, "{event}");
+    }
+}
+
+#[test]
 fn a_request_that_needs_a_missing_price_is_rejected() {
     let added_tool =
         json!({"type": "tool_addition", "tool": {"definition": {"type": "web_search_20990101"}}});
@@ -106,7 +136,16 @@ fn a_request_that_needs_a_missing_price_is_rejected() {
         (Api::OpenaiChat, json!({"web_search_options": {}}), "web_search"),
         (Api::OpenaiResponses, json!({"prompt_cache_options": {"ttl": "12h"}}), "cache_write_12h"),
         (Api::Anthropic, json!({"inference_geo": "us"}), "region_factors"),
-        (Api::Anthropic, json!({"messages": [{"content": [added_tool]}]}), "web_search"),
+        (
+            Api::Anthropic,
+            json!({"messages": [{"content": [added_tool]}], "tool_choice": {"name": "web_search"}}),
+            "web_search",
+        ),
+        (
+            Api::OpenaiResponses,
+            json!({"tools": [{"type": "file_search"}], "tool_choice": {"type": "file_search"}}),
+            "file_search",
+        ),
         (Api::Gemini, json!({"generationConfig": {"responseModalities": ["IMAGE"]}}), "image_output"),
         (
             Api::Gemini,

@@ -185,6 +185,15 @@ impl Telemetry {
         (tally.summary(), tally.total.histogram)
     }
 
+    /// The providers' tools that were called in the last hour without a price.
+    pub fn recent_unpriced_tools(&self) -> Vec<api::monitoring::UnpricedTool> {
+        let mut tools: Vec<_> =
+            self.recorders.lock().iter().flat_map(|recorder| recorder.recent_unpriced_tools()).collect();
+        tools.sort();
+        tools.dedup();
+        tools
+    }
+
     /// Open client connections.
     pub fn connections(&self) -> u64 {
         self.recorders.lock().iter().map(|recorder| recorder.connections()).sum()

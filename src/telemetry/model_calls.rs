@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::monitoring::MeteredUsage;
+use api::monitoring::{MeteredUsage, UnpricedTool};
 use config::amount::Decimal;
 use config::ids::RouteName;
 use config::meter::Api;
 use quota::cost::Measurement;
 use serde::Serialize;
+use tokio::time::Instant;
 use world::histogram::FixedHistogram;
 
 use super::exchange::Exchange;
@@ -23,6 +24,7 @@ const BOUNDS: usize = 14;
 
 /// The maximum number of label sets per thread. Further ones lose their route and model.
 const SERIES_MAX: usize = 200;
+const UNPRICED_TOOL_WINDOW: Duration = Duration::from_secs(3_600);
 
 /// The usage that the response to a metered request has reported. `None`: it was not admitted, or its route has no meter.
 pub fn usage(exchange: &Exchange) -> Option<MeteredUsage> {
@@ -138,8 +140,24 @@ pub struct CallStats {
     pub output_tokens: FixedHistogram<BOUNDS>,
     pub cached_tokens: u64,
     pub cost_billionths: u128,
+    /// By the key that the model lacks in `per_tool_call`.
+    pub unpriced_tools: BTreeMap<&'static str, UnpricedCalls>,
     /// By `error.type`, which is empty for a success. There are a few dozen at most.
     pub durations_ms: BTreeMap<&'static str, FixedHistogram<BOUNDS>>,
+}
+
+/// The calls of a provider's tool that were not billed.
+#[derive(Debug, Default)]
+pub struct UnpricedCalls {
+    pub count: u64,
+    last_at: Option<Instant>,
+}
+
+impl UnpricedCalls {
+    fn add(&mut self, other: &Self) {
+        self.count += other.count;
+        self.last_at = self.last_at.max(other.last_at);
+    }
 }
 
 /// The model calls of one thread, or the sum of several.
@@ -163,6 +181,13 @@ impl ModelCalls {
             stats.cached_tokens += measurement.cached_tokens;
             stats.cost_billionths += u128::from(measurement.cost.money.unwrap_or(0));
         }
+        for &(tool, count) in &measurement.unpriced_tool_calls {
+            stats
+                .unpriced_tools
+                .entry(tool)
+                .or_default()
+                .add(&UnpricedCalls { count, last_at: Some(Instant::now()) });
+        }
         let error = exchange.reason().unwrap_or(match exchange.status {
             500.. => "5xx",
             400.. => "4xx",
@@ -172,6 +197,20 @@ impl ModelCalls {
         let elapsed =
             exchange.arrival.at.elapsed().saturating_sub(exchange.admitted_after.unwrap_or_default());
         stats.durations_ms.entry(error).or_default().record(&DURATION_BOUNDS_MS, elapsed.as_millis() as u64);
+    }
+
+    /// The tools without a price that a model has called in the hour before `now`.
+    pub(super) fn recent_unpriced_tools(&self, now: Instant) -> Vec<UnpricedTool> {
+        let mut tools = Vec::new();
+        for (labels, stats) in &self.0 {
+            for (tool, calls) in &stats.unpriced_tools {
+                if calls.last_at.is_some_and(|at| now < at + UNPRICED_TOOL_WINDOW) {
+                    let model = labels.target.as_ref().map(|(_, model)| model.to_string());
+                    tools.push(UnpricedTool { model, tool: (*tool).to_owned() });
+                }
+            }
+        }
+        tools
     }
 
     fn stats(&mut self, exchange: &Exchange, api: Api, model: Arc<str>) -> &mut CallStats {
@@ -190,6 +229,9 @@ impl ModelCalls {
             sum.output_tokens.add(&stats.output_tokens);
             sum.cached_tokens += stats.cached_tokens;
             sum.cost_billionths += stats.cost_billionths;
+            for (tool, calls) in &stats.unpriced_tools {
+                sum.unpriced_tools.entry(tool).or_default().add(calls);
+            }
             for (error, durations) in &stats.durations_ms {
                 sum.durations_ms.entry(error).or_default().add(durations);
             }

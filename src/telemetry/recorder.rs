@@ -243,6 +243,10 @@ impl Recorder {
         self.connections_closed.fetch_add(1, Ordering::Relaxed);
     }
 
+    pub(super) fn recent_unpriced_tools(&self) -> Vec<api::monitoring::UnpricedTool> {
+        self.tally.lock().model_calls.recent_unpriced_tools(tokio::time::Instant::now())
+    }
+
     /// The number of open client connections.
     pub(super) fn connections(&self) -> u64 {
         // Read in the same order as in `add_to`.

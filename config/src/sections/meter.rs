@@ -1,6 +1,7 @@
 //! Meters, which measure the cost of a request from its body and its response, and the models whose limits and prices they use.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +9,7 @@ use crate::amount::{Decimal, DecimalNumber};
 use crate::declare::section;
 use crate::diagnostic::Expected;
 use crate::ids::{ModelName, UpstreamName};
-use crate::kind::{Kind, Number, Size, Words, list, map, name, text, texts};
+use crate::kind::{Boolean, DurationIn, Kind, Number, Size, Words, list, map, name, text, texts};
 use crate::path::parse_prefix;
 use crate::prices::{PriceOverride, Prices, ToolPrices, parse_variant};
 use crate::reader::{Diagnostics, Fields};
@@ -28,6 +29,9 @@ section! {
         estimate: Estimate = Words(&Estimate::WORDS).or("worst-case").since(7),
         /// What happens to a request with a field or a tool whose effect on the cost the meter does not know.
         unknown_fields: UnknownFields = Words(&UnknownFields::WORDS).or("forward").since(7),
+        /// What happens to a request that offers the model a provider's tool without a price in `per_tool_call`. With
+        /// `forward`, the tool's calls are not billed, and raise an alert.
+        unpriced_tools: UnpricedTools = Words(&UnpricedTools::WORDS).or("forward").since(9),
         /// Reserves one input token for this many bytes of the request body. Above 1, the reservation is closer to the
         /// typical cost, but the input can cost up to this many times its reservation. Requires `api`.
         input_bytes_per_token: u32 = Number(1..=8).or("1"),
@@ -102,7 +106,15 @@ fn check_meter(_: &mut Partial<Meter>, fields: &Fields<'_>, diagnostics: &mut Di
     let (keys, needed) = match api {
         Some(_) => (["reserve"].as_slice(), "pointer"),
         None => (
-            ["models", "estimate", "unknown_fields", "input_bytes_per_token", "body_bytes_max"].as_slice(),
+            [
+                "models",
+                "estimate",
+                "unknown_fields",
+                "unpriced_tools",
+                "input_bytes_per_token",
+                "body_bytes_max",
+            ]
+            .as_slice(),
             "api",
         ),
     };
@@ -171,10 +183,18 @@ section! {
         provider_model: Option<ModelName> = name(ModelName::parse).optional("the requested name").since(7),
         /// Replaces the part of the path before the API's endpoint, such as `/v1` in `/v1/chat/completions`.
         base_path: Option<String> = text(parse_prefix).like("^/").optional("the path is kept").since(7),
+        /// Takes the place of `base_path` for OpenAI's APIs. Gemini serves them under `/v1beta/openai`.
+        openai_base_path: Option<String> = text(parse_prefix).like("^/").optional("`base_path`").since(9),
         /// The APIs through which the upstream serves the model.
         api: Vec<Api> = apis().or_empty("all APIs of the route").since(7),
-        /// The models to try, in order, after a 429, a 5xx, a connection failure or an error before the first content.
+        /// The models to try, in order, after a result without content, unless the request itself is at fault.
         fallbacks: Vec<ModelName> = texts(name(ModelName::parse), 5).or_empty("none").since(7),
+        /// Timeout of one attempt with this model: until the response headers or, while a fallback is left, the first content.
+        timeout: Option<Duration> = attempt_timeout().optional("the route's `timeout`").since(9),
+        /// Takes the place of `timeout` for a streamed request.
+        stream_timeout: Option<Duration> = attempt_timeout().optional("`timeout`; without that, at most `4m` while a fallback is left").since(9),
+        /// How long a node tries the model last after a failure. A provider's `Retry-After` takes precedence.
+        cooldown: Duration = DurationIn(Duration::ZERO..=Duration::from_secs(3_600)).or("30s").since(9),
         /// The model's context window. A prompt that clearly exceeds it is rejected.
         max_input_tokens: u64 = Number(1..=Self::TOKENS_MAX).required(),
         /// The most output tokens of one choice. A request's own maximum is lowered to it. `0` is for embedding models.
@@ -191,7 +211,13 @@ section! {
         max_image_tokens: u64 = Number(1..=Self::TOKENS_MAX).or("12000").since(7),
         /// The field that limits a chat completion. Ollama reads only `max_tokens`, which OpenAI's reasoning models reject.
         max_tokens_field: MaxTokensField = Words(&MaxTokensField::WORDS).or("max_completion_tokens").since(7),
+        /// Moves a chat completion's maximum to `max_tokens_field`, for a server that rejects the other field.
+        rename_max_tokens: bool = Boolean.or("false").since(9),
     }
+}
+
+fn attempt_timeout() -> DurationIn {
+    DurationIn(Duration::from_millis(1)..=Duration::from_secs(86_400))
 }
 
 /// Drops a required value if another one is invalid, so that the checks across sections do not report that one as missing.
@@ -243,6 +269,18 @@ pub enum UnknownFields {
 }
 
 impl UnknownFields {
+    const WORDS: [(&str, Self); 2] = [("forward", Self::Forward), ("reject", Self::Reject)];
+}
+
+/// What happens to a request that offers a provider's tool for which the model has no price.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum UnpricedTools {
+    Forward,
+    Reject,
+}
+
+impl UnpricedTools {
     const WORDS: [(&str, Self); 2] = [("forward", Self::Forward), ("reject", Self::Reject)];
 }
 

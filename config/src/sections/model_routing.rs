@@ -80,6 +80,14 @@ fn matches_in_any_case(entry: &ModelName, name: &str) -> bool {
 }
 
 impl Model {
+    /// What replaces the part of the path before the endpoint of `api`.
+    pub fn base_path_for(&self, api: Api) -> Option<&str> {
+        match &self.openai_base_path {
+            Some(path) if api.is_openai() => Some(path),
+            _ => self.base_path.as_deref(),
+        }
+    }
+
     /// Whether requests of this API can run the model. One without output is for embeddings: elsewhere, its maximum of 0
     /// could mean "unlimited".
     pub fn supports(&self, api: Api) -> bool {

@@ -79,15 +79,15 @@ section! {
     /// The price of one call of each tool that the provider runs.
     stored pub struct ToolPrices {
         /// A web search.
-        web_search: Option<Decimal> = DecimalNumber.optional("rejected"),
+        web_search: Option<Decimal> = DecimalNumber.optional("see `meter.unpriced_tools`"),
         /// A search in stored files.
-        file_search: Option<Decimal> = DecimalNumber.optional("rejected"),
+        file_search: Option<Decimal> = DecimalNumber.optional("see `meter.unpriced_tools`"),
         /// A request with Google Maps grounding.
-        maps: Option<Decimal> = DecimalNumber.optional("rejected"),
+        maps: Option<Decimal> = DecimalNumber.optional("see `meter.unpriced_tools`"),
         /// A request with a hosted container.
-        code_execution: Option<Decimal> = DecimalNumber.optional("rejected"),
+        code_execution: Option<Decimal> = DecimalNumber.optional("see `meter.unpriced_tools`"),
         /// A generated image, of any size and quality.
-        image_generation: Option<Decimal> = DecimalNumber.optional("rejected"),
+        image_generation: Option<Decimal> = DecimalNumber.optional("see `meter.unpriced_tools`"),
     }
 }
 

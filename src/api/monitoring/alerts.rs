@@ -109,6 +109,7 @@ pub enum AlertRule {
     ClockSkew,
     DiskSlow,
     DiskSpace,
+    UnpricedTool,
     StoredCertificate,
     Acme,
 }

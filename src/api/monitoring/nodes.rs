@@ -60,6 +60,9 @@ pub struct NodeState {
     pub connections: Option<u64>,
     /// Usage of the resources that all tenants share, by resource name.
     pub capacity: BTreeMap<String, ResourceUsage>,
+    /// The providers' tools that were called in the last hour without a price.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unpriced_tools: Vec<UnpricedTool>,
     /// Peers that belong to a different cluster.
     pub foreign_peers: Vec<String>,
     /// Seconds until the node's cluster certificate expires.
@@ -67,6 +70,14 @@ pub struct NodeState {
     /// The certificates that the node presents to clients and operators.
     pub listener_certificates: Vec<ListenerCertificate>,
     pub machine: MachineStatus,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct UnpricedTool {
+    /// Null if the node has reached its limit of metric series.
+    pub model: Option<String>,
+    /// The key that the model lacks in `per_tool_call`.
+    pub tool: String,
 }
 
 /// A node's clock and disk. A value is null while it is unknown.

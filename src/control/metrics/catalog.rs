@@ -172,6 +172,8 @@ catalog! {
             the response was cut short, `4xx`, `5xx` or `usage-missing`. Buckets: 10 ms to 82 s.";
         MODEL_CACHED_TOKENS: Counter "quorumgate_model_cached_tokens_total" ["route", "gen_ai_operation_name", "gen_ai_provider_name", "gen_ai_request_model"]
             "Input tokens that the provider read from its prompt cache.";
+        MODEL_UNPRICED_TOOL_CALLS: Counter "quorumgate_model_unpriced_tool_calls_total" ["route", "gen_ai_operation_name", "gen_ai_provider_name", "gen_ai_request_model", "tool"]
+            "Calls of a provider's tool that were not billed, because the model has no price for it.";
         MODEL_COST: Counter "quorumgate_model_cost_total" ["route", "gen_ai_operation_name", "gen_ai_provider_name", "gen_ai_request_model"]
             "Cost of the reported tokens, in the currency of the model's prices."
             "For billing, use `quorumgate usage`, which is exact.";

@@ -118,6 +118,7 @@ impl Monitor {
             config_drift: self.config_drift(),
             connections: Some(node.telemetry.connections()),
             capacity: capacity.map(|(resource, usage)| (resource.name.to_owned(), usage.into())).collect(),
+            unpriced_tools: node.telemetry.recent_unpriced_tools(),
             foreign_peers: foreign_nodes.iter().map(|peer| peer.name.as_str().to_owned()).collect(),
             certificate_s: node
                 .replica

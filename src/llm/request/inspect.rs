@@ -43,9 +43,11 @@ pub struct Features {
     pub token_kinds: BTreeSet<TokenKind>,
     /// Each with its `max_uses`.
     pub tools: BTreeMap<ServerTool, Option<u32>>,
+    /// The tool that the model must call. The others are only offered.
+    pub required_tool: Option<ServerTool>,
     pub advisor: Option<Advisor>,
     pub has_stored_input: bool,
-    /// It has the ID of something in the provider account, such as a conversation or a file.
+    /// It has the ID of something in the provider account, such as a file, or content encrypted for that account.
     pub has_provider_id: bool,
     pub has_hosted_tool: bool,
     pub may_be_shortened: bool,
@@ -57,7 +59,24 @@ pub struct Features {
 pub fn features(api: Api, root: &Object<'_>, unknown_fields: UnknownFields) -> Result<Features, MeterError> {
     let mut inspector = Inspector { api, unknown_fields, depth: 0, found: Features::default() };
     inspector.object(root, Place::Root)?;
-    Ok(inspector.found)
+    Ok(Features { required_tool: required_tool(api, root), ..inspector.found })
+}
+
+/// The provider's tool that `tool_choice` names. With `web_search_options`, a chat model always searches.
+fn required_tool(api: Api, root: &Object<'_>) -> Option<ServerTool> {
+    if root.members.iter().any(|(key, value)| key == "web_search_options" && !is_unset(value)) {
+        return Some(ServerTool::WebSearch);
+    }
+
+    let choice = root.child(&["tool_choice"]).ok()??;
+    let name = choice.raw(if api == Api::Anthropic { &["name"] } else { &["type"] }).ok()??;
+    match rules::of_value(api, Place::Tool, "type", &json::string(name)?)? {
+        Rule::WebSearch => Some(ServerTool::WebSearch),
+        Rule::FileSearch => Some(ServerTool::FileSearch),
+        Rule::CodeExecution => Some(ServerTool::CodeExecution),
+        Rule::ImageGeneration => Some(ServerTool::ImageGeneration),
+        _ => None,
+    }
 }
 
 struct Inspector {
@@ -147,6 +166,7 @@ impl Inspector {
             // Media, and input that the body only refers to. A `data:` URL is part of the body.
             Rule::Link if value.starts_with("\"data:") => {}
             Rule::Link => found.has_stored_input = true,
+            Rule::Encrypted => found.has_provider_id = true,
             Rule::Id if !is_reference(object) => {}
             Rule::Stored | Rule::Id => {
                 found.has_stored_input = true;

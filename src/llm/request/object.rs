@@ -167,6 +167,19 @@ impl<'b> Object<'b> {
         Ok(Member { before: format!("{}{{\"{}\":", absent.before, names[0]), after: "}", ..absent })
     }
 
+    /// The edit that removes a member with its comma. `None`: it is absent, or the only member.
+    pub fn removal(&self, name: &str) -> Option<Edit> {
+        let index = self.members.iter().position(|(key, _)| key == name)?;
+        let end_of = |index: usize| self.offset_of(self.members[index].1) + self.members[index].1.len();
+
+        let range = match index {
+            0 if self.members.len() == 1 => return None,
+            0 => self.offset_of(self.text) + 1..end_of(0) + self.body[end_of(0)..].find(',')? + 1,
+            _ => end_of(index - 1)..end_of(index),
+        };
+        Some(Edit::replace(range, String::new()))
+    }
+
     fn offset_of(&self, part: &str) -> usize {
         part.as_ptr().addr() - self.body.as_ptr().addr()
     }

@@ -29,19 +29,32 @@ pub struct OutputFields {
     maximum: Option<Member<u64>>,
     /// The deprecated `max_tokens` of a chat completion.
     legacy_maximum: Option<Member<u64>>,
+    /// The edits that remove these two fields from a chat completion.
+    maximum_removal: Option<Edit>,
+    legacy_removal: Option<Edit>,
     thinking_budget: Option<Member<i64>>,
     choices: u64,
 }
 
 impl OutputFields {
     pub fn read(api: Api, root: &Object<'_>, is_compaction: bool) -> Result<Self, MeterError> {
-        let mut fields = Self { api, maximum: None, legacy_maximum: None, thinking_budget: None, choices: 1 };
+        let mut fields = Self {
+            api,
+            maximum: None,
+            legacy_maximum: None,
+            maximum_removal: None,
+            legacy_removal: None,
+            thinking_budget: None,
+            choices: 1,
+        };
         let maximum = |names: Spellings| positive(root.member(names, POSITIVE)?, names);
 
         match api {
             Api::OpenaiChat => {
                 fields.maximum = Some(maximum(&["max_completion_tokens"])?);
                 fields.legacy_maximum = Some(maximum(&["max_tokens"])?);
+                fields.maximum_removal = root.removal("max_completion_tokens");
+                fields.legacy_removal = root.removal("max_tokens");
                 fields.choices = choices(root, &["n"])?;
             }
             Api::OpenaiResponses if !is_compaction => fields.maximum = Some(maximum(&["max_output_tokens"])?),
@@ -75,6 +88,19 @@ impl OutputFields {
         let legacy = self.legacy_maximum.as_ref();
         let requested = maximum.value.max(legacy.and_then(|member| member.value));
         let limit = requested.unwrap_or_else(|| self.output_room(model, input)).min(model.max_output_tokens);
+
+        if model.rename_max_tokens
+            && let Some(legacy) = legacy
+        {
+            let (kept, removal) = match model.max_tokens_field {
+                MaxTokensField::MaxCompletionTokens => (maximum, &self.legacy_removal),
+                MaxTokensField::MaxTokens => (legacy, &self.maximum_removal),
+            };
+            if let Some(removal) = removal {
+                edits.extend([removal.clone(), kept.set(limit)]);
+                return Ok(limit * self.choices);
+            }
+        }
 
         // Lower each maximum that the client has set too high.
         for member in legacy.into_iter().chain([maximum]) {

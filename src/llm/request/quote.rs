@@ -1,6 +1,6 @@
 //! Computes the reservation of a request for one model, and the edits that make the provider keep to it.
 
-use config::meter::{Api, Model};
+use config::meter::{Api, Model, UnpricedTools};
 use quota::cost::{Cost, ResponseMeter};
 
 use super::output::InputBound;
@@ -162,6 +162,10 @@ impl Request {
             }
         }
         for &tool in self.features.tools.keys() {
+            // Agents offer tools in every turn, and the model rarely calls them.
+            if self.unpriced_tools == UnpricedTools::Forward && self.features.required_tool != Some(tool) {
+                continue;
+            }
             // Pricing 0 calls only checks that the price exists.
             if let Err(name) = prices.price_of_calls(tool, 0) {
                 return Err(MeterError::unpriced(model, "per_tool_call", name));

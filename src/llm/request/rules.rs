@@ -37,6 +37,8 @@ pub enum Rule {
     Read,
     /// It costs at most its size, whatever is inside it, such as the application's own JSON.
     Opaque,
+    /// `Opaque`, and only the provider account that has produced it can read it.
+    Encrypted,
     /// Its effect cannot be priced.
     Rejected,
     /// It contains [`Place::Content`].

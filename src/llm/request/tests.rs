@@ -256,8 +256,28 @@ fn ids_belong_to_one_provider_and_links_do_not() {
         (Api::OpenaiResponses, r#"{"input":[{"id":"m","content":[{"file_url":"u"}]}]}"#, false),
         (Api::Anthropic, r#"{"messages":[{"content":[{"source":{"type":"url"}}]}]}"#, false),
         (Api::Gemini, r#"{"cachedContent":"c"}"#, true),
+        (Api::OpenaiResponses, r#"{"input":[{"type":"compaction","encrypted_content":"a"}]}"#, true),
+        (Api::OpenaiResponses, r#"{"include":["reasoning.encrypted_content"]}"#, false),
     ] {
         let request = Request::inspect(api, "", body.as_bytes(), &settings("tight")).expect(body);
         assert_eq!(request.has_provider_id(), expected, "{body}");
     }
+}
+
+#[test]
+fn a_renamed_maximum_leaves_only_the_field_that_the_server_accepts() {
+    let model = Model { rename_max_tokens: true, ..model() };
+    for (body, expected) in [
+        (r#"{ "max_tokens":5 ,"n":1}"#, r#"{"n":1,"max_completion_tokens":5}"#),
+        (r#"{"model":"a", "max_tokens":500}"#, r#"{"model":"small","max_completion_tokens":100}"#),
+        (r#"{"max_completion_tokens":5,"max_tokens":null}"#, r#"{"max_completion_tokens":5}"#),
+    ] {
+        assert_eq!(edited(Api::OpenaiChat, body, &model), expected);
+    }
+
+    let legacy = Model { max_tokens_field: MaxTokensField::MaxTokens, ..model };
+    assert_eq!(
+        edited(Api::OpenaiChat, r#"{"n":1,"max_completion_tokens":5}"#, &legacy),
+        r#"{"n":1,"max_tokens":5}"#
+    );
 }

@@ -90,7 +90,8 @@ impl Billing {
 
         let is_complete = usage.is_final(api, is_stream, body == BodyState::Complete);
         let has_run = usage.has_content || (is_complete && !usage.has_failed);
-        let total = tokens + self.price_tools(main, has_run);
+        let (tools, unpriced_tool_calls) = self.price_tools(main, has_run);
+        let total = tokens + tools;
         self.warn_of_exceeded_limits(main);
 
         let is_cut = is_stream && body != BodyState::Open && !usage.has_finished();
@@ -110,6 +111,7 @@ impl Billing {
             input_tokens: sum(Counts::input),
             cached_tokens: sum(Counts::cached),
             output_tokens: sum(Counts::output),
+            unpriced_tool_calls,
         }
     }
 
@@ -173,18 +175,25 @@ impl Billing {
     }
 
     /// The price of the tool calls. A tool whose calls are not reported costs one call if the model has run.
-    fn price_tools(&self, counts: &Counts, has_run: bool) -> Subtotal {
+    /// Also returns the calls of each tool that has no price.
+    fn price_tools(&self, counts: &Counts, has_run: bool) -> (Subtotal, Vec<(&'static str, u64)>) {
         let once = self.tools_billed_once.iter().map(|tool| (*tool, u64::from(has_run)));
         let counted = COUNTED_TOOLS.map(|(tool, count)| (tool, counts.get(count)));
 
         let mut total = Subtotal::default();
+        let mut unpriced = Vec::new();
         for (tool, calls) in once.chain(counted).filter(|(_, calls)| *calls > 0) {
             match self.prices.price_of_calls(tool, calls) {
                 Ok(price) => total = total + price,
-                Err(name) => self.warn_unpriced("per_tool_call", name),
+                // A model without any prices only counts tokens.
+                Err(_) if self.prices.is_empty() => {}
+                Err(name) => {
+                    self.warn_unpriced("per_tool_call", name);
+                    unpriced.push((name, calls));
+                }
             }
         }
-        total
+        (total, unpriced)
     }
 
     fn price(&self, prices: &PriceList, counts: &Counts, conditions: Conditions<'_>) -> Subtotal {

@@ -72,6 +72,8 @@ pub enum Field {
     FinishReason,
     EventType,
     Error,
+    ErrorCode,
+    ErrorType,
     #[serde(untagged)]
     Count(Count),
 }

@@ -9,7 +9,7 @@ use config::meter::Api;
 use super::counts::Counts;
 use super::fields::{COUNTS, Count, Field, Fields, unquoted};
 use super::json::Captures;
-use crate::decimal;
+use crate::{decimal, provider_error};
 
 /// The output items and content blocks for which the provider runs nothing but the model, once.
 const PLAIN_BLOCKS: [&str; 11] = [
@@ -35,6 +35,8 @@ pub enum Progress {
     Content,
     /// An error has arrived before any content.
     Failed,
+    /// The same, and the error blames the request.
+    Rejected,
 }
 
 /// The counts of each part of a request that is billed separately.
@@ -120,7 +122,10 @@ impl ReportedUsage {
         self.has_failed |= is_error;
         if self.progress == Progress::Pending {
             if is_error {
-                self.progress = Progress::Failed;
+                let code =
+                    fields.word(captures, Field::ErrorCode).or(fields.word(captures, Field::ErrorType));
+                let is_rejected = code.is_some_and(provider_error::blames_request);
+                self.progress = if is_rejected { Progress::Rejected } else { Progress::Failed };
             } else if self.has_finished() {
                 self.progress = Progress::Content;
             }
