@@ -43,7 +43,7 @@ pub use self::authentication::{PendingAuthentication, RouteLogin};
 use self::charging::Charging;
 pub use self::charging::{Charges, ModelCharges, PaidCharges, Receipt};
 pub use self::contract::Validated;
-pub use self::llm_meter::{Estimated, LlmRequest};
+pub use self::llm_meter::{ClientPresence, Estimated, LlmRequest};
 
 /// The services that the steps consult.
 pub struct StepServices {

@@ -8,6 +8,7 @@ mod early_responses;
 mod https;
 mod idempotency;
 mod listeners;
+mod llm_fallbacks;
 mod llm_routing;
 mod ordered_routes;
 mod outlier_detection;

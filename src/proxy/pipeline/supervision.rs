@@ -21,7 +21,7 @@ use super::Gateway;
 use super::dispatch::dispatch;
 use super::respond::{ResponseContext, respond};
 use crate::response::{DetachedRequests, ResponseBody};
-use crate::steps::Admitted;
+use crate::steps::{Admitted, ClientPresence};
 use crate::upstream::idempotency::IdempotentRequest;
 
 pub(super) struct Supervision {
@@ -59,6 +59,7 @@ impl Supervision {
         let Self { outlives_client, slot_expiry } = self;
         // Only a request with an owner continues after a disconnect, and counts against that owner's share.
         let owner = if outlives_client { Some(admitted.owner()) } else { None };
+        let client = admitted.client_presence();
 
         let shared = Arc::clone(gateway);
         let request = Box::pin(async move {
@@ -71,7 +72,7 @@ impl Supervision {
             respond(gateway, exchange, &mut context, outcome)
         });
 
-        SupervisedRequest { request: Some(request), owner, detached: &gateway.detached }
+        SupervisedRequest { request: Some(request), owner, client, detached: &gateway.detached }
     }
 }
 
@@ -81,6 +82,7 @@ pub(super) struct SupervisedRequest<'g> {
     request: Option<BoxFuture<'static, Response<ResponseBody>>>,
     /// `None`: a disconnect cancels the request.
     owner: Option<Owner>,
+    client: Option<ClientPresence>,
     detached: &'g DetachedRequests,
 }
 
@@ -101,6 +103,9 @@ impl Future for SupervisedRequest<'_> {
 impl Drop for SupervisedRequest<'_> {
     fn drop(&mut self) {
         if let (Some(request), Some(owner)) = (self.request.take(), &self.owner) {
+            if let Some(client) = &self.client {
+                client.leave();
+            }
             self.detached.spawn(owner, request);
         }
     }

@@ -2,6 +2,7 @@
 //! reserves.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
@@ -79,11 +80,35 @@ impl Estimated {
 /// What the meter of an LLM API passes on to the dispatch step.
 #[derive(Debug)]
 pub enum LlmRequest {
-    Model(ModelRequest),
+    Model(ModelRequest, ClientPresence),
     ModelList(Response<Bytes>),
 }
 
+/// Shows a request that outlives its client whether the client has disconnected.
+#[derive(Clone, Debug, Default)]
+pub struct ClientPresence {
+    has_left: Arc<AtomicBool>,
+}
+
+impl ClientPresence {
+    pub fn leave(&self) {
+        self.has_left.store(true, Ordering::Relaxed);
+    }
+
+    pub fn has_left(&self) -> bool {
+        self.has_left.load(Ordering::Relaxed)
+    }
+}
+
 impl Admitted {
+    /// `None`: the request is not for a model.
+    pub fn client_presence(&self) -> Option<ClientPresence> {
+        match self.authenticated.limited.routed.llm.as_deref()? {
+            LlmRequest::Model(_, client) => Some(client.clone()),
+            LlmRequest::ModelList(_) => None,
+        }
+    }
+
     pub fn is_for_llm(&self) -> bool {
         self.authenticated.limited.routed.llm.is_some() && self.upstream_index.is_some()
     }
@@ -151,7 +176,7 @@ impl Authenticated {
         let request = accepted?;
 
         let metered = request.metered();
-        self.limited.routed.llm = Some(Box::new(LlmRequest::Model(request)));
+        self.limited.routed.llm = Some(Box::new(LlmRequest::Model(request, ClientPresence::default())));
         Ok(metered)
     }
 

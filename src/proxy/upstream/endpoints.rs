@@ -26,6 +26,7 @@ use world::BootNs;
 use self::adaptive_concurrency::ConcurrencyLimiter;
 pub use self::address::{Address, Load, Location};
 use self::address::{AddressState, address_of, by_id, next_generation};
+pub use self::cooldown::CooldownCause;
 use self::cooldown::Cooldowns;
 use self::endpoint_set::{FollowedSet, Views};
 use self::maintenance::Due;

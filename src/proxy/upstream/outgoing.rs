@@ -98,7 +98,7 @@ impl Outgoing {
         let key = Self::hash_key(&admitted, upstream);
         let present = admitted.received().present();
         let variables = admitted.received().variables().cloned();
-        let (mut parts, mut body, arrival, charges) = admitted.into_parts();
+        let (mut parts, mut body, mut arrival, charges) = admitted.into_parts();
 
         // `TE` and `Upgrade` are hop-by-hop headers, so read them before `head::prepare` removes them.
         let takes_trailers = present.has(HeaderSet::HOP_BY_HOP) && head::accepts_trailers(&parts.headers);
@@ -156,11 +156,11 @@ impl Outgoing {
             stamp::stamp(&mut parts.headers, world.clock.boot(), charges.each_ref().map(Option::as_deref));
         }
 
-        // An LLM request's timeout starts now. Time spent waiting for its budget must not count, because a
-        // request that times out loses its reservation.
-        let is_llm = rule.route.meter.as_ref().is_some_and(|meter| meter.is_llm());
-        let start = if is_llm { Instant::now() } else { arrival.at };
-        let deadline = timeout.map(|timeout| Deadline::after(start, timeout));
+        // An LLM request's timeouts start now, because it may have queued for its budget for minutes.
+        if rule.route.meter.as_ref().is_some_and(|meter| meter.is_llm()) {
+            arrival.at = Instant::now();
+        }
+        let deadline = timeout.map(|timeout| Deadline::after(arrival.at, timeout));
 
         adjust_framing_headers(&mut parts, present, &body);
         if upstream.protocol == Protocol::Http2 && grpc::content_type(&parts.headers).is_some() {
@@ -196,7 +196,7 @@ impl Outgoing {
     }
 
     /// A copy of the request for one language model. The upstream's credential is added to the copy, so no
-    /// other upstream sees it.
+    /// other upstream sees it. `timeout` starts now.
     ///
     /// # Errors
     /// [`Rejection::Malformed`] if the target is too long.
@@ -207,6 +207,7 @@ impl Outgoing {
         key: Option<u64>,
         path: String,
         body: Bytes,
+        timeout: Duration,
     ) -> Result<Box<Self>, Rejection> {
         let (mut parts, ()) = self.request.clone().into_parts();
         // `rule.upstreams` lists the route's own upstreams first, and then those of its models.
@@ -232,13 +233,10 @@ impl Outgoing {
             interim: None,
             key,
             api: Some(api),
+            deadline: Some(Deadline::after(Instant::now(), timeout)),
             is_other_provider,
             ..*self
         }))
-    }
-
-    pub fn upstream(&self) -> &Arc<Upstream> {
-        &self.upstream
     }
 
     /// Whether the request may be retried or hedged after an endpoint may have processed it.
@@ -266,8 +264,11 @@ impl Outgoing {
         self.is_forward_auth || self.traffic == Traffic::Mirrored
     }
 
-    pub fn is_past_deadline(&self) -> bool {
-        self.deadline.is_some_and(|deadline| deadline.at <= Instant::now())
+    /// Whether the client, and not the gateway, provides the key for an LLM provider.
+    pub fn uses_client_key(&self) -> bool {
+        self.upstream.credential.is_none()
+            && !self.is_other_provider
+            && provider_headers::forwards_client_key(&self.rule, self.request.headers())
     }
 
     /// The key of a request in `upstream`, if that uses consistent hashing or a sticky cookie.

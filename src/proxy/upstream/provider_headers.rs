@@ -77,6 +77,16 @@ pub(super) fn remove_credentials(rule: &RouteRule, request: &mut Parts) {
     });
 }
 
+/// Whether the route leaves it to the client to authenticate with the route's own upstream.
+pub(super) fn forwards_client_key(rule: &RouteRule, headers: &HeaderMap) -> bool {
+    let key_headers = KEY_HEADERS;
+    if rule.edits.request.names().any(|name| key_headers.contains(name)) {
+        return false;
+    }
+    rule.route.access.token().is_none_or(|access| access.forward_credential)
+        || key_headers.iter().any(|name| headers.contains_key(name))
+}
+
 pub fn clean_response(headers: &mut HeaderMap) {
     head::remove(headers, |name| {
         let name = name.as_str();

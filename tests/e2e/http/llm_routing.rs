@@ -72,7 +72,8 @@ struct Setup {
 impl Setup {
     fn start() -> Self {
         let requests = Arc::<Mutex<Vec<String>>>::default();
-        let mut gateway = GATEWAY.replace("LIMITS", "max_input_tokens: 1000, max_output_tokens: 100");
+        let mut gateway =
+            GATEWAY.replace("LIMITS", "max_input_tokens: 1000, max_output_tokens: 100, cooldown: 0s");
         let down = TcpSocket::new_v4().expect("a socket");
         down.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
         gateway = gateway.replace("@DOWN@", &down.local_addr().expect("an address").to_string());

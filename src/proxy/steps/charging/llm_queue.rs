@@ -140,6 +140,8 @@ fn expecting_overruns(mut admission: Admission) -> Admission {
 /// What one candidate of a request would reserve in the quotas that count by model.
 pub struct ModelCharges {
     phase: ChargePhase,
+    /// All quotas that count by model, including those that this model does not pay.
+    replaced: ChargePhase,
     tenant: Option<TenantId>,
     accounts: AccountCharges,
     labels: Vec<Label>,
@@ -151,10 +153,17 @@ impl ModelCharges {
     /// `None` if no quota counts by model.
     pub fn of(services: &StepServices, admitted: &Admitted, model: &str, cost: Cost) -> Option<Self> {
         let rule = admitted.rule();
-        let mut phase = rule.charges.filtered(|quota, _| quota.is_per_model());
-        if phase.is_empty() {
+        let replaced = rule.charges.filtered(|quota, _| quota.is_per_model());
+        if replaced.is_empty() {
             return None;
         }
+
+        // As for a requested model, an overdrawn budget of money does not reject a free one.
+        let mut phase = if cost.money == Some(0) {
+            without_metered_money(&replaced)
+        } else {
+            rule.charges.filtered(|quota, _| quota.is_per_model())
+        };
 
         let all = Charging {
             services,
@@ -184,6 +193,7 @@ impl ModelCharges {
             buckets: all.charges_fitted_to_burst(&phase.buckets, &source),
             shadow_buckets: all.charges_fitted_to_burst(&phase.shadow_buckets, &source),
             phase,
+            replaced,
         })
     }
 
@@ -196,7 +206,7 @@ impl ModelCharges {
         settlement: &mut Settlement,
         services: &StepServices,
     ) -> Result<(), Rejection> {
-        let Self { phase, tenant, accounts, labels, buckets, shadow_buckets } = self;
+        let Self { phase, replaced, tenant, accounts, labels, buckets, shadow_buckets } = self;
 
         let reserved =
             services.accounts.reserve(tenant.as_ref(), &accounts, &|index| labels[index].clone()).await;
@@ -206,7 +216,7 @@ impl ModelCharges {
         let shadow = services.quotas.admit_shadow(&shadow_buckets).await;
 
         // Nothing can fail from here on, so the previous reservations can be released.
-        settlement.refund(&phase);
+        settlement.refund(&replaced);
         for (rule, hold) in phase.accounts.iter().zip(reservation.admit()) {
             settlement.add_account(rule, hold);
         }
