@@ -115,11 +115,10 @@ fn read(path: &Path) -> Result<SourceFile, CommandError> {
 }
 
 fn print_warnings(imported: &Imported) -> Vec<String> {
-    let warnings: Vec<_> = imported.warnings.iter().map(|warning| warning.render("warning")).collect();
-    for warning in &warnings {
-        note!("{warning}");
+    for line in imported.warning_lines() {
+        note!("{line}");
     }
-    warnings
+    imported.warnings.iter().map(|warning| warning.render("warning")).collect()
 }
 
 fn print_conversion(imported: &Imported, format: Format) -> Result<(), CommandError> {

@@ -11,6 +11,7 @@ mod output;
 mod source;
 #[cfg(test)]
 mod tests;
+mod warning_groups;
 
 pub use self::source::{Note, SourceFile};
 
@@ -19,6 +20,6 @@ pub use self::source::{Note, SourceFile};
 pub struct Imported {
     /// A valid gateway configuration, as YAML.
     pub text: String,
-    /// What was not converted exactly, in file order.
+    /// What was not converted exactly, by kind and then in file order.
     pub warnings: Vec<Note>,
 }

@@ -1,21 +1,28 @@
 //! Converts LiteLLM's price file into `models`, or its proxy configuration into a gateway with one metered route.
 
+mod deployment;
+mod fallbacks;
 mod model_list;
+mod price_file;
 mod prices;
 mod providers;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 
 use serde_json::json;
 
+use self::price_file::PriceFile;
 use crate::source::{Item, Result, is_among};
+use crate::warning_groups::WarningKind;
 use crate::{Imported, Note, SourceFile, output};
 
 /// As many as a gateway configuration can have.
 const MODELS_MAX: usize = 1_000;
 const MAIN_PROVIDERS: [&str; 3] = ["openai", "anthropic", "gemini"];
 
-/// Looks up an environment variable. Only those for `api_base` are read.
+/// Looks up an environment variable. Only those for model names and `api_base` are read.
 pub type Environment = fn(&str) -> Option<String>;
 
 /// - `prices`: the price file in which the models of a `model_list` are looked up.
@@ -34,7 +41,7 @@ pub fn import(
         (true, None) => price_file(&root, providers.iter().map(String::as_str).collect()),
         (true, Some(_)) => Err(root.expected("a `model_list` together with --prices")),
         (false, _) if !providers.is_empty() => Err(root.expected("a price file together with --provider")),
-        (false, _) => model_list::import(&root, prices.map(SourceFile::root), environment),
+        (false, _) => model_list::import(&root, &PriceFile::read(prices.map(SourceFile::root))?, environment),
     }
 }
 
@@ -54,11 +61,12 @@ fn price_file(root: &Item<'_>, mut providers: Vec<&str>) -> Result<Imported> {
         warnings.push(root.note(format!(
             "Only {MODELS_MAX} models fit, so only those of {} are converted. Select others with --provider.",
             providers.join(", ")
-        )));
+        )).of_kind(WarningKind::NotServed).about("other providers"));
     }
     entries.retain(|(_, provider, _)| providers.is_empty() || providers.contains(provider));
     // A name without a prefix is taken first.
     entries.sort_by_key(|(name, ..)| name.matches('/').count());
+    let file = PriceFile::read(Some(root.clone()))?;
     let mut models = BTreeMap::new();
     for (full_name, provider, entry) in entries {
         let own_name = full_name.strip_prefix(&format!("{provider}/")).unwrap_or(full_name);
@@ -75,12 +83,17 @@ fn price_file(root: &Item<'_>, mut providers: Vec<&str>) -> Result<Imported> {
             {
                 return Err(entry.note("A price per token or a token limit is missing."));
             }
+            warnings.extend(
+                file.add_supported_features(provider, &fields, &mut model)
+                    .into_iter()
+                    .map(|note| note.about(name)),
+            );
             model["provider_model"] = json!((name != own_name).then_some(own_name));
             output::validate(&entry, json!({"models": {name: model}})).map(|()| model)
         };
         match convert() {
             Ok(model) => _ = models.insert(name, model),
-            Err(reason) => warnings.push(left_out(reason)),
+            Err(reason) => warnings.push(left_out(reason).about(full_name)),
         }
     }
     if models.is_empty() {
@@ -93,5 +106,20 @@ fn price_file(root: &Item<'_>, mut providers: Vec<&str>) -> Result<Imported> {
 
 fn left_out(mut reason: Note) -> Note {
     reason.message += " The model is left out.";
-    reason
+    reason.of_kind(WarningKind::NotServed)
+}
+
+/// The variable that a value such as `os.environ/MODEL` refers to.
+fn variable_of<'a>(item: &Item<'a>) -> Option<&'a str> {
+    item.text().ok()??.strip_prefix("os.environ/")
+}
+
+/// A string of the file, or the value of the variable that it refers to.
+fn resolve(item: &Item<'_>, environment: Environment) -> Result<String> {
+    match variable_of(item) {
+        Some(name) => {
+            environment(name).ok_or_else(|| item.note(format!("Set {name} while you run the import.")))
+        }
+        None => item.required_text().map(str::to_owned),
+    }
 }

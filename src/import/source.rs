@@ -10,21 +10,43 @@ use config::printable;
 use config::reader::nearest;
 use config::yaml::{self, Node, Value};
 
+use crate::warning_groups::WarningKind;
+
 /// An error or a warning about a value in a file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[error("{}", self.render("error"))]
 pub struct Note {
+    /// `None`: the note is printed on its own.
+    pub(crate) kind: Option<WarningKind>,
     file: String,
     line: u64,
     column: u64,
     path: String,
     pub(crate) message: String,
+    /// What a group of warnings lists for this note. `None`: the last key of `path`.
+    subject: Option<Box<str>>,
 }
 
 impl Note {
+    pub(crate) fn of_kind(self, kind: WarningKind) -> Self {
+        Self { kind: Some(kind), ..self }
+    }
+
+    pub(crate) fn about(self, subject: &str) -> Self {
+        Self { subject: Some(subject.into()), ..self }
+    }
+
+    pub(crate) fn subject(&self) -> &str {
+        self.subject.as_deref().or(self.path.rsplit('.').next()).unwrap_or_default()
+    }
+
+    pub(crate) fn location(&self) -> String {
+        format!("{}:{}", self.file, self.line)
+    }
+
     /// One line in the style of a compiler.
     pub fn render(&self, severity: &str) -> String {
-        let Self { file, line, column, path, message } = self;
+        let Self { file, line, column, path, message, .. } = self;
         let separator = if path.is_empty() { "" } else { ": " };
         printable::line(&format!("{file}:{line}:{column}: {severity}: {path}{separator}{message}"))
             .into_owned()
@@ -48,6 +70,8 @@ impl SourceFile {
             line: error.line,
             column: error.column,
             path: String::new(),
+            kind: None,
+            subject: None,
             message: format!("Found {}. Expected one YAML or JSON document.", error.found),
         })?;
         let file = Self { name: name.to_owned(), tree };
@@ -73,7 +97,15 @@ pub(crate) struct Item<'a> {
 impl<'a> Item<'a> {
     pub fn note(&self, message: impl Into<String>) -> Note {
         let Position { line, column } = self.position;
-        Note { file: self.file.to_owned(), line, column, path: self.path.clone(), message: message.into() }
+        Note {
+            file: self.file.to_owned(),
+            line,
+            column,
+            path: self.path.clone(),
+            message: message.into(),
+            kind: None,
+            subject: None,
+        }
     }
 
     pub fn expected(&self, what: &str) -> Note {

@@ -1,60 +1,193 @@
-//! The `model_list` and the fallbacks of LiteLLM's proxy configuration.
-
-use std::collections::BTreeMap;
+//! Converts LiteLLM's proxy configuration into upstreams, models, a budget and one route.
 
 use serde_json::{Value, json};
 
-use super::prices::{self, Fields};
+use super::deployment::{Deployment, EntryConverter, capture, unconverted};
+use super::price_file::PriceFile;
 use super::providers::Upstreams;
-use super::{Environment, left_out};
-use crate::output::{self, distinct, non_empty};
+use super::{Environment, MODELS_MAX, fallbacks, left_out, variable_of};
+use crate::output::{self, distinct};
 use crate::source::{Item, Result};
+use crate::warning_groups::WarningKind;
 use crate::{Imported, Note};
-
-const FALLBACKS_MAX: usize = 5;
-
-/// An entry of the list.
-struct Deployment<'a> {
-    item: Item<'a>,
-    /// The `model_name`, which several deployments can share.
-    group: &'a str,
-    name: String,
-    apis: &'static [&'static str],
-    model: Value,
-}
-
-#[derive(Default)]
-struct Converter<'a> {
-    prices: Option<Item<'a>>,
-    upstreams: Upstreams<'a>,
-    deployments: Vec<Deployment<'a>>,
-    warnings: Vec<Note>,
-}
 
 pub(super) fn import<'a>(
     root: &Item<'a>,
-    prices: Option<Item<'a>>,
+    prices: &PriceFile<'a>,
     environment: Environment,
 ) -> Result<Imported> {
-    let mut converter = Converter { prices, ..Converter::default() };
     let list = root.get("model_list");
-    let mut skipped = Vec::new();
+    let mut converter = EntryConverter {
+        root: root.clone(),
+        prices,
+        environment,
+        upstreams: Upstreams::default(),
+        warnings: Vec::new(),
+    };
+    let mut deployments = Vec::new();
     for item in list.items()? {
-        skipped.extend(converter.add(item, environment).err());
+        match converter.convert(&item) {
+            Ok(converted) => deployments.extend(converted),
+            Err(reason) => {
+                let name = item.get("model_name").required_text().unwrap_or("model_name");
+                converter.warnings.push(left_out(reason).about(name));
+            }
+        }
     }
-    if converter.deployments.is_empty() {
-        return Err(skipped.into_iter().next().unwrap_or_else(|| list.expected("at least one model")));
+    let EntryConverter { mut upstreams, mut warnings, .. } = converter;
+    if deployments.is_empty() {
+        return without_models(root, environment, warnings);
     }
-    converter.add_fallbacks(root)?;
-    let Converter { upstreams, deployments, mut warnings, .. } = converter;
-    warnings.extend(skipped.into_iter().map(left_out));
-    warnings
-        .extend(root.unconverted("model_list router_settings litellm_settings general_settings guardrails")?);
-    for section in ["router_settings", "litellm_settings", "general_settings"] {
-        warnings.extend(root.get(section).unconverted("fallbacks default_fallbacks guardrails")?);
+
+    add_aliases(root, &mut deployments, &mut warnings)?;
+    let mut deployments = with_distinct_names(deployments, &mut warnings);
+    fallbacks::add(root, &mut deployments, &mut warnings)?;
+    let unit = complete_prices(&mut deployments, &mut warnings);
+    warnings.extend(general_warnings(root)?);
+
+    // The nodes would need the key of an upstream whose models are all left out.
+    if let Some(sections) = upstreams.sections.as_object_mut() {
+        sections.retain(|name, _| deployments.iter().any(|it| it.model["upstream"] == **name));
     }
-    warnings.push(list.note("LiteLLM keeps keys and budgets in its database. Set a limit in the quota `budget`, and create API keys."));
-    let mut route = json!({
+
+    let route = route(root, &deployments, &mut warnings);
+    let budget = json!({
+        "key": "tenant",
+        "unit": unit,
+        "limit": "unlimited",
+        "period": "month",
+        "overdraft": "one-request",
+        "on_crash": "forgive",
+    });
+    let document = json!({
+        "upstreams": upstreams.sections,
+        "models": deployments.into_iter().map(|it| (it.name, it.model)).collect::<Value>(),
+        "quotas": {"budget": budget},
+        "routes": [route],
+    });
+    output::finish(root, &document, warnings)
+}
+
+/// An error, unless a model only lacks its environment variable. The route is then closed.
+fn without_models(root: &Item<'_>, environment: Environment, mut warnings: Vec<Note>) -> Result<Imported> {
+    let list = root.get("model_list");
+    warnings.retain(|note| note.kind == Some(WarningKind::NotServed));
+    let lacks_variable = |item: &Item<'_>| {
+        let params = item.get("litellm_params");
+        let values = [item.get("model_name"), params.get("model"), params.get("api_base")];
+        values.iter().filter_map(variable_of).any(|name| environment(name).is_none())
+    };
+    if !list.items()?.iter().any(lacks_variable) {
+        return Err(warnings.into_iter().next().unwrap_or_else(|| list.expected("at least one model")));
+    }
+
+    let reason = list.note("No model is converted, so the route responds with 503 until you import again.");
+    warnings.push(reason.of_kind(WarningKind::NotServed));
+    let route =
+        json!({"name": "llm", "match": {"path": "/"}, "respond": {"status": 503}, "access": "public"});
+    output::finish(root, &json!({"routes": [route]}), warnings)
+}
+
+/// Copies the deployments that `model_group_alias` gives another name.
+fn add_aliases(
+    root: &Item<'_>,
+    deployments: &mut Vec<Deployment<'_>>,
+    warnings: &mut Vec<Note>,
+) -> Result<()> {
+    for (alias, item) in root.get("router_settings").get("model_group_alias").entries()? {
+        let group = item.get("model").or(item.clone()).required_text()?;
+        let copy = |it| Deployment { group: alias.to_owned(), name: alias.to_owned(), ..it };
+        let copies: Vec<_> = deployments.iter().filter(|it| it.group == group).cloned().map(copy).collect();
+        if copies.is_empty() || config::ids::ModelName::parse(alias).is_err() {
+            warnings.push(left_out(item.expected("a valid name for a converted model")).about(alias));
+            continue;
+        }
+
+        deployments.retain(|it| it.group != alias);
+        deployments.extend(copies);
+    }
+    Ok(())
+}
+
+/// Resolves the names that several entries claim. An exact name wins over a wildcard, and a longer wildcard over a
+/// shorter one. Entries with the same `model_name` are numbered.
+fn with_distinct_names<'a>(mut all: Vec<Deployment<'a>>, warnings: &mut Vec<Note>) -> Vec<Deployment<'a>> {
+    all.sort_by_key(|it| it.listed_name.contains('*').then_some(std::cmp::Reverse(it.listed_name.len())));
+
+    let mut kept = Vec::<Deployment<'a>>::new();
+    for mut deployment in all {
+        let Deployment { group, listed_name, .. } = &deployment;
+        let serves_group = |it: &Deployment<'_>| {
+            it.group == *group || (it.group.contains('*') && capture(&it.group, group).is_some())
+        };
+        if kept.iter().any(|it| it.listed_name != *listed_name && serves_group(it)) {
+            continue;
+        }
+        if kept.len() == MODELS_MAX {
+            warnings
+                .push(left_out(deployment.item.note(format!("Only {MODELS_MAX} models fit."))).about(group));
+            continue;
+        }
+
+        let earlier = kept.iter().filter(|it| it.group == *group).count();
+        if earlier > 0 {
+            deployment.name = format!("deployment-{}/{group}", earlier + 1);
+            let message = "Deployments are not load balanced. The later ones become fallbacks of the first.";
+            warnings.push(deployment.warning(WarningKind::Routing, message));
+        }
+        if deployment.name == deployment.provider_model {
+            deployment.model["provider_model"] = Value::Null;
+        }
+        kept.push(deployment);
+    }
+    kept
+}
+
+/// Returns the unit of the budget. If any model costs money, those without a price get a price of 0.
+fn complete_prices(deployments: &mut [Deployment<'_>], warnings: &mut Vec<Note>) -> &'static str {
+    let costs_money = |it: &Deployment<'_>| {
+        ["input", "output"].iter().any(|key| it.model["per_million"][*key].as_f64() > Some(0.0))
+    };
+    if !deployments.iter().any(costs_money) {
+        let message = "No model has a price, so the budget counts tokens. For dollars, use --prices or add `per_million`.";
+        warnings.extend(deployments.iter().map(|it| it.warning(WarningKind::NotLimited, message)));
+        return "tokens";
+    }
+
+    for deployment in deployments.iter_mut().filter(|it| it.model["per_million"].is_null()) {
+        deployment.model["per_million"] =
+            json!({"input": 0, "output": 0, "audio_input": 0, "audio_output": 0});
+        warnings.push(if deployment.is_self_hosted {
+            deployment.warning(WarningKind::Assumed, "A self-hosted model is free. To charge for it, set `per_million`.")
+        } else {
+            let message = "The model's price is unknown, so its calls do not count against the budget. Set `per_million`.";
+            deployment.warning(WarningKind::NotLimited, message)
+        });
+    }
+    "USD"
+}
+
+fn general_warnings(root: &Item<'_>) -> Result<Vec<Note>> {
+    let settings = [
+        root.others("model_list router_settings litellm_settings general_settings guardrails")?,
+        root.get("router_settings")
+            .others("fallbacks default_fallbacks model_group_alias timeout stream_timeout cooldown_time")?,
+        root.get("litellm_settings").others("fallbacks default_fallbacks guardrails request_timeout")?,
+        root.get("general_settings").entries()?,
+    ];
+    let set = settings.iter().flatten().filter(|(_, item)| item.is_set());
+    let mut warnings: Vec<Note> = set.map(|(key, item)| unconverted(key, item)).collect();
+
+    let list = root.get("model_list");
+    let budgets = "LiteLLM keeps keys and budgets in its database. Set a limit in the quota `budget`, and create API keys.";
+    let apis = "APIs are not translated. A model serves only those in its `api`, as far as its provider implements them.";
+    warnings.push(list.note(budgets).of_kind(WarningKind::NotLimited));
+    warnings.push(list.note(apis).of_kind(WarningKind::Routing));
+    Ok(warnings)
+}
+
+fn route(root: &Item<'_>, deployments: &[Deployment<'_>], warnings: &mut Vec<Note>) -> Value {
+    let route = json!({
         "name": "llm",
         "match": {"path": "/"},
         "upstream": deployments[0].model["upstream"],
@@ -63,179 +196,12 @@ pub(super) fn import<'a>(
         "quotas": ["budget"],
     });
     let guardrails = root.get("guardrails").or(root.get("litellm_settings").get("guardrails"));
-    if guardrails.is_set() {
-        let reason = guardrails
-            .note("Guardrails are not converted, so the route responds with 503 until you edit it.");
-        route = output::closed_route(&route, std::slice::from_ref(&reason));
-        warnings.push(reason);
-    }
-    let unit = if deployments.iter().any(|it| it.model["per_million"].is_null()) { "tokens" } else { "USD" };
-    let document = json!({
-        "upstreams": upstreams.sections,
-        "models": deployments.into_iter().map(|it| (it.name, it.model)).collect::<Value>(),
-        "quotas": {"budget": {"key": "tenant", "unit": unit, "limit": "unlimited", "period": "month"}},
-        "routes": [route],
-    });
-    output::finish(root, &document, warnings)
-}
-
-impl<'a> Converter<'a> {
-    fn add(&mut self, item: Item<'a>, environment: Environment) -> Result<()> {
-        let group = item.get("model_name").required_text()?;
-        let params = item.get("litellm_params");
-        let (provider, provider_model) = self.provider(&params)?;
-        let fields = self.fields(&item, provider, provider_model)?;
-        let mode = fields.get("mode").map_or(Ok(None), Item::text)?;
-        let is_embedding = mode.map_or(provider_model.contains("embed"), |mode| mode == "embedding");
-        let apis: &[&str] = match provider {
-            _ if !matches!(mode, None | Some("chat" | "responses" | "embedding")) => {
-                return Err(item.note("Only chat, responses and embeddings are metered."));
-            }
-            "anthropic" => &["anthropic"],
-            "gemini" => &["gemini"],
-            _ if is_embedding => &["openai-embeddings"],
-            _ => &["openai-chat", "openai-responses"],
-        };
-        let mut notes = Vec::new();
-        if apis == [provider] {
-            notes.push(item.note(format!(
-                "APIs are not translated, so clients must call this model with the {provider} API."
-            )));
-        }
-        let mut model = prices::model(provider, &fields, &mut notes)?;
-        for (key, assumed) in
-            [("max_input_tokens", 128_000), ("max_output_tokens", if is_embedding { 0 } else { 16_384 })]
-        {
-            if model[key].is_null() {
-                model[key] = json!(assumed);
-                notes.push(item.note(format!(
-                    "`{key}` is unknown, and is set to {assumed}. Correct it, or use --prices."
-                )));
-            }
-        }
-        if model["per_million"].is_null() {
-            notes.push(item.note(
-                "The model has no price, so the quota counts tokens. Add `per_million`, or use --prices.",
-            ));
-        }
-        let earlier = self.deployments.iter().filter(|other| other.group == group).count();
-        let name =
-            if earlier == 0 { group.to_owned() } else { format!("deployment-{}/{group}", earlier + 1) };
-        if earlier > 0 {
-            notes.push(
-                item.note(format!(
-                    "Deployments are not load balanced. This one becomes the fallback {name}."
-                )),
-            );
-        }
-        model["provider_model"] = json!((name != provider_model).then_some(provider_model));
-        model["api"] = json!(apis);
-        output::validate(&item, json!({"models": {&name: model}}))?;
-        let (upstream, base_path) = self.upstreams.add(provider, &params, environment, &mut notes)?;
-        model["upstream"] = json!(upstream);
-        model["base_path"] = json!(base_path);
-        self.warnings.extend(notes);
-        self.deployments.push(Deployment { item, group, name, apis, model });
-        Ok(())
+    if !guardrails.is_set() {
+        return route;
     }
 
-    /// The provider, and its name for the model.
-    fn provider(&self, params: &Item<'a>) -> Result<(&'a str, &'a str)> {
-        let item = params.get("model");
-        let model = item.required_text()?;
-        if let Some(provider) = params.get("custom_llm_provider").text()? {
-            return Ok((provider, model.strip_prefix(&format!("{provider}/")).unwrap_or(model)));
-        }
-        let listed = self
-            .prices
-            .as_ref()
-            .map_or(Ok(None), |prices| prices.get(model).get("litellm_provider").text())?;
-        let families = [
-            ("gpt-", "openai"),
-            ("text-embedding-3", "openai"),
-            ("text-embedding-ada", "openai"),
-            ("claude-", "anthropic"),
-        ];
-        let provider = listed.or(families
-            .into_iter()
-            .find(|(prefix, _)| model.starts_with(prefix))
-            .map(|(_, provider)| provider));
-        model
-            .split_once('/')
-            .or(provider.map(|provider| (provider, model)))
-            .ok_or_else(|| item.expected("PROVIDER/MODEL"))
-    }
-
-    /// The entry of the price file, overridden by the deployment's own values.
-    fn fields(&mut self, item: &Item<'a>, provider: &str, provider_model: &str) -> Result<Fields<'a>> {
-        let info = item.get("model_info");
-        let params = item.get("litellm_params");
-        let mut own = Fields::new();
-        let others = [
-            item.others("model_name litellm_params model_info")?,
-            info.others("id base_model")?,
-            params.others("model custom_llm_provider api_base base_url api_key base_model")?,
-        ];
-        for (key, value) in others.into_iter().flatten().filter(|(_, value)| !value.is_null()) {
-            if prices::is_price(key) || matches!(key, "mode" | "max_input_tokens" | "max_output_tokens") {
-                own.insert(key, value);
-            } else if !key.starts_with("supports_") {
-                self.warnings.push(value.note("This setting is not converted."));
-            }
-        }
-        let Some(prices) = &self.prices else { return Ok(own) };
-        let base = info.get("base_model").or(params.get("base_model")).text()?.unwrap_or(provider_model);
-        let mut fields =
-            Fields::from_iter(prices.get(&format!("{provider}/{base}")).or(prices.get(base)).entries()?);
-        fields.extend(own);
-        Ok(fields)
-    }
-
-    fn add_fallbacks(&mut self, root: &Item<'a>) -> Result<()> {
-        let setting = |key| root.get("router_settings").get(key).or(root.get("litellm_settings").get(key));
-        let mut chains = BTreeMap::new();
-        for item in setting("fallbacks").items()? {
-            for (group, chain) in item.entries()? {
-                if group != "*" && !self.deployments.iter().any(|it| it.group == group) {
-                    self.warnings.push(
-                        chain.note("These fallbacks are left out, because no converted model has this name."),
-                    );
-                }
-                chains.entry(group).or_insert(chain);
-            }
-        }
-        let default = chains.remove("*").unwrap_or_else(|| setting("default_fallbacks"));
-        for index in 0..self.deployments.len() {
-            let first = &self.deployments[index];
-            if first.name != first.group {
-                continue;
-            }
-            let mut groups = vec![first.item.get("model_name")];
-            groups.extend(chains.get(first.group).unwrap_or(&default).items()?);
-            let mut names = Vec::new();
-            for item in groups {
-                let group = item.required_text()?;
-                let (usable, others): (Vec<_>, Vec<_>) =
-                    self.deployments.iter().filter(|it| it.group == group).partition(|it| {
-                        it.apis == first.apis && (first.name.contains('*') || !it.name.contains('*'))
-                    });
-                if usable.is_empty() || !others.is_empty() {
-                    let message = format!(
-                        "A fallback of {} is left out, because it is not a converted model with the same API.",
-                        first.name
-                    );
-                    self.warnings.push(item.note(message));
-                }
-                names.extend(usable.iter().map(|it| it.name.clone()).filter(|name| *name != first.name));
-            }
-            let mut names = distinct(names);
-            if names.len() > FALLBACKS_MAX {
-                self.warnings
-                    .push(first.item.note(format!("Only the first {FALLBACKS_MAX} fallbacks are kept.")));
-                names.truncate(FALLBACKS_MAX);
-            }
-            self.deployments[index].model["fallbacks"] = json!(non_empty(names));
-        }
-        Ok(())
-    }
+    let reason =
+        guardrails.note("Guardrails are not converted, so the route responds with 503 until you edit it.");
+    warnings.push(reason.clone().of_kind(WarningKind::NotServed));
+    output::closed_route(&route, &[reason])
 }

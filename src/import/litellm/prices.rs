@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::Note;
 use crate::output::push;
 use crate::source::{Item, Result, is_among};
+use crate::warning_groups::WarningKind;
 
 pub(super) type Fields<'a> = BTreeMap<&'a str, Item<'a>>;
 /// By service tier and prompt length, and then by our name of the price.
@@ -51,17 +52,20 @@ pub(super) fn model(provider: &str, fields: &Fields<'_>, warnings: &mut Vec<Note
         "max_output_tokens": if is_embedding(fields) { Some(0) } else { tokens("max_output_tokens")? },
         "max_tokens_field": is_among(provider, "ollama ollama_chat deepseek mistral").then_some("max_tokens"),
     });
+    // OpenAI's reasoning models reject `max_tokens`, and Mistral rejects the other field.
+    let is_reasoning = fields.get("supports_reasoning").is_some_and(Item::is_set);
+    if !is_embedding(fields)
+        && (is_among(provider, "azure mistral") || (provider == "openai" && is_reasoning))
+    {
+        model["rename_max_tokens"] = json!(true);
+    }
     let mut table = PriceTable::new();
     // Batches do not pass through a metered route.
     for (key, item) in
         fields.iter().filter(|(key, item)| is_price(key) && !key.ends_with("_batches") && !item.is_null())
     {
         if let Some((_, tool)) = TOOL_PRICES.iter().find(|(name, _)| name == key) {
-            let sizes = if item.is_map() { item.entries()? } else { vec![("", item.clone())] };
-            let highest = sizes
-                .iter()
-                .try_fold(0.0, |highest, (_, size)| price(size).map(|price| price.max(highest)))?;
-            model["per_tool_call"][*tool] = decimal(highest);
+            model["per_tool_call"][*tool] = tool_price(item)?;
         } else if *key == "tiered_pricing" {
             for range in item.items()? {
                 let start = range.get("range").items()?.first().map_or(Ok(None), Item::count)?;
@@ -131,14 +135,25 @@ fn add_price<'a>(
         let known =
             table.entry((tiered.map(|(_, tier)| tier), above)).or_default().entry(name).or_insert(price);
         if *known != price {
-            warnings
-                .push(item.note(format!("The model has two prices for `{name}`. The higher one applies.")));
+            warnings.push(
+                item.note(format!("The model has two prices for `{name}`. The higher one applies."))
+                    .of_kind(WarningKind::Price),
+            );
             *known = known.max(price);
         }
     } else if item.is_set() {
-        warnings.push(item.note("This price is not converted, so the provider's bill can differ."));
+        warnings.push(
+            item.note("This price is not converted, so the provider's bill can differ.")
+                .of_kind(WarningKind::Price),
+        );
     }
     Ok(())
+}
+
+/// The price of one call. Of the prices for several context sizes, the highest applies.
+pub(super) fn tool_price(item: &Item<'_>) -> Result<Value> {
+    let sizes = if item.is_map() { item.entries()? } else { vec![("", item.clone())] };
+    sizes.iter().try_fold(0.0, |highest, (_, size)| price(size).map(|price| price.max(highest))).map(decimal)
 }
 
 fn price(item: &Item<'_>) -> Result<f64> {

@@ -3,13 +3,14 @@
 use http::Uri;
 use serde_json::{Value, json};
 
-use super::Environment;
+use super::{Environment, resolve};
 use crate::names::{UniqueNames, variable};
-use crate::source::{Item, Result};
+use crate::source::{Item, Result, is_among};
+use crate::warning_groups::WarningKind;
 use crate::{Note, output};
 
 /// The providers that speak a metered API, each with its default `api_base` and the variable of its key.
-const PROVIDERS: [(&str, &str, &str); 16] = [
+const PROVIDERS: [(&str, &str, &str); 24] = [
     ("openai", "https://api.openai.com/v1", "OPENAI_API_KEY"),
     ("anthropic", "https://api.anthropic.com", "ANTHROPIC_API_KEY"),
     ("gemini", "https://generativelanguage.googleapis.com/v1beta", "GEMINI_API_KEY"),
@@ -22,11 +23,23 @@ const PROVIDERS: [(&str, &str, &str); 16] = [
     ("openrouter", "https://openrouter.ai/api/v1", "OPENROUTER_API_KEY"),
     ("together_ai", "https://api.together.ai/v1", "TOGETHER_API_KEY"),
     ("xai", "https://api.x.ai/v1", "XAI_API_KEY"),
+    ("moonshot", "https://api.moonshot.ai/v1", "MOONSHOT_API_KEY"),
+    ("nebius", "https://api.studio.nebius.ai/v1", "NEBIUS_API_KEY"),
+    ("novita", "https://api.novita.ai/v3/openai", "NOVITA_API_KEY"),
+    ("nvidia_nim", "https://integrate.api.nvidia.com/v1", "NVIDIA_NIM_API_KEY"),
+    ("sambanova", "https://api.sambanova.ai/v1", "SAMBANOVA_API_KEY"),
+    ("vercel_ai_gateway", "https://ai-gateway.vercel.sh/v1", "VERCEL_AI_GATEWAY_API_KEY"),
+    ("zai", "https://api.z.ai/api/paas/v4", "ZAI_API_KEY"),
+    ("litellm_proxy", "", "LITELLM_PROXY_API_KEY"),
     ("hosted_vllm", "", ""),
     ("lm_studio", "", ""),
     ("ollama", "http://localhost:11434", ""),
     ("ollama_chat", "http://localhost:11434", ""),
 ];
+
+pub(super) fn is_self_hosted(provider: &str) -> bool {
+    is_among(provider, "hosted_vllm lm_studio ollama ollama_chat")
+}
 
 /// One upstream for each origin and key.
 #[derive(Default)]
@@ -43,12 +56,12 @@ impl<'a> Upstreams<'a> {
     /// Returns the upstream's name and the model's `base_path`.
     pub fn add(
         &mut self,
-        provider: &'a str,
+        provider: &str,
         params: &Item<'a>,
         environment: Environment,
         warnings: &mut Vec<Note>,
     ) -> Result<(String, String)> {
-        let Some((_, default_base, default_variable)) =
+        let Some((provider, default_base, default_variable)) =
             PROVIDERS.into_iter().find(|(name, ..)| *name == provider)
         else {
             return Err(params.get("model").note(format!("The API of {provider} is not supported.")));
@@ -58,17 +71,10 @@ impl<'a> Upstreams<'a> {
             return Err(params.get("litellm_credential_name").expected("`api_base` and `api_key` instead"));
         }
         let base = params.get("api_base").or(params.get("base_url"));
-        let given = base.text()?;
-        let url = match given.and_then(|text| text.strip_prefix("os.environ/")) {
-            Some(name) => {
-                environment(name).ok_or_else(|| base.note(format!("Set {name} while you run the import.")))?
-            }
-            None => {
-                let url = given
-                    .map(str::to_owned)
-                    .or_else(|| environment(&variable(&format!("{provider}-api-base"))));
-                url.unwrap_or_else(|| default_base.to_owned())
-            }
+        let url = match base.text()? {
+            Some(_) => resolve(&base, environment)?,
+            None => environment(&variable(&format!("{provider}-api-base")))
+                .unwrap_or_else(|| default_base.to_owned()),
         };
         let url = url.parse::<Uri>().unwrap_or_default();
         let (Some(scheme @ ("http" | "https")), Some(authority)) = (url.scheme_str(), url.authority()) else {
@@ -95,17 +101,14 @@ impl<'a> Upstreams<'a> {
             Some(None) => {
                 let variable = variable(&format!("upstream-{name}-key"));
                 warnings.push(
-                    key.note(format!("On every node, set the environment variable {variable} to this key.")),
+                    key.note(format!("On every node, set the environment variable {variable} to this key."))
+                        .of_kind(WarningKind::Setup),
                 );
                 variable
             }
         };
-        let header = match provider {
-            "azure" => Some("api-key"),
-            "anthropic" => Some("x-api-key"),
-            "gemini" => Some("x-goog-api-key"),
-            _ => None,
-        };
+        // Otherwise the gateway selects the header by the API of each request.
+        let header = (provider == "azure").then_some("api-key");
         let credential = (!variable.is_empty()).then(|| json!({"env": variable, "header": header}));
         let upstream = json!({"endpoints": account.1, "credential": credential});
         output::validate(params, json!({"upstreams": {&name: upstream}}))?;
