@@ -111,6 +111,10 @@ features! {
     AccountLocalShares: 9,
     /// Each header value has its own token bucket.
     HeaderValueBuckets: 9,
+    /// An upstream's `sticky_cookie`.
+    StickyCookies: 9,
+    /// The `client_certificates` of a virtual host.
+    HostClientCertificates: 9,
 }
 
 /// A version of the cluster protocol, which is stored and sent as a plain number.

@@ -103,6 +103,16 @@ impl Context<'_> {
             Rejection::Auth(_) => {
                 self.policy("access", "The request has no credential that meets these requirements.")
             }
+            Rejection::ClientCertificate { why } => {
+                let key = format!(
+                    "listeners.{}.hosts.*.client_certificates",
+                    self.exchange.arrival.caller.listener()
+                );
+                Some(
+                    Setting::new(key, why)
+                        .cause("The connection has no certificate that meets these requirements."),
+                )
+            }
             Rejection::ForwardAuthDenied { .. } => {
                 self.policy("forward_auth", "This service denied the request.")
             }
@@ -129,7 +139,6 @@ impl Context<'_> {
             | Rejection::IncompleteConfiguration { .. }
             | Rejection::NoRoute { .. }
             | Rejection::Misdirected { .. }
-            | Rejection::ClientCertificate { .. }
             | Rejection::NoBackend
             | Rejection::TenantSuspended { .. }
             | Rejection::LoginRequired { .. }

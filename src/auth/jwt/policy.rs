@@ -201,6 +201,7 @@ impl Policy {
         let pseudonym =
             (!has_subject).then(|| Box::new(caller_id::pseudonym(claims, client.is_some(), token_text)));
         Ok(Identity {
+            is_basic_user: false,
             token: Some(Box::new(token)),
             key: None,
             certificate_issued: None,

@@ -1,5 +1,7 @@
 //! Resolves the Services of an Ingress, and applies the annotations that concern their upstreams.
 
+use config::protocol::Feature;
+
 use super::spec::IngressBackend;
 use super::{Ingress, backend_tls};
 use crate::backend::{Backend, Workload};
@@ -43,7 +45,15 @@ fn configured(
         backend.settings.insert("balance".into(), balance.clone());
     }
     if let Some(affinity) = main.annotations.affinity.as_ref().or(owner.annotations.affinity.as_ref()) {
-        affinity.apply(rule, &mut backend);
+        if builder.supports(Feature::StickyCookies) {
+            affinity.apply(rule, &mut backend);
+        } else {
+            builder.warn(
+                &owner.object,
+                "IgnoredAnnotation",
+                "`affinity` is ignored until all nodes are upgraded.",
+            );
+        }
     }
     if owner.annotations.uses_cluster_ip {
         use_cluster_ip(&mut backend, &owner.object, builder);

@@ -3,6 +3,7 @@
 use auth::tls::client_certificates::verifier;
 use config::listener::HostClientCertificates;
 use config::pattern::Pattern;
+use config::protocol::Feature;
 use serde_json::json;
 
 use super::Ingress;
@@ -65,6 +66,10 @@ impl ClientAuth {
         hosts: usize,
         builder: &mut Builder<'_>,
     ) -> Result<(), ProtectionError> {
+        if !builder.supports(Feature::HostClientCertificates) {
+            return Err(ProtectionError::OlderNodes);
+        }
+
         let Some(entries) = builder.secret(namespace, local_name(namespace, &self.secret)?)? else {
             return Ok(());
         };
