@@ -1,6 +1,7 @@
 //! Both halves of the account protocol in a closed loop.
 
 mod billing;
+mod closed_period_model;
 mod faults;
 mod overdraft;
 mod overdraft_model;
