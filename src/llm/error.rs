@@ -59,6 +59,17 @@ pub struct MissingPrice {
 }
 
 impl MeterError {
+    /// The message without the key of the configuration that lacks a price.
+    pub fn client_detail(&self) -> String {
+        match self {
+            Self::Unpriced(missing) => format!(
+                "{:?} is not available with the model {}, because the gateway has no price for it",
+                missing.feature, missing.model
+            ),
+            other => other.to_string(),
+        }
+    }
+
     pub(super) fn unsupported(field: &str) -> Self {
         Self::UnsupportedField { field: excerpt(field) }
     }

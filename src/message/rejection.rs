@@ -413,7 +413,7 @@ impl Rejection {
             Self::TenantSuspended { reason } => reason.as_deref()?.to_owned().into(),
             Self::Auth(rejection) => rejection.client_detail(),
             Self::QuotaService(error) => error.detail().into(),
-            Self::Meter(error) => error.to_string().into(),
+            Self::Meter(error) => error.client_detail().into(),
             _ => return None,
         })
     }

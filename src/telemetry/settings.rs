@@ -11,6 +11,7 @@ use std::fmt::Display;
 
 use api::monitoring::SettingEffect;
 use config::node::{Limits, NodeFile};
+use config::profile::Profile;
 use config::route::Route;
 use config::upstream::Upstream;
 use message::rejection::Rejection;
@@ -42,6 +43,7 @@ pub(crate) fn effects(exchange: &Exchange, node: &NodeSettings) -> Vec<SettingEf
     let context = Context {
         exchange,
         node,
+        profile: rule.map_or(Profile::Strict, |rule| rule.route.effective_profile()),
         route: rule.map(|rule| &rule.route),
         upstream: rule.zip(exchange.upstream_index).map(|(rule, index)| &*rule.upstreams[index]),
     };
@@ -57,6 +59,7 @@ pub(crate) fn effects(exchange: &Exchange, node: &NodeSettings) -> Vec<SettingEf
 struct Context<'e> {
     exchange: &'e Exchange,
     node: &'e NodeSettings,
+    profile: Profile,
     route: Option<&'e Route>,
     upstream: Option<&'e Upstream>,
 }
@@ -100,22 +103,8 @@ impl Context<'_> {
             Rejection::Contract(_) | Rejection::MethodNotAllowed { .. } => {
                 self.policy("contract", "The request violates this contract.")
             }
-            Rejection::Auth(_) => {
-                self.policy("access", "The request has no credential that meets these requirements.")
-            }
-            Rejection::ClientCertificate { why } => {
-                let key = format!(
-                    "listeners.{}.hosts.*.client_certificates",
-                    self.exchange.arrival.caller.listener()
-                );
-                Some(
-                    Setting::new(key, why)
-                        .cause("The connection has no certificate that meets these requirements."),
-                )
-            }
-            Rejection::ForwardAuthDenied { .. } => {
-                self.policy("forward_auth", "This service denied the request.")
-            }
+            Rejection::Auth(_) => self.access(),
+            Rejection::ForwardAuthDenied { .. } => self.forward_auth(),
             Rejection::Meter(error) => self.meter(error),
             Rejection::VersionGone { .. } => self.policy("lifecycle", "The sunset date has passed."),
             Rejection::NoPartition => {
@@ -124,6 +113,7 @@ impl Context<'_> {
             Rejection::Idempotency(_) => {
                 self.policy("idempotency_keys", "The route executes each key only once.")
             }
+            Rejection::ClientCertificate { .. } => Some(self.client_certificates()),
             Rejection::StaleView => self.stale_view(),
             Rejection::NoEndpoints { upstream, set } => Some(
                 Setting::new(format!("upstreams.{upstream}.endpoint_set"), set)

@@ -2,7 +2,7 @@
 //! protocol of an upgrade.
 
 use api::monitoring::SettingEffect;
-use config::route::Route;
+use config::route::{Accept, Route};
 use config::upstream::Upstream;
 use http::{HeaderMap, HeaderName};
 use message::header_set::HeaderSet;
@@ -61,8 +61,8 @@ impl Dropped {
         } else {
             "They resemble headers that the gateway uses, so no value of this setting admits them."
         };
-        let accepted = list(rule.route.accept.iter().map(|accept| accept.as_str()));
-        let setting = Setting::of_route(&rule.route, "accept", accepted);
+        let accepted = Accept::WORDS.into_iter().filter(|(_, accept)| rule.route.accepts(*accept));
+        let setting = Setting::of_route(&rule.route, "accept", list(accepted.map(|(word, _)| word)));
         Some(setting.note(format!("The gateway dropped the request headers {names}. {reason}")))
     }
 }
@@ -112,7 +112,7 @@ impl Context<'_> {
         let mut effects = Vec::new();
 
         let rewrites_host = route.rewrite.as_ref().is_some_and(|rewrite| rewrite.host.is_some());
-        if matches!(status, 400 | 403 | 421) && !upstream.preserve_host && !rewrites_host {
+        if matches!(status, 400 | 403 | 421) && !self.profile.preserves_host(upstream) && !rewrites_host {
             let setting = Setting::of_upstream(upstream, "preserve_host", false);
             effects.push(setting.note(
                 "The upstream received its own address as `Host`. That can fail a check of the host, the origin or a signature.",

@@ -4,10 +4,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use api::monitoring::SettingEffect;
+use config::route::Route;
 use config::units::{show_duration, show_size};
 use config::upstream::Protocol;
 use gateway_io::stream::rate::GRACE;
 use message::body::BodyError;
+use message::header_set::HeaderSet;
 use message::rejection::UpstreamLimit;
 
 use super::{Context, Setting};
@@ -65,7 +67,11 @@ impl Context<'_> {
 
     /// `None` if `bytes_max` is a fixed limit.
     pub(super) fn large_request_body(&self, bytes_max: u64) -> Option<SettingEffect> {
-        const EFFECT: &str = "The request body is larger.";
+        let effect = if self.exchange.is_grpc {
+            "The call, or one of its messages, is larger."
+        } else {
+            "The request body is larger."
+        };
         let value = show_size(bytes_max);
 
         if let Some(route) = self.route {
@@ -75,14 +81,14 @@ impl Context<'_> {
                 ("meter.body_bytes_max", route.meter.as_ref().map(|meter| meter.body_bytes_max)),
             ];
             if let Some((key, _)) = candidates.into_iter().find(|(_, limit)| *limit == Some(bytes_max)) {
-                return Some(Setting::of_route(route, key, value).exceeded(EFFECT));
+                return Some(Setting::of_route(route, key, value).exceeded(effect));
             }
         }
 
         if bytes_max != self.node.limits.body_bytes_max {
             return None;
         }
-        let cause = Setting::of_node("limits.body_bytes_max", value).cause(EFFECT);
+        let cause = Setting::of_node("limits.body_bytes_max", value).cause(effect);
         Some(cause.with_remedy(
             "To accept larger bodies, set `body_bytes_max` or `profile: transparent` on the route.",
         ))
@@ -92,7 +98,12 @@ impl Context<'_> {
         const EFFECT: &str = "The client sent the request body too slowly.";
         if self.exchange.is_grpc && self.upstream.is_some_and(|upstream| upstream.protocol == Protocol::Http2)
         {
-            let setting = self.stream_idle_timeout().unwrap_or_else(|| self.client_idle_timeout());
+            let setting = match self.route.zip(self.route.and_then(Route::grpc_idle_timeout)) {
+                Some((route, timeout)) => {
+                    Setting::of_route(route, "stream_idle_timeout", show_duration(timeout))
+                }
+                None => self.client_idle_timeout(),
+            };
             return vec![setting.exceeded(EFFECT)];
         }
         self.slow_client(EFFECT)
@@ -130,10 +141,12 @@ impl Context<'_> {
         }
 
         if route.timeout.is_none() && route.total_timeout.is_none() {
-            if waited == upstream.body_idle_timeout && self.exchange.request_end.result().is_none() {
+            if waited == self.profile.body_idle_timeout(upstream)
+                && self.exchange.request_end.result().is_none()
+            {
                 return self.upstream_limit(UpstreamLimit::BodyIdleTimeout);
             }
-            if waited == upstream.response_timeout {
+            if waited == self.profile.response_timeout(upstream) {
                 let cause = Setting::of_upstream(upstream, "response_timeout", value).cause(EFFECT);
                 return Some(cause.with_remedy(
                     "If the upstream needs longer, raise its `response_timeout`, or set `timeout` on the route.",
@@ -141,6 +154,9 @@ impl Context<'_> {
             }
         }
 
+        if !self.exchange.present.has(HeaderSet::GRPC) {
+            return None;
+        }
         let cause = Setting::new("grpc-timeout", format!("{waited:?}"))
             .cause("The deadline in this request header expired.");
         Some(
@@ -158,12 +174,12 @@ impl Context<'_> {
         }
 
         let effect = "The upstream sent nothing for this long, so the gateway aborted the response.";
-        self.idle_stream("body_idle_timeout", self.upstream?.body_idle_timeout, effect)
+        self.idle_stream("body_idle_timeout", self.profile.body_idle_timeout(self.upstream?), effect)
     }
 
     fn tunnel_timeout(&self) -> Option<SettingEffect> {
         let effect = "Neither side sent anything for this long, so the gateway closed the connection.";
-        self.idle_stream("tunnel_idle_timeout", self.upstream?.tunnel_idle_timeout, effect)
+        self.idle_stream("tunnel_idle_timeout", self.profile.tunnel_idle_timeout(self.upstream?), effect)
     }
 
     /// The route's `stream_idle_timeout`, or else the upstream's `key`.
@@ -181,16 +197,27 @@ impl Context<'_> {
         let duration = |key, value| Setting::of_upstream(upstream, key, show_duration(value));
 
         Some(match limit {
-            UpstreamLimit::AdaptiveConcurrency => Setting::of_upstream(upstream, "adaptive_concurrency", true)
-                .cause("The upstream's latency had risen, so the gateway shed the request.")
-                .with_remedy("Add capacity to the upstream, or raise the route's `importance`."),
-            UpstreamLimit::BodyIdleTimeout => duration("body_idle_timeout", upstream.body_idle_timeout)
-                .exceeded("The upstream read none of the request body for this long."),
-            UpstreamLimit::ConnectTimeout => duration("connect_timeout", upstream.connect_timeout)
-                .cause("The gateway stopped waiting for a connection.")
-                .with_remedy("If the endpoint is up and the node can reach it, raise the upstream's `connect_timeout`."),
-            UpstreamLimit::ConnectionsMax => count("connections_max", upstream.connections_max)
-                .exceeded("All connections of this thread, or the caller's share of them, were in use."),
+            UpstreamLimit::AdaptiveConcurrency => {
+                Setting::of_upstream(upstream, "adaptive_concurrency", true)
+                    .cause("The upstream's latency had risen, so the gateway shed the request.")
+                    .with_remedy("Add capacity to the upstream, or raise the route's `importance`.")
+            }
+            UpstreamLimit::BodyIdleTimeout => {
+                duration("body_idle_timeout", self.profile.body_idle_timeout(upstream))
+                    .exceeded("The upstream read none of the request body for this long.")
+            }
+            UpstreamLimit::ConnectTimeout => duration(
+                "connect_timeout",
+                self.profile.connect_timeout(upstream),
+            )
+            .cause("The gateway stopped waiting for a connection.")
+            .with_remedy(
+                "If the endpoint is up and the node can reach it, raise the upstream's `connect_timeout`.",
+            ),
+            UpstreamLimit::ConnectionsMax => {
+                count("connections_max", self.profile.connections_max(upstream)?)
+                    .exceeded("All connections of this thread, or the caller's share of them, were in use.")
+            }
             UpstreamLimit::LongLivedMax => count("long_lived_max", upstream.long_lived_max)
                 .exceeded("The caller had used up its share of these streams, or of the node's open files."),
             UpstreamLimit::ResponseHeadersMax => count("response_headers_max", upstream.response_headers_max)

@@ -20,6 +20,33 @@ impl Context<'_> {
         Some(Setting::of_route(route, key, route_setting(route, key)?).cause(effect))
     }
 
+    pub(super) fn access(&self) -> Option<SettingEffect> {
+        let route = self.route?;
+        // The section has password hashes, which must not be pasted into a ticket with the explanation.
+        if let Some(basic_auth) = &route.access.token()?.basic_auth {
+            let value = format!("{{realm: {:?}, users: ...}}", basic_auth.realm);
+            let setting = Setting::of_route(route, "access.basic_auth", value);
+            return Some(setting.cause(
+                "The request has no valid password of these users, and no other accepted credential.",
+            ));
+        }
+        self.policy("access", "The request has no credential that meets these requirements.")
+    }
+
+    /// Only the upstream, because the section's path and headers may hold a secret.
+    pub(super) fn forward_auth(&self) -> Option<SettingEffect> {
+        let route = self.route?;
+        let setting =
+            Setting::of_route(route, "forward_auth.upstream", &route.forward_auth.as_ref()?.upstream);
+        Some(setting.cause("This service denied the request."))
+    }
+
+    pub(super) fn client_certificates(&self) -> SettingEffect {
+        let key =
+            format!("listeners.{}.hosts.*.client_certificates", self.exchange.arrival.caller.listener());
+        Setting::new(key, "{...}").cause("The client has no certificate that the request's host accepts.")
+    }
+
     pub(super) fn meter(&self, error: &MeterError) -> Option<SettingEffect> {
         match error {
             MeterError::PromptTooLong { tokens_max, .. } => Some(

@@ -20,6 +20,7 @@ routes:
   - {name: keyed, match: {path: /keyed}, upstream: app, access: {api_keys: true}}
   - {name: office, match: {path: /office}, upstream: app, access: public, ip_restriction: {allow: [10.0.0.0/8]}}
   - {name: web, match: {path: /web}, upstream: app, access: public, cors: {origins: ["https://a.example"]}}
+  - {name: open, match: {path: /open}, upstream: hasty, access: public, profile: transparent}
   - {name: sso, match: {path: /sso}, upstream: app, access: public, forward_auth: {upstream: app, path: /hang, timeout: 50ms}}
 "#;
 const WEBSOCKET: &str = "connection: upgrade\r\nupgrade: websocket\r\n";
@@ -78,6 +79,7 @@ fn a_failure_names_its_setting_to_the_operator_only() {
     let cluster = start("");
     for (request, headers, key, value) in [
         ("GET /hasty/hang", "", "upstreams.hasty.response_timeout", "100ms"),
+        ("GET /open/hang", "", "upstreams.hasty.response_timeout", "100ms"),
         ("GET /own/hang", "", "routes.own.timeout", "150ms"),
         ("POST /hang", "content-type: application/grpc\r\ngrpc-timeout: 70m\r\n", "grpc-timeout", "70ms"),
         ("GET /sso", "", "routes.sso.forward_auth.timeout", "50ms"),
