@@ -262,6 +262,10 @@ impl Billing {
 
     /// What the client has received beyond the reported usage, at one token per byte of output.
     fn delivered(&self, usage: &ReportedUsage, bytes: BodyBytes, conditions: Conditions<'_>) -> Delivered {
+        // A client can provoke such an error, for example from a content filter, so nothing is waived.
+        if usage.is_rejected {
+            return Delivered::Unknown;
+        }
         if !usage.has_content && (usage.has_failed || bytes.unparsed == 0) {
             return Delivered::Nothing;
         }

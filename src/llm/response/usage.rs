@@ -69,6 +69,8 @@ pub struct ReportedUsage {
     pub are_blocks_plain: Option<bool>,
     /// An error has arrived, and no content after it.
     pub has_failed: bool,
+    /// An error has blamed the request.
+    pub is_rejected: bool,
     has_finish_reason: bool,
     has_last_event: bool,
 }
@@ -119,13 +121,14 @@ impl ReportedUsage {
         }
         self.add_totals(api, counts);
 
-        self.has_failed |= is_error;
+        if is_error {
+            let code = fields.word(captures, Field::ErrorCode).or(fields.word(captures, Field::ErrorType));
+            self.has_failed = true;
+            self.is_rejected |= code.is_some_and(provider_error::blames_request);
+        }
         if self.progress == Progress::Pending {
             if is_error {
-                let code =
-                    fields.word(captures, Field::ErrorCode).or(fields.word(captures, Field::ErrorType));
-                let is_rejected = code.is_some_and(provider_error::blames_request);
-                self.progress = if is_rejected { Progress::Rejected } else { Progress::Failed };
+                self.progress = if self.is_rejected { Progress::Rejected } else { Progress::Failed };
             } else if self.has_finished() {
                 self.progress = Progress::Content;
             }
