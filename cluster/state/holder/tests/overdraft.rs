@@ -112,3 +112,40 @@ fn nothing_is_waived_until_every_node_can_read_such_reports() {
     let row = rig.ledger.row("q", "acme");
     assert_eq!((row.used, row.overage, row.waived, row.remaining), (0, 0, 0, Some(900)));
 }
+
+#[test]
+fn credit_pays_before_overage_and_only_the_cap_is_overdrawn() {
+    let quotas = "q: {key: tenant, limit: {included: 200, up_to: 500}, period: month, wait: 10m,
+                      overdraft: one-request, overflow: credit, overflow_after: included},
+                  credit: {key: tenant, limit: 310, period: never, overdraft: one-request}";
+    let mut rig = Rig::with_large_draws(3, quotas);
+    rig.waived_percent = Some(100);
+    let billed = |rig: &Rig| {
+        let row = rig.ledger.row("q", "acme");
+        [row.used, rig.ledger.row("credit", "acme").used, row.overage]
+    };
+
+    for (size, expected) in [(2, [200, 0, 0]), (3, [200, 300, 0]), (20, [200, 310, 390])] {
+        run_batch(&mut rig, size, &turn(2_000, 5));
+        assert_eq!(billed(&rig), expected);
+    }
+}
+
+#[test]
+fn closing_an_overdrawn_period_serves_its_queue_from_the_next_one() {
+    // given a request that has overdrawn the period, and others that wait for it
+    let mut rig = rig("wait: 10m");
+    rig.call(0, Call { lasts_ms: 60_000, ..turn(5_000, 30) });
+    rig.run(100);
+    run_batch(&mut rig, 12, &turn(5_000, 3));
+    let closed = rig.ledger.row("q", "acme").id;
+    assert_eq!(rig.admitted(), 1);
+
+    // when the period is closed
+    rig.ledger.close(None, "q", "acme", None).expect("the period is open");
+    rig.run(120_000);
+
+    // then each period has its own overdraft
+    let row = rig.ledger.accounts().usage_of(closed).expect("the row is kept");
+    assert_eq!((row.used, row.is_final, rig.ledger.row("q", "acme").used), (1_500, true, 1_050));
+}
