@@ -43,6 +43,7 @@ pub fn usage(exchange: &Exchange) -> Option<MeteredUsage> {
 #[derive(Debug)]
 pub struct ModelAttempts {
     api: Api,
+    is_stream: bool,
     /// The client receives the response of the last one.
     pub(super) list: Vec<ModelAttempt>,
     /// How often the request was sent before the last model was tried.
@@ -61,8 +62,8 @@ pub struct ModelAttempt {
 }
 
 impl ModelAttempts {
-    pub fn new(api: Api) -> Box<Self> {
-        Box::new(Self { api, list: Vec::new(), sent_before: 0 })
+    pub fn new(api: Api, is_stream: bool) -> Box<Self> {
+        Box::new(Self { api, is_stream, list: Vec::new(), sent_before: 0 })
     }
 
     pub fn begin(
@@ -81,6 +82,12 @@ impl ModelAttempts {
             duration: Duration::ZERO,
         });
         self.list.last_mut().expect("it was just pushed")
+    }
+
+    /// The configuration key of the last model's timeout.
+    pub(super) fn timeout_key(&self) -> Option<String> {
+        let model = self.list.last()?.model.as_ref()?;
+        Some(format!("models.{model}.{}", if self.is_stream { "stream_timeout" } else { "timeout" }))
     }
 
     fn failed(&self) -> &[ModelAttempt] {

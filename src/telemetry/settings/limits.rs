@@ -140,6 +140,12 @@ impl Context<'_> {
             }
         }
 
+        if let Some(attempts) = &self.exchange.model_attempts {
+            let setting =
+                self.expired_total_timeout().or(attempts.timeout_key().map(|key| Setting::new(key, value)));
+            return Some(setting?.exceeded(EFFECT));
+        }
+
         if route.timeout.is_none() && route.total_timeout.is_none() {
             if waited == self.profile.body_idle_timeout(upstream)
                 && self.exchange.request_end.result().is_none()
@@ -164,12 +170,19 @@ impl Context<'_> {
         )
     }
 
-    fn response_body_timeout(&self) -> Option<SettingEffect> {
+    fn expired_total_timeout(&self) -> Option<Setting> {
         let route = self.route?;
-        if let Some(timeout) = route.total_timeout
-            && self.exchange.arrival.at.elapsed() >= timeout
-        {
-            let setting = Setting::of_route(route, "total_timeout", show_duration(timeout));
+        let timeout = route.total_timeout?;
+
+        // The time that an LLM request has queued for its budget does not count.
+        let queued =
+            self.exchange.model_attempts.as_ref().and(self.exchange.admitted_after).unwrap_or_default();
+        let has_expired = self.exchange.arrival.at.elapsed() >= queued + timeout;
+        has_expired.then(|| Setting::of_route(route, "total_timeout", show_duration(timeout)))
+    }
+
+    fn response_body_timeout(&self) -> Option<SettingEffect> {
+        if let Some(setting) = self.expired_total_timeout() {
             return Some(setting.exceeded("The response took longer, so the gateway aborted it."));
         }
 

@@ -226,3 +226,13 @@ fn a_fallback_without_a_price_for_an_offered_tool_serves_and_alerts() {
         .cluster
         .wait(0, "/v1/overview", "alerting", |overview| overview.body.contains("unpriced-tool/web_search"));
 }
+
+#[test]
+fn explain_names_the_timeout_of_a_model() {
+    let setup = Setup::start();
+    let response = setup.post("/v1", &json!({"model": "silent", "previous_response_id": "r"}));
+    assert_eq!(response.status, 504);
+
+    let path = format!("/v1/requests/{}", response.header("x-request-id").expect("an ID"));
+    setup.cluster.wait(0, &path, "explained", |record| record.body.contains("models.silent.timeout"));
+}

@@ -73,7 +73,7 @@ impl ModelCaller<'_> {
         if let Some(settlement) = &mut exchange.settlement {
             settlement.set_model(model.clone(), reservation);
         }
-        let attempts = exchange.model_attempts.get_or_insert_with(|| ModelAttempts::new(api));
+        let attempts = exchange.model_attempts.get_or_insert_with(|| ModelAttempts::new(api, is_stream));
         let record = attempts.begin(model.as_deref(), provider_model, exchange.attempts.count);
 
         let outgoing = self.template.for_model(api, upstream_index, hash_key, path, body, timeout)?;
