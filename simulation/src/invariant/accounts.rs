@@ -57,7 +57,7 @@ type Finding = (TrueNs, String);
 type Check = fn(&Books<'_>, &mut Coverage) -> Result<(), Finding>;
 
 /// Causes come before their effects, because only the first violation is reported.
-const CHECKS: [(&str, Check); 26] = [
+const CHECKS: [(&str, Check); 28] = [
     ("calendar", calendar::check),
     ("periods", key_periods::check),
     ("closed-periods", closed_periods::check),
