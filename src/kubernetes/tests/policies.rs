@@ -113,7 +113,7 @@ fn a_misspelled_annotation_on_a_route_or_any_on_a_gateway_leaves_no_public_route
     assert_eq!(outcome(&translation, "h/"), "shop.open.0");
     assert_eq!(route_condition(&translation, "r", "Accepted"), "False UnsupportedValue");
 
-    cluster.objects.replace(Kind::Gateway, Vec::new());
+    cluster.objects.replace(Kind::Gateway, None, Vec::new());
     cluster.gateway(&annotated("infra/web"), OPEN_LISTENER);
     let translation = cluster.translate();
     assert!(translation.configuration.routes.is_empty());

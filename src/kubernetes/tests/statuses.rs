@@ -66,7 +66,7 @@ fn a_gateway_follows_its_class() {
     for name in ["ours", "web"] {
         assert_eq!(condition(status(&cluster.translate(), name), "Accepted"), "False InvalidParameters");
     }
-    cluster.objects.replace(Kind::GatewayClass, Vec::new());
+    cluster.objects.replace(Kind::GatewayClass, None, Vec::new());
     assert_eq!(condition(status(&cluster.translate(), "web"), "Programmed"), "False Invalid");
     cluster.put(Kind::GatewayClass, "/ours", "controllerName: other.test/controller");
     assert_eq!(cluster.translate().statuses, []);
