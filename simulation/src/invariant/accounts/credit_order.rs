@@ -18,14 +18,13 @@ pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Fi
         subscription.check_rows(books)?;
         credit.check_rows(books)?;
         if books.history.audited.is_some() {
-            check_order(books, subscription, credit, coverage)?;
+            check_order(subscription, credit, coverage)?;
         }
     }
     Ok(())
 }
 
 fn check_order(
-    books: &Books<'_>,
     own: &Subscription<'_>,
     credit: &Subscription<'_>,
     coverage: &mut Coverage,

@@ -94,7 +94,7 @@ impl Subscription<'_> {
     pub fn other_use_of_credit(&self, books: &Books<'_>) -> u128 {
         let credits = self.key.credits();
         let credits = credits.iter().filter_map(|credit| books.subscriptions.get(credit));
-        let billed: u128 = credits.flat_map(Self::rows).map(|row| self.billed(row)).sum();
+        let billed: u128 = credits.flat_map(Subscription::rows).map(|row| self.billed(row)).sum();
         billed.saturating_sub(self.rows().map(|row| self.paid_by_credit(row)).sum())
     }
 
