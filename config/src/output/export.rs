@@ -69,11 +69,20 @@ pub fn inheritable_settings(route: &Route) -> BTreeMap<&'static str, String> {
     DefaultKey::WORDS.into_iter().filter_map(|(key, _)| Some((key, value(key)?.to_owned()))).collect()
 }
 
-/// The value of one key of `route`, as one line of YAML. `None`: the key is absent, or has its default.
+/// The value of one key of `route`, as one line of YAML without secrets. `None`: the key is absent, or has its default.
 pub fn route_setting(route: &Route, key: &str) -> Option<String> {
     let mut keys = Route::keys();
     keys.retain(|declared| declared.name == key);
-    let line = entries(&json!(route), &Shape::Section(keys)).pop()?;
+
+    let mut canonical = json!(route);
+    if let Some(users) = canonical.pointer_mut("/access/Token/basic_auth/users") {
+        *users = json!(["(redacted)"]);
+    }
+    if let Some(Value::Object(headers)) = canonical.pointer_mut("/permission/headers") {
+        headers.values_mut().for_each(|value| *value = json!("(redacted)"));
+    }
+
+    let line = entries(&canonical, &Shape::Section(keys)).pop()?;
     Some(line.split_once(": ")?.1.to_owned())
 }
 

@@ -134,21 +134,12 @@ impl Protections {
         self.basic_auth.is_some() || self.external_auth.is_some()
     }
 
-    /// As in ingress-nginx, an annotation replaces only the default list of its own kind.
-    fn ip_restriction(&self, builder: &Builder<'_>) -> Option<Value> {
-        if self.allow.is_empty() && self.deny.is_empty() {
-            return None;
+    fn ip_restriction(&self) -> Option<Value> {
+        match (&self.allow[..], &self.deny[..]) {
+            ([], []) => None,
+            ([], deny) => Some(json!({"deny": deny})),
+            (allow, deny) => Some(json!({"allow": allow, "deny": deny})),
         }
-
-        let default =
-            builder.base.route_defaults.as_ref().and_then(|defaults| defaults.ip_restriction.as_ref());
-        let mut lists = json!(default);
-        for (key, networks) in [("allow", &self.allow), ("deny", &self.deny)] {
-            if !networks.is_empty() {
-                lists[key] = json!(networks);
-            }
-        }
-        Some(lists)
     }
 
     fn exemptions(&self) -> Vec<Exemption> {
@@ -199,7 +190,7 @@ impl ResolvedProtections {
         }
 
         let resolved = Self {
-            ip_restriction: protections.ip_restriction(builder),
+            ip_restriction: protections.ip_restriction(),
             access: protections.basic_auth.as_ref().map(|it| it.access(object, builder)).transpose()?,
             forward_auth: protections
                 .external_auth

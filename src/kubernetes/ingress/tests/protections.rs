@@ -73,15 +73,10 @@ fn a_foreign_missing_or_unusable_secret_fails_closed_and_is_not_quoted() {
 }
 
 #[test]
-fn a_source_range_replaces_only_the_default_list_of_its_kind() {
-    let base = "{routes: [], route_defaults: {ip_restriction: {allow: [10.0.0.0/8], deny: [10.9.0.0/16]}}}";
-    let own = ["10.1.0.0/16", "192.0.2.7/32"];
-    for (name, expected) in [
-        ("whitelist-source-range", json!({"allow": own, "deny": ["10.9.0.0/16"]})),
-        ("denylist-source-range", json!({"allow": ["10.0.0.0/8"], "deny": own})),
-    ] {
-        let served = serve_with(base, "", &[site().annotate(name, "192.0.2.7, 10.1.2.3/16,")]);
-        assert_eq!(json!(served.root().ip_restriction), expected);
+fn source_ranges_become_ip_lists() {
+    for (name, list) in [("whitelist-source-range", "allow"), ("denylist-source-range", "deny")] {
+        let served = serve(&[site().annotate(name, "192.0.2.7, 10.1.2.3/16,")]);
+        assert_eq!(json!(served.root().ip_restriction), json!({list: ["10.1.0.0/16", "192.0.2.7/32"]}));
     }
 }
 
