@@ -7,7 +7,8 @@ use super::{Api, Operation, Style, template};
 use crate::Findings;
 
 /// The error schema that grpc-gateway adds to a document, under each of its naming strategies.
-const GRPC_STATUS_SCHEMAS: [&str; 3] = ["rpcStatus", "googlerpcStatus", "google.rpc.Status"];
+const GRPC_STATUS_SCHEMAS: [&str; 4] =
+    ["rpcStatus", "googleRpcStatus", "googlerpcStatus", "google.rpc.Status"];
 
 impl<'d> Api<'d> {
     /// Sets `resource_names` and `multi_segment`. `pointer` is that of the operation's path.
