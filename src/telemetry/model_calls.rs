@@ -62,12 +62,6 @@ pub struct ModelAttempt {
 }
 
 impl ModelAttempts {
-    /// The model that was tried last, and its key that takes precedence for the timeout of this request.
-    pub(super) fn timeout_key(&self) -> Option<(&str, &'static str)> {
-        let key = if self.is_stream { "stream_timeout" } else { "timeout" };
-        Some((self.list.last()?.model.as_deref()?, key))
-    }
-
     pub fn new(api: Api, is_stream: bool) -> Box<Self> {
         Box::new(Self { api, is_stream, list: Vec::new(), sent_before: 0 })
     }

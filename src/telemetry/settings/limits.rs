@@ -134,14 +134,19 @@ impl Context<'_> {
         let upstream = self.upstream?;
         let value = show_duration(waited);
 
-        if route.timeout == Some(waited) {
-            return Some(Setting::of_route(route, "timeout", value).exceeded(EFFECT));
-        }
-        if let Some(setting) = self.expired_total_timeout() {
-            return Some(setting.exceeded(EFFECT));
+        for (key, timeout) in [("timeout", route.timeout), ("total_timeout", route.total_timeout)] {
+            if timeout == Some(waited) {
+                return Some(Setting::of_route(route, key, value).exceeded(EFFECT));
+            }
         }
 
-        if route.timeout.is_none() {
+        if let Some(attempts) = &self.exchange.model_attempts {
+            let setting =
+                self.expired_total_timeout().or(attempts.timeout_key().map(|key| Setting::new(key, value)));
+            return Some(setting?.exceeded(EFFECT));
+        }
+
+        if route.timeout.is_none() && route.total_timeout.is_none() {
             if waited == self.profile.body_idle_timeout(upstream)
                 && self.exchange.request_end.result().is_none()
             {

@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use crate::support::{Behavior, Cluster, TIMEOUT, Upstream, ok, wait_until};
+use crate::support::{self, Behavior, Cluster, TIMEOUT, Upstream, ok, wait_until};
 
 const GATEWAY: &str = r#"
 upstreams:
@@ -136,4 +136,23 @@ fn records_have_no_query_no_secret_segment_and_no_path_of_a_success() {
         let record = ok(&cluster.run(&["explain", &id, "--output", "json"]));
         assert!(!record.contains("hidden"), "{record}");
     }
+}
+
+#[test]
+fn a_model_that_times_out_names_its_own_timeout() {
+    let gateway = r#"
+upstreams: {provider: {endpoints: "@UPSTREAM@"}}
+models: {smol: {max_input_tokens: 1000, max_output_tokens: 10, timeout: 1s}}
+quotas: {budget: {key: all, unit: tokens, limit: 100000, period: never}}
+routes: [{name: chat, match: {path: /}, upstream: provider, access: public, meter: {api: openai-chat}, quotas: [budget]}]
+"#;
+    let cluster = Cluster::start(1, gateway);
+    let call = || {
+        support::request(cluster.nodes[0].http, "POST", "/slow/chat/completions", &[], r#"{"model":"smol"}"#)
+    };
+    let response = support::until_decided(|| call().expect("the node listens"));
+    assert_eq!(response.status, 504, "{}", response.body);
+
+    let id = response.header("x-request-id").expect("an ID");
+    wait_for_output(&cluster, &["explain", id], "models.smol.timeout: 1s");
 }
