@@ -11,8 +11,8 @@ traffic:
   - {route: export, tenant: acme, rate: 5/s, response_time: 200ms to 400ms}
   - {route: lookup, tenant: acme, rate: 20/s}
 faults:
-  - at 4s isolate follower for 2s
-  - at 8s kill leader for 2s
+  - at 2s isolate follower for 2s
+  - at 5s kill leader for 2s
 gateway:
   - |
     upstreams: {api: {endpoints: ["http://api.internal:8080"]}}
