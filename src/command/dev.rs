@@ -45,8 +45,8 @@ pub struct Dev {
     /// The rate limit per client address, such as `100/s` or `5/min`. Without it, there is none.
     #[arg(long, value_name = "RATE")]
     limit: Option<String>,
-    /// Sets `route_defaults.profile`. `transparent` passes requests through, with their `Host`, WebSockets, large bodies and slow responses.
-    #[arg(long, value_parser = ["strict", "transparent"])]
+    /// Set `route_defaults.profile`. `transparent` passes requests through, with their `Host`, WebSockets, large bodies and slow responses.
+    #[arg(long, value_parser = ["strict", "transparent"], conflicts_with = "budget")]
     profile: Option<String>,
     /// A token budget for a model server with OpenAI's or Anthropic's API. All clients share it.
     #[arg(long, value_name = "TOKENS", requires = "model")]

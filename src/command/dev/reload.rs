@@ -77,7 +77,7 @@ async fn activate(dev: &Dev, snapshot: &Snapshot) -> Result<(), CommandError> {
     // The node's data is temporary, and its API has no clients to protect.
     let options = ChangeArgs { allow_breaking: true, allow_data_loss: true, ..ChangeArgs::default() };
     match apply::apply(dev.admin, source, &options).await {
-        Ok(outcome) => say!("Reloaded:\n{}", outcome.text),
+        Ok(outcome) => say!("Reloaded: {}", outcome.text),
         Err(error) => print::notice(&format!("The reload failed: {error}\n")),
     }
     Ok(())

@@ -192,12 +192,13 @@ fn advice(record: &RequestRecord, config: &GatewayConfiguration) -> Option<Strin
         "upstream-slow" => {
             "If the upstream needs longer, raise its `response_timeout` or the route's `timeout`."
         }
+        "model-not-allowed" => "Add the model to the `models` of the tenant's plan, or of the API key.",
         "no-backend" => OWN_ERROR_ADVICE,
         "stale-view" => {
             "The node had no quorum. Run `quorumgate cluster status` to see which nodes are missing."
         }
         "quota-undecided" => {
-            "No leader responded in time, and the quota has no local share or has used it up. Check the quorum with `quorumgate cluster status`."
+            "No leader responded in time, and the quota has no local share (`on_quorum_loss`) or has used it up. Check the quorum with `quorumgate cluster status`."
         }
         "too-many-keys" | "overloaded" => {
             "The node was at capacity. Check `limits` in the node configuration."

@@ -130,14 +130,16 @@ impl UpstreamBody {
         }
     }
 
-    /// Counts the incomplete body as a failure of the endpoint.
+    /// Counts the incomplete body as a failure of the endpoint, unless the request body has failed first.
     ///
     /// The next poll returns the error. A client connection discards what it has buffered at an error, so it
     /// must first write the head and the data that arrived in the same read.
     fn fail<T>(&mut self, error: BodyError, cx: &Context<'_>) -> Poll<T> {
         self.error = Some(error);
         self.cache_writer = None;
-        if let Some((mut connection, _)) = self.connection.take() {
+        if let Some((mut connection, request_end)) = self.connection.take()
+            && !matches!(request_end.result(), Some(Err(_)))
+        {
             connection.report_failure();
         }
 

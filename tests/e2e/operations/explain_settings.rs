@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use crate::support::{self, Behavior, Cluster, TIMEOUT, Upstream, ok, wait_until};
+use crate::support::{Behavior, Cluster, TIMEOUT, Upstream, ok, wait_until};
 
 const GATEWAY: &str = r#"
 upstreams:
@@ -21,6 +21,7 @@ routes:
   - {name: office, match: {path: /office}, upstream: app, access: public, ip_restriction: {allow: [10.0.0.0/8]}}
   - {name: web, match: {path: /web}, upstream: app, access: public, cors: {origins: ["https://a.example"]}}
   - {name: open, match: {path: /open}, upstream: hasty, access: public, profile: transparent}
+  - {name: small, match: {path: /small}, upstream: app, access: public, body_bytes_max: 1KiB}
   - {name: sso, match: {path: /sso}, upstream: app, access: public, forward_auth: {upstream: app, path: /hang, timeout: 50ms}}
 "#;
 const WEBSOCKET: &str = "connection: upgrade\r\nupgrade: websocket\r\n";
@@ -139,20 +140,18 @@ fn records_have_no_query_no_secret_segment_and_no_path_of_a_success() {
 }
 
 #[test]
-fn a_model_that_times_out_names_its_own_timeout() {
-    let gateway = r#"
-upstreams: {provider: {endpoints: "@UPSTREAM@"}}
-models: {smol: {max_input_tokens: 1000, max_output_tokens: 10, timeout: 1s}}
-quotas: {budget: {key: all, unit: tokens, limit: 100000, period: never}}
-routes: [{name: chat, match: {path: /}, upstream: provider, access: public, meter: {api: openai-chat}, quotas: [budget]}]
-"#;
-    let cluster = Cluster::start(1, gateway);
-    let call = || {
-        support::request(cluster.nodes[0].http, "POST", "/slow/chat/completions", &[], r#"{"model":"smol"}"#)
-    };
-    let response = support::until_decided(|| call().expect("the node listens"));
-    assert_eq!(response.status, 504, "{}", response.body);
+fn a_body_limit_that_aborts_a_response_is_not_a_failure_of_the_endpoint() {
+    // given a response that has begun
+    let cluster = start("");
+    let mut stream = send(&cluster, "PUT /small/half", "transfer-encoding: chunked\r\n");
+    stream.write_all(b"1\r\nx\r\n").expect("a chunk is sent");
+    stream.peek(&mut [0]).expect("the response begins");
 
-    let id = response.header("x-request-id").expect("an ID");
-    wait_for_output(&cluster, &["explain", id], "models.smol.timeout: 1s");
+    // when the request body exceeds its limit
+    stream.write_all(format!("800\r\n{}\r\n", "x".repeat(0x800)).as_bytes()).expect("a chunk is sent");
+    let (_, id) = receive(stream);
+
+    wait_for_output(&cluster, &["explain", &id], "routes.small.body_bytes_max: 1KiB");
+    let upstreams = cluster.admin(0, "/v1/upstreams").body;
+    assert!(upstreams.contains(r#""failures":0"#) && !upstreams.contains(r#""failures":1"#), "{upstreams}");
 }
