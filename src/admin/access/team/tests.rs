@@ -240,6 +240,7 @@ fn an_upstream_cannot_stand_in_for_a_foreign_one() {
         (ACTIVE, r#""https://a", credential: {env: PROVIDER_KEY}"#, "\"env:PROVIDER_KEY\""),
         (&restricted, r#""https://a.pay.internal", credential: {file: pay.pem}"#, ""),
         (ACTIVE, r#""https://a", tls: {ca: /etc/shadow}"#, "teams.pay.files"),
+        (ACTIVE, r#""https://a", tls: {stored_certificate: gateway}"#, "teams.pay.files"),
         (
             ACTIVE,
             r#""https://a", tls: {ca: ca.pem, certificate: gateway.pem, key: gateway.key}"#,
