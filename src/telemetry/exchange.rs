@@ -416,6 +416,12 @@ impl Exchange {
 
     /// Why the request was rejected or its response was cut short. `None`: neither happened.
     pub fn reason(&self) -> Option<&'static str> {
+        // The limit on the request body also ends a response that has begun, as on a gRPC stream.
+        if self.end == ResponseEnd::UpstreamCut
+            && let Some(Err(BodyError::TooLarge { bytes_max })) = self.request_end.result()
+        {
+            return Some(Rejection::BodyTooLarge { bytes_max }.slug());
+        }
         self.rejection.as_ref().map(Rejection::slug).or(self.end.reason())
     }
 

@@ -536,3 +536,17 @@ async fn the_nodes_body_limit_applies_to_each_grpc_message() {
         assert_eq!(text == "hi", passes, "{kind} {body:?}: {head}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_that_the_body_limit_cuts_is_not_blamed_on_the_upstream() {
+    let (mut client, _) = Client::of_http2(|_, _| Act::Converse, 100, 1).await;
+    let fields = "content-type: application/grpc\r\ntransfer-encoding: chunked";
+    client.send(&format!("POST /v1 HTTP/1.1\r\nhost: h\r\n{fields}\r\n\r\n")).await;
+    read_head(&mut client.stream).await.expect("a head");
+
+    client.send("5\r\n\0\0\0\0\x0b\r\n").await;
+    sleep(Duration::from_secs(2)).await;
+    assert!(
+        client.telemetry.tally().responses.keys().any(|labels| labels.rejection == Some("body-too-large"))
+    );
+}
