@@ -93,6 +93,7 @@ impl Import {
                 print_conversion(&envoy::import(&read(&file)?, &more)?, format)?;
             }
             ImportSource::Litellm { file, prices, providers } => {
+                let read = |path: &Path| read_with(path, SourceFile::parse_like_python);
                 let prices = prices.as_deref().map(read).transpose()?;
                 print_conversion(
                     &litellm::import(&read(&file)?, prices.as_ref(), &providers, |name| {
@@ -107,11 +108,18 @@ impl Import {
 }
 
 fn read(path: &Path) -> Result<SourceFile, CommandError> {
+    read_with(path, SourceFile::parse)
+}
+
+fn read_with(
+    path: &Path,
+    parse: fn(&str, &str) -> Result<SourceFile, Note>,
+) -> Result<SourceFile, CommandError> {
     let (name, text) = match path.to_str() {
         Some("-") => ("standard-input".to_owned(), bounded_read::stdin()),
         _ => (path.display().to_string(), bounded_read::string(path)),
     };
-    Ok(SourceFile::parse(&name, &text.map_err(CommandError::io(format!("read {name}")))?)?)
+    Ok(parse(&name, &text.map_err(CommandError::io(format!("read {name}")))?)?)
 }
 
 fn print_warnings(imported: &Imported) -> Vec<String> {

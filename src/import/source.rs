@@ -65,6 +65,22 @@ impl SourceFile {
     /// # Errors
     /// If the text is not one YAML or JSON map, or repeats a key.
     pub fn parse(name: &str, text: &str) -> Result<Self> {
+        let file = Self::read(name, text)?;
+        file.root().reject_repeated_keys()?;
+        Ok(file)
+    }
+
+    /// Keeps the last value of a repeated key, as Python's YAML and JSON parsers do.
+    ///
+    /// # Errors
+    /// If the text is not one YAML or JSON map.
+    pub fn parse_like_python(name: &str, text: &str) -> Result<Self> {
+        let mut file = Self::read(name, text)?;
+        remove_overridden_keys(&mut file.tree);
+        Ok(file)
+    }
+
+    fn read(name: &str, text: &str) -> Result<Self> {
         let tree = yaml::read(text).map_err(|error| Note {
             file: name.to_owned(),
             line: error.line,
@@ -76,12 +92,25 @@ impl SourceFile {
         })?;
         let file = Self { name: name.to_owned(), tree };
         file.root().entries()?;
-        file.root().reject_repeated_keys()?;
         Ok(file)
     }
 
     pub(crate) fn root(&self) -> Item<'_> {
         Item { file: &self.name, node: Some(&self.tree), position: self.tree.position, path: String::new() }
+    }
+}
+
+fn remove_overridden_keys(node: &mut Node) {
+    match &mut node.value {
+        Value::List(nodes) => nodes.iter_mut().for_each(remove_overridden_keys),
+        Value::Map(entries) => {
+            let mut seen = BTreeSet::new();
+            entries.reverse();
+            entries.retain(|(key, _)| seen.insert(key.text.clone()));
+            entries.reverse();
+            entries.iter_mut().for_each(|(_, node)| remove_overridden_keys(node));
+        }
+        _ => {}
     }
 }
 

@@ -248,7 +248,7 @@ fn a_model_list_keeps_its_accounts_prices_and_fallbacks() {
             "fallbacks: [deployment-2/smart, cheap]",
             "provider_model: my-deployment",
             "{env: MAIN_KEY}",
-            "{input: 0.05, output: 0.2}",
+            "{input: 0.05, output: 0.2, cache_read: 0.05}",
             "unit: USD",
             "endpoints: \"http://small.test\"",
             "model_list[0].litellm_params.rpm:",

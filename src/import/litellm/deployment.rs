@@ -177,6 +177,18 @@ impl<'a> EntryConverter<'a, '_> {
             }
         }
 
+        // `cache_read` defaults to `input`, but every `apply` would warn of that for each model.
+        if !is_embedding
+            && model["per_million"]["input"].as_f64() > Some(0.0)
+            && model["per_million"]["cache_read"].is_null()
+        {
+            model["per_million"]["cache_read"] = model["per_million"]["input"].clone();
+            notes.push(
+                deployment
+                    .warning(WarningKind::Price, "`cache_read` has no price, and gets that of `input`."),
+            );
+        }
+
         // The price file may not know the model, but OpenAI itself accepts `max_completion_tokens` for all.
         let params = item.get("litellm_params");
         let is_reasoning =

@@ -23,7 +23,8 @@ fn imported(entries: &[(&str, &str)], settings: &str) -> Imported {
         "COMMON",
         "max_tokens: 1000, input_cost_per_token: 0.000001, output_cost_per_token: 0.000002",
     );
-    let [list, prices] = [list, prices].map(|text| SourceFile::parse("in.yaml", &text).expect("valid YAML"));
+    let [list, prices] =
+        [list, prices].map(|text| SourceFile::parse_like_python("in.yaml", &text).expect("valid YAML"));
     import(&list, Some(&prices), &[], |name| (name == "MODEL").then(|| "openai/large".to_owned()))
         .expect("it converts")
 }
@@ -82,4 +83,11 @@ fn warnings_are_grouped_with_the_worst_first() {
 
     assert_eq!([&lines[0], &lines[2]], ["warning: Some requests will fail", "    in.yaml:1: c, d"]);
     assert_eq!(lines.concat().matches("input_cost_per_second").count(), 1);
+}
+
+#[test]
+fn the_last_value_of_a_repeated_key_applies() {
+    let imported =
+        imported(&[("a", "large")], "router_settings: {timeout: 1}\nrouter_settings: {timeout: 2}");
+    assert_eq!(models(&imported)["a"].timeout, Some(Duration::from_secs(2)));
 }
