@@ -3,8 +3,8 @@
 nodes: 3
 network: {delay: 1ms to 2ms}
 disk: {sync: 1ms to 4ms}
-for: 20s
-calm: 10s
+for: 23s
+calm: 6s
 start: "2027-01-15T09:30:50Z"
 traffic:
   - {route: api, tenant: acme, rate: 10/s}
