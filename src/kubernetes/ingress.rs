@@ -94,7 +94,7 @@ impl Ingresses {
             report(&canary.object, &canary.annotations, builder);
         }
         ingresses.mains = canary::attach(canaries, &mut parsed, builder);
-        server_alias::add_hosts(&mut parsed);
+        server_alias::add_hosts(&mut parsed, builder);
         host_paths::add_aliases(&mut parsed);
 
         for ingress in &mut parsed {

@@ -37,6 +37,13 @@ pub(crate) fn translate_with(settings: Settings, base: &str, manifests: &str) ->
     cluster.translate()
 }
 
+pub(crate) fn translate_at_protocol(protocol: u16, manifests: &str) -> Translation {
+    let mut cluster = TestCluster::empty("");
+    cluster.observed.protocol = Some(protocol);
+    cluster.apply(manifests);
+    cluster.translate()
+}
+
 pub(crate) fn tls_secret(namespace: &str, name: &str, host: &str) -> String {
     let pair = rcgen::generate_simple_self_signed([host.to_owned()]).expect("a certificate");
     let data = json!({"tls.crt": pair.cert.pem(), "ca.crt": pair.cert.pem(), "tls.key": pair.signing_key.serialize_pem()});

@@ -10,7 +10,9 @@ use super::annotations::AnnotationParser;
 use super::catalog::Handling;
 use super::host_paths::is_solver;
 use super::spec::IngressTls;
+use crate::builder::Builder;
 use crate::hosts::{self, ANY, wildcard_of};
+use crate::input::HostSharing;
 
 /// Per host. Each alias repeats the routes of its host.
 const ALIASES_MAX: usize = 100;
@@ -25,12 +27,12 @@ pub(super) fn parse(parser: &mut AnnotationParser<'_>) -> Vec<String> {
     valid
 }
 
-pub(super) fn add_hosts(oldest_first: &mut [Ingress]) {
+pub(super) fn add_hosts(oldest_first: &mut [Ingress], builder: &Builder<'_>) {
     if oldest_first.iter().all(|ingress| ingress.annotations.aliases.is_empty()) {
         return;
     }
 
-    let aliases = by_host(oldest_first);
+    let aliases = by_host(oldest_first, builder);
     for ingress in oldest_first {
         for (host, paths) in ingress.paths.clone() {
             for alias in
@@ -44,16 +46,18 @@ pub(super) fn add_hosts(oldest_first: &mut [Ingress]) {
 }
 
 /// The aliases for each namespace and host. As in ingress-nginx, a name with a rule of its own is no alias.
-fn by_host(oldest_first: &mut [Ingress]) -> BTreeMap<(String, String), Vec<String>> {
+fn by_host(oldest_first: &mut [Ingress], builder: &Builder<'_>) -> BTreeMap<(String, String), Vec<String>> {
+    // Unless hosts are merged, the claim decides between namespaces.
+    let is_merged = builder.settings.host_sharing == HostSharing::Merge;
+    let key = |namespace: &str, host: &str| ((!is_merged).then(|| namespace.to_owned()), host.to_owned());
     let mut taken = BTreeSet::new();
     for ingress in &*oldest_first {
-        taken.extend(
-            ingress
-                .paths
-                .iter()
-                .filter(|(_, paths)| !is_solver(paths))
-                .map(|(host, _)| (ingress.object.key.namespace.clone(), host.clone())),
-        );
+        let namespace = &ingress.object.key.namespace;
+        for (host, paths) in &ingress.paths {
+            if !is_solver(paths) && builder.may_use_host(namespace, host) {
+                taken.insert(key(namespace, host));
+            }
+        }
     }
 
     let mut aliases: BTreeMap<_, Vec<String>> = BTreeMap::new();
@@ -63,14 +67,12 @@ fn by_host(oldest_first: &mut [Ingress]) -> BTreeMap<(String, String), Vec<Strin
             continue;
         };
         let of_host = aliases.entry((namespace.clone(), host)).or_default();
-        of_host.extend(
-            ingress
-                .annotations
-                .aliases
-                .iter()
-                .filter(|alias| taken.insert((namespace.clone(), (*alias).clone())))
-                .cloned(),
-        );
+        for alias in &ingress.annotations.aliases {
+            // The claim reports an alias that another team has reserved.
+            if !builder.may_use_host(namespace, alias) || taken.insert(key(namespace, alias)) {
+                of_host.push(alias.clone());
+            }
+        }
         if of_host.len() > ALIASES_MAX {
             of_host.truncate(ALIASES_MAX);
             let handling = Handling::Ignore("A host has at most 100 aliases.");

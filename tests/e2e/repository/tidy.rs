@@ -37,6 +37,7 @@ const LIBRARIES: &[(&str, &[&str])] = &[
         &[
             "src/command/pki.rs",
             "src/kubernetes/tests",
+            "src/kubernetes/ingress/tests",
             "simulation/src/simulated_cluster/ca.rs",
             "src/auth/tls",
             "src/io/stream/tls_client",

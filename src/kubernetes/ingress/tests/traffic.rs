@@ -1,7 +1,8 @@
 //! Canaries, affinity, aliases and `service-upstream`.
 
 use super::*;
-use crate::tests::tls_secret;
+use crate::input::{HostSharing, Settings};
+use crate::tests::{tls_secret, translate_at_protocol, translate_with};
 
 fn site() -> TestIngress {
     ingress("shop").prefix("a.test/", "web")
@@ -128,4 +129,18 @@ fn service_upstream_uses_the_cluster_ip_unless_that_could_evade_a_grant() {
         assert_eq!(endpoint.map(|it| it.host.as_str()), expected);
         assert_eq!(served.0.events.is_empty(), expected.is_some());
     }
+}
+
+#[test]
+fn with_merged_hosts_an_older_alias_yields_to_the_rule_of_another_namespace() {
+    let all = [site().annotate("server-alias", "blog.test"), ingress("blog").prefix("blog.test/", "web")];
+    let settings = Settings { host_sharing: HostSharing::Merge, ..Settings::default() };
+    Served(translate_with(settings, "", &manifests(&all))).assert_routes(&[("blog.test/", "blog.web")]);
+}
+
+#[test]
+fn before_the_protocol_switch_an_ingress_with_affinity_keeps_serving() {
+    let served = Served(translate_at_protocol(8, &manifests(&[site().annotate("affinity", "cookie")])));
+    served.assert_events(&["i0 warning IgnoredAnnotation"]);
+    served.assert_routes(&[("a.test/", "shop.web")]);
 }
