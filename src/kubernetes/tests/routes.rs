@@ -114,7 +114,7 @@ fn filters_weights_and_timeouts_become_keys_of_the_route() {
         "33.3334%",
         "host: b.test",
         "x-b",
-        "websocket",
+        "profile: transparent",
         "preserve_host: true",
         "{status: 302, scheme: https}",
     ] {
