@@ -362,7 +362,9 @@ impl Rig {
                 assert!(self.slots_in_use(id.key) < limit, "more exchanges than slots at {} ms", self.now_ms);
                 continue;
             }
-            let granted = self.ledger.accounts().usage_of(id).map_or(0, |row| row.granted);
+            // What credit has paid does not count against the limit.
+            let row = self.ledger.accounts().usage_of(id);
+            let granted = row.map_or(0, |row| row.granted + row.paid_by_credit);
             let truth = self.truth.entry(id).or_default();
             truth.exposure += ticket.amount();
             if self.ledger.quota(name).has_overdraft() {
