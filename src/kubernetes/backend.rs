@@ -63,6 +63,8 @@ pub(crate) struct ServicePort {
     number: String,
     /// EndpointSlices identify a port by its name, which may be empty.
     name: String,
+    /// Provides the endpoints while this port has no ready ones. It is in the same namespace.
+    pub fallback: Option<Box<Self>>,
 }
 
 impl ServicePort {
@@ -77,7 +79,10 @@ impl ServicePort {
     }
 
     fn generate_name(&self, hidden: &[&str]) -> String {
-        names::generate(&[&self.service.namespace, &self.service.name, &self.number], hidden)
+        let fallback = self.fallback.as_ref().map(|port| port.endpoint_set());
+        let mut hidden: Vec<&str> = hidden.to_vec();
+        hidden.extend(fallback.as_deref());
+        names::generate(&[&self.service.namespace, &self.service.name, &self.number], &hidden)
     }
 }
 
@@ -124,6 +129,15 @@ pub(crate) struct Backend {
 }
 
 impl Backend {
+    /// Uses the pods of `other` while it has no ready ones, provided that they accept the same connections.
+    pub(crate) fn fall_back_to(&mut self, other: &Self) {
+        let is_compatible =
+            self.is_http2 == other.is_http2 && self.settings.get("tls") == other.settings.get("tls");
+        if is_compatible && self.port != other.port {
+            self.port.fallback = Some(Box::new(other.port.clone()));
+        }
+    }
+
     /// The upstream's name, and its keys except `endpoint_set`. Routes share an upstream only if they agree on its settings.
     pub(crate) fn upstream(&self) -> (String, Value) {
         // The Gateway API requires it, whatever the profile.
@@ -187,7 +201,8 @@ impl Builder<'_> {
             None if self.settings.assumes_references => {
                 let settings = self.tls_settings(&service, &wanted.to_string(), tls)?;
                 let workload = Workload::WithoutSelector(service.clone());
-                let port = ServicePort { service, number: wanted.to_string(), name: String::new() };
+                let port =
+                    ServicePort { service, number: wanted.to_string(), name: String::new(), fallback: None };
                 return Ok(Backend { port, workload, is_http2: false, cluster_address: None, settings });
             }
             _ => return Err(BackendError::NotFound(service)),
@@ -221,7 +236,8 @@ impl Builder<'_> {
         };
         let cluster_ip = spec.cluster_ips.first().and_then(|ip| ip.parse().ok());
         let cluster_address = cluster_ip.map(|ip| SocketAddr::new(ip, port.port));
-        let port = ServicePort { service, number: port.port.to_string(), name: port.name.clone() };
+        let port =
+            ServicePort { service, number: port.port.to_string(), name: port.name.clone(), fallback: None };
         Ok(Backend { port, workload, is_http2, cluster_address, settings })
     }
 }

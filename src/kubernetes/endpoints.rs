@@ -54,13 +54,17 @@ impl Backends {
         let mut events = BTreeSet::new();
         let mut by_namespace: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         let mut sets: BTreeMap<_, _> = self.ports.keys().map(|name| (name.clone(), Vec::new())).collect();
-        for (port, set) in self.ports.values().zip(sets.values_mut()) {
+        for (own, set) in self.ports.values().zip(sets.values_mut()) {
+            let port = match own.fallback.as_deref() {
+                Some(fallback) if self.needs_fallback(own, objects, &slices) => fallback,
+                _ => own,
+            };
             let namespace = port.service.namespace.as_str();
             let Some(service) = objects.get(Kind::Service, namespace, &port.service.name) else { continue };
             let Spec::Service(spec) = &service.spec else { continue };
             let Some(slices) = slices.get(&(namespace, port.service.name.as_str(), port.current_name(spec)))
             else {
-                renamed.extend(outdated.contains(&port.service).then(|| port.endpoint_set()));
+                renamed.extend(outdated.contains(&port.service).then(|| own.endpoint_set()));
                 continue;
             };
             let (endpoints, forbidden) = self.usable_endpoints(namespace, slices);
@@ -90,6 +94,18 @@ impl Backends {
             sets.remove(&name);
         }
         EndpointSets { sets, events: events.into_iter().collect() }
+    }
+
+    /// Whether the port has no ready endpoint. One with a forbidden address stays in use, so that the address is reported.
+    fn needs_fallback(&self, port: &ServicePort, objects: &Objects, slices: &SliceIndex<'_>) -> bool {
+        let namespace = port.service.namespace.as_str();
+        let name = port.service.name.as_str();
+        let Some(service) = objects.get(Kind::Service, namespace, name) else { return true };
+        let Spec::Service(spec) = &service.spec else { return true };
+        let Some(slices) = slices.get(&(namespace, name, port.current_name(spec))) else { return true };
+
+        let (endpoints, forbidden) = self.usable_endpoints(namespace, slices);
+        forbidden.is_none() && endpoints.iter().all(|endpoint| endpoint.terminating)
     }
 
     /// Also returns the first address that the namespace may not use.

@@ -105,7 +105,11 @@ impl CanaryPolicy {
     }
 
     /// The forms of a rule with one backend, in order of precedence.
-    pub fn apply(&self, mut rule: Rule, canary: Backend) -> Vec<Rule> {
+    pub fn apply(&self, mut rule: Rule, mut canary: Backend) -> Vec<Rule> {
+        if let Some(main) = &rule.backends[0].0 {
+            canary.fall_back_to(main);
+        }
+
         let mut rules = Vec::new();
         for Override { key, condition, selects_canary } in &self.overrides {
             rules.push(Rule {

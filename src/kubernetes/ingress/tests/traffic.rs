@@ -70,6 +70,39 @@ fn a_foreign_or_invalid_canary_gets_no_requests() {
 }
 
 #[test]
+fn a_canary_without_ready_pods_uses_those_of_the_main_service() {
+    let slice = |service: &str, address: &str, is_ready: bool| {
+        let slice = json!({
+            "apiVersion": "discovery.k8s.io/v1",
+            "kind": "EndpointSlice",
+            "metadata": {"namespace": "shop", "name": service, "labels": {"kubernetes.io/service-name": service}},
+            "ports": [{"name": "http", "port": 80}],
+            "endpoints": [{"addresses": [address], "conditions": {"ready": is_ready}}],
+        });
+        format!("\n---\n{slice}\n")
+    };
+    let all = [
+        site(),
+        canary("shop", "api").annotate("canary-weight", "100"),
+        ingress("shop").prefix("b.test/", "api"),
+    ];
+
+    for (own, as_canary, as_main) in [
+        (slice("api", "10.0.0.2", true), "10.0.0.2", "10.0.0.2"),
+        (slice("api", "10.0.0.2", false), "10.0.0.1", ""),
+        (String::new(), "10.0.0.1", ""),
+    ] {
+        let served = serve_with("", &(own + &slice("web", "10.0.0.1", true)), &all);
+        for (url, expected) in [("a.test/", as_canary), ("b.test/", as_main)] {
+            let name = served.route(url).expect("a route").upstreams().next().expect("an upstream");
+            let set = &served.0.endpoint_sets.sets[name.as_str()];
+            let addresses: String = set.iter().map(|it| it.address.ip().to_string()).collect();
+            assert_eq!(addresses, expected, "{url}");
+        }
+    }
+}
+
+#[test]
 fn a_canary_shares_the_affinity_cookie_of_its_main_ingress() {
     let main = site()
         .annotate("affinity", "cookie")
