@@ -27,12 +27,16 @@ pub(super) fn parse(parser: &mut AnnotationParser<'_>) -> Vec<String> {
     valid
 }
 
-pub(super) fn add_hosts(oldest_first: &mut [Ingress], builder: &Builder<'_>) {
+pub(super) fn add_hosts(oldest_first: &mut [Ingress], builder: &mut Builder<'_>) {
     if oldest_first.iter().all(|ingress| ingress.annotations.aliases.is_empty()) {
         return;
     }
 
     let aliases = by_host(oldest_first, builder);
+    if builder.settings.host_sharing == HostSharing::Merge {
+        warn_other_namespaces(oldest_first, &aliases, builder);
+    }
+
     for ingress in oldest_first {
         for (host, paths) in ingress.paths.clone() {
             for alias in
@@ -40,6 +44,34 @@ pub(super) fn add_hosts(oldest_first: &mut [Ingress], builder: &Builder<'_>) {
             {
                 ingress.paths.entry(alias.clone()).or_default().extend(paths.iter().cloned());
                 share_certificate(ingress.spec.tls.as_deref_mut().unwrap_or_default(), &host, alias);
+            }
+        }
+    }
+}
+
+/// In ingress-nginx, an alias also has the paths of other namespaces. Here, no namespace can publish those under a name of its own.
+fn warn_other_namespaces(
+    ingresses: &[Ingress],
+    aliases: &BTreeMap<(String, String), Vec<String>>,
+    builder: &mut Builder<'_>,
+) {
+    let mut first_aliases: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
+    for ((namespace, host), names) in aliases {
+        if let Some(alias) = names.first() {
+            first_aliases.entry(host.as_str()).or_default().push((namespace.as_str(), alias.as_str()));
+        }
+    }
+
+    for ingress in ingresses {
+        let own = ingress.object.key.namespace.as_str();
+        for host in ingress.paths.keys() {
+            let Some(of_host) = first_aliases.get(host.as_str()) else { continue };
+            if let Some((namespace, alias)) = of_host.iter().find(|it| it.0 != own) {
+                let message = format!(
+                    "The namespace {namespace} gives {host} the `server-alias` {alias}, and gets all requests for that name, even \
+                     for the paths of this Ingress. To serve them, replace the alias with a rule in each Ingress of the host."
+                );
+                builder.warn(&ingress.object, "AliasNotShared", message);
             }
         }
     }

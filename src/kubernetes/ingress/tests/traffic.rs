@@ -172,6 +172,16 @@ fn with_merged_hosts_an_older_alias_yields_to_the_rule_of_another_namespace() {
 }
 
 #[test]
+fn with_merged_hosts_a_namespace_is_warned_of_an_alias_that_lacks_its_paths() {
+    let all = [site().annotate("server-alias", "b.test"), ingress("blog").prefix("a.test/api", "api")];
+    let settings = Settings { host_sharing: HostSharing::Merge, ..Settings::default() };
+    let served = Served(translate_with(settings, "", &manifests(&all)));
+
+    served.assert_events(&["i1 warning AliasNotShared"]);
+    served.assert_routes(&[("a.test/api", "blog.api"), ("b.test/api", "shop.web")]);
+}
+
+#[test]
 fn before_the_protocol_switch_an_ingress_with_affinity_keeps_serving() {
     let served = Served(translate_at_protocol(8, &manifests(&[site().annotate("affinity", "cookie")])));
     served.assert_events(&["i0 warning IgnoredAnnotation"]);
