@@ -19,10 +19,12 @@ impl Affinity {
 
         let mut cookie =
             json!({"name": "INGRESSCOOKIE", "secure": parser.boolean("session-cookie-secure") == Some(true)});
-        let if_invalid = Handling::Ignore("Write a value without spaces or special characters.");
+        let if_invalid = Handling::Ignore(
+            "Write a value without spaces or special characters. A path must start with `/`.",
+        );
         for key in ["name", "path", "domain"] {
-            if let Some(value) =
-                parser.value(&format!("session-cookie-{key}"), if_invalid, |it| is_plain(it).then_some(it))
+            if let Some(value) = parser
+                .value(&format!("session-cookie-{key}"), if_invalid, |it| is_valid(key, it).then_some(it))
             {
                 cookie[key] = value.into();
             }
@@ -61,6 +63,11 @@ impl Affinity {
             backend.settings.remove("balance");
         }
     }
+}
+
+fn is_valid(key: &str, value: &str) -> bool {
+    let has_form = if key == "path" { value.starts_with('/') } else { !value.contains('/') };
+    has_form && is_plain(value)
 }
 
 fn is_plain(text: &str) -> bool {

@@ -21,7 +21,7 @@ const PROTECTIONS: &str = "auth-type auth-secret auth-url auth-tls-secret auth-t
     denylist-source-range limit-rps limit-rpm limit-connections force-ssl-redirect ssl-passthrough configuration-snippet \
     server-snippet enable-modsecurity";
 /// Parts of the names of protections in any controller, without `-`, `_` and `.`.
-const PROTECTION_WORDS: &str = "auth jwt oidc saml ldap passw allowlist whitelist denylist blacklist blocklist blockcidr sourcerange \
+const PROTECTION_WORDS: &str = "auth jwt oidc saml ldap passw allowlist whitelist denylist blacklist blocklist cidr sourcerange \
     allowip allowedip denyip ratelimit limitr limitconn snippet waf modsec appprotect middlewares plugins policies clientca clientcert \
     mtls verifyclient tlsoptions configbackend";
 
@@ -40,6 +40,8 @@ pub(super) fn classify(name: &str, value: &str) -> Handling {
         names.any(|listed| listed.strip_suffix('*').map_or(listed == name, |prefix| name.starts_with(prefix)))
     };
     let is_redundant = match value {
+        // Charts render an unset value in this way.
+        "" => true,
         "false" | "off" => is_listed(
             "enable-modsecurity enable-owasp-core-rules enable-global-auth ssl-passthrough auth-tls-verify-client \
              proxy-buffering proxy-request-buffering session-cookie-change-on-failure from-to-www-redirect",
@@ -75,7 +77,7 @@ fn classify_unknown(name: &str, value: &str) -> Handling {
     let is_protection = PROTECTION_WORDS.split_whitespace().any(|word| letters.contains(word))
         || nearest(name, PROTECTIONS.split_whitespace()).is_some();
 
-    if !is_protection || matches!(value, "" | "false" | "off") {
+    if !is_protection || matches!(value, "false" | "off") {
         Handling::Ignore(UNKNOWN)
     } else if letters.contains("authtls") {
         Handling::CloseHosts(UNKNOWN_PROTECTION)
@@ -86,6 +88,11 @@ fn classify_unknown(name: &str, value: &str) -> Handling {
 
 /// The first entry that lists a name applies.
 const CATALOG: &[(&str, Handling)] = &[
+    // Harmless, although they resemble a protection or a later entry.
+    (
+        "limit-req-status-code limit-conn-status-code proxy-real-ip-cidr proxy-ssl-session-reuse session-cookie-hash",
+        Handling::Ignore(UNKNOWN),
+    ),
     (
         "auth-tls-error-page",
         Handling::Ignore("A client without a valid certificate gets 403, or its handshake fails."),
@@ -99,8 +106,8 @@ const CATALOG: &[(&str, Handling)] = &[
     (
         "ssl-passthrough",
         Handling::CloseHosts(
-            "Terminate TLS with `spec.tls` and `backend-protocol: HTTPS`. If the Service verifies client certificates, give it a \
-             load balancer of its own.",
+            "Remove it, and terminate TLS with `spec.tls` and `backend-protocol: HTTPS`. If the Service verifies client \
+             certificates, give it a load balancer of its own instead.",
         ),
     ),
     ("configuration-snippet stream-snippet location-snippets", Handling::ClosePaths(SNIPPET)),
@@ -151,7 +158,6 @@ const CATALOG: &[(&str, Handling)] = &[
         Handling::Ignore("A session stays with its pod until that is ejected or removed."),
     ),
     ("session-cookie-conditional-samesite-none", Handling::Ignore("All browsers get the same cookie.")),
-    ("session-cookie-hash", Handling::Ignore(UNKNOWN)),
     ("session-cookie-*", Handling::Ignore("It needs `affinity: cookie`.")),
     ("upstream-hash-by-subset upstream-hash-by-subset-size", Handling::Ignore("Each key has one endpoint.")),
     (

@@ -29,7 +29,7 @@ fn an_annotation_that_may_restrict_access_closes_its_paths_instead_of_leaving_th
         configuration-snippet enable-modsecurity custom-headers backend-protocol auth-snippet auth-signin atuh-url limit_rps force-ssl-redirect \
         whitelist-sourcerange nginx.org/basic-auth-secret nginx.com/jwt-key ingress.kubernetes.io/auth-url \
         nginx.ingress.kubernetes.io.auth-url traefik.ingress.kubernetes.io/router.middlewares \
-        quorumgate.dev/polcy quorumgate.io/policy qourumgate.dev/policy";
+        quorumgate.dev/polcy quorumgate.io/policy qourumgate.dev/policy alb.ingress.kubernetes.io/inbound-cidrs";
     for name in names.split_whitespace() {
         let served = serve(&siblings(name, "x"));
         assert_eq!(served.events(), ["i1 error UnsupportedAnnotation"], "{name}");
@@ -80,6 +80,8 @@ fn harmless_annotations_give_at_most_a_warning() {
     for name in [
         "hsts",
         "hsts-max-age",
+        "limit-req-status-code",
+        "proxy-ssl-session-reuse",
         "proxy-body-size",
         "secure-backends",
         "rewrite-taget",
@@ -102,6 +104,23 @@ fn harmless_annotations_give_at_most_a_warning() {
         "helm.sh/resource-policy",
     ] {
         serve(&siblings(name, "false")).assert_events(&[]);
+    }
+}
+
+#[test]
+fn an_empty_annotation_has_no_effect() {
+    for name in ["configuration-snippet", "server-snippet", "auth-signin", "custom-http-errors"] {
+        serve(&siblings(name, "\n")).assert_events(&[]);
+    }
+}
+
+#[test]
+fn an_invalid_cookie_attribute_gets_its_default() {
+    for name in ["session-cookie-name", "session-cookie-path", "session-cookie-domain"] {
+        let sticky = ingress("shop").prefix("a.test/", "web").annotate("affinity", "cookie");
+        let served = serve(&[sticky.annotate(name, "a/b")]);
+        served.assert_events(&["i0 warning IgnoredAnnotation"]);
+        served.assert_routes(&[("a.test/", "shop.web")]);
     }
 }
 
