@@ -40,9 +40,9 @@ async fn a_route_can_raise_or_lower_the_body_limit() {
 async fn a_page_can_read_a_rejection_that_precedes_routing() {
     for (start, status, is_readable) in [
         ("POST /v1 HTTP/1.1\r\ncontent-length: 11", 413, true),
-        ("GET /v1/a%5cb HTTP/1.1", 400, true),
+        ("GET /v1/a%00b HTTP/1.1", 400, true),
         ("GET /%761 HTTP/1.1\r\nexpect: nothing", 417, true),
-        ("GET /other/a%5cb HTTP/1.1", 400, false),
+        ("GET /other/a%00b HTTP/1.1", 400, false),
         ("GET /other HTTP/1.1", 404, false),
     ] {
         let mut client = client_of("cors: {origins: 'https://shop.example'}").await;
