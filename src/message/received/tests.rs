@@ -23,7 +23,7 @@ fn a_path_is_compared_in_one_form_and_forwarded_as_it_was_sent() {
         assert_eq!((received.path(), received.query()), (form, Some("a=%61")));
         assert!(target.contains(received.sent_path()), "{target}");
     }
-    for ambiguous in ["/a/../b", "/a/..;/b", "/a%5cb", "/%zz"] {
+    for ambiguous in ["/a/../b", "/a/..;/b", "/a%5c..", "/%zz"] {
         let request = http::Request::get(ambiguous).header("host", "h");
         assert!(matches!(check(request), Err(Rejection::Malformed { .. })), "{ambiguous}");
     }
