@@ -25,8 +25,12 @@ pub(super) fn check_chain(
     force: bool,
     now: UnixMs,
 ) -> Result<Option<String>, BrokenChain> {
-    let previous =
-        stored.get(&new.name).or_else(|| new.hosts.iter().find_map(|host| stored.of_host(host).first()));
+    // An exact name also takes over the clients of a wildcard.
+    let wildcards: Vec<String> =
+        new.hosts.iter().filter_map(|host| Some(format!("*.{}", host.split_once('.')?.1))).collect();
+    let previous = stored
+        .get(&new.name)
+        .or_else(|| new.hosts.iter().chain(&wildcards).find_map(|host| stored.of_host(host).first()));
     let Some(previous) = previous else {
         return Ok(chain::defect(der(new), [], now).map(|defect| defect.to_string()));
     };

@@ -84,6 +84,14 @@ fn a_chain_without_its_intermediate_replaces_a_working_one_only_by_force() {
         cluster
             .run(&[&["certificate", "add", "--certificate", "a.pem", "--key", "a.pem"], arguments].concat())
     };
+
+    // when it is added alone while a wildcard serves its host, then it is rejected
+    let wildcard = CertificateParams::new(["*.test".to_owned()]).expect("a name");
+    let wildcard = CertifiedIssuer::signed_by(wildcard, key(), &middle).expect("signed");
+    let pem = wildcard.key().serialize_pem() + &wildcard.pem() + &middle.pem();
+    std::fs::write(cluster.folder.path().join("all.pem"), pem).expect("written");
+    ok(&cluster.run(&["certificate", "add", "all", "--certificate", "all.pem", "--key", "all.pem"]));
+    assert_fails(&add(&["shop"], ""), "Certificate all is still served");
     ok(&add(&["shop"], &middle.pem()));
 
     // when it is added alone, under any name, then the working chain stays
