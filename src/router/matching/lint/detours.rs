@@ -30,12 +30,24 @@ pub(super) fn rewriters(routes: &[Route]) -> Rewriters<'_> {
 
 /// The whole segments with which every rewritten path begins.
 fn new_prefix(route: &Route) -> Option<String> {
+    if let Some(path) = fixed_path(route) {
+        return Some(path.to_owned());
+    }
     match (template(route), &route.matches.path) {
         ([Part::Literal(first), _, ..], _) => Some(first.rsplit_once('/')?.0.to_owned()),
         ([], Path::Prefix(prefix)) => {
             let new = forwarded_path(route, prefix);
             (new != *prefix).then_some(new)
         }
+        _ => None,
+    }
+}
+
+/// The one path to which the route rewrites all requests.
+fn fixed_path(route: &Route) -> Option<&str> {
+    match (route.rewrite.as_ref()?.path.as_ref()?, template(route)) {
+        (NewPath::Path(path), _) => Some(path.as_str()),
+        (_, [Part::Literal(path)]) => Some(path.as_str()),
         _ => None,
     }
 }
@@ -88,8 +100,14 @@ impl Analysis<'_> {
     /// Warns if a wider route rewrites some request to this route's path, as a stripped `/v1` does with `/v1/admin`.
     pub(super) fn open_through_rewrite(&self, protected: &Subject<'_>) -> Option<Diagnostic> {
         let target = forwarded_path(protected.route, protected.paths.first()?);
-        for (at, _) in target.trim_end_matches('/').match_indices('/') {
-            let prefix = &target[..at];
+        let target = target.trim_end_matches('/');
+        let mut prefixes = Vec::from_iter(target.match_indices('/').map(|(at, _)| &target[..at]));
+        // Routes often share the root, or a front controller such as `/index.php`, on purpose.
+        if !target.is_empty() && fixed_path(protected.route).is_none() {
+            prefixes.push(target);
+        }
+
+        for prefix in prefixes {
             let lists = protected
                 .route
                 .upstreams()
@@ -98,6 +116,10 @@ impl Analysis<'_> {
                 lists.flatten().map(|index| &self.subjects[*index]).take_while(|_| !self.is_exhausted())
             {
                 self.spend(1);
+                // A route that maps its prefix to the whole of the protected one offers the same API on other terms.
+                if prefix == target && fixed_path(open.route).is_none() {
+                    continue;
+                }
                 if let Some(warning) = self.detour(protected, open, prefix) {
                     return Some(warning);
                 }
@@ -119,6 +141,9 @@ impl Analysis<'_> {
             let Some(rest) = target.strip_prefix(new_prefix) else { continue };
             let mut paths = vec![format!("{}{rest}", old_prefix.trim_end_matches('/'))];
             paths.extend(reverse_rewrite::request_paths(open, template, &target));
+            if fixed_path(open.route).is_some() {
+                paths.extend(open.paths.first().cloned());
+            }
             self.spend(EXAMPLE_STEPS * paths.len());
 
             // An unchanged path is a matter of precedence, which `bypass` checks.

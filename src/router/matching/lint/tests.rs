@@ -152,6 +152,24 @@ fn a_template_that_builds_a_protected_path_is_reported_until_it_is_closed() {
 }
 
 #[test]
+fn a_fixed_rewrite_to_a_protected_path_is_reported_unless_it_is_an_exception() {
+    for open in [
+        "/old; rewrite: {path: /admin.php}",
+        "{exact: /old}; rewrite: {path: /admin.php}",
+        "{template: '/old/{id}'}; rewrite: {template: '/admin.php?id={id}'}",
+    ] {
+        assert_warns(&["/admin.php; KEY", open], &["can be bypassed", "any.example/old"]);
+    }
+
+    for lines in [
+        ["/admin; KEY", "/login; rewrite: {path: /admin/login}"],
+        ["/admin; KEY, rewrite: {path: /index.php}", "/shop; rewrite: {path: /index.php}"],
+    ] {
+        assert_eq!(warnings(&[], &routes(&lines)), [], "{lines:?}");
+    }
+}
+
+#[test]
 fn a_warning_names_every_missing_protection() {
     let lines = ["/admin; KEY, ip_restriction: {allow: 10.0.0.0/8}", "/v1; strip_prefix: true"];
     assert_warns(&lines, &["has no `ip_restriction` and requires no credential"]);
