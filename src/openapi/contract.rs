@@ -334,6 +334,24 @@ impl Call<'_> {
         ContractViolation::of(errors)
     }
 
+    /// Validates a value that the gateway sends in the header `name`.
+    ///
+    /// # Errors
+    /// The operation declares the header, and the value is invalid.
+    pub fn check_header(
+        &self,
+        request: &Received,
+        tolerated: &[Tolerance],
+        name: &str,
+        value: &str,
+    ) -> Result<(), Rejection> {
+        let parameters = self.operation.parameters.iter().filter(|it| it.header() == Some(name));
+        let errors = parameters.flat_map(|parameter| {
+            tolerance::errors(tolerated, || parameter.check_value(request, value, self.contract))
+        });
+        ContractViolation::of(errors)
+    }
+
     /// # Errors
     /// The body is required. A form without fields counts as one.
     pub fn check_absent_body(&self, request: &Received) -> Result<(), Rejection> {

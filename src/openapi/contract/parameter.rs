@@ -120,6 +120,19 @@ impl ParameterRule {
         errors
     }
 
+    /// Like [`Self::check`], for a value that the gateway sends in this header.
+    pub fn check_value(
+        &self,
+        request: &Received,
+        value: &str,
+        contract: &CompiledContract,
+    ) -> Vec<InputError> {
+        let mut errors =
+            self.errors(request, &[Cow::Borrowed(value)], contract).unwrap_or_else(|error| vec![error]);
+        errors.iter_mut().for_each(|error| error.set_parameter(self.location, &self.name));
+        errors
+    }
+
     /// Validates the value as servers read it that take `ids[]=1` for an item of `ids`. Other servers ignore that key, so it cannot
     /// supply a required parameter.
     fn bracket_errors(&self, request: &Received, contract: &CompiledContract) -> Option<Vec<InputError>> {

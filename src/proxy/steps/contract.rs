@@ -170,9 +170,7 @@ impl Authenticated {
 
         let received = &self.limited.routed.received;
         let tolerated = &contract.settings.tolerate;
-        if let Err(rejection) =
-            call.check_parameters(received, tolerated, |name| contract.is_supplied(name, received))
-        {
+        if let Err(rejection) = contract.check_parameters(call, received) {
             return Ok(Err(rejection));
         }
 

@@ -7,8 +7,10 @@ use config::amount::Unit;
 use config::contract::{Contract, Mode, RouteContract};
 use config::cost::Cost;
 use config::gateway::GatewayConfiguration;
+use config::headers::EditValue;
 use config::ids::ContractName;
 use config::route::{Access, Route};
+use config::template::{HeaderTemplate, Variable};
 use config::units::UnixS;
 use gateway_io::unusable::Unusable;
 use message::received::Received;
@@ -139,6 +141,8 @@ pub struct ContractRule {
     supplied_headers: Vec<String>,
     /// The request headers to which the route adds a value, beside the client's.
     appended_headers: Vec<String>,
+    /// The request headers that the route fills from the client's URL.
+    url_headers: Vec<(String, HeaderTemplate)>,
 }
 
 impl ContractRule {
@@ -191,6 +195,7 @@ impl ContractRule {
             paths,
             supplied_headers,
             appended_headers,
+            url_headers: url_headers(route),
         })
     }
 
@@ -214,8 +219,24 @@ impl ContractRule {
         self.variants.get(&(cost, is_anonymous)).or_else(|| self.variants.get(&(cost, false)))
     }
 
+    /// Validates the parameters as the upstream gets them, except for values that the client cannot influence.
+    ///
+    /// # Errors
+    /// The invalid and missing parameters.
+    pub fn check_parameters(&self, call: &Call<'_>, request: &Received) -> Result<(), Rejection> {
+        let tolerated = &self.settings.tolerate;
+        call.check_parameters(request, tolerated, |name| self.is_supplied(name, request))?;
+
+        for (name, template) in &self.url_headers {
+            if let Some(value) = request.variables().and_then(|variables| variables.fill(template)) {
+                call.check_header(request, tolerated, name, &String::from_utf8_lossy(value.as_bytes()))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Whether the upstream gets this header from the gateway alone.
-    pub fn is_supplied(&self, name: &str, request: &Received) -> bool {
+    fn is_supplied(&self, name: &str, request: &Received) -> bool {
         name == X_REQUEST_ID
             || name.starts_with("x-forwarded-")
             || name.starts_with("quorumgate-")
@@ -223,6 +244,24 @@ impl ContractRule {
             || (self.appended_headers.iter().any(|appended| appended == name)
                 && !request.headers().contains_key(name))
     }
+}
+
+fn url_headers(route: &Route) -> Vec<(String, HeaderTemplate)> {
+    // A name that is not a variable is a capture of the path.
+    let is_from_url = |name: &str| {
+        matches!(Variable::named(name), None | Some(Variable::Host | Variable::Path | Variable::RequestUri))
+    };
+
+    let edits = &route.headers.request;
+    let mut headers = Vec::new();
+    for (name, value) in edits.set.iter().chain(&edits.add) {
+        if let EditValue::Templated(value) = value
+            && value.template.names().any(is_from_url)
+        {
+            headers.push((name.clone(), value.template.clone()));
+        }
+    }
+    headers
 }
 
 fn check_names(settings: &RouteContract, contract: &CompiledContract) -> Result<(), RouteError> {

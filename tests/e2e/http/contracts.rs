@@ -285,3 +285,40 @@ routes: [{name: r, match: {path: /}, upstream: a, access: public, profile: trans
         assert_eq!(get(path).status, 400, "{path}");
     }
 }
+
+#[test]
+fn a_header_is_validated_wherever_the_client_chooses_its_value() {
+    // given a numeric header, and routes that edit it
+    let cluster = Cluster::start(1, EMPTY);
+    let contract = "openapi: 3.1.0
+info: {title: Orders, version: '1'}
+paths:
+  /{edit}/{org}:
+    get:
+      parameters:
+        - {name: edit, in: path, required: true, schema: {type: string}}
+        - {name: org, in: path, required: true, schema: {type: string}}
+        - {name: X-Org, in: header, required: true, schema: {type: integer}}";
+    std::fs::write(cluster.folder.path().join("orders.yaml"), contract).expect("written");
+    ok(&cluster.apply("
+x-route: &route {upstream: shop, access: public, contract: {name: orders, mode: enforce}}
+upstreams: {shop: {endpoints: 'http://@UPSTREAM@'}}
+contracts: {orders: {file: orders.yaml}}
+routes:
+  - {<<: *route, name: add, match: {path: /add}, headers: {request: {add: {x-org: '1'}}}}
+  - {<<: *route, name: own, match: {path: /own}, headers: {request: {set: {x-org: {template: '{route}'}}}}}
+  - {<<: *route, name: url, match: {path: {template: '/url/{org}'}}, headers: {request: {set: {x-org: {template: '{org}'}}}}}
+"));
+
+    // then only a value that comes from the client, and reaches the upstream, can be rejected
+    for (path, header, status) in [
+        ("/add/1", ("accept", "*/*"), 200),
+        ("/add/1", ("x-org", "acme"), 400),
+        ("/own/1", ("x-org", "acme"), 200),
+        ("/url/1", ("x-org", "acme"), 200),
+        ("/url/acme", ("x-org", "1"), 400),
+    ] {
+        let response = request(cluster.nodes[0].http, "GET", path, &[header], "").expect("it listens");
+        assert_eq!(response.status, status, "{path} {header:?}");
+    }
+}
