@@ -13,6 +13,7 @@ use telemetry::slo::SloWindows;
 use telemetry::tenant_counts::TenantCounts;
 use telemetry::top_tenants::Window;
 
+use super::unpriced_tools::still_unpriced;
 use super::{Monitor, legacy};
 use crate::metrics;
 
@@ -118,7 +119,10 @@ impl Monitor {
             config_drift: self.config_drift(),
             connections: Some(node.telemetry.connections()),
             capacity: capacity.map(|(resource, usage)| (resource.name.to_owned(), usage.into())).collect(),
-            unpriced_tools: node.telemetry.recent_unpriced_tools(),
+            unpriced_tools: still_unpriced(
+                node.telemetry.recent_unpriced_tools(),
+                view.configuration.as_deref(),
+            ),
             foreign_peers: foreign_nodes.iter().map(|peer| peer.name.as_str().to_owned()).collect(),
             certificate_s: node
                 .replica
