@@ -135,9 +135,14 @@ fn validate_node(folder: &Path, name: &str, text: &str) -> Validation {
         ("admin.controller", &controller),
         ("quota_service.tls", &quota_service),
     ] {
-        if let Some(Err(error)) = https.as_ref().map(|https| CertificateStore::read(&world, https))
-            && let Some(message) = suppressions.label(path, &error.to_string())
-        {
+        let Some(Err(error)) = https.as_ref().map(|https| CertificateStore::read(&world, https)) else {
+            continue;
+        };
+
+        // The ID must be the same wherever the files are checked out.
+        let error = error.to_string();
+        let base = folder.join("").display().to_string();
+        if let Some(message) = suppressions.label(path, error.strip_prefix(base.as_str()).unwrap_or(&error)) {
             warnings += &render_at(name, text, Severity::Warning, path, &message);
         }
     }

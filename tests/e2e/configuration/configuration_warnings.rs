@@ -45,3 +45,40 @@ fn a_pipeline_without_the_secrets_can_deny_warnings() {
     assert!(ok(&quorumgate(folder.path(), &["check", "gateway.yaml"])).contains("absent.key does not exist"));
     ok(&quorumgate(folder.path(), &["check", "gateway.yaml", "--deny-warnings"]));
 }
+
+#[test]
+fn warnings_of_the_cluster_of_a_contract_and_of_a_node_file_can_be_suppressed() {
+    let cluster = Cluster::start(1, GATEWAY);
+    let folder = cluster.folder.path();
+    let contract = "{openapi: 3.1.0, info: {title: a, version: '1'}, paths: {/a: {get: {parameters: [{name: a, in: query, schema: {type: object}}]}}}}";
+    std::fs::write(folder.join("api.yaml"), contract).expect("written");
+    let with_contract = GATEWAY.replace("access: public", "access: public, contract: api")
+        + "contracts: {api: {file: api.yaml}}\n";
+    let node = "name: a
+data: data
+cluster: {listen: '127.0.0.1:1', plaintext: true}
+http: {listen: '127.0.0.1:2'}
+admin: {listen: '127.0.0.1:3', https: {listen: '127.0.0.1:4', certificate: absent.pem, key: absent.key}}
+";
+
+    for (command, mut text, warning) in [
+        ("plan", GATEWAY.replace(", forward_credential: true", ""), "stops forwarding"),
+        ("check", with_contract, "An exploded object"),
+        ("check", node.to_owned(), "admin.https: absent.pem"),
+    ] {
+        let run = |text: &str| {
+            std::fs::write(folder.join("next.yaml"), text).expect("written");
+            let arguments = [command, "next.yaml", "--deny-warnings"];
+            if command == "check" { quorumgate(folder, &arguments) } else { cluster.run(&arguments) }
+        };
+        let denied = run(&text);
+        assert!(!denied.status.success(), "{denied:?}");
+        let printed = String::from_utf8([denied.stdout, denied.stderr].concat()).expect("UTF-8");
+        assert!(printed.contains(warning), "{printed}");
+
+        for rest in printed.split("[ID ").skip(1) {
+            text += &format!("# suppress-warning: {}\n", &rest[..16]);
+        }
+        ok(&run(&text));
+    }
+}
