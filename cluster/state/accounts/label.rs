@@ -23,7 +23,7 @@ const NAMED_PARTS: usize = 4;
 pub struct LabelParts<'a> {
     pub tenant: Option<&'a str>,
     pub client: Option<&'a str>,
-    /// Where the client's name is defined: `api-key`, `certificate`, or `issuer:NAME`.
+    /// Where the client's name is defined: `api-key`, `basic-auth`, `certificate`, or `issuer:NAME`.
     pub origin: Option<&'a str>,
     pub route: Option<&'a str>,
     /// The address, claims, headers and model, in the order of the quota's key.
@@ -104,6 +104,7 @@ impl Label {
         let origin = match self.origin() {
             None => None,
             Some("api-key") => Some(ClientOrigin::ApiKey),
+            Some("basic-auth") => Some(ClientOrigin::BasicAuth),
             Some("certificate") => Some(ClientOrigin::Certificate),
             Some(issuer) => Some(ClientOrigin::Issuer(issuer.strip_prefix("issuer:")?)),
         };

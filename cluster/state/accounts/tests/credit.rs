@@ -57,7 +57,12 @@ fn a_key_with_several_parts_spends_its_own_credit() {
     let values =
         KeyValues { tenant: Some("acme"), client: Some("ci"), others: &others, ..KeyValues::default() };
 
-    for (origin, name) in [(ClientOrigin::ApiKey, "api-key"), (ClientOrigin::Issuer("main"), "issuer:main")] {
+    for (origin, name) in [
+        (ClientOrigin::ApiKey, "api-key"),
+        (ClientOrigin::BasicAuth, "basic-auth"),
+        (ClientOrigin::Certificate, "certificate"),
+        (ClientOrigin::Issuer("main"), "issuer:main"),
+    ] {
         let quotas = ["q", "credit"].map(|name| ledger.quota(name));
         let [own, credit] = quotas.map(|quota| origin.qualify(key(&SECRET, quota, &values), quota));
         let parts = LabelParts {
