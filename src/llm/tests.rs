@@ -242,12 +242,14 @@ fn a_cut_response_is_worth_the_output_that_the_client_has_received() {
     let role = stream(&[&json!({"choices": [{"delta": {"role": "assistant"}}]})]);
     let hello = stream(&[&json!({"choices": [{"delta": {"content": "Hello"}}]})]);
     let error = |code: &str| stream(&[&json!({"error": {"code": code}})]);
+    let invalid = stream(&[&json!({"error": {"type": "invalid_request_error", "code": "tool_use_failed"}})]);
     let tokens = |tokens| Delivered::Worth(Cost { tokens: Some(tokens), money: Some(5_000 * tokens) });
     for (content_type, body, expected) in [
         (EVENTS, format!("{role}: ping\n"), Delivered::Nothing),
         (EVENTS, format!("{role}{hello}"), tokens(5)),
         (EVENTS, hello.clone() + &error("server_error"), tokens(5)),
         (EVENTS, hello.clone() + &error("content_filter"), Delivered::Unknown),
+        (EVENTS, format!("{hello}{invalid}"), Delivered::Unknown),
         (EVENTS, format!("{hello}data: {{"), tokens(12)),
         ("application/json", "\n \n".to_owned(), Delivered::Nothing),
         ("application/json", r#" {"choices":["#.to_owned(), tokens(12)),

@@ -122,9 +122,15 @@ impl ReportedUsage {
         self.add_totals(api, counts);
 
         if is_error {
-            let code = fields.word(captures, Field::ErrorCode).or(fields.word(captures, Field::ErrorType));
+            let error_type = fields.word(captures, Field::ErrorType);
+            let code = fields.word(captures, Field::ErrorCode).or(error_type);
             self.has_failed = true;
             self.is_rejected |= code.is_some_and(provider_error::blames_request);
+
+            // Errors of the account can have the type of an invalid request too. Only a limit can follow content.
+            if self.has_content && !matches!(code, Some("insufficient_quota" | "rate_limit_exceeded")) {
+                self.is_rejected |= error_type.is_some_and(provider_error::blames_request);
+            }
         }
         if self.progress == Progress::Pending {
             if is_error {
