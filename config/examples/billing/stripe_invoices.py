@@ -58,9 +58,14 @@ class StripeInvoices:
             "pending_invoice_items_behavior": "exclude",
         }
 
-        # The card and the tax setting are often stored only in the subscription, which may have been cancelled.
+        # How the customer pays and is taxed is often stored only in the subscription, which may have been cancelled.
         for latest in self.api.subscriptions.list({"customer": charge.customer, "status": "all", "limit": 1}).data:
             draft["automatic_tax"] = {"enabled": latest.automatic_tax.enabled}
+            if latest.default_tax_rates:
+                draft["default_tax_rates"] = [rate.id for rate in latest.default_tax_rates]
+            if latest.collection_method == "send_invoice":
+                draft["collection_method"] = "send_invoice"
+                draft["days_until_due"] = latest.days_until_due or 0
             if latest.default_payment_method:
                 draft["default_payment_method"] = str(latest.default_payment_method)
         return self.api.invoices.create(draft, {"idempotency_key": f"{charge.row_id}-invoice"})
