@@ -200,6 +200,10 @@ impl<'a> Builder<'a> {
         self.reserved.allows(namespace, host)
     }
 
+    pub(crate) fn is_reserved_host(&self, host: &str) -> bool {
+        self.reserved.contains(host)
+    }
+
     /// Reports that a part of the object is not served.
     pub(crate) fn error(&mut self, object: &Object, reason: &'static str, message: impl Display) {
         self.events.insert(Event::error(object, reason, message));

@@ -84,6 +84,10 @@ impl ReservedHosts {
             .is_none_or(|owners| owners.contains(namespace))
     }
 
+    pub(crate) fn contains(&self, host: &str) -> bool {
+        enclosing(host).any(|pattern| self.owners.contains_key(&pattern))
+    }
+
     pub(crate) fn of(&self, namespace: &str) -> &[String] {
         self.by_team.get(namespace).map_or(&[], Vec::as_slice)
     }

@@ -1,6 +1,7 @@
 //! `auth-url` and its companions: turns them into `forward_auth`.
 
 mod destination;
+mod local_url;
 
 use std::collections::BTreeSet;
 

@@ -9,15 +9,19 @@ use std::net::IpAddr;
 use config::web_url::WebUrl;
 use serde_json::json;
 
+use super::local_url::{claimants, reaches_catch_all, serving_path};
 use crate::backend::{BackendError, PortRef};
 use crate::builder::Builder;
 use crate::endpoints::is_remote;
-use crate::ingress::regex_path::{has_operators, literal_prefix};
-use crate::ingress::spec::{IngressPath, PathType};
+use crate::ingress::regex_path::has_operators;
+use crate::ingress::spec::IngressPath;
 use crate::ingress::{AdmittedIngresses, Ingress, backends};
+use crate::input::HostSharing;
 use crate::object::{Kind, ObjectKey};
 use crate::rule::AuthService;
 use crate::{hosts, names};
+
+const NAMED_NAMESPACES_MAX: usize = 4;
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub(in crate::ingress) enum AuthUrlError {
@@ -38,6 +42,16 @@ pub(in crate::ingress) enum AuthUrlError {
         "`auth-url` names a path that itself requires `auth-url`. Serve that path with an Ingress without this annotation."
     )]
     Loop,
+    #[error(
+        "No Ingress of {0} has a path for `auth-url`, so the site itself would answer, and any page would count as an approval. Add \
+         that path to an Ingress without this annotation, or write http://SERVICE.NAMESPACE.svc/PATH."
+    )]
+    CatchAll(String),
+    #[error(
+        "The namespaces {namespaces} share {host}, so the wrong one could answer `auth-url` and approve requests. Write \
+         http://SERVICE.NAMESPACE.svc/PATH, or let the platform team list the host in `teams.NAMESPACE.hosts` for each trusted namespace."
+    )]
+    SharedHost { host: String, namespaces: String },
     #[error("`auth-url` names a path of {0}, whose backend is invalid.")]
     InvalidPath(ObjectKey),
     #[error(
@@ -66,6 +80,10 @@ pub(super) fn find(
         return Ok(AuthService::Service(Box::new(backend)));
     }
 
+    if reaches_catch_all(url, from, all) {
+        return Err(AuthUrlError::CatchAll(url.host.clone()));
+    }
+
     // The pods may be unable to reach their own load balancer, so the namespace's own paths are called directly. Another
     // namespace's are not: it could claim the name of an external service, and approve every request.
     if let Some((ingress, path)) = serving_path(url, all)
@@ -78,6 +96,17 @@ pub(super) fn find(
             let backend = backends::resolve(ingress, &path.backend, &ingress.object, builder)
                 .ok_or_else(|| AuthUrlError::InvalidPath(ingress.object.key.clone()))?;
             return Ok(AuthService::Service(Box::new(backend)));
+        }
+    }
+
+    if builder.settings.host_sharing == HostSharing::Merge && !builder.is_reserved_host(&url.host) {
+        let namespaces: Vec<&str> =
+            claimants(url, from, all).into_iter().take(NAMED_NAMESPACES_MAX).collect();
+        if namespaces.len() > 1 {
+            return Err(AuthUrlError::SharedHost {
+                host: url.host.clone(),
+                namespaces: namespaces.join(", "),
+            });
         }
     }
 
@@ -109,34 +138,6 @@ fn service_named(host: &str, from: &ObjectKey, builder: &Builder<'_>) -> Option<
         }
         _ => None,
     }
-}
-
-/// The path of an Ingress that gets the requests for `url`. A regular expression counts if it may match.
-fn serving_path<'a>(url: &WebUrl, all: &'a AdmittedIngresses) -> Option<(&'a Ingress, &'a IngressPath)> {
-    if !matches!(url.port, 80 | 443) {
-        return None;
-    }
-
-    let target = url.path.split('?').next().unwrap_or_default();
-    let may_match = |ingress: &Ingress, path: &IngressPath| {
-        let text = path.text();
-        if ingress.annotations.makes_regex(text) || has_operators(text) {
-            target.to_ascii_lowercase().starts_with(&literal_prefix(text).to_ascii_lowercase())
-        } else if path.path_type == PathType::Exact {
-            target == text
-        } else {
-            target
-                .strip_prefix(text.trim_end_matches('/'))
-                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-        }
-    };
-    let paths = all.values().flat_map(|ingress| {
-        ingress.paths.get(&url.host).into_iter().flatten().map(move |path| (ingress, path))
-    });
-    paths.filter(|(ingress, path)| may_match(ingress, path)).max_by_key(|(ingress, path)| {
-        let age = std::cmp::Reverse(ingress.object.metadata.creation_timestamp.clone());
-        (path.path_type == PathType::Exact, path.text().len(), age)
-    })
 }
 
 /// Whether the Service's response to the unchanged request is the decision.

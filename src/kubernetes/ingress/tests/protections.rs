@@ -4,6 +4,8 @@ use config::upstream::Upstream;
 
 use super::annotations::{BASE, policy, siblings};
 use super::*;
+use crate::input::{HostSharing, Settings};
+use crate::tests::translate_with;
 
 const HASH: &str = "{SHA}zNktil/Z2OZYj1TuhevHHchq4k8=";
 
@@ -204,4 +206,48 @@ fn client_certificates_protect_every_path_and_alias_of_the_host() {
     }
     let edits = &served.route("https://a.test/").expect("a route").headers.request;
     assert!(edits.set.contains_key("ssl-client-subject-dn") && edits.remove == ["ssl-client-cert"]);
+}
+
+#[test]
+fn the_site_does_not_answer_auth_url_in_place_of_a_missing_ingress() {
+    let admin =
+        ingress("shop").prefix("a.test/admin", "admin").annotate("auth-url", "https://$host/oauth2/auth");
+    for public in [
+        site(),
+        ingress("shop").prefix("a.test/(.*)", "web").annotate("rewrite-target", "/$1"),
+        ingress("shop").prefix("a.test/docs", "web").spec("defaultBackend", backend("web")),
+    ] {
+        let all = [admin.clone(), public, ingress("shop").prefix("a.test/oauth2", "api")];
+        serve(&all).assert_routes(&[("a.test/admin", "shop.admin")]);
+
+        let served = serve(&all[..2]);
+        served.assert_routes(&[("a.test/admin", "500"), ("a.test/", "shop.web")]);
+        assert!(served.0.events.iter().any(|it| it.message.contains("has a path for `auth-url`")));
+    }
+}
+
+#[test]
+fn on_a_merged_host_no_other_namespace_can_take_over_auth_url() {
+    let reserved = "{routes: [], teams: {shop: {hosts: [a.test]}, blog: {hosts: [a.test]}}}";
+    for (base, owner, host, claimed, expected) in [
+        ("", "shop", "a.test", "/news", "shop.web"),
+        ("", "shop", "a.test", "/oauth2/auth", "500"),
+        (reserved, "shop", "a.test", "/oauth2/auth", "shop.web"),
+        ("", "sso", "id.test", "/news", "shop.web"),
+        ("", "sso", "id.test", "/oauth2/auth", "500"),
+        ("", "sso", "id.test", "/OAuth2/au", "500"),
+        ("", "sso", "id.test", "/x?oauth2/auth", "500"),
+    ] {
+        let all = [
+            ingress("blog").prefix(&format!("{host}{claimed}"), "web").annotate("use-regex", "true"),
+            ingress(owner).prefix(&format!("{host}/oauth2"), "api"),
+            site().annotate("auth-url", &format!("https://{host}/oauth2/auth")),
+        ];
+        let settings = Settings { host_sharing: HostSharing::Merge, ..Settings::default() };
+        let served = Served(translate_with(settings, base, &manifests(&all)));
+
+        served.assert_routes(&[("a.test/", expected)]);
+        let has_advice = served.0.events.iter().any(|it| it.message.contains("each trusted namespace"));
+        assert_eq!(has_advice, expected == "500", "{host}{claimed}");
+    }
 }
