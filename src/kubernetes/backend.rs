@@ -60,7 +60,7 @@ impl BackendError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ServicePort {
     pub service: ObjectKey,
-    number: String,
+    pub number: String,
     /// EndpointSlices identify a port by its name, which may be empty.
     name: String,
     /// Provides the endpoints while this port has no ready ones. It is in the same namespace.

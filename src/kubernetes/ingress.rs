@@ -22,6 +22,7 @@ mod spec;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod upstream_host;
 mod virtual_hosts;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -11,6 +11,7 @@ use super::catalog::{BACKEND_TLS, Handling, classify, classify_foreign};
 use super::client_certificates::ClientAuth;
 use super::protections::Protections;
 use super::server_alias;
+use super::upstream_host::UpstreamHost;
 use crate::policy::{POLICY_ANNOTATION, resembles_annotation};
 
 const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
@@ -48,7 +49,7 @@ pub(super) struct Annotations {
     pub https_redirect: HttpsRedirect,
     uses_regex: bool,
     rewrite_target: Option<String>,
-    pub upstream_host: Option<String>,
+    pub upstream_host: Option<UpstreamHost>,
     pub app_root: Option<String>,
     pub is_grpc: bool,
     /// The keys of a route that redirects instead of forwarding.
@@ -233,9 +234,17 @@ impl<'a> AnnotationParser<'a> {
     fn forwarding(&mut self) {
         self.result.uses_regex = self.boolean("use-regex") == Some(true);
         self.result.rewrite_target = self.string("rewrite-target").map(str::to_owned);
+
+        // The client's host is the default.
+        self.unread.retain(|name, value| {
+            !matches!((*name, *value), ("upstream-vhost", "$host" | "$http_host" | "$best_http_host"))
+        });
+        let if_invalid =
+            Handling::ClosePaths("Use no variables but $service_name, $namespace and $service_port.");
+        self.result.upstream_host = self.value("upstream-vhost", if_invalid, UpstreamHost::parse);
+
         let has_variables = Handling::ClosePaths("Write a value without nginx variables.");
         let literal = |value: &str| (!value.contains('$')).then(|| value.to_owned());
-        self.result.upstream_host = self.value("upstream-vhost", has_variables, literal);
         if let Some(prefix) = self.value("x-forwarded-prefix", has_variables, literal) {
             self.result
                 .route
@@ -245,7 +254,7 @@ impl<'a> AnnotationParser<'a> {
             .to_ascii_uppercase()
             .as_str()
         {
-            "HTTP" | "HTTPS" => Some(false),
+            "HTTP" | "HTTPS" | "AUTO_HTTP" => Some(false),
             "GRPC" | "GRPCS" => Some(true),
             _ => None,
         });

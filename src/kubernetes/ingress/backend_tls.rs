@@ -15,15 +15,25 @@ pub(super) const ANNOTATIONS: [&str; 4] =
 
 const UNVERIFIED: &str = "The certificates of the pods are not verified. That needs `proxy-ssl-verify: \"on\"`, and a CA in `proxy-ssl-secret`.";
 
+/// `AUTO_HTTP`: the connection to a pod has TLS if the client's has.
+pub(super) fn follows_client(ingress: &Object) -> bool {
+    annotation(ingress, "backend-protocol").is_some_and(|it| it.eq_ignore_ascii_case("AUTO_HTTP"))
+}
+
 /// The `tls` of the upstream for one Service of the Ingress. `None` for plain HTTP.
 pub(super) fn upstream_tls(
     ingress: &Object,
     service: &str,
+    client_has_tls: bool,
     builder: &mut Builder<'_>,
 ) -> Result<Option<Value>, CertificateError> {
+    if follows_client(ingress) && !client_has_tls {
+        return Ok(None);
+    }
+
     let protocol = annotation(ingress, "backend-protocol").unwrap_or_default().to_ascii_uppercase();
     let secret = annotation(ingress, "proxy-ssl-secret");
-    if !matches!(protocol.as_str(), "HTTPS" | "GRPCS") {
+    if !matches!(protocol.as_str(), "HTTPS" | "GRPCS" | "AUTO_HTTP") {
         if secret.is_some() {
             builder.warn(
                 ingress,

@@ -1,6 +1,7 @@
 //! Resolves the Services of an Ingress, and applies the annotations that concern their upstreams.
 
 use config::protocol::Feature;
+use serde_json::json;
 
 use super::spec::IngressBackend;
 use super::{Ingress, backend_tls};
@@ -15,14 +16,20 @@ pub(super) fn forward(
     ingress: &Ingress,
     backend: &IngressBackend,
     mut rule: Rule,
+    client_has_tls: bool,
     builder: &mut Builder<'_>,
 ) -> Vec<Rule> {
-    rule.backends = vec![(configured(ingress, ingress, backend, &rule, builder), 1)];
+    let main = configured(ingress, ingress, backend, &rule, client_has_tls, builder);
+    if let (Some(host), Some(main)) = (&ingress.annotations.upstream_host, &main) {
+        rule.settings.entry("rewrite").or_insert_with(|| json!({}))["host"] = json!(host.of(&main.port));
+    }
+    rule.backends = vec![(main, 1)];
 
     // The main backend keeps the share of an invalid canary.
     if let Some(canary) = &backend.canary
         && let Some(policy) = &canary.ingress.annotations.canary
-        && let Some(backend) = configured(ingress, &canary.ingress, &canary.backend, &rule, builder)
+        && let Some(backend) =
+            configured(ingress, &canary.ingress, &canary.backend, &rule, client_has_tls, builder)
     {
         return policy.apply(rule, backend);
     }
@@ -35,9 +42,10 @@ fn configured(
     owner: &Ingress,
     backend: &IngressBackend,
     rule: &Rule,
+    client_has_tls: bool,
     builder: &mut Builder<'_>,
 ) -> Option<Backend> {
-    let mut backend = resolve(main, backend, &owner.object, builder)?;
+    let mut backend = resolve(main, backend, &owner.object, client_has_tls, builder)?;
     backend.is_http2 |= main.annotations.is_grpc;
     backend.settings.extend(main.annotations.upstream.clone());
 
@@ -86,6 +94,7 @@ pub(super) fn resolve(
     ingress: &Ingress,
     backend: &IngressBackend,
     object: &Object,
+    client_has_tls: bool,
     builder: &mut Builder<'_>,
 ) -> Option<Backend> {
     let Some(service) = &backend.service else {
@@ -98,7 +107,7 @@ pub(super) fn resolve(
     let tls = if cert_manager::is_solver(&service.name) {
         None
     } else {
-        let tls = backend_tls::upstream_tls(&ingress.object, &service.name, builder);
+        let tls = backend_tls::upstream_tls(&ingress.object, &service.name, client_has_tls, builder);
         tls.inspect_err(|error| builder.error(object, "InvalidCertificateRef", error)).ok()?
     };
 

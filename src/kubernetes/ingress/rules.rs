@@ -12,7 +12,7 @@ use super::protections::{ProtectionError, ResolvedProtections};
 use super::regex_path::{RegexPath, RegexPathError, has_operators, is_prefix_like, string_prefix};
 use super::spec::{IngressBackend, IngressPath, PathType};
 use super::virtual_hosts::{IngressHost, IngressHosts};
-use super::{AdmittedIngresses, Ingress, backends};
+use super::{AdmittedIngresses, Ingress, backend_tls, backends};
 use crate::builder::Builder;
 use crate::rule::{PathMatch, Rule, RuleMatch};
 
@@ -71,7 +71,7 @@ impl HostTranslator<'_, '_> {
         for path in paths.iter().filter(|path| path.is_acme_solver()) {
             let mut rule = self.rule(path.text(), PathMatch::Exact(path.text().to_owned()), SOLVER_TIER);
             rule.backends =
-                vec![(backends::resolve(ingress, &path.backend, &ingress.object, self.builder), 1)];
+                vec![(backends::resolve(ingress, &path.backend, &ingress.object, false, self.builder), 1)];
             self.rules.push(rule);
         }
         if let Some(cause) = &self.host.closed_by {
@@ -238,15 +238,28 @@ impl HostTranslator<'_, '_> {
             rule.settings.entry("headers").or_insert_with(|| json!({}))["request"]["set"]["x-real-ip"] =
                 json!({"template": "{client_address}"});
         }
-        if let Some(host) = &annotations.upstream_host {
-            rule.settings.entry("rewrite").or_insert_with(|| json!({}))["host"] = json!(host);
-        }
         if let Some(client_auth) = &self.host.client_auth {
             client_auth.set_headers(&mut rule);
         }
-        for variant in backends::forward(ingress, backend, rule, self.builder) {
-            self.rules.extend(protections.apply(variant));
+        for rule in self.split_by_listener(rule) {
+            let client_has_tls = !rule.hosts.contains_key(&self.hosts.http);
+            for variant in backends::forward(ingress, backend, rule, client_has_tls, self.builder) {
+                self.rules.extend(protections.apply(variant));
+            }
         }
+    }
+
+    /// With `AUTO_HTTP`, each listener needs its own upstream.
+    fn split_by_listener(&self, mut rule: Rule) -> Vec<Rule> {
+        if !backend_tls::follows_client(&self.ingress.object) || !rule.hosts.contains_key(&self.hosts.http) {
+            return vec![rule];
+        }
+
+        let mut plain = rule.clone();
+        plain.id.push_str(" (HTTP)");
+        plain.hosts.remove(&self.hosts.https);
+        rule.hosts.remove(&self.hosts.http);
+        vec![plain, rule]
     }
 
     fn resolve_protections(

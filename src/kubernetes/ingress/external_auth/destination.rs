@@ -93,7 +93,7 @@ pub(super) fn find(
             return Err(AuthUrlError::Loop);
         }
         if only_forwards(ingress, path) {
-            let backend = backends::resolve(ingress, &path.backend, &ingress.object, builder)
+            let backend = backends::resolve(ingress, &path.backend, &ingress.object, url.is_secure, builder)
                 .ok_or_else(|| AuthUrlError::InvalidPath(ingress.object.key.clone()))?;
             return Ok(AuthService::Service(Box::new(backend)));
         }

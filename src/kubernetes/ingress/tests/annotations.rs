@@ -216,3 +216,32 @@ fn an_annotation_may_be_repeated_with_the_prefix_of_another_controller() {
             .assert_routes(&[("a.test/", expected)]);
     }
 }
+
+#[test]
+fn upstream_vhost_names_the_service_of_each_path() {
+    let site = ingress("shop").prefix("a.test/", "web").prefix("a.test/api", "api");
+    for (value, url, expected) in [
+        ("$service_name.$namespace.svc:$service_port", "a.test/", Some("web.shop.svc:80")),
+        ("${service_name}.${namespace}", "a.test/api", Some("api.shop")),
+        ("$host", "a.test/", None),
+    ] {
+        let served = serve(&[site.clone().annotate("upstream-vhost", value)]);
+        served.assert_events(&[]);
+        let rewrite = served.route(url).expect("a route").rewrite.as_ref();
+        assert_eq!(rewrite.and_then(|it| it.host.as_deref()), expected);
+    }
+    serve(&[site.annotate("upstream-vhost", "$http_x_host")]).assert_routes(&[("a.test/", "500")]);
+}
+
+#[test]
+fn auto_http_uses_tls_if_the_client_does() {
+    let served = serve(&[ingress("shop").prefix("a.test/", "web").annotate("backend-protocol", "AUTO_HTTP")]);
+
+    served.assert_events(&[]);
+    for (url, has_tls) in [("a.test/", false), ("https://a.test/", true)] {
+        let name = served.route(url).expect("a route").upstreams().next().expect("it forwards");
+        let upstream =
+            served.0.configuration.upstreams.iter().find(|it| it.name == *name).expect("an upstream");
+        assert_eq!(upstream.tls.is_some(), has_tls, "{url}");
+    }
+}
