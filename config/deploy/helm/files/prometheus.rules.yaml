@@ -182,18 +182,6 @@ groups:
           summary: "Calls of {{ $labels.tool }} by {{ $labels.gen_ai_request_model }} are not billed"
           description: Add the tool's price to the model's `per_tool_call`.
 
-      - alert: QuorumgateUnpricedToolCalls
-        # A series begins with its first call, which `increase` does not count.
-        expr: >-
-          sum by (cluster, gen_ai_request_model, tool) (
-            (quorumgate_model_unpriced_tool_calls_total unless quorumgate_model_unpriced_tool_calls_total offset 1h)
-            or increase(quorumgate_model_unpriced_tool_calls_total[1h])
-          ) > 0
-        labels: {severity: warning}
-        annotations:
-          summary: "Calls of {{ $labels.tool }} by {{ $labels.gen_ai_request_model }} are not billed"
-          description: Add the tool's price to the model's `per_tool_call`.
-
       - alert: QuorumgateUsageWebhooksFailing
         expr: sum by (cluster) (increase(quorumgate_usage_webhooks_total{outcome!="delivered"}[5m])) > 0
         for: 10m
