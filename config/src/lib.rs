@@ -41,6 +41,6 @@ pub use files::{alias, gateway, node};
 use files::{check, lint, spelling, variables};
 
 mod output;
-pub use output::{diff, edit, export, reference, schema};
+pub use output::{diff, edit, export, generated, reference, schema};
 
 pub mod tenants;

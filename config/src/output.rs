@@ -3,5 +3,6 @@
 pub mod diff;
 pub mod edit;
 pub mod export;
+pub mod generated;
 pub mod reference;
 pub mod schema;

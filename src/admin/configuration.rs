@@ -14,11 +14,13 @@ use api::config::{
     RevisionQuery, Rollout, SourceReport,
 };
 use api::monitoring::RevisionSummary;
+use api::operators::Role;
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use config::alias::spell_for_protocol;
+use config::gateway::GatewayConfiguration;
 use control::monitor::drift::ContentIds;
 use control::revisions;
 use router::content_id::content_id;
@@ -37,7 +39,7 @@ use super::rejection::AdminRejection;
 /// The largest tenant import in a request body.
 pub const BODY_BYTES_MAX: usize = 4 << 20;
 /// The largest configuration in a request body.
-pub const YAML_BYTES_MAX: usize = config::gateway::GatewayConfiguration::JSON_BYTES_MAX;
+pub const YAML_BYTES_MAX: usize = GatewayConfiguration::JSON_BYTES_MAX;
 /// The largest [`ConfigSource`]. Its contracts are JSON within JSON strings.
 pub const SOURCE_BYTES_MAX: usize = YAML_BYTES_MAX + config::contract::Contract::TOTAL_BYTES_MAX * 3 / 2;
 
@@ -49,6 +51,7 @@ pub fn is_parsed(headers: &HeaderMap) -> bool {
 /// A revision as YAML, or as a [`CanonicalConfig`](api::config::CanonicalConfig) for `Accept: application/json`.
 pub async fn get(
     State(admin): State<Arc<AdminState>>,
+    principal: Principal,
     Query(query): Query<RevisionQuery>,
     headers: HeaderMap,
 ) -> Result<Response, AdminRejection> {
@@ -57,11 +60,20 @@ pub async fn get(
     let revision = stored(&view, query.revision)?;
     let number = revision.revision.0;
     let (content_type, body) = if prefers_json(&headers) {
-        let to_json = move || Ok(format!(r#"{{"revision":{number},"document":{}}}"#, revision.json()));
+        let to_json = move || {
+            let wrap = |json: &str| format!(r#"{{"revision":{number},"document":{json}}}"#);
+            Ok(match redacted_for(&principal, &revision)? {
+                Some(document) => wrap(&document.to_canonical_json()),
+                None => wrap(&revision.json()),
+            })
+        };
         ("application/json", admin.offload.run(Lane::Reports, to_json).await?)
     } else {
         let to_yaml = move || {
-            let yaml = VerifiedSource::of_revision(&revision)?.into_yaml();
+            let yaml = match redacted_for(&principal, &revision)? {
+                Some(document) => config::export::to_yaml(&document),
+                None => VerifiedSource::of_revision(&revision)?.into_yaml(),
+            };
             Ok(spell_for_protocol(&yaml, view.protocol).map(Cow::into_owned).unwrap_or(yaml))
         };
         ("application/yaml", admin.offload.run(Lane::Configuration, to_yaml).await?)
@@ -75,6 +87,19 @@ pub async fn get(
         headers.insert("quorumgate-view-age-ms", (age.as_millis() as u64).into());
     }
     Ok(response)
+}
+
+/// The revision without the credentials of Kubernetes namespaces. `None`: it has none, or the operator may read them.
+fn redacted_for(
+    principal: &Principal,
+    revision: &StoredRevision,
+) -> Result<Option<GatewayConfiguration>, AdminRejection> {
+    if principal.role >= Role::Operator && principal.team.is_none() {
+        return Ok(None);
+    }
+
+    let mut document = revisions::parse(revision).map_err(AdminRejection::conflict)?.document;
+    Ok(config::generated::redact(&mut document).then_some(document))
 }
 
 fn stored(view: &View, revision: Option<u64>) -> Result<StoredRevision, AdminRejection> {

@@ -5,10 +5,11 @@
 
 use aws_lc_rs::digest::{Context, SHA256};
 use config::gateway::GatewayConfiguration;
+use config::generated::HASH_CHARS;
+pub use config::generated::is_generated;
 
 /// The limit of a DNS label, which is below that of the configuration's names.
 const BYTES_MAX: usize = 63;
-const HASH_CHARS: usize = 12;
 
 pub(crate) type Digest = [u8; 32];
 
@@ -40,12 +41,6 @@ pub(crate) fn generate(readable: &[&str], hidden: &[&str]) -> String {
 /// A valid name for a Service (RFC 1035).
 pub(crate) fn dns_label(parts: &[&str]) -> String {
     generate(parts, &[]).replace('.', "-")
-}
-
-/// Whether a route, upstream, quota, listener or endpoint set has a name of the form that is reserved for the translator.
-pub fn is_generated(name: &str) -> bool {
-    name.rsplit_once("--")
-        .is_some_and(|(_, hash)| hash.len() == HASH_CHARS && hash.chars().all(|c| c.is_digit(32)))
 }
 
 /// The base configuration of a translation's configuration.

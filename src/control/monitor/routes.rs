@@ -30,7 +30,9 @@ impl Monitor {
     pub async fn route(&self, name: &str) -> Option<RouteDetails> {
         let active = self.node.replica.view().configuration.clone()?;
         let route = active.routes.iter().find(|route| route.name.as_str() == name)?;
-        let configuration = config::export::to_yaml(&excerpt(&active, route));
+        let mut shown = excerpt(&active, route);
+        config::generated::redact(&mut shown);
+        let configuration = config::export::to_yaml(&shown);
         let (window, unreachable) = self.cluster_window().await;
         Some(RouteDetails {
             traffic: traffic(&Some(route.name.clone()), Some(route), &window),

@@ -137,3 +137,31 @@ fn turning_the_controller_off_fails_the_check_and_lets_the_files_be_applied_agai
     ok(&node.cluster.run(&["apply", "empty.yaml", "--if-changed"]));
     assert!(node.verify("on"));
 }
+
+#[test]
+fn viewers_and_teams_do_not_see_the_credentials_of_namespaces() {
+    let node = Managed::start();
+    node.set_token(TOKEN);
+    let merged = "
+upstreams: {login: {endpoints: '127.0.0.1:1'}}
+routes:
+  - name: shop.admin--0123456789ab
+    match: {path: /}
+    upstream: login
+    access: {basic_auth: {users: ['ann:$apr1$OMaZ7UsG$ZcHT826ewp8G6QG77nq6L0']}}
+    forward_auth: {upstream: login, path: /auth, headers: {x-secret: hunter2}}
+";
+    node.write("merged.yaml", merged);
+    ok(&node.call(TOKEN, &["apply", "merged.yaml", "--if-changed"]));
+
+    for (command, is_visible) in [
+        ("operator add vera --role viewer", false),
+        ("operator add tom --role operator --team blog", false),
+        ("operator add olga --role operator", true),
+    ] {
+        let args: Vec<&str> = command.split(' ').collect();
+        let token = ok(&node.cluster.run(&args));
+        let shown = ok(&remote(&node.cluster, node.operator_port, &token, &["show"]));
+        assert_eq!(["OMaZ7UsG", "hunter2"].map(|secret| shown.contains(secret)), [is_visible; 2], "{shown}");
+    }
+}
