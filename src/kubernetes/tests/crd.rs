@@ -16,7 +16,10 @@ fn policy_spec() -> Value {
     let route = &gateway["properties"]["routes"]["items"]["properties"];
     let upstream = &gateway["properties"]["upstreams"]["additionalProperties"]["properties"];
     let declared = |key: &str| route.get(key).or(upstream.get(key)).expect("a declared key").clone();
-    let properties: Map<_, _> = KEYS.into_iter().map(|key| (key.to_owned(), declared(key))).collect();
+    let mut properties: Map<_, _> = KEYS.into_iter().map(|key| (key.to_owned(), declared(key))).collect();
+
+    // `cache_for: 0` is valid, and is not a string.
+    properties["forward_auth"]["properties"]["cache_for"].as_object_mut().expect("a schema").remove("type");
     json!({"type": "object", "properties": properties})
 }
 
