@@ -13,8 +13,9 @@ use crate::warning_groups::WarningKind;
 use crate::{Note, output};
 
 /// The providers of models that are named without one.
-const FAMILIES: [(&str, &str); 7] = [
+const FAMILIES: [(&str, &str); 8] = [
     ("gpt-", "openai"),
+    ("ft:gpt-", "openai"),
     ("o1", "openai"),
     ("o3", "openai"),
     ("o4", "openai"),

@@ -45,7 +45,13 @@ impl<'a> PriceFile<'a> {
 
     pub fn fields(&self, provider: &str, model: &str) -> Result<Fields<'a>> {
         let Some(root) = &self.root else { return Ok(Fields::new()) };
-        Ok(Fields::from_iter(root.get(&format!("{provider}/{model}")).or(root.get(model)).entries()?))
+        let mut entry = root.get(&format!("{provider}/{model}")).or(root.get(model));
+
+        // The file lists the fine-tuned model `ft:BASE:ORGANIZATION:SUFFIX:ID` as `ft:BASE`.
+        if let Some((base, _)) = model.strip_prefix("ft:").and_then(|rest| rest.split_once(':')) {
+            entry = entry.or(root.get(&format!("ft:{base}")));
+        }
+        Ok(Fields::from_iter(entry.entries()?))
     }
 
     /// Prices the features that the model supports without a price, because a meter would reject their use.

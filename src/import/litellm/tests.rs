@@ -91,3 +91,15 @@ fn the_last_value_of_a_repeated_key_applies() {
         imported(&[("a", "large")], "router_settings: {timeout: 1}\nrouter_settings: {timeout: 2}");
     assert_eq!(models(&imported)["a"].timeout, Some(Duration::from_secs(2)));
 }
+
+#[test]
+fn a_fine_tuned_model_has_the_price_of_its_family() {
+    let [list, prices] = [
+        "model_list: [{model_name: a, litellm_params: {model: 'ft:gpt-9:acme::x1'}}]",
+        "'ft:gpt-9': {litellm_provider: openai, input_cost_per_token: 0.000003, output_cost_per_token: 0.000004}",
+    ]
+    .map(|text| SourceFile::parse_like_python("in.yaml", text).expect("valid YAML"));
+
+    let text = import(&list, Some(&prices), &[], |_| None).expect("it converts").text;
+    assert!(text.contains("input: 3.0, output: 4.0"), "{text}");
+}
