@@ -30,6 +30,8 @@ pub enum ProviderError {
     /// The path, or something that the request refers to, does not exist.
     NotFound,
     RateLimited,
+    /// A 429 that other clients would not get, such as for a request that alone exceeds the tokens per minute.
+    RequestLimited,
     Unavailable,
 }
 
@@ -61,7 +63,7 @@ impl ErrorBody {
 impl ProviderError {
     /// Whether [`ProviderError::of`] needs the body of a response with this status.
     pub fn depends_on_body(status: StatusCode) -> bool {
-        matches!(status.as_u16(), 400 | 403 | 404)
+        matches!(status.as_u16(), 400 | 403 | 404 | 429)
     }
 
     pub fn of(status: StatusCode, body: &[u8]) -> Self {
@@ -69,6 +71,7 @@ impl ProviderError {
         let ErrorDetails { code, message } = details.unwrap_or_default();
 
         match (status.as_u16(), code.as_str().unwrap_or_default()) {
+            (429, _) if message.starts_with("Request too large") => Self::RequestLimited,
             (429, _) => Self::RateLimited,
             (407 | 408 | 424 | 498.., _) => Self::Unavailable,
             (401 | 402, _) | (_, "billing_hard_limit_reached" | "insufficient_quota") => Self::Account,
@@ -77,6 +80,8 @@ impl ProviderError {
                 Self::UnknownModel
             }
             (400, _) if is_about_account(&message) => Self::Account,
+            // OpenRouter's moderation has no code of its own.
+            (403, _) if message.contains("input was flagged") => Self::InvalidRequest,
             (403, code) if !blames_request(code) => Self::Forbidden,
             (300..400 | 404 | 405, _) => Self::NotFound,
             _ => Self::InvalidRequest,
@@ -119,9 +124,12 @@ mod tests {
             (402, "", Account),
             (403, "<html>", Forbidden),
             (403, r#"{"error":{"code":"content_filter"}}"#, InvalidRequest),
+            (403, r#"{"error":{"code":403,"message":"Your input was flagged"}}"#, InvalidRequest),
             (404, r#"{"error":{"code":"model_not_found"}}"#, UnknownModel),
             (404, "", NotFound),
             (413, "", InvalidRequest),
+            (429, "", RateLimited),
+            (429, r#"{"error":{"message":"Request too large for a model"}}"#, RequestLimited),
             (529, "", Unavailable),
         ] {
             let status = StatusCode::from_u16(status).expect("a status");

@@ -51,6 +51,8 @@ fn fail(request: &str, release: &OnceLock<()>) -> Behavior {
         "html" => Behavior::Respond("200 OK", "<html>".to_owned()),
         "other-account" => error("400 Bad Request", json!({"code": "invalid_encrypted_content"})),
         "other-too-long" => error("200 OK", json!({"code": "context_length_exceeded"})),
+        "other-too-large" => error("429 Too Many Requests", json!({"message": "Request too large"})),
+        "other-limited" => error("429 Too Many Requests", json!({})),
         "held" => {
             release.wait();
             error("503 Service Unavailable", json!({}))
@@ -163,6 +165,17 @@ fn a_clients_error_moves_no_other_request() {
         );
     }
     assert_eq!(setup.spare.served(), 1);
+}
+
+#[test]
+fn a_429_for_one_client_falls_back_without_a_cooldown() {
+    let setup = Setup::start();
+    for (prefix, model) in [("/v1", "other-too-large"), ("/own-key", "other-limited")] {
+        for _ in 0..2 {
+            assert_eq!(setup.post(prefix, &json!({"model": model})).body, OUTPUT);
+        }
+        wait_until(&format!("{model} was tried twice"), || setup.main.count(model) == 2);
+    }
 }
 
 #[test]

@@ -45,6 +45,7 @@ impl AttemptFailure {
             {
                 Self::Request
             }
+            ProviderError::RateLimited if uses_client_key => Self::Status(ProviderError::RequestLimited),
             error => Self::Status(error),
         }
     }
@@ -52,7 +53,7 @@ impl AttemptFailure {
     /// For the access log and the metrics.
     pub(super) fn label(self) -> &'static str {
         match self {
-            Self::Status(ProviderError::RateLimited) => "429",
+            Self::Status(ProviderError::RateLimited | ProviderError::RequestLimited) => "429",
             Self::Status(ProviderError::Unavailable) => "5xx",
             Self::Status(ProviderError::Account) => "provider-account",
             Self::Status(ProviderError::ForeignContent) => "foreign-content",
@@ -70,7 +71,9 @@ impl AttemptFailure {
         match self {
             Self::Request
             | Self::Local(_)
-            | Self::Status(ProviderError::ForeignContent | ProviderError::NotFound) => None,
+            | Self::Status(
+                ProviderError::ForeignContent | ProviderError::NotFound | ProviderError::RequestLimited,
+            ) => None,
             Self::Status(ProviderError::Forbidden | ProviderError::UnknownModel) if names_resource => None,
             Self::Timeout(_) => Some(CooldownCause::Timeout),
             _ => Some(CooldownCause::Error),
