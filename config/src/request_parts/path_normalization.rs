@@ -11,6 +11,9 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
+/// Bounds the work for one path: each variant has up to six interpretations, and each of those takes a route lookup.
+const VARIANTS_MAX: usize = 8;
+
 /// A path that normalization changes, or that upstreams may interpret in several ways.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NormalizedPath {
@@ -81,16 +84,42 @@ pub fn read(path: &str) -> Result<Option<Box<NormalizedPath>>, &'static str> {
         normalized: form,
         interpretations: Vec::new(),
     };
-    for variant in decoded_early(path, escapes) {
+
+    let variants = decoded_early(cut_early(path), escapes);
+    if variants.len() > VARIANTS_MAX {
+        return Err("the path is ambiguous");
+    }
+    for variant in variants {
         spelled.add_interpretations(&variant)?;
     }
     Ok(Some(Box::new(spelled)))
 }
 
-/// The path itself, and what it becomes at a server that decodes it before splitting it. Such a server may split at `%2F`,
-/// split at `%5C` as Windows does, or discard control characters as URL parsers do.
-fn decoded_early(path: &str, escapes: Escapes) -> Vec<Cow<'_, str>> {
+/// The path itself, and what is left of it at a server that removes a part before decoding it.
+fn cut_early(path: &str) -> Vec<Cow<'_, str>> {
     let mut variants = vec![Cow::Borrowed(path)];
+
+    // A URL parser takes the `x` of `//x/admin` for a host.
+    let relative = path.trim_start_matches('/');
+    if path.starts_with("//")
+        && let Some(at) = relative.find('/')
+    {
+        variants.push(Cow::Borrowed(&relative[at..]));
+    }
+
+    // A servlet container removes parameters first, so an encoded slash does not end one.
+    let segments = || path.split('/').map(|segment| segment.split_once(';').unwrap_or((segment, "")));
+    let has_separator = |text: &str| check_codes(text).is_ok_and(|it| it.has_slashes || it.has_backslashes);
+    if segments().any(|(_, parameters)| has_separator(parameters)) {
+        let names: Vec<&str> = segments().map(|(name, _)| name).collect();
+        variants.push(Cow::Owned(names.join("/")));
+    }
+    variants
+}
+
+/// Adds what each variant becomes at a server that decodes it before splitting it. Such a server may split at `%2F`,
+/// split at `%5C` as Windows does, or discard control characters as URL parsers do.
+fn decoded_early(mut variants: Vec<Cow<'_, str>>, escapes: Escapes) -> Vec<Cow<'_, str>> {
     let mut add_variants = |is_replaced: fn(u8) -> bool, replacement: &str| {
         for index in 0..variants.len() {
             let variant = replace_codes(&variants[index], is_replaced, replacement);
@@ -342,6 +371,14 @@ mod tests {
         assert_eq!(readings("/a;b/c"), ["/a;b/c"]);
         assert_eq!(readings("/a%3bb/c"), ["/a/c"]);
         assert_eq!(readings("/a/%2Fb"), ["/a//b", "/a/b"]);
+    }
+
+    #[test]
+    fn a_server_may_remove_a_host_or_parameters_before_decoding() {
+        for path in ["//x/a/b/c", "///x/a%2Fb/c", "/a;%2Fx/b%2Fc", "/a;%5Cx/b%5Cc"] {
+            assert!(readings(path).iter().any(|reading| reading == "/a/b/c"), "{path}");
+        }
+        assert_eq!(read("//x/a%2Fb%5Cc%09"), Err("the path is ambiguous"));
     }
 
     #[test]
