@@ -205,6 +205,7 @@ impl Received {
     }
 
     /// The `Access-Control-Request-Method`, if the request is a CORS preflight.
+    #[inline]
     pub fn preflight(&self) -> Option<&str> {
         if !self.0.is_preflight {
             return None;
@@ -228,6 +229,7 @@ impl Received {
     }
 
     /// The normalized path; see [`config::path_normalization`].
+    #[inline]
     pub fn path(&self) -> &str {
         self.spelled().map_or(self.sent_path(), |spelled| spelled.normalized.as_str())
     }
@@ -238,6 +240,7 @@ impl Received {
     }
 
     /// The path as it was sent, and as it is forwarded.
+    #[inline]
     pub fn sent_path(&self) -> &str {
         self.0.parts.uri.path()
     }

@@ -269,6 +269,7 @@ impl Exchange {
     }
 
     /// Records the end of a pipeline step in the trace.
+    #[inline]
     pub fn step(&mut self, name: &'static str) {
         if let Some(trace) = &mut self.attempts.trace {
             trace.step(name);

@@ -14,6 +14,17 @@ use std::fmt::Write as _;
 /// Bounds the work for one path: each variant has up to six interpretations, and each of those takes a route lookup.
 const VARIANTS_MAX: usize = 8;
 
+/// The bytes that stand for themselves. A table, because the path of every request is checked.
+const IS_LITERAL: [bool; 256] = {
+    let mut table = [false; 256];
+    let mut byte: u8 = 0;
+    while byte < 128 {
+        table[byte as usize] = byte.is_ascii_graphic() && !matches!(byte, b'%' | b';' | b'\\');
+        byte += 1;
+    }
+    table
+};
+
 /// A path that normalization changes, or that upstreams may interpret in several ways.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NormalizedPath {
@@ -55,7 +66,26 @@ pub struct Interpretation {
 ///
 /// # Errors
 /// A message for the client, if no route may accept the path.
+#[inline]
 pub fn read(path: &str) -> Result<Option<Box<NormalizedPath>>, &'static str> {
+    if is_usual(path) { Ok(None) } else { read_unusual(path) }
+}
+
+/// Whether a path has only literal bytes, and neither `//` nor `/.`.
+#[inline]
+fn is_usual(path: &str) -> bool {
+    let [b'/', rest @ ..] = path.as_bytes() else { return false };
+    let mut last = b'/';
+    for &byte in rest {
+        if !IS_LITERAL[usize::from(byte)] || (last == b'/' && matches!(byte, b'/' | b'.')) {
+            return false;
+        }
+        last = byte;
+    }
+    true
+}
+
+fn read_unusual(path: &str) -> Result<Option<Box<NormalizedPath>>, &'static str> {
     if !path.starts_with('/') {
         return Err("the path does not start with a slash");
     }
@@ -69,11 +99,7 @@ pub fn read(path: &str) -> Result<Option<Box<NormalizedPath>>, &'static str> {
         last = byte;
     }
     if is_plain {
-        return if path.as_bytes().contains(&b'.') && path.split('/').any(is_dots) {
-            Err(DOTS)
-        } else {
-            Ok(None)
-        };
+        return if path.split('/').any(is_dots) { Err(DOTS) } else { Ok(None) };
     }
     let escapes = check_codes(path)?;
     let as_sent = Interpreter { parameters: ParameterStart::AtSemicolons, merges_slashes: false };
@@ -439,6 +465,11 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn the_shortcut_for_usual_paths_changes_no_result(path in r"/?[a/.;% ä\\]{0,5}") {
+            prop_assert_eq!(read(&path), read_unusual(&path));
+        }
+
         #[test]
         fn only_equal_segments_normalize_alike(one in names(), other in names(), codes in names()) {
             let first = spelled(&one);

@@ -272,6 +272,7 @@ impl Outgoing {
     }
 
     /// The key of a request in `upstream`, if that uses consistent hashing or a sticky cookie.
+    #[inline]
     pub fn hash_key(admitted: &Admitted, upstream: &Upstream) -> Option<u64> {
         if upstream.sticky_cookie.is_some() {
             return sticky_cookie::endpoint(upstream, admitted.received().headers());
