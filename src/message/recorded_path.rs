@@ -48,9 +48,12 @@ fn redact_segment(segment: &str) -> String {
 }
 
 fn may_be_sensitive(segment: &str) -> bool {
-    let is_email = segment.split_once('@').is_some_and(|(user, host)| !user.is_empty() && host.contains('.'));
+    // An e-mail address, or the `user:password@host` of a URL.
+    let has_user = segment
+        .split_once('@')
+        .is_some_and(|(user, host)| user.contains(':') || (!user.is_empty() && host.contains('.')));
     // `=` occurs in base64, and in a query whose `?` was encoded or forgotten.
-    if is_email || segment.contains('=') || holds_credential(segment) {
+    if has_user || segment.contains('=') || holds_credential(segment) {
         return true;
     }
 
@@ -105,6 +108,7 @@ mod tests {
             "4111111111111111",
             "%65yJhbGci",
             "ann%40example.com",
+            "ann:secret@db",
             "a%3Fcode%3D1",
         ] {
             assert_eq!(redacted(&format!("/hooks/{secret}/send")), "/hooks/.../send", "{secret}");
