@@ -47,9 +47,6 @@ impl Challenge {
             Schemes::Bearer
         } else if request.path() == REGISTRY_PROBE_PATH && rule.resource_metadata.is_none() {
             Schemes::Basic
-        } else if rule.route.access.token().is_some_and(|access| access.basic_auth.is_some()) {
-            // The route has a Basic challenge with its own realm.
-            Schemes::Bearer
         } else {
             Schemes::Both
         };
