@@ -121,17 +121,16 @@ fn read_unusual(path: &str) -> Result<Option<Box<NormalizedPath>>, &'static str>
     Ok(Some(Box::new(spelled)))
 }
 
+/// The `/admin` of `//x/admin`, whose `x` a URL parser takes for a host.
+pub fn after_host(path: &str) -> Option<&str> {
+    let rest = path.strip_prefix("//")?.trim_start_matches('/');
+    rest.find('/').map(|at| &rest[at..])
+}
+
 /// The path itself, and what is left of it at a server that removes a part before decoding it.
 fn cut_early(path: &str) -> Vec<Cow<'_, str>> {
     let mut variants = vec![Cow::Borrowed(path)];
-
-    // A URL parser takes the `x` of `//x/admin` for a host.
-    let relative = path.trim_start_matches('/');
-    if path.starts_with("//")
-        && let Some(at) = relative.find('/')
-    {
-        variants.push(Cow::Borrowed(&relative[at..]));
-    }
+    variants.extend(after_host(path).map(Cow::Borrowed));
 
     // A servlet container removes parameters first, so an encoded slash does not end one.
     let segments = || path.split('/').map(|segment| segment.split_once(';').unwrap_or((segment, "")));

@@ -5,8 +5,9 @@
 //! If such an interpretation matches another route, the request
 //! is rejected. Otherwise a client could bypass that route's checks.
 
-use config::path_normalization::NormalizedPath;
+use config::path_normalization::{NormalizedPath, after_host};
 use config::route::Accept;
+use message::paths::after_prefix;
 
 use super::entry::Entry;
 use super::match_input::MatchInput;
@@ -61,8 +62,22 @@ impl<T> Table<T> {
             }
         }
 
-        // No interpretation leads to another route. The route must still accept the unusual spelling.
+        // Without its prefix, `/app//x/admin` begins with `//`, and can be read as `/admin`.
         let entry = best?.entry;
+        if let Some(prefix) = entry.prefix_to_strip() {
+            for reading in path.interpretations.iter().map(|it| &it.path).chain([&path.normalized]) {
+                let forwarded = after_prefix(prefix, reading);
+                let Some(rest) = after_host(forwarded) else { continue };
+                let whole = format!("{}{rest}", &reading[..reading.len() - forwarded.len()]);
+                let request = MatchInput { path: &whole, ..*request };
+                let Some(other) = self.search(&request, has_claims).0.best else { continue };
+                if !std::ptr::eq(entry, other.entry) {
+                    return Some(Ambiguity::Another(other.entry, rest));
+                }
+            }
+        }
+
+        // No interpretation leads to another route. The route must still accept the unusual spelling.
         let forms = [
             (path.escapes.has_slashes, Accept::EncodedSlashes),
             (path.escapes.has_dots, Accept::EncodedDots),

@@ -17,6 +17,7 @@ pub struct Entry<T> {
     matches: Match,
     rank: Rank,
     accept: Vec<Accept>,
+    strips_prefix: bool,
     /// Its position in `routes`, if it is an ordered route: one that names a listener of the configuration.
     pub(crate) position: Option<usize>,
     pub(crate) value: T,
@@ -126,6 +127,7 @@ impl<T> Entry<T> {
                 .map(|(_, what)| what)
                 .filter(|what| route.accepts(*what))
                 .collect(),
+            strips_prefix: route.strip_prefix,
             position: None,
             value,
         }
@@ -145,6 +147,14 @@ impl<T> Entry<T> {
 
     pub(crate) fn literal_segments(&self) -> usize {
         self.rank.literals
+    }
+
+    /// See [`Route::prefix_to_strip`].
+    pub(crate) fn prefix_to_strip(&self) -> Option<&str> {
+        match &self.matches.path {
+            Path::Prefix(prefix) if self.strips_prefix => Some(prefix),
+            _ => None,
+        }
     }
 
     /// Whether the route's `accept` list contains `what`.

@@ -55,6 +55,21 @@ fn encoded_slashes_stay_within_a_segment_if_the_route_accepts_them() {
 }
 
 #[test]
+fn a_segment_that_an_upstream_takes_for_a_host_does_not_avoid_a_route() {
+    let table = table(&[
+        ("all", "match: {path: /}, profile: transparent"),
+        ("admin", "match: {path: /admin}"),
+        ("app", "match: {path: /app}, strip_prefix: true, profile: transparent"),
+        ("app-admin", "match: {path: /app/admin}"),
+    ]);
+    for path in ["//x/admin", "/app//x/admin", "/app///x/admin%2Fy"] {
+        assert_eq!(outcome(&table, path), "400: the path is ambiguous", "{path}");
+    }
+    assert_eq!(outcome(&table, "//x/y"), "all");
+    assert_eq!(outcome(&table, "/app//x/y"), "app");
+}
+
+#[test]
 fn path_parameters_are_ignored_unless_they_make_the_path_ambiguous() {
     let table = table(&[
         ("all", "match: {path: /}"),
