@@ -47,7 +47,7 @@ routes:
     4 |     connect_timeout: 5
       |                      ^
   help: add a unit, as in 10s
-gateway.yaml:6:43: error: quotas.per-tenant.busrt: found the unknown key "busrt", expected one of key, limit, concurrent, burst, period, time_zone, unit, exclude_cached, mode, on_crash, overdraft, keep_periods, notify_at, notify_final, overflow, renamed_from, wait, on_quorum_loss
+gateway.yaml:6:43: error: quotas.per-tenant.busrt: found the unknown key "busrt", expected one of key, limit, concurrent, burst, period, time_zone, unit, exclude_cached, mode, on_crash, overdraft, keep_periods, notify_at, notify_final, overflow, overflow_after, renamed_from, wait, on_quorum_loss
     6 |   per-tenant: {key: tenant, limit: 100/s, busrt: 100}
       |                                           ^
   help: did you mean `burst`?
