@@ -1,4 +1,4 @@
-//! Checks the manual: links and anchors resolve, the README lists every page, and cited files exist.
+//! Checks the manual: links and anchors resolve, the index lists every page, and cited files exist.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -50,12 +50,15 @@ fn every_link_resolves() {
 }
 
 #[test]
-fn the_readme_links_to_every_page() {
-    let linked: Vec<PathBuf> =
-        links(&root().join("README.md")).iter().map(|link| root().join(link)).collect();
-    let unlisted: Vec<PathBuf> =
-        files("docs", "md").into_iter().filter(|page| !linked.contains(page)).collect();
-    assert!(unlisted.is_empty(), "add these to the README: {unlisted:#?}");
+fn the_index_and_the_sidebar_link_to_every_page() {
+    let docs = root().join("docs");
+    let lists = [docs.join("README.md"), docs.join("SUMMARY.md")];
+    for list in &lists {
+        let linked: Vec<PathBuf> = links(list).iter().map(|link| docs.join(link)).collect();
+        let mut unlisted = files("docs", "md");
+        unlisted.retain(|page| !linked.contains(page) && !lists.contains(page));
+        assert!(unlisted.is_empty(), "add these to {}: {unlisted:#?}", list.display());
+    }
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {
