@@ -264,10 +264,10 @@ impl Outgoing {
         self.is_forward_auth || self.traffic == Traffic::Mirrored
     }
 
-    /// Whether the client, and not the gateway, provides the key for an LLM provider.
-    pub fn uses_client_key(&self) -> bool {
-        self.upstream.credential.is_none()
-            && !self.is_other_provider
+    /// Whether the client, and not the gateway, provides the key for the LLM provider at this upstream.
+    pub fn uses_client_key_at(&self, upstream_index: usize) -> bool {
+        self.rule.upstreams[upstream_index].credential.is_none()
+            && upstream_index < self.rule.route.upstreams().count()
             && provider_headers::forwards_client_key(&self.rule, self.request.headers())
     }
 

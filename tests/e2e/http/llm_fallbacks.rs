@@ -168,6 +168,16 @@ fn a_clients_error_moves_no_other_request() {
 }
 
 #[test]
+fn a_cooldown_does_not_take_an_invalid_client_key_to_the_operators_fallback() {
+    let setup = Setup::start();
+    let request = json!({"model": "bad-key"});
+    assert_eq!(setup.post("/v1", &request).body, OUTPUT);
+
+    assert_eq!(setup.post("/own-key", &request).status, 401);
+    assert_eq!(setup.spare.served(), 1);
+}
+
+#[test]
 fn a_429_for_one_client_falls_back_without_a_cooldown() {
     let setup = Setup::start();
     for (prefix, model) in [("/v1", "other-too-large"), ("/own-key", "other-limited")] {

@@ -94,7 +94,7 @@ impl ModelCaller<'_> {
             is_stream,
             content_deadline: has_fallback.then_some(sent_at + timeout),
             has_own_timeout: own_timeout.is_some(),
-            uses_client_key: outgoing.uses_client_key(),
+            uses_client_key: self.template.uses_client_key_at(upstream_index),
         };
         let (outcome, failure) =
             match upstream::forward(&gateway.pool, outgoing, &mut exchange.attempts).await {
