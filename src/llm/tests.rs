@@ -241,12 +241,17 @@ fn a_stream_that_stops_after_its_input_count_loses_only_output() {
 fn a_cut_response_is_worth_the_output_that_the_client_has_received() {
     let role = stream(&[&json!({"choices": [{"delta": {"role": "assistant"}}]})]);
     let hello = stream(&[&json!({"choices": [{"delta": {"content": "Hello"}}]})]);
+    let image = stream(&[&json!({"choices": [{"delta": {"images": [{"url": "data:abc"}]}}]})]);
+    let blank = stream(&[&json!({"id": "a", "choices": [{"delta": {"other": {"a": "", "b": null}}}]})]);
     let error = |code: &str| stream(&[&json!({"error": {"code": code}})]);
     let invalid = stream(&[&json!({"error": {"type": "invalid_request_error", "code": "tool_use_failed"}})]);
     let tokens = |tokens| Delivered::Worth(Cost { tokens: Some(tokens), money: Some(5_000 * tokens) });
     for (content_type, body, expected) in [
         (EVENTS, format!("{role}: ping\n"), Delivered::Nothing),
         (EVENTS, format!("{role}{hello}"), tokens(5)),
+        (EVENTS, format!("{role}{image}"), tokens(8)),
+        (EVENTS, format!("{image}{hello}{image}"), tokens(21)),
+        (EVENTS, blank, Delivered::Nothing),
         (EVENTS, hello.clone() + &error("server_error"), tokens(5)),
         (EVENTS, hello.clone() + &error("content_filter"), Delivered::Unknown),
         (EVENTS, format!("{hello}{invalid}"), Delivered::Unknown),

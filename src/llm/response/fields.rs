@@ -68,6 +68,10 @@ pub enum Field {
     Content,
     /// A piece of that output.
     Text,
+    /// An object in which every string without a rule is output too, such as an image.
+    OutputObject,
+    /// A string in such an object that is not output.
+    Metadata,
     /// Present once the model has finished. More usage may follow.
     FinishReason,
     EventType,

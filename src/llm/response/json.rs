@@ -87,7 +87,8 @@ impl Captures {
         members(self.element.unwrap_or(self.found)).filter_map(|path| Some((path, self.get(path)?)))
     }
 
-    /// The bytes of a scalar, even if it is overlong.
+    /// The bytes of a scalar, even if it is overlong. For a container that another path leads into, the
+    /// bytes of the string values in it that no path matches.
     pub fn length(&self, path: usize) -> u64 {
         self.values[path].1
     }
@@ -118,6 +119,9 @@ impl Captures {
 #[derive(Debug)]
 struct Container {
     paths: PathSet,
+    /// The paths that end at the container itself.
+    ending: PathSet,
+    unmatched_bytes_at_start: u64,
     /// The index of the current element. `None`: it is an object.
     index: Option<u32>,
 }
@@ -141,6 +145,10 @@ pub struct JsonScanner {
     token: Vec<u8>,
     /// The full length of `token`.
     token_bytes: u64,
+    /// The total length of the string values that no path has matched.
+    unmatched_bytes: u64,
+    /// The same before the last string, which may turn out to be a key.
+    unmatched_bytes_before_string: u64,
     captures: Captures,
 }
 
@@ -163,6 +171,8 @@ impl JsonScanner {
             is_escaped: false,
             token: Vec::new(),
             token_bytes: 0,
+            unmatched_bytes: 0,
+            unmatched_bytes_before_string: 0,
         }
     }
 
@@ -192,9 +202,14 @@ impl JsonScanner {
                 continue;
             }
             bytes = rest;
+            if byte == b':' {
+                self.unmatched_bytes = self.unmatched_bytes_before_string;
+            }
+
             match byte {
                 b'"' => {
                     self.is_in_string = true;
+                    self.unmatched_bytes_before_string = self.unmatched_bytes;
                     self.record(b"\"");
                 }
                 b'{' | b'[' if self.skipped_depth > 0 => self.skipped_depth += 1,
@@ -204,7 +219,11 @@ impl JsonScanner {
                 b'}' | b']' => {
                     self.end_value();
                     self.end_element(&mut on_document);
-                    if self.open.pop().is_some() && self.open.is_empty() {
+                    let Some(closed) = self.open.pop() else { continue };
+
+                    let unmatched = self.unmatched_bytes.saturating_sub(closed.unmatched_bytes_at_start);
+                    self.captures.set(closed.ending, b"", unmatched);
+                    if self.open.is_empty() {
                         on_document(&self.captures);
                     }
                 }
@@ -232,6 +251,11 @@ impl JsonScanner {
         } else {
             bytes.len()
         };
+        if self.matching_paths == 0 {
+            let closing_quote = u64::from(!self.is_in_string);
+            self.unmatched_bytes += length as u64 - closing_quote;
+        }
+
         let (consumed, rest) = bytes.split_at(length);
         self.record(consumed);
         rest
@@ -266,7 +290,12 @@ impl JsonScanner {
             self.skipped_depth = 1;
             return;
         }
-        self.open.push(Container { paths, index: is_array.then_some(0) });
+        self.open.push(Container {
+            paths,
+            ending,
+            unmatched_bytes_at_start: self.unmatched_bytes,
+            index: is_array.then_some(0),
+        });
         self.begin_member();
     }
 
@@ -278,7 +307,7 @@ impl JsonScanner {
     }
 
     fn begin_member(&mut self) {
-        let Some(&Container { paths, index }) = self.open.last() else { return };
+        let Some(&Container { paths, index, .. }) = self.open.last() else { return };
         let depth = self.open.len() - 1;
         self.is_in_key = index.is_none();
         if index.is_some() {
@@ -300,7 +329,7 @@ impl JsonScanner {
 
     /// Reports what an array element has at wildcard paths, and clears that for the next element.
     fn end_element(&mut self, report: &mut impl FnMut(&Captures)) {
-        let Some(&Container { paths, index: Some(_) }) = self.open.last() else { return };
+        let Some(&Container { paths, index: Some(_), .. }) = self.open.last() else { return };
         let depth = self.open.len() - 1;
         let found = self.paths.select(paths & self.captures.found, |path| path[depth].is_wildcard);
         if found != 0 {

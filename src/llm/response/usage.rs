@@ -103,6 +103,7 @@ impl ReportedUsage {
                     let unquoted_bytes = captures.length(path).saturating_sub(2);
                     self.add_content(unquoted_bytes);
                 }
+                Field::OutputObject if captures.length(path) > 0 => self.add_content(captures.length(path)),
                 Field::FinishReason => self.has_finish_reason |= text != b"\"\"",
                 Field::Error => is_error |= !matches!(text, b"false" | b"\"\""),
                 Field::EventType => {
