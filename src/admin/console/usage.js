@@ -11,7 +11,8 @@ import { adjustButtons } from "./grants.js";
  * @typedef {import("./format.js").Terms
  *   & Record<"id" | "quota" | "unit" | "period" | "granted" | "used" | "overage" | "lost" | "remaining", string>
  *   & Record<"period_start" | "period_end", string | null> & Record<"shadow" | "final" | "incomplete", boolean>
- *   & {key: import("./format.js").Key, earlier_terms: import("./format.js").ReplacedTerms[], models?: Record<string, string>, waived?: string}} Usage
+ *   & {key: import("./format.js").Key, earlier_terms: import("./format.js").ReplacedTerms[], models?: Record<string, string>}
+ *   & {paid_by_credit?: string, waived?: string}} Usage
  * @typedef {{usage: Usage, points: {at_ms: number, billed: string}[]}} Series
  */
 

@@ -26,6 +26,8 @@ const AMOUNT_COLUMNS: [&str; 6] = ["limit", "granted", "used", "overage", "lost"
 const MODEL_COLUMNS: [&str; 2] = ["model", "billed"];
 /// Programs may read columns by position, so new ones are appended.
 const LAST_COLUMNS: [&str; 7] = ["final", "id", "plan", "included", "incomplete", "earlier_terms", "shadow"];
+/// These follow the optional `key_model`, which keeps its position. They are not known by model.
+const APPENDED_AMOUNT_COLUMNS: [&str; 2] = ["paid_by_credit", "waived"];
 
 /// With their full-width forms.
 const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
@@ -59,8 +61,11 @@ pub fn render(rows: &[UsageRow], layout: Layout) -> Result<String, csv::Error> {
     let mut bytes = Vec::new();
     let mut writer = Writer::from_writer(&mut bytes);
     let columns: &[&str] = if layout.by_model { &MODEL_COLUMNS } else { &AMOUNT_COLUMNS };
+    let appended: &[&str] = if layout.by_model { &[] } else { &APPENDED_AMOUNT_COLUMNS };
     let key_model = rows.iter().any(|row| row.key.model.is_some()).then_some("key_model");
-    writer.write_record(KEY_COLUMNS.iter().chain(columns).chain(&LAST_COLUMNS).chain(&key_model))?;
+    writer.write_record(
+        KEY_COLUMNS.iter().chain(columns).chain(&LAST_COLUMNS).chain(&key_model).chain(appended),
+    )?;
     for row in rows {
         let key = key_cells(row, &text);
         let mut last = Vec::from(last_cells(row, &text));
@@ -73,6 +78,9 @@ pub fn render(rows: &[UsageRow], layout: Layout) -> Result<String, csv::Error> {
                 writer.write_record(key.iter().chain([&String::new(), &rest]).chain(&last))?;
             }
         } else {
+            last.extend(
+                [&row.paid_by_credit, &row.waived].map(|amount| amount.as_deref().unwrap_or("0").to_owned()),
+            );
             let UsageRow { limit, granted, used, overage, lost, remaining, .. } = row;
             writer.write_record(
                 key.iter().chain([limit, granted, used, overage, lost, remaining]).chain(&last),
@@ -210,6 +218,18 @@ mod tests {
     }
 
     #[test]
+    fn credit_and_waived_amounts_follow_all_older_columns() {
+        let mut row = example_row("acme");
+        row.key.model = Some("small".to_owned());
+        row.paid_by_credit = Some("30".to_owned());
+        row.waived = Some("2".to_owned());
+
+        let text = render(&[row], Layout::default()).expect("CSV");
+        assert!(text.contains(",shadow,key_model,paid_by_credit,waived\n"), "{text}");
+        assert!(text.ends_with(",small,30,2\n"), "{text}");
+    }
+
+    #[test]
     fn rows_are_written_by_key_or_by_model() {
         let rows = [UsageRow {
             models: [("small".to_owned(), "59.5".to_owned())].into(),
@@ -225,8 +245,10 @@ mod tests {
         assert_eq!(
             lines(Layout::default()),
             [
-                format!("{key},limit,granted,used,overage,lost,remaining,{last}"),
-                format!(r#"monthly,"'=a,""b",,,,,{period},100,5,70,0,3,32,false,5f0c,pro,80,false,,false"#),
+                format!("{key},limit,granted,used,overage,lost,remaining,{last},paid_by_credit,waived"),
+                format!(
+                    r#"monthly,"'=a,""b",,,,,{period},100,5,70,0,3,32,false,5f0c,pro,80,false,,false,0,0"#
+                ),
             ]
         );
         assert_eq!(

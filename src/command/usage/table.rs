@@ -8,7 +8,7 @@ use config::printable;
 
 use crate::command::top::shadow_rejections;
 
-const HEADINGS: [&str; 14] = [
+const HEADINGS: [&str; 15] = [
     "quota",
     "key",
     "period",
@@ -19,18 +19,19 @@ const HEADINGS: [&str; 14] = [
     "granted",
     "used",
     "overage",
+    "paid_by_credit",
     "lost",
     "waived",
     "remaining",
     "state",
 ];
-const AMOUNTS: Range<usize> = 5..13;
+const AMOUNTS: Range<usize> = 5..14;
 const KEY: usize = 1;
 const PLAN: usize = 3;
 const INCLUDED: usize = 5;
 const LIMIT: usize = 6;
 const USED: usize = 8;
-const STATE: usize = 13;
+const STATE: usize = 14;
 
 type Line = [String; HEADINGS.len()];
 
@@ -99,6 +100,7 @@ fn cells(row: &UsageRow) -> Line {
     let key = row.key.to_string();
     let plan = row.plan.clone().unwrap_or_default();
     let included = row.included.clone().unwrap_or_default();
+    let paid_by_credit = row.paid_by_credit.clone().unwrap_or_default();
     let waived = row.waived.clone().unwrap_or_default();
     let UsageRow { quota, period, unit, limit, granted, used, overage, lost, remaining, .. } = row;
     [
@@ -112,6 +114,7 @@ fn cells(row: &UsageRow) -> Line {
         granted,
         used,
         overage,
+        &paid_by_credit,
         lost,
         &waived,
         remaining,
@@ -162,6 +165,13 @@ monthly  acme  2026-01-01  pro   requests        80    100        5    70       
                            free                         10                                           until 2026-01-09T10:00:00Z, 8 billed
 ";
         assert_eq!(table(&[row]), expected);
+    }
+
+    #[test]
+    fn what_credit_has_paid_is_shown() {
+        let text = table(&[UsageRow { paid_by_credit: Some("30".to_owned()), ..example_row("acme") }]);
+        assert!(text.contains("overage  paid_by_credit  lost"), "{text}");
+        assert!(text.contains(" 30     3 "), "{text}");
     }
 
     #[test]
