@@ -28,6 +28,7 @@ pub enum TenantImpactKind {
     CreditReduced,
     OverageReduced,
     PrepaidOverageReduced,
+    SoftLimitEnded,
     BelowUsage,
     BelowCost,
     NotBlocked,
@@ -76,6 +77,11 @@ impl TenantImpactKind {
             Self::PrepaidOverageReduced => (
                 "reduces the billable overage of",
                 "A quota with `period: never` has no final usage row. To bill the overage in full, invoice the amount shown here.",
+            ),
+            Self::SoftLimitEnded => (
+                "ends a soft limit during the billing period of",
+                "Overage that nodes have not reported yet may not be billed. To bill it in full, make such a change with \
+                 `quorumgate tenant close-period` or `quorumgate tenant set --at period-end`.",
             ),
             Self::BelowUsage => (
                 "lowers a limit to or below the current usage of",
