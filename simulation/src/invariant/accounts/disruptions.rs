@@ -67,6 +67,7 @@ pub struct Disruptions {
     outage: Option<usize>,
     paused: BTreeMap<HostNumber, Vec<Interval>>,
     down: BTreeMap<HostNumber, Vec<Interval>>,
+    upstream_faults: Vec<Interval>,
 }
 
 impl Disruptions {
@@ -123,6 +124,10 @@ impl Disruptions {
         if matches!(fault.kind, FaultKind::Leave { .. } | FaultKind::Replace { .. }) {
             self.removals.extend(fault.kind.nodes().into_iter().map(|node| (node, at)));
         }
+        if matches!(fault.kind, FaultKind::Upstream { .. }) {
+            self.upstream_faults.push(Interval { from: at, until: at + disturbance_ns(fault) + SETTLE_NS });
+        }
+
         let name = fault.kind.name();
         if BETWEEN_NODES.contains(&name) || ["pause", "reset", "clients-cut-off", "no-secret"].contains(&name)
         {
@@ -178,6 +183,11 @@ impl Disruptions {
         !self.disrupted.iter().any(|interval| interval.overlaps(from, until))
     }
 
+    /// Whether the cluster and all upstreams were healthy. Otherwise an attempt can fail before an upstream records it.
+    pub fn records_every_attempt(&self, from: TrueNs, until: TrueNs) -> bool {
+        self.is_healthy(from, until) && !self.upstream_faults.iter().any(|fault| fault.overlaps(from, until))
+    }
+
     /// Requests that ended before the result are in every replica at `at`, unless their node crashed first.
     pub fn reported_until(&self, at: TrueNs) -> TrueNs {
         let mut until = at;
@@ -223,4 +233,22 @@ impl Disruptions {
 
 fn close(intervals: &mut [Interval], at: TrueNs) {
     intervals.iter_mut().filter(|interval| interval.until == NEVER).for_each(|interval| interval.until = at);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::faults::UpstreamFault;
+
+    #[test]
+    fn an_upstream_that_refuses_connections_hides_attempts_but_delays_no_commit() {
+        let kind =
+            FaultKind::Upstream { name: "a".to_owned(), endpoint: None, fault: UpstreamFault::Refuses };
+        let mut disruptions = Disruptions::default();
+        disruptions.fault_began(10 * MS_NS, &Fault { at_ms: 10, for_ms: 10, kind });
+
+        let instants = [0, 15 * MS_NS, 21 * MS_NS + SETTLE_NS];
+        assert_eq!(instants.map(|at| disruptions.records_every_attempt(at, at)), [true, false, true]);
+        assert!(disruptions.is_healthy(0, NEVER));
+    }
 }

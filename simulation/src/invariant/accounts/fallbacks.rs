@@ -59,7 +59,7 @@ fn check_attempts(
     let RequestEnd::Responded { status, echo: Some(_), .. } = trace.end else { return Ok(()) };
     let has_failed = status >= 500 || trace.served_by().is_some_and(|candidate| candidate.outage.is_some());
     let is_exhausted = permitted.iter().any(|models| models.len() <= tried.len());
-    if has_failed && !is_exhausted && history.disruptions.is_healthy(trace.sent, trace.ended) {
+    if has_failed && !is_exhausted && history.disruptions.records_every_attempt(trace.sent, trace.ended) {
         return Err(format!("failed after {} models, although a fallback was left", tried.len()));
     }
     coverage.count("requests served by a fallback", !has_failed && tried.len() > 1);
