@@ -12,7 +12,7 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 
 /// Bounds the work for one path: each variant has up to six interpretations, and each of those takes a route lookup.
-const VARIANTS_MAX: usize = 8;
+const VARIANTS_MAX: usize = 12;
 
 /// The bytes that stand for themselves. A table, because the path of every request is checked.
 const IS_LITERAL: [bool; 256] = {
@@ -30,6 +30,8 @@ const IS_LITERAL: [bool; 256] = {
 pub struct NormalizedPath {
     /// The normalized path, which routes match against.
     pub normalized: String,
+    /// The path as it was sent, if it contains `//`. Stripping a prefix can move that to the start.
+    pub with_double_slash: Option<String>,
     pub escapes: Escapes,
     /// Whether a segment before the last is empty, as in `/a//b`.
     pub has_empty_segments: bool,
@@ -108,6 +110,7 @@ fn read_unusual(path: &str) -> Result<Option<Box<NormalizedPath>>, &'static str>
         escapes,
         has_empty_segments: form.contains("//"),
         normalized: form,
+        with_double_slash: path.contains("//").then(|| path.to_owned()),
         interpretations: Vec::new(),
     };
 
@@ -179,6 +182,11 @@ fn replace_codes(path: &str, is_replaced: fn(u8) -> bool, replacement: &str) -> 
 }
 
 impl NormalizedPath {
+    /// The other interpretations, and then the normalized path.
+    pub fn readings(&self) -> impl Iterator<Item = &str> {
+        self.interpretations.iter().map(|it| it.path.as_str()).chain([self.normalized.as_str()])
+    }
+
     /// Adds the interpretations for every combination of handling path parameters and merging slashes.
     fn add_interpretations(&mut self, path: &str) -> Result<(), &'static str> {
         let has_parameters = path.contains(';') || path.contains("%3B") || path.contains("%3b");

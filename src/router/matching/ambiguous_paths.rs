@@ -5,7 +5,7 @@
 //! If such an interpretation matches another route, the request
 //! is rejected. Otherwise a client could bypass that route's checks.
 
-use config::path_normalization::{NormalizedPath, after_host};
+use config::path_normalization::{self, NormalizedPath, after_host};
 use config::route::Accept;
 use message::paths::after_prefix;
 
@@ -65,14 +65,28 @@ impl<T> Table<T> {
         // Without its prefix, `/app//x/admin` begins with `//`, and can be read as `/admin`.
         let entry = best?.entry;
         if let Some(prefix) = entry.prefix_to_strip() {
-            for reading in path.interpretations.iter().map(|it| &it.path).chain([&path.normalized]) {
-                let forwarded = after_prefix(prefix, reading);
-                let Some(rest) = after_host(forwarded) else { continue };
-                let whole = format!("{}{rest}", &reading[..reading.len() - forwarded.len()]);
-                let request = MatchInput { path: &whole, ..*request };
-                let Some(other) = self.search(&request, has_claims).0.best else { continue };
-                if !std::ptr::eq(entry, other.entry) {
-                    return Some(Ambiguity::Another(other.entry, rest));
+            let mut other_route = |reading: &str| {
+                let request = MatchInput { path: reading, ..*request };
+                let other = self.search(&request, has_claims).0.best?.entry;
+                (!std::ptr::eq(entry, other)).then_some(other)
+            };
+            for (whole, rest) in path.readings().filter_map(|reading| without_host(prefix, reading)) {
+                if let Some(other) = other_route(&whole) {
+                    return Some(Ambiguity::Another(other, rest));
+                }
+            }
+
+            // The upstream may also remove the host first, and decode only the rest.
+            if let Some(sent) = &path.with_double_slash
+                && let Some((whole, rest)) = without_host(prefix, sent)
+            {
+                let other = match path_normalization::read(&whole) {
+                    Ok(Some(shortened)) => shortened.readings().find_map(&mut other_route),
+                    Ok(None) => other_route(&whole),
+                    Err(_) => Some(entry),
+                };
+                if let Some(other) = other {
+                    return Some(Ambiguity::Another(other, rest));
                 }
             }
         }
@@ -88,6 +102,13 @@ impl<T> Table<T> {
         let (_, form) = forms.into_iter().find(|&(is_present, form)| is_present && !entry.accepts(form))?;
         Some(Ambiguity::NotAccepted(entry, form))
     }
+}
+
+/// For the prefix `/app` and the path `/app//x/admin`, returns `/app/admin` and `/admin`.
+fn without_host<'p>(prefix: &str, path: &'p str) -> Option<(String, &'p str)> {
+    let forwarded = after_prefix(prefix, path);
+    let rest = after_host(forwarded)?;
+    Some((format!("{}{rest}", &path[..path.len() - forwarded.len()]), rest))
 }
 
 #[cfg(test)]

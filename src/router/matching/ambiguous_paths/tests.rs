@@ -62,11 +62,24 @@ fn a_segment_that_an_upstream_takes_for_a_host_does_not_avoid_a_route() {
         ("app", "match: {path: /app}, strip_prefix: true, profile: transparent"),
         ("app-admin", "match: {path: /app/admin}"),
     ]);
-    for path in ["//x/admin", "/app//x/admin", "/app///x/admin%2Fy"] {
+    for path in
+        ["//x/admin", "/app//x/admin", "/app///x/admin%2Fy", "/app//x%2Fy/admin%2Fz", "/app//x%5Cy/admin%5Cz"]
+    {
         assert_eq!(outcome(&table, path), "400: the path is ambiguous", "{path}");
     }
     assert_eq!(outcome(&table, "//x/y"), "all");
     assert_eq!(outcome(&table, "/app//x/y"), "app");
+}
+
+#[test]
+fn a_single_transparent_route_accepts_object_keys_with_every_separator() {
+    for (route, prefix) in [("match: {path: /}", ""), ("match: {path: /s3}, strip_prefix: true", "/s3")] {
+        let route = format!("{route}, {LAX}");
+        let table = table(&[("s3", &route)]);
+        for key in ["/bucket//a;b%25c%2Fd%5Ce", "//a/b;c%25d%2Fe%5Cf", "//a//b/c;%2F%5C%25"] {
+            assert_eq!(outcome(&table, &format!("{prefix}{key}")), "s3", "{prefix}{key}");
+        }
+    }
 }
 
 #[test]
