@@ -112,6 +112,8 @@ fn each_problem_is_reported_once_with_its_remedy() {
         ("", &header("{template: '{host'}"), "is not closed"),
         ("", &header("{template: $remote_addr}"), "{client_address}"),
         ("", &rewrite("/$1"), "name the group"),
+        ("", "rewrite: {path: '/$1'}", "`rewrite.template`"),
+        ("", "rewrite: {path: '/{id}'}", "`rewrite.template`"),
         ("", &rewrite("/a?b={hots}"), "did you mean `host`"),
         ("", &rewrite("/%2{host}"), "percent-encode"),
         ("", &rewrite("/{host}?"), "always appended"),

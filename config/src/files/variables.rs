@@ -123,7 +123,9 @@ fn describe(key: &str, text: &str, expansion: Expansion) -> Option<(String, &'st
             "$request_uri" => {
                 "a redirect keeps the path and query; in a header, write {template: \"{request_uri}\"}"
             }
-            _ if name.len() == 2 => "name the group, as in `(?<id>[0-9]+)`, and write {id} in a `template`",
+            _ if name.len() == 2 => {
+                "name the group, as in `(?<id>[0-9]+)`, and write {id} in a template, such as `rewrite.template`"
+            }
             _ => {
                 "upstreams already receive `x-forwarded-for` with the client's address, `x-forwarded-proto`, \
                  `x-forwarded-host` and `x-request-id`, and a `template` can reuse parts of the request"

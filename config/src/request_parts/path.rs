@@ -338,7 +338,7 @@ fn parse_plain(path: &str, why: &str) -> Result<String, Expected> {
         })));
     }
     if rest.contains(['{', '}']) {
-        return Err(error(Some("write `{template: …}` for a path with captures".to_owned())));
+        return Err(error(Some("a path with captures belongs in `match.path.template`, `rewrite.template` or `redirect.template`".to_owned())));
     }
     if is_plain(path) { Ok(path.to_owned()) } else { Err(error(None)) }
 }
