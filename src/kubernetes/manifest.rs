@@ -1,5 +1,6 @@
 //! Reads objects from the files that `kubectl apply` takes.
 
+use config::reader::nearest;
 use serde_json::Value;
 
 use crate::object::{Kind, Object};
@@ -54,7 +55,7 @@ fn read_object(
     let name = text("kind")?;
     let api_version = text("apiVersion")?;
     let Some(kind) = Kind::of(api_version, name) else {
-        if is_misspelled(api_version, name) {
+        if is_misspelled(api_version, name) || resembles_core_kind(api_version, name, &value) {
             return Err(ManifestError::Unknown {
                 document,
                 api_version: api_version.to_owned(),
@@ -71,6 +72,14 @@ fn read_object(
         object.key.namespace = default_namespace.to_owned();
     }
     Ok(Some(object))
+}
+
+/// Whether an unknown object was meant as a Secret, a ConfigMap or a Service. If it were skipped, it would be assumed to exist.
+fn resembles_core_kind(api_version: &str, name: &str, object: &Value) -> bool {
+    let is_core = !api_version.contains('/');
+    let has_similar_name = nearest(name, ["Secret", "ConfigMap", "Service"]).is_some();
+    let has_entries = object.get("data").is_some() || object.get("stringData").is_some();
+    if is_core { has_similar_name || has_entries } else { has_similar_name && has_entries }
 }
 
 /// Whether a kind that the translator does not know cannot be that of another project either.

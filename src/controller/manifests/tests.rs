@@ -92,3 +92,18 @@ fn no_output_quotes_a_secret() {
         assert!(!printed.contains("PRIVATE"), "{printed}");
     }
 }
+
+#[test]
+fn a_garbled_secret_is_not_assumed_to_exist() {
+    for (fields, is_garbled) in [
+        ("apiVersion: v1, kind: Secrt", true),
+        ("apiVersion: v1, kind: Tls, data: {}", true),
+        ("apiVersion: k8s.io/v1, kind: Secret, stringData: {}", true),
+        ("apiVersion: v1, kind: ServiceAccount", false),
+        ("apiVersion: vault.example.com/v1, kind: Secret, spec: {}", false),
+    ] {
+        let manifest = format!("{{{fields}, metadata: {{name: tls}}}}");
+        let outcome = run(&[INGRESS, &manifest], &["--ingress-class=nginx"]);
+        assert_eq!(outcome.is_err(), is_garbled, "{fields}: {outcome:?}");
+    }
+}
