@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use config::web_url::WebUrl;
 use serde_json::json;
 
-use super::local_url::{claimants, reaches_catch_all, serving_path};
+use super::local_url::{claimants, reaches_catch_all, resembles_site, serving_path};
 use crate::backend::{BackendError, PortRef};
 use crate::builder::Builder;
 use crate::endpoints::is_remote;
@@ -91,6 +91,17 @@ pub(super) fn find(
     {
         if ingress.annotations.protections.external_auth.is_some() {
             return Err(AuthUrlError::Loop);
+        }
+        if !ingress.annotations.is_restricted()
+            && let Some(protected) = all.get(from)
+            && resembles_site(url, path, protected)
+        {
+            let message = format!(
+                "`auth-url` is answered by {}, which serves all of {}, so any public page there would count as an approval. \
+                 Name the authentication service as http://SERVICE.NAMESPACE.svc/PATH.",
+                ingress.object.key, url.host
+            );
+            builder.warn(&protected.object, "SuspiciousAuthUrl", message);
         }
         if only_forwards(ingress, path) {
             let backend = backends::resolve(ingress, &path.backend, &ingress.object, url.is_secure, builder)

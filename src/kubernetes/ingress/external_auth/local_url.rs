@@ -11,6 +11,9 @@ use crate::ingress::spec::{IngressPath, PathType};
 use crate::ingress::{AdmittedIngresses, Ingress};
 use crate::object::ObjectKey;
 
+/// Parts of the usual names of authentication services and their hosts. `auth` covers Authelia, authentik and oauth2-proxy.
+const AUTH_NAMES: [&str; 8] = ["auth", "sso", "login", "oidc", "vouch", "outpost", "keeper", "pomerium"];
+
 /// The path that gets the requests for `url`. A regular expression counts if it may match.
 pub(super) fn serving_path<'a>(
     url: &WebUrl,
@@ -37,11 +40,31 @@ pub(super) fn reaches_catch_all(url: &WebUrl, from: &ObjectKey, all: &AdmittedIn
     if paths.is_empty() {
         return all.values().any(|ingress| has_host(ingress) && ingress.spec.default_backend.is_some());
     }
-    paths.iter().all(|(_, path)| {
-        let text = path.text();
-        path.path_type != PathType::Exact
-            && (text == "/" || (has_operators(text) && literal_prefix(text) == "/"))
-    })
+    paths.iter().all(|(_, path)| is_catch_all(path))
+}
+
+fn is_catch_all(path: &IngressPath) -> bool {
+    let text = path.text();
+    path.path_type != PathType::Exact && (text == "/" || (has_operators(text) && literal_prefix(text) == "/"))
+}
+
+/// Whether `path`, which serves `url`, seems to be a whole site and not an authentication service. Names are only a hint.
+pub(super) fn resembles_site(url: &WebUrl, path: &IngressPath, protected: &Ingress) -> bool {
+    let Some(service) = &path.backend.service else { return false };
+    if !is_catch_all(path) {
+        return false;
+    }
+
+    let backends =
+        protected.paths.values().flatten().map(|it| &it.backend).chain(&protected.spec.default_backend);
+    let is_protected = backends
+        .filter_map(|it| it.service.as_ref())
+        .any(|it| it.name == service.name && it.port() == service.port());
+
+    let label = url.host.split('.').next().unwrap_or_default();
+    let has_auth_name = matches!(label, "id" | "idp")
+        || AUTH_NAMES.iter().any(|&name| label.contains(name) || service.name.contains(name));
+    is_protected || !has_auth_name
 }
 
 /// The namespaces that could answer `url`, and that of the protected Ingress if it uses the host.

@@ -251,3 +251,22 @@ fn on_a_merged_host_no_other_namespace_can_take_over_auth_url() {
         assert_eq!(has_advice, expected == "500", "{host}{claimed}");
     }
 }
+
+#[test]
+fn a_public_site_on_another_host_that_answers_auth_url_causes_a_warning() {
+    for (host, path, service, warns) in [
+        ("auth.test", "/", "web", true),
+        ("www.test", "/", "api", true),
+        ("www.test", "/api", "api", false),
+        ("auth.test", "/", "api", false),
+    ] {
+        let served = serve(&[
+            site().annotate("auth-url", &format!("https://{host}/api/verify")),
+            ingress("shop").prefix(&format!("{host}{path}"), service),
+        ]);
+
+        served.assert_routes(&[("a.test/", "shop.web")]);
+        let has_warning = served.0.events.iter().any(|it| it.reason == "SuspiciousAuthUrl");
+        assert_eq!(has_warning, warns, "{host}{path} {service}");
+    }
+}
