@@ -343,6 +343,7 @@ pub(crate) fn tickets() -> Result<Arc<dyn ProducesTickets>, TlsError> {
 pub(crate) fn compile(
     file: &HttpsFile,
     pem: &Pem,
+    previous: Option<&Pem>,
     clock: &Arc<dyn Clock>,
     tickets: &Arc<dyn ProducesTickets>,
     stored: &StoredSlot,
@@ -357,7 +358,7 @@ pub(crate) fn compile(
             PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| file_error(&paths.key, error))?;
         let (names, until) = read(&paths.certificate, &chain[0])?;
         expiries.insert(paths.certificate.clone(), until);
-        if let Some(defect) = chain::defect(chain.iter().map(AsRef::as_ref), [], clock.wall()) {
+        if let Some(defect) = chain::file_defect(&chain, previous, clock.wall()) {
             tracing::warn!(file = %paths.certificate.display(), "{defect}");
         }
         let key = CertifiedKey::from_der(chain, key, &provider);

@@ -3,10 +3,13 @@
 //! The roots that clients trust are unknown, so only the step from the server's certificate to its issuer is checked.
 //! Later certificates may be cross-signatures that clients skip, and the order is free (RFC 8446, section 4.4.2).
 
+use config::encoding::normalize_pem;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use world::UnixMs;
 use x509_parser::prelude::{ParsedExtension, X509Certificate, X509Error};
 
-use super::unix_ms;
+use super::{Pem, unix_ms};
 
 /// The policies of the CA/Browser Forum. Their roots never sign a server's certificate directly.
 const PUBLIC_POLICY_PREFIX: &str = "2.23.140.1.";
@@ -49,6 +52,21 @@ pub fn defect<'a>(
         || is_public(leaf)
         || previous.into_iter().filter_map(parse).any(|it| !is_self_issued(&it) && has_signed(&it, leaf));
     needs_intermediate.then(|| ChainDefect::MissingIntermediate(leaf.issuer().to_string()))
+}
+
+/// Checks the chain of a certificate file. `previous` has the files that a reload replaces.
+pub(super) fn file_defect(
+    chain: &[CertificateDer<'_>],
+    previous: Option<&Pem>,
+    now: UnixMs,
+) -> Option<ChainDefect> {
+    let mut known: Vec<CertificateDer<'static>> = Vec::new();
+    for [certificate, _] in previous.into_iter().flat_map(|pem| &pem.certificates) {
+        known.extend(
+            CertificateDer::pem_slice_iter(normalize_pem(certificate).as_bytes()).map_while(Result::ok),
+        );
+    }
+    defect(chain.iter().map(|der| &der[..]), known.iter().map(|der| &der[..]), now)
 }
 
 /// The issuer of a certificate in DER, such as `C=US, O=Let's Encrypt, CN=R11`.
@@ -101,6 +119,22 @@ mod tests {
     fn check(chain: &[&Issued], previous: &[&Issued]) -> Option<ChainDefect> {
         let [chain, previous] = [chain, previous].map(|all| all.iter().map(|it| &it.der()[..]));
         defect(chain, previous, UnixMs(1_700_000_000_000))
+    }
+
+    #[test]
+    fn the_previous_file_shows_that_a_private_intermediate_is_missing() {
+        let root = issue("root", None, |_| ());
+        let middle = issue("middle", Some(&root), |_| ());
+        let leaf = issue("leaf", Some(&middle), |_| ());
+        let full_chain = [leaf.pem(), middle.pem()].concat().into_bytes();
+        let previous = Pem { certificates: vec![[full_chain, Vec::new()]], client_ca: None };
+
+        let alone = std::slice::from_ref(leaf.der());
+        assert_eq!(file_defect(alone, None, UnixMs(0)), None);
+        assert_eq!(
+            file_defect(alone, Some(&previous), UnixMs(0)),
+            Some(ChainDefect::MissingIntermediate("CN=middle".to_owned()))
+        );
     }
 
     #[test]

@@ -54,7 +54,7 @@ impl CertificateStore {
             stored: StoredSlot::default(),
         };
         let pem = reloader.pem()?;
-        let active = compile(file, &pem, &world.clock, &reloader.tickets, &reloader.stored)?;
+        let active = compile(file, &pem, None, &world.clock, &reloader.tickets, &reloader.stored)?;
         Ok(Self {
             reloader: Arc::new(reloader),
             read: Arc::new(pem),
@@ -139,7 +139,7 @@ impl Reloader {
         if pem == *read {
             return Ok(None);
         }
-        let active = compile(&self.file, &pem, &self.world.clock, &self.tickets, &self.stored)?;
+        let active = compile(&self.file, &pem, Some(read), &self.world.clock, &self.tickets, &self.stored)?;
         let UnixMs(now) = self.world.clock.wall();
         if active.expires.0 <= now {
             return Err(TlsError::Expired);
