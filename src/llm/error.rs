@@ -47,7 +47,28 @@ pub enum MeterError {
     #[error("the model {model:?} does not exist on this route")]
     UnknownModel { model: Box<str> },
     #[error("your plan or API key does not include the model {model:?}")]
-    ModelNotAllowed { model: Box<str> },
+    ModelNotAllowed { model: Box<str>, allowed: Box<AllowedModels> },
+}
+
+/// The list that excludes a model. Clients do not see it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AllowedModels {
+    /// `None` if the list is that of the API key.
+    pub plan: Option<String>,
+    /// The first names, separated by commas.
+    pub names: String,
+}
+
+impl AllowedModels {
+    const NAMES_MAX: usize = 16;
+
+    pub(crate) fn new<'n>(plan: Option<String>, mut names: impl Iterator<Item = &'n str>) -> Self {
+        let mut shown: Vec<&str> = names.by_ref().take(Self::NAMES_MAX).collect();
+        if names.next().is_some() {
+            shown.push("...");
+        }
+        Self { plan, names: shown.join(", ") }
+    }
 }
 
 /// A price that a request needs, and the key of the model that lacks it.

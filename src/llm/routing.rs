@@ -14,7 +14,7 @@ use state::tenants::EffectiveTenant;
 
 use super::buffer::BodyBuffer;
 use super::endpoint::Call;
-use super::error::{MeterError, excerpt};
+use super::error::{AllowedModels, MeterError, excerpt};
 use super::{Edit, Quote, Request, Target, free};
 
 /// Meters the requests of a route's LLM APIs.
@@ -211,8 +211,12 @@ impl LlmMeter {
         let mut served = self.settings.apis_of(found.model).peekable();
         let Some(&api) = served.peek() else { return Err(MeterError::UnknownModel { model: model() }) };
 
-        if !tenant.allows_model(&found.model.name) {
-            return Err(MeterError::ModelNotAllowed { model: model() });
+        if let Some((plan, models)) = tenant.models_without(&found.model.name) {
+            let allowed = AllowedModels::new(
+                plan.map(|plan| plan.name.to_string()),
+                models.iter().map(|name| name.as_str()),
+            );
+            return Err(MeterError::ModelNotAllowed { model: model(), allowed: Box::new(allowed) });
         }
         if !served.any(|api| apis.contains(&api)) {
             return Err(MeterError::WrongApi { model: model(), api: api.as_str() });

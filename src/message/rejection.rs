@@ -99,7 +99,7 @@ pub enum Rejection {
     #[error("{why}")]
     Misdirected { why: &'static str },
     #[error("{why}")]
-    ClientCertificate { why: &'static str },
+    ClientCertificate { why: &'static str, virtual_host: Box<str>, is_required: bool },
     /// Routes match the host and path, but not the method. `allowed` is sorted and has no duplicates.
     #[error("method {method} not allowed (allowed: {})", allowed.join(", "))]
     MethodNotAllowed { method: Method, allowed: Vec<String> },
@@ -401,7 +401,7 @@ impl Rejection {
         Some(match self {
             Self::RouteMismatch(mismatch) => mismatch.why.into(),
             Self::Contract(violation) => violation.client_detail().into(),
-            Self::Malformed { why } | Self::ClientCertificate { why } => (*why).into(),
+            Self::Malformed { why } | Self::ClientCertificate { why, .. } => (*why).into(),
             Self::NotSupported { what } => (*what).into(),
             Self::TooManyHeaders { fields_max } => format!("the limit is {fields_max} headers").into(),
             Self::BodyTooLarge { bytes_max } => format!("the limit is {bytes_max} bytes").into(),

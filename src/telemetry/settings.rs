@@ -73,6 +73,14 @@ impl Context<'_> {
             Rejection::OverQuota { violated, .. } => {
                 return violated.iter().map(policies::rate_limit).collect();
             }
+            Rejection::QuotaUndecided { quotas, .. } => {
+                return quotas
+                    .iter()
+                    .flat_map(|quota| {
+                        policies::undecided(quota.name.as_str(), quota.wait, Some(quota.on_quorum_loss))
+                    })
+                    .collect();
+            }
             Rejection::Account(rejection) => return policies::accounts(rejection),
 
             Rejection::TooManyHeaders { fields_max } => Some(
@@ -113,7 +121,13 @@ impl Context<'_> {
             Rejection::Idempotency(_) => {
                 self.policy("idempotency_keys", "The route executes each key only once.")
             }
-            Rejection::ClientCertificate { .. } => Some(self.client_certificates()),
+            Rejection::ClientCertificate { virtual_host, is_required, .. } => {
+                Some(policies::client_certificates(
+                    self.exchange.arrival.caller.listener(),
+                    virtual_host,
+                    *is_required,
+                ))
+            }
             Rejection::StaleView => self.stale_view(),
             Rejection::NoEndpoints { upstream, set } => Some(
                 Setting::new(format!("upstreams.{upstream}.endpoint_set"), set)
@@ -134,7 +148,6 @@ impl Context<'_> {
             | Rejection::LoginRequired { .. }
             | Rejection::ProviderDown
             | Rejection::LoginFailed(_)
-            | Rejection::QuotaUndecided { .. }
             | Rejection::TooManyKeys { .. }
             | Rejection::SlotExpired
             | Rejection::QuotaService(_)

@@ -74,6 +74,11 @@ impl Listener {
         lists.find(|names| !names.is_empty()).unwrap_or_default()
     }
 
+    /// The name of the closest virtual host of a normalized host.
+    pub fn virtual_host_name(&self, host: &str) -> Option<&str> {
+        Some(self.covering(host).next()?.0.as_str())
+    }
+
     /// What the closest virtual host of a normalized host requires of its clients.
     pub fn client_certificates(&self, host: &str) -> Option<&HostClientCertificates> {
         self.covering(host).next()?.1.client_certificates.as_deref()

@@ -124,14 +124,15 @@ fn check_client_certificate(
     }
     let Some(settings) = settings else { return Ok(()) };
 
+    let rejection = |why: &'static str| Rejection::ClientCertificate {
+        why,
+        virtual_host: listener.virtual_host_name(host).unwrap_or(host).into(),
+        is_required: settings.required,
+    };
     match caller.certificate.as_ref().zip(connection.verifier.as_ref()) {
         Some((certificate, verifier)) if verifier.accepts(certificate, settings) => Ok(()),
-        Some(_) => {
-            Err(Rejection::ClientCertificate { why: "the host does not accept this client certificate" })
-        }
-        None if settings.required => {
-            Err(Rejection::ClientCertificate { why: "the host requires a client certificate" })
-        }
+        Some(_) => Err(rejection("the host does not accept this client certificate")),
+        None if settings.required => Err(rejection("the host requires a client certificate")),
         None => Ok(()),
     }
 }

@@ -1,7 +1,11 @@
 //! Names the policy or the quota that has rejected a request.
 
+use std::fmt::Display;
+use std::time::Duration;
+
 use api::monitoring::{QuotaLimit, SettingEffect};
 use config::export::route_setting;
+use config::quota::OnQuorumLoss;
 use config::units::show_duration;
 use llm::MeterError;
 use message::rejection::{AccountRejection, AccountViolation, AddressList, MismatchedSetting, RouteMismatch};
@@ -41,12 +45,6 @@ impl Context<'_> {
         Some(setting.cause("This service denied the request."))
     }
 
-    pub(super) fn client_certificates(&self) -> SettingEffect {
-        let key =
-            format!("listeners.{}.hosts.*.client_certificates", self.exchange.arrival.caller.listener());
-        Setting::new(key, "{...}").cause("The client has no certificate that the request's host accepts.")
-    }
-
     pub(super) fn meter(&self, error: &MeterError) -> Option<SettingEffect> {
         match error {
             MeterError::PromptTooLong { tokens_max, .. } => Some(
@@ -57,7 +55,17 @@ impl Context<'_> {
                 Setting::new("models.*.max_output_tokens", output_max).cause("A thinking budget needs more."),
             ),
             // The caller's plan or API key decides this, and not the route.
-            MeterError::ModelNotAllowed { .. } => None,
+            MeterError::ModelNotAllowed { allowed, .. } => {
+                let (key, effect) = match &allowed.plan {
+                    Some(plan) => (format!("plans.{plan}.models"), "The tenant's plan lacks the model."),
+                    None => ("models".to_owned(), "This setting of the caller's API key lacks the model."),
+                };
+                Some(
+                    Setting::new(key, list([&allowed.names]))
+                        .cause(effect)
+                        .with_remedy("Add the model to this list."),
+                )
+            }
             _ => self.policy("meter", "This meter cannot determine the cost of the request."),
         }
     }
@@ -105,7 +113,40 @@ pub(super) fn rate_limit(violation: &Violation) -> SettingEffect {
         .cause(LIMIT_REACHED)
 }
 
+pub(super) fn client_certificates(listener: impl Display, host: &str, is_required: bool) -> SettingEffect {
+    let key = format!("listeners.{listener}.hosts.{host}.client_certificates");
+    Setting::new(key, format!("{{required: {is_required}, ca: ...}}"))
+        .cause("The client has no certificate that the request's host accepts.")
+}
+
+/// `on_quorum_loss` is `None` if the rejection does not show it.
+pub(super) fn undecided(
+    quota: &str,
+    wait: Option<Duration>,
+    on_quorum_loss: Option<OnQuorumLoss>,
+) -> Vec<SettingEffect> {
+    let wait = wait.map_or_else(|| "automatic".to_owned(), show_duration);
+    let mut causes = vec![
+        Setting::new(format!("quotas.{quota}.wait"), wait)
+            .cause("No leader could decide within this time.")
+            .with_remedy("Check the quorum with `quorumgate cluster status`."),
+    ];
+
+    let (value, effect) = match on_quorum_loss {
+        Some(OnQuorumLoss::Deny) => ("deny", "Without a leader, the node admits only what it has leased."),
+        Some(OnQuorumLoss::LocalShare) => ("local-share", "The node's share was used up or not available."),
+        None => return causes,
+    };
+    causes.push(Setting::new(format!("quotas.{quota}.on_quorum_loss"), value).cause(effect));
+    causes
+}
+
 pub(super) fn accounts(rejection: &AccountRejection) -> Vec<SettingEffect> {
+    if matches!(rejection.reason, RejectionReason::Undecided | RejectionReason::ShareSpent) {
+        let policy = (rejection.reason == RejectionReason::ShareSpent).then_some(OnQuorumLoss::LocalShare);
+        let rules = rejection.violations.iter().map(|violation| &violation.rule);
+        return rules.flat_map(|rule| undecided(rule.name.as_str(), rule.wait, policy)).collect();
+    }
     if !rejection.is_over_limit() {
         return Vec::new();
     }
@@ -118,4 +159,30 @@ pub(super) fn accounts(rejection: &AccountRejection) -> Vec<SettingEffect> {
         ))
     };
     rejection.violations.iter().filter_map(cause).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn show(effect: &SettingEffect) -> String {
+        format!("{}: {}", effect.key, effect.value)
+    }
+
+    #[test]
+    fn an_undecided_quota_names_its_wait_and_its_outage_policy() {
+        let causes = undecided("q", Some(Duration::from_millis(250)), Some(OnQuorumLoss::Deny));
+        assert_eq!(
+            Vec::from_iter(causes.iter().map(show)),
+            ["quotas.q.wait: 250ms", "quotas.q.on_quorum_loss: deny"]
+        );
+    }
+
+    #[test]
+    fn a_rejected_certificate_names_its_virtual_host() {
+        assert_eq!(
+            show(&client_certificates("web", "a.test", true)),
+            "listeners.web.hosts.a.test.client_certificates: {required: true, ca: ...}"
+        );
+    }
 }

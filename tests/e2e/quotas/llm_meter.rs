@@ -120,6 +120,14 @@ fn invalid_requests_never_reach_the_provider(setup: &Setup) {
         assert_eq!(response.json()["type"], format!("urn:quorumgate:problem:{problem}"));
         assert!(response.json()["error"]["message"].is_string(), "{response:?}");
     }
+
+    let denied = setup.call("POST", CHAT, r#"{"model":"large"}"#);
+    let id = denied.header("x-request-id").expect("an ID");
+    wait_until("the plan is named", || {
+        let output = setup.cluster.run(&["explain", id]);
+        String::from_utf8_lossy(&output.stdout).contains("plans.trial.models: [small]")
+    });
+
     let encoded = setup.send("POST", CHAT, &[("x-api-key", &setup.key), ("content-encoding", "gzip")], "{}");
     assert!(encoded.status == 400 && encoded.body.contains("Content-Encoding"), "{encoded:?}");
     assert_eq!(setup.provider.requests(), [""; 0]);

@@ -71,6 +71,13 @@ impl<'a> EffectiveTenant<'a> {
         self.record.map_or_else(|| self.entry?.billing_anchor, |record| record.billing_anchor)
     }
 
+    /// The `models` that lack `model`, and their plan. Without a plan, they are those of the API key.
+    pub fn models_without(&self, model: &ModelName) -> Option<(Option<&Plan>, &[ModelName])> {
+        let of_plan = self.plan.and_then(|plan| Some((Some(plan), plan.models.as_deref()?)));
+        let of_key = self.key.and_then(|key| Some((None, key.models.as_deref()?)));
+        of_plan.into_iter().chain(of_key).find(|(_, models)| !models.contains(model))
+    }
+
     pub fn allows_model(&self, model: &ModelName) -> bool {
         self.plan.and_then(|plan| plan.models.as_ref()).is_none_or(|models| models.contains(model))
             && self.key.is_none_or(|key| key.allows_model(model))
