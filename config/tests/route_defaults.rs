@@ -112,8 +112,6 @@ fn each_problem_is_reported_once_with_its_remedy() {
         ("", &header("{template: '{host'}"), "is not closed"),
         ("", &header("{template: $remote_addr}"), "{client_address}"),
         ("", &rewrite("/$1"), "name the group"),
-        ("", "rewrite: {path: '/$1'}", "`rewrite.template`"),
-        ("", "rewrite: {path: '/{id}'}", "`rewrite.template`"),
         ("", &rewrite("/a?b={hots}"), "did you mean `host`"),
         ("", &rewrite("/%2{host}"), "percent-encode"),
         ("", &rewrite("/{host}?"), "always appended"),
@@ -180,4 +178,12 @@ fn older_nodes_are_not_sent_what_they_would_misread() {
     }
     assert_eq!(newer("timeout: 1m", ""), 1);
     assert_eq!(newer("", &rewrite("template: '/{a}'", "/b/{a}")), 0);
+}
+
+#[test]
+fn the_help_for_a_capture_in_a_literal_path_names_the_template() {
+    for keys in ["rewrite: {path: '/$1'}", "rewrite: {path: '/{id}'}"] {
+        let found = parse(&source("", keys)).map_or_else(|errors| errors, |checked| checked.warnings);
+        assert!(format!("{found:?}").contains("`rewrite.template`"), "{keys}: {found:#?}");
+    }
 }
