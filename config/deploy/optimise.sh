@@ -4,6 +4,8 @@
 #
 #   binary=$(sh config/deploy/optimise.sh) && sh config/deploy/package.sh "$binary"
 #
+# After an interruption, run it again: it keeps the compiled crates and a complete profile.
+#
 # Needs Python, curl, and the `llvm-profdata` of the compiler's own LLVM: `rustup component add llvm-tools`, or set LLVM_PROFDATA.
 set -eu
 cd "$(dirname "$0")/../.."
@@ -13,14 +15,28 @@ if ! command -v "$profdata" >/dev/null; then
     echo "found no $profdata: run \`rustup component add llvm-tools\`, or set LLVM_PROFDATA" >&2
     exit 1
 fi
-binary=$PWD/target/$host/dist/quorumgate
-# With --target, the flag is not for build scripts and macros.
-build() { CARGO_ENCODED_RUSTFLAGS=$1 cargo build --profile dist --package quorumgate --bin quorumgate --target "$host" --target-dir target; }
-counts=$(mktemp -d)
-trap 'rm -rf "$counts"' EXIT
+state=$PWD/target/pgo
 
-build -Cprofile-generate
-LLVM_PROFILE_FILE="$counts/%m.profraw" python3 -B tests/bench/training.py --binary "$binary" >&2
-"$profdata" merge --output "$counts/all.profdata" "$counts"/*.profraw
-build "-Cprofile-use=$counts/all.profdata"
-echo "$binary"
+# build FLAG TARGET_DIR. With --target, the flag is not for build scripts and macros.
+build() { CARGO_ENCODED_RUSTFLAGS=$1 cargo build --profile dist --package quorumgate --bin quorumgate --target "$host" --target-dir "$2"; }
+
+# In its own target directory, this build stays fresh while the second one runs.
+build -Cprofile-generate "$state"
+instrumented=$state/$host/dist/quorumgate
+
+# The profile's path is a compiler flag, so it must stay the same for cargo to resume, and change with the code or the load.
+inputs=$(sha256sum "$instrumented" tests/bench/*.py tests/third_party/gateway.py)
+profile=$state/$(echo "$inputs" | LC_ALL=C sort | sha256sum | cut -c 1-16).profdata
+if [ -s "$profile" ]; then
+    echo "Resuming with the profile $profile. Remove it to train again." >&2
+else
+    rm -rf "$state"/counts.*
+    counts=$(mktemp -d "$state/counts.XXXXXX")
+    LLVM_PROFILE_FILE="$counts/%m.profraw" python3 -B tests/bench/training.py --binary "$instrumented" >&2
+    "$profdata" merge --output "$counts/all.profdata" "$counts"/*.profraw
+    mv "$counts/all.profdata" "$profile"
+    rm -rf "$counts"
+fi
+
+build "-Cprofile-use=$profile" target
+echo "$PWD/target/$host/dist/quorumgate"
