@@ -1,6 +1,6 @@
 #!/bin/sh
 # Builds the binary that packages and images ship, and prints its path. It uses profile-guided optimization if the tools of
-# optimise.sh are installed, unless PGO=off. The debug information is moved to PATH.debug.
+# optimise.sh are installed, unless PGO=off. With PGO=on, it fails without them. The debug information is moved to PATH.debug.
 # With CONTROLLER=on, it also builds the Kubernetes controller, as PATH-controller.
 # With SIMULATOR=on, it also builds the simulator on x86-64, as PATH-simulation.
 set -eu
@@ -10,6 +10,9 @@ has() { command -v "$1" >/dev/null; }
 
 if [ "${PGO:-}" != off ] && has "$profdata" && has python3 && has curl; then
     built=$(sh config/deploy/optimise.sh)
+elif [ "${PGO:-}" = on ]; then
+    echo "error: PGO needs python3, curl and \`rustup component add llvm-tools\`. Set PGO=off for a slower binary." >&2
+    exit 1
 else
     [ "${PGO:-}" = off ] || echo "Building without PGO, which needs python3, curl and \`rustup component add llvm-tools\`." >&2
     # Without the flags of .cargo/config.toml, which only the simulator needs: they make each task slower.

@@ -4,6 +4,7 @@
 #   sh config/deploy/image.sh [BINARY] [NAME:TAG]
 #
 # The image also gets `quorumgate-controller`, if that is in the directory of BINARY. Without BINARY, build.sh builds both first.
+# A folder `licenses` beside BINARY, as licenses.py writes it, is included too.
 set -eu
 root=$(cd "$(dirname "$0")/../.." && pwd)
 binary=${1:-$(CONTROLLER=${CONTROLLER:-on} sh "$root/config/deploy/build.sh")}
@@ -26,6 +27,14 @@ elif [ "${CONTROLLER:-}" != off ]; then
 fi
 # For identity providers and upstreams with public certificates.
 [ ! -e /etc/ssl/certs/ca-certificates.crt ] || cp -L /etc/ssl/certs/ca-certificates.crt "$context/root/etc/ssl/certs/"
+install -Dm644 "$root/LICENSE" "$context/root/usr/share/doc/quorumgate/copyright"
+licenses=$(dirname "$binary")/licenses
+[ ! -d "$licenses" ] || cp -R "$licenses" "$context/root/usr/share/doc/quorumgate"
+# The licenses of the files that come from this machine, where Debian and Ubuntu keep them.
+for notice in /usr/share/doc/libc6/copyright /usr/share/doc/libgcc-s1/copyright /usr/share/doc/ca-certificates/copyright \
+    /usr/share/common-licenses/LGPL-2.1 /usr/share/common-licenses/GPL-3; do
+    [ ! -e "$notice" ] || install -Dm644 "$notice" "$context/root$notice"
+done
 cat >"$context/Dockerfile" <<'FILE'
 FROM scratch
 COPY root /

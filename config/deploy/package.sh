@@ -4,6 +4,7 @@
 #   sh config/deploy/package.sh [BINARY] [FOLDER]
 #
 # The package also gets `quorumgate-simulation`, from the directory of BINARY. Without BINARY, build.sh builds both first.
+# A folder `licenses` beside BINARY, as licenses.py writes it, is included too.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
@@ -22,6 +23,8 @@ fi
 install -Dm644 "$here/quorumgate.service" "$tree/lib/systemd/system/quorumgate.service"
 install -Dm644 "$here/node.yaml" "$tree/etc/quorumgate/node.yaml"
 install -Dm644 "$root/LICENSE" "$tree/usr/share/doc/quorumgate/copyright"
+licenses=$(dirname "$binary")/licenses
+[ ! -d "$licenses" ] || cp -R "$licenses" "$tree/usr/share/doc/quorumgate"
 install -d "$tree/usr/share/man/man1" "$tree/usr/share/bash-completion/completions" "$tree/usr/share/zsh/vendor-completions" \
     "$tree/usr/share/fish/vendor_completions.d" "$tree/DEBIAN"
 "$binary" man "$tree/usr/share/man/man1"
