@@ -116,16 +116,12 @@ impl CompiledContract {
             let first = *endpoints.entry(endpoint).or_insert(index);
             let mut warn = |message| findings.warning(&operation.at.pointer, message);
             match operations.get_mut(first) {
-                Some(twin) if twin.security == operation.security => {
-                    // Twins share the values of their path parameters.
-                    if twin.resource_names == operation.resource_names {
-                        twin.twins.push(index);
-                    }
-                }
-                Some(_) => warn(
+                Some(twin) if twin.security != operation.security => warn(
                     "An operation that matches the same requests as another, but has other `security`, is ignored.",
                 ),
-                None => {}
+                // Twins share the values of their path parameters.
+                Some(twin) if twin.resource_names == operation.resource_names => twin.twins.push(index),
+                _ => {}
             }
             if !ids.insert(&operation.id) {
                 warn("Operations with the same operationId share metrics and costs.");

@@ -186,9 +186,9 @@ configuration! {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     error_responses: ErrorResponse = (Optional("problem documents"), ErrorResponse::LIST_MAX),
     ;
-    /// Defaults for these keys of all routes: `accept`, `body_bytes_max`, `headers`, `keep_request_id`, `quotas`,
-    /// `rewrite_location`, `slo`, `stream_idle_timeout`, `timeout` and `upgrades`. A route's own value wins, and header edits
-    /// are combined.
+    /// Defaults for these keys of all routes: `accept`, `body_bytes_max`, `headers`, `keep_request_id`, `profile`, `quotas`,
+    /// `request_buffering`, `rewrite_location`, `slo`, `stream_idle_timeout`, `timeout` and `upgrades`. A route's own value wins,
+    /// and header edits are combined.
     route_defaults: RouteDefaults = "none",
     /// The CORS policy of routes without their own `cors`, and of the 404 for requests that match no route.
     cors: Cors = "none",

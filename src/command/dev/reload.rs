@@ -58,6 +58,7 @@ async fn snapshot(dev: Dev) -> (Snapshot, String) {
             Err(error) => (Snapshot::Invalid(error.to_string()), String::new()),
         }
     };
+    #[expect(clippy::disallowed_methods, reason = "a CLI command does not run in a node's World")]
     let loaded = tokio::task::spawn_blocking(load).await;
     loaded.unwrap_or_else(|panic| (Snapshot::Invalid(panic.to_string()), String::new()))
 }
