@@ -104,5 +104,5 @@ fn a_chain_without_its_intermediate_replaces_a_working_one_only_by_force() {
     ok(&add(&["renewed", "--force"], ""));
     assert!(!is_verified(&root.pem(), https, "a.test"));
     let list = ok(&cluster.run(&["certificate", "list"]));
-    assert!(list.ends_with("issuer \"CN=middle\"  not served\n  clients of a.test get renewed\n"), "{list}");
+    assert!(list.ends_with("issuer \"CN=middle\"  not served\n  clients of a.test get renewed"), "{list}");
 }
