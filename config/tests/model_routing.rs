@@ -98,3 +98,17 @@ fn wrong_references_and_surprising_combinations_are_reported() {
         assert!(found.contains(expected), "{to}: {found}");
     }
 }
+
+#[test]
+fn an_open_route_warns_of_a_listed_fallback_on_the_operators_account() {
+    let warning = "can use `other/spare` with your credential";
+    let authenticated = VALID.replace("meter: {", "meter: {models: [smart, other/*], ");
+    let open = authenticated.replace("{api_keys: true}", "public");
+    let found = diagnostics(&open);
+    assert!(found.contains(warning), "{found}");
+
+    for harmless in [authenticated, open.replace(", credential: {env: KEY}", "")] {
+        let found = diagnostics(&harmless);
+        assert!(!found.contains(warning), "{found}");
+    }
+}

@@ -23,6 +23,7 @@ pub(super) fn check(configuration: &GatewayConfiguration, findings: &mut Finding
             served().find_map(|model| unusable_fallback(models, meter, model)),
             served().find_map(|model| undeclared_api(meter, model)),
             served().find_map(|model| unexpected_upstream(configuration, route, model)),
+            served().find_map(|model| unauthenticated_fallback(configuration, route, meter, model)),
             served().find_map(|model| cheaper_alias(models, route, model)),
             ambiguous_deployment(models, route),
         ];
@@ -72,14 +73,11 @@ fn unexpected_upstream(
 ) -> Option<Warning> {
     let upstream =
         model.upstream.as_ref().filter(|_| route.meter.iter().all(|meter| meter.models.is_empty()))?;
-    let has_credential =
-        configuration.upstreams.iter().any(|it| it.name == *upstream && it.credential.is_some());
-    let is_open = route.access == Access::Public && route.forward_auth.is_none();
     let reason = if matches!(route.action, Action::Partition(_) | Action::Split(_)) {
         format!("whatever its `{}` selects", route.action.key())
     } else if route.upstreams().any(|own| own == upstream) {
         return None;
-    } else if is_open && has_credential {
+    } else if is_open(route) && has_credential(configuration, upstream) {
         "with that upstream's credential and without authentication".to_owned()
     } else {
         format!(
@@ -90,6 +88,46 @@ fn unexpected_upstream(
     let sentence =
         format!("This route sends requests for `{}` to upstream `{upstream}`, {reason}.", model.name);
     Some((sentence, "list the models that the route should serve in `meter.models`"))
+}
+
+/// An open route may rely on its provider to check each client's own key, but a provider that is down checks none.
+fn unauthenticated_fallback(
+    configuration: &GatewayConfiguration,
+    route: &Route,
+    meter: &Meter,
+    model: &Model,
+) -> Option<Warning> {
+    // Without `meter.models`, `unexpected_upstream` reports the fallback's upstream.
+    if !is_open(route) || meter.models.is_empty() {
+        return None;
+    }
+    let own_upstream = model.upstream.as_ref().or(route.upstreams().next())?;
+    if has_credential(configuration, own_upstream) {
+        return None;
+    }
+
+    let is_paid_by_operator = |other: &ModelMatch<'_>| {
+        meter.apis_of(other.model).any(|api| model.supports(api))
+            && other.model.upstream.as_ref().is_some_and(|upstream| has_credential(configuration, upstream))
+    };
+    let fallback = ModelMatch::of(model).fallbacks(&configuration.models).find(is_paid_by_operator)?;
+    let sentence = format!(
+        "A client without a valid key can use `{}` with your credential, by naming it or as the fallback of `{}`.",
+        fallback.name(),
+        model.name
+    );
+    Some((
+        sentence,
+        "authenticate the route's clients with `access` or `forward_auth`, and give them a budget",
+    ))
+}
+
+fn is_open(route: &Route) -> bool {
+    route.access == Access::Public && route.forward_auth.is_none()
+}
+
+fn has_credential(configuration: &GatewayConfiguration, upstream: &UpstreamName) -> bool {
+    configuration.upstreams.iter().any(|it| it.name == *upstream && it.credential.is_some())
 }
 
 fn team_without_grant<'t>(teams: &'t [Team], route: &Route, upstream: &UpstreamName) -> Option<&'t Team> {
