@@ -163,11 +163,15 @@ fn plan(
     }
 
     let now = gateway.pool.now();
+    let owner = admitted.owner();
     let requested_index = steps.first().map(|step| step.upstream_index);
     steps.sort_by_cached_key(|step| {
         let endpoints = gateway.pool.endpoints(&upstreams[step.upstream_index], Traffic::Requests);
         let is_other_account = has_provider_id && Some(step.upstream_index) != requested_index;
-        (is_other_account, step.candidate.model.as_deref().map(|model| endpoints.cooldowns.of(model, now)))
+        (
+            is_other_account,
+            step.candidate.model.as_deref().map(|model| endpoints.cooldowns.of(model, &owner, now)),
+        )
     });
     Ok(steps)
 }

@@ -81,6 +81,7 @@ impl ModelCaller<'_> {
         if let Some(model) = &model {
             gateway.pool.endpoints(upstream, Traffic::Requests).cooldowns.on_attempt(
                 model,
+                &self.owner,
                 gateway.pool.now(),
                 timeout,
             );
@@ -160,7 +161,7 @@ impl ModelCaller<'_> {
         if requested.is_some() && failure == AttemptFailure::Status(ProviderError::RateLimited) {
             cause = CooldownCause::RateLimit;
         }
-        endpoints.cooldowns.start(model, pool.now(), requested.unwrap_or(default), cause);
+        endpoints.cooldowns.start(model, &self.owner, pool.now(), requested.unwrap_or(default), cause);
     }
 }
 
