@@ -315,6 +315,7 @@ pub const COVERAGE: &[&str] = &[
     "soft limits used up",
     "credit that paid for an exhausted quota",
     "quotas and their credit checked to the unit",
+    "keys whose credit paid before overage",
     "voids repeated",
     "voids of a partly spent grant",
     "rows of renamed quotas",

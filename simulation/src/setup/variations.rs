@@ -12,7 +12,7 @@ use config::ids::RouteName;
 use config::path::Path;
 use config::period::PeriodKind;
 use config::quorum_loss::QuorumLoss;
-use config::quota::{OnCrash, OnQuorumLoss, Overdraft, Threshold};
+use config::quota::{OnCrash, OnQuorumLoss, Overdraft, OverflowAfter, Threshold};
 use config::route::Access;
 
 use super::client::{ClientPlan, Spread, every};
@@ -53,6 +53,9 @@ impl Setup {
             }
             if random.one_in(3) {
                 self.edit(allow_overdrafts);
+            }
+            if random.one_in(3) && self.gateway[0].document.quotas.iter().any(|it| it.overflow.is_some()) {
+                self.edit(spend_credit_before_overage);
             }
         }
     }
@@ -194,6 +197,16 @@ fn allow_overdrafts(configuration: &mut GatewayConfiguration) {
     }
 }
 
+/// The order matters only under a soft limit, so each quota with credit gets one.
+fn spend_credit_before_overage(configuration: &mut GatewayConfiguration) {
+    let soft =
+        targeted::document("soft: {key: tenant, limit: {included: 20, up_to: 50000}, period: month}", "soft");
+    for quota in configuration.quotas.iter_mut().filter(|quota| quota.overflow.is_some()) {
+        quota.limit = soft.document.quotas[0].limit;
+        quota.overflow_after = Some(OverflowAfter::Included);
+    }
+}
+
 fn fail_open(configuration: &mut GatewayConfiguration) {
     let serve_for = Duration::from_secs(3_600);
     configuration.quorum_loss = Some(QuorumLoss { serve_for });
@@ -229,5 +242,16 @@ mod tests {
             missing.retain(|setting| !setup.gateway[0].text.contains(setting));
         }
         assert_eq!(missing, [""; 0]);
+    }
+
+    #[test]
+    fn billing_plans_spend_credit_in_both_orders() {
+        let spends_credit_first = |seed: u64| {
+            let mut setup = Workload::Billing.setup(seed, None);
+            setup.vary(seed);
+            setup.gateway[0].text.contains("overflow_after: included")
+        };
+        assert!((0..40).any(spends_credit_first));
+        assert!(!(0..40).all(spends_credit_first));
     }
 }
