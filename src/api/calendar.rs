@@ -33,12 +33,15 @@ pub struct CalendarStatus {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CalendarJump {
+    /// The calendar's time before the step, in Unix milliseconds.
     pub from_ms: u64,
+    /// The calendar's time after the step, in Unix milliseconds.
     pub to_ms: u64,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct VoterClock {
+    /// The name of the voter.
     pub name: String,
     /// Its wall clock when it last reported to the leader. Null if that was more than 2 s ago.
     pub clock_ms: Option<u64>,

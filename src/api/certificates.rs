@@ -41,6 +41,7 @@ pub struct CertificateQuery {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct CertificateList {
+    /// The certificates, sorted by name.
     pub certificates: Vec<CertificateInfo>,
     /// Whether more certificates follow. Pass the last name as `after` to get them.
     pub is_more: bool,
@@ -106,6 +107,7 @@ pub struct RenewCertificateRequest {}
 #[serde(default)]
 pub struct CertificateChanged {
     pub certificate: CertificateInfo,
+    /// Effects of the change that may be unintended, such as a host that loses its certificate.
     pub warnings: Vec<String>,
     /// Nodes that did not acknowledge the change.
     pub unconfirmed: Vec<String>,

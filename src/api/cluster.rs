@@ -32,6 +32,7 @@ pub const REPLACE: Operation<NoQuery, ReplaceRequest, OperationStarted> =
 /// One node's view of itself and of its cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Status {
+    /// The node that responded.
     pub node: NodeIdentity,
     /// Whether a majority of the voters has recently confirmed a leader to this node.
     #[serde(default)]
@@ -55,6 +56,7 @@ pub struct Status {
     pub serving_revision: Option<u64>,
     /// The parts of the configuration that this node cannot use, one per line.
     pub problem: Option<String>,
+    /// The members of the cluster.
     pub members: Vec<MemberStatus>,
     pub membership: MembershipStatus,
     pub requests: RequestTotals,
@@ -63,6 +65,7 @@ pub struct Status {
     pub leases: LeaseTotals,
     #[serde(rename = "kept")]
     pub stored: StoredCounts,
+    /// This node's decisions on each quota since its process started.
     pub quotas: Vec<QuotaDecisions>,
     pub health: Readiness,
 }
@@ -85,6 +88,7 @@ pub struct QuorumLossStatus {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeIdentity {
+    /// The name of the node.
     pub name: String,
     /// Null until the node is a member of a cluster.
     pub raft_id: Option<u64>,
@@ -94,7 +98,9 @@ pub struct NodeIdentity {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LeaderIdentity {
+    /// The leader's Raft ID.
     pub raft_id: u64,
+    /// The leader's name. Null if it is not among the members that this node knows.
     pub name: Option<String>,
 }
 
@@ -119,7 +125,9 @@ impl fmt::Display for RaftRole {
 /// A cluster member. The nullable fields come from the leader, and are null if it did not report them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberStatus {
+    /// The ID that identifies the member in Raft.
     pub raft_id: u64,
+    /// The name of the node.
     pub name: String,
     /// Its peer address.
     pub address: String,
@@ -147,6 +155,7 @@ pub struct MemberStatus {
 /// The current and recent membership operations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MembershipStatus {
+    /// The membership operation in progress, if there is one.
     pub operation: Option<RunningOperation>,
     /// Newest first.
     #[serde(rename = "ended")]
@@ -159,6 +168,7 @@ pub struct MembershipStatus {
 /// A membership operation in progress. Only the leader knows its step.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RunningOperation {
+    /// The ID of the membership operation.
     pub id: u64,
     /// `join`, `leave` or `replace`.
     pub kind: String,
@@ -187,6 +197,7 @@ impl RunningOperation {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FinishedOperation {
+    /// The ID of the membership operation.
     pub id: u64,
     /// `join`, `leave` or `replace`.
     pub kind: String,
@@ -270,9 +281,13 @@ impl From<JoinState> for String {
 pub struct RequestTotals {
     /// Requests whose head was received completely.
     pub received: u64,
+    /// Responses with a 2xx status.
     pub answered_2xx: u64,
+    /// Responses with a 3xx status.
     pub answered_3xx: u64,
+    /// Responses with a 4xx status.
     pub answered_4xx: u64,
+    /// Responses with a 5xx status.
     pub answered_5xx: u64,
     /// Requests that passed their quotas.
     pub admitted: u64,
@@ -305,15 +320,20 @@ pub struct LeaseTotals {
 /// The size of the ledger and of the Raft log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StoredCounts {
+    /// The number of token buckets in the ledger.
     pub buckets: u64,
+    /// The number of sessions in the ledger. A session is one run of a gateway process.
     pub sessions: u64,
+    /// The number of entries in this node's Raft log.
     pub log_entries: u64,
 }
 
 /// A node's decisions on one quota since its process started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct QuotaDecisions {
+    /// The name of the quota.
     pub name: String,
+    /// Requests that the quota admitted.
     pub admitted: u64,
     /// Requests that were rate-limited.
     pub refused: u64,
@@ -426,6 +446,7 @@ pub struct ReplaceRequest {
 pub struct OperationStarted {
     /// The ID of the new operation.
     pub id: Option<u64>,
+    /// The membership operation in progress, if there is one.
     pub operation: Option<RunningOperation>,
     /// Newest first.
     #[serde(rename = "ended")]

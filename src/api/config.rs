@@ -240,6 +240,7 @@ pub struct ConfigYaml(pub String);
 /// A revision in the canonical form in which the cluster stores it.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct CanonicalConfig {
+    /// The number of the revision.
     pub revision: u64,
     /// The gateway configuration as canonical JSON.
     #[schemars(with = "serde_json::Map<String, serde_json::Value>")]
@@ -293,12 +294,14 @@ pub struct ConfigPlan {
     pub revision: u64,
     /// Whether the configuration differs from the active one.
     pub changed: bool,
+    /// The differences from the active configuration.
     pub changes: Vec<ConfigChange>,
     /// The operations of OpenAPI contracts whose changes can break clients.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub operations: Vec<OperationChange>,
     /// Whether the change needs `allow_data_loss`. The warnings say what would be lost.
     pub loses_data: bool,
+    /// Settings and effects of the change that may be unintended.
     pub warnings: Vec<String>,
     /// Up to 20 tenants whose changed limits would have no effect, because a tenant record overrides them.
     pub tenants_with_records: Vec<String>,
@@ -337,6 +340,7 @@ pub struct ConfigApplied {
     pub unconfirmed: Vec<String>,
     /// Nodes that cannot use part of the configuration, each with the reasons.
     pub incomplete: BTreeMap<String, String>,
+    /// Settings and effects of the change that may be unintended.
     pub warnings: Vec<String>,
     /// Up to 20 tenants whose changed limits have no effect, because a tenant record overrides them.
     pub tenants_with_records: Vec<String>,

@@ -41,6 +41,7 @@ pub struct OperationChange {
     pub operation: String,
     /// Such as `GET /v1/orders/{id}`.
     pub endpoint: String,
+    /// A description of each change that breaks clients.
     pub breaking: Vec<String>,
     /// Changes that may or may not break clients.
     pub unclassified: Vec<String>,
@@ -52,6 +53,7 @@ pub struct OperationChange {
 pub struct Callers {
     /// The busiest ones, at most 50.
     pub tenants: Vec<Caller>,
+    /// Whether more tenants called the operation than are listed.
     pub has_more: bool,
 }
 

@@ -87,6 +87,7 @@ pub struct EndpointSetQuery {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct EndpointSetList {
+    /// The endpoint sets, sorted by name.
     pub sets: Vec<EndpointSetInfo>,
     /// Whether more sets follow. Pass the last name as `after` to get them.
     pub is_more: bool,
@@ -97,6 +98,7 @@ pub struct EndpointSetList {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct EndpointSetInfo {
+    /// The name of the endpoint set.
     pub name: String,
     /// Sorted by address.
     pub endpoints: Vec<SetEndpoint>,

@@ -57,6 +57,7 @@ pub struct KeyQuery {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct KeyList {
+    /// The API keys of this page.
     pub keys: Vec<KeyInfo>,
     /// Whether more keys follow. Pass the last name as `after` to get them.
     pub is_more: bool,
@@ -66,10 +67,13 @@ pub struct KeyList {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct KeyInfo {
+    /// The name of the API key.
     pub name: String,
+    /// The tenant that the key belongs to, if any.
     pub tenant: Option<String>,
     /// The plan of the tenant.
     pub plan: Option<String>,
+    /// The scopes of the key, which routes can require.
     pub scopes: Vec<String>,
     /// When the key was created.
     pub made_ms: u64,
@@ -145,6 +149,7 @@ pub struct RotateKeyRequest {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct KeySecret {
+    /// The name of the API key.
     pub name: String,
     /// The secret. The cluster stores only its hash.
     pub key: String,
@@ -158,6 +163,7 @@ pub struct KeySecret {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct KeyChanged {
+    /// The name of the API key.
     pub name: String,
     /// Unspent credit that a deleted key leaves behind, or settings that do not have their full effect.
     pub warnings: Vec<String>,

@@ -237,7 +237,24 @@ fn path_parameter(path: &str, generator: &mut SchemaGenerator) -> Option<Paramet
         "request" => generator.subschema_for::<schema::RequestId>(),
         _ => generator.subschema_for::<schema::Name>(),
     };
-    Some(Parameter { name: name.to_owned(), location: "path", required: true, schema, description: None })
+    let description = path_parameter_description(path).map(str::to_owned);
+    Some(Parameter { name: name.to_owned(), location: "path", required: true, schema, description })
+}
+
+fn path_parameter_description(path: &str) -> Option<&'static str> {
+    let (collection, _) = path.split_once("/{")?;
+    match collection {
+        "/v1/certificates" => Some("The name of the certificate."),
+        "/v1/contracts" => Some("The name of the contract."),
+        "/v1/keys" => Some("The name of the API key."),
+        "/v1/operators" => Some("The name of the operator."),
+        "/v1/quotas" => Some("The name of the quota."),
+        "/v1/requests" => Some("The request ID, from the `x-request-id` header."),
+        "/v1/routes" => Some("The name of the route."),
+        "/v1/tenants" => Some("The tenant ID."),
+        "/v1/upstreams" => Some("The name of the upstream."),
+        _ => None,
+    }
 }
 
 fn query_parameters(query: &Schema) -> Vec<Parameter> {

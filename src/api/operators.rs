@@ -37,6 +37,7 @@ fn role_schema(_: &mut SchemaGenerator) -> Schema {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AddOperatorRequest {
+    /// A unique name, which identifies the operator in the audit trail.
     #[schemars(with = "schema::Name")]
     pub name: String,
     /// A `viewer` reads, `billing` also changes tenant records and grants quota, an `operator` also makes other changes, and an
@@ -63,6 +64,7 @@ pub struct AddOperatorRequest {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct OperatorAdded {
+    /// The name of the operator.
     pub name: String,
     /// The new bearer token. Null if the operator uses a certificate or an issuer.
     pub token: Option<String>,
@@ -75,6 +77,7 @@ pub struct OperatorAdded {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct OperatorRemoved {
+    /// The name of the operator.
     pub name: String,
     /// Nodes that did not acknowledge the change.
     pub unconfirmed: Vec<String>,
@@ -93,6 +96,7 @@ pub struct OperatorList {
 pub struct CurrentOperator {
     /// The name in the audit trail.
     pub name: String,
+    /// The role, which determines the operations that the operator may call.
     #[schemars(schema_with = "role_schema")]
     pub role: Role,
     /// The team to which changes are restricted.
@@ -107,7 +111,9 @@ pub struct CurrentOperator {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct OperatorInfo {
+    /// The name of the operator.
     pub name: String,
+    /// The role, which determines the operations that the operator may call.
     #[schemars(schema_with = "role_schema")]
     pub role: Role,
     /// The team to which changes are restricted.

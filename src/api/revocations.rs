@@ -55,6 +55,7 @@ pub struct RevokeResponse {
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct StaleNode {
+    /// The name of the node.
     pub node: String,
     /// Until when at most, in Unix milliseconds.
     pub until_ms: u64,
@@ -80,6 +81,7 @@ impl StaleNode {
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct StaleRoute {
+    /// The name of the route.
     pub route: String,
     /// Until when the tokens may be accepted, in Unix milliseconds.
     pub until_ms: u64,
@@ -88,6 +90,7 @@ pub struct StaleRoute {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RevocationList {
+    /// The revocations that the cluster retains.
     pub revocations: Vec<RevocationInfo>,
 }
 
@@ -95,6 +98,7 @@ pub struct RevocationList {
 pub struct RevocationInfo {
     /// Null if the revocation applies to every issuer.
     pub issuer: Option<String>,
+    /// Which tokens are revoked: all, those of a tenant or a subject, or a single token.
     pub kind: RevocationKind,
     /// The tenant, subject or token ID. Null for the kind `all`.
     pub of: Option<String>,

@@ -214,6 +214,7 @@ pub struct TenantList {
 pub struct TenantStatus {
     /// Set while the tenant's requests are rejected.
     pub suspended: Option<TenantSuspension>,
+    /// The change of the tenant's settings that is scheduled, if there is one.
     pub scheduled: Option<ScheduledTenantChange>,
     /// The limits in the record whose quota was removed or no longer accepts them. They apply again after a rollback.
     pub ignored_limits: BTreeMap<String, QuotaLimit>,
@@ -249,6 +250,7 @@ pub struct TenantSettings {
     /// Limits by quota name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub limits: BTreeMap<String, QuotaLimit>,
+    /// The name of the tenant's plan, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plan: Option<String>,
     /// A date or time at which one of the tenant's months or years starts.
@@ -269,6 +271,7 @@ impl From<&TenantRecord> for TenantSettings {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct TenantDetails {
+    /// The tenant ID.
     pub tenant: String,
     /// Identifies the tenant's own settings. Pass it as `expected` to update them only if they are unchanged.
     pub version: String,
@@ -331,6 +334,7 @@ pub struct TenantsSet {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct TenantDeleted {
+    /// The tenant ID.
     pub tenant: String,
     /// What the tenant loses, and other effects that may be unintended.
     pub warnings: Vec<String>,
@@ -341,6 +345,7 @@ pub struct TenantDeleted {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct TenantStatusChanged {
+    /// The tenant ID.
     pub tenant: String,
     /// True if the request was to resume a tenant that was not suspended.
     pub unchanged: bool,

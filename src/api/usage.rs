@@ -63,6 +63,7 @@ pub enum UsageSort {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct UsageList {
+    /// One row for each quota, key and period.
     pub usage: Vec<UsageRow>,
     /// Pass it as `after` to get the next page. Null on the last page.
     pub next: Option<String>,
@@ -84,6 +85,7 @@ pub struct UsageList {
 pub struct UsageRow {
     /// Identifies the quota, key and period. It never changes, so a billing system can deduplicate by it.
     pub id: String,
+    /// The name of the quota.
     pub quota: String,
     pub key: UsageKey,
     /// `requests`, `tokens`, or a currency such as `USD`.
@@ -137,6 +139,7 @@ pub struct UsageRow {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ReplacedTerms {
+    /// The tenant's plan at that time, if it had one.
     pub plan: Option<String>,
     /// An amount, or `unlimited`.
     pub limit: String,
@@ -152,6 +155,7 @@ pub struct ReplacedTerms {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct UsageKey {
+    /// The tenant ID, if the quota counts by tenant.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<schema::Tenant>")]
     pub tenant: Option<String>,
@@ -162,6 +166,7 @@ pub struct UsageKey {
     /// accept only one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub origin: Option<String>,
+    /// The name of the route, if the quota counts by route.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub route: Option<String>,
     /// Values by claim name.
@@ -191,6 +196,7 @@ impl std::fmt::Display for UsageKey {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UsageHistoryQuery {
+    /// The tenant ID.
     #[schemars(with = "schema::Tenant")]
     pub tenant: TenantId,
 }

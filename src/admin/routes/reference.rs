@@ -44,6 +44,17 @@ fn the_openapi_document_and_the_reference_pages_are_up_to_date() {
 }
 
 #[test]
+fn every_field_and_parameter_has_a_description() {
+    let mut blank = Vec::new();
+    for (file, page) in pages::render(&document()) {
+        let rows = page.lines().filter(|line| line.ends_with("|  |"));
+        blank.extend(rows.map(|row| format!("{file}: {row}")));
+    }
+
+    assert!(blank.is_empty(), "describe these in src/api:\n{}", blank.join("\n"));
+}
+
+#[test]
 fn every_operation_has_a_unique_id_and_a_named_json_response() {
     let document = document();
     let mut ids = BTreeSet::new();

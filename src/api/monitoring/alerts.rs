@@ -16,6 +16,7 @@ pub struct Alert {
     /// See [`Problem::kind`]. It is not serialized, because events embed an alert beside their own `kind`.
     #[serde(skip)]
     pub kind: String,
+    /// How urgent the alert is.
     #[schemars(schema_with = "severity_schema")]
     pub severity: Severity,
     /// One sentence.

@@ -53,7 +53,9 @@ impl TryFrom<u64> for QueryTimeMs {
 /// The cluster's timeline for a time range. Nodes keep events in memory for 24 hours.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Events {
+    /// Start of the time range, in Unix milliseconds.
     pub from_ms: u64,
+    /// End of the time range, in Unix milliseconds.
     pub to_ms: u64,
     /// The current members.
     pub nodes: Vec<String>,
@@ -87,16 +89,25 @@ pub struct TimelineEvent {
 pub enum EventKind {
     /// A node's process started.
     #[serde(rename = "started")]
-    NodeStarted { node: String },
+    NodeStarted {
+        /// The node that the event concerns.
+        node: String,
+    },
     /// A node was elected leader.
     #[serde(rename = "leads")]
-    LeaderElected { node: String, term: u64 },
+    LeaderElected {
+        /// The node that the event concerns.
+        node: String,
+        /// The Raft term in which the node was elected.
+        term: u64,
+    },
     /// An alert fired.
     #[serde(rename = "trouble")]
     Alert(Alert),
     /// A node that fails open has served without a quorum.
     #[serde(rename = "served-without-quorum")]
     ServedWithoutQuorum {
+        /// The node that the event concerns.
         node: String,
         /// The requests that it admitted on all routes.
         admitted: u64,

@@ -10,6 +10,7 @@ use crate::cluster::{Health, RaftRole};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NodeOverview {
+    /// The name of the node.
     pub name: String,
     /// Null if the node is not a member.
     pub voter: Option<bool>,
@@ -21,6 +22,7 @@ pub struct NodeOverview {
     /// Oldest first.
     #[serde(default)]
     pub points: Vec<TrafficPoint>,
+    /// The endpoints of each upstream, as this node sees them.
     #[serde(default)]
     pub upstreams: Vec<UpstreamStatus>,
 }
@@ -40,14 +42,19 @@ pub struct NodeState {
     pub problems: Vec<String>,
     /// The components that are not ready.
     pub failing_components: Vec<FailingComponent>,
+    /// The version of quorumgate that the node runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
+    /// The node's role in Raft.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub role: Option<RaftRole>,
+    /// The node's current Raft term.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub term: Option<u64>,
+    /// Whether a majority of the voters has recently confirmed a leader to the node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quorum: Option<bool>,
+    /// Index of the last log entry that the node has applied.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub applied_index: Option<u64>,
     /// The revision that the node serves.
@@ -130,10 +137,12 @@ impl From<Health> for NodeStatus {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FailingComponent {
+    /// The name of the component, such as `providers`.
     pub name: String,
     /// A stable name for the problem, such as `no-leader`. Empty if the node runs an older version.
     #[serde(default)]
     pub kind: String,
+    /// What is wrong and what to do.
     pub detail: String,
     /// True if the cause is a shutdown or a removal from the cluster that an operator requested.
     pub planned: bool,
@@ -142,7 +151,9 @@ pub struct FailingComponent {
 /// How full a shared resource is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ResourceUsage {
+    /// The amount in use. The unit depends on the resource, such as entries or bytes.
     pub used: u64,
+    /// The capacity, in the same unit as `used`.
     pub limit: u64,
     /// The largest share. Null if the resource has no shares or is empty.
     pub top: Option<OwnerUsage>,
@@ -152,6 +163,7 @@ pub struct ResourceUsage {
 pub struct OwnerUsage {
     /// A tenant, client or route.
     pub owner: String,
+    /// What the owner holds, in the resource's unit.
     pub used: u64,
     /// What the owner can hold while the other owners keep their shares.
     pub limit: u64,
@@ -180,7 +192,9 @@ pub struct TrafficPoint {
     /// Median of the time to the response head. For each percentile, a 2-minute point has the worst of its 10-second points.
     #[serde(default)]
     pub p50_us: u64,
+    /// The 90th percentile of the time to the response head, in microseconds.
     #[serde(default)]
     pub p90_us: u64,
+    /// The 99th percentile of the time to the response head, in microseconds.
     pub p99_us: u64,
 }

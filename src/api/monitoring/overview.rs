@@ -35,12 +35,15 @@ pub struct Overview {
     pub at_ms: u64,
     /// The active revision of the gateway configuration.
     pub revision: u64,
+    /// Set while a revision is on trial: it is rolled back unless it is confirmed.
     pub trial: Option<PendingRollback>,
     /// The number of tenant records.
     pub tenants: u64,
+    /// The state and the traffic of each node.
     pub nodes: Vec<NodeOverview>,
     /// Start of the window of `busiest`, `most_refused` and `routes`, in Unix milliseconds; 0 if there was no traffic.
     pub from_ms: u64,
+    /// The tenants with the most requests.
     pub busiest: TopTenants,
     /// The tenants with the most rate-limited requests.
     pub most_refused: TopTenants,
@@ -54,6 +57,7 @@ pub struct Overview {
     /// Null before the first configuration.
     #[serde(rename = "objectives")]
     pub slos: Option<Vec<SloStatus>>,
+    /// Each quota, with the decisions of all nodes since their processes started.
     pub quotas: Vec<QuotaOverview>,
     /// Recent failed and rejected requests, newest first.
     pub requests: Vec<RequestRecord>,
@@ -79,11 +83,13 @@ pub struct PendingRollback {
 /// A revision of the gateway configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RevisionSummary {
+    /// The number of the revision.
     pub revision: u64,
     /// When it was applied, in Unix milliseconds.
     pub at_ms: Option<u64>,
     /// Who applied it.
     pub by: Option<String>,
+    /// The message that was given with the change, if any.
     pub message: Option<String>,
 }
 
@@ -109,12 +115,15 @@ pub struct TenantRequests {
 /// How much of a quota a tenant uses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TenantQuotaUsage {
+    /// The tenant ID.
     #[schemars(with = "String")]
     pub tenant: TenantId,
+    /// The name of the quota.
     #[schemars(with = "String")]
     pub quota: QuotaName,
     /// A hash that distinguishes the tenant's keys, if the quota's key has other parts than the tenant.
     pub key: u64,
+    /// How much of the limit is used, in percent.
     pub percent: u64,
     /// True if `percent` measures the request rate, of which each node sees a part. False if it measures the bucket.
     #[serde(rename = "is_part")]
@@ -126,17 +135,24 @@ pub struct TenantQuotaUsage {
 pub struct RouteLatency {
     /// Null for requests without a route, and for routes beyond the first 500.
     pub route: Option<String>,
+    /// The number of requests that the percentiles cover.
     pub requests: u64,
+    /// The median of the time to the response head, in microseconds.
     pub p50_us: u64,
+    /// The 90th percentile of the time to the response head, in microseconds.
     pub p90_us: u64,
+    /// The 99th percentile of the time to the response head, in microseconds.
     pub p99_us: u64,
+    /// The 99.9th percentile of the time to the response head, in microseconds.
     pub p999_us: u64,
+    /// The longest time to the response head, in microseconds.
     pub max_us: u64,
 }
 
 /// A quota, and the decisions of all nodes since their processes started.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct QuotaOverview {
+    /// The name of the quota.
     pub name: String,
     /// What the quota counts by.
     #[schemars(schema_with = "quota_key_schema")]
@@ -157,6 +173,7 @@ pub struct QuotaOverview {
     /// Requests that it would have rejected, had it not been in shadow mode.
     #[serde(default)]
     pub shadow_rejected: u64,
+    /// Requests that the quota admitted.
     pub admitted: u64,
     /// Requests that were rate-limited.
     pub refused: u64,
@@ -178,18 +195,24 @@ pub enum QuotaLimit {
     /// A rate such as `100/s`, with the default burst; or an amount such as `10000`, `2.5` or `unlimited`.
     Rate(String),
     RateAndBurst {
+        /// The rate at which the bucket refills, such as `100/s`.
         rate: String,
+        /// The capacity of the token bucket: the most that can be spent at once.
         burst: u64,
     },
     /// A bound such as `10 in any 1h`.
     AtMost {
+        /// A strict bound on every interval of the given length, such as `10 in any 1h`.
         at_most: String,
+        /// The capacity of the token bucket: the most that can be spent at once.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         burst: Option<u64>,
     },
     /// A soft limit. `up_to` may be `unlimited`.
     Soft {
+        /// The amount per period that a soft limit includes. Usage above it and the grants is overage.
         included: String,
+        /// The amount per period at which a soft limit rejects requests, or `unlimited`.
         up_to: String,
     },
 }

@@ -121,6 +121,7 @@ pub struct RequestRecord {
     pub node: String,
     /// When the request completed, in Unix milliseconds.
     pub ended_ms: u64,
+    /// The HTTP method.
     pub method: String,
     /// Without the query, and with `...` in place of possible secrets. It is absent if the request has succeeded and no setting
     /// has affected it, or if the operator belongs to another team than the route.
@@ -131,6 +132,7 @@ pub struct RequestRecord {
     pub settings: Vec<SettingEffect>,
     /// The client's IP address.
     pub address: IpAddr,
+    /// The name of the route. Null if no route matched.
     pub route: Option<String>,
     /// The configuration revision of the route.
     pub revision: Option<u64>,
@@ -140,9 +142,13 @@ pub struct RequestRecord {
     /// How the request violates that contract.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub violation: Option<String>,
+    /// The caller's tenant, if known.
     pub tenant: Option<String>,
+    /// The client of the token, or the name of the API key or client certificate, if known.
     pub client: Option<String>,
+    /// The name of the upstream, if one was selected.
     pub upstream: Option<String>,
+    /// The upstream endpoint that the request was sent to, if any.
     pub endpoint: Option<String>,
     /// Attempts to send the request upstream.
     pub attempts: u32,
@@ -190,7 +196,9 @@ pub struct SettingEffect {
     /// Whether it made the request fail. Otherwise it may have been harmless.
     #[serde(rename = "cause")]
     pub is_cause: bool,
+    /// What the setting did to the request.
     pub effect: String,
+    /// What to change to avoid the effect, if there is a suggestion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
 }
@@ -203,10 +211,12 @@ impl SettingEffect {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ExhaustedQuota {
+    /// The name of the quota.
     pub quota: String,
     pub limit: QuotaLimit,
     /// Remaining tokens.
     pub left: u64,
+    /// How long the client had to wait before a retry, in milliseconds.
     pub retry_after_ms: u64,
 }
 
@@ -217,6 +227,7 @@ pub struct MeteredUsage {
     pub model: Option<String>,
     /// Includes `cached_tokens`.
     pub input_tokens: u64,
+    /// Input tokens that were read from the provider's prompt cache.
     pub cached_tokens: u64,
     /// Includes reasoning tokens.
     pub output_tokens: u64,
@@ -230,10 +241,13 @@ pub struct MeteredUsage {
 /// What one request was charged in one quota. Amounts are decimal strings, in `unit`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct QuotaCharge {
+    /// The name of the quota.
     pub quota: String,
     /// `requests`, `tokens`, or a currency such as `USD`.
     pub unit: String,
+    /// The amount that was reserved at admission, as a decimal string in `unit`.
     pub reserved: String,
+    /// The cost that was settled after the response, as a decimal string in `unit`.
     pub used: String,
     /// The part of the reservation whose real cost is unknown.
     pub lost: String,

@@ -51,8 +51,11 @@ pub struct RouteTraffic {
     pub route: Option<String>,
     /// The path that the route matches. Null if it is not in the active configuration.
     pub path: Option<String>,
+    /// The names of the route's upstreams.
     pub upstreams: Vec<String>,
+    /// The names of the quotas that the route charges.
     pub quotas: Vec<String>,
+    /// All requests in the window, including rejected ones.
     pub requests: u64,
     /// 429 responses.
     pub rate_limited: u64,
@@ -60,7 +63,10 @@ pub struct RouteTraffic {
     pub rejected: u64,
     /// 5xx responses.
     pub failed: u64,
+    /// The median of the time to the response head, in microseconds.
     pub p50_us: u64,
+    /// The 90th percentile of the time to the response head, in microseconds.
     pub p90_us: u64,
+    /// The 99th percentile of the time to the response head, in microseconds.
     pub p99_us: u64,
 }

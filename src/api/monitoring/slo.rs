@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 /// One service level objective (SLO) of a route.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SloStatus {
+    /// The name of the route.
     pub route: String,
     /// `availability` or `latency`.
     pub objective: String,
@@ -23,6 +24,7 @@ pub struct SloStatus {
 pub struct SloWindow {
     /// The length of the window, which ends now.
     pub minutes: u64,
+    /// Requests in the window that count towards the objective.
     pub requests: u64,
     /// Requests that missed the objective.
     pub missed: u64,

@@ -20,12 +20,14 @@ pub const LIST_PLANS: Operation<NoQuery, EmptyBody, PlanList> =
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct PlanList {
+    /// The plans of the active configuration.
     pub plans: Vec<PlanInfo>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct PlanInfo {
+    /// The name of the plan.
     pub name: String,
     /// Limits by quota name. Other quotas keep their default limit.
     pub limits: BTreeMap<String, QuotaLimit>,
@@ -51,13 +53,16 @@ pub struct TenantMatches {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TenantMatch {
+    /// The tenant ID.
     pub tenant: String,
+    /// The name of the tenant's plan, if it has one.
     pub plan: Option<String>,
 }
 
 /// The requests that one quota in shadow mode would have rejected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ShadowRejections {
+    /// The name of the quota.
     pub quota: String,
     /// The exact count over all tenants.
     pub total: u64,

@@ -24,22 +24,28 @@ pub const DRAIN: Operation<NoQuery, DrainRequest, ConfigApplied> = Operation::po
 /// The endpoints of all upstreams, as one node sees them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Upstreams {
+    /// The node that responded.
     pub node: String,
     /// The active revision of the gateway configuration.
     pub revision: u64,
+    /// The upstreams, each with its endpoints.
     pub upstreams: Vec<UpstreamStatus>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UpstreamStatus {
+    /// The name of the upstream.
     pub name: String,
+    /// The state and the counters of each endpoint.
     pub endpoints: Vec<EndpointStatus>,
 }
 
 /// Counters start at 0 when the node's process starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EndpointStatus {
+    /// The endpoint's host name or IP address.
     pub host: String,
+    /// The endpoint's TCP port.
     pub port: u16,
     pub state: EndpointState,
     /// The duration of the current ejection so far.
@@ -48,9 +54,11 @@ pub struct EndpointStatus {
     /// The total time that it has been ejected.
     #[serde(rename = "left_alone_s")]
     pub ejected_total_s: u64,
+    /// Requests from this node that are in progress.
     pub in_flight: u32,
     /// Completed requests.
     pub requests: u64,
+    /// Requests that failed with a 5xx response, a timeout or a connection error, since the node's process started.
     pub failures: u64,
     /// Moving average of the time to the response head.
     pub latency_us: u32,

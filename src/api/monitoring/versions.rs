@@ -14,6 +14,7 @@ pub const VERSIONS: Operation<NoQuery, EmptyBody, Versions> = Operation::get(
 /// The API versions of all routes and their callers, counted by one node since its process started.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Versions {
+    /// The node that responded.
     pub node: String,
     /// The active revision of the gateway configuration, as far as the node knows.
     pub revision: u64,
@@ -21,17 +22,21 @@ pub struct Versions {
     pub quorum: bool,
     /// Time since a leader last confirmed the node's view.
     pub view_age_ms: Option<u64>,
+    /// One entry for each API version of each route.
     pub versions: Vec<VersionUsage>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VersionUsage {
+    /// The name of the route.
     pub route: String,
+    /// The name of the API version.
     pub version: String,
     /// The deprecation date, in Unix seconds.
     pub deprecated_s: Option<u64>,
     /// The sunset date, in Unix seconds.
     pub sunset_s: Option<u64>,
+    /// Requests for this version since the node's process started.
     pub requests: u64,
     /// An upper bound on the requests of each tenant that is not listed.
     pub others: u64,

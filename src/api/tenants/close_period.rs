@@ -30,9 +30,11 @@ pub struct ClosePeriod {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct PeriodsClosed {
+    /// The tenant ID.
     pub tenant: String,
     /// True if an earlier request has closed these periods, and this one has changed nothing.
     pub repeated: bool,
+    /// The closed period of each quota.
     pub closed: Vec<ClosedQuotaPeriod>,
     /// What the tenant loses, and other effects that may be unintended.
     pub warnings: Vec<String>,
@@ -43,6 +45,7 @@ pub struct PeriodsClosed {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ClosedQuotaPeriod {
+    /// The name of the quota.
     pub quota: String,
     /// The name of the period, which selects it in `/v1/usage`.
     pub period: String,

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 /// One kind of side effect, and the tenants that it concerns.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TenantImpact {
+    /// The kind of side effect.
     pub kind: TenantImpactKind,
     /// The number of tenants.
     pub tenants: usize,

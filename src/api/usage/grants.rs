@@ -57,6 +57,7 @@ pub struct ResetRequest {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct QuotaAdjusted {
+    /// The ID of the grant or the reset.
     pub id: String,
     /// True if an earlier request with this ID made the change.
     pub repeated: bool,
@@ -82,6 +83,7 @@ pub struct VoidRequest {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct GrantVoided {
+    /// The ID of the grant.
     pub id: String,
     /// True if an earlier request voided the grant.
     pub repeated: bool,
@@ -93,6 +95,7 @@ pub struct GrantVoided {
     pub grant: Grant,
     /// The key's usage in the grant's period.
     pub usage: UsageRow,
+    /// Set if the key keeps a part of the grant, because nodes had reserved it.
     pub warnings: Vec<String>,
     /// Nodes that did not acknowledge the change.
     pub unconfirmed: Vec<String>,
@@ -118,6 +121,7 @@ pub struct GrantQuery {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct GrantList {
+    /// The grants and resets of this page.
     pub grants: Vec<Grant>,
     /// Pass it as `after` to get the next page. Null on the last page.
     pub next: Option<String>,
@@ -133,9 +137,12 @@ pub struct GrantList {
 pub struct Grant {
     /// Null if it was made before cluster protocol 6. Its ID can still void it.
     pub id: Option<String>,
+    /// The name of the quota.
     pub quota: String,
     pub key: UsageKey,
+    /// `requests`, `tokens`, or a currency such as `USD`.
     pub unit: String,
+    /// Whether a grant or a reset added the amount.
     pub kind: GrantKind,
     /// The name of the period in which it can be spent.
     pub period: String,
@@ -143,6 +150,7 @@ pub struct Grant {
     pub expired: bool,
     /// The minute in which it was made, as in RFC 3339.
     pub created_at: String,
+    /// The amount that was granted, as a decimal string in `unit`.
     pub amount: String,
     /// What can still be spent. A key spends its limit first, then its grants, oldest first. 0 for a reset.
     pub left: String,
