@@ -54,7 +54,7 @@ enum QuotaCommand {
     },
     /// List grants and resets, with what is left of each grant.
     Grants(grants::Grants),
-    /// Take back what is left of a grant. It is safe to repeat.
+    /// Void what is left of a grant. It is safe to repeat.
     Void {
         /// The name of the quota.
         #[arg(value_parser = quota_name)]

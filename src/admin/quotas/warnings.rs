@@ -111,8 +111,8 @@ pub fn kept_after_void(grant: &GrantRow) -> Option<String> {
     let unit = grant.quota.unit;
     let left = unit.unscale(grant.left);
     Some(format!(
-        "The key keeps {left} {unit} of the grant, which nodes had reserved for its requests. Repeating the void does not take \
-             that back. To keep a tenant from spending it, run `quorumgate tenant suspend`."
+        "The key keeps {left} {unit} of the grant, which nodes had reserved for its requests. Repeating the void does not \
+         remove that amount. To keep a tenant from spending it, run `quorumgate tenant suspend`."
     ))
 }
 

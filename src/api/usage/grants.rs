@@ -22,7 +22,7 @@ pub const RESET: Operation<NoQuery, ResetRequest, QuotaAdjusted> = Operation::po
 pub const VOID: Operation<NoQuery, VoidRequest, GrantVoided> = Operation::post(
     "voidGrant",
     "/v1/quotas/{name}/void",
-    "Take back what is left of a grant. It is safe to repeat.",
+    "Void what is left of a grant. It is safe to repeat.",
 );
 
 pub const LIST_GRANTS: Operation<GrantQuery, EmptyBody, GrantList> =
@@ -87,7 +87,7 @@ pub struct GrantVoided {
     pub id: String,
     /// True if an earlier request voided the grant.
     pub repeated: bool,
-    /// The amount that was taken back.
+    /// The amount that was voided.
     pub amount: String,
     /// The part of the grant that was spent, or has expired since the void.
     pub spent: String,
@@ -154,7 +154,7 @@ pub struct Grant {
     pub amount: String,
     /// What can still be spent. A key spends its limit first, then its grants, oldest first. 0 for a reset.
     pub left: String,
-    /// The amount that a void took back. Null unless it was voided.
+    /// The amount that was voided. Null unless the grant was voided.
     pub voided: Option<String>,
     /// The minute in which it was voided, as in RFC 3339.
     pub voided_at: Option<String>,

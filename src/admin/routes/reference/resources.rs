@@ -42,7 +42,7 @@ pub(super) const RESOURCES: &[Resource] = &[
     Resource {
         name: "grants",
         title: "Grants",
-        purpose: "These operations add credit to a calendar quota, take it back, or reset the quota. `{name}` is the name of the quota. \
+        purpose: "These operations add credit to a calendar quota, void a grant, or reset the quota. `{name}` is the name of the quota. \
                   See [grants](../../guides/grants.md).",
         segments: &["quotas", "grants"],
     },
