@@ -62,7 +62,8 @@ pub(super) fn host_warnings(stored: &StoredCertificates, new: &StoredCertificate
         ))
     });
     let was_listeners_only = stored.get(&new.name).is_some_and(|previous| previous.hosts.is_empty());
-    let widened = some_of(new.hosts.iter().filter(|_| was_listeners_only)).map(|hosts| {
+    let newly_served = if was_listeners_only { some_of(new.hosts.iter()) } else { None };
+    let widened = newly_served.map(|hosts| {
         format!("The replaced certificate was only for `listeners`. The new one is also served on `https`, for {hosts}.")
     });
     dropped.into_iter().chain(shared).chain(widened).collect()

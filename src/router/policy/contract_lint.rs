@@ -45,8 +45,8 @@ pub fn warnings(configuration: &GatewayConfiguration, contracts: &ContractSet) -
                 || it.has_resource_names()
                 || settings.operations.get(&*it.id).is_some_and(|it| it.multi_segment.is_some())
         };
-        if let Some(operation) =
-            operations.iter().find(spans).filter(|_| !route.accepts(Accept::EncodedSlashes))
+        if !route.accepts(Accept::EncodedSlashes)
+            && let Some(operation) = operations.iter().find(spans)
         {
             messages.push(format!(
                 "Generated clients send the slashes in the multi-segment parameter of {} as %2F, which the route rejects. \
