@@ -15,6 +15,8 @@ use super::rejection::AdminRejection;
 
 /// Replaces the key with a random one, which invalidates every session. The key is never returned.
 pub async fn rotate(State(admin): State<Arc<AdminState>>) -> Result<Json<CookieKeyRotated>, AdminRejection> {
+    admin.require_cluster()?;
+
     let mut bytes = [0; 16];
     admin.world.rng.fill(&mut bytes);
     let change = KeyringChange::RotateCookieKey(SecretKey::new(bytes));

@@ -57,8 +57,11 @@ pub use offload::Offload;
 use quota::QuotaManager;
 use router::Routes;
 pub use server::{serve, serve_controller, serve_health, serve_remote};
+use state::view::NO_CLUSTER;
 use telemetry::Telemetry;
 use world::World;
+
+use self::rejection::AdminRejection;
 
 /// The state shared by all handlers of the admin API.
 pub struct AdminState {
@@ -92,6 +95,14 @@ pub struct AdminState {
 }
 
 impl AdminState {
+    /// Call this before a check of the cluster's protocol, which would blame older nodes if there is no cluster.
+    fn require_cluster(&self) -> Result<(), AdminRejection> {
+        if self.replica.view().cluster_id.is_none() {
+            return Err(AdminRejection::conflict(NO_CLUSTER));
+        }
+        Ok(())
+    }
+
     /// When a majority last confirmed this node's view, which bounds the staleness of everything that it reports.
     fn quorum(&self) -> Quorum {
         self.replica.quorum(self.world.clock.boot())

@@ -47,6 +47,8 @@ pub async fn add(
     State(admin): State<Arc<AdminState>>,
     JsonBody(request): JsonBody<AddOperatorRequest>,
 ) -> Result<Json<OperatorAdded>, AdminRejection> {
+    admin.require_cluster()?;
+
     let team = request.team.as_deref().map(TeamName::parse).transpose()?;
     if team.is_some() && request.role != Role::Operator {
         return Err(AdminRejection::invalid(OperatorError::TeamWithOtherRole));

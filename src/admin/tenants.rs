@@ -110,6 +110,8 @@ pub async fn close_period(
     Query(query): Query<DryRunQuery>,
     JsonBody(request): JsonBody<ClosePeriod>,
 ) -> Result<Json<PeriodsClosed>, AdminRejection> {
+    admin.require_cluster()?;
+
     let id = TenantId::parse(&tenant)?;
     let (closure, mut response) =
         offload(&admin, move |context| closure::prepare(context, id, request)).await?;

@@ -18,7 +18,7 @@ use state::keyring::KeyringChange;
 use state::leader::ChangeError;
 use state::proposal::ProposeError;
 use state::tenants::{TenantUpdate, TenantWrite, TenantsChange};
-use state::view::UPGRADE_ALL;
+use state::view::{NO_CLUSTER, UPGRADE_ALL};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -127,7 +127,9 @@ pub(crate) enum Attempt {
 
 /// Proposes `change` until the result is known.
 pub(crate) async fn propose(context: &Context, mut change: Change) -> Result<Applied, ProposeError> {
-    let protocol = context.raft_node().map_or(1, |it| it.shared.replicated.lock().state.protocol());
+    let Some(protocol) = context.raft_node().map(|it| it.shared.replicated.lock().state.protocol()) else {
+        return Err(ProposeError::Rejected(NO_CLUSTER.to_owned()));
+    };
     if !protocol.supports(Feature::TenantRecords)
         && matches!(change, Change::Tenants(_) | Change::TenantUpdate(_))
     {
@@ -180,8 +182,7 @@ pub(crate) async fn propose(context: &Context, mut change: Change) -> Result<App
 
 async fn attempt(context: &Context, change: &Change) -> Attempt {
     let Some(raft_node) = context.raft_node() else {
-        let text = "this node belongs to no cluster: run `quorumgate cluster init`, or let it join one";
-        return Attempt::Refused(text.to_owned());
+        return Attempt::Refused(NO_CLUSTER.to_owned());
     };
     // An entry that a leader accepts without a quorum may be committed when the others return, long after the
     // operator has given up.

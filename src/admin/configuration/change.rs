@@ -60,8 +60,6 @@ enum InvalidOptions {
 
 #[derive(Debug, thiserror::Error)]
 enum Conflict {
-    #[error("This node is not a member of a cluster. Run `quorumgate cluster init`, or let it join one.")]
-    NoCluster,
     #[error(
         "The change was not applied, because concurrent changes overtook it {ATTEMPTS_MAX} times. Try again."
     )]
@@ -228,9 +226,7 @@ struct Attempts<'a> {
 impl<'a> Attempts<'a> {
     async fn start(admin: &'a AdminState, change: Change) -> Result<Self, AdminRejection> {
         // Checked first, to avoid fetching keys for a change that cannot succeed.
-        if admin.replica.view().cluster_id.is_none() {
-            return Err(AdminRejection::conflict(Conflict::NoCluster));
-        }
+        admin.require_cluster()?;
         if let Some(expected) = change.options.expected {
             catches_up(admin, Revision(expected)).await;
         }

@@ -33,6 +33,28 @@ fn wait_for_members(cluster: &Cluster, index: usize, count: usize) {
 }
 
 #[test]
+fn a_change_before_init_is_rejected_with_the_command_to_run() {
+    let mut cluster = stopped_nodes(2);
+    start(&mut cluster, 0);
+
+    for (method, path, body) in [
+        ("DELETE", "/v1/certificates/shop", ""),
+        ("PATCH", "/v1/endpoint-sets", r#"{"sets": {"shop": null}}"#),
+        ("DELETE", "/v1/tenants/acme", ""),
+        ("POST", "/v1/tenants/acme/suspend", "{}"),
+        ("POST", "/v1/tenants/acme/close-period", "{}"),
+        ("POST", "/v1/operators", r#"{"name": "invoices", "role": "billing"}"#),
+        ("POST", "/v1/cluster/cookie-key/rotate", "{}"),
+    ] {
+        let response = request(cluster.nodes[0].admin, method, path, &[], body).expect("the node runs");
+
+        assert_eq!(response.status, 409, "{path}: {response:?}");
+        assert!(response.body.contains("The cluster is not initialized"), "{path}: {response:?}");
+        assert!(response.body.contains("`quorumgate cluster init`"), "{path}: {response:?}");
+    }
+}
+
+#[test]
 fn init_on_a_wiped_node_is_refused_even_with_force() {
     // given a wiped node that cannot join, because its only peer has lost the quorum
     let mut cluster = Cluster::start(2, GATEWAY);
