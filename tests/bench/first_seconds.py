@@ -25,7 +25,7 @@ def cpu_us_per_request(proxy: Proxy, name: str, folder: pathlib.Path, seconds: i
     workload = dataclasses.replace(WORKLOADS[name], lead_in_s=0)
     file = folder / "requests"
     file.write_bytes(b"".join(workload.requests(proxy.secret)))
-    return load(proxy, workload, file, seconds, 0)[0]
+    return load(proxy, workload, file, seconds, 0).cpu_us
 
 
 def measure(binary: pathlib.Path, cores: list[int], seconds: int) -> tuple[float, float]:

@@ -3,6 +3,9 @@
     python3 tests/bench/instructions.py --binary target/release/quorumgate --baseline OLD_BINARY
 
 With a baseline, it fails if a workload needs over 3 % more instructions. Needs Valgrind and nginx.
+
+Some workloads run only if --workloads names them. `access-log` leaves out the thread that writes the file. Under Valgrind, `tls-handshake`
+may use other cryptographic routines, and the 1 MB workloads depend on how many bytes each read returns.
 """
 
 import argparse
@@ -14,16 +17,26 @@ import subprocess
 import sys
 import tempfile
 
-from workloads import WORKLOADS, configuration, has_calendar_quotas, nginx
+import full_handshakes
+from workloads import (
+    WORKLOADS,
+    Workload,
+    configuration,
+    has_calendar_quotas,
+    https_settings,
+    nginx,
+)
 
 from cluster import PATIENCE_S, free_ports, run, until
 
 REGRESSION = 1.03
 DEFAULT_WORKLOADS = ["plain", "new-connection", "jwt", "jwt-3-quotas", "jwt-3-quotas-monthly", "1000-tenants"]
 DEFAULT_WORKLOADS += ["1000-tenants-usual", "ten-headers"]
+SLOW_WORKLOADS = ["tls-handshake", "1mb-download", "1mb-upload"]
 # A node records its first few thousand requests for `explain`, and later only a sample.
 WARM_UP_REQUESTS = 8000
 REQUESTS = 8192
+SLOW_REQUESTS = 256
 NODE = """
 name: node-1
 data: ./data
@@ -33,30 +46,55 @@ admin: {{listen: "127.0.0.1:{}"}}
 """
 
 
+def connect(port: int, workload: Workload) -> socket.socket:
+    if workload.full_handshake:
+        return full_handshakes.connect(port)
+    return socket.create_connection(("127.0.0.1", port), PATIENCE_S)
+
+
+def receive(connection: socket.socket, workload: Workload) -> None:
+    with connection.makefile("rb") as reader:
+        status = reader.readline()
+        if not status.startswith(b"HTTP/1.1 200"):
+            raise RuntimeError(f"{workload.path}: {status!r}")
+        while reader.readline().strip():
+            pass
+        if len(reader.read(workload.response_bytes)) < workload.response_bytes:
+            raise RuntimeError(f"{workload.path}: truncated response")
+
+
 def send(port, workload, requests, count, connections):
     """Sends rounds of one request per connection. `connections` has None for each that is not open."""
     for first in range(0, count, len(connections)):
         for index, connection in enumerate(connections):
-            connections[index] = connection or socket.create_connection(("127.0.0.1", port), PATIENCE_S)
+            connections[index] = connection or connect(port, workload)
             connections[index].sendall(requests[(first + index) % len(requests)])
         for index, connection in enumerate(connections):
-            response = connection.recv(65536)
-            if not response.startswith(b"HTTP/1.1 200"):
-                raise RuntimeError(f"{workload.path}: {response!r}")
-            while not response.endswith(100 * b"x"):
-                response += connection.recv(65536) or sys.exit(f"{workload.path}: truncated response {response!r}")
+            receive(connection, workload)
             if not workload.keep_alive:
                 connection.close()
                 connections[index] = None
 
 
 def measure(binary, names, connection_count, folder):
-    """Instructions per request, by workload. Leaves each workload's profile in `folder`."""
-    upstream, peer, http, admin = free_ports(4)
+    """Instructions per request, by workload. Leaves each workload's profile below `folder`."""
+    counts = {}
+    for access_log in (False, True):
+        if group := [name for name in names if WORKLOADS[name].access_log == access_log]:
+            counts |= measure_node(binary, group, connection_count, pathlib.Path(tempfile.mkdtemp(dir=folder)), access_log)
+    return counts
+
+
+def measure_node(binary: pathlib.Path, names: list[str], connection_count: int, folder: pathlib.Path, access_log: bool) -> dict[str, float]:
+    upstream, peer, http, https, admin = free_ports(5)
+    run([binary, "pki", "--out", folder / "pki", "localhost"])
+    settings = https_settings(https, folder / "pki")
+    if access_log:
+        settings += "access_log: {file: access.log}"
     secret = secrets.token_hex(32).encode()
     has_monthly = has_calendar_quotas(binary)
     (folder / "dev.secret").write_bytes(secret)
-    (folder / "node.yaml").write_text(NODE.format(peer, http, admin))
+    (folder / "node.yaml").write_text(NODE.format(peer, http, admin) + settings)
     (folder / "gateway.yaml").write_text(configuration(upstream, has_monthly))
     callgrind = ["valgrind", "--tool=callgrind", "--separate-threads=yes", "--instr-atstart=no", "--callgrind-out-file=counts"]
     # Valgrind runs one thread at a time, and by default lets a busy worker starve the Raft thread.
@@ -77,19 +115,22 @@ def measure(binary, names, connection_count, folder):
                 if "monthly" in name and not has_monthly:
                     continue
                 workload = WORKLOADS[name]
-                requests = workload.requests(secret)
+                requests = [head + workload.request_bytes * b"x" for head in workload.requests(secret)]
+                count = SLOW_REQUESTS if name in SLOW_WORKLOADS else REQUESTS
+                port = https if workload.full_handshake else http
                 # New tenants have all their requests recorded until they hold their share of the records.
-                send(http, workload, requests, max(REQUESTS, 12 * len(requests)), connections)
+                send(port, workload, requests, max(count, 12 * len(requests)), connections)
                 control("--instr=on")
                 # Valgrind is slow while it instruments new code, so that timers expire and connections fall idle.
-                send(http, workload, requests, REQUESTS // 8, connections)
+                send(port, workload, requests, count // 8, connections)
                 control("--zero")
-                send(http, workload, requests, REQUESTS, connections)
+                send(port, workload, requests, count, connections)
                 control("--dump")
                 control("--instr=off")
-                counts[name] = keep_busiest_thread(folder, name) / REQUESTS
+                counts[name] = keep_busiest_thread(folder, name) / count
         finally:
             node.kill()
+            node.wait()
     return counts
 
 
@@ -107,7 +148,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--binary", type=pathlib.Path, required=True)
     parser.add_argument("--baseline", type=pathlib.Path)
-    parser.add_argument("--workloads", nargs="+", choices=DEFAULT_WORKLOADS, default=DEFAULT_WORKLOADS)
+    parser.add_argument("--workloads", nargs="+", choices=[*DEFAULT_WORKLOADS, "access-log", *SLOW_WORKLOADS], default=DEFAULT_WORKLOADS)
     parser.add_argument("--connections", type=int, choices=[1, 64], default=1, help="with 1, the worker sleeps twice per request")
     parser.add_argument("--profiles", type=pathlib.Path, help="a folder for the profiles of --binary, for callgrind_annotate")
     options = parser.parse_args()
@@ -116,7 +157,7 @@ def main():
         baseline = measure(options.baseline.resolve(), options.workloads, options.connections, pathlib.Path(old)) if options.baseline else {}
         if options.profiles:
             options.profiles.mkdir(parents=True, exist_ok=True)
-            for profile in pathlib.Path(new).glob("*.callgrind"):
+            for profile in pathlib.Path(new).glob("*/*.callgrind"):
                 (options.profiles / profile.name).write_bytes(profile.read_bytes())
     ratios = {name: counts[name] / baseline[name] for name in baseline.keys() & counts.keys()}
     for name, count in counts.items():

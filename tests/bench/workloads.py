@@ -2,10 +2,14 @@
 
 import contextlib
 import dataclasses
+import json
+import pathlib
 import subprocess
 import time
 
 from cluster import token, until
+
+LARGE_BODY_BYTES = 1_000_000
 
 
 @dataclasses.dataclass(frozen=True)
@@ -17,10 +21,19 @@ class Workload:
     headers: tuple[str, ...] = ()
     # Unmeasured load before each run. Tenants get rate shares after some seconds, and return them during the runs of other proxies.
     lead_in_s: int = 0
+    # Each round has new processes, which have served no request: no cached tokens, rate shares or upstream connections.
+    is_cold: bool = False
+    full_handshake: bool = False
+    access_log: bool = False
+    request_bytes: int = 0
+    response_bytes: int = 100
 
     def requests(self, secret):
-        """One HTTP/1.1 request per tenant."""
-        head = f"GET {self.path} HTTP/1.1\r\nhost: localhost\r\n".encode()
+        """The head of one HTTP/1.1 request per tenant."""
+        method = "POST" if self.request_bytes else "GET"
+        head = f"{method} {self.path} HTTP/1.1\r\nhost: localhost\r\n".encode()
+        if self.request_bytes:
+            head += b"content-length: %d\r\n" % self.request_bytes
         head += "".join(f"{header}\r\n" for header in self.headers).encode()
         if not self.keep_alive:
             head += b"connection: close\r\n"
@@ -54,13 +67,41 @@ WORKLOADS = {
     "ten-headers": Workload("/plain/headers", headers=REQUEST_HEADERS),
     "new-connection": Workload("/plain", keep_alive=False),
     "http2-tls": Workload("/plain", http2_over_tls=True),
+    "tls-handshake": Workload("/plain", keep_alive=False, full_handshake=True),
+    # These two differ only for nginx, which writes each line at once unless it is given a buffer. quorumgate always buffers.
+    "access-log": Workload("/plain/logged", access_log=True),
+    "access-log-buffered": Workload("/plain/buffered", access_log=True),
+    "1mb-download": Workload("/plain/large/download", response_bytes=LARGE_BODY_BYTES),
+    "1mb-upload": Workload("/plain/large/upload", request_bytes=LARGE_BODY_BYTES),
     "jwt": Workload("/jwt", tenants=1),
     "jwt-3-quotas": Workload("/quotas", tenants=1),
     "jwt-3-quotas-monthly": Workload("/monthly", tenants=1),
     "1000-tenants": Workload("/quotas", tenants=1000),
     "1000-tenants-usual": Workload("/usual", tenants=1000, lead_in_s=5),
+    "1000-tenants-cold": Workload("/usual", tenants=1000, is_cold=True),
     "100000-tenants": Workload("/quotas", tenants=100_000),
 }
+
+# The fields of quorumgate's default JSON log for which nginx has a variable.
+NGINX_LOG_FIELDS = {
+    "time": "$time_iso8601",
+    "id": "$request_id",
+    "address": "$remote_addr",
+    "client": "$remote_user",
+    "method": "$request_method",
+    "host": "$host",
+    "path": "$uri",
+    "upstream": "$proxy_host",
+    "endpoint": "$upstream_addr",
+    "status": "$status",
+    "request_bytes": "$request_length",
+    "response_bytes": "$body_bytes_sent",
+    "upstream_s": "$upstream_response_time",
+    "head_s": "$upstream_header_time",
+    "total_s": "$request_time",
+}
+# By default, nginx copies large bodies in small pieces and spools them to disk. With these settings it streams them, as quorumgate does.
+NGINX_STREAMING = "proxy_request_buffering off; client_body_buffer_size 256k; proxy_buffering off; proxy_buffer_size 256k; proxy_buffers 4 256k;"
 
 
 def configuration(upstream_port, has_monthly=True, routes=0):
@@ -92,17 +133,47 @@ def has_calendar_quotas(binary):
     return subprocess.run([binary, "usage", "--help"], capture_output=True, check=False).returncode == 0
 
 
+def https_settings(port: int, pki: pathlib.Path) -> str:
+    """A line for the node file. `pki` has the output of `quorumgate pki localhost`, whose key is ECDSA P-256."""
+    return f'https: {{listen: "127.0.0.1:{port}", certificates: [{{certificate: {pki}/localhost.pem, key: {pki}/localhost.key}}]}}\n'
+
+
+def proxy_directives(folder: pathlib.Path) -> str:
+    forward = "proxy_pass http://service;"
+    return f"""
+    {forward} proxy_http_version 1.1; proxy_set_header Connection "";
+    location /plain/logged {{ {forward} access_log {folder}/access.log json; }}
+    location /plain/buffered {{ {forward} access_log {folder}/access-buffered.log json buffer=64k flush=100ms; }}
+    location /plain/large {{ {forward} {NGINX_STREAMING} }}
+    """
+
+
+def upstream_directives(folder: pathlib.Path) -> str:
+    respond = f"return 200 {100 * 'x'};"
+    added = " ".join(f"add_header {header};" for header in RESPONSE_HEADERS)
+    # `return` would respond before the upload has arrived. To proxy a request, here to itself, nginx first reads the whole body.
+    return f"""
+    {respond}
+    location /plain/headers {{ {added} {respond} }}
+    location /plain/large/download {{ sendfile on; alias {folder}/download; }}
+    location /plain/large/upload {{
+      client_body_buffer_size 1m; proxy_pass_request_body off; proxy_set_header Content-Length "";
+      proxy_pass http://127.0.0.1:$server_port/plain;
+    }}
+    """
+
+
 @contextlib.contextmanager
 def nginx(folder, listen, upstream_port=None, access_lua=None):
-    """One nginx process. It proxies to `upstream_port`, or else responds with 100 bytes. `listen` has its `listen` directives."""
+    """One nginx process. It proxies to `upstream_port`, or else is the upstream. `listen` has its `listen` directives."""
     folder.mkdir()
-    location = f"return 200 {100 * 'x'};"
-    added = " ".join(f"add_header {header};" for header in RESPONSE_HEADERS)
-    location = f"location /plain/headers {{ {added} {location} }} {location}"
     upstream = ""
     if upstream_port:
-        location = 'proxy_pass http://service; proxy_http_version 1.1; proxy_set_header Connection "";'
+        location = proxy_directives(folder)
         upstream = f"upstream service {{ server 127.0.0.1:{upstream_port}; keepalive 128; keepalive_requests 1000000000; }}"
+    else:
+        location = upstream_directives(folder)
+        (folder / "download").write_bytes(LARGE_BODY_BYTES * b"x")
     modules = ""
     if access_lua:
         modules = "".join(f"load_module /usr/lib/nginx/modules/{name}_module.so;" for name in ("ndk_http", "ngx_http_lua"))
@@ -113,6 +184,7 @@ daemon off; master_process off; pid {folder}/pid; error_log stderr crit;
 events {{ worker_connections 4096; }}
 http {{
   access_log off; keepalive_requests 1000000000; keepalive_timeout 600s;
+  log_format json escape=json '{json.dumps(NGINX_LOG_FIELDS, separators=(",", ":"))}';
   {upstream}
   server {{ {listen} location / {{ {location} }} }}
 }}""")
@@ -123,3 +195,4 @@ http {{
         yield process
     finally:
         process.kill()
+        process.wait()
