@@ -2,6 +2,7 @@
 
 pub mod client_address;
 pub mod connection_limit;
+pub mod cork;
 mod forward;
 pub mod rate;
 pub mod read_ahead;

@@ -1,5 +1,6 @@
 //! TCP sockets of the operating system.
 
+mod accepted;
 mod coalescing;
 
 use std::collections::BTreeMap;
@@ -17,6 +18,7 @@ use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream};
 use world::{BoxFuture, Listener, Net, Reserved, Service, Share, Stream};
 
+use self::accepted::AcceptedSocket;
 use self::coalescing::Coalescing;
 use super::dns;
 
@@ -223,7 +225,7 @@ impl Listener for ListeningSocket {
             let listener = listener
                 .ok_or_else(|| io::Error::other("the listener could not be registered with the runtime"))?;
             let (stream, peer) = listener.accept().await?;
-            Ok((Box::new(Coalescing(stream)) as Box<dyn Stream>, peer))
+            Ok((Box::new(Coalescing(AcceptedSocket(stream))) as Box<dyn Stream>, peer))
         })
     }
 

@@ -43,6 +43,7 @@ use world::hooks::panic_point;
 
 use super::configured_port::ConfiguredPort;
 use super::http1::interim::{InterimQueue, InterimWriter};
+use super::http1::keep_alive;
 use super::http1::linger::Linger;
 use super::http1::rejected_head;
 use super::http1::scan::Progress;
@@ -327,6 +328,7 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
             let request_number = requests.fetch_add(1, Ordering::Relaxed) + 1;
             // In HTTP/1.1, only a chunked request body has an unknown length.
             let is_chunked = request.body().size_hint().exact().is_none();
+            let wants_close = keep_alive::is_disabled_by(&request);
             // HTTP/1.0 has no interim responses.
             let interim = (request.version() == Version::HTTP_11).then(Arc::<Interim>::default);
 
@@ -353,7 +355,8 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
 
                 let must_close =
                     leaves_body_unread(control.progress(), request_number, is_chunked, response.body());
-                if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+                if is_upgrade {
                     // What follows is not HTTP, so `Strict` must stop scanning it.
                     control.disable();
                 } else if must_close || drain.is_stopping() {
@@ -363,7 +366,10 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
                 if let Some(tunnel) = response.body_mut().take_tunnel() {
                     *upgrade.lock() = Some(tunnel);
                 }
-                Ok::<_, Infallible>(response.map(|body| TrackedBody::new(body, timeouts.clone())))
+
+                // While a request body is still arriving, hyper may keep the connection open to read it.
+                let is_last = wants_close && !must_close && !is_upgrade;
+                Ok::<_, Infallible>(response.map(|body| TrackedBody::new(body, timeouts.clone(), is_last)))
             }
         })
     };

@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use gateway_io::lazy_timer::LazyTimer;
+use gateway_io::stream::cork::corked;
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -43,6 +44,8 @@ pub(crate) struct Timeouts {
     /// Whether the last write is pending because the client does not read. A response body ends as soon as hyper has
     /// buffered it, and hyper then writes until its buffer is empty or a write is pending.
     is_write_pending: AtomicBool,
+    /// Whether hyper has buffered the end of the last response. It writes its buffer, and then shuts the stream down.
+    is_closing: AtomicBool,
     head_timeout: Duration,
     idle_timeout: Duration,
 }
@@ -51,7 +54,13 @@ impl Timeouts {
     /// For a connection whose first request head has begun.
     pub(crate) fn begun(at: Instant, head_timeout: Duration, idle_timeout: Duration) -> Self {
         let phase = Mutex::new(Phase::Head(Some(at)));
-        Self { phase, is_write_pending: AtomicBool::new(false), head_timeout, idle_timeout }
+        Self {
+            phase,
+            is_write_pending: AtomicBool::new(false),
+            is_closing: AtomicBool::new(false),
+            head_timeout,
+            idle_timeout,
+        }
     }
 
     /// Bytes were received.
@@ -77,8 +86,9 @@ impl Timeouts {
         !self.is_write_pending.load(Ordering::Relaxed) && *self.phase.lock() != Phase::Busy
     }
 
-    /// Records whether a write is pending. Returns its result.
-    fn record_write<T>(&self, polled: Poll<T>) -> Poll<T> {
+    /// Calls `write`, corked if the connection is closing, and records whether it is pending.
+    fn track_write<T>(&self, write: impl FnOnce() -> Poll<T>) -> Poll<T> {
+        let polled = if self.is_closing.load(Ordering::Relaxed) { corked(write) } else { write() };
         self.is_write_pending.store(polled.is_pending(), Ordering::Relaxed);
         polled
     }
@@ -139,8 +149,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<S> {
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        let polled = Pin::new(&mut self.stream).poll_write(cx, buf);
-        self.timeouts.record_write(polled)
+        let Self { stream, timeouts } = &mut *self;
+        timeouts.track_write(|| Pin::new(stream).poll_write(cx, buf))
     }
 
     fn poll_write_vectored(
@@ -148,8 +158,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let polled = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
-        self.timeouts.record_write(polled)
+        let Self { stream, timeouts } = &mut *self;
+        timeouts.track_write(|| Pin::new(stream).poll_write_vectored(cx, bufs))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -157,12 +167,13 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let polled = Pin::new(&mut self.stream).poll_flush(cx);
-        self.timeouts.record_write(polled)
+        let Self { stream, timeouts } = &mut *self;
+        timeouts.track_write(|| Pin::new(stream).poll_flush(cx))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        // TLS writes `close_notify` first.
+        corked(|| Pin::new(&mut self.stream).poll_shutdown(cx))
     }
 }
 
@@ -170,17 +181,20 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
 pub(crate) struct TrackedBody<B> {
     body: B,
     timeouts: Arc<Timeouts>,
+    is_last: bool,
 }
 
 impl<B> TrackedBody<B> {
-    pub(crate) fn new(body: B, timeouts: Arc<Timeouts>) -> Self {
-        Self { body, timeouts }
+    /// - `is_last`: whether hyper closes the connection right after this response.
+    pub(crate) fn new(body: B, timeouts: Arc<Timeouts>, is_last: bool) -> Self {
+        Self { body, timeouts, is_last }
     }
 }
 
 impl<B> Drop for TrackedBody<B> {
     fn drop(&mut self) {
         self.timeouts.response_finished();
+        self.timeouts.is_closing.store(self.is_last, Ordering::Relaxed);
     }
 }
 
@@ -242,12 +256,12 @@ mod tests {
         let timeouts = Timeouts::begun(begin, HEAD, IDLE);
         timeouts.head_received();
         timeouts.response_finished();
-        let _ = timeouts.record_write(Poll::<()>::Pending);
+        let _ = timeouts.track_write(|| Poll::<()>::Pending);
         // when the next head begins meanwhile
         timeouts.bytes_received();
         assert_eq!(timeouts.deadline(|| begin), None);
         // then its time limit starts once the response is sent
-        let _ = timeouts.record_write(Poll::Ready(()));
+        let _ = timeouts.track_write(|| Poll::Ready(()));
         let later = begin + IDLE;
         assert_eq!(timeouts.deadline(|| later), Some((TimeoutKind::Head, later + HEAD)));
     }

@@ -49,6 +49,7 @@ use crate::upstream::pool::Pool;
 use crate::upstream::stale_cache::StaleCache;
 
 mod callers;
+mod corking;
 mod early_responses;
 mod exchange_end;
 mod extended_connect;
