@@ -120,7 +120,7 @@ impl Caller {
 }
 
 /// The same as `to_string`, which takes several times as long for IPv4.
-fn text_of(address: IpAddr) -> String {
+pub fn text_of(address: IpAddr) -> String {
     let IpAddr::V4(address) = address else { return address.to_string() };
     let mut text = String::with_capacity("255.255.255.255.".len());
     for octet in address.octets() {

@@ -5,8 +5,8 @@
 //! [`redact`].
 
 mod billed;
+mod line;
 
-use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
@@ -17,18 +17,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Once, OnceLock};
 use std::time::{Duration, Instant};
 
-use config::ids::{RouteName, TenantId, UpstreamName};
 use config::node::{AccessLogFile, AccessLogFormat};
 use http::header;
 use message::redaction::redact_url;
 use parking_lot::Mutex;
-use serde::Serialize;
-use time::OffsetDateTime;
-use world::{UnixMs, World};
+use world::World;
 
-use self::billed::{Billed, is_billed};
+use self::billed::is_billed;
+use self::line::LineEncoder;
 use super::exchange::{Exchange, ExchangeObserver, Target};
-use super::model_calls;
 
 /// The maximum size of the queue.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
@@ -57,15 +54,7 @@ struct Lines {
 }
 
 thread_local! {
-    /// A reusable buffer for this thread's current line.
-    static LINE: RefCell<Line> = const { RefCell::new(Line { text: Vec::new(), now: UnixMs(0), time: String::new() }) };
-}
-
-struct Line {
-    text: Vec<u8>,
-    /// The previous line's timestamp, cached with its formatted form: under load, many lines share it.
-    now: UnixMs,
-    time: String,
+    static ENCODER: RefCell<LineEncoder> = RefCell::default();
 }
 
 /// Why the access log could not be started.
@@ -201,10 +190,9 @@ impl ExchangeObserver for AccessLog {
             }
             return;
         }
-        LINE.with_borrow_mut(|line| {
-            line.text.clear();
-            line.write(settings, exchange, self.0.clock.wall());
-            lines.enqueue(&line.text, is_billed(exchange));
+        ENCODER.with_borrow_mut(|encoder| {
+            let line = encoder.encode(settings, exchange, self.0.clock.wall());
+            lines.enqueue(line, is_billed(exchange));
         });
     }
 }
@@ -225,152 +213,6 @@ fn write_some(to: &mut dyn Write, text: &mut Vec<u8>) -> io::Result<()> {
     };
     text.drain(..written);
     ended
-}
-
-/// Writes a JSON object field by field. serde_json would scan the constant field names for characters to
-/// escape on every line, which costs more than encoding the values.
-struct JsonLine<'l>(&'l mut Vec<u8>);
-
-impl JsonLine<'_> {
-    fn name(&mut self, name: &'static str) {
-        self.0.extend_from_slice(if self.0.is_empty() { b"{\"" } else { b",\"" });
-        self.0.extend_from_slice(name.as_bytes());
-        self.0.extend_from_slice(b"\":");
-    }
-
-    fn field(&mut self, name: &'static str, value: impl Serialize) {
-        self.name(name);
-        // Writing to memory cannot fail, and neither can serializing these values.
-        let _ = serde_json::to_writer(&mut *self.0, &value);
-    }
-
-    /// Adds a string field whose `text` needs no escaping.
-    fn plain(&mut self, name: &'static str, text: &[u8]) {
-        self.name(name);
-        self.0.push(b'"');
-        self.0.extend_from_slice(text);
-        self.0.push(b'"');
-    }
-}
-
-impl Line {
-    fn write(&mut self, settings: &AccessLogFile, exchange: &Exchange, now: UnixMs) {
-        if self.now != now {
-            self.now = now;
-            self.time = timestamp(now, settings.format);
-        }
-        let Self { text: line, time, .. } = self;
-        let unknown = Target::default();
-        let target = exchange.target.as_deref().unwrap_or(&unknown);
-        let path: Cow<'_, str> = match (target.uri.query().filter(|_| settings.query), target.uri.path()) {
-            (Some(query), path) => format!("{path}?{query}").into(),
-            (None, path) => path.into(),
-        };
-        let client = exchange.identity.as_ref().and_then(|identity| identity.client.as_deref());
-        let Exchange { method, status, response_bytes, .. } = exchange;
-        let address = target.address.unwrap_or(exchange.arrival.caller.peer.ip());
-        match settings.format {
-            AccessLogFormat::Json => {
-                let us = |duration: Duration| duration.as_micros() as u64;
-                let mut json = JsonLine(line);
-                json.plain("time", time.as_bytes());
-                json.plain("id", &exchange.arrival.id.digits());
-                json.plain("trace", &exchange.trace.digits());
-                json.field("address", address);
-                json.field("tenant", exchange.tenant().map(TenantId::as_str));
-                json.field("client", client);
-                json.field("method", method.as_str());
-                json.field("host", target.host.as_deref());
-                json.field("path", &path);
-                json.field("route", exchange.route().map(RouteName::as_str));
-                json.field("upstream", exchange.upstream().map(UpstreamName::as_str));
-                json.field("endpoint", exchange.attempts.endpoint.as_deref());
-                json.field("attempts", exchange.attempts.count);
-                json.field("status", status);
-                json.field("reason", exchange.reason());
-                json.field("request_bytes", exchange.request_end.bytes());
-                json.field("response_bytes", response_bytes);
-                json.field("admitted_us", exchange.admitted_after.map(us));
-                json.field("upstream_us", exchange.attempts.waited.map(us));
-                json.field("head_us", us(exchange.head_after));
-                json.field("total_us", us(exchange.arrival.at.elapsed()));
-                if let Some(id) = exchange.variables.as_ref().and_then(|it| it.kept_request_id.as_ref()) {
-                    json.field("proxy_request_id", id.to_str().ok());
-                }
-                if let Some(validation) = &exchange.validation {
-                    json.field("operation", validation.operation.as_deref());
-                    json.field("violation", validation.violation.as_ref().map(|violation| &violation.detail));
-                }
-                if let Some(usage) = model_calls::usage(exchange) {
-                    json.field("usage", usage);
-                }
-                if let Some((last, failed)) =
-                    exchange.model_attempts.as_ref().and_then(|models| models.list.split_last())
-                {
-                    json.field("provider_model", &last.provider_model);
-                    json.field("provider_request_id", &last.provider_request_id);
-                    if !failed.is_empty() {
-                        json.field("failed_models", failed);
-                    }
-                }
-                let billed: Vec<Billed<'_>> = exchange.settled().map(Billed::from).collect();
-                if !billed.is_empty() {
-                    json.field("billed", billed);
-                }
-                line.push(b'}');
-            }
-            AccessLogFormat::Combined => {
-                let text = |value: &Option<http::HeaderValue>| {
-                    value.as_ref().map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
-                };
-                let quoted =
-                    |text: Option<String>| text.map_or("-".to_owned(), |text| escaped(&text).into_owned());
-                // Writing to memory cannot fail.
-                let _ = write!(
-                    line,
-                    "{address} - {} [{}] \"{method} {} {:?}\" {status} {response_bytes} \"{}\" \"{}\"",
-                    client.map_or("-".to_owned(), |client| escaped(&client.replace(' ', "_")).into_owned()),
-                    time,
-                    escaped(&path),
-                    target.version,
-                    quoted(text(&target.referer).map(|page| match page.split_once('?') {
-                        Some((page, _)) if !settings.query => page.to_owned(),
-                        _ => page,
-                    })),
-                    quoted(text(&target.user_agent)),
-                );
-            }
-        }
-        line.push(b'\n');
-    }
-}
-
-/// Escapes characters that could terminate a quoted string or the line.
-fn escaped(text: &str) -> Cow<'_, str> {
-    if !text.contains(|c: char| matches!(c, '"' | '\\') || c.is_control()) {
-        return text.into();
-    }
-    let plain = |c: char| match c {
-        '"' | '\\' => format!("\\x{:02X}", c as u32),
-        c if c.is_control() => format!("\\x{:02X}", c as u32),
-        c => c.to_string(),
-    };
-    text.chars().map(plain).collect()
-}
-
-/// `2026-12-23T22:17:55.123Z`, or `23/Dec/2026:22:17:55 +0000`.
-fn timestamp(now: UnixMs, format: AccessLogFormat) -> String {
-    /// The last second of the year 9999.
-    const SECOND_MAX: u64 = 253_402_300_799;
-    let at = OffsetDateTime::UNIX_EPOCH + Duration::from_secs((now.0 / 1_000).min(SECOND_MAX));
-    let (year, month, day) = at.to_calendar_date();
-    let clock = format!("{:02}:{:02}:{:02}", at.hour(), at.minute(), at.second());
-    match format {
-        AccessLogFormat::Json => {
-            format!("{year}-{:02}-{day:02}T{clock}.{:03}Z", u8::from(month), now.0 % 1_000)
-        }
-        AccessLogFormat::Combined => format!("{day:02}/{:.3}/{year}:{clock} +0000", month.to_string()),
-    }
 }
 
 /// The log file, or standard output.
@@ -436,13 +278,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timestamps_use_rfc_3339_or_the_common_log_format() {
-        let time = |format| timestamp(UnixMs(1_798_064_275_023), format);
-        assert_eq!(time(AccessLogFormat::Json), "2026-12-23T22:17:55.023Z");
-        assert_eq!(time(AccessLogFormat::Combined), "23/Dec/2026:22:17:55 +0000");
-    }
-
-    #[test]
     fn a_queue_that_is_full_of_other_lines_has_room_for_a_billed_one() {
         let share = config::units::Percentage::parse("100%").expect("a percentage");
         let settings = AccessLogFile { format: AccessLogFormat::Json, file: None, query: false, share };
@@ -451,11 +286,6 @@ mod tests {
         lines.enqueue(b"rejected", false);
         lines.enqueue(b"billed", true);
         assert_eq!(&lines.queue.lock()[QUEUE_BYTES_MAX..], b"billed");
-    }
-
-    #[test]
-    fn characters_that_could_forge_a_line_are_escaped() {
-        assert_eq!(escaped("a\" 200\n\\"), "a\\x22 200\\x0A\\x5C");
     }
 
     #[test]
