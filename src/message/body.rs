@@ -140,7 +140,7 @@ impl Incoming {
         // h2 checks that the body has this length.
         let left_bytes = headers.get(CONTENT_LENGTH).and_then(|length| plain_length(length.as_bytes()));
         // Other expectations were rejected.
-        let pending_continue = headers.contains_key(EXPECT).then(|| Arc::clone(interim));
+        let pending_continue = headers.contains_key(EXPECT).then(|| interim.share_with_body());
         Self::Http2(StreamBody { stream, left_bytes, pending_continue })
     }
 

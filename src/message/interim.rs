@@ -4,6 +4,8 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use futures_util::task::AtomicWaker;
@@ -18,6 +20,10 @@ use super::head;
 #[derive(Debug, Default)]
 pub struct Interim {
     waiting: Mutex<Vec<Response<()>>>,
+    /// Spares the usual request, which has no interim response, the lock.
+    has_waiting: AtomicBool,
+    /// Whether the request body may queue a response. Only the body can be polled by another task than `task`.
+    is_shared: AtomicBool,
     task: AtomicWaker,
 }
 
@@ -25,7 +31,7 @@ impl Interim {
     /// Further ones are dropped.
     const WAITING_MAX: usize = 8;
 
-    /// Queues an interim response of the upstream.
+    /// Queues an interim response of the upstream. Call it from the future that [`Self::poll_response`] polls.
     pub fn forward(&self, status: StatusCode, mut headers: HeaderMap, edits: &RouteEdits) {
         // The gateway itself sends `100 Continue` to the client.
         if status == StatusCode::CONTINUE {
@@ -36,6 +42,12 @@ impl Interim {
         headers.remove(header::CONTENT_LENGTH);
         edits.response.remove(&mut headers);
         self.enqueue(status, headers);
+    }
+
+    /// A handle for [`Self::send_continue`]. Take it before the response is first polled.
+    pub(crate) fn share_with_body(self: &Arc<Self>) -> Arc<Self> {
+        self.is_shared.store(true, Ordering::Relaxed);
+        Arc::clone(self)
     }
 
     /// Sends `100 Continue` to an HTTP/2 client. For HTTP/1.1, hyper does it.
@@ -50,6 +62,7 @@ impl Interim {
         let mut waiting = self.waiting.lock();
         if waiting.len() < Self::WAITING_MAX {
             waiting.push(response);
+            self.has_waiting.store(true, Ordering::Release);
             self.task.wake();
         }
     }
@@ -61,12 +74,15 @@ impl Interim {
         cx: &mut Context<'_>,
         send: impl FnMut(Response<()>),
     ) -> Poll<F::Output> {
-        self.task.register(cx.waker());
+        if self.is_shared.load(Ordering::Relaxed) {
+            self.task.register(cx.waker());
+        }
         let polled = response.poll(cx);
-        let mut waiting = self.waiting.lock();
-        if !waiting.is_empty() {
-            let waiting = std::mem::take(&mut *waiting);
-            waiting.into_iter().for_each(send);
+
+        if self.has_waiting.load(Ordering::Acquire) {
+            let mut waiting = self.waiting.lock();
+            self.has_waiting.store(false, Ordering::Relaxed);
+            waiting.drain(..).for_each(send);
         }
         polled
     }
