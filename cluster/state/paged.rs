@@ -3,7 +3,7 @@
 //!
 //! A page is a sorted vector rather than a tree, because that uses less memory and is copied in one piece.
 //! Pages are arranged in groups, which clones share too, so a clone costs one step per group. Each group has
-//! a bitmap of its non-empty pages, which keeps iteration over a sparse map fast.
+//! a bitmap of its non-empty pages, which keeps lookups and iteration in a sparse map fast.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -35,7 +35,9 @@ fn ones(mut bits: u128) -> impl Iterator<Item = usize> {
     })
 }
 
-type Page<K, V> = Arc<Vec<(K, V)>>;
+/// `None` until its first write, so that copying a sparse group updates few reference counts. An emptied page
+/// stays allocated, because [`Paged::shares_page`] must tell it from one that was never written.
+type Page<K, V> = Option<Arc<Vec<(K, V)>>>;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -49,12 +51,25 @@ pub(super) struct Paged<K, V> {
 impl<K, V> Paged<K, V> {
     /// All entries, page by page, in key order within each page.
     pub fn iter(&self) -> impl Iterator<Item = &(K, V)> {
-        let groups = self.groups.iter().zip(&self.used).filter(|(_, used)| **used != 0);
-        groups.flat_map(|(group, used)| ones(*used).flat_map(|position| group[position].iter()))
+        let groups = self.used.iter().enumerate().filter(|(_, used)| **used != 0);
+        let pages =
+            groups.flat_map(|(group, used)| ones(*used).map(move |position| group * GROUP + position));
+        pages.flat_map(|position| self.page(position))
     }
 
     fn page(&self, position: usize) -> &[(K, V)] {
-        self.groups[position / GROUP].get(position % GROUP).map_or(&[], |page| page)
+        // The bitmaps are small enough to stay in the CPU cache, unlike the groups and pages.
+        if self.used[position / GROUP] & (1 << (position % GROUP)) == 0 {
+            return &[];
+        }
+        match self.allocated_page(position) {
+            Some(page) => page.as_slice(),
+            None => &[],
+        }
+    }
+
+    fn allocated_page(&self, position: usize) -> Option<&Arc<Vec<(K, V)>>> {
+        self.groups[position / GROUP].get(position % GROUP)?.as_ref()
     }
 
     /// Pairs of corresponding pages, except shared and empty ones. Both maps must have the same number of pages.
@@ -104,18 +119,16 @@ impl<K: PageKey, V: Clone> Paged<K, V> {
     fn page_mut(&mut self, position: usize) -> &mut Vec<(K, V)> {
         let group = Arc::make_mut(&mut self.groups[position / GROUP]);
         if group.is_empty() {
-            group.resize(GROUP, Arc::default());
+            group.resize(GROUP, None);
         }
-        Arc::make_mut(&mut group[position % GROUP])
+        Arc::make_mut(group[position % GROUP].get_or_insert_default())
     }
 
-    /// Whether both maps share the page of `key`, in which case its value is the same.
+    /// Whether two versions of one map share the page of `key`, in which case no version between them has
+    /// changed its value.
     pub fn shares_page(&self, other: &Self, key: &K) -> bool {
         let position = self.page_of(key);
-        let ours = &self.groups[position / GROUP];
-        let theirs = &other.groups[position / GROUP];
-        Arc::ptr_eq(ours, theirs)
-            || matches!((ours.get(position % GROUP), theirs.get(position % GROUP)), (Some(a), Some(b)) if Arc::ptr_eq(a, b))
+        self.allocated_page(position).map(Arc::as_ptr) == other.allocated_page(position).map(Arc::as_ptr)
     }
 
     /// Keys that were added, removed or changed since `before`. Skips shared pages.
@@ -175,15 +188,7 @@ impl<K: PageKey, V: Clone> Paged<K, V> {
     /// Up to `max_len` keys that follow `after` in iteration order, or the first ones. Returns fewer only at the
     /// end.
     pub fn after(&self, after: Option<K>, max_len: usize) -> Vec<K> {
-        let mut position = after.as_ref().map_or(0, |after| self.page_of(after));
-        let mut after = after;
-        let mut found = Vec::new();
-        while found.len() < max_len && position < self.count {
-            let chunk = self.chunk(position, after.take(), max_len - found.len());
-            found.extend(chunk.iter().map(|(key, _)| key.clone()));
-            position += 1;
-        }
-        found
+        self.iter_after(after).take(max_len).map(|(key, _)| key.clone()).collect()
     }
 
     /// The entries that follow `after` in iteration order, or all. `after` need not be in the map.
@@ -216,6 +221,18 @@ mod tests {
         fn number(&self) -> u64 {
             (*self).into()
         }
+    }
+
+    #[test]
+    fn a_page_is_not_shared_after_a_change_that_was_undone() {
+        let before = Paged::<u8, ()>::new(GROUP);
+        let mut after = before.clone();
+
+        after.set(1, ());
+        after.remove(&1);
+
+        assert_eq!(after, before);
+        assert_eq!([1, 2].map(|key| after.shares_page(&before, &key)), [false, true]);
     }
 
     proptest! {
