@@ -117,9 +117,14 @@ impl DefaultBuckets {
     /// Advances a stored bucket through all tables, up to `now`.
     fn advance(&mut self, class_key: ClassKey, tables: &Tables, now: ClusterTime) -> Option<Bucket> {
         let (quota, class) = class_key;
-        let mut bucket = self.by_class.get(&class_key)?.clone();
+        let stored = self.by_class.get(&class_key)?;
+        let mut bucket = stored.clone();
         tables.advance(class.key(quota), &mut bucket, now, &mut Tally::default());
-        self.put(class_key, bucket.clone());
+
+        // One sweep advances a default bucket to the same time for each key that it visits.
+        if bucket != *stored {
+            self.put(class_key, bucket.clone());
+        }
         Some(bucket)
     }
 
