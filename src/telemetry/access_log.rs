@@ -18,7 +18,7 @@ use std::sync::{Arc, Once, OnceLock};
 use std::time::{Duration, Instant};
 
 use config::node::{AccessLogFile, AccessLogFormat};
-use http::header;
+use http::header::{self, HeaderName};
 use message::redaction::redact_url;
 use parking_lot::Mutex;
 use world::World;
@@ -256,7 +256,7 @@ impl Output {
 impl Target {
     fn of(parts: &http::request::Parts, format: AccessLogFormat) -> Box<Self> {
         let is_combined = format == AccessLogFormat::Combined;
-        let header = |name| parts.headers.get(name).filter(|_| is_combined).cloned();
+        let header = |name: HeaderName| if is_combined { parts.headers.get(name).cloned() } else { None };
         let host = || {
             // Omit any userinfo in a malformed target.
             let named = parts.uri.authority().and_then(|it| it.as_str().rsplit('@').next());
