@@ -147,7 +147,8 @@ def cluster(binary, document, groups=NODES * (None,), last_node_settings="", set
         try:
             settings = dict(enumerate(settings)) or {count - 1: last_node_settings}
             nodes.extend(Node(binary, folder, number, ports, group, settings.get(number, ""), workers, http_keys) for number, group in enumerate(groups))
-            until("a node that listens", nodes[0].metrics)
+            for node in nodes:
+                until("a node that listens", node.metrics)
             run([binary, "cluster", "init", "--apply", folder / "gateway.yaml", "--admin", f"127.0.0.1:{nodes[0].admin}"])
             for node in nodes:
                 until(f"{node.name} as a voter", lambda: node.is_ready() and sum(it["voter"] for it in node.status()["members"]) == count)

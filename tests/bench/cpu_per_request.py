@@ -37,7 +37,6 @@ from workloads import (
 
 from cluster import cluster, free_ports, run, until
 
-CONNECTIONS = 64
 # Idle time before a cold run, so that it does not measure the bootstrap of the cluster.
 SETTLE_S = 2
 ROTATE = """
@@ -144,19 +143,21 @@ class Testbed:
 def send(proxy: Proxy, workload: Workload, requests_file: pathlib.Path, seconds: int, start: float) -> tuple[int, float | None]:
     """Returns the number of responses, and the p99 latency in ms if the tool reports it. `start`: where in the tenants to begin, 0 to 1."""
     if workload.full_handshake:
-        latencies = full_handshakes.send(proxy.https, requests_file.read_bytes(), CONNECTIONS, seconds)
+        latencies = full_handshakes.send(proxy.https, requests_file.read_bytes(), workload.connections, seconds)
         return len(latencies), 1000 * statistics.quantiles(latencies, n=100)[-1]
 
     script = requests_file.with_suffix(".lua")
     script.write_text(ROTATE.replace("START", str(start)).replace("BODY_BYTES", str(workload.request_bytes)).replace("FILE", str(requests_file)))
-    command = ["wrk", "-t1", f"-c{CONNECTIONS}", f"-d{seconds}", "--latency", "-s", script, f"http://127.0.0.1:{proxy.http}"]
+    command = ["wrk", "-t1", f"-c{workload.connections}", f"-d{seconds}", "--latency", "-s", script, f"http://127.0.0.1:{proxy.http}"]
     if workload.http2_over_tls:
-        command = ["h2load", "-c8", f"-m{CONNECTIONS // 8}", f"-D{seconds}", f"https://127.0.0.1:{proxy.https}{workload.path}"]
+        command = ["h2load", "-c8", f"-m{workload.connections // 8}", f"-D{seconds}", f"https://127.0.0.1:{proxy.https}{workload.path}"]
     report = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     if re.search(r"Non-2xx|\b[1-9]\d* [45]xx|Socket errors:.*(connect|read|write) [1-9]", report):
         raise RuntimeError(f"requests to {proxy.name} failed:\n{report}")
 
     requests = int(re.search(r"(\d+) (?:requests in|succeeded)", report)[1])
+    if not requests:
+        raise RuntimeError(f"{proxy.name} completed no request in {seconds} s:\n{report}")
     p99 = re.search(r"99%\s+([\d.]+)(us|ms|s)", report)
     return requests, p99 and float(p99[1]) * {"us": 0.001, "ms": 1, "s": 1000}[p99[2]]
 

@@ -16,6 +16,7 @@ LARGE_BODY_BYTES = 1_000_000
 class Workload:
     path: str
     tenants: int = 0
+    connections: int = 64
     keep_alive: bool = True
     http2_over_tls: bool = False
     headers: tuple[str, ...] = ()
@@ -71,8 +72,9 @@ WORKLOADS = {
     # These two differ only for nginx, which writes each line at once unless it is given a buffer. quorumgate always buffers.
     "access-log": Workload("/plain/logged", access_log=True),
     "access-log-buffered": Workload("/plain/buffered", access_log=True),
-    "1mb-download": Workload("/plain/large/download", response_bytes=LARGE_BODY_BYTES),
-    "1mb-upload": Workload("/plain/large/upload", request_bytes=LARGE_BODY_BYTES),
+    # Few connections, because a transfer that is unfinished at the end of a run costs CPU time but is not counted.
+    "1mb-download": Workload("/plain/large/download", response_bytes=LARGE_BODY_BYTES, connections=16),
+    "1mb-upload": Workload("/plain/large/upload", request_bytes=LARGE_BODY_BYTES, connections=16),
     "jwt": Workload("/jwt", tenants=1),
     "jwt-3-quotas": Workload("/quotas", tenants=1),
     "jwt-3-quotas-monthly": Workload("/monthly", tenants=1),
