@@ -39,7 +39,7 @@ pub(super) use self::request::RequestHead;
 use self::request::RequestWriter;
 use super::response_head::ResponseHead;
 
-/// The read buffer doubles within these bounds while reads fill it.
+/// The read buffer doubles within these bounds while reads fill it. A body of known length skips the steps between.
 const READ_BYTES_MIN: usize = 8 << 10;
 const READ_BYTES_MAX: usize = 256 << 10;
 
@@ -203,7 +203,7 @@ impl Http1Client {
         self.keeps_alive
     }
 
-    /// Frees the read buffer between two exchanges. The next read allocates another.
+    /// Frees the read buffer, which must have no unread bytes. The next read allocates another.
     pub fn release_buffer(&mut self) {
         self.buffer = BytesMut::new();
     }
@@ -246,12 +246,31 @@ impl Http1Client {
     /// Reads into the buffer. Returns 0 at the end of the stream.
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if self.buffer.capacity() - self.buffer.len() < self.read_bytes / 2 {
-            self.buffer.reserve(self.read_bytes);
+            self.make_room();
         }
         let count = ready!(pin!(self.socket.lock().stream.read_buf(&mut self.buffer)).poll(cx))?;
         if self.buffer.len() == self.buffer.capacity() {
             self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
         }
         Poll::Ready(Ok(count))
+    }
+
+    /// Makes room for the next read. Once a read has filled the buffer, a body of known length gets room for its
+    /// rest, because each further read also causes a write to the client.
+    fn make_room(&mut self) {
+        if let BodyDecoder::Length(left) = self.body
+            && self.read_bytes > READ_BYTES_MIN
+        {
+            // One spare byte: a read that does not fill the buffer shows that the socket is empty, which saves
+            // `is_quiet` a system call.
+            let wanted = usize::try_from(left).unwrap_or(usize::MAX).saturating_add(1);
+            self.read_bytes = wanted.clamp(self.read_bytes, READ_BYTES_MAX);
+        }
+
+        // `reserve` would copy the bytes that were already taken, and could exceed the bound by doubling.
+        if !self.buffer.try_reclaim(self.read_bytes) && self.buffer.is_empty() {
+            self.release_buffer();
+        }
+        self.buffer.reserve(self.read_bytes);
     }
 }

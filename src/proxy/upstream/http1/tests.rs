@@ -6,7 +6,7 @@ use message::body::ClientBody;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 use super::fuzz::{Script, read};
-use super::{Http1Client, RequestHead};
+use super::{Http1Client, READ_BYTES_MAX, READ_BYTES_MIN, RequestHead};
 
 const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
 const CHUNKED: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
@@ -50,6 +50,30 @@ async fn endless_heads_chunk_lines_and_trailers_are_rejected() {
         let mut client = Http1Client::new(Box::new(Script::new(&[response.as_bytes()], 5_000)), 300);
         let error = read(&mut client, &Method::GET).await.unwrap_err().to_string();
         assert!(error.contains(why), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_body_of_known_length_takes_few_reads_of_bounded_size() {
+    for (body_bytes, reads) in [(100, 1), (100_000, 2), (1_000_000, 5)] {
+        let response =
+            format!("HTTP/1.1 200 OK\r\ncontent-length: {body_bytes}\r\n\r\n{}", "x".repeat(body_bytes));
+        let mut client = Http1Client::new(Box::new(Script::new(&[response.as_bytes()], usize::MAX)), 100);
+        let request = Request::new(());
+        client
+            .start(&RequestHead { request: &request, host: None, proxy_headers: None }, ClientBody::empty());
+        poll_fn(|cx| client.poll_head(cx, drop)).await.unwrap();
+
+        let mut sizes = Vec::new();
+        while let Some(frame) = poll_fn(|cx| client.poll_frame(cx)).await.unwrap() {
+            sizes.push(frame.into_data().unwrap().len());
+        }
+
+        assert_eq!(sizes.iter().sum::<usize>(), body_bytes);
+        assert_eq!(sizes.len(), reads, "{sizes:?}");
+        assert!(sizes.iter().all(|size| *size <= READ_BYTES_MAX), "{sizes:?}");
+        assert!(client.finish());
+        assert!(client.buffer.capacity() <= READ_BYTES_MIN);
     }
 }
 
