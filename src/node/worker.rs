@@ -12,6 +12,7 @@ use gateway_io::restart_budget::{RestartBudget, RestartDecision};
 use gateway_io::stream::connection_limit::ConnectionLimit;
 use message::request_id::RequestIds;
 use proxy::client::listener::{ListenSocket, Listener, TooManyPanics};
+use proxy::large_buffers::LargeBuffers;
 use proxy::pipeline::Gateway;
 use proxy::response::DetachedRequests;
 use proxy::steps::StepServices;
@@ -151,6 +152,7 @@ fn gateway(services: Services) -> Gateway {
         },
         mirrors,
         compressors: Default::default(),
+        large_buffers: LargeBuffers::default(),
         metered_bodies: services.capacity.metered_bodies.clone(),
         detached,
         pool,

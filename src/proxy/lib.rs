@@ -9,6 +9,7 @@
 //! ```
 
 pub mod client;
+pub mod large_buffers;
 pub mod pipeline;
 pub mod response;
 pub mod steps;

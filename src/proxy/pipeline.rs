@@ -44,6 +44,7 @@ pub use self::receive::{PendingRequest, begin};
 use self::respond::{ResponseContext, respond};
 use self::routing::route;
 use self::supervision::Supervision;
+use crate::large_buffers::LargeBuffers;
 use crate::response::{Compressors, DetachedRequests, ResponseBody};
 use crate::steps::{Admitted, Estimated, StepServices};
 use crate::upstream::Reply;
@@ -61,6 +62,7 @@ pub struct Gateway {
     pub pool: Arc<Pool>,
     pub mirrors: Mirrors,
     pub compressors: Compressors,
+    pub large_buffers: LargeBuffers,
     /// The memory for the bodies that meters, contracts and `request_buffering` hold, shared by all worker threads.
     pub metered_bodies: BufferBudget,
     pub detached: Arc<DetachedRequests>,

@@ -50,6 +50,7 @@ use super::http1::scan::Progress;
 use super::http1::strict::{ScanControl, Strict};
 use super::protocol_detection::{Detection, ExpectedProtocol, ProtocolDetector};
 use super::timeouts::{TimeoutKind, Timeouts, TrackedBody, TrackedStream};
+use crate::large_buffers;
 use crate::pipeline::{self, Gateway, quota_service};
 use crate::response::ResponseBody;
 use crate::upstream::tunnel::Tunnel;
@@ -373,7 +374,8 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
             }
         })
     };
-    let builder = http1_builder(limits);
+    let buffer_limit = gateway.large_buffers.acquire();
+    let builder = http1_builder(limits, buffer_limit.bytes());
     let mut connection = builder.serve_connection(TokioIo::new(stream), service);
 
     // Run hyper until it finishes, or the head or idle timeout expires.
@@ -424,6 +426,10 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
     if tunnel.is_some() && control.has_rejected() {
         return ControlFlow::Break(CloseReason::WrongProtocol("unclear-before-its-upgrade"));
     }
+    // A tunnel keeps its early bytes, but not the permit for a large buffer.
+    if tunnel.is_some() && parts.read_buf.len() > limits.head_bytes_max.max(large_buffers::SMALL_BYTES) {
+        return ControlFlow::Break(CloseReason::WrongProtocol("too-much-data-before-upgrade"));
+    }
 
     // A tunnel or an idle connection stays open without hyper.
     if tunnel.is_some() || matches!(reason, CloseReason::TimedOut(TimeoutKind::Idle)) {
@@ -466,12 +472,12 @@ fn leaves_body_unread(
 }
 
 /// Applies the limits of the node configuration. [`Timeouts`] replaces hyper's timeout for request heads.
-fn http1_builder(limits: &Limits) -> http1::Builder {
+fn http1_builder(limits: &Limits, buffer_bytes_max: usize) -> http1::Builder {
     let mut builder = http1::Builder::new();
     builder
         .header_read_timeout(None)
         .half_close(false)
-        .max_buf_size(limits.head_bytes_max.max(BUFFER_BYTES_MIN))
+        .max_buf_size(limits.head_bytes_max.max(buffer_bytes_max))
         .max_header_size(limits.head_bytes_max);
 
     if limits.headers_max != HYPER_HEADERS_MAX {
@@ -479,9 +485,6 @@ fn http1_builder(limits: &Limits) -> http1::Builder {
     }
     builder
 }
-
-/// hyper does not accept a smaller buffer.
-const BUFFER_BYTES_MIN: usize = 16 << 10;
 
 /// Writes the 408 by hand: hyper cannot respond before it has a request.
 async fn send_request_timeout(mut stream: impl tokio::io::AsyncWrite + Unpin, write_timeout: Duration) {

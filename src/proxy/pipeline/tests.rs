@@ -311,6 +311,7 @@ fn gateway(net: Arc<dyn Net>, rule: Arc<RouteRule>, telemetry: &Telemetry) -> Ar
         pool,
         compressors: Default::default(),
         detached: Arc::default(),
+        large_buffers: Default::default(),
         metered_bodies: Default::default(),
         stale_cache: StaleCache::new(limits.last_good_bytes_max),
         observers: telemetry::observers(&world, &recorder, None, &tokens, tenants, None),

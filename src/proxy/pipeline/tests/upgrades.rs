@@ -67,6 +67,21 @@ async fn malformed_data_before_an_upgrade_reaches_no_tunnel() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_tunnel_does_not_take_over_a_large_buffer_of_early_data() {
+    // given pipelined requests that grow the read buffer, and then a handshake with 30 kB of early data
+    let mut client = Client::connect(|_, _| UpstreamAction::Echo(SWITCHED)).await;
+    let padded = format!("GET /other HTTP/1.1\r\nhost: api.test\r\nx: {}\r\n\r\n", "x".repeat(7_000));
+    client.send(&format!("{}{HANDSHAKE}{}", padded.repeat(4), "x".repeat(30_000))).await;
+    for _ in 0..4 {
+        client.read_response().await;
+    }
+    // when the upstream accepts, then the connection is closed without further data
+    let head = read_head(&mut client.stream).await.expect("a response");
+    assert!(head.starts_with("HTTP/1.1 101"), "{head}");
+    assert!(client.is_closed().await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_upgrade_that_no_route_permits_stays_a_request() {
     for (edit, handshake) in [
         ("", HANDSHAKE.to_owned()),
