@@ -6,7 +6,7 @@
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-pub(crate) const SMALL_BYTES: usize = 16 << 10;
+const SMALL_BYTES: usize = 16 << 10;
 const LARGE_BYTES: usize = 128 << 10;
 const LARGE_CONNECTIONS_MAX: usize = 128;
 

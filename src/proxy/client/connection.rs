@@ -50,7 +50,6 @@ use super::http1::scan::Progress;
 use super::http1::strict::{ScanControl, Strict};
 use super::protocol_detection::{Detection, ExpectedProtocol, ProtocolDetector};
 use super::timeouts::{TimeoutKind, Timeouts, TrackedBody, TrackedStream};
-use crate::large_buffers;
 use crate::pipeline::{self, Gateway, quota_service};
 use crate::response::ResponseBody;
 use crate::upstream::tunnel::Tunnel;
@@ -425,10 +424,6 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
     // `Strict` has taken early bytes of the tunnel for an ambiguous request, and has replaced them.
     if tunnel.is_some() && control.has_rejected() {
         return ControlFlow::Break(CloseReason::WrongProtocol("unclear-before-its-upgrade"));
-    }
-    // A tunnel keeps its early bytes, but not the permit for a large buffer.
-    if tunnel.is_some() && parts.read_buf.len() > limits.head_bytes_max.max(large_buffers::SMALL_BYTES) {
-        return ControlFlow::Break(CloseReason::WrongProtocol("too-much-data-before-upgrade"));
     }
 
     // A tunnel or an idle connection stays open without hyper.

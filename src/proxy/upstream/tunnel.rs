@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use config::ids::{RouteName, UpstreamName};
 use futures_util::future::OptionFuture;
+use gateway_io::stream::read_ahead::ReadAhead;
 use parking_lot::Mutex;
 use telemetry::Recorder;
 use telemetry::exchange::{Exchange, ResponseEnd};
@@ -86,12 +87,14 @@ impl Tunnel {
         let mut open = Open { exchange, meter: Meter::new(opened) };
 
         let (from_client, to_client) = tokio::io::split(client);
+        // Frees the early bytes once they are read. They can be as large as hyper's buffer.
+        let from_client = ReadAhead::new(from_client, early);
         let (from_upstream, to_upstream) = tokio::io::split(stream);
         let meter = &open.meter;
         let is_revoked = || open.exchange.is_revoked();
         let copy_both_ways = async {
             tokio::try_join!(
-                copy(early.chain(from_client), to_upstream, meter, Direction::Up, &is_revoked),
+                copy(from_client, to_upstream, meter, Direction::Up, &is_revoked),
                 copy(upstream_early.chain(from_upstream), to_client, meter, Direction::Down, &is_revoked)
             )
         };

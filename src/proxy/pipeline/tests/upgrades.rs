@@ -67,7 +67,7 @@ async fn malformed_data_before_an_upgrade_reaches_no_tunnel() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_tunnel_does_not_take_over_a_large_buffer_of_early_data() {
+async fn early_data_in_a_large_buffer_reaches_the_tunnel() {
     // given pipelined requests that grow the read buffer, and then a handshake with 30 kB of early data
     let mut client = Client::connect(|_, _| UpstreamAction::Echo(SWITCHED)).await;
     let padded = format!("GET /other HTTP/1.1\r\nhost: api.test\r\nx: {}\r\n\r\n", "x".repeat(7_000));
@@ -75,10 +75,10 @@ async fn a_tunnel_does_not_take_over_a_large_buffer_of_early_data() {
     for _ in 0..4 {
         client.read_response().await;
     }
-    // when the upstream accepts, then the connection is closed without further data
+    // when the upstream accepts, then all of it is echoed
     let head = read_head(&mut client.stream).await.expect("a response");
     assert!(head.starts_with("HTTP/1.1 101"), "{head}");
-    assert!(client.is_closed().await);
+    client.receives(&"x".repeat(30_000)).await;
 }
 
 #[tokio::test(start_paused = true)]
