@@ -300,3 +300,17 @@ fn content_with_a_usage_of_zero_is_not_free() {
     let usage = measure(quoted(Api::OpenaiChat, "tight", &json!({})), &[&response]);
     assert_eq!((usage.is_complete, usage.lost_max), (false, None));
 }
+
+#[test]
+fn a_stream_can_fall_back_after_announcing_text_but_not_reasoning() {
+    for (api, block, expected) in [
+        (Api::Anthropic, json!({"content_block": {"type": "text", "text": ""}}), Progress::Failed),
+        (Api::Anthropic, json!({"content_block": {"type": "thinking"}}), Progress::Content),
+        (Api::OpenaiResponses, json!({"item": {"type": "message", "content": []}}), Progress::Failed),
+        (Api::OpenaiResponses, json!({"item": {"type": "reasoning"}}), Progress::Content),
+    ] {
+        let error = json!({"type": "error", "error": {"type": "overloaded_error"}});
+        let stream = format!("data: {block}\n\ndata: {error}\n\n");
+        assert_eq!(ResponseProbe::new(api, &headers(EVENTS)).feed(stream.as_bytes()), expected, "{block}");
+    }
+}

@@ -98,6 +98,14 @@ impl ReportedUsage {
                 Field::BlockType => {
                     *self.are_blocks_plain.get_or_insert(true) &= PLAIN_BLOCKS.contains(&unquoted(text));
                 }
+                // A text block begins empty, so a fallback is still possible. Other blocks count as progress,
+                // because reasoning and tools can be silent for longer than the stream's timeout.
+                Field::Content
+                    if matches!(fields.word(captures, Field::BlockType), Some("text" | "message")) =>
+                {
+                    self.has_content = true;
+                    self.has_failed = false;
+                }
                 Field::Content => self.add_content(0),
                 Field::Text if text != b"\"\"" => {
                     let unquoted_bytes = captures.length(path).saturating_sub(2);
