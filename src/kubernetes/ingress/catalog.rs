@@ -119,7 +119,7 @@ const CATALOG: &[(&str, Handling)] = &[
     ),
     (
         "auth-signin enable-global-auth",
-        Handling::ClosePaths("Name the service in `auth-url`. The ConfigMap of ingress-nginx is not read."),
+        Handling::ClosePaths("It needs a valid `auth-url`. The ConfigMap of ingress-nginx is not read."),
     ),
     (
         "auth-method auth-response-headers auth-request-redirect auth-signin-redirect-param auth-proxy-set-headers",
