@@ -177,6 +177,7 @@ pub(super) fn attach(
         });
         for (key, canary) in own {
             warn_of_own_protections(&canary, main, builder);
+            warn_of_one_sided_affinity(&canary, main, builder);
             attached.insert(key, main.object.key.clone());
         }
     }
@@ -220,5 +221,17 @@ fn warn_of_own_protections(canary: &Ingress, main: &Ingress, builder: &mut Build
             main.object.key
         );
         builder.warn(&canary.object, "IgnoredAnnotation", message);
+    }
+}
+
+fn warn_of_one_sided_affinity(canary: &Ingress, main: &Ingress, builder: &mut Builder<'_>) {
+    let own = &canary.annotations;
+    let is_split = own.canary.as_ref().is_some_and(|it| (1..it.weight_total).contains(&it.weight));
+    if is_split && own.affinity.is_some() && main.annotations.affinity.is_none() {
+        let message = format!(
+            "Only the canary has sticky sessions, so every browser ends up there, whatever its weight. Add `affinity: cookie` to {}.",
+            main.object.key
+        );
+        builder.warn(&canary.object, "OneSidedAffinity", message);
     }
 }

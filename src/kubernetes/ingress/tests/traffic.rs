@@ -122,6 +122,12 @@ fn a_canary_shares_the_affinity_cookie_of_its_main_ingress() {
 }
 
 #[test]
+fn affinity_on_a_weighted_canary_alone_causes_a_warning() {
+    let served = serve(&[site(), canary("shop", "api").annotate("affinity", "cookie")]);
+    served.assert_events(&["i1 warning OneSidedAffinity"]);
+}
+
+#[test]
 fn an_alias_gets_all_paths_of_its_host_but_takes_no_other_host() {
     let all = [
         ingress("blog").prefix("blog.test/", "web"),
