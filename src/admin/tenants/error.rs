@@ -28,7 +28,9 @@ pub(super) enum TenantError {
         "Tenant \"{0}\" has no scheduled change. Check with `quorumgate tenant show` whether it was already applied."
     )]
     NotScheduled(TenantId),
-    #[error("Specify `plan`, `limits` or `billing_anchor` for tenant \"{0}\".")]
+    #[error(
+        "Specify `plan`, `limits` or `billing_anchor` for tenant \"{0}\". A tenant with the default limits needs no record: it exists once a key or token names it."
+    )]
     EmptyPatch(TenantId),
     #[error("Quota \"{0}\" is not in the gateway configuration.")]
     UnknownQuota(QuotaName),
