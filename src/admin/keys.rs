@@ -1,13 +1,12 @@
 //! `/v1/keys`: creates, imports, changes, rotates, lists and deletes API keys. A secret is returned only once.
 
+mod rotation;
 mod settings;
 mod unspent_credit;
 
 use std::sync::Arc;
 
-use api::keys::{
-    CreateKeyRequest, KeyChanged, KeyInfo, KeyList, KeyPatch, KeyQuery, KeySecret, RotateKeyRequest,
-};
+use api::keys::{CreateKeyRequest, KeyChanged, KeyInfo, KeyList, KeyPatch, KeyQuery, KeySecret};
 use auth::api_key;
 use axum::Json;
 use axum::extract::{Path, Query, State};
@@ -17,6 +16,7 @@ use state::keyring::{ApiKey, KeySettings, KeyringChange, KeyringError};
 use state::view::View;
 use world::UnixMs;
 
+pub use self::rotation::rotate;
 use self::settings::InvalidSetting;
 use super::extract::{JsonBody, later, optional_duration};
 use super::rejection::AdminRejection;
@@ -137,26 +137,6 @@ fn normalize_scopes(mut scopes: Vec<String>) -> Result<Vec<String>, InvalidKey> 
     scopes.sort_unstable();
     scopes.dedup();
     Ok(scopes)
-}
-
-pub async fn rotate(
-    State(admin): State<Arc<AdminState>>,
-    Path(name): Path<String>,
-    JsonBody(request): JsonBody<RotateKeyRequest>,
-) -> Result<Json<KeySecret>, AdminRejection> {
-    let key_name = parse_name(&name)?;
-    let overlap = optional_duration(request.overlap.as_deref())?.unwrap_or_default();
-    let now = time::of_issue(&admin, !overlap.is_zero()).await?;
-    let secret = api_key::generate(admin.world.rng.as_ref());
-    let change = KeyringChange::Rotate {
-        name: key_name,
-        hash: api_key::hash(&secret),
-        replaced_until: later(now, overlap),
-        now,
-        again: request.again,
-    };
-    let unconfirmed = commit(&admin, change).await?;
-    Ok(Json(KeySecret { name, key: secret, warnings: Vec::new(), unconfirmed }))
 }
 
 pub async fn delete(

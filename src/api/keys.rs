@@ -141,7 +141,7 @@ pub struct RotateKeyRequest {
     /// How long the current secret is still accepted. Default: it expires at once.
     #[schemars(with = "Option<schema::Duration>")]
     pub overlap: Option<String>,
-    /// Replace the secret from the last rotation, for example because it was lost.
+    /// Replace the secret from the last rotation, for example because it was lost. The one before it keeps its overlap, unless `overlap` is `0s`.
     pub again: bool,
 }
 
@@ -153,7 +153,7 @@ pub struct KeySecret {
     pub name: String,
     /// The secret. The cluster stores only its hash.
     pub key: String,
-    /// Limits and models that do not have their full effect.
+    /// Limits and models that do not have their full effect, or how long the previous secret is still accepted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// Nodes that did not acknowledge the change.

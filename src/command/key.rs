@@ -76,7 +76,7 @@ enum KeyCommand {
         /// How long the current secret is still accepted.
         #[arg(long, default_value = "24h", value_name = "DURATION")]
         overlap: String,
-        /// Replace the secret from the last rotation, if it was lost, and keep accepting the one before it.
+        /// Replace the secret from the last rotation, if it was lost. The one before it is still accepted, unless the overlap is `0s`.
         #[arg(long)]
         again: bool,
         #[command(flatten)]
@@ -145,6 +145,7 @@ impl Key {
                 let request = RotateKeyRequest { overlap: Some(overlap), again };
                 let reply = admin.change(&ROTATE_KEY.with_body(&request).path(&name)).await?;
                 print_reply(format, &reply, |rotated| format!("{}\n", rotated.key))?;
+                print_warnings(&reply.value.warnings);
                 Ok(report_unconfirmed(&reply.value.unconfirmed, "It does not know the new secret yet."))
             }
             KeyCommand::Delete { name, admin } => {

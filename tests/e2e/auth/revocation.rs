@@ -34,6 +34,26 @@ fn with_key(cluster: &Cluster, node: usize, path: &str, key: &str) -> Response {
 }
 
 #[test]
+fn a_rotation_without_overlap_ends_a_running_overlap() {
+    // given a leaked secret that outlasts two rotations, with a warning each
+    let cluster = Cluster::start(1, GATEWAY);
+    let (_, leaked, _) = command(&cluster, 0, &["key", "create", "ci", "--scope", "read"]);
+    let rotate = |flags: &[&str]| command(&cluster, 0, &[&["key", "rotate", "ci"], flags].concat());
+    let status = |key: &String| with_key(&cluster, 0, "/shop", key).status;
+    let (_, lost, first_warning) = rotate(&[]);
+    let (_, current, second_warning) = rotate(&["--again"]);
+    for warning in [first_warning, second_warning] {
+        assert!(warning.contains("key rotate ci --again --overlap 0s"), "{warning}");
+    }
+    assert_eq!([&leaked, &lost, &current].map(status), [200, 401, 200]);
+
+    // when the operator follows the warning, then only the newest secret works
+    let (code, newest, warning) = rotate(&["--again", "--overlap", "0s"]);
+    assert_eq!((code, warning.as_str()), (Some(0), ""));
+    assert_eq!([&leaked, &current, &newest].map(status), [401, 401, 200]);
+}
+
+#[test]
 fn revoked_credentials_are_rejected_on_every_node() {
     support::retry_on_stall(revoke);
 }
