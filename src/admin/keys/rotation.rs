@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::keys::{KeySecret, RotateKeyRequest};
-use api::timestamp::rfc3339;
+use api::rfc3339;
 use auth::api_key;
 use axum::Json;
 use axum::extract::{Path, State};
