@@ -105,6 +105,7 @@ impl UsageNotifier {
                 accounts.pending_notices(after),
                 |notice| notice.row.id,
                 |notice| rows.includes(notice),
+                || self.random(),
                 cursor,
             )
         };
@@ -130,6 +131,12 @@ impl UsageNotifier {
         let marks: Vec<_> = marks.into_iter().flatten().collect();
         let has_progress = !marks.is_empty() && replica.mark_delivered(marks).await.is_ok();
         if has_progress { Duration::ZERO } else { RETRY_INTERVAL }
+    }
+
+    fn random(&self) -> usize {
+        let mut bytes = [0; 2];
+        self.caller.world.rng.fill(&mut bytes);
+        u16::from_le_bytes(bytes).into()
     }
 
     /// Sends an account's events in order. Returns the mark for those that need no retry.
@@ -164,28 +171,46 @@ fn outcome(event: UsageEvent, delivery: Delivery) -> Delivery {
     if event == UsageEvent::Final && delivery == Delivery::Rejected { Delivery::Failed } else { delivery }
 }
 
+/// The state of reservoir sampling among one tenant's candidates.
+#[derive(Default)]
+struct TenantSample {
+    candidates: usize,
+    /// Where the chosen ones are in the batch.
+    positions: Vec<usize>,
+}
+
 /// Picks a batch from `due`, which starts after `cursor`. Moves `cursor` past what was considered, or back to the start.
+///
+/// Of a tenant with more events than its share of the batch, it takes a random sample. Otherwise two events that keep
+/// failing would block the tenant's others.
 fn next_batch<T>(
     due: impl Iterator<Item = T>,
     id: impl Fn(&T) -> AccountId,
     is_wanted: impl Fn(&T) -> bool,
+    mut random: impl FnMut() -> usize,
     cursor: &mut Option<AccountId>,
 ) -> Vec<T> {
     let mut batch = Vec::new();
-    let mut by_tenant = BTreeMap::<u64, usize>::new();
+    let mut by_tenant = BTreeMap::<u64, TenantSample>::new();
     for (index, candidate) in due.enumerate() {
         if batch.len() == BATCH_MAX || index == CANDIDATES_MAX {
             return batch;
         }
         let id = id(&candidate);
         *cursor = Some(id);
+        if !is_wanted(&candidate) {
+            continue;
+        }
 
         // A key without a tenant is its own owner.
         let owner = if id.key.tenant == 0 { id.key.value } else { id.key.tenant };
-        let count = by_tenant.entry(owner).or_default();
-        if *count < BATCH_PER_TENANT_MAX && is_wanted(&candidate) {
-            *count += 1;
+        let sample = by_tenant.entry(owner).or_default();
+        sample.candidates += 1;
+        if sample.positions.len() < BATCH_PER_TENANT_MAX {
+            sample.positions.push(batch.len());
             batch.push(candidate);
+        } else if let Some(&position) = sample.positions.get(random() % sample.candidates) {
+            batch[position] = candidate;
         }
     }
 
@@ -218,7 +243,7 @@ mod tests {
     use crate::testing::TestCluster;
 
     /// The batches of one walk through `due`, if none of them is completed.
-    fn walk(due: &[AccountId]) -> Vec<Vec<AccountId>> {
+    fn walk(due: &[AccountId], random: usize) -> Vec<Vec<AccountId>> {
         let mut cursor = None;
         let mut batches = Vec::new();
         while batches.is_empty() || cursor.is_some() {
@@ -227,6 +252,7 @@ mod tests {
                 due.iter().copied().filter(|id| Some(*id) > after),
                 |id| *id,
                 |_| true,
+                || random,
                 &mut cursor,
             ));
         }
@@ -265,13 +291,20 @@ mod tests {
     #[test]
     fn failing_events_do_not_block_later_ones() {
         let due: Vec<_> = (1..=20).map(|tenant| account(tenant, tenant)).collect();
-        assert_eq!(walk(&due), due.chunks(BATCH_MAX).collect::<Vec<_>>());
+        assert_eq!(walk(&due, 0), due.chunks(BATCH_MAX).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn failing_events_do_not_block_others_of_the_same_tenant() {
+        let due: Vec<_> = (0..5).map(|value| account(1, value)).collect();
+        let sent: Vec<_> = (0..60).flat_map(|random| walk(&due, random)).flatten().collect();
+        assert!(due.iter().all(|id| sent.contains(id)), "{sent:?}");
     }
 
     #[test]
     fn a_tenant_with_many_keys_does_not_starve_another() {
         let due: Vec<_> = (0..1_000).map(|value| account(1, value)).chain([account(2, 0)]).collect();
-        let sizes: Vec<_> = walk(&due).iter().map(Vec::len).collect();
+        let sizes: Vec<_> = walk(&due, 0).iter().map(Vec::len).collect();
         assert_eq!(sizes, [2, 2, 2, 3]);
     }
 }
