@@ -23,8 +23,6 @@ pub enum DemoError {
     NodeTimeout { node: String, action: &'static str, log: String },
     #[error("No leader was elected within {timeout:?}.")]
     NoLeader { timeout: Duration },
-    #[error("Only {done} of {count} restarts finished in time. Use a longer --duration.")]
-    UpgradeIncomplete { done: usize, count: usize },
     #[error("This scenario needs --duration.")]
     NeedsDuration,
     #[error("This scenario runs a fixed sequence of steps, so it takes no --duration.")]

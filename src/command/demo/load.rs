@@ -92,6 +92,7 @@ pub struct Load {
     in_flight: Arc<AtomicU64>,
     /// Requests that were not sent because too many were in flight. Any of these invalidates the test.
     skipped: Arc<AtomicU64>,
+    duration: Arc<Mutex<Duration>>,
     tasks: Vec<tokio::task::JoinHandle<()>>,
 }
 
@@ -105,6 +106,7 @@ impl Load {
         let sent = Arc::new(Mutex::new(Vec::new()));
         let in_flight = Arc::new(AtomicU64::new(0));
         let skipped = Arc::new(AtomicU64::new(0));
+        let duration = Arc::new(Mutex::new(duration));
         let mut tasks = Vec::new();
         for (index, tenant) in tenants.iter().copied().enumerate() {
             let token = super::local_cluster::token(tenant.name, &format!("{}-client", tenant.name))?;
@@ -117,9 +119,14 @@ impl Load {
                 in_flight: in_flight.clone(),
                 skipped: skipped.clone(),
             };
-            tasks.push(tokio::spawn(sender.run(duration)));
+            tasks.push(tokio::spawn(sender.run(duration.clone())));
         }
-        Ok(Self { targets, sent, in_flight, skipped, tasks })
+        Ok(Self { targets, sent, in_flight, skipped, duration, tasks })
+    }
+
+    /// Changes the total duration of a load that is still running.
+    pub fn set_duration(&self, duration: Duration) {
+        *self.duration.lock() = duration;
     }
 
     pub fn targets(&self) -> &[Target] {
@@ -167,12 +174,12 @@ struct Sender {
 }
 
 impl Sender {
-    async fn run(self, duration: Duration) {
+    async fn run(self, duration: Arc<Mutex<Duration>>) {
         let start = Instant::now();
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut number = 0;
-        while start.elapsed() < duration {
+        while start.elapsed() < *duration.lock() {
             ticks.tick().await;
             let at_ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
             while number * 1000 < at_ms * self.tenant.offered_per_s {

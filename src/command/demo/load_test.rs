@@ -43,14 +43,14 @@ pub const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(25);
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Sends `workload` to the cluster for `duration`, while `event` happens.
+/// Sends `workload` to the cluster for `duration`, while `event` happens. An upgrade that takes longer extends it.
 ///
 /// # Errors
 /// If the load could not be sent. A violated invariant is part of the verdict, not an error.
 pub async fn run(
     cluster: &mut LocalCluster,
     workload: &Workload<'_>,
-    duration: Duration,
+    mut duration: Duration,
     event: Event<'_>,
 ) -> Result<Verdict, CommandError> {
     let targets = Arc::new(cluster.nodes.iter().map(|node| Target::new(node.http)).collect::<Vec<_>>());
@@ -67,7 +67,11 @@ pub async fn run(
             failover = kill_and_restart(cluster, &load, &mut waits, start, duration, (kill, program)).await?;
         }
         Event::Upgrade(old, new) => {
-            upgrade(cluster, &load, &mut waits, (start, start + duration), old, new).await?
+            // The timeouts of the restarts bound it.
+            load.set_duration(Duration::MAX);
+            upgrade(cluster, &load, &mut waits, start, old, new).await?;
+            duration = duration.max(start.elapsed());
+            load.set_duration(duration);
         }
     }
     progress(&load, start, start + duration).await?;

@@ -6,7 +6,6 @@ use std::time::Duration;
 use gateway_io::say;
 use tokio::time::Instant;
 
-use super::error::DemoError;
 use super::load::Load;
 use super::load_test::{RESTART_TIMEOUT, clock};
 use super::local_cluster::{Condition, LocalCluster};
@@ -29,18 +28,16 @@ fn steps(nodes: usize, old: &Path, new: &Path) -> Vec<(usize, PathBuf)> {
 /// Upgrades the nodes from `old` to `new` while `load` is being sent.
 ///
 /// # Errors
-/// If a node does not shut down cleanly or does not restart, or if the upgrade is not complete by `until`.
+/// If a node does not shut down cleanly or does not restart.
 pub async fn upgrade(
     cluster: &mut LocalCluster,
     load: &Load,
     waits: &mut Waits,
-    (start, until): (Instant, Instant),
+    start: Instant,
     old: &Path,
     new: &Path,
 ) -> Result<(), CommandError> {
-    let steps = steps(cluster.nodes.len(), old, new);
-    let count = steps.len();
-    for (done, (node, program)) in steps.into_iter().enumerate() {
+    for (node, program) in steps(cluster.nodes.len(), old, new) {
         // As a load balancer would.
         load.targets()[node].drain();
         waits.scrape(&cluster.nodes[node]).await;
@@ -56,9 +53,6 @@ pub async fn upgrade(
             clock(start),
             program.display()
         );
-        if Instant::now() > until {
-            return Err(DemoError::UpgradeIncomplete { done, count }.into());
-        }
     }
     Ok(())
 }
