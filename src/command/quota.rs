@@ -129,9 +129,9 @@ fn finish(warnings: &[String], unconfirmed: &[String]) -> ExitCode {
 
 fn describe_void(GrantVoided { id, repeated, amount, spent, grant, usage, .. }: &GrantVoided) -> String {
     let outcome = if *repeated {
-        format!("Nothing was changed: grant {id} was already voided, which took back")
+        format!("Nothing was changed: grant {id} was already voided, which removed")
     } else {
-        format!("Voided grant {id}: took back")
+        format!("Voided grant {id}: removed")
     };
     format!(
         "{outcome} {amount} of {} {} from {} ({spent} spent).\n{}\n",
