@@ -4,6 +4,8 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use config::access::TokenAccess;
+
 use super::login::LoginError;
 
 /// Why a request was not authenticated, or not allowed to use its route.
@@ -12,9 +14,12 @@ pub enum AuthError {
     /// The request has no credential in any of the route's locations: 401.
     #[error("no credential")]
     Missing,
-    /// Like `Missing`, on a route that accepts only passwords: 401.
-    #[error("no password")]
-    MissingPassword,
+    /// `Missing` as the client sees it: 401.
+    #[error("no credential")]
+    Required {
+        /// The credentials that the route accepts, such as "a token or an API key".
+        accepted: Box<str>,
+    },
     /// The user is unknown, or the password is not the one that was verified for it: 401.
     #[error("wrong user name or password")]
     WrongPassword,
@@ -85,6 +90,18 @@ pub enum AuthError {
 }
 
 impl AuthError {
+    /// The error for a request without a credential. It names only those that the route accepts.
+    pub fn required_by(access: &TokenAccess) -> Self {
+        let kinds = [
+            (!access.issuers.is_empty()).then_some("a token"),
+            access.api_keys.then_some("an API key"),
+            access.client_certificates.then_some("a client certificate"),
+            access.basic_auth.is_some().then_some("a user name and a password"),
+        ];
+        let accepted: Vec<&str> = kinds.into_iter().flatten().collect();
+        Self::Required { accepted: accepted.join(" or ").into() }
+    }
+
     /// Whether the client is authenticated but not authorized (403), rather than unauthenticated (401).
     pub fn is_forbidden(&self) -> bool {
         matches!(self, Self::InsufficientScope { .. } | Self::WrongClaim { .. } | Self::MissingClaim { .. })
@@ -95,7 +112,7 @@ impl AuthError {
         match self {
             Self::Missing
             | Self::Login(_)
-            | Self::MissingPassword
+            | Self::Required { .. }
             | Self::WrongPassword
             | Self::TooManyPasswords => None,
             Self::Malformed { .. }
@@ -114,8 +131,8 @@ impl AuthError {
     /// The detail for the client.
     pub fn client_detail(&self) -> Cow<'static, str> {
         match self {
-            Self::Missing => Cow::Borrowed("this route requires a token, an API key or a client certificate"),
-            Self::MissingPassword => Cow::Borrowed("this route requires a user name and a password"),
+            Self::Missing => Cow::Borrowed("this route requires a credential"),
+            Self::Required { accepted } => Cow::Owned(format!("this route requires {accepted}")),
             Self::WrongPassword | Self::TooManyPasswords => Cow::Owned(self.to_string()),
             Self::Malformed { .. } => Cow::Borrowed("the credential is not a well-formed token or API key"),
             Self::Invalid { .. } | Self::UnknownKey => Cow::Borrowed("the token is not valid here"),

@@ -127,7 +127,7 @@ impl PendingAuthentication {
             Ok(identity) => identity.clone(),
             Err(rejection) => limited.routed.holder_of_rejected(services, rejection),
         };
-        let identity = identified.map_err(|rejection| limited.routed.request_password(rejection))?;
+        let identity = identified.map_err(|rejection| limited.routed.name_credentials(rejection))?;
         limited.routed.reject_suspended(services, identity.as_deref())?;
 
         let Routed { rule, received, .. } = &limited.routed;
@@ -157,6 +157,14 @@ pub(super) fn allows_introspection(rule: &TokenRule) -> bool {
 }
 
 impl Routed {
+    /// Tells a client without a credential which ones the route accepts.
+    fn name_credentials(&self, rejection: Rejection) -> Rejection {
+        match (rejection, self.rule.route.access.token()) {
+            (Rejection::Auth(AuthError::Missing), Some(access)) => AuthError::required_by(access).into(),
+            (other, _) => other,
+        }
+    }
+
     /// A suspended tenant can only read its usage.
     pub(super) fn reject_suspended(
         &self,

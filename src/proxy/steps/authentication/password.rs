@@ -3,8 +3,6 @@
 use std::sync::Arc;
 
 use auth::{AccessRule, AuthError, Identity};
-use config::access::TokenAccess;
-use message::rejection::Rejection;
 
 use crate::steps::{Routed, StepServices};
 
@@ -25,14 +23,5 @@ impl Routed {
         let credential = self.credential(&rule.locations)?;
         let client = self.received.address().into();
         services.tokens.verify_password(&services.world, users, credential, client).await
-    }
-
-    /// A route that accepts only passwords must not advise its clients to send a token.
-    pub(super) fn request_password(&self, rejection: Rejection) -> Rejection {
-        let has_only_passwords = self.rule.route.access.token().is_some_and(TokenAccess::has_only_passwords);
-        match rejection {
-            Rejection::Auth(AuthError::Missing) if has_only_passwords => AuthError::MissingPassword.into(),
-            other => other,
-        }
     }
 }
