@@ -295,6 +295,7 @@ fn the_data_and_the_backup_of_protocol_4_keep_their_usage() {
 }
 
 #[test]
+#[ignore = "sizes its load to the CPU that is free at its start; .ci/run runs it alone"]
 fn a_rolling_upgrade_and_downgrade_fail_no_request() {
     support::retry_on_stall(|| {
         // given nodes that upgrade to the same binary, the only one available here
