@@ -1,8 +1,10 @@
 //! Sizes the demo's load to the machine.
 //!
 //! Nodes, upstream and clients share one machine, which may be busy, and `cargo run` does not optimize them. A load that they
-//! cannot serve would measure the CPU instead of the quotas. So the demo measures its throughput first, and divides the limits and
-//! the request rates by the same number. Its checks stay the same.
+//! cannot serve would measure the CPU instead of the quotas. So the demo measures one node's throughput first, and divides the limits
+//! and the request rates by the same number. Its checks stay the same.
+//!
+//! The throughput of all nodes together would leave no reserve: while one node restarts, the next gets 80 % of an upgrade's load.
 
 use std::time::Duration;
 
@@ -17,17 +19,17 @@ use super::workloads::{TenantLoad, WARM_UP};
 use crate::command::error::CommandError;
 
 const MEASURE_FOR: Duration = Duration::from_secs(2);
-const CONNECTIONS_PER_NODE: usize = 4;
+const CONNECTIONS: usize = 12;
 /// The load may use a third of the measured throughput. The rest is for lease traffic, elections and restarts.
 const HEADROOM: u64 = 3;
 /// Each of these divides every large limit of the workloads.
 const DIVISORS: [u64; 4] = [1, 2, 5, 10];
 
-/// Measures the cluster, and returns the number by which to divide the load of `tenants`.
+/// Measures the first node, and returns the number by which to divide the load of `tenants`.
 pub async fn divisor(cluster: &LocalCluster, tenants: &[TenantLoad]) -> Result<u64, CommandError> {
-    let served_per_s = measure_throughput(cluster).await?;
+    let served_per_s = measure_throughput(&Target::new(cluster.nodes[0].http)).await?;
     let divisor = divisor_for(served_per_s, tenants);
-    say!("This machine serves {served_per_s} requests per second.");
+    say!("One node serves {served_per_s} requests per second on this machine.");
     if divisor > 1 {
         say!("Dividing large limits and their request rates by {divisor}. `--release` builds faster nodes.");
     }
@@ -44,13 +46,11 @@ fn divisor_for(served_per_s: u64, tenants: &[TenantLoad]) -> u64 {
     DIVISORS.into_iter().find(fits).unwrap_or(1)
 }
 
-async fn measure_throughput(cluster: &LocalCluster) -> Result<u64, CommandError> {
+async fn measure_throughput(target: &Target) -> Result<u64, CommandError> {
     let authorization = format!("Bearer {}", local_cluster::token(WARM_UP, WARM_UP)?);
     let path = format!("/{WARM_UP}");
-    let targets: Vec<Target> = cluster.nodes.iter().map(|node| Target::new(node.http)).collect();
     let until = Instant::now() + MEASURE_FOR;
-    let connections = targets.iter().cycle().take(targets.len() * CONNECTIONS_PER_NODE);
-    let served = join_all(connections.map(|target| count_served(target, &path, &authorization, until))).await;
+    let served = join_all((0..CONNECTIONS).map(|_| count_served(target, &path, &authorization, until))).await;
     Ok(served.iter().sum::<u64>() / MEASURE_FOR.as_secs())
 }
 
