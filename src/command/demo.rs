@@ -171,6 +171,9 @@ impl Demo {
                     (None, None) => load_test::Event::None,
                 };
                 let verdict = load_test::run(&mut cluster, &workload, duration, event).await?;
+                if !verdict.passed() {
+                    sizing::warn_if_too_slow(&cluster, &tenants).await?;
+                }
                 Ok((verdict.render(), verdict.passed()))
             };
             let (text, passed) = tokio::select! {

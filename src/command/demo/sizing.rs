@@ -27,13 +27,26 @@ const DIVISORS: [u64; 4] = [1, 2, 5, 10];
 
 /// Measures the first node, and returns the number by which to divide the load of `tenants`.
 pub async fn divisor(cluster: &LocalCluster, tenants: &[TenantLoad]) -> Result<u64, CommandError> {
-    let served_per_s = measure_throughput(&Target::new(cluster.nodes[0].http)).await?;
+    let served_per_s = measure_throughput(cluster).await?;
     let divisor = divisor_for(served_per_s, tenants);
     say!("One node serves {served_per_s} requests per second on this machine.");
     if divisor > 1 {
         say!("Dividing large limits and their request rates by {divisor}. `--release` builds faster nodes.");
     }
     Ok(divisor)
+}
+
+/// Measures again after a failed test, and warns if the node no longer has a reserve for the load of `tenants`.
+pub async fn warn_if_too_slow(cluster: &LocalCluster, tenants: &[TenantLoad]) -> Result<(), CommandError> {
+    let served_per_s = measure_throughput(cluster).await?;
+    let needed_per_s = HEADROOM * tenants.iter().map(|tenant| tenant.offered_per_s).sum::<u64>();
+    if served_per_s < needed_per_s {
+        say!(
+            "One node now serves {served_per_s} requests per second, but this load was sized for {needed_per_s}. \
+             If other programs use the CPU, stop them and run the demo again."
+        );
+    }
+    Ok(())
 }
 
 /// The smallest divisor with which the load fits, or else the largest one.
@@ -46,11 +59,13 @@ fn divisor_for(served_per_s: u64, tenants: &[TenantLoad]) -> u64 {
     DIVISORS.into_iter().find(fits).unwrap_or(1)
 }
 
-async fn measure_throughput(target: &Target) -> Result<u64, CommandError> {
+async fn measure_throughput(cluster: &LocalCluster) -> Result<u64, CommandError> {
     let authorization = format!("Bearer {}", local_cluster::token(WARM_UP, WARM_UP)?);
     let path = format!("/{WARM_UP}");
+    let target = Target::new(cluster.nodes[0].http);
     let until = Instant::now() + MEASURE_FOR;
-    let served = join_all((0..CONNECTIONS).map(|_| count_served(target, &path, &authorization, until))).await;
+    let served =
+        join_all((0..CONNECTIONS).map(|_| count_served(&target, &path, &authorization, until))).await;
     Ok(served.iter().sum::<u64>() / MEASURE_FOR.as_secs())
 }
 

@@ -123,16 +123,8 @@ impl Verdict {
             if late > 0 {
                 row.failures.push(format!("{late} requests were undecided although a leader was known"));
             }
-            if row.failed > 0 {
-                let first = requests.iter().find_map(|sent| match &sent.outcome {
-                    Outcome::Failed(failure) => Some(failure.as_str()),
-                    Outcome::Forbidden => Some("403"),
-                    _ => None,
-                });
-                row.failures.push(format!(
-                    "requests failed on surviving nodes; first error: {}",
-                    first.unwrap_or("")
-                ));
+            if let Some(first) = requests.iter().find_map(|sent| describe_error(sent, observed.start_ns)) {
+                row.failures.push(format!("requests failed on surviving nodes; first error: {first}"));
             }
             let not_served = row.rejected + row.undecided;
             if tenant.is_under() && not_served > 0 {
@@ -242,6 +234,17 @@ impl Verdict {
         let _ = writeln!(text, "verdict: {}", if self.passed() { "all checks passed" } else { "FAILED" });
         text
     }
+}
+
+/// The error of a failed request, with its node and its time on the clock of the progress lines.
+fn describe_error(request: &RequestResult, start_ns: u64) -> Option<String> {
+    let error = match &request.outcome {
+        Outcome::Failed(error) => error.trim_end(),
+        Outcome::Forbidden => "403",
+        _ => return None,
+    };
+    let sent_at = Duration::from_nanos(request.sent_ns.saturating_sub(start_ns));
+    Some(format!("{error} (sent to node-{} at {:.1} s)", request.node + 1, sent_at.as_secs_f32()))
 }
 
 fn percent(per_mille: u64) -> String {
@@ -484,6 +487,17 @@ mod tests {
         sent.iter_mut().find(|sent| sent.tenant == calm).expect("it sent something").outcome =
             Outcome::OverQuota;
         assert!(!checked(&MIXED, &sent, &recorded, None).passed());
+    }
+
+    #[test]
+    fn a_failed_request_is_reported_with_its_node_and_time() {
+        let (mut sent, recorded) = steady_test();
+        let outcome = Outcome::Failed("connection reset".to_owned());
+        sent[0] = RequestResult { node: 1, sent_ns: 2_500 * MS, outcome, ..sent[0] };
+
+        let text = checked(&MIXED, &sent, &recorded, None).render();
+
+        assert!(text.contains("first error: connection reset (sent to node-2 at 2.5 s)"), "{text}");
     }
 
     #[test]
