@@ -4,7 +4,9 @@
 //! But a client decides how far its buffer grows, and 10,000 large ones would take gigabytes. hyper's limit is fixed when it begins
 //! to serve a connection, so the size is chosen then. A connection that gets the small size never waits, and is never rejected.
 
-use tokio::sync::{Semaphore, SemaphorePermit};
+use gateway_io::fair_semaphore::{FairSemaphore, Permit};
+use gateway_io::stream::client_address::ClientAddress;
+use message::caller::Caller;
 
 const SMALL_BYTES: usize = 16 << 10;
 const LARGE_BYTES: usize = 128 << 10;
@@ -12,25 +14,30 @@ const LARGE_CONNECTIONS_MAX: usize = 128;
 
 /// One worker's permits for large buffers.
 #[derive(Debug)]
-pub struct LargeBuffers(Semaphore);
+pub struct LargeBuffers(FairSemaphore<ClientAddress>);
 
 /// The size to which one connection's buffers may grow. It must outlive them.
-pub(crate) struct BufferLimit<'a>(Option<SemaphorePermit<'a>>);
+pub(crate) struct BufferLimit(Option<Permit<ClientAddress>>);
 
 impl Default for LargeBuffers {
     fn default() -> Self {
-        Self(Semaphore::new(LARGE_CONNECTIONS_MAX))
+        Self(FairSemaphore::new(LARGE_CONNECTIONS_MAX, 0))
     }
 }
 
 impl LargeBuffers {
-    /// The large limit if a permit is free, and otherwise the small one.
-    pub(crate) fn acquire(&self) -> BufferLimit<'_> {
-        BufferLimit(self.0.try_acquire().ok())
+    /// The large limit if the caller's address is within its share of the permits, and otherwise the small one.
+    pub(crate) fn acquire(&self, caller: &Caller) -> BufferLimit {
+        // A trusted proxy carries many clients, so it may use every permit.
+        BufferLimit(if caller.is_trusted {
+            self.0.try_acquire_unowned()
+        } else {
+            self.0.try_acquire_share(&caller.peer.ip().into())
+        })
     }
 }
 
-impl BufferLimit<'_> {
+impl BufferLimit {
     pub(crate) fn bytes(&self) -> usize {
         if self.0.is_some() { LARGE_BYTES } else { SMALL_BYTES }
     }
@@ -38,17 +45,35 @@ impl BufferLimit<'_> {
 
 #[cfg(test)]
 mod tests {
+    use config::action::Scheme;
+
     use super::*;
+
+    fn client(host: u8) -> Caller {
+        Caller::new(([192, 0, 2, host], 40_000).into(), Scheme::Http, 80, Default::default())
+    }
 
     #[test]
     fn further_connections_get_small_buffers_until_a_large_one_is_released() {
         let buffers = LargeBuffers::default();
-        let mut held: Vec<_> = (0..LARGE_CONNECTIONS_MAX).map(|_| buffers.acquire()).collect();
+        let proxy = Caller { is_trusted: true, ..client(1) };
+        let mut held: Vec<_> = (0..LARGE_CONNECTIONS_MAX).map(|_| buffers.acquire(&proxy)).collect();
         assert!(held.iter().all(|limit| limit.bytes() == LARGE_BYTES));
-        assert_eq!(buffers.acquire().bytes(), SMALL_BYTES);
+        assert_eq!(buffers.acquire(&proxy).bytes(), SMALL_BYTES);
 
         held.pop();
 
-        assert_eq!(buffers.acquire().bytes(), LARGE_BYTES);
+        assert_eq!(buffers.acquire(&proxy).bytes(), LARGE_BYTES);
+    }
+
+    #[test]
+    fn one_address_leaves_half_of_the_large_buffers_to_others() {
+        let buffers = LargeBuffers::default();
+
+        let held: Vec<_> = (0..LARGE_CONNECTIONS_MAX).map(|_| buffers.acquire(&client(1))).collect();
+
+        let large = held.iter().filter(|limit| limit.bytes() == LARGE_BYTES).count();
+        assert_eq!(large, LARGE_CONNECTIONS_MAX / 2);
+        assert_eq!(buffers.acquire(&client(2)).bytes(), LARGE_BYTES);
     }
 }

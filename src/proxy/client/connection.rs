@@ -373,7 +373,7 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
             }
         })
     };
-    let buffer_limit = gateway.large_buffers.acquire();
+    let buffer_limit = gateway.large_buffers.acquire(&caller);
     let builder = http1_builder(limits, buffer_limit.bytes());
     let mut connection = builder.serve_connection(TokioIo::new(stream), service);
 
