@@ -15,6 +15,7 @@ routes:
   - {name: keys, match: {path: /v2}, upstream: echo, access: {api_keys: true}}
   - {name: header, match: {path: /header}, upstream: echo, access: {api_keys: true, credential_from: [{header: apikey}]}}
   - {name: tokens, match: {path: /tokens}, upstream: echo, access: {issuers: [main]}}
+  - {name: either, match: {path: /either}, upstream: echo, access: {issuers: [main], api_keys: true}}
   - name: mcp
     match: {path: /mcp, methods: [POST]}
     upstream: echo
@@ -28,6 +29,18 @@ const METADATA: &str = "/.well-known/oauth-protected-resource";
 
 fn send(cluster: &Cluster, method: &str, path: &str, headers: &[(&str, &str)]) -> Response {
     until_decided(|| request(cluster.nodes[0].http, method, path, headers, "").expect("a response"))
+}
+
+#[test]
+fn a_401_names_only_the_credentials_of_its_route() {
+    let cluster = Cluster::start(1, GATEWAY);
+
+    for (path, accepted) in
+        [("/v2", "an API key"), ("/tokens", "a token"), ("/either", "a token or an API key")]
+    {
+        let response = send(&cluster, "GET", path, &[]);
+        assert!(response.body.contains(&format!("\"this route requires {accepted}\"")), "{response:?}");
+    }
 }
 
 #[test]
