@@ -163,6 +163,9 @@ impl Demo {
                 let workload = workloads::Workload { tenants: &tenants, ..workload };
                 if self.scenario == Scenario::Overload {
                     let overload = overload::run(&cluster, duration, divisor).await?;
+                    if !overload.passed() {
+                        sizing::warn_if_too_slow(&cluster, &tenants).await?;
+                    }
                     return Ok::<_, CommandError>((overload.render(), overload.passed()));
                 }
                 let event = match (self.kill, &old) {

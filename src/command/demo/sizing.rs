@@ -36,13 +36,14 @@ pub async fn divisor(cluster: &LocalCluster, tenants: &[TenantLoad]) -> Result<u
     Ok(divisor)
 }
 
-/// Measures again after a failed test, and warns if the node no longer has a reserve for the load of `tenants`.
+/// Measures again after a failed test, and warns if the node has too little reserve for the load of `tenants`.
 pub async fn warn_if_too_slow(cluster: &LocalCluster, tenants: &[TenantLoad]) -> Result<(), CommandError> {
     let served_per_s = measure_throughput(cluster).await?;
     let needed_per_s = HEADROOM * tenants.iter().map(|tenant| tenant.offered_per_s).sum::<u64>();
-    if served_per_s < needed_per_s {
+    // A node that serves nothing is broken, not slow.
+    if served_per_s > 0 && served_per_s < needed_per_s {
         say!(
-            "One node now serves {served_per_s} requests per second, but this load was sized for {needed_per_s}. \
+            "After the test, one node serves {served_per_s} requests per second, but this load needs {needed_per_s}. \
              If other programs use the CPU, stop them and run the demo again."
         );
     }
