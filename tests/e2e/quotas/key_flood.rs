@@ -108,7 +108,10 @@ fn a_flood_of_new_keys_harms_no_tenant_and_leaves_no_state() {
             }
             let begun = Instant::now();
             let is_flood = |most: u64| most > 10 && flooded.lock().expect("no panic").len() > 100;
-            while begun.elapsed() < Duration::from_secs(6) || (!is_flood(most.0) && begun.elapsed() < TIMEOUT)
+            // With few of the tenant's requests, a single undecided one would be over 2 %.
+            let is_enough = |most: u64| is_flood(most) && seen.lock().expect("no panic").len() >= 150;
+            while begun.elapsed() < Duration::from_secs(6)
+                || (!is_enough(most.0) && begun.elapsed() < TIMEOUT)
             {
                 let cells =
                     (0..3).map(|node| gauge(&cluster, node, "quorumgate_lease_cells")).max().unwrap_or(0);
