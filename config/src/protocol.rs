@@ -115,6 +115,9 @@ features! {
     StickyCookies: 9,
     /// The `client_certificates` of a virtual host.
     HostClientCertificates: 9,
+
+    /// Nodes share the time of a key's last 429, and reject without waiting while the key is over its limit.
+    OverLimitKeys: 10,
 }
 
 /// A version of the cluster protocol, which is stored and sent as a plain number.
