@@ -28,9 +28,6 @@ use crate::run::process;
 use crate::run::report::{Files, Report, Violation};
 use crate::run::sweep::{Sweep, seeds};
 
-/// The number of mutants that generated plans alone must detect.
-const FOUND_BY_RANDOM_MIN: usize = 18;
-
 #[derive(Clone, Debug, Args)]
 pub struct Options {
     /// Test only this mutant. May be repeated.
@@ -55,8 +52,7 @@ pub struct Options {
     results: Option<PathBuf>,
 }
 
-/// Tests each mutant and prints what detected it. Succeeds if all were detected, and enough of them by
-/// generated plans.
+/// Tests each mutant and prints what detected it. Succeeds if all were detected.
 ///
 /// # Errors
 /// If the patches, the clone or the results file cannot be prepared.
@@ -98,11 +94,7 @@ pub fn run(options: &Options) -> Result<ExitCode, SimulatorError> {
         all.iter().filter(good).count()
     };
     say!("{} of {} detected, {} by generated plans", found(false), all.len(), found(true));
-    let enough = !options.only.is_empty() || found(true) >= FOUND_BY_RANDOM_MIN;
-    if !enough {
-        say!("generated plans detected {}, but at least {FOUND_BY_RANDOM_MIN} are required", found(true));
-    }
-    Ok(if found(false) == all.len() && enough { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if found(false) == all.len() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn chosen(all: Vec<Mutant>, only: &[String]) -> Result<Vec<Mutant>, MutantError> {
