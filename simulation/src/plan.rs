@@ -16,6 +16,7 @@ pub mod yaml;
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use config::protocol::Feature;
 use loader::input::Input;
 use read::read;
 pub use read::{FOR_MS_MAX, Flags, expectations};
@@ -145,6 +146,11 @@ impl Plan {
     /// Whether nodes start on the previous version.
     pub fn has_upgrades(&self) -> bool {
         self.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Upgrade { .. }))
+    }
+
+    /// Whether nodes start on a protocol that lacks `feature`.
+    pub(crate) fn starts_without(&self, feature: Feature) -> bool {
+        self.has_upgrades() && self.setup.upgrade_from < u64::from(feature.since())
     }
 
     /// The tenants that a `tenant` fault names.

@@ -6,6 +6,7 @@
 //! generous of the two rules holds. Source: `docs/internals/quota-algorithm.md`, limit changes and removed
 //! quotas.
 
+use config::protocol::Feature;
 use config::quota::Limit;
 use state::allowance::allowance;
 use state::perfect_bucket::refill;
@@ -42,7 +43,7 @@ impl LimitChanges {
             keeps_spent_from: (!plan.has_upgrades() || plan.setup.upgrade_from >= KEEPS_SPENT_PROTOCOL)
                 .then_some(0),
             // The session of a node that was wiped or replaced outlives it.
-            allowances_max: match (plan.has_upgrades(), plan.has_non_voters()) {
+            allowances_max: match (plan.starts_without(Feature::Draws), plan.has_non_voters()) {
                 (false, _) => 0,
                 (true, true) => 31,
                 (true, false) => 2 * u64::from(NODES_MAX),

@@ -16,7 +16,7 @@ use config::quota::{OnCrash, OnQuorumLoss, Overdraft, OverflowAfter, Threshold};
 use config::route::Access;
 
 use super::client::{ClientPlan, Spread, every};
-use super::{BalancerPlan, Setup, targeted};
+use super::{BalancerPlan, Setup, UPGRADE_FROM_MAX, targeted};
 use crate::history::request::Token;
 use crate::machine::random::Random;
 use crate::revision::{Revision, renames};
@@ -57,6 +57,11 @@ impl Setup {
             if random.one_in(3) && self.gateway[0].document.quotas.iter().any(|it| it.overflow.is_some()) {
                 self.edit(spend_credit_before_overage);
             }
+        }
+
+        // Workloads upgrade from the protocol before their feature, but most clusters come from the last release.
+        if random.one_in(3) {
+            self.upgrade_from = UPGRADE_FROM_MAX;
         }
     }
 
@@ -222,7 +227,18 @@ fn fail_open(configuration: &mut GatewayConfiguration) {
 
 #[cfg(test)]
 mod tests {
-    use crate::setup::Workload;
+    use crate::setup::{UPGRADE_FROM_MAX, Workload};
+
+    #[test]
+    fn plans_upgrade_from_the_last_release_and_from_older_ones() {
+        let is_from_last_release = |seed: u64| {
+            let mut setup = Workload::Draws.setup(seed, None);
+            setup.vary(seed);
+            setup.upgrade_from == UPGRADE_FROM_MAX
+        };
+        assert!((0..20).any(is_from_last_release));
+        assert!(!(0..20).all(is_from_last_release));
+    }
 
     /// An edit that makes a configuration invalid is skipped, so a mistake here would go unnoticed.
     #[test]
