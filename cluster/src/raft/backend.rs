@@ -178,6 +178,10 @@ impl Backend for Redb {
     }
 
     fn write(&self, batch: &[Write]) -> io::Result<()> {
+        // Without a reader, redb frees the replaced pages in a second transaction right after the commit. With one, the next commit
+        // frees them, which saves that work and one written page.
+        let _reader = self.database.begin_read().map_err(other)?;
+
         let mut transaction = self.database.begin_write().map_err(other)?;
         transaction.set_durability(Durability::Immediate).map_err(other)?;
         {
@@ -303,6 +307,24 @@ mod tests {
         let [mut bytes, _] = stores();
         bytes[MAGIC.len()] &= !TWO_PHASE_COMMIT;
         assert_eq!(load(&bytes).expect("it is intact").entries.len(), 2);
+    }
+
+    #[test]
+    fn an_append_changes_few_pages_and_the_replaced_ones_are_reused() {
+        const PAGE_BYTES: usize = 4096;
+        let file = tempfile::NamedTempFile::new().expect("a temporary file");
+        let store = open(file.path()).expect("a new store");
+        let append = |index| store.write(&[Write::Put(index, vec![7; 100])]).expect("written");
+        (0..300).for_each(append);
+        let before = std::fs::read(&file).expect("readable");
+
+        append(300);
+
+        // The header, a leaf, its parent, the list of tables, and two pages of redb's own tables.
+        let after = std::fs::read(&file).expect("readable");
+        let changed = before.chunks(PAGE_BYTES).zip(after.chunks(PAGE_BYTES)).filter(|(a, b)| a != b).count();
+        assert!(changed <= 6, "{changed} pages have changed");
+        assert!(after.len() < 300 * PAGE_BYTES, "the file has {} bytes", after.len());
     }
 
     #[test]
