@@ -10,6 +10,7 @@
 //! machine    applies entries
 //! network    outgoing RPCs
 //! appends    pipelining of AppendEntries requests
+//! commit_notifications  merges them into the next request of a busy log
 //! serve      incoming RPCs
 //! check      validation of incoming RPCs (pure)
 //! acknowledged  validation of the members' responses (pure)
@@ -20,6 +21,7 @@ mod acknowledged;
 mod appends;
 pub mod backend;
 pub(crate) mod check;
+mod commit_notifications;
 pub mod incoming;
 pub mod log;
 pub mod machine;

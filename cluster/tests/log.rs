@@ -6,15 +6,19 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use openraft::StorageError;
-use openraft::storage::RaftLogStorage;
+use openraft::entry::RaftEntry;
+use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::{EntryPayload, StorageError};
 use quorumgate_cluster::peer::message::log::LogIdV1;
 use quorumgate_cluster::raft::backend::{Backend, Loaded, MetaKey, Redb, Write};
 use quorumgate_cluster::raft::log::{Log, WriteStats};
 use quorumgate_cluster::raft::machine::Machine;
-use quorumgate_cluster::raft::types::{LogId, TypeConfig, Vote};
+use quorumgate_cluster::raft::types::{Entry, Local, LogId, TypeConfig, Vote};
 use state::PROTOCOL_MAX;
+use state::command::{Command, Stamped};
+use state::draws::DrawsChange;
+use state::ids::ClusterTime;
 use world::fatal::FatalSignal;
 
 use self::disk::{SeededRng, SimDisk};
@@ -61,6 +65,47 @@ async fn the_commit_index_is_persisted_without_other_writes() {
         assert!(std::time::Instant::now() < until, "it was not written");
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
+}
+
+fn lease_entry(log_id: LogId) -> Entry {
+    let stamped = Stamped {
+        term: 1,
+        stamp: ClusterTime(log_id.index),
+        document: None,
+        tenants: None,
+        accounts: None,
+        registers: Vec::new(),
+        batches: Vec::new(),
+        draws: DrawsChange::default(),
+    };
+    Entry { log_id, payload: EntryPayload::Normal(Local(Command::Stamped(stamped))) }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_commit_of_leases_is_stored_once_per_second_and_that_of_other_entries_with_the_next_write() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let world = loopback::world(dir.path());
+    let backend = Arc::new(Redb::open(&world, Path::new("log")).expect("an empty store opens"));
+    let (signal, _) = FatalSignal::new(dir.path().to_owned());
+    let mut log =
+        Log::open(&world, backend.clone(), signal, Arc::default()).await.expect("an empty log opens");
+    let stored = || backend.load().expect("it can be read").committed;
+
+    // when an entry is appended and committed every 150 ms, and all but 0 and 10 change only leases
+    let mut stored_with = Vec::new();
+    for index in 0..14 {
+        let id = LogId::from(LogIdV1 { term: 1, index });
+        let entry = if matches!(index, 0 | 10) { Entry::new_blank(id) } else { lease_entry(id) };
+        let before = stored();
+        log.blocking_append([entry]).await.expect("it is written");
+        if stored() != before {
+            stored_with.push(index);
+        }
+        log.save_committed(Some(id)).await.expect("it is noted");
+        tokio::time::sleep(std::time::Duration::from_millis(150)).await;
+    }
+
+    assert_eq!(stored_with, [1, 8, 10, 11]);
 }
 
 /// Fails a write that is not reported as pending.

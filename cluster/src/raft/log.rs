@@ -8,7 +8,8 @@
 //! - An append's callback runs only after fsync. A vote is readable and acknowledged only after fsync.
 //! - Votes and entries share the queue, so they reach the disk in the order in which openraft issued them.
 //! - `committed` is written with the next batch, or alone after one idle second, so that a node that restarts
-//!   without a quorum serves what it served before.
+//!   without a quorum serves what it served before. That costs a page, so it is written only once per second
+//!   while the entries change nothing but token buckets.
 //! - After a failed write the contents of the disk are unknown: callbacks fail, the queue closes, and the
 //!   process must exit.
 
@@ -23,9 +24,9 @@ use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::Mutex;
 use state::codec::{self, CodecError, Kind};
-use state::command::Command;
+use state::command::{Command, Stamped};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use world::fatal::FatalSignal;
 use world::histogram::FixedHistogram;
 use world::hooks::panic_point;
@@ -103,6 +104,34 @@ pub(super) struct Image {
     committed_waits: bool,
     /// The last `committed` that is durable.
     stored_committed: Option<LogId>,
+    /// All entries after this index are of [`Scope::Leases`].
+    only_leases_after: u64,
+    /// No entry after this index is of [`Scope::Other`].
+    only_buckets_after: u64,
+}
+
+/// What an entry changes, which determines how soon its commit must be announced and stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Scope {
+    /// Only leases and rate shares of token buckets. A node receives those in the leader's reply.
+    Leases,
+    /// Also draws from token buckets, which a node reads from its replica.
+    Draws,
+    Other,
+}
+
+impl Scope {
+    fn of(entry: &Entry) -> Self {
+        let EntryPayload::Normal(Local(Command::Stamped(stamped))) = &entry.payload else {
+            return Self::Other;
+        };
+        let Stamped { term: _, stamp: _, batches: _, document, tenants, accounts, registers, draws } =
+            stamped;
+        if document.is_some() || tenants.is_some() || accounts.is_some() || !registers.is_empty() {
+            return Self::Other;
+        }
+        if draws.is_empty() { Self::Leases } else { Self::Draws }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -184,6 +213,7 @@ impl Log {
             image: image.clone(),
             ops,
             put,
+            committed_due: Instant::now(),
             signal: signal.clone(),
             stats,
         };
@@ -223,6 +253,11 @@ impl Log {
         let start = image.entries.range(after + 1..).next().map(|(_, first)| first.start());
         let end = image.entries.range(..=through).next_back().map(|(_, last)| last.end);
         start.zip(end).map_or(0, |(start, end)| end.saturating_sub(start))
+    }
+
+    /// Whether the entries after `index` change nothing but the leases of token buckets.
+    pub(super) fn has_only_leases_after(&self, index: u64) -> bool {
+        index >= self.image.lock().only_leases_after
     }
 
     /// The last entry to purge so that at most `bytes_max` bytes remain up to index `through`. `None` if no more remain now.
@@ -294,6 +329,14 @@ impl Image {
     /// Appends an entry whose stored form is `record`.
     fn insert(&mut self, entry: Entry, record: &[u8], received: Option<MonoNs>) {
         let id = entry.log_id;
+        let scope = Scope::of(&entry);
+        if scope != Scope::Leases {
+            self.only_leases_after = id.index;
+        }
+        if scope == Scope::Other {
+            self.only_buckets_after = id.index;
+        }
+
         let form = match &entry.payload {
             EntryPayload::Normal(Local(Command::Stamped(stamped))) if stamped.accounts.is_some() => {
                 Form::Encoded(record.into())
@@ -417,6 +460,8 @@ struct Writer {
     ops: mpsc::Receiver<Op>,
     /// The last index given to the backend.
     put: Option<u64>,
+    /// From then on, any write includes `committed`.
+    committed_due: Instant,
     signal: FatalSignal,
     stats: Arc<Mutex<WriteStats>>,
 }
@@ -433,7 +478,7 @@ impl Writer {
                 done.push(op.done);
             }
             panic_point("log");
-            let (committed, write) = self.committed(&writes).unzip();
+            let (committed, write) = self.committed(&writes, &done).unzip();
             writes.extend(write);
             if writes.is_empty() && done.is_empty() {
                 continue;
@@ -459,9 +504,9 @@ impl Writer {
         }
     }
 
-    /// The write that persists `committed`, if it is pending. It never points past the log on disk: a
+    /// The write that persists `committed`, if it is due. It never points past the log on disk: a
     /// majority may commit entries before they reach this node's disk.
-    fn committed(&mut self, writes: &[Write]) -> Option<(LogId, Write)> {
+    fn committed(&mut self, writes: &[Write], done: &[Done]) -> Option<(LogId, Write)> {
         for write in writes {
             match write {
                 Write::Put(index, _) => self.put = Some(*index),
@@ -470,9 +515,18 @@ impl Writer {
                 Write::Remove(_) | Write::Set(..) => {}
             }
         }
+
         let mut image = self.image.lock();
+        let now = Instant::now();
+        let has_only_appends = done.iter().all(|done| matches!(done, Done::Append(_)));
+        let has_only_buckets = image.stored_committed.is_some_and(|id| id.index >= image.only_buckets_after);
+        if has_only_appends && has_only_buckets && now < self.committed_due {
+            return None;
+        }
+
         let committed = image.committed.filter(|id| image.committed_waits && Some(id.index) <= self.put)?;
         image.committed_waits = false;
+        self.committed_due = now + COMMITTED_WITHIN;
         let record = codec::seal(Kind::LogId, &codec::encode(&LogIdV1::from(committed)));
         let record = record.expect("a log id has a few bytes");
         Some((committed, Write::Set(MetaKey::Committed, record)))

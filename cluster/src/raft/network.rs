@@ -32,7 +32,7 @@ use super::log::Log;
 use super::machine::Shared;
 use super::snapshot::{Snapshot, SnapshotData};
 use super::types::{PeerNode, StoredMembership, TypeConfig, Vote};
-use super::{appends, check, wire};
+use super::{appends, check, commit_notifications, wire};
 use crate::blocking::blocking;
 use crate::pauses::Pauses;
 use crate::peer::message::kind;
@@ -290,8 +290,10 @@ impl RaftNetworkV2<TypeConfig> for Client {
     {
         let client = &*self;
         let within = option.hard_ttl();
+        let may_wait =
+            move |index| client.me.log.as_ref().is_some_and(|log| log.has_only_leases_after(index));
         let answers = appends::responses(
-            requests,
+            commit_notifications::piggyback(requests, may_wait).boxed(),
             move |after, through| client.me.may_pipeline(after, through),
             move |request| client.append(request, within),
         );
