@@ -20,6 +20,9 @@ pub(super) const IDLE_MAX: Duration = Duration::from_secs(10);
 /// can pin at most this much memory and one frame.
 const OUTBOX_BYTES_MAX: usize = 1 << 20;
 
+/// Free space for each read, so that a usual frame takes one system call. A read that fills the buffer is followed by another.
+const READ_BYTES_MIN: usize = 4096;
+
 /// Timeout for a write that makes no progress.
 pub(super) const WRITE_STALL_MAX: Duration = Duration::from_secs(5);
 
@@ -117,6 +120,7 @@ impl Wire {
                 return Ok(frame);
             }
             let may_read = self.has_room();
+            self.decoder.buffer_mut().reserve(READ_BYTES_MIN);
             tokio::select! {
                 biased;
                 done = write_some(&mut self.write, &mut self.outbox), if self.unflushed => {
