@@ -324,7 +324,7 @@ async fn watch_role(
     addresses: Addresses,
 ) {
     let mut metrics = raft_node.raft.server_metrics();
-    let mut all = raft_node.raft.metrics();
+    let all = raft_node.raft.metrics();
     loop {
         panic_point("roles");
         let next = {
@@ -364,10 +364,9 @@ async fn watch_role(
             }
             return;
         }
-        tokio::select! {
-            biased;
-            changed = metrics.changed() => if changed.is_err() { break },
-            changed = all.changed() => if changed.is_err() { break },
+        // These change too when the core stops, whereas `all` changes several times per entry.
+        if metrics.changed().await.is_err() {
+            break;
         }
     }
     // The last metrics may hold the cause.

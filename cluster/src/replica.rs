@@ -228,7 +228,7 @@ impl Replica {
         self.keyring_at.clone()
     }
 
-    /// Subscribes to view changes.
+    /// Subscribes to view changes. The applied index, the counters and the audit log change without a notification.
     pub fn views(&self) -> watch::Receiver<Arc<View>> {
         self.view.clone()
     }

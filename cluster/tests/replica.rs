@@ -118,11 +118,17 @@ impl Node {
 }
 
 async fn until(replica: &Replica, what: &str, holds: impl Fn(&View) -> bool) -> Arc<View> {
+    // The applied index and the counters change without a notification.
+    let began = Instant::now();
     let mut views = replica.views();
-    let seen = tokio::time::timeout(LONG, views.wait_for(|view| holds(view))).await;
-    match seen {
-        Ok(Ok(view)) => view.clone(),
-        _ => panic!("{what} was not seen within {LONG:?}; the view is {:?}", replica.view()),
+    loop {
+        let view = views.borrow_and_update().clone();
+        if holds(&view) {
+            return view;
+        }
+        assert!(began.elapsed() < LONG, "{what} was not seen within {LONG:?}; the view is {view:?}");
+        let changed = tokio::time::timeout(Duration::from_millis(20), views.changed()).await;
+        assert!(!matches!(changed, Ok(Err(_))), "the replica stopped before {what} was seen");
     }
 }
 

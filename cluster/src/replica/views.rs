@@ -35,7 +35,8 @@ pub(crate) async fn run(context: Arc<Context>, raft_node: Arc<RaftNode>) {
     }
 }
 
-/// Publishes the view if it has changed. A change of only the applied index counts if `index_too` is set.
+/// Publishes the view if it has changed. A change of only the applied index counts if `index_too` is set, but wakes no
+/// subscriber: none waits for it, and each would cost a system call.
 pub(crate) fn publish(context: &Context, raft_node: &RaftNode, index_too: bool) {
     let is_adjusted = publish_accounts(context, raft_node);
     let index_too = index_too || is_adjusted;
@@ -48,15 +49,8 @@ pub(crate) fn publish(context: &Context, raft_node: &RaftNode, index_too: bool) 
     };
     let are_new = records_at(&next) != records_at(&context.view.borrow());
     context.view.send_if_modified(|held| {
-        let index_only = View {
-            applied_index: next.applied_index,
-            buckets: next.buckets,
-            sessions: next.sessions,
-            log_entries: next.log_entries,
-            ..(**held).clone()
-        };
-        let differs = !same(&index_only, &next) || (index_too && held.applied_index != next.applied_index);
-        if differs {
+        let differs = !same(held, &next);
+        if differs || (index_too && held.applied_index != next.applied_index) {
             *held = Arc::new(next);
         }
         differs
@@ -163,10 +157,11 @@ fn build(context: &Context, raft_node: &RaftNode) -> View {
     }
 }
 
+/// Ignores the applied index and the counters.
 fn same(a: &View, b: &View) -> bool {
     // The configuration follows from the revision, and the limits from that, the tenants and the keyring.
-    (a.raft_id, a.cluster_id, a.revision, a.secret, a.leader, a.term, a.is_leader, a.applied_index)
-        == (b.raft_id, b.cluster_id, b.revision, b.secret, b.leader, b.term, b.is_leader, b.applied_index)
+    (a.raft_id, a.cluster_id, a.revision, a.secret, a.leader, a.term, a.is_leader)
+        == (b.raft_id, b.cluster_id, b.revision, b.secret, b.leader, b.term, b.is_leader)
         && a.members == b.members
         && a.operation == b.operation
         && a.ended == b.ended
