@@ -5,6 +5,7 @@
 //! release, and the bytes in hex. Each test checks the lines of one section, in order.
 
 mod protocol_8;
+mod protocol_9;
 
 use std::fmt::Debug;
 
