@@ -104,7 +104,8 @@ fn hello(name: &str) -> Vec<u8> {
 }
 
 fn hello_of_member(name: &str, raft_id: Option<u64>) -> Vec<u8> {
-    let mut body = vec![1, 1, 0, 9, 0, 5];
+    let [low, high] = state::PROTOCOL_MAX.to_le_bytes();
+    let mut body = vec![1, 1, 0, low, high, 5];
     body.extend([0; 1 + 16]); // No cluster.
     body.push(raft_id.is_some().into());
     body.extend(raft_id.unwrap_or(0).to_le_bytes());
