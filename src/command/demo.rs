@@ -3,6 +3,7 @@
 
 mod checks;
 mod error;
+mod guarantees;
 mod load;
 mod load_test;
 mod local_cluster;
@@ -17,16 +18,21 @@ mod verdict;
 mod waits;
 mod workloads;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use gateway_io::say;
 
 use self::error::DemoError;
+use self::load_test::Event;
+use self::local_cluster::LocalCluster;
+use self::verdict::Verdict;
+use self::workloads::{TenantLoad, Workload};
 use super::print;
 use crate::command::error::CommandError;
 pub use load_test::Kill;
+
 #[derive(Debug, clap::Args)]
 pub struct Demo {
     /// Run a load test for this long, such as `30s` or `2m`, then print a verdict.
@@ -35,7 +41,10 @@ pub struct Demo {
     /// The load to send.
     #[arg(long, value_name = "SCENARIO", default_value = "mixed")]
     scenario: Scenario,
-    /// The percentage of an ideal token bucket's admissions that each tenant must reach. Lower it on a busy machine.
+    /// Also check utilization, 503 responses and times, and send up to ten times the load. Needs an idle machine.
+    #[arg(long)]
+    strict: bool,
+    /// The percentage of an ideal token bucket's admissions that each tenant must reach. Implies --strict.
     #[arg(long, alias = "floor", value_name = "PERCENT", requires = "duration", value_parser = clap::value_parser!(u8).range(1..=99))]
     min_utilization: Option<u8>,
     /// Kill a node with SIGKILL halfway through the load test, and restart it shortly afterwards.
@@ -56,16 +65,15 @@ pub struct Demo {
 enum Scenario {
     /// Tenants above, at and below their limits, spread evenly and unevenly over the nodes.
     Mixed,
-    /// Limits with fewer tokens per second than nodes. Checks that they are fully used and that no node
-    /// starves.
+    /// Limits with fewer tokens per second than nodes. Measures their utilization, and whether a node starves.
     Tiny,
     /// Tenants whose traffic suddenly shifts to one node.
     Skew,
-    /// One tenant at 1,000 times its limit. Measures the effect on the Raft log and on other tenants.
+    /// One tenant at 100 times its limit, or up to 1,000 times with --strict. Measures the effect on the Raft log and on other tenants.
     Overload,
     /// A monthly quota is exhausted, the leader is killed and the plan is upgraded. Checks the bill. Takes no --duration.
     Monthly,
-    /// With `quorum_loss`, all nodes but one are killed and the last one restarts. Checks every response and the bill. Takes no --duration.
+    /// With `quorum_loss`, all nodes but one are killed and the last one restarts. Checks the service and the bill. Takes no --duration.
     Outage,
 }
 
@@ -88,6 +96,7 @@ impl Demo {
             (Scenario::Tiny | Scenario::Skew | Scenario::Overload, None) => {
                 return Err(DemoError::NeedsDuration);
             }
+            (Scenario::Mixed, None) if self.strict => return Err(DemoError::StrictNeedsDuration),
             _ => {}
         }
         match self.kill.map(|_| "--kill").or(self.upgrade_from.as_ref().map(|_| "--upgrade-from")) {
@@ -104,97 +113,126 @@ impl Demo {
         let this = std::env::current_exe().map_err(CommandError::io("locate the running binary"))?;
         let old = self
             .upgrade_from
+            .as_ref()
             .map(|old| old.canonicalize().map_err(CommandError::io(format!("find {}", old.display()))));
         let old = old.transpose()?;
+        let now = api::rfc3339(gateway_io::os::real().clock.wall());
+        let today = now.split('T').next().unwrap_or_default();
+
+        let mut cluster = self.start_cluster(old.as_ref().unwrap_or(&this), today).await?;
+        if self.scenario == Scenario::Mixed && self.duration.is_none() {
+            explore(&cluster).await?;
+            return Ok(ExitCode::SUCCESS);
+        }
+
+        let event = match (self.kill, &old) {
+            (Some(kill), _) => Event::Kill(kill, &this),
+            (None, Some(old)) => Event::Upgrade(old, &this),
+            (None, None) => Event::None,
+        };
+        let scenario = async {
+            let checks = match (self.duration, self.scenario) {
+                (Some(duration), _) => return self.run_load_test(&mut cluster, duration, event).await,
+                (None, Scenario::Outage) => outage::run(&mut cluster, &this, self.is_strict()).await?,
+                (None, _) => monthly::run(&mut cluster, &this, today, self.is_strict()).await?,
+            };
+            Ok(Verdict { figures: String::new(), checks })
+        };
+        let verdict = tokio::select! {
+            biased;
+            _ = super::run::signals::interrupted() => return Err(DemoError::Interrupted.into()),
+            verdict = scenario => verdict?,
+        };
+        print::output(&format!("\n{}", verdict.render().trim_start_matches('\n')))?;
+        Ok(if verdict.checks.passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    }
+
+    fn is_strict(&self) -> bool {
+        self.strict || self.min_utilization.is_some()
+    }
+
+    fn workload(&self) -> Workload<'static> {
         let mut workload = match self.scenario {
-            Scenario::Mixed if old.is_some() => workloads::UPGRADE,
+            Scenario::Mixed if self.upgrade_from.is_some() => workloads::UPGRADE,
             Scenario::Mixed | Scenario::Overload | Scenario::Monthly | Scenario::Outage => workloads::MIXED,
             Scenario::Tiny => workloads::TINY,
             Scenario::Skew => workloads::SKEW,
         };
-        workload.floor_per_mille =
-            self.min_utilization.map_or(workload.floor_per_mille, |percent| u64::from(percent) * 10);
-        let now = api::rfc3339(gateway_io::os::real().clock.wall());
-        let today = now.split('T').next().unwrap_or_default();
-        let tenants = if self.scenario == Scenario::Overload {
-            overload::all_tenants()
-        } else {
-            workload.tenants.to_vec()
+        if let Some(percent) = self.min_utilization {
+            workload.floor_per_mille = u64::from(percent) * 10;
+        }
+        workload
+    }
+
+    fn tenants(&self, divisor: u64) -> Vec<TenantLoad> {
+        let tenants = match self.scenario {
+            Scenario::Overload => overload::all_tenants(),
+            _ => self.workload().tenants.to_vec(),
         };
-        let document = match self.scenario {
+        tenants.iter().map(|tenant| tenant.divided_by(divisor)).collect()
+    }
+
+    /// The divisor of the limits with which the cluster starts.
+    fn initial_divisor(&self) -> u64 {
+        if self.duration.is_some() && !self.is_strict() { sizing::LIGHT } else { 1 }
+    }
+
+    async fn start_cluster(&self, program: &Path, today: &str) -> Result<LocalCluster, CommandError> {
+        let gateway = match self.scenario {
             Scenario::Monthly => monthly::gateway_configuration(today),
             Scenario::Outage => outage::gateway_configuration(today),
-            _ => workloads::gateway_configuration(&tenants, workload.wait),
+            _ => {
+                workloads::gateway_configuration(&self.tenants(self.initial_divisor()), self.workload().wait)
+            }
         };
         say!("Starting {} nodes …", self.nodes);
-        let mut cluster = local_cluster::LocalCluster::start(
-            usize::from(self.nodes),
-            &document,
-            old.as_ref().unwrap_or(&this),
-        )
-        .await?;
+        let mut cluster = LocalCluster::start(usize::from(self.nodes), &gateway, program).await?;
         if self.keep {
             cluster.keep_folder();
         }
+
         say!("Configuration files and logs: {}", cluster.folder().display());
         for node in &cluster.nodes {
-            say!(
-                "{}: http://{}  admin http://{}  pid {}",
-                node.name,
-                node.http,
-                node.admin,
-                node.pid().unwrap_or(0)
-            );
+            let pid = node.pid().unwrap_or(0);
+            say!("{}: http://{}  admin http://{}  pid {pid}", node.name, node.http, node.admin);
         }
-        if self.duration.is_some() || matches!(self.scenario, Scenario::Monthly | Scenario::Outage) {
-            let observed = async {
-                let Some(duration) = self.duration else {
-                    let checks = match self.scenario {
-                        Scenario::Outage => outage::run(&mut cluster, &this).await?,
-                        _ => monthly::run(&mut cluster, &this, today).await?,
-                    };
-                    return Ok((checks.render(), checks.passed()));
-                };
-                let divisor = sizing::divisor(&cluster, &tenants).await?;
-                let tenants: Vec<_> = tenants.iter().map(|tenant| tenant.divided_by(divisor)).collect();
-                if divisor > 1 {
-                    cluster.apply(&workloads::gateway_configuration(&tenants, workload.wait)).await?;
-                }
-                let workload = workloads::Workload { tenants: &tenants, ..workload };
-                if self.scenario == Scenario::Overload {
-                    let overload = overload::run(&cluster, duration, divisor).await?;
-                    if !overload.passed() {
-                        sizing::warn_if_too_slow(&cluster, &tenants).await?;
-                    }
-                    return Ok::<_, CommandError>((overload.render(), overload.passed()));
-                }
-                let event = match (self.kill, &old) {
-                    (Some(kill), _) => load_test::Event::Kill(kill, &this),
-                    (None, Some(old)) => load_test::Event::Upgrade(old, &this),
-                    (None, None) => load_test::Event::None,
-                };
-                let verdict = load_test::run(&mut cluster, &workload, duration, event).await?;
-                if !verdict.passed() {
-                    sizing::warn_if_too_slow(&cluster, &tenants).await?;
-                }
-                Ok((verdict.render(), verdict.passed()))
-            };
-            let (text, passed) = tokio::select! {
-                biased;
-                _ = super::run::signals::interrupted() => return Err(DemoError::Interrupted.into()),
-                observed = observed => observed?,
-            };
-            print::output(&format!("\n{text}"))?;
-            return Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE });
-        }
-        let token = local_cluster::token("trickle", "you")?;
-        say!("\nTOKEN={token}");
-        say!("# The limit is 5 requests per minute, shared by all nodes:");
-        for node in &cluster.nodes {
-            say!("curl -i -H \"Authorization: Bearer $TOKEN\" http://{}/orders/1", node.http);
-        }
-        say!("# Without a token:\ncurl -i http://{}/orders/1\n", cluster.nodes[0].http);
-        table::watch(&cluster).await?;
-        Ok(ExitCode::SUCCESS)
+        Ok(cluster)
     }
+
+    async fn run_load_test(
+        &self,
+        cluster: &mut LocalCluster,
+        duration: Duration,
+        event: Event<'_>,
+    ) -> Result<Verdict, CommandError> {
+        let is_strict = self.is_strict();
+        let divisor =
+            if is_strict { sizing::divisor(cluster, &self.tenants(1)).await? } else { sizing::LIGHT };
+        let tenants = self.tenants(divisor);
+        let workload = Workload { tenants: &tenants, ..self.workload() };
+        if divisor != self.initial_divisor() {
+            cluster.apply(&workloads::gateway_configuration(&tenants, workload.wait)).await?;
+        }
+
+        let verdict = match self.scenario {
+            Scenario::Overload => overload::run(cluster, duration, divisor, is_strict).await?,
+            _ => load_test::run(cluster, &workload, duration, event, is_strict).await?,
+        };
+        if is_strict && !verdict.checks.passed() {
+            sizing::warn_if_too_slow(cluster, &tenants).await?;
+        }
+        Ok(verdict)
+    }
+}
+
+/// Prints requests to try, and shows the cluster's counters until Ctrl-C.
+async fn explore(cluster: &LocalCluster) -> Result<(), CommandError> {
+    let token = local_cluster::token("trickle", "you")?;
+    say!("\nTOKEN={token}");
+    say!("# The limit is 5 requests per minute, shared by all nodes:");
+    for node in &cluster.nodes {
+        say!("curl -i -H \"Authorization: Bearer $TOKEN\" http://{}/orders/1", node.http);
+    }
+    say!("# Without a token:\ncurl -i http://{}/orders/1\n", cluster.nodes[0].http);
+    table::watch(cluster).await
 }

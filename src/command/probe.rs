@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use api::cluster::{Health, INIT, InitQuery, Readiness, STATUS, Status};
+use api::cluster::{INIT, InitQuery, Readiness, STATUS, Status};
 use api::config::ConfigYaml;
 use api::meta::GET_METRICS;
 use api::{EmptyBody, NoQuery, Operation, PlainText};
@@ -22,9 +22,9 @@ pub async fn live(admin: SocketAddr, timeout: Duration) -> Result<(), CommandErr
     client::send(admin, &LIVE.call(), timeout).await.map(drop)
 }
 
-/// Whether the node is ready, and not merely degraded.
-pub async fn is_ready(admin: SocketAddr, timeout: Duration) -> bool {
-    client::send(admin, &READY.call(), timeout).await.is_ok_and(|reply| reply.value.status == Health::Ready)
+/// Whether the node serves routes that require a token. It may be degraded otherwise, such as by a slow disk.
+pub async fn serves_tokens(admin: SocketAddr, timeout: Duration) -> bool {
+    client::send(admin, &READY.call(), timeout).await.is_ok_and(|reply| reply.value.serves_tokens())
 }
 
 /// Whether the node accepts traffic, even if it is degraded.

@@ -2,7 +2,7 @@
 
     unshare --net python3 tests/bench/leader_loss.py --binary target/release/quorumgate
 
-Three nodes get the load of `quorumgate demo`, and that of 50 calm tenants who use 70 % of their limits. As behind a load balancer, a
+Three nodes get the load of `quorumgate demo --strict`, and that of 50 calm tenants who use 70 % of their limits. As behind a load balancer, a
 node gets no requests from its fault until it is ready again. What was under way to it is counted apart.
 
 Needs root, `ip` and `nft`. Everything is on the loopback of a network namespace of its own, and ends with this process.

@@ -5,6 +5,7 @@ mod alert_delivery;
 mod alerts;
 mod backup;
 mod closed_pipe;
+mod demo;
 mod deployment;
 mod dev;
 mod exit_codes;

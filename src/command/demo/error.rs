@@ -25,10 +25,12 @@ pub enum DemoError {
     NoLeader { timeout: Duration },
     #[error("This scenario needs --duration.")]
     NeedsDuration,
+    #[error("--strict checks a load test, so it needs --duration.")]
+    StrictNeedsDuration,
     #[error("This scenario runs a fixed sequence of steps, so it takes no --duration.")]
     UnexpectedDuration,
-    #[error("The quota was not exhausted within {timeout:?}.")]
-    NotExhausted { timeout: Duration },
+    #[error("A request was retried for {timeout:?}, but was not served.")]
+    NoDecision { timeout: Duration },
     #[error("A request got {status}: {detail}")]
     UnexpectedResponse { status: StatusCode, detail: String },
     #[error("A request failed: {0}")]

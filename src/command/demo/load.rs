@@ -1,10 +1,12 @@
 //! An open-loop load generator: sends the tenants' requests at fixed times and stores the results.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use api::ProblemDetails;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
 use hyper::client::conn::http1::SendRequest;
@@ -16,9 +18,10 @@ use tokio::time::{Instant, MissedTickBehavior};
 use super::workloads::TenantLoad;
 use crate::command::token::SigningError;
 
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const TICK: Duration = Duration::from_millis(5);
-const IN_FLIGHT_MAX: u64 = 4_000;
+/// For each node.
+const IN_FLIGHT_MAX: u64 = 1_500;
 
 /// A node as a load balancer would see it.
 #[derive(Debug)]
@@ -27,12 +30,19 @@ pub struct Target {
     up: AtomicBool,
     /// Incremented at each kill, to distinguish requests lost with the node from real failures.
     kills: AtomicU64,
+    in_flight: AtomicU64,
     idle: Mutex<Vec<SendRequest<Empty<Bytes>>>>,
 }
 
 impl Target {
     pub fn new(address: SocketAddr) -> Self {
-        Self { address, up: AtomicBool::new(true), kills: AtomicU64::new(0), idle: Mutex::default() }
+        Self {
+            address,
+            up: AtomicBool::new(true),
+            kills: AtomicU64::new(0),
+            in_flight: AtomicU64::new(0),
+            idle: Mutex::default(),
+        }
     }
 
     /// Removes the node from rotation just before it is killed.
@@ -43,13 +53,24 @@ impl Target {
         self.idle.lock().clear();
     }
 
-    /// Removes the node from rotation before a graceful shutdown. Requests in flight complete.
-    pub fn drain(&self) {
+    /// Removes the node from rotation before a graceful shutdown, and waits for its requests. On a busy machine, one of them could
+    /// otherwise connect after the node has closed its port.
+    pub async fn drain(&self) {
         self.up.store(false, Ordering::SeqCst);
+        self.wait_for_responses().await;
+    }
+
+    /// Each request has a timeout, so this one only expires if a task has panicked.
+    async fn wait_for_responses(&self) {
+        let until = Instant::now() + 2 * RESPONSE_TIMEOUT;
+        while self.in_flight.load(Ordering::SeqCst) > 0 && Instant::now() < until {
+            tokio::time::sleep(TICK).await;
+        }
     }
 
     /// Returns the node to rotation once it is ready.
     pub fn restore(&self) {
+        self.idle.lock().clear();
         self.up.store(true, Ordering::SeqCst);
     }
 }
@@ -63,6 +84,8 @@ pub enum Outcome {
     OverQuota,
     /// 503 with the problem `quota-undecided`.
     Undecided,
+    /// No response in time, or a 503 from a node that is overloaded or has lost contact with the leader.
+    Stalled,
     /// 403: its token lacks a scope.
     Forbidden,
     /// Any other result from a surviving node.
@@ -84,13 +107,61 @@ pub struct RequestResult {
     pub outcome: Outcome,
 }
 
+/// The number of requests with each kind of result.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Tally {
+    pub served: usize,
+    pub rate_limited: usize,
+    /// 503, or no response.
+    pub unavailable: usize,
+    pub forbidden: usize,
+    pub failed: usize,
+}
+
+impl Tally {
+    pub fn of<'a>(requests: impl IntoIterator<Item = &'a RequestResult>) -> Self {
+        let mut tally = Self::default();
+        for request in requests {
+            tally.add(&request.outcome);
+        }
+        tally
+    }
+
+    pub fn add(&mut self, outcome: &Outcome) {
+        match outcome {
+            Outcome::Served => self.served += 1,
+            Outcome::OverQuota => self.rate_limited += 1,
+            Outcome::Undecided | Outcome::Stalled | Outcome::LostWithNode => self.unavailable += 1,
+            Outcome::Forbidden => self.forbidden += 1,
+            Outcome::Failed(_) => self.failed += 1,
+        }
+    }
+
+    pub fn total(&self) -> usize {
+        self.served + self.rate_limited + self.unavailable + self.forbidden + self.failed
+    }
+}
+
+impl fmt::Display for Tally {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} served, {} rate-limited", self.served, self.rate_limited)?;
+        for (count, label) in
+            [(self.unavailable, "unavailable"), (self.forbidden, "forbidden"), (self.failed, "failed")]
+        {
+            if count > 0 {
+                write!(f, ", {count} {label}")?;
+            }
+        }
+        Ok(())
+    }
+}
+
 /// The running load.
 #[derive(Debug)]
 pub struct Load {
     targets: Arc<Vec<Target>>,
     sent: Arc<Mutex<Vec<RequestResult>>>,
-    in_flight: Arc<AtomicU64>,
-    /// Requests that were not sent because too many were in flight. Any of these invalidates the test.
+    /// Requests that were not sent because too many were in flight.
     skipped: Arc<AtomicU64>,
     duration: Arc<Mutex<Duration>>,
     tasks: Vec<tokio::task::JoinHandle<()>>,
@@ -104,7 +175,6 @@ impl Load {
         duration: Duration,
     ) -> Result<Self, SigningError> {
         let sent = Arc::new(Mutex::new(Vec::new()));
-        let in_flight = Arc::new(AtomicU64::new(0));
         let skipped = Arc::new(AtomicU64::new(0));
         let duration = Arc::new(Mutex::new(duration));
         let mut tasks = Vec::new();
@@ -116,12 +186,11 @@ impl Load {
                 authorization: Arc::from(format!("Bearer {token}")),
                 targets: targets.clone(),
                 sent: sent.clone(),
-                in_flight: in_flight.clone(),
                 skipped: skipped.clone(),
             };
             tasks.push(tokio::spawn(sender.run(duration.clone())));
         }
-        Ok(Self { targets, sent, in_flight, skipped, duration, tasks })
+        Ok(Self { targets, sent, skipped, duration, tasks })
     }
 
     /// Changes the total duration of a load that is still running.
@@ -133,19 +202,9 @@ impl Load {
         &self.targets
     }
 
-    /// Results so far: served, over quota, undecided, failed, lost with a node.
-    pub fn counts(&self) -> [usize; 5] {
-        let mut counts = [0; 5];
-        for sent in self.sent.lock().iter() {
-            counts[match sent.outcome {
-                Outcome::Served => 0,
-                Outcome::OverQuota => 1,
-                Outcome::Undecided => 2,
-                Outcome::Failed(_) | Outcome::Forbidden => 3,
-                Outcome::LostWithNode => 4,
-            }] += 1;
-        }
-        counts
+    /// Evaluates the results so far.
+    pub fn inspect<T>(&self, evaluate: impl FnOnce(&[RequestResult]) -> T) -> T {
+        evaluate(&self.sent.lock())
     }
 
     /// Waits for the last responses. Returns all requests, and how many were not sent because too many were in flight.
@@ -154,9 +213,8 @@ impl Load {
             // Senders do not return errors. If one panics, requests are missing.
             let _ = task.await;
         }
-        let until = Instant::now() + RESPONSE_TIMEOUT;
-        while self.in_flight.load(Ordering::SeqCst) > 0 && Instant::now() < until {
-            tokio::time::sleep(TICK).await;
+        for target in self.targets.iter() {
+            target.wait_for_responses().await;
         }
         (std::mem::take(&mut self.sent.lock()), self.skipped.load(Ordering::SeqCst))
     }
@@ -169,7 +227,6 @@ struct Sender {
     authorization: Arc<str>,
     targets: Arc<Vec<Target>>,
     sent: Arc<Mutex<Vec<RequestResult>>>,
-    in_flight: Arc<AtomicU64>,
     skipped: Arc<AtomicU64>,
 }
 
@@ -194,8 +251,8 @@ impl Sender {
                         target.up.load(Ordering::SeqCst).then_some((node, kills))
                     });
                 let Some((node, kills)) = chosen else { continue };
-                if self.in_flight.fetch_add(1, Ordering::SeqCst) >= IN_FLIGHT_MAX {
-                    self.in_flight.fetch_sub(1, Ordering::SeqCst);
+                if self.targets[node].in_flight.fetch_add(1, Ordering::SeqCst) >= IN_FLIGHT_MAX {
+                    self.targets[node].in_flight.fetch_sub(1, Ordering::SeqCst);
                     self.skipped.fetch_add(1, Ordering::SeqCst);
                     continue;
                 }
@@ -208,7 +265,7 @@ impl Sender {
                         Ok(Ok(outcome)) => outcome,
                         _ if target.kills.load(Ordering::SeqCst) != kills => Outcome::LostWithNode,
                         Ok(Err(error)) => Outcome::Failed(error.to_string()),
-                        Err(_) => Outcome::Failed(format!("no response within {RESPONSE_TIMEOUT:?}")),
+                        Err(_) => Outcome::Stalled,
                     };
                     let sent = RequestResult {
                         tenant: sender.index,
@@ -218,7 +275,7 @@ impl Sender {
                         outcome,
                     };
                     sender.sent.lock().push(sent);
-                    sender.in_flight.fetch_sub(1, Ordering::SeqCst);
+                    target.in_flight.fetch_sub(1, Ordering::SeqCst);
                 });
             }
         }
@@ -261,13 +318,19 @@ pub async fn get(
 
 async fn exchange(target: &Target, path: &str, authorization: &str) -> Result<Outcome, ExchangeError> {
     let (status, body) = get(target, path, authorization).await?;
-    Ok(match status {
+    Ok(classify(status, &body))
+}
+
+fn classify(status: StatusCode, body: &[u8]) -> Outcome {
+    let is = |problem: &str| contains(body, format!("problem:{problem}").as_bytes());
+    match status {
         StatusCode::OK => Outcome::Served,
         StatusCode::TOO_MANY_REQUESTS => Outcome::OverQuota,
         StatusCode::FORBIDDEN => Outcome::Forbidden,
-        StatusCode::SERVICE_UNAVAILABLE if contains(&body, b"quota-undecided") => Outcome::Undecided,
-        status => Outcome::Failed(format!("{status}: {}", String::from_utf8_lossy(&body))),
-    })
+        StatusCode::SERVICE_UNAVAILABLE if is("quota-undecided") => Outcome::Undecided,
+        StatusCode::SERVICE_UNAVAILABLE if is("stale-view") || is("overloaded") => Outcome::Stalled,
+        _ => Outcome::Failed(format!("{status}: {}", ProblemDetails::from_response(status, body).detail)),
+    }
 }
 
 pub fn contains(text: &[u8], needle: &[u8]) -> bool {

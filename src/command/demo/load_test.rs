@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use api::cluster::RaftRole;
 use gateway_io::say;
+use state::times::{TTL_NODE, ns};
 use tokio::time::Instant;
 
 use super::error::DemoError;
-use super::load::{Load, Target, boot_ns};
-use super::local_cluster::{Condition, LocalCluster};
+use super::load::{Load, Tally, Target, boot_ns};
+use super::local_cluster::{CALL_TIMEOUT, Condition, LocalCluster, POLL_INTERVAL, STEP_TIMEOUT};
 use super::upgrade::upgrade;
-use super::verdict::{Failover, Observations, Verdict};
+use super::verdict::{Failover, Observations, Recovery, Verdict};
 use super::waits::Waits;
 use super::workloads::Workload;
 use crate::command::error::CommandError;
@@ -36,132 +37,169 @@ pub enum Event<'a> {
     Upgrade(&'a Path, &'a Path),
 }
 
-/// How long to wait for a leader.
-const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to wait for a restarted node to become ready.
-pub const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(25);
-const POLL_TIMEOUT: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Sends `workload` to the cluster for `duration`, while `event` happens. An upgrade that takes longer extends it.
+/// Sends `workload` to the cluster for `duration`, while `event` happens. If the cluster needs longer to recover from the event, the
+/// load continues.
 ///
 /// # Errors
 /// If the load could not be sent. A violated invariant is part of the verdict, not an error.
 pub async fn run(
     cluster: &mut LocalCluster,
     workload: &Workload<'_>,
-    mut duration: Duration,
+    duration: Duration,
     event: Event<'_>,
+    is_strict: bool,
 ) -> Result<Verdict, CommandError> {
+    let nodes = cluster.nodes.len();
+    let tenants = workload.tenants;
+    let per_s: u64 = tenants.iter().map(|tenant| tenant.offered_per_s).sum();
+    say!(
+        "\n{} tenants send {per_s} requests per second. Each has one rate limit for the whole cluster.",
+        tenants.len()
+    );
+
     let targets = Arc::new(cluster.nodes.iter().map(|node| Target::new(node.http)).collect::<Vec<_>>());
     let start_ns = boot_ns();
-    let load = Load::start(targets, workload.tenants, duration)?;
-    let start = Instant::now();
-    let killed = matches!(event, Event::Kill(..));
-    let mut failover = None;
-    let mut waits = Waits::default();
+    let mut test = LoadTest {
+        // The timeouts of the event's steps bound it.
+        load: Load::start(targets, tenants, Duration::MAX)?,
+        start: Instant::now(),
+        waits: Waits::default(),
+        failover: None,
+        recoveries: Vec::new(),
+    };
     match event {
         Event::None => {}
         Event::Kill(kill, program) => {
-            progress(&load, start, start + duration / 2).await?;
-            failover = kill_and_restart(cluster, &load, &mut waits, start, duration, (kill, program)).await?;
+            test.run_until(duration / 2).await?;
+            let victim = test.kill(cluster, kill).await?;
+            test.run_until(duration * 2 / 3).await?;
+            test.restart(cluster, victim, program).await?;
         }
         Event::Upgrade(old, new) => {
-            // The timeouts of the restarts bound it.
-            load.set_duration(Duration::MAX);
-            upgrade(cluster, &load, &mut waits, start, old, new).await?;
-            duration = duration.max(start.elapsed());
-            load.set_duration(duration);
+            upgrade(cluster, &test.load, &mut test.waits, test.start, old, new).await?;
+            let claim = "every node served requests after the upgrade".to_owned();
+            test.wait_for(Recovery { claim, nodes: (0..nodes).collect(), sent_ns: boot_ns()..u64::MAX })
+                .await?;
         }
     }
-    progress(&load, start, start + duration).await?;
-    let (sent, skipped) = load.finish().await;
-    for node in &cluster.nodes {
-        waits.scrape(node).await;
-    }
+    let duration = duration.max(test.start.elapsed());
+    test.load.set_duration(duration);
+    test.run_until(duration).await?;
 
-    let failover = failover.map(|failover| failover.until_decided(workload.tenants, &sent));
-    let nodes = cluster.nodes.len();
-    let recorded = &cluster.recorder.recorded();
-    let sent = &sent;
-    Ok(Verdict::new(&Observations {
+    let (sent, skipped) = test.load.finish().await;
+    for node in &cluster.nodes {
+        test.waits.scrape(node).await;
+    }
+    let observed = Observations {
         workload,
         nodes,
-        sent,
+        sent: &sent,
         skipped,
-        recorded,
-        waits,
+        recorded: &cluster.recorder.recorded(),
+        waits: test.waits,
         start_ns,
         duration,
-        killed,
-        failover,
-    }))
+        killed: matches!(event, Event::Kill(..)),
+        failover: test.failover.map(|failover| failover.until_decided(tenants, &sent)),
+        recoveries: &test.recoveries,
+    };
+    Ok(Verdict::new(&observed, is_strict))
 }
 
-async fn kill_and_restart(
-    cluster: &mut LocalCluster,
-    load: &Load,
-    waits: &mut Waits,
+/// A running load test.
+struct LoadTest {
+    load: Load,
     start: Instant,
-    duration: Duration,
-    (kill, program): (Kill, &Path),
-) -> Result<Option<Failover>, CommandError> {
-    let leader = wait_for_leader(cluster).await?;
-    let victim = match kill {
-        Kill::Leader => leader,
-        Kill::Follower => (leader + 1) % cluster.nodes.len(),
-    };
-    let name = cluster.nodes[victim].name.clone();
-    let pid = cluster.nodes[victim].pid();
-    waits.scrape(&cluster.nodes[victim]).await;
-    say!("{} SIGKILL {name} (pid {})", clock(start), pid.unwrap_or(0));
-    load.targets()[victim].mark_killed();
-    let killed_ns = boot_ns();
-    cluster.kill(victim);
-    let failover = match kill {
-        Kill::Follower => None,
-        Kill::Leader => {
-            let new = wait_for_leader(cluster).await?;
-            let recovered_ns = boot_ns();
-            let ms = (recovered_ns - killed_ns) / 1_000_000;
-            say!("{} {} is the leader, {ms} ms after the kill", clock(start), cluster.nodes[new].name);
-            Some(Failover { killed_ns, recovered_ns })
+    waits: Waits,
+    failover: Option<Failover>,
+    recoveries: Vec<Recovery>,
+}
+
+impl LoadTest {
+    /// Kills a node, and waits until the others serve without it. Returns its index.
+    async fn kill(&mut self, cluster: &mut LocalCluster, kill: Kill) -> Result<usize, CommandError> {
+        let leader = wait_for_leader(cluster).await?;
+        let (victim, role) = match kill {
+            Kill::Leader => (leader, "the leader"),
+            Kill::Follower => ((leader + 1) % cluster.nodes.len(), "a follower"),
+        };
+        self.waits.scrape(&cluster.nodes[victim]).await;
+        say!("{} killing {}, {role}, with SIGKILL", clock(self.start), cluster.nodes[victim].name);
+        self.load.targets()[victim].mark_killed();
+        let killed_ns = boot_ns();
+        cluster.kill(victim);
+
+        if kill == Kill::Leader {
+            let successor = wait_for_leader(cluster).await?;
+            self.failover = Some(Failover { killed_ns, recovered_ns: boot_ns() });
+            say!("{} {} is the new leader", clock(self.start), cluster.nodes[successor].name);
         }
-    };
-    progress(load, start, start + duration / 2 + (duration / 6).max(Duration::from_secs(3))).await?;
-    cluster.spawn(victim, program)?;
-    let until = std::time::Instant::now() + RESTART_TIMEOUT;
-    cluster.wait_for(Condition::Ready, until).await?;
-    load.targets()[victim].restore();
-    say!("{} {name} is ready again", clock(start));
-    Ok(failover)
+
+        self.wait_for(Recovery {
+            claim: format!("the other nodes served requests after {role} was killed"),
+            nodes: (0..cluster.nodes.len()).filter(|node| *node != victim).collect(),
+            // Until its leases expire, a node would serve even if the cluster had failed.
+            sent_ns: killed_ns + ns(TTL_NODE)..u64::MAX,
+        })
+        .await?;
+        Ok(victim)
+    }
+
+    async fn restart(
+        &mut self,
+        cluster: &mut LocalCluster,
+        node: usize,
+        program: &Path,
+    ) -> Result<(), CommandError> {
+        cluster.spawn(node, program)?;
+        cluster.wait_for(Condition::Ready).await?;
+        self.load.targets()[node].restore();
+
+        let name = &cluster.nodes[node].name;
+        say!("{} {name} has restarted", clock(self.start));
+        let claim = format!("{name} served requests after its restart");
+        self.wait_for(Recovery { claim, nodes: vec![node], sent_ns: boot_ns()..u64::MAX }).await
+    }
+
+    /// Continues the load until `recovery` is complete or times out. Later requests do not count for it.
+    async fn wait_for(&mut self, mut recovery: Recovery) -> Result<(), CommandError> {
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        while !self.load.inspect(|sent| recovery.is_complete(sent)) && Instant::now() < deadline {
+            self.run_until(self.start.elapsed() + POLL_INTERVAL).await?;
+        }
+        recovery.sent_ns.end = boot_ns();
+        self.recoveries.push(recovery);
+        Ok(())
+    }
+
+    /// Waits until `elapsed` after the start, and prints the totals at each multiple of [`PROGRESS_INTERVAL`].
+    async fn run_until(&self, elapsed: Duration) -> Result<(), CommandError> {
+        loop {
+            let next_s = (self.start.elapsed().as_secs() + 1).next_multiple_of(PROGRESS_INTERVAL.as_secs());
+            let next = Duration::from_secs(next_s);
+            tokio::time::sleep_until(self.start + next.min(elapsed)).await;
+            if next > elapsed {
+                return Ok(());
+            }
+            say!("{} {}", clock(self.start), self.load.inspect(|sent| Tally::of(sent)));
+        }
+    }
 }
 
 pub async fn wait_for_leader(cluster: &LocalCluster) -> Result<usize, DemoError> {
-    let until = Instant::now() + FAILOVER_TIMEOUT;
+    let until = Instant::now() + STEP_TIMEOUT;
     while Instant::now() < until {
         for (index, node) in cluster.nodes.iter().enumerate().filter(|(_, node)| node.is_up()) {
-            let status = probe::status(node.admin, POLL_TIMEOUT).await;
+            let status = probe::status(node.admin, CALL_TIMEOUT).await;
             if status.is_ok_and(|status| status.role == RaftRole::Leader) {
                 return Ok(index);
             }
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Err(DemoError::NoLeader { timeout: FAILOVER_TIMEOUT })
-}
-
-/// Prints one progress line per second until `until`.
-async fn progress(load: &Load, start: Instant, until: Instant) -> Result<(), CommandError> {
-    while Instant::now() < until {
-        tokio::time::sleep_until((Instant::now() + Duration::from_secs(1)).min(until)).await;
-        let [served, over, undecided, failed, lost] = load.counts();
-        say!(
-            "{} served {served}, rate-limited {over}, undecided {undecided}, failed {failed}, lost with a node {lost}",
-            clock(start)
-        );
-    }
-    Ok(())
+    Err(DemoError::NoLeader { timeout: STEP_TIMEOUT })
 }
 
 pub fn clock(start: Instant) -> String {

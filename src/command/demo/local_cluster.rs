@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use config::ids::NodeName;
+use http::StatusCode;
 
 use super::error::DemoError;
 use crate::command::echo::{Echo, Recorder};
@@ -15,9 +16,12 @@ use crate::command::error::CommandError;
 use crate::command::probe;
 use crate::command::token::SigningError;
 
-/// The longest wait for the cluster to form.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
-const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest wait for one event, such as an election or the start of a node. Only a broken cluster needs that long.
+pub const STEP_TIMEOUT: Duration = Duration::from_secs(120);
+/// The interval at which the demo checks for such an event.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The timeout of each such check.
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// One child process and its addresses.
 #[derive(Debug)]
@@ -53,6 +57,7 @@ pub enum Condition {
     Joined,
     /// The node accepts traffic, with or without a quorum.
     Serving,
+    /// The node accepts traffic, and is in contact with a leader.
     Ready,
 }
 
@@ -73,7 +78,7 @@ impl Condition {
                 status.members.len() == nodes && status.members.iter().all(|member| member.voter)
             }),
             Self::Serving => probe::serves(admin, CALL_TIMEOUT).await,
-            Self::Ready => probe::is_ready(admin, CALL_TIMEOUT).await,
+            Self::Ready => probe::serves_tokens(admin, CALL_TIMEOUT).await,
         }
     }
 }
@@ -172,8 +177,8 @@ impl LocalCluster {
     }
 
     /// Sends SIGTERM and waits for the process to exit successfully.
-    pub async fn terminate(&mut self, index: usize, timeout: Duration) -> Result<(), CommandError> {
-        let deadline = Instant::now() + timeout;
+    pub async fn terminate(&mut self, index: usize) -> Result<(), CommandError> {
+        let deadline = Instant::now() + STEP_TIMEOUT;
         let node = &mut self.nodes[index];
         let name = node.name.clone();
         let Some(child) = &mut node.child else { return Ok(()) };
@@ -199,24 +204,24 @@ impl LocalCluster {
     }
 
     async fn form(&mut self, gateway: &str) -> Result<(), CommandError> {
-        let deadline = Instant::now() + STARTUP_TIMEOUT;
         let first = self.nodes[0].admin;
-        self.wait_for(Condition::Live, deadline).await?;
-        probe::bootstrap(first, STARTUP_TIMEOUT).await?;
-        self.wait_for(Condition::Joined, deadline).await?;
+        self.wait_for(Condition::Live).await?;
+        retry(|| probe::bootstrap(first, STEP_TIMEOUT)).await?;
+        self.wait_for(Condition::Joined).await?;
         self.apply(gateway).await?;
-        Ok(self.wait_for(Condition::Ready, deadline).await?)
+        Ok(self.wait_for(Condition::Ready).await?)
     }
 
     /// Applies a gateway configuration in which `@UPSTREAM@` stands for the upstream's address.
     pub async fn apply(&self, gateway: &str) -> Result<(), CommandError> {
         let gateway = gateway.replace("@UPSTREAM@", &self.echo.address.to_string());
         write(&self.folder.path().join("gateway.yaml"), &gateway)?;
-        probe::apply_yaml(self.nodes[0].admin, gateway, STARTUP_TIMEOUT).await
+        retry(|| probe::apply_yaml(self.nodes[0].admin, gateway.clone(), STEP_TIMEOUT)).await
     }
 
     /// Waits until `condition` holds for every running node.
-    pub async fn wait_for(&mut self, condition: Condition, deadline: Instant) -> Result<(), DemoError> {
+    pub async fn wait_for(&mut self, condition: Condition) -> Result<(), DemoError> {
+        let deadline = Instant::now() + STEP_TIMEOUT;
         let count = self.nodes.len();
         for index in 0..count {
             let node = self.nodes[index].name.clone();
@@ -234,7 +239,7 @@ impl LocalCluster {
                         log: self.log_tail(index),
                     });
                 }
-                tokio::time::sleep(Duration::from_millis(50)).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())
@@ -253,6 +258,24 @@ impl Drop for LocalCluster {
         for index in 0..self.nodes.len() {
             self.kill(index);
         }
+    }
+}
+
+/// Repeats an admin API call while it gets 503 or 504, as it does during an election or while a peer is slow.
+pub async fn retry<T, F>(call: impl Fn() -> F) -> Result<T, CommandError>
+where
+    F: Future<Output = Result<T, CommandError>>,
+{
+    let deadline = Instant::now() + STEP_TIMEOUT;
+    loop {
+        let result = call().await;
+        let status = result.as_ref().err().and_then(CommandError::status);
+        let is_transient =
+            matches!(status, Some(StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT));
+        if !is_transient || Instant::now() > deadline {
+            return result;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -4,6 +4,8 @@
 use config::quota::Limit;
 use state::perfect_bucket::{CLOCK_ERROR_PPM, PerfectBucket, refill};
 
+use crate::command::echo::Recorded;
+
 /// [`PerfectBucket`] counts in millionths of a token.
 const MILLION: u64 = 1_000_000;
 
@@ -16,6 +18,13 @@ pub struct BoundCheck {
     pub bound: u64,
     /// The largest excess over the bound in any interval, rounded up. 0 means that the bound held.
     pub over: u64,
+}
+
+/// Admissions of a tenant under a quota.
+pub fn stamps(recorded: &Recorded, quota: &str, tenant: &str) -> Vec<(u64, u64)> {
+    let requests =
+        recorded.admissions.iter().filter(|(name, _)| name.quota == quota && name.tenant == tenant);
+    requests.flat_map(|(_, stamps)| stamps.iter().copied()).collect()
 }
 
 /// Compares `admissions` (instant in ns, cost in tokens; any order) with the bound for `limit`, which includes the clock

@@ -1,5 +1,5 @@
-//! The overload scenario: one tenant sends 1,000 times its limit while others stay within theirs. Measures the effect on the Raft
-//! log and on those tenants.
+//! The overload scenario: one tenant sends 100 times its limit, or up to 1,000 times with `--strict`, while others stay within theirs.
+//! Measures the effect on the Raft log and on those tenants.
 //!
 //! Three phases alternate, so that other load on this machine affects all of them:
 //!
@@ -7,31 +7,29 @@
 //! |---|---|---|
 //! | `baseline` | its limit | |
 //! | `forbidden` | its limit | as many requests as in `overload`, to a route whose scope they lack (403) |
-//! | `overload` | 1000 × its limit | |
+//! | `overload` | far more | |
 //!
 //! Log growth in `overload` is compared with the higher of the other two phases, which differ only by noise. Latency is compared
 //! with `forbidden`, because nodes, upstream and clients share one machine, where any flood costs CPU time. A 403 costs the same as
 //! a 429 up to the quota step (head, route, token), so the remaining difference is due to the quota.
 
-use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
 use gateway_io::say;
 
-use super::load::{Load, Outcome, RequestResult, Target};
-use super::local_cluster::LocalCluster;
-use super::oracle::check_bound;
-use super::verdict::stamps;
-use super::workloads::{CALM, GREEDY, PER_CLIENT, QUOTA, TIMES_OVER, TenantLoad, UNAUTHORIZED};
-use crate::command::echo::Recorded;
+use super::checks::Checks;
+use super::guarantees;
+use super::load::{Load, Outcome, RequestResult, Tally, Target, boot_ns};
+use super::local_cluster::{LocalCluster, STEP_TIMEOUT};
+use super::verdict::Verdict;
+use super::workloads::{CALM, GREEDY, TIMES_OVER, TenantLoad, UNAUTHORIZED};
 use crate::command::error::CommandError;
 use crate::command::probe;
+use crate::command::usage::table::align;
 
 /// How many times each phase runs.
 const ROUNDS: u32 = 3;
-/// An overloaded machine may take this long to return a node's status.
-const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The tolerated noise between phases, in log entries or messages per second.
 const NOISE_PER_S: u64 = 5;
 /// The tolerated noise in latency: overload may double the median, plus this much.
@@ -42,7 +40,7 @@ const PHASES: [&str; 3] = ["baseline", "forbidden", "overload"];
 const BASELINE: usize = 0;
 const FORBIDDEN: usize = 1;
 
-/// Calm tenants come first, so they have the same indexes in each phase.
+/// Calm tenants come first. Each tenant has the same index in every phase.
 fn tenants(phase: usize, divisor: u64) -> Vec<TenantLoad> {
     let mut tenants = CALM.to_vec();
     tenants.extend(match phase {
@@ -67,16 +65,11 @@ struct Counters {
 
 /// The totals of one phase.
 #[derive(Clone, Debug, Default)]
-pub struct PhaseTotals {
+struct PhaseTotals {
     ms: u64,
     entries: u64,
     messages: u64,
-    requests: usize,
-    served: usize,
-    rejected: usize,
-    forbidden: usize,
-    /// Requests with any other result.
-    other: usize,
+    tally: Tally,
     skipped: u64,
     /// Calm tenants' requests that were not served.
     calm_harmed: usize,
@@ -98,13 +91,7 @@ impl PhaseTotals {
         self.messages += after.messages - before.messages;
         self.skipped += skipped;
         for sent in sent {
-            self.requests += 1;
-            *match sent.outcome {
-                Outcome::Served => &mut self.served,
-                Outcome::OverQuota => &mut self.rejected,
-                Outcome::Forbidden => &mut self.forbidden,
-                _ => &mut self.other,
-            } += 1;
+            self.tally.add(&sent.outcome);
             if sent.tenant < CALM.len() {
                 self.calm_us.push((sent.responded_ns - sent.sent_ns) / 1_000);
                 self.calm_harmed += usize::from(sent.outcome != Outcome::Served);
@@ -124,18 +111,27 @@ impl PhaseTotals {
     }
 }
 
-/// The result of the overload scenario.
-#[derive(Debug)]
-pub struct Overload {
-    phases: [PhaseTotals; 3],
-    failures: Vec<String>,
-}
-
 /// Sends the load, divided by `divisor`, to the cluster for `duration`.
 ///
 /// # Errors
 /// If the load could not be sent. A violated invariant is part of the verdict, not an error.
-pub async fn run(cluster: &LocalCluster, duration: Duration, divisor: u64) -> Result<Overload, CommandError> {
+pub async fn run(
+    cluster: &LocalCluster,
+    duration: Duration,
+    divisor: u64,
+    is_strict: bool,
+) -> Result<Verdict, CommandError> {
+    say!("\n{} calm tenants stay within their limits, while three phases alternate:", CALM.len());
+    say!("  baseline:  the tenant {} sends exactly its limit.", GREEDY.name);
+    say!("  forbidden: a client floods a route for which it has no permission, and gets 403.");
+    say!(
+        "  overload:  {} sends the same flood, {} times its limit, and gets 429.\n",
+        GREEDY.name,
+        TIMES_OVER / divisor
+    );
+
+    let start_ns = boot_ns();
+    let mut all_sent = Vec::new();
     let targets = Arc::new(cluster.nodes.iter().map(|node| Target::new(node.http)).collect::<Vec<_>>());
     let turn = duration / (ROUNDS * 3);
     let mut phases: [PhaseTotals; 3] = Default::default();
@@ -148,11 +144,18 @@ pub async fn run(cluster: &LocalCluster, duration: Duration, divisor: u64) -> Re
             let after = counters(cluster).await?;
             let took = start.elapsed();
             let (sent, skipped) = load.finish().await;
-            say!("round {round} of {ROUNDS}, {}: {} requests", PHASES[phase], sent.len());
+            say!("round {round} of {ROUNDS}, {}: {}", PHASES[phase], Tally::of(&sent));
             totals.add(&sent, skipped, before, after, took);
+            all_sent.extend(sent);
         }
     }
-    Ok(Overload::new(phases, &tenants(BASELINE, divisor), &cluster.recorder.recorded()))
+
+    let mut checks =
+        guarantees::check(&tenants(FORBIDDEN, divisor), &all_sent, &cluster.recorder.recorded(), start_ns);
+    if is_strict {
+        check_speed(&mut checks, &phases);
+    }
+    Ok(Verdict { figures: table(&phases), checks })
 }
 
 /// Counts applied log entries, and quota messages: lease requests, their replies, and unsolicited messages
@@ -160,104 +163,63 @@ pub async fn run(cluster: &LocalCluster, duration: Duration, divisor: u64) -> Re
 async fn counters(cluster: &LocalCluster) -> Result<Counters, CommandError> {
     let mut counters = Counters::default();
     for node in &cluster.nodes {
-        let status = probe::status(node.admin, CALL_TIMEOUT).await?;
+        let status = probe::status(node.admin, STEP_TIMEOUT).await?;
         counters.entries = counters.entries.max(status.applied_index);
         counters.messages += 2 * status.leases.batches_sent + status.leases.pushed;
     }
     Ok(counters)
 }
 
-impl Overload {
-    fn new(phases: [PhaseTotals; 3], tenants: &[TenantLoad], recorded: &Recorded) -> Self {
-        let mut failures = Vec::new();
-        for tenant in tenants {
-            for (quota, limit) in [(QUOTA, tenant.limit), ("per-client", PER_CLIENT)] {
-                let over = check_bound(limit, &stamps(recorded, quota, tenant.name)).over;
-                if over > 0 {
-                    failures.push(format!("{quota} of {}: {over} tokens over the bound", tenant.name));
-                }
-            }
-        }
-        if recorded.dropped + recorded.unstamped > 0 {
-            failures.push("not every admission was recorded".to_owned());
-        }
-        for (name, totals) in PHASES.iter().zip(&phases) {
-            if totals.skipped > 0 {
-                failures.push(format!(
-                    "{name}: {} requests could not be sent: this machine is too slow for the test",
-                    totals.skipped
-                ));
-            }
-            if totals.calm_harmed > 0 {
-                failures
-                    .push(format!("{name}: {} requests of calm tenants were not served", totals.calm_harmed));
-            }
-        }
-        let [baseline, forbidden, overload] = &phases;
-        if overload.rejected < 100 || forbidden.forbidden < 100 {
-            failures.push("too few requests were rejected: the nodes were not overloaded".to_owned());
-        }
-        let without =
-            |of: fn(&PhaseTotals) -> u64| baseline.per_s(of(baseline)).max(forbidden.per_s(of(forbidden)));
-        for (what, before, after) in [
-            ("log entries", without(|totals| totals.entries), overload.per_s(overload.entries)),
-            ("messages", without(|totals| totals.messages), overload.per_s(overload.messages)),
-        ] {
-            if after > before + before / 4 + NOISE_PER_S {
-                failures.push(format!("overload raises {what} from {before}/s to {after}/s"));
-            }
-        }
-        let before = forbidden.calm_us(500);
-        let after = overload.calm_us(500);
-        if after > 2 * before + NOISE_US {
-            failures.push(format!("overload raises the calm tenants' median from {before} µs to {after} µs"));
-        }
-        Self { phases, failures }
+/// The checks of `--strict`.
+fn check_speed(checks: &mut Checks, phases: &[PhaseTotals; 3]) {
+    let [baseline, forbidden, overload] = phases;
+    checks.require(phases.iter().all(|totals| totals.skipped == 0), "the whole load was sent");
+    let is_flood = overload.tally.rate_limited >= 100 && forbidden.tally.forbidden >= 100;
+    checks.require(is_flood, "at least 100 requests of each flood were rejected");
+
+    let harmed = PHASES.iter().zip(phases).filter(|(_, totals)| totals.calm_harmed > 0);
+    let harmed = harmed.map(|(name, totals)| format!("{name}: {} not served", totals.calm_harmed));
+    checks.require_none(harmed, "every request of the calm tenants was served");
+
+    let without =
+        |of: fn(&PhaseTotals) -> u64| baseline.per_s(of(baseline)).max(forbidden.per_s(of(forbidden)));
+    for (what, before, after) in [
+        ("log entries", without(|totals| totals.entries), overload.per_s(overload.entries)),
+        ("messages", without(|totals| totals.messages), overload.per_s(overload.messages)),
+    ] {
+        let claim = format!("the overload adds few {what}: from {before}/s to {after}/s");
+        checks.require(after <= before + before / 4 + NOISE_PER_S, claim);
     }
 
-    /// Whether every check passed.
-    pub fn passed(&self) -> bool {
-        self.failures.is_empty()
-    }
+    let before = forbidden.calm_us(500);
+    let after = overload.calm_us(500);
+    let claim =
+        format!("the overload hardly slows the calm tenants: median from {} to {}", ms(before), ms(after));
+    checks.require(after <= 2 * before + NOISE_US, claim);
+}
 
-    /// The result as a table.
-    pub fn render(&self) -> String {
-        let mut text = format!(
-            "{:<10} {:>10} {:>8} {:>8} {:>8} {:>6} {:>10} {:>11} {:>12} {:>12}\n",
-            "phase",
-            "requests/s",
-            "200",
-            "429",
-            "403",
-            "other",
-            "entries/s",
-            "messages/s",
-            "calm p50 ms",
-            "calm p99 ms"
-        );
-        let ms = |us: u64| format!("{}.{:02}", us / 1_000, us % 1_000 / 10);
-        for (name, totals) in PHASES.iter().zip(&self.phases) {
-            // Writing to a String cannot fail.
-            let _ = writeln!(
-                text,
-                "{name:<10} {:>10} {:>8} {:>8} {:>8} {:>6} {:>10} {:>11} {:>12} {:>12}",
-                totals.per_s(totals.requests as u64),
-                totals.served,
-                totals.rejected,
-                totals.forbidden,
-                totals.other,
-                totals.per_s(totals.entries),
-                totals.per_s(totals.messages),
-                ms(totals.calm_us(500)),
-                ms(totals.calm_us(990)),
-            );
-        }
-        for failure in &self.failures {
-            let _ = writeln!(text, "FAILED  {failure}");
-        }
-        let _ = writeln!(text, "verdict: {}", if self.passed() { "all checks passed" } else { "FAILED" });
-        text
-    }
+/// A column for each phase.
+fn table(phases: &[PhaseTotals; 3]) -> String {
+    let line = |label: &str, [first, second, third]: [String; 3]| [label.to_owned(), first, second, third];
+    let row = |label: &str, cell: fn(&PhaseTotals) -> String| line(label, phases.each_ref().map(cell));
+    let lines = [
+        line("", PHASES.map(String::from)),
+        row("requests per second", |totals| totals.per_s(totals.tally.total() as u64).to_string()),
+        row("served", |totals| totals.tally.served.to_string()),
+        row("rate-limited (429)", |totals| totals.tally.rate_limited.to_string()),
+        row("forbidden (403)", |totals| totals.tally.forbidden.to_string()),
+        row("unavailable (503 or no response)", |totals| totals.tally.unavailable.to_string()),
+        row("Raft log entries per second", |totals| totals.per_s(totals.entries).to_string()),
+        row("quota messages between nodes per second", |totals| totals.per_s(totals.messages).to_string()),
+        row("calm tenants: requests not served", |totals| totals.calm_harmed.to_string()),
+        row("calm tenants: median latency", |totals| ms(totals.calm_us(500))),
+        row("calm tenants: p99 latency", |totals| ms(totals.calm_us(990))),
+    ];
+    align(&lines, 1..4)
+}
+
+fn ms(us: u64) -> String {
+    format!("{}.{:02} ms", us / 1_000, us % 1_000 / 10)
 }
 
 #[cfg(test)]
@@ -266,11 +228,14 @@ mod tests {
 
     fn phase(entries: u64, calm_us: u64) -> PhaseTotals {
         let totals = PhaseTotals { ms: 10_000, entries, messages: 2 * entries, ..PhaseTotals::default() };
-        PhaseTotals { rejected: 1_000, forbidden: 1_000, calm_us: vec![calm_us; 100], ..totals }
+        let tally = Tally { rate_limited: 1_000, forbidden: 1_000, ..Tally::default() };
+        PhaseTotals { tally, calm_us: vec![calm_us; 100], ..totals }
     }
 
     fn checked(phases: [PhaseTotals; 3]) -> String {
-        Overload::new(phases, &CALM, &Recorded::default()).render()
+        let mut checks = Checks::default();
+        check_speed(&mut checks, &phases);
+        checks.render()
     }
 
     #[test]
@@ -282,7 +247,7 @@ mod tests {
     #[test]
     fn log_growth_under_overload_fails() {
         let text = checked([phase(500, 900), phase(500, 1_900), phase(900, 1_900)]);
-        assert!(text.contains("FAILED  overload raises log entries from 50/s to 90/s"), "{text}");
+        assert!(text.contains("FAIL  the overload adds few log entries: from 50/s to 90/s"), "{text}");
     }
 
     #[test]
@@ -290,7 +255,7 @@ mod tests {
         let text = checked([phase(500, 900), phase(500, 30_000), phase(500, 50_000)]);
         assert!(text.ends_with("all checks passed\n"), "{text}");
         let text = checked([phase(500, 900), phase(500, 1_000), phase(500, 8_000)]);
-        assert!(text.contains("median from 1000 µs to 8000 µs"), "{text}");
+        assert!(text.contains("median from 1.00 ms to 8.00 ms\nverdict: FAILED"), "{text}");
     }
 
     #[test]
@@ -307,6 +272,6 @@ mod tests {
         overload.add(&[sent], 0, Counters::default(), Counters::default(), Duration::ZERO);
         // when it is checked, then it counts
         let text = checked([phase(500, 900), phase(500, 900), overload]);
-        assert!(text.contains("overload: 1 requests of calm tenants were not served"), "{text}");
+        assert!(text.contains("overload: 1 not served"), "{text}");
     }
 }

@@ -1,8 +1,8 @@
-//! Sizes the demo's load to the machine.
+//! Sizes the demo's load.
 //!
 //! Nodes, upstream and clients share one machine, which may be busy, and `cargo run` does not optimize them. A load that they
-//! cannot serve would measure the CPU instead of the quotas. So the demo measures one node's throughput first, and divides the limits
-//! and the request rates by the same number. Its checks stay the same.
+//! cannot serve would measure the CPU instead of the quotas. So the demo divides the limits and the request rates by the same number:
+//! by [`LIGHT`], or with `--strict` by the smallest number that one node's measured throughput allows.
 //!
 //! The throughput of all nodes together would leave no reserve: while one node restarts, the next gets 80 % of an upgrade's load.
 
@@ -22,8 +22,10 @@ const MEASURE_FOR: Duration = Duration::from_secs(2);
 const CONNECTIONS: usize = 12;
 /// The load may use a third of the measured throughput. The rest is for lease traffic, elections and restarts.
 const HEADROOM: u64 = 3;
+/// The divisor of the default load.
+pub const LIGHT: u64 = 10;
 /// Each of these divides every large limit of the workloads.
-const DIVISORS: [u64; 4] = [1, 2, 5, 10];
+const DIVISORS: [u64; 4] = [1, 2, 5, LIGHT];
 
 /// Measures the first node, and returns the number by which to divide the load of `tenants`.
 pub async fn divisor(cluster: &LocalCluster, tenants: &[TenantLoad]) -> Result<u64, CommandError> {
@@ -43,7 +45,7 @@ pub async fn warn_if_too_slow(cluster: &LocalCluster, tenants: &[TenantLoad]) ->
     // A node that serves nothing is broken, not slow.
     if served_per_s > 0 && served_per_s < needed_per_s {
         say!(
-            "After the test, one node serves {served_per_s} requests per second, but this load needs {needed_per_s}. \
+            "After the test, one node serves {served_per_s} requests per second, but this load needs {needed_per_s}.\n\
              If other programs use the CPU, stop them and run the demo again."
         );
     }
@@ -55,7 +57,7 @@ fn divisor_for(served_per_s: u64, tenants: &[TenantLoad]) -> u64 {
     let offered_per_s =
         |divisor: u64| tenants.iter().map(|tenant| tenant.divided_by(divisor).offered_per_s).sum::<u64>();
     // On a machine where nothing fits, dividing is only worthwhile if it reduces the load.
-    let least = offered_per_s(DIVISORS[DIVISORS.len() - 1]);
+    let least = offered_per_s(LIGHT);
     let fits = |divisor: &u64| offered_per_s(*divisor) <= least.max(served_per_s / HEADROOM);
     DIVISORS.into_iter().find(fits).unwrap_or(1)
 }

@@ -5,8 +5,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use super::local_cluster::LocalCluster;
-use super::oracle::check_bound;
-use super::verdict::stamps;
+use super::oracle::{check_bound, stamps};
 use super::waits::Waits;
 use super::workloads::MIXED;
 use crate::command::echo::Recorded;
@@ -15,7 +14,7 @@ use crate::command::usage::table::align;
 use crate::command::{print, probe};
 
 const EVERY: Duration = Duration::from_secs(1);
-const CALL_TIMEOUT: Duration = Duration::from_millis(500);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Shows the table until Ctrl-C: redrawn in place on a terminal, a block of plain lines every ten seconds elsewhere.
 ///
@@ -40,25 +39,22 @@ pub async fn watch(cluster: &LocalCluster) -> Result<(), CommandError> {
 }
 
 async fn render(cluster: &LocalCluster) -> String {
-    let headings = ["node", "role", "term", "requests", "admitted", "429", "undecided", "leases", "tokens"];
+    let headings = ["node", "role", "requests", "served", "rate-limited", "unavailable"];
     let mut nodes = vec![headings.map(String::from)];
     let mut decisions = BTreeMap::<String, [u64; 3]>::new();
     let mut waits = Waits::default();
     for node in &cluster.nodes {
         let Ok(status) = probe::status(node.admin, CALL_TIMEOUT).await else {
-            nodes.push([node.name.as_str(), "down", "", "", "", "", "", "", ""].map(String::from));
+            nodes.push([node.name.as_str(), "down", "", "", "", ""].map(String::from));
             continue;
         };
         nodes.push([
             node.name.clone(),
             status.role.to_string(),
-            status.term.to_string(),
             status.requests.received.to_string(),
             status.requests.admitted.to_string(),
             status.requests.refused_over_quota.to_string(),
             status.requests.undecided.to_string(),
-            status.leases.cells.to_string(),
-            status.leases.tokens.to_string(),
         ]);
         for quota in status.quotas {
             let [admitted, rejected, undecided] = decisions.entry(quota.name).or_default();
@@ -70,13 +66,13 @@ async fn render(cluster: &LocalCluster) -> String {
     }
 
     let tables =
-        [align(&nodes, 2..9), quota_table(decisions, &waits), bucket_table(&cluster.recorder.recorded())];
+        [align(&nodes, 2..6), quota_table(decisions, &waits), bucket_table(&cluster.recorder.recorded())];
     format!("{}\n\n", tables.join("\n").trim_end())
 }
 
 fn quota_table(decisions: BTreeMap<String, [u64; 3]>, waits: &Waits) -> String {
     let mut lines =
-        vec![["quota (cluster)", "admitted", "rejected", "undecided", "waited"].map(String::from)];
+        vec![["quota", "served", "rate-limited", "unavailable", "waited for the cluster"].map(String::from)];
     for (quota, counts) in decisions {
         let [admitted, rejected, undecided] = counts.map(|count| count.to_string());
         let waited = waits.of(&quota).to_string();
@@ -87,14 +83,14 @@ fn quota_table(decisions: BTreeMap<String, [u64; 3]>, waits: &Waits) -> String {
 
 /// Compares each bucket that has admissions with the bound.
 fn bucket_table(recorded: &Recorded) -> String {
-    let mut lines = vec![["tenant", "quota", "limit", "admitted", "bound", "over"].map(String::from)];
+    let mut lines = vec![["tenant", "quota", "limit", "served", "allowed", "over limit"].map(String::from)];
     for tenant in MIXED.tenants {
         let checked = check_bound(tenant.limit, &stamps(recorded, tenant.quota, tenant.name));
         if checked.admitted > 0 {
             lines.push([
                 tenant.name.to_owned(),
                 tenant.quota.to_owned(),
-                tenant.limit.to_string(),
+                tenant.describe_limit(),
                 checked.admitted.to_string(),
                 checked.bound.to_string(),
                 checked.over.to_string(),

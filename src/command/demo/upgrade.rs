@@ -1,27 +1,23 @@
 //! A rolling upgrade under load: upgrade, roll back, and upgrade again.
 
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::Path;
 
 use gateway_io::say;
 use tokio::time::Instant;
 
-use super::load::Load;
-use super::load_test::{RESTART_TIMEOUT, clock};
+use super::load::{Load, Tally};
+use super::load_test::clock;
 use super::local_cluster::{Condition, LocalCluster};
 use super::waits::Waits;
 use crate::command::error::CommandError;
 
-/// How long a graceful shutdown may take.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// The sequence of (node, binary) restarts. The rollback starts before the last node is upgraded: once all
 /// nodes support the newer protocol they use it, and the older binary cannot read their data.
-fn steps(nodes: usize, old: &Path, new: &Path) -> Vec<(usize, PathBuf)> {
+fn steps<T: Copy>(nodes: usize, old: T, new: T) -> Vec<(usize, T)> {
     let last = nodes - 1;
-    let upgrade = (0..last).map(|node| (node, new.to_owned()));
-    let rollback = (0..last).rev().map(|node| (node, old.to_owned()));
-    let again = (0..nodes).map(|node| (node, new.to_owned()));
+    let upgrade = (0..last).map(|node| (node, new));
+    let rollback = (0..last).rev().map(|node| (node, old));
+    let again = (0..nodes).map(|node| (node, new));
     upgrade.chain(rollback).chain(again).collect()
 }
 
@@ -37,22 +33,16 @@ pub async fn upgrade(
     old: &Path,
     new: &Path,
 ) -> Result<(), CommandError> {
-    for (node, program) in steps(cluster.nodes.len(), old, new) {
+    for (node, (label, program)) in steps(cluster.nodes.len(), ("old", old), ("new", new)) {
         // As a load balancer would.
-        load.targets()[node].drain();
+        load.targets()[node].drain().await;
         waits.scrape(&cluster.nodes[node]).await;
-        cluster.terminate(node, SHUTDOWN_TIMEOUT).await?;
-        cluster.spawn(node, &program)?;
-        let ready_until = std::time::Instant::now() + RESTART_TIMEOUT;
-        cluster.wait_for(Condition::Ready, ready_until).await?;
+        cluster.terminate(node).await?;
+        cluster.spawn(node, program)?;
+        cluster.wait_for(Condition::Ready).await?;
         load.targets()[node].restore();
-        let [served, over, undecided, failed, _] = load.counts();
-        let name = &cluster.nodes[node].name;
-        say!(
-            "{} {name} runs {}; served {served}, rate-limited {over}, undecided {undecided}, failed {failed}",
-            clock(start),
-            program.display()
-        );
+        let tally = load.inspect(|sent| Tally::of(sent));
+        say!("{} {} runs the {label} binary; {tally}", clock(start), cluster.nodes[node].name);
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use super::local_cluster::DemoNode;
 use crate::command::probe;
 
 const METRIC: &str = "quorumgate_quota_waits_total";
-const SCRAPE_TIMEOUT: Duration = Duration::from_secs(2);
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The sum over several node processes.
 #[derive(Clone, Debug, Default)]

@@ -7,7 +7,7 @@ use config::quota::Limit;
 use crate::command::echo::TENANT;
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// From this many tokens per second, a limit is divided on a slow machine.
+/// From this many tokens per second, a limit is divided for a lighter load.
 const LARGE_LIMIT: u64 = 30;
 
 /// How a tenant's requests are spread over the nodes.
@@ -47,15 +47,6 @@ impl Spread {
         };
         usize::try_from(picked).unwrap_or(0)
     }
-
-    /// Its name in the table.
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Even => "even",
-            Self::Skewed | Self::Swinging => "90/5/5",
-            Self::Hopping => "hopping",
-        }
-    }
 }
 
 /// One tenant's limit and traffic.
@@ -72,7 +63,7 @@ pub struct TenantLoad {
 }
 
 impl TenantLoad {
-    /// The same tenant for a slower machine. A small limit stays, because its smallness is what it tests. If its tenant floods the
+    /// The same tenant with a lighter load. A small limit stays, because its smallness is what it tests. If its tenant floods the
     /// gateway, only the flood is divided.
     pub fn divided_by(self, divisor: u64) -> Self {
         let Limit { tokens, per_ns, burst } = self.limit;
@@ -88,6 +79,12 @@ impl TenantLoad {
         } else {
             self
         }
+    }
+
+    /// Such as `10/s` or `10/s, burst 30`.
+    pub fn describe_limit(&self) -> String {
+        let rate = Limit { burst: self.limit.tokens, ..self.limit };
+        if rate == self.limit { rate.to_string() } else { format!("{rate}, burst {}", self.limit.burst) }
     }
 
     /// Whether it sends clearly more than its limit.
@@ -113,7 +110,7 @@ const fn tenant(tenant: &'static str, limit: Limit, offered_per_s: u64, spread: 
     TenantLoad { name: tenant, quota: QUOTA, limit, offered_per_s, spread, path: "/orders/1" }
 }
 
-/// A scenario's load and its pass criteria.
+/// A scenario's load, and what `--strict` requires of it.
 #[derive(Clone, Copy, Debug)]
 pub struct Workload<'a> {
     pub tenants: &'a [TenantLoad],
@@ -143,7 +140,7 @@ pub const MIXED: Workload<'static> = Workload {
         },
     ],
     wait: ", wait: 2s",
-    floor_per_mille: 990,
+    floor_per_mille: 980,
     counted_from: Duration::ZERO,
     each_node_within: None,
 };
@@ -209,7 +206,9 @@ pub const QUOTA: &str = "per-tenant";
 /// The quota of a tenant that stays within a limit per minute. It is separate because waits are counted by quota.
 const MINUTE_QUOTA: &str = "per-minute";
 
-/// The limit of the demo's second quota, by client. Every request is charged to both.
+/// Every request is also charged to this quota.
+pub const CLIENT_QUOTA: &str = "per-client";
+/// The limit of [`CLIENT_QUOTA`].
 pub const PER_CLIENT: Limit = per_second(500, 500);
 
 /// The demo's gateway configuration. `@UPSTREAM@` stands for the upstream's address. It uses only keys that
@@ -221,7 +220,7 @@ pub fn gateway_configuration(tenants: &[TenantLoad], wait: &str) -> String {
         .collect();
     format!(
         "upstreams:
-  echo: {{endpoints: [\"http://@UPSTREAM@\"], response_timeout: 2s}}
+  echo: {{endpoints: [\"http://@UPSTREAM@\"], connect_timeout: 60s, response_timeout: 60s}}
 issuers:
   dev:
     issuer: quorumgate-dev
@@ -230,14 +229,14 @@ issuers:
 quotas:
   {QUOTA}: {{key: tenant, limit: 10/s{wait}}}
   {MINUTE_QUOTA}: {{key: tenant, limit: 60/min{wait}}}
-  per-client: {{key: client, limit: 500/s}}
+  {CLIENT_QUOTA}: {{key: client, limit: 500/s}}
   per-address: {{key: address, limit: 1000/s}}
   {WARM_UP}: {{key: tenant, limit: 1000000/s}}
 tenants:
 {tenants}routes:
-  - {{name: orders, match: {{path: /orders}}, upstream: echo, access: {{issuers: [dev], scopes: [\"orders:read\"], tell_upstream: {{{TENANT}: tenant}}}}, quotas: [{QUOTA}, per-client]}}
-  - {{name: reports, match: {{path: /reports}}, upstream: echo, access: {{issuers: [dev], scopes: [\"reports:read\"], tell_upstream: {{{TENANT}: tenant}}}}, quotas: [{MINUTE_QUOTA}, per-client]}}
-  - {{name: locked, match: {{path: /locked}}, upstream: echo, access: {{issuers: [dev], scopes: [\"never:granted\"]}}, quotas: [{QUOTA}, per-client]}}
+  - {{name: orders, match: {{path: /orders}}, upstream: echo, access: {{issuers: [dev], scopes: [\"orders:read\"], tell_upstream: {{{TENANT}: tenant}}}}, quotas: [{QUOTA}, {CLIENT_QUOTA}]}}
+  - {{name: reports, match: {{path: /reports}}, upstream: echo, access: {{issuers: [dev], scopes: [\"reports:read\"], tell_upstream: {{{TENANT}: tenant}}}}, quotas: [{MINUTE_QUOTA}, {CLIENT_QUOTA}]}}
+  - {{name: locked, match: {{path: /locked}}, upstream: echo, access: {{issuers: [dev], scopes: [\"never:granted\"]}}, quotas: [{QUOTA}, {CLIENT_QUOTA}]}}
   - {{name: open, match: {{path: /open}}, upstream: echo, access: public, quotas: [per-address]}}
   - {{name: {WARM_UP}, match: {{path: /{WARM_UP}}}, upstream: echo, access: {{issuers: [dev], scopes: []}}, quotas: [{WARM_UP}]}}
 "

@@ -1,5 +1,4 @@
-//! A node opens the data directories of older versions, which are kept in `tests/data/kept`, and a rolling
-//! upgrade fails no request.
+//! A node opens the data directories of older versions, which are kept in `tests/data/kept`.
 //!
 //! `KEEP=NAME cargo test --test e2e cluster::upgrades::` records a directory of the current version. Do so at a release,
 //! and not before: a recorded directory never changes, and an unreleased format still can.
@@ -9,9 +8,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::support::{
-    self, Cluster, GATEWAY, assert_fails, assert_timing, ok, request, until_decided, wait_until,
-};
+use crate::support::{self, Cluster, GATEWAY, assert_fails, ok, request, until_decided, wait_until};
 
 /// Admin API responses that depend only on the replicated state.
 const KNOWN: [&str; 11] = [
@@ -31,17 +28,6 @@ const KNOWN: [&str; 11] = [
 const SETTINGS: &str = "debug: {snapshot_after_entries: 8}\n";
 /// From protocol 4, a backup is kept beside each data directory.
 const BACKUP: &str = "cluster.backup";
-
-/// The checks of the demo that a stall can fail.
-const DEMO_TIMING_FAILURES: [&str; 7] = [
-    "this machine is too slow",
-    "undecided although a leader was known",
-    "below its limit were rejected",
-    "that an ideal bucket admits",
-    "a node admitted nothing",
-    "first error: no response within",
-    "problem:stale-view",
-];
 
 fn kept() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/kept")
@@ -292,27 +278,6 @@ fn the_data_and_the_backup_of_protocol_4_keep_their_usage() {
     assert_eq!(credit(usage(&cluster, 2 * 3)), ["3", "10"]);
     // and its rows say that usage may be missing
     assert_eq!(told(&cluster, "/v1/usage?quota=credit")["usage"][0]["incomplete"], true);
-}
-
-#[test]
-#[ignore = "sizes its load to the CPU that is free at its start; .ci/run runs it alone"]
-fn a_rolling_upgrade_and_downgrade_fail_no_request() {
-    support::retry_on_stall(|| {
-        // given nodes that upgrade to the same binary, the only one available here
-        let this = env!("CARGO_BIN_EXE_quorumgate");
-        let args = ["demo", "--drive", "30s", "--floor", "80", "--upgrade-from", this];
-        let done = support::quorumgate(Path::new(env!("CARGO_MANIFEST_DIR")), &args);
-        let output = String::from_utf8_lossy(&done.stdout).into_owned();
-        // then no request failed, and no limit was exceeded
-        assert!(!output.contains("over the bound"), "{output}");
-        let failures: Vec<&str> = output.lines().filter(|line| line.starts_with("FAILED")).collect();
-        let is_timing = |line: &&str| DEMO_TIMING_FAILURES.iter().any(|message| line.contains(message));
-        assert!(failures.iter().all(is_timing), "{output}");
-        assert_timing!(failures.is_empty(), "{output}");
-        support::ok(&done);
-        assert_eq!(output.matches(" runs ").count(), 7, "{output}");
-        assert!(output.contains("waited for the cluster") && output.contains("per-minute"), "{output}");
-    });
 }
 
 #[test]
