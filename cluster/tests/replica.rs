@@ -34,6 +34,8 @@ use world::World;
 use crate::loopback;
 
 const LONG: Duration = Duration::from_secs(60);
+/// A call that is lost in an election is repeated after this time. It must exceed a commit on a slow disk.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One node's files and address. It can be restarted.
 struct Node {
@@ -172,7 +174,7 @@ fn bucket(view: &View) -> Key {
 async fn session(replica: &Replica, nonce: u128) -> SessionId {
     let began = Instant::now();
     loop {
-        match tokio::time::timeout(Duration::from_secs(2), replica.register(nonce)).await {
+        match tokio::time::timeout(ATTEMPT_TIMEOUT, replica.register(nonce)).await {
             Ok(Ok(session)) => return session,
             other => assert!(began.elapsed() < LONG, "no session: {other:?}"),
         }
@@ -196,7 +198,7 @@ async fn token(replica: &Replica, session: SessionId, seq: &mut u64) -> LeaseRes
             demand_per_ks: 1000,
         };
         let ask = LeaseRequest { session, seq: *seq, items: vec![item], shares: None };
-        match tokio::time::timeout(Duration::from_secs(1), replica.request_leases(ask)).await {
+        match tokio::time::timeout(ATTEMPT_TIMEOUT, replica.request_leases(ask)).await {
             Ok(Ok(reply)) => return reply,
             other => assert!(began.elapsed() < LONG, "no token: {other:?}"),
         }

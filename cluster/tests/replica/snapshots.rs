@@ -305,7 +305,6 @@ async fn a_stalled_transfer_is_aborted_and_a_restarted_one_replaces_it() {
         SnapshotReceiver::new(loopback::world(dir.path()), signal.clone(), Duration::from_millis(200));
     // when only the first chunk arrives
     assert!(matches!(incoming.take(old[0].clone()).await, Ok(ChunkResult::Next(n)) if n == old[1].offset));
-    assert_eq!(files(dir.path()), 1);
     // then the transfer is aborted, and the sender must restart it
     wait_for("the draft's end", || files(dir.path()) == 0).await;
     let late = incoming.take(old[1].clone()).await.expect_err("it has ended");
@@ -313,6 +312,7 @@ async fn a_stalled_transfer_is_aborted_and_a_restarted_one_replaces_it() {
     // when a transfer is running, then an older leader cannot disturb it, and an out-of-order chunk aborts it
     let incoming = SnapshotReceiver::new(loopback::world(dir.path()), signal, LONG);
     assert!(matches!(incoming.take(new[0].clone()).await, Ok(ChunkResult::Next(_))));
+    assert_eq!(files(dir.path()), 1);
     let refused = incoming.take(old[0].clone()).await.expect_err("a newer one runs");
     assert!(matches!(refused, TransferError::Superseded { .. }), "{refused}");
     let refused = incoming.take(new[2].clone()).await.expect_err("the second is missing");

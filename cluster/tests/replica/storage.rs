@@ -51,7 +51,7 @@ impl Gateway {
             demand_per_ks: 1000,
         };
         let ask = LeaseRequest { session: self.session, seq: self.seq, items: vec![item], shares: None };
-        let answer = tokio::time::timeout(Duration::from_secs(1), self.replica.request_leases(ask)).await;
+        let answer = tokio::time::timeout(ATTEMPT_TIMEOUT, self.replica.request_leases(ask)).await;
         let Ok(Ok(reply)) = answer else { return 0 };
         let granted = &reply.items[0];
         if granted.lid != self.lid {
@@ -61,13 +61,11 @@ impl Gateway {
         granted.grant
     }
 
-    async fn work(mut self, stop: Arc<AtomicBool>) -> u64 {
-        let mut admitted = 0;
+    async fn work(mut self, stop: Arc<AtomicBool>, admitted: Arc<AtomicU64>) {
         while !stop.load(SeqCst) {
-            admitted += self.take().await;
+            admitted.fetch_add(self.take().await, SeqCst);
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        admitted
     }
 }
 
@@ -111,11 +109,12 @@ async fn a_disk_fails(fault: Fault, on_the_leader: bool) {
         sessions.push((replica.clone(), session(replica, n as u128).await));
     }
     let began = Instant::now();
+    let admitted = Arc::new(AtomicU64::new(0));
     let mut gateways = Vec::new();
     for (replica, session) in sessions {
-        gateways.push(tokio::spawn(Gateway::new(replica, session).work(stop.clone())));
+        gateways.push(tokio::spawn(Gateway::new(replica, session).work(stop.clone(), admitted.clone())));
     }
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    wait_for("the first tokens", || admitted.load(SeqCst) >= 5).await;
     // when one disk fails under load
     faults[victim].arm(fault);
     let why = tokio::time::timeout(LONG, fatal[victim].wait_for(Option::is_some)).await;
@@ -145,17 +144,16 @@ async fn a_disk_fails(fault: Fault, on_the_leader: bool) {
         .await
         .expect("two are a majority");
     assert_eq!(applied.revision, Revision(2));
-    let held_before = began.elapsed();
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    // and tokens are still granted, but never above the limit
+    let enough = admitted.load(SeqCst).max(LIMIT.burst) + 5;
+    wait_for("more tokens", || admitted.load(SeqCst) >= enough).await;
     stop.store(true, SeqCst);
-    let mut admitted = 0;
     for gateway in gateways {
-        admitted += gateway.await.expect("no panic");
+        gateway.await.expect("no panic");
     }
-    // and tokens were still granted, but never above the limit
+    let admitted = admitted.load(SeqCst);
     let bound = 20.0 + 5.0 * 1.001 * began.elapsed().as_secs_f64();
     assert!(admitted as f64 <= bound, "{admitted} admitted, at most {bound} allowed");
-    assert!(admitted >= 20, "{admitted} admitted in {held_before:?}");
     // when the node starts again on a disk that works
     replicas[victim] = nodes[victim].start().await.replica;
     // then it resumes from its stored state
