@@ -149,10 +149,10 @@ routes: [{{name: shop, match: {{path: /shop}}, upstream: echo, access: {{issuers
     let good = ours.sign(&json!({"alg": "EdDSA", "kid": "k"}), &claims(json!({})));
     let attacks = attacks(&ours);
     for node in 0..3 {
-        assert_eq!(cluster.get(node, "/shop", Some(&good)).status, 200);
+        assert_eq!(cluster.decided(node, "/shop", &good).status, 200);
         for (name, token) in &attacks {
             // first alone, then followed by the valid token
-            let answer = cluster.get(node, "/shop", Some(token));
+            let answer = cluster.decided(node, "/shop", token);
             assert_eq!(answer.status, 401, "{name}: {answer:?}");
             assert!(
                 answer.header("www-authenticate").is_some_and(|it| it.contains("invalid_token")),

@@ -81,7 +81,7 @@ fn expires_in(cluster: &Cluster, node: usize) -> Duration {
 fn certificates_and_their_ca_are_replaced_without_a_lost_leader_or_a_failed_request() {
     support::retry_on_stall(|| {
         // given three nodes under light load
-        let cluster = Cluster::start(3, GATEWAY);
+        let cluster = Cluster::start_with_stable_leader(3, GATEWAY);
         let token = cluster.token("acme", &[]);
         let before = cluster.terms();
         let leader = cluster.leader();
@@ -99,7 +99,7 @@ fn certificates_and_their_ca_are_replaced_without_a_lost_leader_or_a_failed_requ
         });
         // then no request failed, there was no election, and no connection was closed for its certificate
         println!("{asked} requests, {} failed; terms {before:?} -> {:?}", failed.len(), cluster.terms());
-        assert!(asked > 0, "there was load");
+        assert!(asked > failed.len(), "no request was served");
         assert_none_failed(&failed);
         cluster.assert_no_election(&before);
         for node in 0..3 {

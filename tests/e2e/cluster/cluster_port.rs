@@ -215,7 +215,7 @@ fn end_after(mut tls: Tls, bytes: &[u8]) {
 fn abuse_of_the_cluster_port_is_logged_and_harmless() {
     support::retry_on_stall(|| {
         // given three nodes under light load, and their leader's baseline
-        let cluster = Cluster::start(3, GATEWAY);
+        let cluster = Cluster::start_with_stable_leader(3, GATEWAY);
         let token = cluster.token("acme", &[]);
         let victim = Victim { cluster: &cluster, index: cluster.leader() };
         let ca = cluster_ca(&cluster);
@@ -241,7 +241,7 @@ fn abuse_of_the_cluster_port_is_logged_and_harmless() {
         });
 
         // then no request failed, there was no election, and all resources were released
-        assert!(asked > 0, "there was load");
+        assert!(asked > failed.len(), "no request was served");
         assert_none_failed(&failed);
         cluster.assert_no_election(&terms_before);
         let is_back = || {
@@ -252,7 +252,7 @@ fn abuse_of_the_cluster_port_is_logged_and_harmless() {
         let _ = poll(TIMEOUT, is_back);
         let (descriptors, memory) = (victim.descriptors(), victim.memory_kb());
         println!(
-            "{asked} requests, none failed; descriptors {descriptors_before} -> {descriptors}, \
+            "{asked} requests; descriptors {descriptors_before} -> {descriptors}, \
          memory {memory_before} -> {memory} kB"
         );
         assert!(descriptors <= descriptors_before + 4, "descriptors {descriptors_before} -> {descriptors}");

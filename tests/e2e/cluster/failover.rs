@@ -30,22 +30,23 @@ fn tenants_below_their_limit_are_served_when_the_leader_is_killed_or_paused() {
 /// election. Returns every response other than 200.
 fn lose(cluster: &Cluster, leader: usize, signal: Signal, tokens: &[String]) -> Vec<String> {
     let others: Vec<usize> = (0..cluster.nodes.len()).filter(|node| *node != leader).collect();
-    let (stop, answers) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let (stop, served) = (AtomicBool::new(false), AtomicUsize::new(0));
     let ask = |node: usize, token: &str| {
         let mut failed = Vec::new();
         while !stop.load(SeqCst) {
             let answer = cluster.get(node, "/many/1", Some(token));
-            if answer.status != 200 {
+            if answer.status == 200 {
+                served.fetch_add(1, SeqCst);
+            } else {
                 failed.push(format!("{}: {} {}", cluster.nodes[node].name, answer.status, answer.body));
             }
-            answers.fetch_add(1, SeqCst);
             std::thread::sleep(Duration::from_millis(250));
         }
         failed
     };
     let a_few_more = || {
-        let enough = answers.load(SeqCst) + 4 * tokens.len();
-        wait_until("more responses arrive", || answers.load(SeqCst) >= enough);
+        let enough = served.load(SeqCst) + 4 * tokens.len();
+        wait_until("more requests are served", || served.load(SeqCst) >= enough);
     };
     std::thread::scope(|scope| {
         let _end = Defer(|| stop.store(true, SeqCst));

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{self, Cluster, GATEWAY, assert_timing, gateway_with_stock, until_decided, wait_until};
+use crate::support::{self, Cluster, GATEWAY, check_speed, gateway_with_stock, until_decided, wait_until};
 
 #[test]
 fn sigterm_makes_a_leader_transfer_leadership_and_return_its_leases() {
@@ -29,7 +29,7 @@ fn sigterm_makes_a_leader_transfer_leadership_and_return_its_leases() {
         let most = 100 + support::refilled(full, Duration::from_secs(60));
         support::assert_admitted(spent + left, 100..=most);
         // and no step of the shutdown timed out
-        assert_timing!(!log.contains("timed out"), "{log}");
+        check_speed!(!log.contains("timed out"), "{log}");
     });
 }
 

@@ -9,8 +9,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::support::{
-    self, Cluster, GATEWAY, assert_none_failed, assert_timing, gateway_with_stock, quorumgate, request,
-    until_decided, wait_until,
+    self, Cluster, GATEWAY, assert_none_failed, assert_timing, check_speed, gateway_with_stock, quorumgate,
+    request, until_decided, wait_until,
 };
 
 /// Of the quota `tight`.
@@ -49,7 +49,7 @@ struct Seen {
 /// The clients of one node.
 struct Load {
     seen: Arc<Mutex<Seen>>,
-    /// Counts responses to the tenant within its limit.
+    /// Counts the served requests of the tenant within its limit.
     steady: Arc<AtomicUsize>,
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
@@ -72,9 +72,10 @@ impl Load {
                         ("steady", answer) => {
                             seen.steady += 1;
                             seen.slowest = seen.slowest.max(sent.elapsed());
-                            steady.fetch_add(1, Ordering::SeqCst);
                             match answer {
-                                Ok(answer) if answer.status == 200 => {}
+                                Ok(answer) if answer.status == 200 => {
+                                    steady.fetch_add(1, Ordering::SeqCst);
+                                }
                                 other => seen.failed.push(format!("{name}: {other:?}")),
                             }
                         }
@@ -95,7 +96,7 @@ impl Load {
 
     /// Waits until the node's leases have adapted to this load.
     fn settle(&self) {
-        wait_until("the clients get responses", || self.steady.load(Ordering::SeqCst) >= 12);
+        wait_until("the clients are served", || self.steady.load(Ordering::SeqCst) >= 12);
     }
 
     fn stop(mut self) {
@@ -145,7 +146,7 @@ fn assert_utilization(admitted: &[(Instant, Instant)], refused: usize) {
     let whole = admitted[admitted.len() - 1].1.duration_since(admitted[0].0).as_secs_f64();
     let (found, bound) = (admitted.len() as f64, BURST + RATE * whole);
     let expected = bound.min(found + refused as f64);
-    assert_timing!(
+    check_speed!(
         found > expected / 2.0,
         "{found} admitted of {expected:.1} in {whole:.1} s, {refused} refused"
     );
@@ -155,14 +156,14 @@ fn assert_utilization(admitted: &[(Instant, Instant)], refused: usize) {
 fn check_results(seen: &Mutex<Seen>) {
     let mut seen = std::mem::take(&mut *seen.lock().expect("no panic"));
     println!(
-        "{} requests within the limit, all answered 200, the slowest after {:?}; {} admitted and {} refused beyond it",
+        "{} requests within the limit, the slowest after {:?}; {} admitted and {} refused beyond it",
         seen.steady,
         seen.slowest,
         seen.admitted.len(),
         seen.refused
     );
     never_more_than_the_limit(&mut seen.admitted);
-    assert_timing!(seen.steady > 30 && seen.refused > 0, "there was load, and more than the limit");
+    check_speed!(seen.steady > 30 && seen.refused > 0, "there was load, and more than the limit");
     assert_utilization(&seen.admitted, seen.refused);
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{self, Cluster, GATEWAY, assert_timing, wait_until};
+use crate::support::{self, Cluster, GATEWAY, check_speed, wait_until};
 
 #[test]
 fn a_paused_follower_does_not_spend_expired_leases() {
@@ -15,7 +15,7 @@ fn a_paused_follower_does_not_spend_expired_leases() {
         // undecided
         let undecided: usize = statuses.range(500..).map(|(_, count)| count).sum();
         assert!(statuses.range(500..).all(|(status, _)| *status == 503), "{statuses:?}");
-        assert_timing!(undecided * 100 <= statuses.values().sum::<usize>(), "{statuses:?}");
+        check_speed!(undecided * 100 <= statuses.values().sum::<usize>(), "{statuses:?}");
     });
 }
 
@@ -57,6 +57,11 @@ fn pause(whom: impl Fn(usize) -> usize) -> BTreeMap<u16, usize> {
         }
         std::thread::sleep(Duration::from_millis(20));
     }
+    wait_until("another node serves during the pause", || {
+        let statuses = send((paused + 1) % 3, 1);
+        count(&statuses);
+        statuses == [200]
+    });
     cluster.signal(paused, Signal::CONT);
     for _ in 0..20 {
         (0..3).for_each(|node| count(&send(node, 10)));
@@ -74,7 +79,7 @@ fn pause(whom: impl Fn(usize) -> usize) -> BTreeMap<u16, usize> {
     }
     assert!(admitted as f64 <= bound, "admitted {admitted}, bound {bound}");
     let expected = bound.min(all.values().sum::<usize>() as f64);
-    assert_timing!(admitted as f64 >= expected / 2.0, "the cluster served only {admitted} of {expected}");
+    check_speed!(admitted as f64 >= expected / 2.0, "the cluster served only {admitted} of {expected}");
     // and the paused node serves again
     wait_until("the resumed node serves", || send(paused, 1) == [200]);
     meanwhile

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{self, Cluster, Defer, Response, assert_timing, request, wait_until};
+use crate::support::{self, Cluster, Defer, Response, assert_timing, check_speed, request, wait_until};
 
 const RATE: f64 = 30.0;
 const BURST: f64 = 90.0;
@@ -142,8 +142,12 @@ fn lose(
         let healed = Instant::now();
         others.iter().for_each(|node| back(cluster, *node));
         phase.store(BEFORE, SeqCst);
-        let exact = |seen: &Seen| seen.route == "public-deny" && seen.is_admitted() && seen.sent > healed;
-        wait_until("the leader decides again", || seen.lock().expect("no panic").iter().any(exact));
+        for route in ROUTES {
+            let is_served = |seen: &Seen| seen.route == route && seen.is_admitted() && seen.sent > healed;
+            wait_until(&format!("{route} serves again"), || {
+                seen.lock().expect("no panic").iter().any(is_served)
+            });
+        }
         std::thread::sleep(Duration::from_secs(4));
         phase.store(OVER, SeqCst);
         times = Some((lost, healed));
@@ -286,16 +290,8 @@ impl Outage {
         // The share is used.
         for route in ["public-share", "stale-share"] {
             let given = self.admitted_alone(route);
-            assert_timing!(
-                given >= self.share() / 3.0,
-                "{route}: only {given} of a share of {}",
-                self.share()
-            );
-        }
-        // Afterwards, service is back to normal.
-        for route in ROUTES {
-            let after = self.seen.iter().filter(|seen| seen.route == route && seen.sent > self.healed);
-            assert_timing!(after.filter(|seen| seen.is_admitted()).count() > 0, "{route} serves again");
+            assert_timing!(given > 0.0, "{route} did not use its share");
+            check_speed!(given >= self.share() / 3.0, "{route}: only {given} of a share of {}", self.share());
         }
     }
 }

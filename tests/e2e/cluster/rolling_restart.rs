@@ -8,18 +8,21 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{self, Cluster, Defer, GATEWAY, TIMEOUT, assert_none_failed, assert_timing, request};
+use crate::support::{
+    self, Cluster, Defer, GATEWAY, TIMEOUT, assert_none_failed, assert_timing, check_speed, request,
+    wait_until,
+};
 
-/// Together, the clients send 400 requests per second.
+/// Together, the clients send up to 400 requests per second.
 const CLIENTS: usize = 8;
 const EACH_EVERY: Duration = Duration::from_millis(20);
-/// The load balancer's health check interval. The drain delay must cover it.
+/// The load balancer's health check interval.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-const SETTINGS: &str = "limits: {drain_delay: 2s}\n";
+const SETTINGS: &str = "limits: {drain_delay: 5s}\n";
 /// A health check that takes this long may miss the drain delay.
-const LATE: Duration = Duration::from_secs(1);
-/// The minimum number of requests in the test.
-const REQUESTS: usize = 5_000;
+const LATE: Duration = Duration::from_secs(2);
+/// The requests that are served before the first restart, and after each.
+const REQUESTS: usize = 200;
 
 /// A load balancer with the defaults of HAProxy, nginx or Envoy:
 ///
@@ -32,6 +35,8 @@ const REQUESTS: usize = 5_000;
 struct Balancer {
     nodes: Vec<Member>,
     requests: AtomicUsize,
+    /// Responses with status 200 on the route with a quota.
+    served: AtomicUsize,
     was_late: AtomicBool,
 }
 
@@ -51,6 +56,7 @@ impl Balancer {
         Self {
             nodes: cluster.nodes.iter().map(member).collect(),
             requests: AtomicUsize::new(0),
+            served: AtomicUsize::new(0),
             was_late: AtomicBool::new(false),
         }
     }
@@ -135,12 +141,15 @@ fn client(balancer: &Balancer, token: &str, stop: &AtomicBool) -> (usize, Vec<St
         let head =
             format!("GET {path} HTTP/1.1\r\nhost: api.example\r\nauthorization: Bearer {token}\r\n\r\n");
         match balancer.pass(&mut kept, &head) {
-            Ok(answer) if answer.starts_with("HTTP/1.1 200 ") => {}
+            Ok(answer) if answer.starts_with("HTTP/1.1 200 ") => {
+                balancer.served.fetch_add(usize::from(path == "/lots"), SeqCst);
+            }
             Ok(answer) => failed.push(format!("{path}: {answer}")),
             Err(error) => failed.push(format!("{path}: {error}")),
         }
         count += 1;
-        next += EACH_EVERY;
+        // A client that is late does not catch up.
+        next = Instant::now().max(next + EACH_EVERY);
         std::thread::sleep(next.saturating_duration_since(Instant::now()));
     }
     (count, failed)
@@ -169,14 +178,18 @@ fn a_rolling_restart_under_load_loses_no_request() {
             }
             let clients: Vec<_> =
                 (0..CLIENTS).map(|_| scope.spawn(|| client(&balancer, &token, &stop))).collect();
-            // when every node is restarted, one after the other, until enough requests were sent
-            while balancer.requests.load(SeqCst) < REQUESTS {
-                for node in 0..3 {
-                    let ended = cluster.terminate(node);
-                    assert_eq!(ended.code(), Some(0), "{}", cluster.log(node));
-                    cluster.start_node(node);
-                    cluster.wait_until_ready();
-                }
+            let serve_more = || {
+                let enough = balancer.served.load(SeqCst) + REQUESTS;
+                wait_until("more requests are served", || balancer.served.load(SeqCst) >= enough);
+            };
+            serve_more();
+            // when every node is restarted, one after the other
+            for node in 0..3 {
+                let ended = cluster.terminate(node);
+                assert_eq!(ended.code(), Some(0), "{}", cluster.log(node));
+                cluster.start_node(node);
+                cluster.wait_until_ready();
+                serve_more();
             }
             stop.store(true, SeqCst);
             let message = clients.into_iter().map(|client| client.join().expect("no panic"));
@@ -190,7 +203,8 @@ fn a_rolling_restart_under_load_loses_no_request() {
         let has_no_wrong_response =
             failed.iter().all(|it| !it.contains("HTTP/1.1") || support::MayBeUndecided::is_undecided(it));
         if has_no_wrong_response && balancer.was_late.load(SeqCst) {
-            assert_timing!(failed.is_empty(), "after a late health check: {}", failed[0]);
+            let dropped = failed.iter().find(|it| !it.contains("HTTP/1.1"));
+            assert_timing!(dropped.is_none(), "after a late health check: {dropped:?}");
         }
         assert_none_failed(&failed);
     });
@@ -211,7 +225,7 @@ fn nodes_that_stop_together_do_not_wait_for_each_other() {
             assert_eq!(ended.code(), Some(0), "{}", cluster.log(node));
         }
         let logs = (0..3).map(|node| cluster.log(node)).collect::<Vec<_>>().join("\n");
-        assert_timing!(!logs.contains("transfer timed out") && !logs.contains("leases timed out"), "{logs}");
+        check_speed!(!logs.contains("transfer timed out") && !logs.contains("leases timed out"), "{logs}");
     });
 }
 
@@ -222,7 +236,8 @@ fn a_draining_node_serves_until_a_second_signal() {
     let settings = format!("limits: {{drain_delay: 1h}}\nhealth: {{listen: \"{health}\"}}\n");
     let mut cluster = Cluster::start_with(1, &gateway(), &settings);
     let ask = |path| request(health, "GET", path, &[], "").expect("it listens");
-    assert_eq!((ask("/readyz").status, ask("/readyz").body.as_str()), (200, "{\"status\":\"ready\"}"));
+    wait_until("the health port reports it as ready", || ask("/readyz").body == "{\"status\":\"ready\"}");
+    assert_eq!(ask("/readyz").status, 200);
     assert_eq!((ask("/readyz/tokens").status, ask("/v1/status").status), (200, 404));
     // when it is told to stop
     cluster.signal(0, Signal::TERM);

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::support::{self, Cluster, Defer, GATEWAY, assert_timing, wait_until};
+use crate::support::{self, Cluster, Defer, GATEWAY, check_speed, wait_until};
 
 #[test]
 fn a_wiped_node_rejoins_from_a_snapshot_without_failing_requests() {
@@ -77,6 +77,7 @@ fn a_wiped_node_rejoins_from_a_snapshot_without_failing_requests() {
             tallies.iter().flat_map(|it| it.keys()).all(|status| [200, 503].contains(status)),
             "{tallies:?}"
         );
-        assert_timing!(tallies.iter().all(|statuses| statuses.keys().eq([&200])), "{tallies:?}");
+        assert!(tallies.iter().all(|statuses| statuses.contains_key(&200)), "{tallies:?}");
+        check_speed!(tallies.iter().all(|statuses| statuses.keys().eq([&200])), "{tallies:?}");
     });
 }

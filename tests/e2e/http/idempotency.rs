@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support::{Behavior, Cluster, Response, Upstream, request};
+use crate::support::{Behavior, Cluster, Response, Upstream, check_speed, request, wait_until};
 
 /// How often the service received each key.
 type Paid = Arc<Mutex<BTreeMap<String, usize>>>;
@@ -54,11 +54,19 @@ fn a_payment_is_executed_once_even_if_a_node_crashes() {
     let service = service(&paid);
     let mut cluster = Cluster::start(3, &gateway(&service));
     // when 100 duplicates arrive at once, then one is sent and the others get 409
-    let answers = pay(&cluster, "calm", "7 EUR");
-    let found = statuses(&answers);
-    assert!(found.keys().all(|status| [201, 409].contains(status)) && found.contains_key(&201), "{found:?}");
+    let found = wait_until("the payment is executed", || {
+        let found = statuses(&pay(&cluster, "calm", "7 EUR"));
+        check_speed!(!found.contains_key(&503), "{found:?}");
+        if found.contains_key(&201) { Ok(found) } else { Err(found) }
+    });
+    assert!(found.keys().all(|status| [201, 409, 503].contains(status)), "{found:?}");
     // and later retries get the same receipt from any node, unless their body differs
-    let later = pay(&cluster, "calm", "7 EUR");
+    let later = wait_until("every node has the receipt", || {
+        let later = pay(&cluster, "calm", "7 EUR");
+        let is_recorded = later.iter().all(|answer| ![409, 503].contains(&answer.status));
+        check_speed!(is_recorded, "{:?}", statuses(&later));
+        is_recorded.then_some(later)
+    });
     assert!(later.iter().all(|answer| answer.status == 201 && answer.body == "receipt 0"), "{later:?}");
     assert!(later.iter().all(|answer| answer.header("idempotency-replayed") == Some("true")));
     let other = request(cluster.nodes[0].http, "POST", "/pay", &[("idempotency-key", "calm")], "8 EUR");

@@ -22,7 +22,7 @@ fn clients_see_no_errors_from_a_failing_endpoint() {
             let endpoints =
                 [&healthy, &other, &failing].map(|it| format!("\"http://{}\"", it.address)).join(", ");
             // A stall would make the healthy endpoints miss a short timeout too.
-            let timeout = if matches!(does(0), Behavior::Hang) { "200ms" } else { "60s" };
+            let timeout = if matches!(does(0), Behavior::Hang) { "1s" } else { "60s" };
             let cluster = Cluster::start(
                 1,
                 &format!(

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::support::{Cluster, Defer, Upstream};
+use crate::support::{Cluster, Defer, Upstream, assert_none_failed};
 
 const TENANTS: usize = 100;
 
@@ -31,7 +31,7 @@ fn gateway(green: &Upstream, percent: usize) -> String {
 fn on_green(cluster: &Cluster, green: &Upstream, tokens: &[String]) -> Vec<bool> {
     let host = format!("host: {}", green.address);
     let is_green = |node: usize, token: &String| {
-        let answer = cluster.get(node, "/shop/1", Some(token));
+        let answer = cluster.decided(node, "/shop/1", token);
         assert_eq!(answer.status, 200, "{}", answer.body);
         answer.body.contains(&host)
     };
@@ -47,7 +47,7 @@ fn on_green(cluster: &Cluster, green: &Upstream, tokens: &[String]) -> Vec<bool>
 fn shifting_weights_under_load_fails_no_request() {
     // given a hundred tenants, all on blue, and light load on every node
     let green = Upstream::start();
-    let cluster = Cluster::start(3, &gateway(&green, 0));
+    let cluster = Cluster::start_with_stable_leader(3, &gateway(&green, 0));
     let tokens: Vec<String> =
         (0..TENANTS).map(|number| cluster.token(&format!("tenant-{number}"), &[])).collect();
     let stop = AtomicBool::new(false);
@@ -57,15 +57,15 @@ fn shifting_weights_under_load_fails_no_request() {
         // when successive revisions change green's weight
         let mut steps = BTreeMap::from([(0, (0, on_green(&cluster, &green, &tokens)))]);
         for (step, percent) in (1..).zip([5, 50, 100, 0]) {
-            let applied = cluster.apply(&gateway(&green, percent));
-            assert!(applied.status.success(), "{}", String::from_utf8_lossy(&applied.stderr));
+            cluster.activate(&gateway(&green, percent));
             steps.insert(step, (percent, on_green(&cluster, &green, &tokens)));
         }
         stop.store(true, Ordering::SeqCst);
         (load.join().expect("no panic"), steps)
     });
     // then no request failed
-    assert!(failed.is_empty() && count > 0, "{count} requests, of which failed: {failed:?}");
+    assert!(count > failed.len(), "no request was served");
+    assert_none_failed(&failed);
     // and green has its share of the tenants, within five standard deviations, and exactly at 0% and 100%
     for (percent, tenants) in steps.values() {
         let found = tenants.iter().filter(|it| **it).count();

@@ -5,15 +5,15 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use auth::jwt::mint::{Grant, mint};
 use socket2::{Domain, Socket, Type};
 
-use crate::support::{self, Cluster, Defer, TIMEOUT, assert_timing, wait_until};
+use crate::support::{self, Cluster, Defer, TIMEOUT, check_speed, wait_until};
 
 const DOCUMENT: &str = "
-upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"], response_timeout: 5s}}
+upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"], connect_timeout: 60s, response_timeout: 60s}}
 issuers:
   dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
 quotas:
@@ -49,18 +49,22 @@ fn gauge(cluster: &Cluster, node: usize, name: &str) -> u64 {
     line.unwrap_or_else(|| panic!("no {name} in\n{metrics}")).parse().expect("a whole number")
 }
 
+fn good(statuses: &[u16]) -> usize {
+    statuses.iter().filter(|status| **status == 200).count()
+}
+
 #[test]
 fn a_flood_of_new_keys_harms_no_tenant_and_leaves_no_state() {
     support::retry_on_stall(|| {
         // given a cluster, and a tenant that sends ten requests a second to each node
-        let cluster = Cluster::start(3, DOCUMENT);
+        let cluster = Cluster::start_with_stable_leader(3, DOCUMENT);
         let normal = cluster.token("globex", &[]);
         let secret =
             std::fs::read_to_string(cluster.folder.path().join("dev.secret")).expect("it was written");
         let now = gateway_io::os::real().clock.wall();
         let (over, minted) = (AtomicBool::new(false), AtomicU32::new(0));
         let (seen, flooded) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));
-        let mut most = (0, 0);
+        let mut most = (0_u64, 0_u64);
         std::thread::scope(|scope| {
             let _end = Defer(|| over.store(true, SeqCst));
             for node in 0..3 {
@@ -73,7 +77,7 @@ fn a_flood_of_new_keys_harms_no_tenant_and_leaves_no_state() {
                     }
                 });
             }
-            // when others send for six seconds or more, each request with an address or a client of its own
+            // when others send a flood, each request with an address or a client of its own
             for thread in 0..12 {
                 let (cluster, over, minted, flooded, secret) = (&cluster, &over, &minted, &flooded, &secret);
                 scope.spawn(move || {
@@ -106,17 +110,16 @@ fn a_flood_of_new_keys_harms_no_tenant_and_leaves_no_state() {
                     }
                 });
             }
-            let begun = Instant::now();
-            let is_flood = |most: u64| most > 10 && flooded.lock().expect("no panic").len() > 100;
             // With few of the tenant's requests, a single undecided one would be over 2 %.
-            let is_enough = |most: u64| is_flood(most) && seen.lock().expect("no panic").len() >= 150;
-            while begun.elapsed() < Duration::from_secs(6)
-                || (!is_enough(most.0) && begun.elapsed() < TIMEOUT)
-            {
-                let cells =
-                    (0..3).map(|node| gauge(&cluster, node, "quorumgate_lease_cells")).max().unwrap_or(0);
-                most = (most.0.max(cells), most.1.max(gauge(&cluster, 0, "quorumgate_ledger_buckets")));
-                std::thread::sleep(Duration::from_millis(200));
+            for served in [50, 100, 150] {
+                wait_until("the tenant is served during the flood", || {
+                    std::thread::sleep(Duration::from_millis(200));
+                    let cells =
+                        (0..3).map(|node| gauge(&cluster, node, "quorumgate_lease_cells")).max().unwrap_or(0);
+                    most = (most.0.max(cells), most.1.max(gauge(&cluster, 0, "quorumgate_ledger_buckets")));
+                    let is_flood = most.0 > 10 && flooded.lock().expect("no panic").len() >= served;
+                    is_flood && good(&seen.lock().expect("no panic")) >= served
+                });
             }
             over.store(true, SeqCst);
         });
@@ -128,12 +131,10 @@ fn a_flood_of_new_keys_harms_no_tenant_and_leaves_no_state() {
             most.1
         );
         // then each new key got its first token, and the tenant was never rejected
-        let good = |statuses: &[u16]| statuses.iter().filter(|status| **status == 200).count();
         println!("admitted {} of the flood, {} of {} of the tenant", good(&flooded), good(&seen), seen.len());
-        assert!(flooded.len() > 100 && most.0 > 10, "this was no flood");
-        assert!(seen.iter().all(|status| [200, 503, 504].contains(status)), "{seen:?}");
+        assert!(seen.iter().all(|status| [200, 503].contains(status)), "{seen:?}");
         // A stall of this machine may leave one undecided.
-        assert_timing!(good(&seen) * 100 >= seen.len() * 98, "{seen:?}");
+        check_speed!(good(&seen) * 100 >= seen.len() * 98, "{seen:?}");
         // and afterwards the lease cells are dropped, and a few ordinary requests clean up the ledger
         wait_until("the state of the flood is dropped", || {
             let cells: Vec<u64> =

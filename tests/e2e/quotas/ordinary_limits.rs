@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::{self, Cluster, Response};
+use crate::support::{self, Cluster, Response, until_decided};
 
 /// A draw of `hourly` has 1 token, and one of `probe` has 8.
 const GATEWAY: &str = "
 upstreams: {}
-quotas: {hourly: {key: all, limit: 60/h}, probe: {key: all, limit: {rate: 1000/h, burst: 100000}}}
+quotas: {hourly: {key: all, limit: 60/h, wait: 10s}, probe: {key: all, limit: {rate: 1000/h, burst: 100000}}}
 routes:
   - {name: hourly, match: {path: /hourly}, respond: {status: 200}, access: public, quotas: [hourly]}
   - {name: probe, match: {path: /probe}, respond: {status: 200}, access: public, quotas: [probe]}
@@ -28,7 +28,7 @@ fn remaining(response: &Response) -> usize {
 
 /// Three nodes that have each admitted a request without a wait.
 fn drawing_cluster() -> Cluster {
-    let cluster = Cluster::start(3, GATEWAY);
+    let cluster = Cluster::start_with_stable_leader(3, GATEWAY);
     for node in 0..3 {
         cluster.wait(node, "/readyz", "drawing", |_| {
             let before = waits(&cluster, node, "probe");
@@ -44,7 +44,7 @@ fn the_first_burst_is_whole_and_every_node_counts_it_down() {
     let start = Instant::now();
 
     for spent in 1..=60 {
-        let response = cluster.get(spent % 3, "/hourly", None);
+        let response = until_decided(|| cluster.get(spent % 3, "/hourly", None));
         assert_eq!(response.status, 200, "request {spent}: {response:?}");
         // Each of the other nodes may have one token that this node's replica lacks, and a lease that it has not applied.
         let most = 60 - spent + 4 + support::refilled(start, TOKEN_EVERY);
@@ -62,7 +62,8 @@ fn a_crash_causes_no_429_within_the_burst() {
 
     cluster.kill((leader + 1) % 3);
 
-    let statuses: Vec<u16> = (0..60).map(|_| cluster.get(leader, "/hourly", None).status).collect();
-    assert_eq!(statuses[..59], [200; 59]);
-    assert_ne!(statuses[59], 429);
+    let send = || cluster.get(leader, "/hourly", None);
+    let statuses: Vec<u16> = (0..59).map(|_| send().status).collect();
+    assert_eq!(statuses, [200; 59]);
+    assert_ne!(send().status, 429);
 }

@@ -37,7 +37,7 @@ fn a_spent_quota_stays_spent_over_kills_of_every_node() {
     });
 }
 
-/// Also asserts that no request is undecided, since all nodes are ready and there is a leader.
+/// Also checks that no request is undecided, since all nodes are ready and there is a leader.
 fn nine_more_admit_at_most_one(cluster: &Cluster, token: &str) {
     let after: Vec<Response> = (0..9).map(|number| cluster.get(number % 3, "/hourly", Some(token))).collect();
     let statuses: Vec<u16> = after.iter().map(|answer| answer.status).collect();
@@ -45,4 +45,8 @@ fn nine_more_admit_at_most_one(cluster: &Cluster, token: &str) {
     assert!(admitted <= 1, "admitted {admitted} of the one token left: {statuses:?}");
     let failed = after.iter().filter(|answer| ![200, 429].contains(&answer.status));
     assert_none_failed(&Vec::from_iter(failed.map(|answer| format!("{answer:?}"))));
+
+    // Undecided requests alone would not show that the tokens are spent.
+    let later = (0..3).filter(|node| cluster.decided(*node, "/hourly", token).status == 200).count();
+    assert!(admitted + later <= 1, "admitted {admitted} and {later} of the one token left");
 }

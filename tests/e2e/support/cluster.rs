@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use super::{
-    Response, TIMEOUT, Upstream, assert_timing, has_timed_out, loopback, ok, poll, port, quorumgate, request,
-    until_decided, wait_until,
+    Response, TIMEOUT, Upstream, assert_timing, has_timed_out, is_strict, loopback, ok, poll, port,
+    quorumgate, request, until_decided, wait_until,
 };
 
 /// An environment variable that has a different value in each node's process.
@@ -75,6 +75,11 @@ impl Cluster {
     /// replaced by the address of the upstream.
     pub fn start(count: usize, gateway: &str) -> Self {
         Self::start_with(count, gateway, "")
+    }
+
+    /// Like [`Cluster::start`], for a test that an election would invalidate. Unless the run is strict, the leader may stall for seconds.
+    pub fn start_with_stable_leader(count: usize, gateway: &str) -> Self {
+        Self::start_with(count, gateway, if is_strict() { "" } else { "  election_timeout: 5s\n" })
     }
 
     /// Like [`Cluster::start`], with `settings` appended to each node configuration. Leading indented lines

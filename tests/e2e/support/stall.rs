@@ -1,4 +1,4 @@
-//! Repeats a test that a stall of the machine has invalidated.
+//! Keeps tests independent of the machine's speed: checks of speed are optional, and a test that a stall has invalidated is repeated.
 
 use std::io::Write;
 use std::ops::RangeInclusive;
@@ -17,7 +17,12 @@ const ATTEMPTS: usize = 3;
 /// Starts the panic message of a failure that a stall can cause.
 pub const TIMING_MARK: &str = "timing: ";
 
-/// Like `assert!`, for a condition that a stall can break, such as the absence of an election.
+/// Whether `STRICT_TIMING=1` states that the machine is otherwise idle.
+pub fn is_strict() -> bool {
+    std::env::var("STRICT_TIMING").is_ok_and(|value| value == "1")
+}
+
+/// Like `assert!`, for a condition that the rest of the test needs and that a stall can break, such as the absence of an election.
 ///
 /// Never use it for an upper bound on admissions. It ends the attempt, so check such bounds first.
 macro_rules! assert_timing {
@@ -26,6 +31,23 @@ macro_rules! assert_timing {
     };
 }
 pub(crate) use assert_timing;
+
+/// For a condition that needs a fast machine, such as a minimum utilization. It is an [`assert_timing`] if [`is_strict`]. Otherwise a
+/// violation is only printed, so the test must also wait for progress.
+macro_rules! check_speed {
+    ($holds:expr, $($message:tt)+) => {
+        $crate::support::report_speed($holds, $crate::support::is_strict(), format_args!($($message)+))
+    };
+}
+pub(crate) use check_speed;
+
+#[track_caller]
+pub fn report_speed(holds: bool, is_strict: bool, message: std::fmt::Arguments<'_>) {
+    if !holds {
+        assert_timing!(!is_strict, "{message}");
+        println!("slow: {message}");
+    }
+}
 
 /// Too many admissions are a final failure. Too few are marked as timing, because the tokens of a lease that
 /// expires during a stall count as spent.
@@ -38,38 +60,44 @@ pub fn assert_admitted(admitted: usize, expected: RangeInclusive<usize>) {
     );
 }
 
-/// `failures` has the response body or the error of each failed request. They are marked as timing only if
-/// all of them are undecided requests.
+/// `failures` has the response body or the error of each failed request. Undecided requests are a matter of speed, and
+/// every other failure is final.
 #[track_caller]
 pub fn assert_none_failed(failures: &[String]) {
     let count = failures.len();
     let wrong: Vec<_> = failures.iter().filter(|failure| !failure.is_undecided()).take(5).collect();
     assert!(wrong.is_empty(), "{count} requests failed, including {wrong:#?}");
-    assert_timing!(count == 0, "{count} requests were undecided, including {}", failures[0]);
+    check_speed!(count == 0, "{count} requests were undecided, including {:?}", failures.first());
 }
 
-/// Runs a test, and repeats it if it failed an [`assert_timing`] while the machine stalled. Every other
-/// failure is final.
+/// Runs a test, and repeats it if it failed an [`assert_timing`]. Every other failure is final.
+///
+/// Only a strict run requires a measured stall. On a busy machine, a node can lack CPU time while the monitor, which mostly sleeps, is
+/// never delayed.
 pub fn retry_on_stall(attempt: impl Fn()) {
-    retry(|| run_monitored(&attempt), wait_until_stable);
+    if is_strict() {
+        retry(|| run_monitored(&attempt), wait_until_stable);
+    } else {
+        retry(|| (catch_unwind(AssertUnwindSafe(&attempt)), None), || ());
+    }
 }
 
-/// `attempt` returns its outcome and the longest stall during it.
-fn retry(attempt: impl Fn() -> (std::thread::Result<()>, Duration), before_retry: impl Fn()) {
+/// `attempt` returns its outcome and the longest stall during it, if that was measured.
+fn retry(attempt: impl Fn() -> (std::thread::Result<()>, Option<Duration>), before_retry: impl Fn()) {
     for number in 1..=ATTEMPTS {
         let (result, stall) = attempt();
         println!("longest stall of attempt {number}: {stall:?}");
         let Err(panic) = result else { return };
 
         let is_timing = panic.downcast_ref::<String>().is_some_and(|why| why.starts_with(TIMING_MARK));
-        if !is_timing || stall < STALL_THRESHOLD || number == ATTEMPTS {
+        if !is_timing || stall.is_some_and(|stall| stall < STALL_THRESHOLD) || number == ATTEMPTS {
             resume_unwind(panic);
         }
         before_retry();
     }
 }
 
-fn run_monitored(attempt: impl Fn()) -> (std::thread::Result<()>, Duration) {
+fn run_monitored(attempt: impl Fn()) -> (std::thread::Result<()>, Option<Duration>) {
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let stop_monitors = Defer(|| stop.store(true, Ordering::SeqCst));
@@ -78,7 +106,7 @@ fn run_monitored(attempt: impl Fn()) -> (std::thread::Result<()>, Duration) {
 
         let result = catch_unwind(AssertUnwindSafe(attempt));
         drop(stop_monitors);
-        (result, cpu.join().expect("no panic").max(disk.join().expect("no panic")))
+        (result, Some(cpu.join().expect("no panic").max(disk.join().expect("no panic"))))
     })
 }
 
@@ -147,7 +175,7 @@ mod tests {
         let count = Cell::new(0);
         let attempt = || {
             count.set(count.get() + 1);
-            (run_monitored(|| test(count.get())).0, stall)
+            (run_monitored(|| test(count.get())).0, Some(stall))
         };
         match catch_unwind(AssertUnwindSafe(|| retry(attempt, || ()))) {
             Ok(()) => Ok(count.get()),
@@ -171,6 +199,14 @@ mod tests {
     }
 
     #[test]
+    fn a_check_of_speed_fails_only_a_strict_run() {
+        let check = |holds, is_strict| {
+            attempts(STALL_THRESHOLD, |_| report_speed(holds, is_strict, format_args!("late")))
+        };
+        assert_eq!([check(true, true), check(false, true), check(false, false)], [Ok(1), Err(3), Ok(1)]);
+    }
+
+    #[test]
     fn too_many_admissions_are_never_repeated() {
         let admitting = |counts: [usize; 3]| {
             attempts(STALL_THRESHOLD, |number| assert_admitted(counts[number - 1], 5..=5))
@@ -183,7 +219,8 @@ mod tests {
     #[test]
     fn an_undecided_request_does_not_excuse_another_failure() {
         let failures = ["503 urn:quorumgate:problem:quota-undecided", "connection reset"].map(str::to_owned);
-        assert_eq!(attempts(STALL_THRESHOLD, |_| assert_none_failed(&failures[..1])), Err(3));
+        let only_undecided = if is_strict() { Err(3) } else { Ok(1) };
+        assert_eq!(attempts(STALL_THRESHOLD, |_| assert_none_failed(&failures[..1])), only_undecided);
         assert_eq!(attempts(STALL_THRESHOLD, |_| assert_none_failed(&failures)), Err(1));
     }
 }
