@@ -40,5 +40,7 @@ fn main() -> ExitCode {
         runtime.shutdown_timeout(BLOCKING_SHUTDOWN_TIMEOUT);
         result
     });
-    result.unwrap_or_else(|error| print::failed(format, &error.to_string()))
+    let exit_code = result.unwrap_or_else(|error| print::failed(format, &error.to_string()));
+    gateway_io::log_queue::flush();
+    exit_code
 }

@@ -9,6 +9,7 @@ use std::str::FromStr;
 use cluster::raft::LOG_TARGET;
 use config::diagnostic::{Diagnostic, Parsed, Severity};
 use config::node::{LogFile, NodeFile};
+use gateway_io::log_queue::{self, QueuedStderr};
 use gateway_io::log_writer::EscapingWriter;
 use gateway_io::note;
 use loader::input::Input;
@@ -131,12 +132,14 @@ pub fn check_log(log: &LogFile) -> Result<(), Diagnostic> {
 }
 
 /// Sends this process's log to standard error.
-pub fn log_to_stderr(log: &LogFile) -> Result<(), ConfigError> {
+pub fn log_to_stderr(log: &LogFile) -> Result<(), CommandError> {
     let filter =
         filter(&log.directives()).map_err(|diagnostic| ConfigError::LogFilter(Box::new(diagnostic)))?;
+    log_queue::start().map_err(CommandError::io("start the log thread"))?;
+
     // The logger reports a failed write with `eprintln!`, which panics once the terminal has closed.
     let lines = tracing_subscriber::fmt().log_internal_errors(false);
-    let lines = lines.with_env_filter(filter).with_writer(|| EscapingWriter(std::io::stderr()));
+    let lines = lines.with_env_filter(filter).with_writer(|| EscapingWriter(QueuedStderr));
     if log.json {
         lines.json().init();
     } else {

@@ -52,5 +52,8 @@ fn main() -> ExitCode {
         Command::Check(options) => manifests::check(&options),
         Command::Translate(options) => manifests::translate(&options),
     };
-    result.unwrap_or_else(|error| gateway_io::print::failed(&format!("quorumgate-controller: {error}")))
+    let exit_code =
+        result.unwrap_or_else(|error| gateway_io::print::failed(&format!("quorumgate-controller: {error}")));
+    gateway_io::log_queue::flush();
+    exit_code
 }

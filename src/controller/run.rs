@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use admin_client::AdminAddress;
 use futures_util::future::join_all;
+use gateway_io::log_queue::{self, QueuedStderr};
 use gateway_io::log_writer::EscapingWriter;
 use gateway_io::os::signals::terminated;
 use kubernetes::{CONTROLLER_NAME, IngressExposure, NamespaceUsage, Settings};
@@ -181,8 +182,8 @@ pub fn run(options: Options) -> Result<ExitCode, ControllerError> {
     // `kube` logs responses that it cannot parse, and they may contain Secrets.
     let filter =
         EnvFilter::try_new(format!("{},kube=off", options.log_filter)).map_err(ControllerError::startup)?;
-    let log =
-        tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| EscapingWriter(std::io::stderr()));
+    log_queue::start().map_err(ControllerError::io("start the log thread"))?;
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| EscapingWriter(QueuedStderr));
     match options.log_format {
         LogFormat::Json => log.json().init(),
         LogFormat::Text => log.with_ansi(false).with_target(false).init(),

@@ -5,6 +5,7 @@ pub mod bounded_read;
 pub mod cpu_pool;
 pub mod fair_semaphore;
 pub mod lazy_timer;
+pub mod log_queue;
 pub mod log_writer;
 pub mod os;
 pub mod outbound;

@@ -13,6 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use config::printable;
 
+use crate::log_queue::QueuedStderr;
+
 /// 128 plus the signal number of SIGPIPE.
 pub const EXIT_BROKEN_PIPE: u8 = 141;
 
@@ -66,7 +68,7 @@ fn write_output(text: &str) -> Result<(), OutputError> {
 /// Writes `text` to standard error.
 pub fn notice(text: &str) {
     // There is nowhere to report a failure. Standard error may be on the same full disk.
-    let _ = io::stderr().write_all(printable::lines(text).as_bytes());
+    let _ = QueuedStderr.write_all(printable::lines(text).as_bytes());
 }
 
 /// Overwrites the current line of standard error, which must be a terminal.

@@ -304,6 +304,8 @@ catalog! {
     "Telemetry delivery" {
         ACCESS_LOG_DROPPED: Counter "quorumgate_access_log_dropped_total" []
             "Access log lines dropped because they could not be written in time.";
+        LOG_LINES_DROPPED: Counter "quorumgate_log_lines_dropped_total" []
+            "Lines of the process log dropped because standard error did not accept them in time.";
         SPANS_DROPPED: Counter "quorumgate_spans_dropped_total" []
             "Trace spans dropped because the queue was full or the OTLP collector did not accept them.";
         ALERTS_DROPPED: Counter "quorumgate_alerts_dropped_total" []

@@ -18,6 +18,7 @@ pub(super) fn collect(scrape: &mut Scrape, tally: &Tally) {
     slos(scrape, tally);
     connections(scrape, tally);
     scrape.set(&catalog::ACCESS_LOG_DROPPED, access_log::dropped());
+    scrape.set(&catalog::LOG_LINES_DROPPED, gateway_io::log_queue::dropped());
     scrape.set(&catalog::SPANS_DROPPED, traces::dropped());
 }
 
