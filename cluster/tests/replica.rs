@@ -73,6 +73,7 @@ fn nodes(names: &[&str]) -> Vec<Node> {
 fn file(n: &str, port: u16, data: &Path, peers: BTreeMap<NodeName, String>) -> NodeFile {
     let local = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
     NodeFile {
+        memory: Default::default(),
         name: name(n),
         folder: data.to_owned(),
         data: data.to_owned(),

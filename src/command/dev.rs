@@ -91,7 +91,7 @@ impl Dev {
             self.listen,
             self.admin
         );
-        let mut file = config::node::parse(&node_text, folder.path())
+        let mut file = run::parse_node_file(&node_text, folder.path())
             .map_err(|diagnostics| ConfigError::invalid("dev", &node_text, &diagnostics))?
             .value;
         if let Some(input) = input {

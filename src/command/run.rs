@@ -12,6 +12,7 @@ use config::node::{LogFile, NodeFile};
 use gateway_io::log_queue::{self, QueuedStderr};
 use gateway_io::log_writer::EscapingWriter;
 use gateway_io::note;
+use gateway_io::os::cgroup;
 use loader::input::Input;
 use telemetry::access_log;
 use tokio::sync::watch;
@@ -121,9 +122,9 @@ pub fn read_node_file(path: &Path, overlays: &OverlayArgs) -> Result<NodeFile, C
     Ok(checked.value)
 }
 
-/// Parses a node configuration with the environment variables of this process.
+/// Parses a node configuration with the environment variables and the memory limit of this process.
 pub fn parse_node_file(text: &str, folder: &Path) -> Parsed<NodeFile> {
-    config::node::parse_in(text, folder, &|name| std::env::var(name).ok())
+    config::node::parse_for_process(text, folder, &|name| std::env::var(name).ok(), cgroup::memory_limit())
 }
 
 /// Validates `log.filter`, which only the logger can parse.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 use world::{BootNs, BoxFuture, Clock, MonoNs, Rng, UnixMs, World};
 
+pub mod cgroup;
 mod disk;
 mod dns;
 mod domains;

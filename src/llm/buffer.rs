@@ -6,13 +6,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use config::node::MemoryLimit;
 use parking_lot::Mutex;
 use world::capacity::{Holdings, Owner, Usage, is_within_share};
 
 use super::request::Edit;
 
 /// One tenant gets less than half of it, which is more than the highest `meter.body_bytes_max`.
-const BUDGET_BYTES: u64 = 512 << 20;
+const BUDGET_BYTES: u32 = 512 << 20;
 /// Spare capacity, so that edits need no second allocation.
 const EDIT_BYTES: usize = 384;
 
@@ -29,11 +30,16 @@ pub struct BufferBudget {
 
 impl Default for BufferBudget {
     fn default() -> Self {
-        Self { bytes_max: BUDGET_BYTES, holdings: Arc::default() }
+        Self::new(MemoryLimit::default())
     }
 }
 
 impl BufferBudget {
+    /// 512 MiB, or half of a lower memory limit than 1 GiB.
+    pub fn new(memory: MemoryLimit) -> Self {
+        Self { bytes_max: memory.scale(BUDGET_BYTES).into(), holdings: Arc::default() }
+    }
+
     /// An empty buffer. `expected_bytes` is the length of the body, or an upper bound.
     pub fn buffer(&self, owner: Owner, expected_bytes: usize) -> BodyBuffer {
         BodyBuffer { bytes: Vec::new(), expected_bytes, charged: 0, owner, budget: self.clone() }

@@ -127,6 +127,7 @@ async fn run_as_member(
     stop: watch::Receiver<u32>,
     reloads: watch::Receiver<()>,
 ) -> Result<Exit, Fatal> {
+    log_memory_limit(&file);
     let descriptors = DescriptorBudget::of_node(&world, &file)?;
     // Ports and files come first, so that a setup error is reported before the replica starts.
     let admin_sockets = AdminSockets::bind(&world, &file)?;
@@ -239,6 +240,20 @@ impl Node {
             ));
         }
         Ok(())
+    }
+}
+
+fn log_memory_limit(file: &NodeFile) {
+    if file.memory.lowers_defaults() {
+        info!(
+            memory_bytes_max = file.memory.bytes,
+            connections_max = file.limits.connections_max,
+            quota_keys_max = file.limits.keys_max,
+            tokens_cached_max = file.limits.tokens_cached_max,
+            records_max = file.limits.records_max,
+            stale_cache_bytes_max = file.limits.last_good_bytes_max,
+            "the defaults of `limits` are lowered to fit the memory limit"
+        );
     }
 }
 

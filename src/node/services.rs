@@ -89,7 +89,7 @@ impl Services {
             .following(Arc::new(routes.clone()))
             .with_sets(replica.views());
         let stale_cache = StaleCache::new(file.limits.last_good_bytes_max);
-        let capacity = SharedCapacity::default();
+        let capacity = SharedCapacity::new(file.memory);
         let sources = monitor::Sources {
             name: file.name.clone(),
             folder: file.folder.clone(),

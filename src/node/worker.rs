@@ -12,7 +12,7 @@ use gateway_io::restart_budget::{RestartBudget, RestartDecision};
 use gateway_io::stream::connection_limit::ConnectionLimit;
 use message::request_id::RequestIds;
 use proxy::client::listener::{ListenSocket, Listener, TooManyPanics};
-use proxy::large_buffers::LargeBuffers;
+use proxy::large_buffers::{self, LargeBuffers};
 use proxy::pipeline::Gateway;
 use proxy::response::DetachedRequests;
 use proxy::steps::StepServices;
@@ -113,8 +113,11 @@ fn gateway(services: Services) -> Gateway {
     let pool =
         Pool::new(services.descriptors.for_upstreams(world), file.folder.clone(), services.endpoints.clone());
     pool.present_stored(StoredKeys::new(services.replica.views()));
+    let workers = worker_count(world, file);
+    let large_buffers_max = large_buffers::permits_per_worker(file.memory, workers);
+    pool.allow_large_reads(large_buffers_max);
     let recorder = services.telemetry.recorder();
-    let records_max = file.limits.records_max as usize / usize::from(worker_count(world, file));
+    let records_max = file.limits.records_max as usize / usize::from(workers);
     let recent = services.telemetry.recent(world, records_max, telemetry::settings::NodeSettings::of(file));
     let tenants = Arc::new(TenantCache::new(services.replica.views()));
     let around = telemetry::observers(
@@ -152,7 +155,7 @@ fn gateway(services: Services) -> Gateway {
         },
         mirrors,
         compressors: Default::default(),
-        large_buffers: LargeBuffers::default(),
+        large_buffers: LargeBuffers::new(large_buffers_max),
         metered_bodies: services.capacity.metered_bodies.clone(),
         detached,
         pool,

@@ -4,6 +4,7 @@
 //! But a client decides how far its buffer grows, and 10,000 large ones would take gigabytes. hyper's limit is fixed when it begins
 //! to serve a connection, so the size is chosen then. A connection that gets the small size never waits, and is never rejected.
 
+use config::node::MemoryLimit;
 use gateway_io::fair_semaphore::{FairSemaphore, Permit};
 use gateway_io::stream::client_address::ClientAddress;
 use message::caller::Caller;
@@ -11,6 +12,16 @@ use message::caller::Caller;
 const SMALL_BYTES: usize = 16 << 10;
 const LARGE_BYTES: usize = 128 << 10;
 const LARGE_CONNECTIONS_MAX: usize = 128;
+/// What a connection with large buffers holds at worst.
+const LARGE_CONNECTION_BYTES: u64 = 512 << 10;
+
+/// How many client connections of each worker may have large buffers, and also how many upstream responses. Each of the two
+/// kinds gets at most an eighth of the memory limit.
+pub fn permits_per_worker(memory: MemoryLimit, workers: u16) -> usize {
+    let Some(bytes) = memory.bytes else { return LARGE_CONNECTIONS_MAX };
+    let permits = bytes / 8 / LARGE_CONNECTION_BYTES / u64::from(workers);
+    permits.min(LARGE_CONNECTIONS_MAX as u64) as usize
+}
 
 /// One worker's permits for large buffers.
 #[derive(Debug)]
@@ -21,11 +32,15 @@ pub(crate) struct BufferLimit(Option<Permit<ClientAddress>>);
 
 impl Default for LargeBuffers {
     fn default() -> Self {
-        Self(FairSemaphore::new(LARGE_CONNECTIONS_MAX, 0))
+        Self::new(LARGE_CONNECTIONS_MAX)
     }
 }
 
 impl LargeBuffers {
+    pub fn new(permits: usize) -> Self {
+        Self(FairSemaphore::new(permits, 0))
+    }
+
     /// The large limit if the caller's address is within its share of the permits, and otherwise the small one.
     pub(crate) fn acquire(&self, caller: &Caller) -> BufferLimit {
         // A trusted proxy carries many clients, so it may use every permit.
@@ -75,5 +90,12 @@ mod tests {
         let large = held.iter().filter(|limit| limit.bytes() == LARGE_BYTES).count();
         assert_eq!(large, LARGE_CONNECTIONS_MAX / 2);
         assert_eq!(buffers.acquire(&client(2)).bytes(), LARGE_BYTES);
+    }
+
+    #[test]
+    fn workers_divide_an_eighth_of_the_memory_limit() {
+        assert_eq!(permits_per_worker(MemoryLimit { bytes: Some(256 << 20) }, 4), 16);
+        assert_eq!(permits_per_worker(MemoryLimit { bytes: Some(8 << 30) }, 4), LARGE_CONNECTIONS_MAX);
+        assert_eq!(permits_per_worker(MemoryLimit::default(), 64), LARGE_CONNECTIONS_MAX);
     }
 }

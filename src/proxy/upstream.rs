@@ -179,6 +179,7 @@ fn reply(
     if head.present.has(HeaderSet::LOCATION) && rule.route.rewrite_location && !outgoing.is_forward_auth {
         rewrite_location(outgoing, connection.address(), &mut head.parts.headers);
     }
+    connection.allow_large_reads(&outgoing.owner);
     let kind = classify_body(outgoing, &head, &mut connection)?;
     head.prepare_for_client();
     outgoing.set_sticky_cookie(connection.address(), &mut head.parts.headers);

@@ -4,6 +4,7 @@ mod admin;
 mod environment;
 mod limits;
 mod listeners;
+mod memory;
 mod named_listeners;
 mod peers;
 mod quota_service;
@@ -20,6 +21,7 @@ pub use self::admin::{ControllerFile, HealthFile};
 pub use self::environment::Environment;
 pub use self::limits::{Http2Limits, Limits};
 pub use self::listeners::{CertificateFiles, ClientCertificate, HttpFile, HttpsFile, TlsVersion};
+pub use self::memory::MemoryLimit;
 pub use self::named_listeners::{ListenerFile, QUOTA_SERVICE_LISTENER};
 pub use self::peers::{ClusterFile, NodeRole, TlsFiles};
 pub use self::quota_service::{QuotaServiceFile, QuotaServiceTls};
@@ -54,6 +56,19 @@ pub fn parse(text: &str, folder: &Path) -> Parsed<NodeFile> {
 /// # Errors
 /// The errors in file order, or a single syntax error.
 pub fn parse_in(text: &str, folder: &Path, environment: Environment<'_>) -> Parsed<NodeFile> {
+    parse_for_process(text, folder, environment, MemoryLimit::default())
+}
+
+/// Like [`parse_in`], with the defaults of `limits` sized to `memory`.
+///
+/// # Errors
+/// The errors in file order, or a single syntax error.
+pub fn parse_for_process(
+    text: &str,
+    folder: &Path,
+    environment: Environment<'_>,
+    memory: MemoryLimit,
+) -> Parsed<NodeFile> {
     let written = yaml::read_with_overlays(text).map_err(|diagnostic| vec![diagnostic])?;
     let mut tree = environment::expand(&written, environment)?;
     let mut diagnostics = Diagnostics::default();
@@ -61,8 +76,12 @@ pub fn parse_in(text: &str, folder: &Path, environment: Environment<'_>) -> Pars
     let partial = NodeSections::read(&ConfigValue::root_in(&tree, folder), &mut diagnostics);
     misplaced_keys::add_help(FileKind::Node, &mut diagnostics);
     variables::check(&written, Expansion::Environment, &mut diagnostics.list);
-    let file = NodeSections::complete(partial).ok().map(|sections| sections.into_file(folder));
+    let mut file = NodeSections::complete(partial).ok().map(|sections| sections.into_file(folder, memory));
     diagnostics.list.extend(file.iter().flat_map(|file| lint::node(&tree, file)));
+
+    if let Some(file) = &mut file {
+        memory.lower_defaults(&mut file.limits, tree.get("limits"));
+    }
     conclude(diagnostics.list, file)
 }
 
@@ -97,6 +116,8 @@ pub struct NodeFile {
     /// The health check listener.
     pub health: Option<HealthFile>,
     pub limits: Limits,
+    /// Not a key: the limit of the process that parsed the file.
+    pub memory: MemoryLimit,
     pub log: LogFile,
     pub access_log: Option<AccessLogFile>,
     pub traces: Option<TracesFile>,
@@ -164,7 +185,7 @@ section! {
 }
 
 impl NodeSections {
-    fn into_file(self, folder: &Path) -> NodeFile {
+    fn into_file(self, folder: &Path, memory: MemoryLimit) -> NodeFile {
         let Self {
             name,
             data,
@@ -187,6 +208,7 @@ impl NodeSections {
         NodeFile {
             name,
             folder: folder.to_owned(),
+            memory,
             data,
             zone,
             cluster,

@@ -7,6 +7,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use config::node::MemoryLimit;
 use gateway_io::cpu_pool::CpuPool;
 use gateway_io::fair_semaphore::{FairSemaphore, Permit};
 use llm::buffer::BufferBudget;
@@ -42,18 +43,16 @@ struct Worker {
     approvals: Weak<Mutex<ApprovalCache>>,
 }
 
-impl Default for SharedCapacity {
-    fn default() -> Self {
+impl SharedCapacity {
+    pub fn new(memory: MemoryLimit) -> Self {
         Self {
             proposals: FairSemaphore::new(PROPOSALS_MAX, PROPOSALS_WAITING_MAX),
             workers: Arc::default(),
-            metered_bodies: BufferBudget::default(),
+            metered_bodies: BufferBudget::new(memory),
             cpu: CpuPool::default(),
         }
     }
-}
 
-impl SharedCapacity {
     /// Includes a worker thread in the usage figures.
     pub fn register(
         &self,
@@ -138,7 +137,7 @@ mod tests {
     async fn a_flood_of_idempotent_requests_does_not_delay_another_tenant() {
         // given a tenant with more proposals than can be replicated within the wait
         let replication = Duration::from_millis(100);
-        let capacity = SharedCapacity::default();
+        let capacity = SharedCapacity::new(MemoryLimit::default());
         for _ in 0..PROPOSALS_MAX * 40 {
             let capacity = capacity.clone();
             tokio::spawn(async move {

@@ -5,12 +5,14 @@
 //! | --- | --- |
 //! | `request` | encodes and writes a request |
 //! | `head`, `body` | parse a response and its framing (RFC 9112); pure |
+//! | `large_reads` | limits how many responses have a large buffer |
 //! | `fuzz` | compares all of it with hyper's client |
 
 mod body;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod head;
+mod large_reads;
 mod request;
 #[cfg(test)]
 mod tests;
@@ -23,6 +25,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
+use gateway_io::fair_semaphore::FairSemaphore;
 use http::response::Parts;
 use http::{Method, StatusCode};
 use http_body::{Frame, SizeHint};
@@ -32,9 +35,11 @@ use tokio::io::AsyncReadExt;
 use tokio::task::JoinHandle;
 use tokio::task::coop::unconstrained;
 use world::Stream;
+use world::capacity::Owner;
 
 use self::body::BodyDecoder;
 use self::head::HeadParser;
+use self::large_reads::LargeReads;
 pub(super) use self::request::RequestHead;
 use self::request::RequestWriter;
 use super::response_head::ResponseHead;
@@ -42,6 +47,8 @@ use super::response_head::ResponseHead;
 /// The read buffer doubles within these bounds while reads fill it. A body of known length skips the steps between.
 const READ_BYTES_MIN: usize = 8 << 10;
 const READ_BYTES_MAX: usize = 256 << 10;
+/// The bound without a permit of [`LargeReads`].
+const SMALL_READ_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Http1Error {
@@ -73,6 +80,7 @@ pub(super) struct Http1Client {
     upload: Upload,
     buffer: BytesMut,
     read_bytes: usize,
+    large_reads: Option<Box<LargeReads>>,
     head: HeadParser,
     body: BodyDecoder,
     /// Whether the request and the response allow another request.
@@ -121,6 +129,7 @@ impl Http1Client {
             upload: Upload::Finished,
             buffer: BytesMut::new(),
             read_bytes: READ_BYTES_MIN,
+            large_reads: None,
             head: HeadParser::new(headers_max),
             body: BodyDecoder::Length(0),
             keeps_alive: true,
@@ -165,10 +174,23 @@ impl Http1Client {
         }
     }
 
+    /// Lets the current response use a large buffer, if `owner` gets one of `permits`.
+    #[inline]
+    pub fn allow_large_reads(&mut self, permits: &FairSemaphore<Owner>, owner: &Owner) {
+        let is_small =
+            matches!(self.body, BodyDecoder::Length(bytes) if bytes <= SMALL_READ_BYTES_MAX as u64);
+        if !is_small {
+            self.large_reads = Some(Box::new(LargeReads::new(permits.clone(), owner.clone())));
+        }
+    }
+
     /// The next frame of the response body.
     pub fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Frame<Bytes>>, Http1Error>> {
         loop {
-            let frame = self.body.decode(&mut self.buffer)?;
+            let mut frame = self.body.decode(&mut self.buffer)?;
+            if let Some(large_reads) = &self.large_reads {
+                frame = frame.map(|frame| frame.map_data(|data| large_reads.attach_permit(data)));
+            }
             if frame.is_some() || self.body.is_finished() {
                 return Poll::Ready(Ok(frame));
             }
@@ -196,6 +218,7 @@ impl Http1Client {
         let is_clean =
             self.body.is_finished() && self.buffer.is_empty() && self.socket.lock().writer.is_complete();
         self.upload = Upload::Finished;
+        self.large_reads = None;
         if std::mem::replace(&mut self.read_bytes, READ_BYTES_MIN) > READ_BYTES_MIN {
             self.release_buffer();
         }
@@ -265,6 +288,12 @@ impl Http1Client {
             // `is_quiet` a system call.
             let wanted = usize::try_from(left).unwrap_or(usize::MAX).saturating_add(1);
             self.read_bytes = wanted.clamp(self.read_bytes, READ_BYTES_MAX);
+        }
+
+        if self.read_bytes > SMALL_READ_BYTES_MAX
+            && !self.large_reads.as_deref_mut().is_some_and(LargeReads::try_acquire)
+        {
+            self.read_bytes = SMALL_READ_BYTES_MAX;
         }
 
         // `reserve` would copy the bytes that were already taken, and could exceed the bound by doubling.

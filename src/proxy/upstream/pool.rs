@@ -52,6 +52,8 @@ pub struct Pool {
     transparent: Groups,
     mirrored: Groups,
     long_lived: WorkerLimit,
+    /// Permits for large response buffers. Unset: all buffers are small.
+    large_reads: OnceLock<FairSemaphore<Owner>>,
 }
 
 /// One group per upstream definition in use, the newest last. There are several during a canary rollout.
@@ -112,6 +114,8 @@ struct Group {
     /// One permit per request in flight, except those that count against `long_lived`.
     permits: FairSemaphore<Owner>,
     long_lived: LongLivedLimit,
+    /// Shared by all groups of the worker.
+    large_reads: Option<FairSemaphore<Owner>>,
     /// Idle HTTP/1.1 connections, oldest first. Together with the busy ones they stay within
     /// `connections_max`.
     idle: Mutex<VecDeque<Idle>>,
@@ -152,6 +156,7 @@ impl Group {
             world: pool.world.clone(),
             credential: credential.map(Box::new),
             long_lived,
+            large_reads: pool.large_reads.get().cloned(),
             profile,
             strict,
             transparent: Mutex::default(),
@@ -255,6 +260,7 @@ impl Pool {
             world,
             folder,
             certificates: OnceLock::new(),
+            large_reads: OnceLock::new(),
             endpoints,
             requests: Groups::default(),
             transparent: Groups::default(),
@@ -267,6 +273,11 @@ impl Pool {
     /// Provides the client certificates for `tls.stored_certificate`. Call it before the first request.
     pub fn present_stored(&self, certificates: Arc<dyn CertificateStore>) {
         self.certificates.get_or_init(|| certificates);
+    }
+
+    /// Lets so many responses at a time use a large buffer. Call it before the first request.
+    pub fn allow_large_reads(&self, responses_max: usize) {
+        self.large_reads.get_or_init(|| FairSemaphore::new(responses_max, 0));
     }
 
     /// An idle connection to the next endpoint, if there is one. Never waits.

@@ -11,6 +11,7 @@ section! {
     /// Limits of one process. The defaults are for a machine with a few cores and 1 GiB to spare.
     pub struct Limits {
         /// Maximum concurrent client connections.
+        /// The default shrinks in proportion to a memory limit below 1 GiB.
         connections_max: u32 = Number(1..=1_000_000).or("10000"),
         /// Maximum size of the request line and headers. Larger requests get 431.
         head_bytes_max as "header_bytes_max" alias "head_bytes_max": usize = Size(8 << 10..=1 << 20).or("16KiB"),
@@ -43,14 +44,18 @@ section! {
         /// Maximum requests waiting for quota tokens.
         waiters_max as "quota_waiters_max" alias "waiters_max": u32 = Number(1..=1_000_000).or("10000"),
         /// Maximum quota keys (tenants, clients or addresses) that the node tracks, across all quotas.
+        /// The default shrinks in proportion to a memory limit below 1 GiB.
         keys_max as "quota_keys_max" alias "keys_max": u32 = Number(1..=100_000_000).or("1000000"),
         /// Maximum verified tokens in the authentication cache.
+        /// The default shrinks in proportion to a memory limit below 1 GiB.
         tokens_cached_max: u32 = Number(1..=10_000_000).or("100000"),
         /// Maximum concurrent mirrored requests per data-plane thread. Further requests are not mirrored.
         mirrors_max: u32 = Number(1..=100_000).or("64"),
         /// Size of the response cache for routes with `stale_if_error`.
+        /// The default shrinks in proportion to a memory limit below 1 GiB.
         last_good_bytes_max as "stale_cache_bytes_max" alias "last_good_bytes_max": usize = Size(0..=1 << 40).or("64MiB"),
         /// Maximum request records kept for `quorumgate explain`. `0` disables them.
+        /// The default shrinks in proportion to a memory limit below 1 GiB.
         records_max: u32 = Number(0..=10_000_000).or("30000"),
         /// Limits of each HTTP/2 client connection.
         http2: Http2Limits = section().or_empty("see below"),

@@ -170,7 +170,7 @@ async fn one_client_cannot_take_every_mirror_slot() {
     let telemetry = Telemetry::new();
     let mut gateway = Arc::into_inner(gateway(net.clone(), rule, &telemetry)).expect("the only reference");
     gateway.mirrors = Mirrors::new(4, gateway.pool.clone(), gateway.recorder.clone());
-    let capacity = crate::upstream::capacity::SharedCapacity::default();
+    let capacity = crate::upstream::capacity::SharedCapacity::new(Default::default());
     capacity.register(
         &gateway.pool,
         &gateway.mirrors,

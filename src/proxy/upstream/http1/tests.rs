@@ -1,12 +1,14 @@
 use std::future::poll_fn;
 
 use bytes::Bytes;
+use gateway_io::fair_semaphore::FairSemaphore;
 use http::{Method, Request};
 use message::body::ClientBody;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+use world::capacity::Owner;
 
 use super::fuzz::{Script, read};
-use super::{Http1Client, READ_BYTES_MAX, READ_BYTES_MIN, RequestHead};
+use super::{Http1Client, READ_BYTES_MAX, READ_BYTES_MIN, RequestHead, SMALL_READ_BYTES_MAX};
 
 const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
 const CHUNKED: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
@@ -53,27 +55,57 @@ async fn endless_heads_chunk_lines_and_trailers_are_rejected() {
     }
 }
 
+fn with_length(body_bytes: usize) -> String {
+    format!("HTTP/1.1 200 OK\r\ncontent-length: {body_bytes}\r\n\r\n{}", "x".repeat(body_bytes))
+}
+
+/// The pieces in which the body of `response` is read.
+async fn download(response: &str, permits: &FairSemaphore<Owner>, owner: &str) -> Vec<Bytes> {
+    let mut client = Http1Client::new(Box::new(Script::new(&[response.as_bytes()], usize::MAX)), 100);
+    let request = Request::new(());
+    client.start(&RequestHead { request: &request, host: None, proxy_headers: None }, ClientBody::empty());
+    poll_fn(|cx| client.poll_head(cx, drop)).await.unwrap();
+    client.allow_large_reads(permits, &Owner::Client(owner.into()));
+
+    let mut pieces = Vec::new();
+    while let Some(frame) = poll_fn(|cx| client.poll_frame(cx)).await.unwrap() {
+        pieces.push(frame.into_data().unwrap());
+    }
+
+    assert!(client.finish());
+    assert!(client.buffer.capacity() <= READ_BYTES_MIN && client.large_reads.is_none());
+    pieces
+}
+
+fn largest(pieces: &[Bytes]) -> usize {
+    pieces.iter().map(Bytes::len).max().unwrap()
+}
+
 #[tokio::test]
 async fn a_body_of_known_length_takes_few_reads_of_bounded_size() {
     for (body_bytes, reads) in [(100, 1), (100_000, 2), (1_000_000, 5)] {
-        let response =
-            format!("HTTP/1.1 200 OK\r\ncontent-length: {body_bytes}\r\n\r\n{}", "x".repeat(body_bytes));
-        let mut client = Http1Client::new(Box::new(Script::new(&[response.as_bytes()], usize::MAX)), 100);
-        let request = Request::new(());
-        client
-            .start(&RequestHead { request: &request, host: None, proxy_headers: None }, ClientBody::empty());
-        poll_fn(|cx| client.poll_head(cx, drop)).await.unwrap();
+        let pieces = download(&with_length(body_bytes), &FairSemaphore::new(1, 0), "a").await;
 
-        let mut sizes = Vec::new();
-        while let Some(frame) = poll_fn(|cx| client.poll_frame(cx)).await.unwrap() {
-            sizes.push(frame.into_data().unwrap().len());
-        }
+        assert_eq!(pieces.concat().len(), body_bytes);
+        assert_eq!(pieces.len(), reads);
+        assert!(largest(&pieces) <= READ_BYTES_MAX);
+    }
+}
 
-        assert_eq!(sizes.iter().sum::<usize>(), body_bytes);
-        assert_eq!(sizes.len(), reads, "{sizes:?}");
-        assert!(sizes.iter().all(|size| *size <= READ_BYTES_MAX), "{sizes:?}");
-        assert!(client.finish());
-        assert!(client.buffer.capacity() <= READ_BYTES_MIN);
+#[tokio::test]
+async fn an_owner_with_its_share_of_unsent_large_pieces_gets_small_ones() {
+    let chunked = format!("{CHUNKED}100000\r\n{}\r\n0\r\n\r\n", "x".repeat(1 << 20));
+    for response in [with_length(1 << 20), chunked] {
+        let permits = FairSemaphore::new(2, 0);
+        let unsent = download(&response, &permits, "slow").await.pop();
+
+        let pieces = download(&response, &permits, "slow").await;
+        assert_eq!(pieces.concat().len(), 1 << 20);
+        assert_eq!(largest(&pieces), SMALL_READ_BYTES_MAX);
+        assert_eq!(largest(&download(&response, &permits, "other").await), READ_BYTES_MAX);
+
+        drop(unsent);
+        assert_eq!(permits.available_permits(), 2);
     }
 }
 

@@ -122,6 +122,16 @@ impl PooledConnection {
         Some(connection.client.into_upgraded())
     }
 
+    /// Lets an HTTP/1.1 response use a large buffer from `owner`'s share. The stream window bounds an HTTP/2 response.
+    #[inline]
+    pub(crate) fn allow_large_reads(&mut self, owner: &Owner) {
+        if let Transport::Http1(connection) = &mut self.transport
+            && let Some(permits) = &self.group.large_reads
+        {
+            connection.client.allow_large_reads(permits, owner);
+        }
+    }
+
     /// Moves an HTTP/1.1 connection from `connections_max` to `long_lived_max`. If the owner has no share
     /// left there, the connection stays where it is.
     ///
