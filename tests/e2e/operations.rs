@@ -15,4 +15,5 @@ mod metrics;
 mod panics;
 mod signals;
 mod simulate;
+mod stalled_log;
 mod traces;
