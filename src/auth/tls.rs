@@ -26,6 +26,8 @@ use std::time::Duration;
 use aws_lc_rs::digest;
 use config::encoding::{EncryptedKey, normalize_pem, private_key_pem};
 use config::node::{ClientCertificate, HttpsFile, TlsVersion};
+use futures_util::FutureExt;
+use gateway_io::stream::read_ahead::ReadAhead;
 use gateway_io::stream::wall_clock::WallClock;
 use http::HeaderValue;
 use rustls::crypto::{CryptoProvider, aws_lc_rs as provider};
@@ -38,7 +40,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::StartHandshake;
-use world::{Clock, Stream, UnixMs};
+use world::{BoxFuture, Clock, Stream, UnixMs};
 use x509_parser::extensions::GeneralName;
 
 use self::client_certificates::ClientChain;
@@ -183,9 +185,27 @@ impl TlsAcceptor {
     ///
     /// # Errors
     /// If it fails, times out, or is evicted.
-    pub async fn handshake(&self, mut stream: Box<dyn Stream>) -> Result<TlsConnection, HandshakeError> {
+    pub async fn handshake(&self, stream: Box<dyn Stream>) -> Result<TlsConnection, HandshakeError> {
+        self.paced_handshake(stream, || None).await
+    }
+
+    /// Like [`Self::handshake`], but awaits what `delay` returns between the ClientHello and the key exchange. A client that has
+    /// left by then costs no signature.
+    ///
+    /// # Errors
+    /// If it fails, times out, or is evicted.
+    pub async fn paced_handshake<'d>(
+        &self,
+        mut stream: Box<dyn Stream>,
+        delay: impl FnOnce() -> Option<BoxFuture<'d, ()>>,
+    ) -> Result<TlsConnection, HandshakeError> {
         let handshake = async {
             let hello = read_client_hello(&mut stream).await.map_err(failed)?;
+            if let Some(delay) = delay() {
+                delay.await;
+                stream = require_open(stream).map_err(failed)?;
+            }
+
             let mut slot = self.slots.take().await;
             let mut server = self.active.borrow().server.clone();
             if let Some(client_auth) = &self.client_auth {
@@ -212,6 +232,16 @@ impl TlsAcceptor {
         }
         let server_name = session.server_name().map(normalize_server_name);
         Ok(TlsConnection { stream: Box::new(stream), is_http2, certificate, server_name })
+    }
+}
+
+/// Fails if the client has closed the connection. Does not wait, and loses no data.
+fn require_open(mut stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
+    let mut byte = [0];
+    match stream.read(&mut byte).now_or_never().transpose()? {
+        None => Ok(stream),
+        Some(0) => Err(io::ErrorKind::UnexpectedEof.into()),
+        Some(_) => Ok(Box::new(ReadAhead::new(stream, byte.to_vec().into()))),
     }
 }
 

@@ -23,6 +23,7 @@ mod replication;
 mod tenants;
 mod traffic;
 mod usage;
+mod workers;
 
 use api::monitoring::{ListenerCertificate, MachineStatus};
 use cluster::replica::Replica;
@@ -82,6 +83,7 @@ pub fn render(sources: &Sources<'_>) -> String {
     let mut scrape = Scrape::default();
     let tally = sources.telemetry.tally();
     traffic::collect(&mut scrape, &tally);
+    workers::collect(&mut scrape, &sources.telemetry.worker_loads());
     models::collect(&mut scrape, &tally.model_calls);
     operations::collect(&mut scrape, sources.telemetry, sources.names_tenants);
     replication::collect(&mut scrape, sources);

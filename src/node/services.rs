@@ -76,6 +76,7 @@ impl Services {
         let quota_manager = quota_manager(&world, &file, &replica, pushes);
         let accounts = AccountManager::new(&world, Arc::new(ReplicatedLedger(replica.clone())), &file.limits);
         let freshness = freshness(&world, &replica);
+        let telemetry = Telemetry::new();
         let probe = Probe::new(
             world.clone(),
             replica.clone(),
@@ -84,7 +85,8 @@ impl Services {
             freshness.clone(),
             providers.clone(),
             file.cluster.advertise.as_str().into(),
-        );
+        )
+        .with_workers(telemetry.clone());
         let endpoints = AllEndpoints::in_zone(file.zone.as_deref())
             .following(Arc::new(routes.clone()))
             .with_sets(replica.views());
@@ -98,7 +100,7 @@ impl Services {
             quota_manager: quota_manager.clone(),
             account_manager: accounts.clone(),
             routes: routes.clone(),
-            telemetry: Telemetry::new(),
+            telemetry,
             upstreams: Arc::new(Reports {
                 endpoints: endpoints.clone(),
                 stale_cache: stale_cache.clone(),

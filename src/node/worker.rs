@@ -13,6 +13,7 @@ use gateway_io::stream::connection_limit::ConnectionLimit;
 use message::request_id::RequestIds;
 use proxy::client::listener::{ListenSocket, Listener, TooManyPanics};
 use proxy::large_buffers::{self, LargeBuffers};
+use proxy::pacing::Pacer;
 use proxy::pipeline::Gateway;
 use proxy::response::DetachedRequests;
 use proxy::steps::StepServices;
@@ -21,6 +22,7 @@ use proxy::upstream::mirror::Mirrors;
 use proxy::upstream::pool::Pool;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 use router::charging::tenant_cache::TenantCache;
+use telemetry::Recorder;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -58,7 +60,9 @@ pub fn spawn(
     drain: watch::Receiver<Option<Duration>>,
 ) -> BoxFuture<'static, Result<(), WorkerError>> {
     let (report, result) = oneshot::channel();
-    let worker = run(services.clone(), sockets, configured, drain);
+    // Registered before the thread starts, so that metrics and threads have the same numbers.
+    let recorder = services.telemetry.recorder();
+    let worker = run(services.clone(), number, recorder, sockets, configured, drain);
     let main = async move {
         // The receiver is gone if the node has already stopped.
         let _ = report.send(worker.await);
@@ -72,15 +76,23 @@ pub fn spawn(
 
 async fn run(
     services: Services,
+    number: usize,
+    recorder: Arc<Recorder>,
     sockets: Vec<ListenSocket>,
     mut configured: watch::Receiver<WorkerSockets>,
     mut drain: watch::Receiver<Option<Duration>>,
 ) -> Result<(), WorkerError> {
+    let pacer = Arc::<Pacer>::default();
+    let connections_max =
+        services.descriptors.clients / usize::from(worker_count(&services.world, &services.file));
+    let mut pacing = JoinSet::new();
+    pacing.spawn(pacer.clone().run(number, connections_max, recorder.clone()));
+
     let (report, mut failure) = oneshot::channel();
     let worker = Worker {
         sockets,
         connections: services.connections.clone(),
-        gateway: Arc::new(gateway(services)),
+        gateway: Arc::new(gateway(services, recorder, pacer)),
         restarts: RestartBudget::default(),
         configured: WorkerSockets::new(),
         listeners: BTreeMap::new(),
@@ -94,6 +106,7 @@ async fn run(
             // An error means that the node has stopped: drain without waiting.
             drain = drain.wait_for(Option::is_some) => break drain.ok().and_then(|timeout| *timeout).unwrap_or_default(),
             error = &mut failure => return Err(error.unwrap_or(WorkerError::Exited)),
+            Some(Err(error)) = pacing.join_next() => return Err(WorkerError::Panicked { message: error.to_string() }),
             // If the supervisor has exited, `failure` reports it.
             Ok(()) = configured.changed() => drop(supervisor.cast(Msg::Configure(configured.borrow_and_update().clone()))),
         }
@@ -107,7 +120,7 @@ async fn run(
 }
 
 /// The request pipeline's view of the services, with this thread's own pool and recorder.
-fn gateway(services: Services) -> Gateway {
+fn gateway(services: Services, recorder: Arc<Recorder>, pacer: Arc<Pacer>) -> Gateway {
     let world = &services.worker_world;
     let file = &services.file;
     let pool =
@@ -116,7 +129,6 @@ fn gateway(services: Services) -> Gateway {
     let workers = worker_count(world, file);
     let large_buffers_max = large_buffers::permits_per_worker(file.memory, workers);
     pool.allow_large_reads(large_buffers_max);
-    let recorder = services.telemetry.recorder();
     let records_max = file.limits.records_max as usize / usize::from(workers);
     let recent = services.telemetry.recent(world, records_max, telemetry::settings::NodeSettings::of(file));
     let tenants = Arc::new(TenantCache::new(services.replica.views()));
@@ -154,6 +166,7 @@ fn gateway(services: Services) -> Gateway {
             }),
         },
         mirrors,
+        pacer,
         compressors: Default::default(),
         large_buffers: LargeBuffers::new(large_buffers_max),
         metered_bodies: services.capacity.metered_bodies.clone(),

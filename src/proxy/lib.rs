@@ -1,6 +1,7 @@
 //! The data plane: accepts connections, runs each request through the pipeline, and forwards it upstream.
 //!
 //! ```text
+//! pacing    defers new work while the worker lags
 //! steps     the typed result of each step
 //! upstream  connection pools, load balancing, retries
 //! response  the response to the client
@@ -10,6 +11,7 @@
 
 pub mod client;
 pub mod large_buffers;
+pub mod pacing;
 pub mod pipeline;
 pub mod response;
 pub mod steps;

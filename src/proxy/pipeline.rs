@@ -45,6 +45,7 @@ use self::respond::{ResponseContext, respond};
 use self::routing::route;
 use self::supervision::Supervision;
 use crate::large_buffers::LargeBuffers;
+use crate::pacing::Pacer;
 use crate::response::{Compressors, DetachedRequests, ResponseBody};
 use crate::steps::{Admitted, Estimated, StepServices};
 use crate::upstream::Reply;
@@ -63,6 +64,7 @@ pub struct Gateway {
     pub mirrors: Mirrors,
     pub compressors: Compressors,
     pub large_buffers: LargeBuffers,
+    pub pacer: Arc<Pacer>,
     /// The memory for the bodies that meters, contracts and `request_buffering` hold, shared by all worker threads.
     pub metered_bodies: BufferBudget,
     pub detached: Arc<DetachedRequests>,

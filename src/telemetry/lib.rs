@@ -23,6 +23,7 @@ pub mod tenant_counts;
 pub mod top_tenants;
 pub mod traces;
 pub mod upstreams;
+pub mod worker_load;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,6 +52,7 @@ use state::ids::Revision;
 use tenant_counts::TenantCounts;
 use top_tenants::Window;
 use traces::Tracer;
+use worker_load::WorkerLoad;
 use world::capacity::Usage;
 use world::{UnixMs, World};
 
@@ -192,6 +194,11 @@ impl Telemetry {
         tools.sort();
         tools.dedup();
         tools
+    }
+
+    /// The load of each data-plane thread, in the order in which their recorders were registered.
+    pub fn worker_loads(&self) -> Vec<WorkerLoad> {
+        self.recorders.lock().iter().map(|recorder| recorder.load()).collect()
     }
 
     /// Open client connections.

@@ -20,6 +20,7 @@ use super::exchange::{Exchange, ExchangeObserver};
 use super::model_calls::{ModelCall, ModelCalls};
 use super::slo::SloCounters;
 use super::tenant_counts::TenantCounts;
+use super::worker_load::{LoadChange, LoadTracker, WorkerLoad};
 
 /// The properties of a response that metrics record.
 #[derive(Clone, Copy, Debug)]
@@ -91,6 +92,7 @@ pub struct Recorder {
     tally: Mutex<Tally>,
     /// Response counts of the canary and baseline cohorts.
     trial: Mutex<CanaryCounts>,
+    load: Mutex<LoadTracker>,
 }
 
 /// Responses of one route, by selected upstream and status class.
@@ -218,12 +220,31 @@ impl Recorder {
             tunnel_down_bytes: AtomicU64::new(0),
             tally: Mutex::default(),
             trial: Mutex::default(),
+            load: Mutex::default(),
         }
     }
 
     /// Counts a request whose head is complete.
     pub fn received(&self) {
         self.received.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn received_total(&self) -> u64 {
+        self.received.load(Ordering::Relaxed)
+    }
+
+    /// Records a turn of the thread's event loop. `busy_for` is the time since the thread last had no backlog.
+    pub fn record_turn(
+        &self,
+        lag: Duration,
+        busy_for: Duration,
+        now: tokio::time::Instant,
+    ) -> Option<LoadChange> {
+        self.load.lock().record_turn(lag, busy_for, now)
+    }
+
+    pub(crate) fn load(&self) -> WorkerLoad {
+        self.load.lock().load
     }
 
     /// Counts a request that was charged to its quotas, regardless of its eventual outcome.

@@ -15,7 +15,7 @@ use config::node::Severity;
 use config::units::show_duration;
 
 use super::billing_backlog::BillingBacklog;
-use super::{calendar, capacity, certificates, machine, quota_usage};
+use super::{calendar, capacity, certificates, health, machine, quota_usage};
 use crate::certificate_report::CertificateReport;
 
 /// The error-rate alert fires above this percentage of 5xx responses.
@@ -262,7 +262,13 @@ fn node_health(node: &NodeOverview) -> impl Iterator<Item = Alert> {
     failing.filter(move |component| !is_routine || component.kind == "configuration-unusable").map(
         |component| {
             let is_outage = node.state.status == NodeStatus::Unready && !component.planned;
-            let severity = if is_outage { Severity::Critical } else { Severity::Info };
+            let severity = if is_outage {
+                Severity::Critical
+            } else if component.kind == health::OVERLOADED {
+                Severity::Warning
+            } else {
+                Severity::Info
+            };
             let summary = format!("{}: {}: {}", node.name, component.name, component.detail);
             let kind = if component.kind.is_empty() { &component.name } else { &component.kind };
             let subject = format!("{}/{}", node.name, component.name);
@@ -349,6 +355,21 @@ mod tests {
     fn healthy_cluster_has_no_alerts() {
         let nodes = vec![healthy("node-1"), healthy("node-2"), healthy("node-3")];
         assert_eq!(evaluate(&ClusterSnapshot { nodes, ..ClusterSnapshot::default() }), []);
+    }
+
+    #[test]
+    fn an_overloaded_node_raises_a_warning() {
+        let mut node = healthy("node-1");
+        node.state.status = NodeStatus::Degraded;
+        node.state.failing_components.push(FailingComponent {
+            name: "workers".to_owned(),
+            kind: health::OVERLOADED.to_owned(),
+            ..FailingComponent::default()
+        });
+
+        let snapshot = ClusterSnapshot { nodes: vec![node], ..ClusterSnapshot::default() };
+
+        assert_eq!(keys(&snapshot), ["Warning node/node-1/workers"]);
     }
 
     #[test]

@@ -14,6 +14,8 @@ use router::freshness::{Age, Freshness};
 use state::ids::Revision;
 use state::times::{ELECTED_WITHIN, FAILOVER_MAX};
 use state::view::View;
+use telemetry::Telemetry;
+use telemetry::worker_load::WorkerLoad;
 use world::World;
 
 use crate::provider::Providers;
@@ -24,6 +26,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Longest wait for the client listeners to open after the first configuration.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The `kind` of the component `workers` while a worker is overloaded.
+pub(super) const OVERLOADED: &str = "overloaded";
+
 /// Reads the health of the node's components. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Probe {
@@ -33,6 +38,7 @@ pub struct Probe {
     quota_manager: QuotaManager,
     freshness: Arc<Freshness>,
     providers: Providers,
+    telemetry: Telemetry,
     /// The peer address in the node file.
     advertise: Arc<str>,
     data_plane: Arc<Mutex<DataPlane>>,
@@ -71,9 +77,15 @@ impl Probe {
             freshness,
             providers,
             advertise,
+            telemetry: Telemetry::new(),
             data_plane: Arc::default(),
             is_isolated: Arc::default(),
         }
+    }
+
+    /// Also reports the load of the workers that record in `telemetry`.
+    pub fn with_workers(self, telemetry: Telemetry) -> Self {
+        Self { telemetry, ..self }
     }
 
     /// Records that the client listeners have reached this state.
@@ -136,6 +148,7 @@ impl Probe {
             ("providers", self.identity_providers()),
             ("certificate", Some(self.certificate())),
             ("data-plane", Some(self.listeners())),
+            ("workers", Some(workers(&self.telemetry.worker_loads()))),
         ];
         let components: BTreeMap<_, _> =
             components.into_iter().filter_map(|(name, health)| Some((name.to_owned(), health?))).collect();
@@ -304,6 +317,21 @@ impl Probe {
     }
 }
 
+/// Never unready, because a load balancer would move the load to the other nodes and overload them too.
+fn workers(loads: &[WorkerLoad]) -> ComponentHealth {
+    let overloaded = loads.iter().filter(|load| load.is_overloaded).count();
+    if overloaded == 0 {
+        return ready();
+    }
+    let workers = loads.len();
+    degraded(
+        OVERLOADED,
+        format!(
+            "{overloaded} of {workers} overloaded, so new connections wait or time out; add CPU or nodes"
+        ),
+    )
+}
+
 fn ready() -> ComponentHealth {
     ComponentHealth::default()
 }
@@ -325,4 +353,18 @@ fn unready(kind: &str, detail: impl Into<String>) -> ComponentHealth {
 /// Unready because an operator has stopped or removed the node.
 fn planned(kind: &str, detail: &str) -> ComponentHealth {
     ComponentHealth { planned: true, ..unready(kind, detail) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_overloaded_worker_degrades_the_node() {
+        let lagging = WorkerLoad { lag: Duration::from_secs(1), is_overloaded: false };
+        let overloaded = WorkerLoad { is_overloaded: true, ..lagging };
+
+        assert_eq!(workers(&[lagging, lagging]).status, Health::Ready);
+        assert_eq!(workers(&[lagging, overloaded]).status, Health::Degraded);
+    }
 }

@@ -50,6 +50,7 @@ use super::http1::scan::Progress;
 use super::http1::strict::{ScanControl, Strict};
 use super::protocol_detection::{Detection, ExpectedProtocol, ProtocolDetector};
 use super::timeouts::{TimeoutKind, Timeouts, TrackedBody, TrackedStream};
+use crate::pacing::PacedWork;
 use crate::pipeline::{self, Gateway, quota_service};
 use crate::response::ResponseBody;
 use crate::upstream::tunnel::Tunnel;
@@ -237,13 +238,14 @@ async fn open(
     let mut server_name = None;
     if let Some(tls) = entrance.tls.take() {
         // Boxed, like everything that runs once per connection: otherwise this future would stay that large until the end.
-        let secured = match Box::pin(tls.handshake(stream)).await {
-            Ok(secured) => secured,
-            Err(failed) => {
-                gateway.recorder.connection_failed(failed.slug());
-                return ControlFlow::Break(CloseReason::TlsFailed(failed));
-            }
-        };
+        let secured =
+            match Box::pin(tls.paced_handshake(stream, || gateway.pacer.delay(PacedWork::Handshake))).await {
+                Ok(secured) => secured,
+                Err(failed) => {
+                    gateway.recorder.connection_failed(failed.slug());
+                    return ControlFlow::Break(CloseReason::TlsFailed(failed));
+                }
+            };
         // Over TLS, only ALPN selects HTTP/2 (RFC 9113 section 3.2).
         protocol = if secured.is_http2 { ExpectedProtocol::Http2 } else { ExpectedProtocol::Http1 };
         caller.certificate = secured.certificate;
@@ -315,7 +317,9 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
     // hyper calls the service for each request. A response that upgrades the connection leaves its
     // tunnel in `upgrade`.
     let upgrade = Mutex::new(None::<Box<Tunnel>>);
+    let follows_rejection = AtomicBool::new(false);
     let service = {
+        let follows_rejection = &follows_rejection;
         let caller = &caller;
         let timeouts = &timeouts;
         let upgrade = &upgrade;
@@ -352,6 +356,14 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
                         None => responding.await,
                     }
                 };
+
+                // For the quota service, a rejection is an ordinary result.
+                if !IS_QUOTA_SERVICE
+                    && is_repeated_rejection(&response, follows_rejection)
+                    && let Some(delay) = gateway.pacer.delay(PacedWork::Rejection)
+                {
+                    delay.await;
+                }
 
                 let must_close =
                     leaves_body_unread(control.progress(), request_number, is_chunked, response.body());
@@ -448,6 +460,19 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
     }
     Box::pin(stream.into_inner().into_inner().into_linger().discard_rest(limits)).await;
     ControlFlow::Break(reason)
+}
+
+/// Whether the gateway itself responds with 4xx or 503 for the second time in a row. A client's occasional error must not
+/// wait behind a flood. Updates `follows_rejection` for the connection's next request.
+#[inline]
+fn is_repeated_rejection(response: &http::Response<ResponseBody>, follows_rejection: &AtomicBool) -> bool {
+    let status = response.status();
+    let is_rejection =
+        (status.is_client_error() || status == StatusCode::SERVICE_UNAVAILABLE) && response.body().is_local();
+
+    let is_repeated = is_rejection && follows_rejection.load(Ordering::Relaxed);
+    follows_rejection.store(is_rejection, Ordering::Relaxed);
+    is_repeated
 }
 
 /// Whether a part of the request's body may remain unread after `response`, which prevents keep-alive.

@@ -3,10 +3,9 @@
 //! Limits per connection: concurrent streams, window sizes, header list size, frame size, reset streams, unanswered pings,
 //! and time without a stream.
 
+mod backlog;
 mod extended;
-
 mod frames;
-
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -27,6 +26,7 @@ use message::caller::Caller;
 use tokio::time::{Instant, Sleep};
 use world::Stream;
 
+use self::backlog::{Backlog, NewStream};
 use self::frames::Frames;
 use self::streams::Running;
 use super::connection::{CloseReason, Drain};
@@ -49,8 +49,21 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
         Err(error) => return CloseReason::Http2Error(error),
     };
 
+    let start = |running: &mut Running, NewStream { request, respond }| {
+        let gateway = gateway.clone();
+        let caller = caller.clone();
+        if IS_QUOTA_SERVICE && envoy::is_call(&request) {
+            running.add(envoy::serve(gateway, caller, request, respond));
+        } else if IS_QUOTA_SERVICE && health::is_call(&request) {
+            running.add(health::serve(gateway, drain.is_stopping(), request, respond));
+        } else {
+            running.add(streams::serve::<IS_QUOTA_SERVICE>(gateway, caller, request, respond));
+        }
+    };
+
     let mut pings = connection.ping_pong().map(|pings| Pings::new(pings, has_received, &limits.http2));
     let mut running = Running::default();
+    let mut backlog = Backlog::default();
     let mut idle = Idle { since: None, closing: false, timer: LazyTimer::default() };
     poll_fn(|cx| {
         if drain.is_requested(cx) && idle.begin_closing() {
@@ -59,8 +72,8 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
 
         loop {
             while let Poll::Ready(next) = connection.poll_accept(cx) {
-                let (request, respond) = match next {
-                    Some(Ok(stream)) => stream,
+                let stream = match next {
+                    Some(Ok((request, respond))) => NewStream { request, respond },
                     Some(Err(error)) => return Poll::Ready(CloseReason::Http2Error(error)),
                     None => return Poll::Ready(CloseReason::Closed),
                 };
@@ -71,19 +84,19 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
                 }
                 drain.activity.set_busy();
 
-                let gateway = gateway.clone();
-                let caller = caller.clone();
-                if IS_QUOTA_SERVICE && envoy::is_call(&request) {
-                    running.add(envoy::serve(gateway, caller, request, respond));
-                } else if IS_QUOTA_SERVICE && health::is_call(&request) {
-                    running.add(health::serve(gateway, drain.is_stopping(), request, respond));
+                if gateway.pacer.is_pacing() || !backlog.is_empty() {
+                    backlog.push(stream, limits.http2.streams_max, cx);
                 } else {
-                    running.add(streams::serve::<IS_QUOTA_SERVICE>(gateway, caller, request, respond));
+                    start(&mut running, stream);
                 }
+            }
+            while let Some(stream) = backlog.pop(&gateway.pacer, cx) {
+                start(&mut running, stream);
             }
 
             running.poll(cx);
-            if running.is_empty() {
+            let is_idle = running.is_empty() && backlog.is_empty();
+            if is_idle {
                 drain.activity.set_waiting();
             }
 
@@ -95,7 +108,7 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
             }
 
             // The first timeout without streams sends GOAWAY, and the second drops the connection.
-            ready!(idle.poll_timeout(running.is_empty(), limits, cx));
+            ready!(idle.poll_timeout(is_idle, limits, cx));
             if !idle.begin_closing() {
                 return Poll::Ready(CloseReason::TimedOut(TimeoutKind::Idle));
             }

@@ -24,6 +24,7 @@ use world::{BoxFuture, Listener as Socket, Stream};
 
 use super::connection::{Accepted, PortSettings};
 use super::handler::{CONFIGURED_SPARE_MAX, Handlers, SPARE_MAX};
+use crate::pacing::PacedWork;
 use crate::pipeline::Gateway;
 
 /// A listening socket that outlives the listener actor.
@@ -281,6 +282,10 @@ async fn accept(accept_loop: AcceptLoop) {
         match accepted {
             Ok((stream, peer)) => {
                 back_off = BACK_OFF_MIN;
+                // After `accept`, so that an idle port takes no allowance. Further connections wait in the kernel.
+                if let Some(delay) = accept_loop.gateway.pacer.delay(PacedWork::Connection) {
+                    delay.await;
+                }
                 accept_loop.admit(stream, peer).await;
             }
             Err(error) if is_connection_error(&error) => {}
@@ -458,6 +463,29 @@ mod tests {
             client.write_all(GET).await.expect("the connection is open");
             assert!(gets_response(&mut client).await, "{sent:?} after {waited:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lagging_worker_serves_open_connections_while_new_ones_wait() {
+        // given a worker that may accept one connection in this turn
+        let (clients, socket) = mpsc::channel(8);
+        let telemetry = Telemetry::new();
+        let gateway = quiet_gateway(&telemetry);
+        gateway.pacer.grant_each(1);
+        let (node, _) = Actor::spawn(None, Node, ()).await.expect("the node starts");
+        let ports = vec![ListenSocket::new(Box::new(Channel(socket)), PortSettings::default())];
+        let listener = Listener::start(ports, gateway.clone(), ConnectionLimit::new(8), node.get_cell());
+        let _listener = listener.await.expect("the listener starts");
+        // when three clients connect
+        let mut first = connect(&clients).await;
+        let _others = [connect(&clients).await, connect(&clients).await];
+        // then the first is served, and the next turn accepts one more
+        first.write_all(GET).await.expect("written");
+        assert!(gets_response(&mut first).await);
+        assert_eq!(telemetry.summary().connections, 1);
+        gateway.pacer.grant_each(1);
+        sleep(Duration::from_millis(1)).await;
+        assert_eq!(telemetry.summary().connections, 2);
     }
 
     /// Connections that have had a request, and have been idle for so long that they have no handler.

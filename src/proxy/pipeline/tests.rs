@@ -62,6 +62,7 @@ mod interim;
 mod messages;
 mod methods;
 mod mirror;
+mod overload;
 mod quotas;
 mod request_buffering;
 mod responses;
@@ -311,6 +312,7 @@ fn gateway(net: Arc<dyn Net>, rule: Arc<RouteRule>, telemetry: &Telemetry) -> Ar
         pool,
         compressors: Default::default(),
         detached: Arc::default(),
+        pacer: Arc::default(),
         large_buffers: Default::default(),
         metered_bodies: Default::default(),
         stale_cache: StaleCache::new(limits.last_good_bytes_max),
@@ -328,7 +330,7 @@ pub(crate) struct Client {
     handlers: Arc<Handlers>,
     net: Arc<TestNet>,
     pub(crate) telemetry: Telemetry,
-    gateway: Arc<Gateway>,
+    pub(crate) gateway: Arc<Gateway>,
 }
 
 impl Client {

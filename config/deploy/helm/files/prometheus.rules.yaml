@@ -55,6 +55,14 @@ groups:
           summary: "A peer of {{ $labels.instance }} belongs to another cluster"
           description: Each cluster enforces every quota separately. Stop the nodes of the unwanted cluster, move their data directories aside, and start them again.
 
+      - alert: QuorumgateOverloaded
+        expr: max without (worker) (quorumgate_worker_overloaded) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is overloaded, so new connections wait or time out"
+          description: Raise its CPU limit, or add nodes.
+
       - alert: QuorumgateClockSkew
         expr: abs(quorumgate_clock_skew_seconds) >= 5 < 60
         for: 1m

@@ -294,3 +294,42 @@ async fn a_panic_affects_one_stream_and_all_are_dropped_with_the_connection() {
     drop(running);
     assert_eq!(Arc::strong_count(&kept), 1);
 }
+
+/// A connection to a lagging worker, on which the streams 1, 3, 5 and 7 wait.
+async fn with_backlog() -> Raw {
+    let mut client = Raw::connect(|_, _| UpstreamAction::Respond(OK), &[]).await;
+    client.0.gateway.pacer.grant_each(0);
+    client.send(&[1, 3, 5, 7].map(|stream| head(stream, METHOD_GET, END_STREAM)).concat()).await;
+    sleep(Duration::from_millis(1)).await;
+    client
+}
+
+/// Lets one stream start, and returns the stream that gets a response.
+async fn next_turn(client: &mut Raw) -> u32 {
+    client.0.gateway.pacer.grant_each(1);
+    client.next(HEADERS).await.expect("a response").0
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_that_is_reset_while_it_waits_is_never_started() {
+    let mut client = with_backlog().await;
+
+    client.send(&[1, 5].map(|stream| frame(RST_STREAM, 0, stream, &CANCEL)).concat()).await;
+
+    assert_eq!(next_turn(&mut client).await, 3);
+    assert_eq!(client.0.gateway.recorder.received_total(), 1);
+    assert_eq!(next_turn(&mut client).await, 7);
+    assert_eq!(client.0.gateway.recorder.received_total(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_backlog_starts_its_newest_stream_first_but_starves_none() {
+    let mut client = with_backlog().await;
+    assert_eq!(next_turn(&mut client).await, 1);
+
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(next_turn(&mut client).await, 7);
+
+    sleep(Duration::from_secs(4)).await;
+    assert_eq!(next_turn(&mut client).await, 3);
+}

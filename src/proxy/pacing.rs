@@ -1,0 +1,288 @@
+//! Paces new work while a worker lags, so that the requests in progress finish before their clients give up.
+//!
+//! A *turn* is one pass of the worker over all tasks that are ready. A request needs several turns. If every turn also started all
+//! waiting work, turns would grow until every request timed out, and each client that timed out would open another connection.
+//!
+//! The pacer's task times one turn every 100 ms. After a long turn, new work waits for a small allowance per turn. The pacer takes
+//! the next turn at once while anything waits, so it changes the order of work and never leaves the CPU idle. Excess connections
+//! stay in the kernel's accept queue, where they cost the worker nothing. Without lag, new work only reads one flag.
+//!
+//! Timing a turn instead of a late timer ignores a pause of an idle process.
+
+mod policy;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use telemetry::Recorder;
+use telemetry::worker_load::LoadChange;
+use tokio::sync::{Notify, Semaphore};
+use tokio::task::yield_now;
+use tokio::time::{Instant, timeout};
+use tracing::{info, warn};
+use world::BoxFuture;
+
+use self::policy::{Allowance, PacingPolicy, Turn};
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// Work that has waited this long proceeds without an allowance.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// The kinds of work that wait in a queue of the worker. A connection has at most one place in them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum PacedWork {
+    Connection,
+    Handshake,
+    /// An HTTP/1.1 client sends its next request only after the response, so pacing rejections slows a flood at its source.
+    Rejection,
+}
+
+/// One per worker. It paces nothing unless [`Pacer::run`] is running.
+#[derive(Default)]
+pub struct Pacer {
+    is_pacing: AtomicBool,
+    /// By [`PacedWork`].
+    queues: [WorkQueue; 3],
+    streams: Mutex<StreamTurn>,
+    /// Wakes the pacer's task when work begins to wait.
+    demand: Notify,
+}
+
+struct WorkQueue {
+    allowance: Semaphore,
+    waiting: AtomicUsize,
+}
+
+impl Default for WorkQueue {
+    fn default() -> Self {
+        Self { allowance: Semaphore::new(0), waiting: AtomicUsize::new(0) }
+    }
+}
+
+impl WorkQueue {
+    /// An allowance that was not used does not accumulate.
+    fn refill(&self, allowance: usize) {
+        self.allowance.forget_permits(usize::MAX);
+        self.allowance.add_permits(allowance);
+    }
+}
+
+/// Counts as waiting until it is dropped.
+struct Waiting<'q>(&'q WorkQueue);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.waiting.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// The current turn, for HTTP/2 connections. Each has its own queue and allowance, so a quiet one does not wait behind others.
+#[derive(Default)]
+struct StreamTurn {
+    number: u64,
+    allowance: usize,
+    /// The connections that have used up their allowance.
+    waiting: Vec<Waker>,
+    longest_wait: Duration,
+}
+
+/// What one HTTP/2 connection has used of a turn.
+#[derive(Default)]
+pub(crate) struct StreamCredit {
+    turn: u64,
+    started: usize,
+    is_waiting: bool,
+}
+
+impl Pacer {
+    #[inline]
+    pub(crate) fn is_pacing(&self) -> bool {
+        self.is_pacing.load(Ordering::Relaxed)
+    }
+
+    /// What to await before doing `work`. `None`: the worker does not lag.
+    #[inline]
+    pub(crate) fn delay(&self, work: PacedWork) -> Option<BoxFuture<'_, ()>> {
+        if self.is_pacing() { Some(Box::pin(self.wait(self.queue(work)))) } else { None }
+    }
+
+    async fn wait(&self, queue: &WorkQueue) {
+        if let Ok(permit) = queue.allowance.try_acquire() {
+            return permit.forget();
+        }
+
+        queue.waiting.fetch_add(1, Ordering::Relaxed);
+        let _waiting = Waiting(queue);
+        self.demand.notify_waiters();
+        if let Ok(Ok(permit)) = timeout(WAIT_MAX, queue.allowance.acquire()).await {
+            permit.forget();
+        }
+    }
+
+    /// Ready if an HTTP/2 connection may start one more stream. `waited` is the age of its oldest waiting stream.
+    pub(crate) fn poll_stream(
+        &self,
+        credit: &mut StreamCredit,
+        waited: Duration,
+        cx: &Context<'_>,
+    ) -> Poll<()> {
+        let mut turn = self.streams.lock();
+        if credit.turn != turn.number {
+            *credit = StreamCredit { turn: turn.number, ..StreamCredit::default() };
+        }
+        if credit.started < turn.allowance {
+            credit.started += 1;
+            return Poll::Ready(());
+        }
+
+        if !credit.is_waiting {
+            credit.is_waiting = true;
+            turn.waiting.push(cx.waker().clone());
+            turn.longest_wait = turn.longest_wait.max(waited);
+            self.demand.notify_waiters();
+        }
+        Poll::Pending
+    }
+
+    /// Measures turns, and hands out their allowances. Never returns. Spawn it, so that it queues behind the worker's other tasks.
+    ///
+    /// `connections_max` is this worker's part of the node's limit.
+    pub fn run(
+        self: Arc<Self>,
+        worker: usize,
+        connections_max: usize,
+        recorder: Arc<Recorder>,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut policy = PacingPolicy::new(connections_max, Instant::now());
+            let mut busy_since = Instant::now();
+            loop {
+                let turn = self.take_turn(busy_since, &recorder).await;
+                let now = Instant::now();
+                let has_backlog = self.has_backlog();
+                self.grant(policy.allowance(&turn, now));
+                self.is_pacing.store(policy.is_pacing(now), Ordering::Relaxed);
+                report(worker, &recorder, &turn, now);
+
+                if !has_backlog {
+                    // Both outcomes start the next turn.
+                    let _ = timeout(PROBE_INTERVAL, self.demand.notified()).await;
+                    busy_since = Instant::now();
+                }
+            }
+        })
+    }
+
+    /// Lets all other ready tasks run once.
+    async fn take_turn(&self, busy_since: Instant, recorder: &Recorder) -> Turn {
+        let received = recorder.received_total();
+        let begun = Instant::now();
+        yield_now().await;
+        let now = Instant::now();
+
+        let streams = self.streams.lock();
+        Turn {
+            lag: (now - begun).max(streams.longest_wait),
+            busy_for: now - busy_since,
+            requests: (recorder.received_total() - received) as usize,
+            waiting_rejections: self.queue(PacedWork::Rejection).waiting.load(Ordering::Relaxed),
+            waiting_http2_connections: streams.waiting.len(),
+        }
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.queues.iter().any(|queue| queue.waiting.load(Ordering::Relaxed) > 0)
+            || !self.streams.lock().waiting.is_empty()
+    }
+
+    fn grant(&self, allowance: Allowance) {
+        self.queue(PacedWork::Connection).refill(allowance.connections);
+        self.queue(PacedWork::Handshake).refill(allowance.handshakes);
+        self.queue(PacedWork::Rejection).refill(allowance.rejections);
+
+        let mut streams = self.streams.lock();
+        streams.number += 1;
+        streams.allowance = allowance.streams_per_connection;
+        streams.longest_wait = Duration::ZERO;
+        streams.waiting.drain(..).for_each(Waker::wake);
+    }
+
+    fn queue(&self, work: PacedWork) -> &WorkQueue {
+        &self.queues[work as usize]
+    }
+
+    /// Begins a turn of a lagging worker, with this allowance for each kind of work.
+    #[cfg(test)]
+    pub(crate) fn grant_each(&self, count: usize) {
+        self.is_pacing.store(true, Ordering::Relaxed);
+        self.grant(Allowance {
+            connections: count,
+            handshakes: count,
+            rejections: count,
+            streams_per_connection: count,
+        });
+    }
+}
+
+fn report(worker: usize, recorder: &Recorder, turn: &Turn, now: Instant) {
+    match recorder.record_turn(turn.lag, turn.busy_for, now) {
+        Some(LoadChange::Overloaded) => warn!(
+            worker,
+            lag_ms = turn.lag.as_millis() as u64,
+            "worker is overloaded, so new connections wait or time out; add CPU or nodes"
+        ),
+        Some(LoadChange::Recovered) => info!(worker, "worker is no longer overloaded"),
+        None => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::join_all;
+    use telemetry::Telemetry;
+    use tokio::time::{advance, sleep};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lagging_worker_takes_one_connection_per_turn_without_idling() {
+        // given a worker that is paused while it is idle, which is no lag
+        let pacer = Arc::<Pacer>::default();
+        tokio::spawn(pacer.clone().run(0, 100, Telemetry::new().recorder()));
+        sleep(PROBE_INTERVAL / 2).await;
+        advance(Duration::from_secs(60)).await;
+        sleep(PROBE_INTERVAL).await;
+        assert!(pacer.delay(PacedWork::Connection).is_none());
+
+        // when its turns take long, and 50 connections arrive
+        for _ in 0..10 {
+            advance(Duration::from_millis(50)).await;
+        }
+        let begun = Instant::now();
+        let connect = async |_| {
+            pacer.delay(PacedWork::Connection).expect("the worker lags").await;
+            pacer.streams.lock().number
+        };
+        let turns = join_all((0..50).map(connect)).await;
+
+        // then they start in order and in separate turns, and pacing ends after the lag
+        assert!(turns.is_sorted() && turns[49] - turns[0] >= 48, "{turns:?}");
+        assert_eq!(begun.elapsed(), Duration::ZERO);
+        sleep(Duration::from_secs(2)).await;
+        assert!(!pacer.is_pacing());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wait_is_bounded_and_a_cancelled_one_leaves_no_backlog() {
+        let pacer = Pacer::default();
+        pacer.grant_each(0);
+        let delay = || pacer.delay(PacedWork::Handshake).expect("the worker lags");
+
+        assert!(timeout(WAIT_MAX / 2, delay()).await.is_err());
+        assert!(!pacer.has_backlog());
+        assert!(timeout(WAIT_MAX * 2, delay()).await.is_ok());
+    }
+}

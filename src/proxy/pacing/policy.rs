@@ -1,0 +1,111 @@
+//! Decides when a worker paces new work, and how much of it may start in the next turn. Pure.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Pacing begins when a worker has not caught up for this long. It costs little, so it may begin early.
+const PACE_AFTER: Duration = Duration::from_millis(10);
+/// Keeps one short turn from letting the whole accept queue in.
+const PACE_FOR: Duration = Duration::from_secs(1);
+/// From this lag on, more clients would only add timeouts. The worker then accepts one connection per such interval.
+const SEVERE_LAG: Duration = Duration::from_millis(250);
+
+/// Allowances grow with the requests of a turn, so that busy connections cannot starve new work.
+const REQUESTS_PER_CONNECTION: usize = 64;
+const REQUESTS_PER_REJECTION: usize = 16;
+const REJECTIONS_MIN: usize = 4;
+/// Divided among the HTTP/2 connections with a backlog. Streams that start together also share their writes.
+const STREAMS_PER_TURN: usize = 128;
+const STREAMS_PER_CONNECTION_MIN: usize = 2;
+const STREAMS_PER_CONNECTION_MAX: usize = 16;
+
+/// The measurements of one turn.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Turn {
+    /// Its duration, or the wait of the oldest HTTP/2 stream if that is longer.
+    pub lag: Duration,
+    /// The duration of this turn, and of the consecutive earlier turns that left work waiting.
+    pub busy_for: Duration,
+    pub requests: usize,
+    pub waiting_rejections: usize,
+    pub waiting_http2_connections: usize,
+}
+
+/// The work that may start in one turn.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Allowance {
+    pub connections: usize,
+    pub handshakes: usize,
+    pub rejections: usize,
+    pub streams_per_connection: usize,
+}
+
+pub(super) struct PacingPolicy {
+    connections_max: usize,
+    pace_until: Instant,
+    connection_allowed_at: Instant,
+}
+
+impl PacingPolicy {
+    pub fn new(connections_max: usize, now: Instant) -> Self {
+        Self { connections_max, pace_until: now, connection_allowed_at: now }
+    }
+
+    pub fn is_pacing(&self, now: Instant) -> bool {
+        now < self.pace_until
+    }
+
+    /// Records a turn that ended at `now`, and returns the allowance of the next.
+    pub fn allowance(&mut self, turn: &Turn, now: Instant) -> Allowance {
+        if turn.busy_for >= PACE_AFTER {
+            self.pace_until = now + PACE_FOR;
+        }
+
+        // A flood that reached the connection limit would evict the idle connections of other clients.
+        let is_flooded = turn.waiting_rejections > self.connections_max / 2;
+        let handshakes = 1 + turn.requests / REQUESTS_PER_CONNECTION;
+        let connections = if turn.lag >= SEVERE_LAG || is_flooded {
+            usize::from(now >= self.connection_allowed_at + SEVERE_LAG)
+        } else {
+            handshakes
+        };
+        if connections > 0 {
+            self.connection_allowed_at = now;
+        }
+
+        let streams = STREAMS_PER_TURN / turn.waiting_http2_connections.max(1);
+        Allowance {
+            connections,
+            handshakes,
+            rejections: REJECTIONS_MIN + turn.requests / REQUESTS_PER_REJECTION,
+            streams_per_connection: streams.clamp(STREAMS_PER_CONNECTION_MIN, STREAMS_PER_CONNECTION_MAX),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The connections that 100 such turns allow within one second.
+    fn connections(turn: Turn) -> usize {
+        let begun = Instant::now();
+        let mut policy = PacingPolicy::new(1_000, begun);
+        (1..=100)
+            .map(|number| policy.allowance(&turn, begun + Duration::from_millis(10 * number)).connections)
+            .sum()
+    }
+
+    #[test]
+    fn new_connections_keep_a_share_beside_busy_ones() {
+        assert_eq!(connections(Turn::default()), 100);
+        assert_eq!(connections(Turn { requests: 640, ..Turn::default() }), 1_100);
+    }
+
+    #[test]
+    fn severe_lag_or_a_flood_slows_new_connections_without_stopping_them() {
+        assert_eq!(connections(Turn { lag: SEVERE_LAG, requests: 640, ..Turn::default() }), 4);
+        assert_eq!(connections(Turn { waiting_rejections: 501, ..Turn::default() }), 4);
+    }
+}

@@ -1,0 +1,47 @@
+//! HTTP/1.1 on a worker that lags.
+
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio::io::AsyncWriteExt;
+use tokio::time::{Instant, sleep};
+
+use super::{Client, GET, OK, POST, UpstreamAction};
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_rejection_waits_for_its_turn_while_other_requests_are_served() {
+    // given a lagging worker, and two requests in a row that it rejects
+    let mut flood =
+        Client::connect(|_, _| UpstreamAction::Respond("HTTP/1.1 429 No\r\ncontent-length: 0\r\n\r\n")).await;
+    let mut quiet = flood.another().await;
+    let begun = Instant::now();
+    flood.gateway.pacer.grant_each(0);
+    let unknown = "GET /unknown HTTP/1.1\r\nhost: api.test\r\n\r\n";
+    flood.request(unknown).await;
+    flood.send(unknown).await;
+    sleep(Duration::from_secs(1)).await;
+
+    // when another client gets single rejections and the upstream's errors, then those come first
+    for _ in 0..2 {
+        assert!(quiet.request(unknown).await.0.starts_with("http/1.1 404"));
+        assert!(quiet.request(GET).await.0.starts_with("http/1.1 429"));
+    }
+    assert!(flood.read_response().now_or_never().is_none());
+
+    flood.gateway.pacer.grant_each(1);
+    assert!(flood.read_response().await.0.starts_with("http/1.1 404"));
+    assert_eq!(begun.elapsed(), Duration::from_secs(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_request_of_a_client_that_has_left_does_not_enter_the_pipeline() {
+    for request in [GET, POST] {
+        let mut client = Client::connect(|_, _| UpstreamAction::Respond(OK)).await;
+
+        client.send(request).await;
+        client.stream.shutdown().await.expect("closed");
+
+        assert!(client.is_closed().await);
+        assert_eq!(client.gateway.recorder.received_total(), 0, "{request}");
+    }
+}
