@@ -8,7 +8,7 @@ use tokio::time::Instant;
 const PACE_AFTER: Duration = Duration::from_millis(10);
 /// Keeps one short turn from letting the whole accept queue in.
 const PACE_FOR: Duration = Duration::from_secs(1);
-/// From this lag on, more clients would only add timeouts. The worker then accepts one connection per such interval.
+/// From this lag on, more clients would only add timeouts. The worker then accepts at most one connection per such interval.
 const SEVERE_LAG: Duration = Duration::from_millis(250);
 
 /// Allowances grow with the requests of a turn, so that busy connections cannot starve new work.
@@ -66,7 +66,8 @@ impl PacingPolicy {
         let is_flooded = turn.waiting_rejections > self.connections_max / 2;
         let handshakes = 1 + turn.requests / REQUESTS_PER_CONNECTION;
         let connections = if turn.lag >= SEVERE_LAG || is_flooded {
-            usize::from(now >= self.connection_allowed_at + SEVERE_LAG)
+            // The effect of one more connection shows only after the lag, and it may bring 100 streams.
+            usize::from(now >= self.connection_allowed_at + turn.lag.max(SEVERE_LAG))
         } else {
             handshakes
         };
@@ -106,6 +107,7 @@ mod tests {
     #[test]
     fn severe_lag_or_a_flood_slows_new_connections_without_stopping_them() {
         assert_eq!(connections(Turn { lag: SEVERE_LAG, requests: 640, ..Turn::default() }), 4);
+        assert_eq!(connections(Turn { lag: 2 * SEVERE_LAG, ..Turn::default() }), 2);
         assert_eq!(connections(Turn { waiting_rejections: 501, ..Turn::default() }), 4);
     }
 }
