@@ -243,16 +243,26 @@ impl Node {
     }
 }
 
+/// A stalled download with small buffers, and a margin for the rest of the node.
+const STALLED_CONNECTION_BYTES: u64 = 100 << 10;
+
 fn log_memory_limit(file: &NodeFile) {
     if file.memory.lowers_defaults() {
         info!(
             memory_bytes_max = file.memory.bytes,
-            connections_max = file.limits.connections_max,
             quota_keys_max = file.limits.keys_max,
             tokens_cached_max = file.limits.tokens_cached_max,
             records_max = file.limits.records_max,
             stale_cache_bytes_max = file.limits.last_good_bytes_max,
             "the defaults of `limits` are lowered to fit the memory limit"
+        );
+    }
+
+    let connections_that_fit = file.memory.bytes.map_or(u64::MAX, |bytes| bytes / STALLED_CONNECTION_BYTES);
+    if u64::from(file.limits.connections_max) > connections_that_fit {
+        tracing::warn!(
+            "slow downloads on all connections would exceed the memory limit; raise that limit, or set \
+             `limits.connections_max` to {connections_that_fit}"
         );
     }
 }

@@ -11,7 +11,6 @@ section! {
     /// Limits of one process. The defaults are for a machine with a few cores and 1 GiB to spare.
     pub struct Limits {
         /// Maximum concurrent client connections.
-        /// The default shrinks in proportion to a memory limit below 1 GiB.
         connections_max: u32 = Number(1..=1_000_000).or("10000"),
         /// Maximum size of the request line and headers. Larger requests get 431.
         head_bytes_max as "header_bytes_max" alias "head_bytes_max": usize = Size(8 << 10..=1 << 20).or("16KiB"),

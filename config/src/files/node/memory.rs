@@ -27,11 +27,12 @@ impl MemoryLimit {
     }
 
     /// Scales the limits that bound memory, except those that the `written` section sets.
+    ///
+    /// `connections_max` stays, because an idle connection needs little memory, and a lower limit would reject it.
     pub(super) fn lower_defaults(self, limits: &mut Limits, written: Option<&Node>) {
         let is_default = |key| written.and_then(|section| section.get(key)).is_none();
 
         let counts = [
-            ("connections_max", &mut limits.connections_max),
             ("quota_keys_max", &mut limits.keys_max),
             ("tokens_cached_max", &mut limits.tokens_cached_max),
             ("records_max", &mut limits.records_max),
@@ -66,10 +67,9 @@ mod tests {
     fn defaults_shrink_in_proportion_below_one_gibibyte() {
         assert_eq!(limits(None, ""), Limits::default());
         assert_eq!(limits(Some(8 << 30), ""), Limits::default());
-        assert_eq!(limits(Some(0), "").connections_max, 625);
+        assert_eq!(limits(Some(0), "").records_max, 1_875);
 
         let quarter = Limits {
-            connections_max: 2_500,
             keys_max: 250_000,
             tokens_cached_max: 25_000,
             records_max: 7_500,
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn written_limits_are_kept_even_if_they_equal_the_default_or_use_an_alias() {
-        let written = "limits: {connections_max: 10000, keys_max: 1000000, tokens_cached_max: 100000, \
+        let written = "limits: {keys_max: 1000000, tokens_cached_max: 100000, \
                        records_max: 30000, last_good_bytes_max: 64MiB}";
         assert_eq!(limits(Some(256 << 20), written), Limits::default());
     }
