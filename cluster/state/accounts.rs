@@ -98,7 +98,7 @@ use self::sweep::{SWEEP_LARGE, SWEEP_MIN, Sweep};
 pub use self::usage::UsageRow;
 use super::State;
 use super::digest::Digester;
-use super::ids::{ClusterTime, Key, RaftId};
+use super::ids::{ClusterTime, Key, LimitId, RaftId};
 use super::records::{EntryContext, Parts, Record};
 use super::snapshot::PartV1;
 
@@ -136,6 +136,11 @@ impl Accounts {
     /// Increases with every change. 0 until a quota needs accounts.
     pub fn version(&self) -> u64 {
         self.version
+    }
+
+    /// Whether a quota has no draws, like concurrency limits and credit.
+    pub(crate) fn needs_leases(&self, limit: LimitId) -> bool {
+        self.quotas.get(limit).is_some_and(|quota| !quota.has_draws())
     }
 
     pub(crate) fn has_billing(&self) -> bool {

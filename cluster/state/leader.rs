@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! batch / register / changes ->  queue                             bounded
-//! next_close                 ->  Now, At(instant) or Idle          pipelined, at most 500 entries per second
+//! next_close                 ->  Now, At(instant) or Idle          pipelined and paced
 //! close                      ->  entry to propose, replies, pushes
 //! applied / failed / end     ->  replies, pushes
 //! ```
@@ -17,6 +17,7 @@ mod demand;
 mod draw_reports;
 mod entry;
 mod lease_cap;
+mod pace;
 mod pending;
 mod sizing;
 
@@ -31,16 +32,17 @@ use self::batches::{BatchQueue, QueuedBatch};
 use self::demand::Demands;
 use self::draw_reports::ReportQueue;
 pub use self::lease_cap::lease_cap;
+use self::pace::EntryPace;
 use self::pending::PendingEntry;
 pub use self::sizing::{fills_fast, is_prefetched, is_scarce};
 use crate::accounts::{AccountOutcome, Minute};
 use crate::clock::ClusterClock;
 use crate::command::{ConfigChange, ConfigChangeError, Register, Stamped, StampedOutcome};
 use crate::draws::{DrawReport, ReportPace};
-use crate::ids::{RaftId, Revision, SessionId};
+use crate::ids::{ClusterTime, RaftId, Revision, SessionId};
 use crate::lease::{LeaseError, LeaseRequest, LeaseResponse, Push};
 use crate::tenants::{TenantWrite, TenantsError};
-use crate::times::ns;
+use crate::times::{TICK, ns};
 use crate::{State, pipeline};
 
 /// Identifies a pending request.
@@ -118,8 +120,9 @@ pub struct Lender {
     /// Before protocol 5, appends are not pipelined, so a second entry would only delay the next one.
     may_pipeline: bool,
     demands: Demands,
-    /// When the next entry would be due at the sustained pace.
-    due: MonoNs,
+    pace: EntryPace,
+    /// The newest stamp and the time at which it was made, which give the phase of the ticks.
+    last_stamp: (ClusterTime, MonoNs),
 }
 
 impl Lender {
@@ -135,10 +138,6 @@ impl Lender {
     pub(crate) const SESSIONS_MAX: usize = 64;
     /// Maximum number of queued configuration changes, and of queued tenant changes.
     pub(crate) const CHANGES_MAX: usize = 16;
-    /// Sustained pace of entries.
-    pub const ENTRY_EVERY_NS: u64 = 2_000_000;
-    /// How far entries may run ahead of that pace: 25 of them.
-    pub(crate) const ENTRY_AHEAD_NS: u64 = 25 * Self::ENTRY_EVERY_NS;
 
     pub fn new(term: u64) -> Self {
         Self {
@@ -153,7 +152,8 @@ impl Lender {
             pending: VecDeque::new(),
             may_pipeline: false,
             demands: Demands::default(),
-            due: MonoNs::default(),
+            pace: EntryPace::default(),
+            last_stamp: Default::default(),
         }
     }
 
@@ -172,8 +172,18 @@ impl Lender {
         request: LeaseRequest,
         now: MonoNs,
     ) -> Option<TicketReply> {
-        let void = self.batches.push(QueuedBatch { ticket, from, since: now, request })?;
+        let due = if request.can_wait() { self.imminent_tick(now).unwrap_or(now) } else { now };
+        let void = self.batches.push(QueuedBatch { ticket, from, since: now, due, request })?;
         Some((void, Reply::Batch(Err(LeaseError::Overloaded))))
+    }
+
+    /// The tick for which a batch that arrives now was sent. A batch that has missed its tick must not wait
+    /// for the next, because it blocks its gateway's next batch.
+    fn imminent_tick(&self, now: MonoNs) -> Option<MonoNs> {
+        let (stamp, stamped_at) = self.last_stamp;
+        let wait = ClusterTime(stamp.0 + now.since(stamped_at)).until_multiple_of(TICK);
+        // The margin covers the error of the gateway's clock.
+        if wait <= ReportPace::LEAD * 5 / 4 { Some(MonoNs(now.0 + ns(wait))) } else { None }
     }
 
     /// Queues a report of draws. It gets no reply, because its node reads the result from its own replica.
@@ -245,7 +255,13 @@ impl Lender {
     /// Queues a change of the accounts, which gets its reply once it is applied here. Returns an immediate
     /// reply to this ticket if it cannot be queued, or to an earlier attempt that it replaces.
     #[must_use = "every ticket needs a reply"]
-    pub fn accounts(&mut self, ticket: Ticket, request: AccountRequest) -> Option<TicketReply> {
+    pub fn accounts(
+        &mut self,
+        state: &State,
+        ticket: Ticket,
+        request: AccountRequest,
+    ) -> Option<TicketReply> {
+        self.accounts.note_priority(state, &request);
         self.accounts.push(ticket, request)
     }
 
@@ -293,7 +309,7 @@ impl Lender {
     pub fn next_close(&self, now: MonoNs) -> NextClose {
         let Some(needed_at) = self.entry_needed_at(now) else { return NextClose::Idle };
         let Some(opens_at) = self.pipeline_opens_at() else { return NextClose::Idle };
-        let pace_allows_at = MonoNs(self.due.0.saturating_sub(Self::ENTRY_AHEAD_NS));
+        let pace_allows_at = self.pace.allows_at(self.has_priority());
 
         let earliest = needed_at.max(opens_at).max(pace_allows_at);
         if now >= earliest { NextClose::Now } else { NextClose::At(earliest) }
@@ -301,15 +317,18 @@ impl Lender {
 
     /// When the queued requests need an entry. `None` if nothing is queued that an entry could take.
     fn entry_needed_at(&self, now: MonoNs) -> Option<MonoNs> {
-        let has_changes = !self.documents.is_empty() || !self.tenants.is_empty() || self.accounts.is_due();
-        // Batches that request no tokens can wait for the entry of the draw reports, if that follows soon.
-        let are_batches_due =
-            self.batches.is_due() && (self.batches.wants_tokens() || !self.reports.is_imminent(now));
-        if has_changes || are_batches_due || self.are_registers_due() {
+        if self.has_priority() || self.accounts.is_due() {
             return Some(now);
         }
+        self.batches.due().into_iter().chain(self.reports.due()).min()
+    }
 
-        self.reports.due()
+    /// Whether a queued request is exempt from the regular pace of entries.
+    fn has_priority(&self) -> bool {
+        !self.documents.is_empty()
+            || !self.tenants.is_empty()
+            || self.are_registers_due()
+            || self.accounts.has_priority()
     }
 
     /// Call when the oldest entry in flight has been applied here. `state` includes that entry.

@@ -8,7 +8,7 @@
 use config::quota::Limit;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Key, LeaseId, LimitId, SessionId, Tokens};
+use crate::ids::{ClusterTime, Key, LeaseId, LimitId, SessionId, Tokens};
 use crate::rate_shares::ShareOutcome;
 
 /// One batch of a gateway's session. Only one is outstanding at a time, and a batch that has timed out stays
@@ -34,6 +34,11 @@ impl LeaseRequest {
     pub fn keys(&self) -> impl Iterator<Item = Key> {
         let shares = self.shares.iter().flatten().map(|request| request.key);
         self.items.iter().map(|item| item.key).chain(shares)
+    }
+
+    /// Whether the batch can wait for the entry of the next tick. A returned rate share may have been recalled.
+    pub(crate) fn can_wait(&self) -> bool {
+        self.items.iter().all(|item| item.hints.can_wait) && self.shares.as_ref().is_none_or(Vec::is_empty)
     }
 
     pub fn item_count(&self) -> usize {
@@ -71,6 +76,27 @@ pub struct LeaseRequestItem {
     pub want: Tokens,
     /// Exponentially weighted demand, in tokens per 1000 s.
     pub demand_per_ks: u64,
+    pub hints: ItemHints,
+}
+
+impl LeaseRequestItem {
+    /// Whether it requests tokens for the next requests of a key that is over its limit.
+    pub(crate) fn is_top_up(&self) -> bool {
+        self.hints.is_over_limit && self.want > self.held.max(self.need)
+    }
+}
+
+/// Inputs to the leader's policy, which are not logged. They are sent from protocol 10, in this layout.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ItemHints {
+    /// No request depends on the item, so it can wait for the entry of the next tick.
+    pub can_wait: bool,
+    /// The key has had no recent 429, so its waiters are held for a token that is about to be refilled.
+    pub waits_for_refill: bool,
+    /// The key is over its limit: the gateway rejects the requests that its lease cannot pay.
+    pub is_over_limit: bool,
+    /// The time of the gateway's own last 429, while that keeps the key over its limit.
+    pub rejected_at: Option<ClusterTime>,
 }
 
 /// The reply to a batch.
@@ -104,6 +130,8 @@ pub struct Granted {
     /// The waiters may be within their limit. The tokens that they lack are set aside for draws, held by a silent node, or were
     /// lost in a fault.
     pub is_undecided: bool,
+    /// The age of the last [`ItemHints::rejected_at`] of any gateway, if it is recent.
+    pub rejected_ago_ns: Option<u64>,
     /// The bucket is nearly empty: report spends at once.
     pub tight: bool,
     /// The bucket is not low: hold more tokens, and send fewer batches.

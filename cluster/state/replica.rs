@@ -1,10 +1,13 @@
 //! A node's copy of the ledger, by which it draws and computes remaining counts without a message.
 
+mod headroom;
+
 use std::time::Duration;
 
 use config::quota::Limit;
 use world::BootNs;
 
+pub use self::headroom::{Headroom, TokenLevel};
 use crate::ids::{ClusterTime, Key, LeaseId, SessionId, Tokens};
 use crate::leader::is_prefetched;
 use crate::ledger::Ledger;
@@ -57,7 +60,8 @@ impl LedgerReplica {
         self.index
     }
 
-    fn time_at(&self, now: BootNs) -> ClusterTime {
+    /// The cluster time at `now`. It lags behind the leader's clock by the delay of the last entry.
+    pub fn time_at(&self, now: BootNs) -> ClusterTime {
         ClusterTime(self.time.0.saturating_add(now.since(self.read_at)))
     }
 
@@ -93,6 +97,47 @@ impl LedgerReplica {
             return 0;
         }
         self.ledger.tables.newest().draw_size(key)
+    }
+
+    /// Bounds the tokens that `key` has outside the node's own lease. `None` if the key has no bucket.
+    ///
+    /// - `unbooked_draws`: the node's draws that this version has not booked.
+    /// - `latest`: a cluster time that the leader's clock has not passed at `now`.
+    pub fn headroom(
+        &self,
+        key: Key,
+        own: OwnLease,
+        unbooked_draws: Tokens,
+        now: BootNs,
+        latest: ClusterTime,
+    ) -> Option<Headroom> {
+        let ledger = &self.ledger;
+        let limit = ledger.limit(key)?;
+        let bucket = ledger.peek(key, ledger.cluster_time)?;
+
+        // Tokens that are on their way to or from the node. Negative if the leader's reply is ahead of the
+        // replica, whose bucket then still has the grant.
+        let own_lease = bucket.leases.iter().find(|lease| lease.lid == own.lid);
+        let in_transit = match own_lease {
+            Some(lease) => signed(lease.out) + lease.booked.wrapping_sub(own.issued).cast_signed(),
+            None if own.lid.0 > ledger.next_lid => -signed(own.issued),
+            None => 0,
+        };
+        let at_other_nodes = bucket.out_total() - own_lease.map_or(0, |lease| lease.out);
+        let unleased = bucket.central - signed(unbooked_draws);
+        let at_most =
+            (unleased + in_transit + signed(at_other_nodes)).saturating_add_unsigned(bucket.lost(&limit));
+
+        // The refill is not capped at the burst, because later entries may have made room for all of it.
+        let refilled_to = |tokens: i64, time: ClusterTime| {
+            let elapsed_ns = time.0.saturating_sub(ledger.cluster_time.0);
+            TokenLevel::new(limit, tokens, bucket.rem).after(Duration::from_nanos(elapsed_ns))
+        };
+        let earliest = self.time_at(now);
+        Some(Headroom {
+            at_most: refilled_to(at_most, latest.max(earliest)),
+            unleased: refilled_to(unleased + in_transit.min(0), earliest),
+        })
     }
 
     /// Estimates the unspent tokens of a bucket, without those in the node's own lease. Negative for debt.

@@ -38,6 +38,15 @@ pub const DRAWS_REPORTED_EVERY: Duration = Duration::from_secs(1);
 /// The longest time for which the tokens that a fault has cost a bucket turn a 429 into a 503. Any draw refills within it.
 pub const LOSS_REFILLED_WITHIN: Duration = Duration::from_secs(90);
 
+/// Reports and prefetches for which no request waits are logged at multiples of this in cluster time, so that
+/// those of all keys and nodes share one entry.
+pub const TICK: Duration = Duration::from_millis(50);
+/// How long a request may wait for the refill of its token, unless its key has had a recent 429.
+pub const REFILL_WAIT_MAX: Duration = Duration::from_millis(25);
+/// How long a key is over its limit after a 429. It is less than the shortest `Retry-After`, so a client that
+/// obeys that header finds its key in this state at no node.
+pub const OVER_LIMIT_FOR: Duration = Duration::from_millis(900);
+
 /// Minimum of the horizon `H`: the span of demand that a gateway may hold in tokens
 /// (docs/internals/quota-algorithm.md).
 pub(crate) const HOLD_MIN: Duration = Duration::from_millis(250);

@@ -149,7 +149,17 @@ fn quota(limit: Limit) -> Quota {
 fn waiting(value: u64, need: u64) -> LeaseRequestItem {
     let min = need.min(1);
     let demand_per_ks = 10_000;
-    LeaseRequestItem { key: key(value), lid: None, held: 0, spent: 0, need, min, want: need, demand_per_ks }
+    LeaseRequestItem {
+        key: key(value),
+        lid: None,
+        held: 0,
+        spent: 0,
+        need,
+        min,
+        want: need,
+        demand_per_ks,
+        hints: Default::default(),
+    }
 }
 
 fn batch(answer: &TicketReply) -> &LeaseResponse {
@@ -295,7 +305,7 @@ fn a_document_whose_proposal_failed_may_have_been_applied() {
 }
 
 #[test]
-fn entries_follow_at_once_while_there_are_few_and_every_two_ms_when_there_are_many() {
+fn entries_follow_at_once_while_there_are_few_and_every_ten_ms_when_there_are_many() {
     // given a leader that has been idle
     let mut leader = Leader::new();
     leader.now = 1_000 * MS;
@@ -308,15 +318,15 @@ fn entries_follow_at_once_while_there_are_few_and_every_two_ms_when_there_are_ma
         }
         assert_eq!(leader.ask(seq, 1, seq, vec![waiting(1_000 + seq, 1)]), None);
         if let NextClose::At(instant) = leader.lender.next_close(MonoNs(leader.now)) {
-            assert!(instant.0 > leader.now && instant.0 <= leader.now + Lender::ENTRY_EVERY_NS);
+            assert!(instant.0 > leader.now && instant.0 <= leader.now + 10 * MS);
             leader.now = instant.0;
         }
         assert_eq!(leader.lender.next_close(MonoNs(leader.now)), NextClose::Now);
         leader.round();
         entries += 1;
     }
-    // then there are 500 entries per second, plus a short burst
-    assert!((500..=527).contains(&entries), "{entries}");
+    // then there are 100 entries per second, plus a short burst
+    assert!((125..=127).contains(&entries), "{entries}");
 }
 
 #[test]

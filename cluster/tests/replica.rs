@@ -197,6 +197,7 @@ async fn token(replica: &Replica, session: SessionId, seq: &mut u64) -> LeaseRes
             min: 1,
             want: 1,
             demand_per_ks: 1000,
+            hints: Default::default(),
         };
         let ask = LeaseRequest { session, seq: *seq, items: vec![item], shares: None };
         match tokio::time::timeout(ATTEMPT_TIMEOUT, replica.request_leases(ask)).await {

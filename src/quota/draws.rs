@@ -3,6 +3,8 @@
 //!
 //! The replica and the unbooked draws change together, under the lock of [`SharedDraws`]. A request reads the
 //! clock under that lock too, so no report has a draw that is admitted after the report was closed.
+//! The lease client also holds it while tokens enter or leave a lease, so that a request which rejects from
+//! the replica misses none of them.
 
 #[cfg(test)]
 pub mod test_ledger;
@@ -18,9 +20,9 @@ use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use state::DRAWN_KEYS_MAX;
 use state::draws::{DrawReport, DrawVersion, ReportPace, refill_ns, refill_pending};
-use state::ids::{Key, LimitId, SessionId, Tokens};
+use state::ids::{ClusterTime, Key, LimitId, SessionId, Tokens};
 use state::leader::{fills_fast, is_prefetched};
-use state::replica::{LedgerReplica, OwnLease, ReplicaBucket};
+use state::replica::{Headroom, LedgerReplica, OwnLease, ReplicaBucket};
 use world::BootNs;
 use world::capacity::is_within_share;
 
@@ -91,6 +93,9 @@ pub struct Draws {
     session: SessionId,
     /// The deadline of the session's permit.
     until: BootNs,
+    /// The stamp of the last applied report, and when that report was first sent. It was stamped later than
+    /// that, so a clock that is set by this pair never lags behind the leader's.
+    last_report: (ClusterTime, BootNs),
     keys: FxHashMap<Key, KeyDraws>,
     keys_max: usize,
     /// The number of keys of each quota, or of each tenant that can have several in it.
@@ -110,6 +115,7 @@ impl Draws {
             replica: Arc::default(),
             session: SessionId(0),
             until: BootNs(0),
+            last_report: Default::default(),
             keys: FxHashMap::default(),
             keys_max: keys_max.min(DRAWN_KEYS_MAX),
             keys_by_owner: FxHashMap::default(),
@@ -232,6 +238,19 @@ impl Draws {
         }
     }
 
+    /// The tokens of a key outside this node's lease. `None` without a bucket, or without a permit, which shows
+    /// that the replica is recent.
+    pub fn headroom(&self, key: Key, lease: OwnLease, now: BootNs) -> Option<Headroom> {
+        if !self.is_permitted(now) {
+            return None;
+        }
+
+        let (stamp, sent) = self.last_report;
+        let latest = ClusterTime(stamp.0.saturating_add(now.since(sent)));
+        let unbooked = self.keys.get(&key).map_or(0, KeyDraws::unbooked);
+        self.replica.headroom(key, lease, unbooked, now, latest)
+    }
+
     /// How much of their limits the selected keys use, as far as they were drawn from recently.
     pub fn usage(&self, is_wanted: impl Fn(Key) -> bool, now: BootNs) -> Vec<Usage> {
         let usage = |(key, drawn): (&Key, &KeyDraws)| {
@@ -258,6 +277,11 @@ impl Draws {
     /// Lease client: sets the deadline for draws. `BootNs(0)` stops them.
     pub fn permit_until(&mut self, until: BootNs) {
         self.until = until;
+    }
+
+    /// Lease client: the report that was first sent at `sent` got this stamp.
+    pub fn set_last_report(&mut self, stamp: ClusterTime, sent: BootNs) {
+        self.last_report = (stamp, sent);
     }
 
     /// Lease client: switches to a newer replica.

@@ -1,12 +1,14 @@
 //! The per-key state that requests read: the lease cell, the rate share, and what the quota manager
 //! publishes.
 //!
-//! Tokens are spent only from the first two. While a [`LeaderRejection`] is cached, it rejects the requests
-//! that it applies to. All other values are hints: they determine when to contact the leader, or are shown to
+//! Tokens are spent only from the first two. A cached [`LeaderRejection`], the replica and [`OverLimit`] can
+//! reject a request. All other values are hints: they determine when to contact the leader, or are shown to
 //! clients.
 
 mod count;
+pub mod over_limit;
 mod rate_share;
+mod replica_rejection;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,6 +20,7 @@ use state::ids::Key;
 use world::BootNs;
 
 use self::count::CachedCount;
+use self::over_limit::OverLimit;
 use self::rate_share::PublishedRateShare;
 pub use super::counts::Counts;
 use super::draws::{Remaining, SharedDraws};
@@ -37,6 +40,7 @@ const FULL_COUNT_TTL: Duration = Duration::from_millis(500);
 pub struct Entry {
     pub cell: LeaseCell,
     pub rate_share: PublishedRateShare,
+    pub over_limit: OverLimit,
     /// The counters of its quota.
     pub counts: Arc<Counts>,
     /// Number of waiting requests. New ones queue behind them.
@@ -73,6 +77,7 @@ impl Entry {
         Self {
             cell: LeaseCell::new(),
             rate_share: PublishedRateShare::default(),
+            over_limit: OverLimit::default(),
             counts,
             waiting: AtomicU32::new(0),
             missed: AtomicU64::new(0),
@@ -98,6 +103,11 @@ impl Entry {
     /// The state of the key for `RateLimit` headers.
     #[inline]
     pub fn status(&self, charge: &Charge, draws: &SharedDraws, now: BootNs) -> QuotaStatus {
+        // The few tokens that the key has may be at other nodes, so none is promised.
+        if self.over_limit.is_active(now) {
+            return QuotaStatus::new(charge, self.limit(), 0);
+        }
+
         if !self.count.is_valid(now) {
             self.refresh_count(charge.key, charge.is_late, draws, now);
         }
@@ -146,6 +156,13 @@ impl Entry {
     pub fn missed(&self, cost: u32, now: BootNs) {
         self.missed_at_ns.store(now.0, Relaxed);
         self.missed.fetch_add(u64::from(cost), Relaxed);
+    }
+
+    /// Records a 429 that was decided without the manager. Returns whether it must wake the manager, which
+    /// tops up the lease from now on.
+    pub fn record_rejection(&self, charge: &Charge, now: BootNs) -> bool {
+        self.missed(charge.cost, now);
+        self.over_limit.record_rejection(charge, now) && self.claim_wake()
     }
 
     /// Tokens that a request of this cost needs beyond those that the lease can pay at `now`.

@@ -12,9 +12,11 @@ mod key_rate_share;
 mod key_state;
 mod local_share;
 mod local_share_lifecycle;
+mod over_limit;
 mod queues;
 mod rate_share_group;
 mod session;
+mod ticks;
 mod waiter;
 
 #[cfg(test)]
@@ -39,6 +41,7 @@ use state::lease::{LeaseRequest, Push};
 use state::limits::EffectiveLimits;
 use state::replica::LedgerReplica;
 use state::times::FAILOVER_MAX;
+use ticks::Ticks;
 pub use waiter::{Charges, Payment, Verdict, WaiterId};
 use waiter::{Waiter, Waiters};
 use world::BootNs;
@@ -108,6 +111,9 @@ pub struct LeaseClient {
     may_use_rate_shares: bool,
     /// Whether the leader queues several batches of a session.
     may_pipeline: bool,
+    /// Whether the leader tops up the leases of keys that are over their limit.
+    may_top_up: bool,
+    ticks: Ticks,
     keys: BTreeMap<Key, KeyState>,
     counts: BTreeMap<QuotaName, Arc<Counts>>,
     waiters: Waiters,
@@ -144,6 +150,8 @@ impl LeaseClient {
             rate_shares: HeldRateShares::default(),
             may_use_rate_shares: false,
             may_pipeline: false,
+            may_top_up: false,
+            ticks: Ticks::default(),
             keys: BTreeMap::new(),
             counts: BTreeMap::new(),
             waiters: Waiters::default(),
@@ -196,6 +204,7 @@ impl LeaseClient {
                 // The request is now queued. It is rejected at once if waiting cannot help.
                 self.count_missed(id, now);
                 self.apply_cached_rejection(id, now);
+                self.reject_from_replica(id, now);
                 self.reject_if_local_share_is_empty(id, now);
             }
         } else {
@@ -339,6 +348,7 @@ impl LeaseClient {
         self.may_draw = protocol.supports(Feature::Draws);
         self.may_use_rate_shares = protocol.supports(Feature::RateShares);
         self.may_pipeline = protocol.supports(Feature::Pipelining);
+        self.may_top_up = protocol.supports(Feature::OverLimitKeys);
     }
 
     /// Sets until when the view's limits are known to be effective.

@@ -101,6 +101,10 @@ impl Cycle {
         self.expected
     }
 
+    pub fn is_leader_near(self) -> bool {
+        self.expected < Self::LONG
+    }
+
     /// When a batch times out.
     pub fn batch_timeout(self) -> Duration {
         (self.expected * 4).clamp(Duration::from_millis(100), Self::FAILOVER_MAX)

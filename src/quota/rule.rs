@@ -59,6 +59,13 @@ pub struct Charge {
     pub is_late: bool,
 }
 
+impl Charge {
+    /// Whether it has a fixed cost of 1, which a token at any node can pay.
+    pub(crate) fn is_one_token(&self) -> bool {
+        self.cost == 1 && !self.is_late
+    }
+}
+
 /// The state of a request's keys.
 pub type QuotaStatuses = SmallVec<[QuotaStatus; 3]>;
 
@@ -125,7 +132,7 @@ pub struct Usage {
 /// Why a request was not admitted. Nothing was spent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QuotaError {
-    /// The leader has rejected it, or a cached rejection applies: 429.
+    /// The leader or this node's replica has rejected it: 429.
     #[error("{} quota(s) exhausted, retry in {retry_after:?}", violated.len())]
     Exceeded {
         /// The quotas that lack tokens, at least one.

@@ -97,6 +97,7 @@ impl Leader {
                 retry_after_ns: if short { lacking * limit.per_ns / limit.tokens } else { 0 },
                 hold: false,
                 is_undecided: false,
+                rejected_ago_ns: None,
                 tight: false,
                 plenty: false,
                 left: (central - grant) as i64,

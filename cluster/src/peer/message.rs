@@ -19,6 +19,7 @@ pub mod control;
 pub(crate) mod draws;
 pub mod log;
 pub mod members;
+pub(crate) mod over_limit;
 pub mod quota;
 pub mod raft;
 pub(crate) mod rate_shares;
@@ -63,6 +64,8 @@ pub mod kind {
     pub const ASK_V3: u16 = 22;
     /// [`state::draws::DrawReport`] and [`state::draws::ReportPace`] → `super::draws::DrawResponseV1`.
     pub const DRAWS: u16 = 23;
+    /// `super::over_limit::LeaseRequestV3` → `super::over_limit::LeaseResponseV4`. Replaces [`ASK_V3`] from protocol 10.
+    pub const ASK_V4: u16 = 24;
     /// [`super::control::ApplyV1`] → `super::control::ApplyResponseV1`.
     pub const APPLY: u16 = 32;
     /// [`super::control::JoinV1`] → [`super::control::JoinResponseV1`].

@@ -15,6 +15,7 @@ use crate::context::raft_node::RaftNode;
 use crate::context::slot_requests::SlotRequest;
 use crate::peer::message::draws::{DrawResponseV1, LeaseResponseV3};
 use crate::peer::message::kind;
+use crate::peer::message::over_limit::{LeaseRequestV3, LeaseResponseV4};
 use crate::peer::message::quota::{LeaseRequestV1, LeaseResponseV1, RegisterResponseV1, RegisterV1};
 use crate::peer::message::rate_shares::{LeaseRequestV2, LeaseResponseV2};
 use crate::peer::{CallError, Lane};
@@ -31,6 +32,10 @@ pub(crate) async fn request_leases(
         return raft_node.call_slot(|reply| SlotRequest::Ask(raft_node.raft_id, ask, reply)).await;
     }
     let protocol = raft_node.shared.replicated.lock().state.protocol();
+    if protocol.supports(Feature::OverLimitKeys) {
+        let request = codec::encode(&LeaseRequestV3::from(ask));
+        return call::<LeaseResponseV4>(context, &raft_node, kind::ASK_V4, request).await?.into();
+    }
     if protocol.supports(Feature::Draws) {
         let request = codec::encode(&LeaseRequestV2::from(ask));
         return call::<LeaseResponseV3>(context, &raft_node, kind::ASK_V3, request).await?.into();

@@ -43,6 +43,7 @@ pub(super) fn check_request(kind: u16, payload: &[u8]) -> Result<(), RpcError> {
         | kind::REGISTER
         | kind::DRAWS
         | kind::ASK_V3
+        | kind::ASK_V4
         | kind::ASK_V2
         | kind::ASK => true,
         // Queries, and a refresh that only the leader performs.

@@ -28,6 +28,7 @@ use crate::peer::message::accounts::ProbeV2;
 use crate::peer::message::control::{ApplyResponseV1, ApplyV1, JoinV1, ProbeResponseV1, ProbeV1, StaysV1};
 use crate::peer::message::draws::{DrawResponseV1, LeaseResponseV3};
 use crate::peer::message::kind;
+use crate::peer::message::over_limit::{LeaseRequestV3, LeaseResponseV4};
 use crate::peer::message::quota::{LeaseRequestV1, LeaseResponseV1, PushV1, RegisterResponseV1, RegisterV1};
 use crate::peer::message::rate_shares::{LeaseRequestV2, LeaseResponseV2};
 use crate::peer::{Caller, Lane, Serve, ServeError};
@@ -176,6 +177,11 @@ async fn quota(context: &Context, from: Caller, kind: u16, payload: &[u8]) -> Re
             let ask: LeaseRequest = read::<LeaseRequestV2>(payload)?.try_into()?;
             let answer = call_own_slot(context, |reply| SlotRequest::Ask(member, ask, reply)).await;
             codec::encode(&LeaseResponseV3::from(answer))
+        }
+        kind::ASK_V4 => {
+            let ask: LeaseRequest = read::<LeaseRequestV3>(payload)?.try_into()?;
+            let answer = call_own_slot(context, |reply| SlotRequest::Ask(member, ask, reply)).await;
+            codec::encode(&LeaseResponseV4::from(answer))
         }
         kind::DRAWS => {
             let (report, pace) = read(payload)?;

@@ -210,7 +210,7 @@ impl<'a> Slot<'a> {
             }
             SlotRequest::Accounts(request, reply) => {
                 self.askers.insert(ticket, Responder::Accounts(reply));
-                self.lender.accounts(ticket, request)
+                self.lender.accounts(&self.raft_node.shared.replicated.lock().state, ticket, request)
             }
         };
         self.deliver(answer);

@@ -33,6 +33,8 @@ pub(super) struct AccountQueue {
     set_back: Option<(Ticket, Minute)>,
     /// The minute that a majority of the voters has reached, while the calendar is behind it.
     advance: Option<Minute>,
+    /// A request with priority has arrived since the queue was last empty.
+    has_priority: bool,
 }
 
 /// The tickets that wait for the accounts part of an entry in flight.
@@ -112,6 +114,21 @@ impl AccountQueue {
         };
     }
 
+    /// Records whether `request` is exempt from the regular pace of entries. Only reports of quotas with draws
+    /// are not, because their requests rarely wait for a commit.
+    pub fn note_priority(&mut self, state: &State, request: &AccountRequest) {
+        self.has_priority |= match request {
+            AccountRequest::Command(AccountCommand::Report(report)) => {
+                report.items.iter().any(|item| state.accounts().needs_leases(item.account.key.limit))
+            }
+            _ => true,
+        };
+    }
+
+    pub fn has_priority(&self) -> bool {
+        self.has_priority && self.is_due()
+    }
+
     /// Whether there is a reason to write an entry.
     pub fn is_due(&self) -> bool {
         self.advance.is_some() || self.set_back.is_some() || !self.commands.is_empty()
@@ -133,6 +150,7 @@ impl AccountQueue {
 
         let count = self.commands_in_next_entry();
         let (tickets, commands) = self.commands.drain(..count).unzip();
+        self.has_priority &= !self.commands.is_empty();
         let pending = PendingAccounts { commands: tickets, set_back, changes_calendar: calendar.is_some() };
         (Some(AccountsChange { calendar, commands }), pending)
     }

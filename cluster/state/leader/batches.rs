@@ -16,6 +16,8 @@ pub(super) struct QueuedBatch {
     pub ticket: Ticket,
     pub from: RaftId,
     pub since: MonoNs,
+    /// When it needs an entry. It joins any earlier entry.
+    pub due: MonoNs,
     pub request: LeaseRequest,
 }
 
@@ -79,17 +81,9 @@ impl BatchQueue {
         None
     }
 
-    /// Whether [`BatchQueue::take`] may find a batch.
-    pub fn is_due(&self) -> bool {
-        !self.batches.is_empty() && !self.is_blocked
-    }
-
-    /// Whether any batch requests tokens.
-    pub fn wants_tokens(&self) -> bool {
-        self.batches
-            .iter()
-            .flat_map(|batch| &batch.request.items)
-            .any(|item| item.need > 0 || item.want > item.held)
+    /// When the batches need an entry. `None` if [`BatchQueue::take`] would find none.
+    pub fn due(&self) -> Option<MonoNs> {
+        if self.is_blocked { None } else { self.batches.iter().map(|batch| batch.due).min() }
     }
 
     /// Call when an entry is no longer in flight.

@@ -79,6 +79,8 @@ pub(crate) struct Sizing<'a> {
     shadows: BTreeMap<Key, Option<BucketView>>,
     /// Keys that the entry constrains.
     constrained: BTreeSet<Key>,
+    /// The tokens that waiting requests lack, in the items that are not decided yet.
+    awaited: BTreeMap<Key, Tokens>,
     /// Recalls to send immediately.
     pub recalls: Vec<(RaftId, Push)>,
 }
@@ -92,6 +94,7 @@ impl<'a> Sizing<'a> {
             now,
             shadows: BTreeMap::new(),
             constrained: BTreeSet::new(),
+            awaited: BTreeMap::new(),
             recalls: Vec::new(),
         }
     }
@@ -104,6 +107,11 @@ impl<'a> Sizing<'a> {
     /// Books an item's report. All reports of an entry come before its first grant. `None` if the key has no
     /// bucket.
     pub fn report(&mut self, session: SessionId, item: &LeaseRequestItem) -> Option<Reported> {
+        if item.need > item.held {
+            let awaited = self.awaited.entry(item.key).or_default();
+            *awaited = awaited.saturating_add(item.need - item.held);
+        }
+
         let stamp = self.stamp;
         let shadow = self.shadow(item.key)?;
 
@@ -148,11 +156,22 @@ impl<'a> Sizing<'a> {
             want: item.want.max(item.need),
             demand: item.demand_per_ks,
             demand_all: self.demands.total_per_ks(item.key, self.now).max(item.demand_per_ks),
+            waits_for_refill: item.hints.waits_for_refill,
         };
+        let awaited_by_others = self.awaited.get_mut(&item.key).map_or(0, |awaited| {
+            *awaited = awaited.saturating_sub(item.need.saturating_sub(item.held));
+            *awaited
+        });
 
         // The grant is taken from the copy of the bucket, so that later items of the entry see what is left.
         let Some(Some(shadow)) = self.shadows.get_mut(&item.key) else { return self.no_bucket(item) };
-        let grant = sizing::grant(&Level::of(shadow), &request);
+        let grant = if item.hints.is_over_limit {
+            let turn = self.demands.top_up_turn(item.key, session, self.now);
+            sizing::grant_over_limit(&Level::of(shadow), &request, awaited_by_others, turn)
+        } else {
+            sizing::grant(&Level::of(shadow), &request)
+        };
+        self.demands.record_grant(session, item, grant, self.now);
         if grant > 0 {
             // The size is decided, so it is both the minimum and the maximum.
             shadow.grant(session, grant, grant, ns(TTL));
@@ -171,7 +190,8 @@ impl<'a> Sizing<'a> {
         if in_shares > 0 && (is_short || shares::falls_behind(&level, in_shares, request.demand_all)) {
             expects_tokens |= self.recall_all_shares(item.key);
         }
-        if is_short {
+        // No request of a key that is over its limit would wait for a recall.
+        if is_short && !item.hints.is_over_limit {
             expects_tokens |= self.recall_leases(item.key, session, &leases, is_urgent(&level, &request));
         }
 
@@ -186,6 +206,7 @@ impl<'a> Sizing<'a> {
             retry_after_ns: waiters.advice().map_or(0, |advice| advice.retry_after_ns),
             hold: waiters.advice().is_some_and(|advice| advice.hold),
             is_undecided: matches!(waiters, Waiters::Undecided(_)),
+            rejected_ago_ns: self.demands.rejected_ago_ns(item.key, self.stamp),
             tight: level.tight(),
             plenty: level.plenty(),
             left: level.central,
@@ -270,6 +291,7 @@ impl<'a> Sizing<'a> {
             retry_after_ns: 0,
             hold: false,
             is_undecided: false,
+            rejected_ago_ns: None,
             tight: false,
             plenty: false,
             left: 0,

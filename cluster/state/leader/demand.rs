@@ -3,11 +3,15 @@
 //! The quota bound does not depend on it. A new leader starts empty, and catches up after one batch from each
 //! gateway.
 
+mod over_limit;
+
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use world::MonoNs;
 
+use self::over_limit::OverLimitReport;
+pub(crate) use self::over_limit::TopUpTurn;
 use crate::ids::{Key, SessionId};
 
 const MS: u64 = 1_000_000;
@@ -31,13 +35,14 @@ const RECALL_DEAD_EVERY_NS: u64 = 500 * MS;
 const PRUNED_KEYS: usize = 64;
 
 /// One gateway's last report for one key.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Report {
     demand_per_ks: u64,
     at: MonoNs,
     recalled_at: Option<MonoNs>,
     /// The first recall since that report.
     unanswered_since: Option<MonoNs>,
+    over_limit: OverLimitReport,
 }
 
 /// The result of trying to recall tokens from a gateway.
@@ -62,7 +67,7 @@ pub(crate) struct Demands {
 }
 
 impl Demands {
-    /// About 100 bytes each.
+    /// About 150 bytes each.
     pub const REPORTS_MAX: usize = 1 << 17;
 
     /// Records a session's demand for `key`.
@@ -77,9 +82,8 @@ impl Demands {
 
         // The report counts as the response to any recall. The time of that recall is kept, to pace the next
         // one.
-        let sessions = self.keys.entry(key).or_default();
-        let recalled_at = sessions.get(&session).and_then(|reported| reported.recalled_at);
-        sessions.insert(session, Report { demand_per_ks, at: now, recalled_at, unanswered_since: None });
+        let report = self.keys.entry(key).or_default().entry(session).or_default();
+        *report = Report { demand_per_ks, at: now, unanswered_since: None, ..*report };
     }
 
     /// Drops a session's report for `key`, and with it any unanswered recall.
@@ -108,7 +112,7 @@ impl Demands {
             // The lease was granted by an earlier leader.
             self.record(key, session, 0, now);
         }
-        let Some(reported) = self.keys.get_mut(&key).and_then(|sessions| sessions.get_mut(&session)) else {
+        let Some(reported) = self.report_mut(key, session) else {
             // There was no room for the report, so recalls could not be paced.
             return Recalled::Dead;
         };
@@ -123,6 +127,10 @@ impl Demands {
         reported.recalled_at = Some(now);
         reported.unanswered_since.get_or_insert(now);
         Recalled::Now
+    }
+
+    fn report_mut(&mut self, key: Key, session: SessionId) -> Option<&mut Report> {
+        self.keys.get_mut(&key)?.get_mut(&session)
     }
 
     /// Drops expired reports of a few keys. Called once per entry.

@@ -1,12 +1,11 @@
-//! The leader's queue of draw reports. A report waits for its [`ReportPace`], or joins an earlier entry.
+//! The leader's queue of draw reports. A report waits for its pace, or joins an earlier entry.
 
 use std::collections::VecDeque;
 
 use world::MonoNs;
 
-use crate::draws::{DrawReport, ReportPace};
+use crate::draws::DrawReport;
 use crate::ids::RaftId;
-use crate::times::ns;
 
 /// Booking a draw takes about half as long as applying a lease item.
 const ENTRY_DRAWS_MAX: usize = 2 * DrawReport::ITEMS_MAX;
@@ -34,11 +33,6 @@ impl ReportQueue {
     /// When the reports need an entry. `None` if there are none.
     pub fn due(&self) -> Option<MonoNs> {
         self.0.iter().map(|queued| queued.due).min()
-    }
-
-    /// Whether their entry follows so soon that a batch for which no request waits should join it.
-    pub fn is_imminent(&self, now: MonoNs) -> bool {
-        self.due().is_some_and(|due| due.since(now) <= ns(ReportPace::LEAD))
     }
 
     /// The oldest reports that fit into one entry.

@@ -62,11 +62,13 @@ impl Lender {
         }
         self.may_pipeline = state.protocol().supports(Feature::Pipelining);
 
+        let has_priority = self.has_priority();
         let requests = self.take_requests();
         let now = mono();
         let Some(stamp) = clock.stamp(self.term, state.cluster_time(), now) else {
             return LenderOutput::default();
         };
+        self.last_stamp = (stamp, now);
 
         let mut draft = Draft::new(self.term, stamp, now);
         draft.add_registrations(state, requests.registers);
@@ -97,8 +99,7 @@ impl Lender {
 
         // A rejected registration needs an entry too, because only entries expire idle sessions.
         if has_content || draft.has_rejected_registration {
-            // Paces the entries: `next_close` waits once `due` is too far ahead of the clock.
-            self.due = MonoNs(self.due.0.max(now.0) + Self::ENTRY_EVERY_NS);
+            self.pace.record(has_priority, now);
             self.pending.push_back(draft.pending);
             output.entry = Some(draft.entry);
         }
@@ -114,8 +115,8 @@ impl Lender {
         }
 
         // Tenant changes take turns with the gateways' requests, so that a bulk import does not delay those.
-        let is_turn_of_gateways =
-            self.took_change && (self.batches.is_due() || self.accounts.is_due() || self.has_reports());
+        let is_turn_of_gateways = self.took_change
+            && (self.batches.due().is_some() || self.accounts.is_due() || self.has_reports());
         requests.document = self.documents.pop_front();
         if requests.document.is_none() && !is_turn_of_gateways {
             requests.tenants = self.tenants.pop_front();
@@ -164,6 +165,7 @@ impl Lender {
 
         for item in &request.items {
             self.demands.record(item.key, request.session, item.demand_per_ks, now);
+            self.demands.record_over_limit(request.session, item);
         }
     }
 }

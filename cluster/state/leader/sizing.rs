@@ -5,10 +5,11 @@
 
 use config::quota::Limit;
 
+use super::demand::TopUpTurn;
 use super::lease_cap::lease_cap;
 use crate::ids::Tokens;
 use crate::shadow::BucketView;
-use crate::times::{HOLD_MAX, HOLD_MIN, ns};
+use crate::times::{HOLD_MAX, HOLD_MIN, REFILL_WAIT_MAX, ns};
 
 /// Demand is counted in tokens per this many nanoseconds.
 const KILOSECOND_NS: u128 = 1_000_000_000_000;
@@ -22,8 +23,6 @@ const POLL_NS: (u64, u64) = (4 * MS, 50 * MS);
 const POLL_FINE_NS: u64 = MS;
 /// Minimum and maximum interval at which a gateway reports spends.
 const REPORT_NS: (u64, u64) = (10 * MS, 500 * MS);
-/// Waiters stay queued at the gateway if tokens arrive within this time: half the default wait of 50 ms.
-const HOLD_WAITERS_NS: u64 = 25 * MS;
 /// The retry delay while a recall is pending.
 pub(super) const RECALL_RETRY_NS: u64 = 4 * MS;
 
@@ -130,6 +129,8 @@ pub(crate) struct ItemRequest {
     pub demand: u64,
     /// Demand of all gateways, its own included, per 1000 s.
     pub demand_all: u64,
+    /// See [`crate::lease::ItemHints::waits_for_refill`].
+    pub waits_for_refill: bool,
 }
 
 impl ItemRequest {
@@ -179,6 +180,24 @@ pub(crate) fn grant(level: &Level, request: &ItemRequest) -> Tokens {
         prefetch = prefetch.min(left_of_cap).min(left_of_share);
     }
     for_waiters + prefetch
+}
+
+/// The grant for a key that is over its limit: tokens for the gateway's waiters, and its part of all that
+/// other gateways' waiters leave. Nothing stays in the bucket, because no new request will wait for it.
+pub(crate) fn grant_over_limit(
+    level: &Level,
+    request: &ItemRequest,
+    awaited_by_others: Tokens,
+    turn: TopUpTurn,
+) -> Tokens {
+    let for_waiters = request.need.saturating_sub(request.held).min(level.grantable());
+
+    let mut spare = (level.grantable() - for_waiters).saturating_sub(awaited_by_others);
+    if let Some(cap) = lease_cap(&level.limit) {
+        spare = spare.min(cap.saturating_sub(level.out + for_waiters));
+    }
+    let wanted = request.want.saturating_sub(request.held).saturating_sub(for_waiters);
+    for_waiters + turn.part_of(spare).min(wanted)
 }
 
 /// Serves the gateway's waiters up to its share of all tokens, and the first waiter even beyond that. A slow
@@ -256,7 +275,7 @@ pub(crate) fn retry_advice(
     // The bucket has the tokens, and only the gateway's fair share limited the grant. With so few tokens, no
     // other gateway is certain to use them.
     let is_available = refill_ns == 0 && is_scarce(&level.limit);
-    let is_refilled_soon = !saturated && refill_ns < HOLD_WAITERS_NS;
+    let is_refilled_soon = (request.waits_for_refill || !saturated) && refill_ns < ns(REFILL_WAIT_MAX);
     RetryAdvice { retry_after_ns, hold: is_available || is_refilled_soon }
 }
 
@@ -315,7 +334,15 @@ mod tests {
     /// A gateway with waiters of cost 1 and the whole demand of the key.
     fn waiting(need: Tokens, per_s: u64) -> ItemRequest {
         let demand = per_s * 1_000;
-        ItemRequest { held: 0, need, min: need.min(1), want: u64::MAX, demand, demand_all: demand }
+        ItemRequest {
+            held: 0,
+            need,
+            min: need.min(1),
+            want: u64::MAX,
+            demand,
+            demand_all: demand,
+            waits_for_refill: false,
+        }
     }
 
     #[test]
@@ -480,6 +507,7 @@ mod tests {
                     want: u64::MAX,
                     demand: u64::MAX,
                     demand_all: u64::MAX,
+                    waits_for_refill: false,
                 };
                 assert!(grant(&at, &request) <= Limit::BURST_MAX);
                 assert!(retry_advice(&at, &request, 0, false).retry_after_ns > 0);

@@ -51,6 +51,11 @@ impl DrawPermits {
         self.last_reports.get(&session).copied().unwrap_or(0)
     }
 
+    /// The stamp of the report that last renewed the session's permit. After a gap in the log, a later time.
+    pub fn renewed_at(&self, session: SessionId) -> Option<ClusterTime> {
+        Some(ClusterTime(self.held.get(&session)?.exp.0.saturating_sub(ns(TTL))))
+    }
+
     /// Whether the session has a permit, and has missed two reports.
     pub(crate) fn is_silent(&self, session: SessionId, now: ClusterTime) -> bool {
         self.held.get(&session).is_some_and(|permit| permit.is_silent(now))

@@ -16,7 +16,7 @@ use super::Ledger;
 use super::bucket::{Bucket, Tally, signed};
 use super::rules::{Rule, holds};
 use crate::ids::{ClusterTime, Key, Revision, SessionId, Tokens};
-use crate::times::{LOSS_REFILLED_WITHIN, ns};
+use crate::times::{LOSS_REFILLED_WITHIN, TICK, ns};
 
 /// A crash costs every key one draw, so a draw has no more tokens than are refilled in this time.
 const DRAW_REFILLED_WITHIN: Duration = Duration::from_secs(30);
@@ -116,7 +116,7 @@ impl ReportPace {
     pub fn interval(self) -> Duration {
         match self {
             Self::Immediate => Duration::ZERO,
-            Self::Fast => Duration::from_millis(50),
+            Self::Fast => TICK,
             Self::Regular => Duration::from_millis(100),
         }
     }

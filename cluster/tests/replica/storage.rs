@@ -49,6 +49,7 @@ impl Gateway {
             min: 1,
             want: 1,
             demand_per_ks: 1000,
+            hints: Default::default(),
         };
         let ask = LeaseRequest { session: self.session, seq: self.seq, items: vec![item], shares: None };
         let answer = tokio::time::timeout(ATTEMPT_TIMEOUT, self.replica.request_leases(ask)).await;

@@ -12,6 +12,7 @@ use state::replica::LedgerReplica;
 use state::times::{DRAWS_REPORTED_EVERY, TTL_NODE};
 use world::{BootNs, HISTORY};
 
+use super::ticks::Ticks;
 use super::{LeaseClient, Output};
 
 /// How long the leader and the replica have to apply a report, before it is sent again.
@@ -92,7 +93,10 @@ impl LeaseClient {
         }
         self.reports.is_refused = is_refused;
 
-        if has_permit && !self.draining {
+        if let Some(stamp) = permits.renewed_at(session)
+            && !self.draining
+        {
+            draws.set_last_report(stamp, applied.first_sent);
             // The ledger counts from its stamp, which may belong to the first attempt.
             draws.permit_until(applied.first_sent.plus(TTL_NODE));
         }
@@ -158,7 +162,7 @@ impl LeaseClient {
         self.outputs.push_back(Output::Report(report.clone(), pace));
         self.reports.in_flight =
             Some(InFlight { report, first_sent: now, resend_at: now.plus(RESEND_AFTER) });
-        self.report_spent_leases(now);
+        self.report_spent_leases();
     }
 
     /// The pace of the report that is due now, if any. Flushes the draws if it must have all of them.
@@ -196,6 +200,7 @@ impl LeaseClient {
         if now.plus(margin) >= reports.periodic_at {
             reports.periodic_at =
                 self.replica.next_tick(now.plus(DRAWS_REPORTED_EVERY / 4), DRAWS_REPORTED_EVERY);
+            self.ticks = Ticks::of(&self.replica, now);
             draws.flush();
             let usual = if draws.is_permitted(now) { ReportPace::Regular } else { ReportPace::Immediate };
             return Some(urgent_pace.unwrap_or(usual));
@@ -204,15 +209,14 @@ impl LeaseClient {
         if is_early_due { urgent_pace } else { None }
     }
 
-    /// Reports the leases that waiting requests have spent, in the same log entry as the draws. Their batch
-    /// follows a moment later, because the leader delays it only if it has the draws already.
-    fn report_spent_leases(&mut self, now: BootNs) {
+    /// Reports the leases that waiting requests have spent, in the same log entry as the draws.
+    fn report_spent_leases(&mut self) {
         for key in std::mem::take(&mut self.leases_to_report_with_draws) {
             if let Some(state) = self.keys.get_mut(&key)
                 && state.has_unreported_spends()
             {
-                state.must_report = true;
-                self.schedule_check(key, now.plus(ReportPace::LEAD / 4));
+                state.report_on_this_tick();
+                self.dirty.insert(key);
             }
         }
     }

@@ -26,6 +26,7 @@ impl LeaseClient {
         while items.len() < LeaseRequest::ITEMS_MAX
             && let Some(key) = self.express.pop_first()
         {
+            self.review_over_limit(key, now);
             let Some(state) = self.keys.get_mut(&key) else { continue };
             let is_busy = now < state.request_from.plus(QUIET_MIN) || state.has_lease_or_rate_share();
             if !is_busy && !state.queue.is_empty() && !self.session.is_in_flight(key) {

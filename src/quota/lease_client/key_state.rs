@@ -3,6 +3,7 @@
 
 mod reply;
 mod report;
+mod schedule;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use state::draws::draw_size;
 use state::ids::{Key, LeaseId, Tokens};
 use state::leader::{is_prefetched, is_scarce, lease_cap};
 use state::lease::ShareRequest;
+use state::replica::TokenLevel;
 use world::BootNs;
 
 pub use self::reply::ReplyEffect;
@@ -25,14 +27,8 @@ use crate::rejection::LeaderRejection;
 use crate::reservation::Reservation;
 use crate::rule::{Charge, QuotaRule};
 
-/// The usual time between two prefetches of a key. It is longer in a bucket with plenty of tokens, and can be
-/// shorter after a rejection by a distant leader or a change of the limit.
-const PREFETCH_GAP: Duration = Duration::from_millis(10);
 /// A key that holds nothing is dropped after this time without a request.
 const LINGER: Duration = Duration::from_secs(5);
-/// Checks that are not urgent are rounded up to a multiple of this, so that many keys share one timer and one
-/// batch.
-const TICK: Duration = Duration::from_millis(25);
 /// A key with scarce tokens prefetches once its requests have waited for this many batches within
 /// [`BUSY_WINDOW`].
 const BUSY_WAITS: u8 = 3;
@@ -55,15 +51,23 @@ pub struct KeyState {
     pub(crate) waiter_count: u32,
     /// Cost of the requests in the queue.
     pub(crate) queued_cost: Tokens,
+    /// The part of it that is certain to be spent: see [`Waiter::claimed_key`](super::waiter::Waiter::claimed_key).
+    pub(crate) claimed_tokens: Tokens,
+    /// If the key was over its limit at its last review, the level of the ledger's bucket then.
+    pub(crate) over_limit_level: Option<TokenLevel>,
     pub(crate) local_share: Option<LocalShare>,
     pub(crate) rate_share: KeyRateShare,
     /// At the last reply, some node had a rate share of the key.
     pub(crate) has_rate_shares_out: bool,
     /// A rate share has replaced the lease, which is still to be returned.
     is_lease_replaced: bool,
-    has_late_costs: bool,
+    pub(crate) has_late_costs: bool,
     /// When its next check is scheduled.
     pub(crate) check_at: Option<BootNs>,
+    /// Its scheduled check is due, so its item may have what no request waits for.
+    pub(crate) is_on_tick: bool,
+    /// The last check has left an item for the next tick.
+    has_deferred_item: bool,
     /// The leader has recalled tokens since the last item.
     pub(crate) recalled: bool,
     /// The next batch needs an item for this key, even if nothing else is due.
@@ -120,12 +124,16 @@ impl KeyState {
             queue: BTreeSet::new(),
             waiter_count: 0,
             queued_cost: 0,
+            claimed_tokens: 0,
+            over_limit_level: None,
             local_share: None,
             rate_share: KeyRateShare::new(now),
             has_rate_shares_out: false,
             is_lease_replaced: false,
             has_late_costs: false,
             check_at: None,
+            is_on_tick: false,
+            has_deferred_item: false,
             recalled: false,
             must_report: false,
             lid: None,
@@ -221,12 +229,8 @@ impl KeyState {
         lease_cap(&self.entry.limit()).is_some()
     }
 
-    /// Whether the bucket and the lease are so large that a check can wait for the next [`TICK`].
-    fn can_defer_checks(&self) -> bool {
-        self.plenty
-            && self.horizon() >= Duration::from_millis(500)
-            && self.report_interval() >= TICK * 2
-            && !self.is_slow()
+    pub(crate) fn is_over_limit(&self) -> bool {
+        self.over_limit_level.is_some()
     }
 
     fn spent(&self) -> Tokens {
@@ -253,6 +257,8 @@ impl KeyState {
         if self.plenty {
             Duration::from_nanos(self.last_wanted.since(self.first_wanted))
                 .clamp(IDLE_LEASE_MIN, IDLE_LEASE_MAX)
+        } else if self.is_over_limit() {
+            IDLE_LEASE_MIN
         } else {
             Duration::from_millis(if self.tight { 50 } else { 500 })
         }
@@ -285,21 +291,6 @@ impl KeyState {
         self.set_wake_conditions(cycle);
     }
 
-    /// Publishes when a request must wake the manager.
-    fn set_wake_conditions(&self, cycle: Cycle) {
-        let low_watermark = self.low_watermark(cycle);
-        if self.tight {
-            self.entry.set_wake_threshold(low_watermark.max(1), BootNs(0));
-        } else if self.can_defer_checks() {
-            // A check is scheduled for when the tokens run low, so only a surge has to wake the manager.
-            self.entry.set_wake_threshold((low_watermark / 2).max(2), self.prefetch_from);
-        } else {
-            self.entry.set_wake_threshold(low_watermark, self.prefetch_from);
-        }
-
-        self.entry.set_wakes_on_settle(self.tight || self.is_slow());
-    }
-
     fn take_refunded(&mut self) -> Tokens {
         let refunded = self.entry.cell.take_refunded();
         if refunded > 0 {
@@ -316,7 +307,7 @@ impl KeyState {
             // failover at the old rate.
             (self.demand.within(self.horizon()) / 4 * 3).max(2)
         } else {
-            self.demand.within(cycle.get() * 2)
+            self.demand.within(self.tick_period(cycle) + cycle.get() * 2)
         }
     }
 
@@ -381,7 +372,23 @@ impl KeyState {
     /// Whether the key refills so slowly that its spends can wait for the next report of draws, and share
     /// that log entry.
     pub(crate) fn reports_with_draws(&self) -> bool {
-        !is_prefetched(&self.entry.limit()) && !self.prefetches()
+        !is_prefetched(&self.entry.limit()) && !self.prefetches() && !self.hides_empty_bucket()
+    }
+
+    /// Whether unreported spends would make other nodes expect tokens that are gone, so that their requests
+    /// wait for a recall instead of getting 429 at once.
+    fn hides_empty_bucket(&self) -> bool {
+        if self.is_over_limit() {
+            return true;
+        }
+        let is_used_up = !self.plenty && !self.has_late_costs && self.entry.cell.free() == 0;
+        is_used_up && self.may_draw && draw_size(&self.entry.limit(), 1) > 0
+    }
+
+    /// Makes the key's spends due, because a log entry is about to be written anyway.
+    pub(crate) fn report_on_this_tick(&mut self) {
+        self.last_report = BootNs(0);
+        self.is_on_tick = true;
     }
 
     pub(crate) fn has_unreported_spends(&self) -> bool {
@@ -427,62 +434,8 @@ impl KeyState {
             && u128::from(now.since(self.last_wanted)) >= LINGER.as_nanos()
     }
 
-    /// When to check after a request has found few tokens in the lease, or none. `None`: at once.
-    pub(crate) fn deferred_check(&self, now: BootNs) -> Option<BootNs> {
-        if self.lacks_tokens() || !self.can_defer_checks() {
-            return None;
-        }
-        Some(next_tick(now))
-    }
-
     /// Whether waiting requests or a debt need tokens.
     fn lacks_tokens(&self) -> bool {
         !self.queue.is_empty() || self.entry.cell.debt() > 0
     }
-
-    /// When to check again, after a check that found nothing to report.
-    pub(crate) fn next_check(&self, now: BootNs, cycle: Cycle) -> BootNs {
-        let held = self.entry.cell.held();
-        let mut check_at = self.next_idle_check(now);
-
-        // A lease must be checked in time to report its spends, and to return it once it is idle.
-        if held.total() > 0 || self.has_unreported_spends() {
-            let interval = self.report_interval().min(self.idle_timeout());
-            let lease_check_at = if self.can_defer_checks() {
-                let spare_tokens = held.tokens.saturating_sub(self.low_watermark(cycle));
-                let runs_low_in = self.demand.time_to_spend(spare_tokens + 1, TICK, interval);
-                next_tick(now.plus(runs_low_in))
-            } else {
-                now.plus(interval)
-            };
-            check_at = check_at.min(lease_check_at);
-        }
-
-        if self.lacks_tokens() {
-            let retry_at = self.request_from.max(now.plus(Duration::from_millis(1)));
-            check_at = check_at.min(retry_at);
-        }
-        check_at
-    }
-
-    /// When even a key without leased tokens is checked: to review its rate share, or to drop the key.
-    fn next_idle_check(&self, now: BootNs) -> BootNs {
-        let delay_min = if self.entry.cell.is_settled() { Duration::from_millis(10) } else { LINGER };
-        let forget_at = next_tick(self.last_wanted.plus(LINGER).max(now.plus(delay_min)));
-        let review_at = self.rate_share.next_review();
-
-        let holds_rate_share = self.rate_share.limit().is_some();
-        if holds_rate_share {
-            review_at
-        } else if self.may_draw && self.plenty && now < review_at {
-            // Draws do not wake the lease client, so only a review notices their demand.
-            review_at.min(forget_at)
-        } else {
-            forget_at
-        }
-    }
-}
-
-fn next_tick(at: BootNs) -> BootNs {
-    BootNs(at.0.next_multiple_of(TICK.as_nanos() as u64))
 }

@@ -179,11 +179,17 @@ impl LeaseClient {
             state.entry.set_waiting(state.queue.len());
         }
 
+        if let Some(key) = waiter.claimed_key() {
+            self.keys.entry(key).and_modify(|state| state.claimed_tokens -= 1);
+        }
         waiter.lacking = lacking;
+        if let Some(key) = waiter.claimed_key() {
+            self.keys.entry(key).and_modify(|state| state.claimed_tokens += 1);
+        }
     }
 
     /// Removes a request from all queues, and emits its verdict.
-    fn resolve(&mut self, id: WaiterId, verdict: Verdict, now: BootNs) {
+    pub(super) fn resolve(&mut self, id: WaiterId, verdict: Verdict, now: BootNs) {
         self.move_to_queues(id, SmallVec::new());
         let Some(waiter) = self.waiters.remove(id) else { return };
 
@@ -195,6 +201,13 @@ impl LeaseClient {
                 if let Some(counts) = self.counts.get(&waiter.charges[index].quota.name) {
                     counts.waited(waited);
                 }
+            }
+        }
+
+        if let Verdict::Over(rejected) = &verdict {
+            for (index, _) in rejected {
+                let charge = &waiter.charges[*index];
+                self.keys[&charge.key].entry.over_limit.record_rejection(charge, now);
             }
         }
 
@@ -282,6 +295,8 @@ impl LeaseClient {
         // Recalled rate shares have unspent tokens, so a request may wait for them through any number of
         // replies.
         let counts_as_hold = !state.has_rate_shares_out;
+        // The tokens at other nodes will serve the key's requests there.
+        let is_over_limit = state.is_over_limit() && rejection.available == 0;
 
         let mut cost_ahead = 0;
         for (id, index, cost, retry_after) in rejected {
@@ -296,7 +311,12 @@ impl LeaseClient {
             // A scarce token is worth a longer wait, unless cheaper requests are stuck behind this one.
             let is_held_too_often = waiter.times_held >= HOLDS_MAX && (blocks_cheaper || !is_scarce(&limit));
             let would_time_out = rejection.retry_at >= waiter.hold_until;
-            if is_final || exceeds_burst || is_held_too_often || would_time_out {
+            if is_final
+                || (is_over_limit && cost == 1)
+                || exceeds_burst
+                || is_held_too_often
+                || would_time_out
+            {
                 self.resolve(id, Verdict::Over(vec![(index, retry_after)]), now);
             } else {
                 cost_ahead += cost;

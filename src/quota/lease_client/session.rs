@@ -275,7 +275,13 @@ impl LeaseClient {
         }
 
         let Some(state) = self.keys.get_mut(&key) else { return };
+        // Such an item has waited for the tick at the leader. What requests took meanwhile is demand too.
+        if item.hints.can_wait {
+            state.update_demand(now, self.session.cycle);
+        }
+        let draws = self.draws.lock();
         let effect = state.on_reply(item, granted, sent, now);
+        drop(draws);
         // The waiting requests are about to spend this grant. A slow key reports that with the next draws,
         // which saves a log entry.
         if granted.grant > 0 && self.may_draw && state.reports_with_draws() {
@@ -287,6 +293,7 @@ impl LeaseClient {
         } else {
             // A reply can grant some tokens and reject the rest, so the grant is spent first.
             self.serve_queue(key, now);
+            self.review_over_limit(key, now);
             self.reject_queue(key, effect, now);
         }
     }

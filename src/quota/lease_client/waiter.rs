@@ -36,7 +36,7 @@ pub enum Verdict {
     /// Tokens are reserved on every key, except on those of the charges at these indexes, which are to be
     /// drawn from. The receiver draws, reads the clock and commits, which admits the request.
     Ready(Reservation<Arc<Entry>>, ChargeIndexes),
-    /// The leader rejected it: indexes of charges, each with the time until tokens may be available.
+    /// It is over its limit: indexes of charges, each with the time until tokens may be available.
     Over(Vec<(usize, Duration)>),
     /// No leader responded, or the leader cannot tell whether the request is within its limit.
     Undecided {
@@ -71,6 +71,17 @@ pub struct Waiter {
     /// The same for all queues that it has been in.
     pub(crate) waited_for: SmallVec<[usize; 4]>,
     pub(crate) arrived: BootNs,
+}
+
+impl Waiter {
+    /// The key of which the request is certain to take a token when its turn comes. A request that costs
+    /// more, or that also lacks another key's tokens, may be rejected and leave the token to a later request.
+    pub(crate) fn claimed_key(&self) -> Option<Key> {
+        match self.lacking[..] {
+            [index] if self.charges[index].is_one_token() => Some(self.charges[index].key),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Debug, Default)]

@@ -1,6 +1,8 @@
-//! Decisions that need no message: from rate shares and leases, from draws, and from cached rejections.
+//! Decisions that need no message: from rate shares and leases, from draws, from cached rejections, and
+//! from the replica.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use smallvec::SmallVec;
 use world::BootNs;
@@ -17,8 +19,14 @@ struct ChargedKey<'a> {
     uses_rate_share: bool,
 }
 
+impl ChargedKey<'_> {
+    fn with_entry(&self) -> Option<(&Charge, &Entry)> {
+        Some((self.charge, self.entry?))
+    }
+}
+
 impl QuotaManager {
-    /// Rejects a request if a cached rejection applies to it. Spends nothing.
+    /// Rejects a request if a cached rejection or the replica shows that it is over its limit. Spends nothing.
     pub fn cached_rejection(&self, charges: &[Charge]) -> Option<QuotaError> {
         self.find_cached_rejection(charges, Counts::rejected)
     }
@@ -30,7 +38,8 @@ impl QuotaManager {
     ) -> Option<QuotaError> {
         let entries = self.shared.entries.pin();
         let found = charges.iter().filter_map(|charge| Some((charge, &**entries.get(&charge.key)?)));
-        self.reject(found, self.shared.world.clock.boot(), count_rejection)
+        self.reject_from_cache(found.clone(), count_rejection)
+            .or_else(|| self.reject_from_replica(found, count_rejection))
     }
 
     /// The hot path: no mailbox, and if rate shares and leases have all tokens, no exclusive lock and one
@@ -51,12 +60,27 @@ impl QuotaManager {
             keys.push(ChargedKey { charge, entry, uses_rate_share });
         }
 
+        let decision = self.try_pay(charges, &mut keys, count_rejection);
+        if decision.is_some() {
+            return decision;
+        }
+        self.reject_from_replica(keys.iter().filter_map(ChargedKey::with_entry), count_rejection).map(Err)
+    }
+
+    /// Pays with the keys' rate shares if they have tokens, and otherwise without them.
+    #[inline]
+    fn try_pay(
+        &self,
+        charges: &[Charge],
+        keys: &mut [ChargedKey<'_>],
+        count_rejection: fn(&Counts),
+    ) -> Option<Result<Admission, QuotaError>> {
         if !keys.iter().any(|key| key.uses_rate_share) {
-            return self.pay(charges, &keys, None, count_rejection);
+            return self.pay(charges, keys, None, count_rejection);
         }
 
         let valid_until = self.limits_valid_until();
-        let decision = self.pay(charges, &keys, valid_until, count_rejection);
+        let decision = self.pay(charges, keys, valid_until, count_rejection);
         if decision.is_some() {
             return decision;
         }
@@ -64,10 +88,10 @@ impl QuotaManager {
         // The first attempt assumed that every rate share has tokens: only the clock shows that one is empty,
         // and leases must be reserved before the clock is read. Retry without the empty rate shares.
         let now = self.shared.world.clock.boot();
-        for key in &mut keys {
+        for key in keys.iter_mut() {
             key.uses_rate_share &= key.entry.is_some_and(|entry| entry.rate_share.has(key.charge.cost, now));
         }
-        self.pay(charges, &keys, valid_until.filter(|until| now < *until), count_rejection)
+        self.pay(charges, keys, valid_until.filter(|until| now < *until), count_rejection)
     }
 
     /// Until when draws and rate shares belong to the effective limits. `None` if the actor has to process
@@ -160,25 +184,50 @@ impl QuotaManager {
             return None;
         }
 
-        let with_entries = lacking.iter().filter_map(|&index| {
-            let key = &keys[index];
-            Some((key.charge, key.entry?.as_ref()))
-        });
-        self.reject(with_entries, self.shared.world.clock.boot(), count_rejection)
+        self.reject_from_cache(lacking.iter().filter_map(|&index| keys[index].with_entry()), count_rejection)
     }
 
-    /// Applies the cached rejections of these keys, and counts those that apply.
+    fn reject_from_cache<'a>(
+        &self,
+        keys: impl Iterator<Item = (&'a Charge, &'a Entry)>,
+        count_rejection: fn(&Counts),
+    ) -> Option<QuotaError> {
+        let now = self.shared.world.clock.boot();
+        self.reject(keys, now, count_rejection, |charge, entry| entry.cached_retry_after(charge.cost, now))
+    }
+
+    /// Waiting requests do not count here. The actor repeats the check with them, and for new keys.
+    fn reject_from_replica<'a>(
+        &self,
+        keys: impl Iterator<Item = (&'a Charge, &'a Entry)>,
+        count_rejection: fn(&Counts),
+    ) -> Option<QuotaError> {
+        // Without a view lease, the limit may have been raised.
+        let now = self.shared.world.clock.boot();
+        if now >= self.limits_valid_until()? {
+            return None;
+        }
+
+        self.reject(keys, now, count_rejection, |charge, entry| {
+            entry.replica_retry_after(charge, 0, &self.shared.draws.lock(), now)
+        })
+    }
+
+    /// Rejects the request for each key that has a `retry_after`, and counts that.
     fn reject<'a>(
         &self,
         keys: impl Iterator<Item = (&'a Charge, &'a Entry)>,
         now: BootNs,
         count_rejection: fn(&Counts),
+        retry_after: impl Fn(&Charge, &Entry) -> Option<Duration>,
     ) -> Option<QuotaError> {
         let mut violated = Vec::new();
         for (charge, entry) in keys {
-            let Some(retry_after) = entry.cached_retry_after(charge.cost, now) else { continue };
+            let Some(retry_after) = retry_after(charge, entry) else { continue };
 
-            entry.missed(charge.cost, now);
+            if entry.record_rejection(charge, now) {
+                self.wake(charge.key);
+            }
             // After a rename, the entry still has the counters of the previous name.
             count_rejection(charge.quota.counts.0.get().unwrap_or(&entry.counts));
 

@@ -16,3 +16,33 @@ macro_rules! frozen {
         assert_eq!(decode::<$type>(&encode(&value)).expect("it was just written"), value);
     }};
 }
+
+#[test]
+fn batches_with_hints_keep_their_bytes() {
+    use state::ids::{ClusterTime, Key, LimitId, SessionId};
+    use state::lease::{ItemHints, LeaseError, LeaseRequest, LeaseRequestItem};
+
+    use super::over_limit::{LeaseRequestV3, LeaseResponseV4};
+
+    let key = Key { limit: LimitId(5), tenant: 6, value: 7 };
+    let rejected_at = Some(ClusterTime(9));
+    let hints = ItemHints { can_wait: true, waits_for_refill: false, is_over_limit: true, rejected_at };
+    let item = LeaseRequestItem {
+        key,
+        lid: None,
+        held: 0,
+        spent: 0,
+        need: 0,
+        min: 0,
+        want: 3,
+        demand_per_ks: 4,
+        hints,
+    };
+    let request = LeaseRequest { session: SessionId(1), seq: 2, items: vec![item], shares: None };
+    frozen!(request.clone().into(), LeaseRequestV3, "0102 01 050607 00 00000000 0304 00 01 010001 0109");
+    assert_eq!(LeaseRequest::try_from(LeaseRequestV3::from(request.clone())).unwrap(), request);
+
+    let reply = Err(LeaseError::NotLeader).into();
+    let response = LeaseResponseV4 { reply, rejected_ago_ns: vec![None, Some(8)] };
+    frozen!(response, LeaseResponseV4, "0101 00 00 00 02 00 0108");
+}

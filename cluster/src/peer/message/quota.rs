@@ -4,7 +4,7 @@ use config::quota::Limit;
 use serde::{Deserialize, Serialize};
 use state::codec::CodecError;
 use state::ids::{LeaseId, LimitId, SessionId};
-use state::lease::{Granted, LeaseError, LeaseRequest, LeaseRequestItem, LeaseResponse, Push};
+use state::lease::{Granted, ItemHints, LeaseError, LeaseRequest, LeaseRequestItem, LeaseResponse, Push};
 
 use super::log::KeyV1;
 
@@ -158,6 +158,7 @@ impl TryFrom<LeaseRequestV1> for LeaseRequest {
             min: item.min,
             want: item.want,
             demand_per_ks: item.demand_per_ks,
+            hints: ItemHints::default(),
         });
         Ok(Self { session: SessionId(ask.session), seq: ask.seq, items: items.collect(), shares: None })
     }
@@ -229,6 +230,7 @@ impl From<GrantedV1> for Granted {
             left: granted.left,
             in_shares: 0,
             is_undecided: false,
+            rejected_ago_ns: None,
             limit: Limit {
                 tokens: granted.limit.tokens,
                 per_ns: granted.limit.per_ns,

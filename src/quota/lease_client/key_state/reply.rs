@@ -6,7 +6,7 @@ use state::ids::{LeaseId, Tokens};
 use state::lease::{Granted, LeaseRequestItem};
 use world::{BootNs, HISTORY};
 
-use super::{KeyState, PREFETCH_GAP};
+use super::KeyState;
 use crate::pace::Cycle;
 use crate::rejection::LeaderRejection;
 
@@ -42,6 +42,10 @@ impl KeyState {
         self.take_refunded();
         self.free_seen = self.entry.cell.held().without_late();
         self.record_bucket_state(reply);
+        if let Some(ago_ns) = reply.rejected_ago_ns {
+            // Counted from the request, so that a slow reply cannot prolong the state.
+            self.entry.over_limit.record_cluster_rejection(BootNs(sent.0.saturating_sub(ago_ns)));
+        }
 
         if reply.retry_after_ns > 0 {
             return self.on_rejection(item, reply, sent, now);
@@ -133,7 +137,7 @@ impl KeyState {
         // The next batch may leave early, by the time it takes to reach a distant leader.
         let round_trip = Duration::from_nanos(now.since(sent));
         let head_start = if round_trip >= Cycle::LONG { round_trip / 2 } else { Duration::ZERO };
-        self.prefetch_from = now.plus(backoff.max(PREFETCH_GAP).saturating_sub(head_start));
+        self.prefetch_from = now.plus(backoff.saturating_sub(head_start));
 
         // A rejected prefetch rejects no request.
         if !self.has_requested {

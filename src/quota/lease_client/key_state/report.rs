@@ -2,21 +2,20 @@
 
 use std::time::Duration;
 
-use state::draws::refill_within;
+use state::draws::{ReportPace, refill_within};
 use state::ids::{Key, Tokens};
-use state::lease::LeaseRequestItem;
+use state::lease::{ItemHints, LeaseRequestItem};
 use state::times::{DRAWS_REPORTED_EVERY, HOLD_MAX, ns};
 use world::{BootNs, HISTORY};
 
-use super::{IDLE_LEASE_MAX, KeyState, PREFETCH_GAP};
+use super::{IDLE_LEASE_MAX, KeyState};
+use crate::entry::over_limit::TOP_UP_HORIZON;
 use crate::lease_cell::Held;
 use crate::pace::Cycle;
 
 /// The leader recalls tokens at most this often. Until the next recall, a gateway keeps as many as it expects
 /// to spend.
 const RECALL_EVERY: Duration = Duration::from_millis(20);
-/// Replaces [`PREFETCH_GAP`] in a bucket with plenty of tokens.
-const PLENTY_GAP: Duration = Duration::from_millis(100);
 /// In a bucket with plenty of tokens, spends below this fraction of the burst wait for the key's next item.
 const UNREPORTED_PARTS: u64 = 64;
 /// A debt is requested in parts of at most this fraction of the burst, so that other nodes cannot starve it.
@@ -49,6 +48,10 @@ impl KeyState {
     /// The tokens that the node would like to hold. A crash loses them, so they are limited to a few seconds
     /// of the refill.
     fn prefetch_size(&self) -> Tokens {
+        if self.is_over_limit() {
+            let refill = refill_within(&self.entry.limit(), ns(TOP_UP_HORIZON));
+            return self.demand.within(TOP_UP_HORIZON).saturating_add(1).min(refill);
+        }
         if !self.prefetches() {
             return 0;
         }
@@ -84,16 +87,18 @@ impl KeyState {
     }
 
     /// Whether spends must be reported.
-    fn is_report_due(&self, held: Held, now: BootNs) -> bool {
+    fn is_report_due(&self, held: Held, now: BootNs, cycle: Cycle) -> bool {
         let unreported = self.spent().saturating_sub(self.spent_reported);
+        if unreported > 0 && self.hides_empty_bucket() {
+            return true;
+        }
+
         // A key that reports with the draws needs its own report only if it has missed theirs.
         let interval =
             if self.reports_with_draws() { DRAWS_REPORTED_EVERY * 3 / 2 } else { self.report_interval() };
-
-        if now < self.last_report.plus(interval) {
-            // Spent tokens block the refill until they are reported, so a used-up lease of a nearly empty
-            // bucket is reported early.
-            return unreported > 0 && self.tight && held.without_late() == 0;
+        // The report goes on the last tick within the interval.
+        if now.plus(self.tick_period(cycle)) < self.last_report.plus(interval) {
+            return false;
         }
 
         if self.plenty {
@@ -128,6 +133,7 @@ impl KeyState {
         if std::mem::take(&mut self.is_lease_replaced) {
             // Backdating the last request makes the lease idle, so its tokens are returned at once.
             self.last_wanted = BootNs(now.0.saturating_sub(IDLE_LEASE_MAX.as_nanos() as u64));
+            self.is_on_tick = true;
         }
         self.update_cell(now, is_draining);
 
@@ -136,10 +142,15 @@ impl KeyState {
         let plan = self.plan_item(held, burst, first_cost, now, cycle, is_draining);
 
         let requests_tokens = plan.need > 0 || plan.should_prefetch;
-        let returns_tokens =
-            plan.is_idle || plan.has_surplus || self.recalled || (is_draining && self.lid.is_some());
-        let is_due = self.is_report_due(held, now) || self.is_renewal_due(held, plan.is_idle, now);
-        if !(requests_tokens || returns_tokens || is_due || self.must_report) {
+        let is_due = plan.should_prefetch
+            || plan.is_idle
+            || self.is_report_due(held, now, cycle)
+            || self.is_renewal_due(held, plan.is_idle, now);
+        let is_urgent = self.is_urgent(&plan, held, is_draining);
+        let is_on_tick = std::mem::take(&mut self.is_on_tick);
+        let is_sent = is_urgent || (is_due && is_on_tick);
+        self.has_deferred_item = is_due && !is_sent;
+        if !is_sent {
             return None;
         }
 
@@ -169,7 +180,34 @@ impl KeyState {
             min,
             want,
             demand_per_ks: self.demand.per_ks(),
+            hints: ItemHints {
+                can_wait: !is_urgent,
+                waits_for_refill: self.entry.over_limit.waits_for_refill(now),
+                // A costlier request still waits for tokens from any node.
+                is_over_limit: self.is_over_limit() && plan.first_cost <= 1,
+                rejected_at: None,
+            },
         })
+    }
+
+    /// Whether the key needs an item that cannot wait for the next tick.
+    fn is_urgent(&self, plan: &ItemPlan, held: Held, is_draining: bool) -> bool {
+        // Spent tokens block the refill of a nearly empty bucket until they are reported.
+        let blocks_refill = self.tight && held.without_late() == 0 && self.has_unreported_spends();
+        let must_return = plan.has_surplus || self.recalled || (is_draining && self.lid.is_some());
+        plan.need > 0 || blocks_refill || must_return || self.must_report
+    }
+
+    /// Whether the lease is so low that the key should request tokens for its next requests.
+    fn runs_low(&self, held: Held, now: BootNs, cycle: Cycle) -> bool {
+        match self.over_limit_level {
+            Some(level) => {
+                !self.recalled
+                    && held.tokens < self.prefetch_size()
+                    && level.after(ReportPace::LEAD).covers(1)
+            }
+            None => now >= self.prefetch_from && self.prefetches() && held.tokens < self.low_watermark(cycle),
+        }
     }
 
     /// Decides what to request or return, and records whether draws suffice for the key.
@@ -202,9 +240,7 @@ impl KeyState {
         }
 
         let is_in_use = !is_idle && quiet_for < PREFETCH_QUIET_MAX;
-        let may_prefetch = !is_draining && debt == 0 && now >= self.prefetch_from;
-        let should_prefetch =
-            is_in_use && may_prefetch && self.prefetches() && held.tokens < self.low_watermark(cycle);
+        let should_prefetch = is_in_use && !is_draining && debt == 0 && self.runs_low(held, now, cycle);
         let has_surplus = self.has_refund && held.tokens > 0 && (self.is_slow() || held.tokens > burst);
 
         ItemPlan { need, first_cost, quiet_for, is_idle, should_prefetch, has_surplus }
@@ -237,9 +273,6 @@ impl KeyState {
         self.has_requested = plan.need > 0;
         self.last_report = now;
 
-        if plan.should_prefetch {
-            self.prefetch_from = now.plus(if self.plenty { PLENTY_GAP } else { PREFETCH_GAP });
-        }
         if plan.need > 0 {
             self.request_from = now.plus(Duration::from_millis(1));
         }

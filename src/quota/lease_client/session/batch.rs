@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use state::ids::{Key, Tokens};
+use state::ids::{ClusterTime, Key, Tokens};
 use state::lease::{LeaseRequest, LeaseRequestItem, ShareRequest};
 use world::BootNs;
 
@@ -32,6 +32,7 @@ impl LeaseClient {
             }
 
             self.serve_queue(key, now);
+            self.review_over_limit(key, now);
             let Some(state) = self.keys.get_mut(&key) else { continue };
             state.update_demand(now, self.session.cycle);
 
@@ -63,7 +64,7 @@ impl LeaseClient {
         if state.is_forgettable(now) && is_local_share_full && state.waiter_count == 0 {
             self.forget(key);
         } else {
-            let at = state.next_check(now, self.session.cycle);
+            let at = state.next_check(now, self.session.cycle, self.ticks);
             self.schedule_check(key, at);
         }
     }
@@ -73,7 +74,16 @@ impl LeaseClient {
         let first_cost = self.first_cost(key);
         let state = self.keys.get_mut(&key)?;
         state.may_draw = self.may_draw;
-        state.close(key, first_cost, now, self.session.cycle, self.draining)
+
+        let draws = self.draws.lock();
+        let mut item = state.close(key, first_cost, now, self.session.cycle, self.draining)?;
+        drop(draws);
+
+        if let Some(rejected_at) = state.entry.over_limit.own_rejection(now) {
+            let time_ns = self.replica.time_at(now).0.saturating_sub(now.since(rejected_at));
+            item.hints.rejected_at = Some(ClusterTime(time_ns));
+        }
+        Some(item)
     }
 
     /// The cost of the first request in a key's queue, or 0 if none waits.

@@ -12,7 +12,10 @@ const SLEEP_MIN: Duration = Duration::from_micros(100);
 impl LeaseClient {
     /// Checks a key at once or, if that can wait, together with other keys.
     pub(crate) fn check_soon(&mut self, key: Key, now: BootNs) {
-        match self.keys.get(&key).and_then(|state| state.deferred_check(now)) {
+        // A check that is due, but whose timer is late, must not slip to the next tick.
+        self.mark_due_keys_dirty(now);
+        match self.keys.get(&key).and_then(|state| state.deferred_check(now, self.session.cycle, self.ticks))
+        {
             Some(at) => self.schedule_check(key, at),
             None => drop(self.dirty.insert(key)),
         }
@@ -34,6 +37,7 @@ impl LeaseClient {
             self.dirty.insert(key);
             if let Some(state) = self.keys.get_mut(&key) {
                 state.check_at = None;
+                state.is_on_tick = true;
             }
         }
     }

@@ -5,6 +5,7 @@
 mod busy_tenants;
 mod late_costs;
 mod ordinary_limits;
+mod over_limit;
 mod rate_shares;
 mod rig;
 mod voters;
@@ -324,39 +325,26 @@ fn a_limit_with_draws_is_fully_used_and_never_exceeded() {
 }
 
 #[test]
-fn a_thousand_times_the_limit_raises_neither_the_log_nor_the_messages() {
+fn at_a_thousand_times_the_limit_only_admitted_requests_cost_entries_and_messages() {
     for seed in 0..3 {
         for limit in [per_second(1, 1), per_second(3, 3), per_second(10, 10)] {
             let conditions = Conditions::in_turn(seed);
             let spread = Spread::RoundRobin;
             let nodes = 5;
             let seconds = 20;
-            let times = |times: u64| {
-                let per_ks = limit.tokens * 1_000 * times;
-                Load { limit, nodes, spread, per_ks, seconds, conditions, seed }.run()
-            };
-            // given a tenant at fifty times its limit, on all nodes, and the same at a thousand times
-            let over = times(50);
-            let far_over = times(1_000);
-            // then there are at most a tenth more entries and a third more messages, which come from retrying
-            // as soon as a rejection expires
-            let within = |after: u64, before: u64, percent: u64| after * 100 <= before * percent;
-            let entries = [over.entries_per_ks, far_over.entries_per_ks];
-            let messages = [over.messages_per_ks, far_over.messages_per_ks];
-            assert!(
-                within(entries[1], entries[0], 110),
-                "seed {seed}, {limit:?}: {entries:?} entries in 1000 s"
-            );
-            assert!(
-                within(messages[1], messages[0], 133),
-                "seed {seed}, {limit:?}: {messages:?} messages in 1000 s"
-            );
-            // and every rejection is the leader's decision
+            // given a tenant at a thousand times its limit, on all nodes
+            let per_ks = limit.tokens * 1_000 * 1_000;
+            let far_over = Load { limit, nodes, spread, per_ks, seconds, conditions, seed }.run();
+            // then every request is decided
             assert_eq!(far_over.count(End::Undecided), 0, "seed {seed}, {limit:?}");
             // and a token costs its grant and its report, besides each node's registration and the periodic reports
             let per_ks = |count: u64| count * 1_000 / (seconds + 1);
             let most = per_ks(far_over.count(End::Admitted) * 21 / 10 + 2 * nodes + 2 * seconds);
-            assert!(entries[1] <= most, "seed {seed}, {limit:?}: {entries:?}, {most}");
+            let Results { entries_per_ks, messages_per_ks, .. } = far_over;
+            assert!(entries_per_ks <= most, "seed {seed}, {limit:?}: {entries_per_ks}, {most}");
+            // and a few messages of each node that competes for it
+            let most = per_ks(far_over.count(End::Admitted) * nodes * 15);
+            assert!(messages_per_ks <= most, "seed {seed}, {limit:?}: {messages_per_ks}, {most}");
         }
     }
 }

@@ -5,11 +5,11 @@ use state::perfect_bucket::PerfectBucket;
 
 use super::rig::{Conditions, Dice, End, MS, Rig, SECOND};
 
-const fn per(tokens: u64, seconds: u64) -> Limit {
+pub const fn per(tokens: u64, seconds: u64) -> Limit {
     Limit { tokens, per_ns: seconds * SECOND, burst: tokens }
 }
 
-fn started(limit: Limit, nodes: u64) -> Rig {
+pub fn started(limit: Limit, nodes: u64) -> Rig {
     let mut rig = Rig::new(1, Conditions::NEAR, limit, nodes);
     rig.run_to(3 * SECOND);
     rig

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use config::ids::QuotaName;
 use config::quota::{Limit, OnQuorumLoss, Quota};
@@ -166,6 +167,7 @@ pub struct Request {
     pub ended_at: u64,
     /// The remaining count in its response.
     pub remaining: u64,
+    pub retry_after: Duration,
 }
 
 #[derive(Clone)]
@@ -291,7 +293,10 @@ impl Rig {
             tickets: BTreeMap::new(),
         };
         rig.elect(0);
-        (0..rig.nodes.len()).for_each(|node| rig.process_outputs(node));
+        let gateways = rig.nodes.len();
+        for node in 0..gateways {
+            rig.at_node(node, |lease_client, now| lease_client.on_view(now, &[limit_id].into(), gateways));
+        }
         rig
     }
 
@@ -511,6 +516,7 @@ impl Rig {
             end: None,
             ended_at: 0,
             remaining: 0,
+            retry_after: Duration::ZERO,
         });
         let charge = self.charge_of(number);
         let key = charge.key;
@@ -536,17 +542,36 @@ impl Rig {
                 }
                 return number;
             }
-            if entry.cached_retry_after(charge.cost, now).is_some() {
-                entry.missed(charge.cost, now);
-                self.end(number, End::Over);
+            if let Some(retry_after) = entry.cached_retry_after(charge.cost, now) {
+                self.reject(number, entry, retry_after);
                 return number;
             }
         }
         let must_wait = charge.is_late || entry.as_ref().is_some_and(|entry| entry.has_waiters());
-        if must_wait || !self.draw(at, number) {
-            self.wait(at, number);
+        if !must_wait && self.draw(at, number) {
+            return number;
+        }
+
+        let draws = &self.nodes[at].draws;
+        let retry_after =
+            entry.as_ref().and_then(|it| it.replica_retry_after(&charge, 0, &draws.lock(), now));
+        match entry.zip(retry_after) {
+            Some((entry, retry_after)) => self.reject(number, &entry, retry_after),
+            None => self.wait(at, number),
         }
         number
+    }
+
+    /// Rejects a request without the lease client.
+    fn reject(&mut self, number: usize, entry: &Entry, retry_after: Duration) {
+        let charge = self.charge_of(number);
+        let node = self.requests[number].node;
+        let must_wake = entry.record_rejection(&charge, self.local_time(node));
+        self.requests[number].retry_after = retry_after;
+        self.end(number, End::Over);
+        if must_wake {
+            self.at_node(node, |lease_client, now| lease_client.on_low(now, charge.key));
+        }
     }
 
     /// Admits a request if its token can be drawn.
@@ -665,7 +690,10 @@ impl Rig {
                                 self.wait(at, number);
                             }
                         }
-                        Verdict::Over(_) => self.end(number, End::Over),
+                        Verdict::Over(rejected) => {
+                            self.requests[number].retry_after = rejected[0].1;
+                            self.end(number, End::Over);
+                        }
                         Verdict::Undecided { .. } => self.end(number, End::Undecided),
                         Verdict::Overloaded | Verdict::KeysFull(_) => self.end(number, End::Overloaded),
                     }
