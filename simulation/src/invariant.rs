@@ -31,6 +31,7 @@ pub mod leader_rejection;
 mod limit_changes;
 mod listeners;
 pub mod local_share;
+mod log_pace;
 pub mod message_integrity;
 pub mod mixed_cost_rejection;
 pub mod non_voters;
@@ -135,6 +136,7 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
         Box::new(outage_service::OutageService::new(plan)),
         Box::new(token_conservation::TokenConservation::new(plan)),
         Box::new(resource_bounds::ResourceBounds::new(plan)),
+        Box::new(log_pace::LogPace::new(plan)),
         Box::new(accounts::Accounts::new(plan)),
         Box::new(listeners::Listeners::new(plan)),
         Box::new(acme_orders::AcmeOrders::new(plan)),

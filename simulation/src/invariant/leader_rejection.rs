@@ -1,9 +1,9 @@
-//! Only a leader rejects a request for its quota: 429 is the leader's decision, and 503 means that no
-//! decision was possible.
+//! A 429 needs a recent ledger: that of a leader, or the node's replica while the node has a permit. 503 means
+//! that no decision was possible.
 //!
-//! A node without a majority has no leader. A leader's rejection is cached for a second, and a request waits
-//! at most 2.5 s for tokens. A node that has had no majority for longer than that must therefore not respond
-//! with 429. The simulated network determines whether it has a majority.
+//! A node without a majority cannot renew its permit, which lasts 5 s. A leader's rejection expires sooner. A
+//! node that has had no majority for longer than that must therefore not respond with 429. The simulated
+//! network determines whether it has a majority.
 //!
 //! A node rejects requests for accounts from its own replica, so those rejections are exempt.
 //!
@@ -20,9 +20,8 @@ use crate::history::request::RequestNumber;
 use crate::machine::addresses::HostNumber;
 use crate::machine::clock::{MS_NS, TrueNs};
 
-/// The longest wait for tokens, plus the time for which a rejection is cached and messages in transit, on the
-/// slowest clock of a plan.
-const REJECTION_VALID_NS: TrueNs = 4_500 * MS_NS;
+/// The life of a permit, on the slowest clock of a plan.
+const REJECTION_VALID_NS: TrueNs = 7_200 * MS_NS;
 
 #[derive(Default)]
 pub struct LeaderRejection {
@@ -93,9 +92,9 @@ mod tests {
 
     #[test]
     fn a_429_without_a_leader_is_detected() {
-        assert!(check(20 * S, 8 * S, 429).is_err());
-        assert_eq!(check(20 * S, 8 * S, 503), Ok(()));
+        assert!(check(20 * S, 9 * S, 429).is_err());
+        assert_eq!(check(20 * S, 9 * S, 503), Ok(()));
         assert_eq!(check(20 * S, 3 * S, 429), Ok(()), "a leader may have refused it before");
-        assert_eq!(check(7 * S, 8 * S, 429), Ok(()), "it is back");
+        assert_eq!(check(7 * S, 9 * S, 429), Ok(()), "it is back");
     }
 }
