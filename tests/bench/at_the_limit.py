@@ -1,0 +1,88 @@
+"""What tenants at and over their limit cost three nodes, beside nginx with a rate limit in Redis. Prints a Markdown table.
+
+    python3 tests/bench/at_the_limit.py target/release/quorumgate
+
+Tenants send at random times, to the nodes in turn. Only quorumgate verifies their tokens. See cpu_at_low_rate.py for the packages that it needs.
+"""
+
+import argparse
+import contextlib
+import dataclasses
+import pathlib
+import tempfile
+from collections.abc import Iterable, Iterator
+
+from cpu_at_low_rate import nginx_with_redis
+from ideal_bucket import Limit
+from limited_cluster import limited_cluster, percentile
+from open_loop import Request
+from ordinary_limits import Row, Tenants, columns, print_table
+from workloads import nginx
+
+from cluster import free_ports
+
+# Tenants, their limit, and their load as a multiple of its rate.
+CASES = [(300, "10/s", 0.3), (100, "10/s", 0.9), (50, "10/s", 2), (300, "60/min", 2), (5, "100/s", 2), (1, "100/s", 20)]
+BURSTS_SENT_PER_S = 4000
+WARM_UP_S = 3
+
+
+def written_bytes(pid: int) -> int:
+    counters = dict(line.split(": ") for line in pathlib.Path(f"/proc/{pid}/io").read_text().splitlines())
+    return int(counters["write_bytes"])
+
+
+def redirected(requests: Iterable[Request], port: int) -> Iterator[Request]:
+    return (dataclasses.replace(request, port=port) for request in requests)
+
+
+def measure(binary: pathlib.Path, count: int, limit: Limit, load: float, seconds: float) -> Row:
+    with contextlib.ExitStack() as stack:
+        folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        [upstream] = free_ports(1)
+        stack.enter_context(nginx(folder / "upstream", f"listen 127.0.0.1:{upstream};"))
+        peer = stack.enter_context(nginx_with_redis(folder, upstream, limit))
+        cluster = stack.enter_context(limited_cluster(binary, 3, limit, upstream_port=upstream))
+
+        tenants = Tenants(cluster, count, "round-robin")
+        spent = count * limit.burst if load > 1 else 0
+        bursts = [tenants.request(number / BURSTS_SENT_PER_S, number % count) for number in range(spent)]
+        warm_up = list(tenants.at_random(load * limit.per_s, WARM_UP_S))
+        requests = list(tenants.at_random(load * limit.per_s, seconds))
+
+        # A fixed window that the burst has used up would reject everything, so the peer gets no burst.
+        cluster.client.run(redirected(warm_up, peer.http))
+        before_ns = peer.cpu_ns()
+        peer_exchanges = cluster.client.run(redirected(requests, peer.http))
+        peer_cpu_ns = peer.cpu_ns() - before_ns
+
+        cluster.send(bursts)
+        cluster.send(warm_up)
+        before_bytes = {pid: written_bytes(pid) for pid in cluster.proxy.pids}
+        measurement = cluster.measure(requests, seconds)
+        written = max(written_bytes(pid) - before for pid, before in before_bytes.items())
+
+    served = sum(it.is_admitted for it in measurement.exchanges) / sum(it.ideal_admits for it in measurement.comparisons)
+    return {
+        "tenants": f"{count} at {load} × `{limit}`",
+        "served": f"{100 * served:.1f} %",
+        "CPU ratio": f"{measurement.cpu_ns / peer_cpu_ns:.1f}",
+        **columns(measurement, "waited", "latency, p99"),
+        "with Redis": f"{percentile([1000 * (it.received_s - it.sent_s) for it in peer_exchanges], 0.99):.1f} ms",
+        **columns(measurement, "log entries/s"),
+        "disk writes per node": f"{written / measurement.seconds / 1e6:.1f} MB/s",
+    }
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("binary", type=lambda path: pathlib.Path(path).resolve())
+    parser.add_argument("--seconds", type=float, default=6, help="the measured time of each row (default: %(default)s)")
+    options = parser.parse_args()
+
+    rows = (measure(options.binary, count, Limit(limit), load, options.seconds) for count, limit, load in CASES)
+    print_table("Tenants at and over their limit", rows)
+
+
+if __name__ == "__main__":
+    main()
