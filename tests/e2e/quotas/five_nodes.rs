@@ -37,17 +37,20 @@ fn a_tenant_that_swings_to_one_node_finds_its_tokens_there() {
     // given a burst of 100, of which every node has used some and another node than the first holds some
     let cluster = start();
     let token = cluster.token("acme", &[]);
+    let first_term = cluster.term(0);
     // Only one node is certain to get a lease, because all leases of a slow bucket share one cap.
     let spent = cluster.hold_some_stock(1, &token) + NODES;
     cluster.spend(NODES, "/stock", &token);
     // when all further requests go to the first node
     let mut admitted = spent;
-    wait_until("100 requests are admitted", || {
+    wait_until("the burst is admitted", || {
         admitted += cluster.rest_of_stock(0, &token);
-        if admitted >= 100 { Ok(()) } else { Err(admitted) }
+        // A starved machine causes failovers. Each can cost the 2 tokens in leases, and that of a request in flight.
+        let lost_max = 3 * (cluster.term(0) - first_term) as usize;
+        if admitted + lost_max >= 100 { Ok(()) } else { Err(admitted) }
     });
     // then it gets the whole rest, and no more
-    assert_eq!(admitted, 100);
+    assert!(admitted <= 100, "{admitted} requests were admitted");
 }
 
 #[test]

@@ -70,34 +70,28 @@ pub fn assert_none_failed(failures: &[String]) {
     check_speed!(count == 0, "{count} requests were undecided, including {:?}", failures.first());
 }
 
-/// Runs a test, and repeats it if it failed an [`assert_timing`]. Every other failure is final.
-///
-/// Only a strict run requires a measured stall. On a busy machine, a node can lack CPU time while the monitor, which mostly sleeps, is
-/// never delayed.
+/// Runs a test, and repeats it if it failed an [`assert_timing`] while the machine stalled. Every other
+/// failure is final.
 pub fn retry_on_stall(attempt: impl Fn()) {
-    if is_strict() {
-        retry(|| run_monitored(&attempt), wait_until_stable);
-    } else {
-        retry(|| (catch_unwind(AssertUnwindSafe(&attempt)), None), || ());
-    }
+    retry(|| run_monitored(&attempt), wait_until_stable);
 }
 
-/// `attempt` returns its outcome and the longest stall during it, if that was measured.
-fn retry(attempt: impl Fn() -> (std::thread::Result<()>, Option<Duration>), before_retry: impl Fn()) {
+/// `attempt` returns its outcome and the longest stall during it.
+fn retry(attempt: impl Fn() -> (std::thread::Result<()>, Duration), before_retry: impl Fn()) {
     for number in 1..=ATTEMPTS {
         let (result, stall) = attempt();
         println!("longest stall of attempt {number}: {stall:?}");
         let Err(panic) = result else { return };
 
         let is_timing = panic.downcast_ref::<String>().is_some_and(|why| why.starts_with(TIMING_MARK));
-        if !is_timing || stall.is_some_and(|stall| stall < STALL_THRESHOLD) || number == ATTEMPTS {
+        if !is_timing || stall < STALL_THRESHOLD || number == ATTEMPTS {
             resume_unwind(panic);
         }
         before_retry();
     }
 }
 
-fn run_monitored(attempt: impl Fn()) -> (std::thread::Result<()>, Option<Duration>) {
+fn run_monitored(attempt: impl Fn()) -> (std::thread::Result<()>, Duration) {
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let stop_monitors = Defer(|| stop.store(true, Ordering::SeqCst));
@@ -106,7 +100,7 @@ fn run_monitored(attempt: impl Fn()) -> (std::thread::Result<()>, Option<Duratio
 
         let result = catch_unwind(AssertUnwindSafe(attempt));
         drop(stop_monitors);
-        (result, Some(cpu.join().expect("no panic").max(disk.join().expect("no panic"))))
+        (result, cpu.join().expect("no panic").max(disk.join().expect("no panic")))
     })
 }
 
@@ -175,7 +169,7 @@ mod tests {
         let count = Cell::new(0);
         let attempt = || {
             count.set(count.get() + 1);
-            (run_monitored(|| test(count.get())).0, Some(stall))
+            (run_monitored(|| test(count.get())).0, stall)
         };
         match catch_unwind(AssertUnwindSafe(|| retry(attempt, || ()))) {
             Ok(()) => Ok(count.get()),
