@@ -408,8 +408,9 @@ fn high_latency_between_nodes_leaves_no_request_undecided() {
 
 #[test]
 fn a_saturated_limit_is_used_to_99_percent_however_the_load_is_spread() {
+    // Up to 0.2 s of the rate is still in leases when a run stops, so each run measures at least 20 s.
     for (limit, per_ks, seconds) in
-        [(per_second(100, 100), 500_000, 22), (per_second(1_000, 1_000), 5_000_000, 7)]
+        [(per_second(100, 100), 500_000, 22), (per_second(1_000, 1_000), 5_000_000, 24)]
     {
         for nodes in [3, 5] {
             for spread in [Spread::Even, Spread::Skewed, Spread::Hopping(100)] {
