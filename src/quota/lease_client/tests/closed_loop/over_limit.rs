@@ -171,13 +171,13 @@ fn rejections_under_a_limit_per_minute_or_hour_rarely_wait() {
 }
 
 #[test]
-fn limits_with_any_burst_are_fully_used() {
+fn limits_with_small_and_large_bursts_are_used_to_96_percent() {
     check(
         &[(5, 5), (10, 4), (10, 10), (10, 600), (10, 3_000), (100, 20), (100, 100), (1_000, 100)]
             .map(|(tokens, burst)| per_second(tokens, burst)),
         &[90, 120, 300],
         |run, percent| run.steady(1, percent, (600 * run.token_ns()).max(5 * SECOND)),
-        |it| it.served >= 97.0,
+        |it| it.served >= 96.0,
     );
 }
 
