@@ -332,14 +332,14 @@ async fn a_paced_handshake_continues_only_if_its_client_is_still_connected() {
     let acceptor = listening(&file(dir.path(), &["a.test"]));
     let connector = TlsConnector::from(Arc::new(client(dir.path(), None)));
     let delay = Duration::from_secs(2);
-    for patience in [delay / 2, delay * 2] {
+    for wait_max in [delay / 2, delay * 2] {
         let (ours, theirs) = tokio::io::duplex(1 << 16);
         let connect = connector.connect(ServerName::try_from("a.test").expect("a name"), ours);
         let accept = acceptor.paced_handshake(Box::new(theirs), || Some(Box::pin(tokio::time::sleep(delay))));
 
-        let (accepted, _connected) = tokio::join!(accept, tokio::time::timeout(patience, connect));
+        let (accepted, _connected) = tokio::join!(accept, tokio::time::timeout(wait_max, connect));
 
-        assert_eq!(accepted.is_ok(), patience > delay);
+        assert_eq!(accepted.is_ok(), wait_max > delay);
         if let Err(HandshakeError::Handshake(error)) = accepted {
             // Writing a ServerHello would have failed with `BrokenPipe`.
             assert_eq!(error.kind(), std::io::ErrorKind::UnexpectedEof);
