@@ -125,9 +125,7 @@ fn a_panic_in_a_critical_component_exits_with_code_70() {
         // given three nodes
         let mut cluster = Cluster::start(3, GATEWAY);
         let token = cluster.token("acme", &[]);
-        for part in
-            ["slot", "roles", "views", "view-lease", "log", "apply", "replica", "operators", "peer-listener"]
-        {
+        for part in ["slot", "views", "view-lease", "log", "apply", "replica", "operators", "peer-listener"] {
             // when a component that cannot be restarted panics (on the leader, where all of them are active)
             let index = cluster.leader();
             assert_eq!(
@@ -136,14 +134,26 @@ fn a_panic_in_a_critical_component_exits_with_code_70() {
                 "{part}"
             );
             // then its node exits with the reason, and can be restarted
-            let log = cluster.log(index);
-            let last = log.lines().rfind(|line| line.starts_with("quorumgate: ")).unwrap_or_default();
-            assert!(last.contains(&format!("{part} was told to panic")), "{part}: {last}\n{log}");
-            println!("{part:<14} printed: {last}");
+            assert_exit_names_panic(&cluster, index, part);
             cluster.start_node(index);
             cluster.wait_until_ready();
         }
     });
+}
+
+#[test]
+fn a_panic_of_the_role_watcher_exits_with_code_70() {
+    // given a follower whose role watcher will panic; it runs only when the leader or the members change
+    let mut cluster = Cluster::start_with_stable_leader(3, GATEWAY);
+    let leader = cluster.leader();
+    let follower = (leader + 1) % 3;
+    arm(&cluster, follower, "roles", 1);
+
+    // when the leader stops, and so transfers its leadership
+    cluster.signal(leader, rustix::process::Signal::TERM);
+
+    assert_eq!(exit_code(&mut cluster, follower), Some(70));
+    assert_exit_names_panic(&cluster, follower, "roles");
 }
 
 #[test]
@@ -163,4 +173,10 @@ fn an_exhausted_restart_budget_exits_with_code_70() {
 
 fn exit_code(cluster: &mut Cluster, index: usize) -> Option<i32> {
     cluster.wait_for_exit(index, |_| {}).code()
+}
+
+fn assert_exit_names_panic(cluster: &Cluster, index: usize, part: &str) {
+    let log = cluster.log(index);
+    let last = log.lines().rfind(|line| line.starts_with("quorumgate: ")).unwrap_or_default();
+    assert!(last.contains(&format!("{part} was told to panic")), "{part}: {last}\n{log}");
 }
