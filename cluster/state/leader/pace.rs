@@ -37,3 +37,62 @@ impl EntryPace {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::accounts::fixture::Ledger;
+    use crate::accounts::{AccountCommand, AccountId, HolderId, PeriodId, Report, ReportItem};
+    use crate::leader::{AccountRequest, Lender, NextClose, Ticket};
+
+    const SECOND: MonoNs = MonoNs(1_000_000_000);
+
+    /// Writes entries as early as possible, and returns how many fit into the first second.
+    fn saturate(pace: &mut EntryPace, has_priority: bool) -> usize {
+        let mut entries = 0;
+        while pace.allows_at(has_priority) <= SECOND {
+            pace.record(has_priority, pace.allows_at(has_priority));
+            entries += 1;
+        }
+        entries
+    }
+
+    /// When a report of this quota gets its entry, while rate limits use up the regular pace.
+    fn next_close(quota: &str) -> NextClose {
+        let ledger = Ledger::new(1, &format!("q: {quota}"));
+        let account = AccountId { key: ledger.key("q", "acme"), period: PeriodId::ENDLESS };
+        let report = AccountCommand::Report(Report {
+            node: ledger.nodes[0],
+            holder: HolderId(1),
+            seq: 1,
+            synced_version: 0,
+            settled_until: 0,
+            items: vec![ReportItem::empty(account)],
+            is_last: false,
+        });
+
+        let mut lender = Lender::new(1);
+        saturate(&mut lender.pace, false);
+        assert_eq!(lender.accounts(&ledger.state, Ticket(1), AccountRequest::Command(report)), None);
+        lender.next_close(SECOND)
+    }
+
+    #[test]
+    fn slots_and_credit_do_not_wait_behind_rate_limits() {
+        assert_eq!(next_close("{key: tenant, concurrent: 1}"), NextClose::Now);
+        assert_eq!(next_close("{key: tenant, limit: 100, period: never}"), NextClose::Now);
+    }
+
+    #[test]
+    fn a_monthly_quota_waits_for_at_most_ten_ms() {
+        let next = next_close("{key: tenant, limit: 100, period: month}");
+        assert_eq!(next, NextClose::At(MonoNs(SECOND.0 + 10_000_000)));
+    }
+
+    #[test]
+    fn entries_with_priority_have_five_times_the_regular_pace() {
+        // The first entry and the burst come on top.
+        assert_eq!(saturate(&mut EntryPace::default(), false), 100 + 26);
+        assert_eq!(saturate(&mut EntryPace::default(), true), 500 + 26);
+    }
+}
