@@ -46,15 +46,19 @@ async fn log_and_machine_pass_the_suite_of_openraft() {
     Suite::test_all(Fresh).await.expect("the suite passes");
 }
 
+async fn empty_log(dir: &Path) -> (Log, Arc<Redb>) {
+    let world = loopback::world(dir);
+    let backend = Arc::new(Redb::open(&world, Path::new("log")).expect("an empty store opens"));
+    let (signal, _) = FatalSignal::new(dir.to_owned());
+    let log = Log::open(&world, backend.clone(), signal, Arc::default()).await.expect("an empty log opens");
+    (log, backend)
+}
+
 #[tokio::test]
 async fn the_commit_index_is_persisted_without_other_writes() {
     // given a log without a commit index
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let world = loopback::world(dir.path());
-    let backend = Arc::new(Redb::open(&world, Path::new("log")).expect("an empty store opens"));
-    let (signal, _) = FatalSignal::new(dir.path().to_owned());
-    let mut log =
-        Log::open(&world, backend.clone(), signal, Arc::default()).await.expect("an empty log opens");
+    let (mut log, backend) = empty_log(dir.path()).await;
     let last = LogId::from(LogIdV1 { term: 1, index: 5 });
     log.purge(last).await.expect("it is queued");
     // when its last entry is committed, and nothing else is written
@@ -84,11 +88,7 @@ fn lease_entry(log_id: LogId) -> Entry {
 #[tokio::test(start_paused = true)]
 async fn the_commit_of_leases_is_stored_once_per_second_and_that_of_other_entries_with_the_next_write() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let world = loopback::world(dir.path());
-    let backend = Arc::new(Redb::open(&world, Path::new("log")).expect("an empty store opens"));
-    let (signal, _) = FatalSignal::new(dir.path().to_owned());
-    let mut log =
-        Log::open(&world, backend.clone(), signal, Arc::default()).await.expect("an empty log opens");
+    let (mut log, backend) = empty_log(dir.path()).await;
     let stored = || backend.load().expect("it can be read").committed;
 
     // when an entry is appended and committed every 150 ms, and all but 0 and 10 change only leases
