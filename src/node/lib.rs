@@ -243,9 +243,6 @@ impl Node {
     }
 }
 
-/// A stalled download with small buffers, and a margin for the rest of the node.
-const STALLED_CONNECTION_BYTES: u64 = 100 << 10;
-
 fn log_memory_limit(file: &NodeFile) {
     if file.memory.lowers_defaults() {
         info!(
@@ -258,8 +255,7 @@ fn log_memory_limit(file: &NodeFile) {
         );
     }
 
-    let connections_that_fit = file.memory.bytes.map_or(u64::MAX, |bytes| bytes / STALLED_CONNECTION_BYTES);
-    if u64::from(file.limits.connections_max) > connections_that_fit {
+    if let Some(connections_that_fit) = file.memory.advised_connections_max(file.limits.connections_max) {
         tracing::warn!(
             "slow downloads on all connections would exceed the memory limit; raise that limit, or set \
              `limits.connections_max` to {connections_that_fit}"

@@ -7,6 +7,8 @@ use crate::yaml::Node;
 const REFERENCE_BYTES: u64 = 1 << 30;
 /// Budgets do not shrink further below this limit.
 const SMALLEST_BYTES: u64 = 64 << 20;
+/// A stalled download with small buffers, and a margin for the rest of the node.
+const STALLED_CONNECTION_BYTES: u64 = 100 << 10;
 
 /// The memory that a process may use. The default is unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,6 +26,12 @@ impl MemoryLimit {
     pub fn scale(self, default: u32) -> u32 {
         let bytes = self.bytes.unwrap_or(REFERENCE_BYTES).clamp(SMALLEST_BYTES, REFERENCE_BYTES);
         (u64::from(default) * bytes / REFERENCE_BYTES) as u32
+    }
+
+    /// How many stalled downloads fit into the memory. `None` if all `connections_max` do.
+    pub fn advised_connections_max(self, connections_max: u32) -> Option<u64> {
+        let fitting = self.bytes? / STALLED_CONNECTION_BYTES;
+        if fitting < u64::from(connections_max) { Some(fitting) } else { None }
     }
 
     /// Scales the limits that bound memory, except those that the `written` section sets.
@@ -77,6 +85,17 @@ mod tests {
             ..Limits::default()
         };
         assert_eq!(limits(Some(256 << 20), ""), quarter);
+    }
+
+    #[test]
+    fn fewer_connections_are_advised_only_if_their_downloads_would_not_fit() {
+        let advice = |bytes, connections_max| MemoryLimit { bytes }.advised_connections_max(connections_max);
+        let default = Limits::default().connections_max;
+
+        assert_eq!(advice(None, default), None);
+        assert_eq!(advice(Some(1 << 30), default), None);
+        assert_eq!(advice(Some(256 << 20), default), Some(2_621));
+        assert_eq!(advice(Some(256 << 20), 2_621), None);
     }
 
     #[test]
