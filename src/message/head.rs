@@ -11,7 +11,7 @@ use http::uri::{Authority, PathAndQuery, Scheme, Uri};
 use http::{Method, Request, StatusCode, Version};
 use smallvec::SmallVec;
 
-use super::header_names::{Lookalikes, lookalike_of};
+use super::header_names::Lookalikes;
 use super::header_set::HeaderSet;
 use super::named_values::remove_cookies;
 use super::proxy_headers::ProxyHeaders;
@@ -156,7 +156,7 @@ pub fn clean_trailers(trailers: &mut HeaderMap) {
 
 /// The same for a client's trailers. Also removes forwarding headers, and names that a service may mistake for others.
 pub fn clean_client_trailers(trailers: &mut HeaderMap) {
-    remove(trailers, |name| lookalike_of(name.as_str()).is_some() || forwarded::is_forwarding_header(name));
+    remove(trailers, |name| HeaderSet::of_name(name).has(HeaderSet::LOOKALIKE | HeaderSet::FORWARDING));
     clean_trailers(trailers);
 }
 

@@ -2,6 +2,9 @@
 //!
 //! CGI, WSGI and PHP pass headers on as variables, with `_` for every `-`; some servers also replace other special
 //! characters. So a service may read a client's `X_Admin` as the `X-Admin` that the route removes.
+//!
+//! A few names also collide with a server's own variables. gunicorn cuts the value of `SCRIPT_NAME` off the path, so a request
+//! that was routed as `/x/admin` is served as `/admin`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,6 +21,33 @@ const IS_PLAIN: [bool; 256] = {
     }
     table
 };
+
+/// CGI turns this header into `HTTP_PROXY`, which sends a service's own requests to the client's proxy (httpoxy).
+pub const PROXY: &str = "proxy";
+
+/// Variables that describe the target, the client, the server or its proxy, as [`lookalike_of`] spells them. A header that is
+/// itself written with `-`, such as Authelia's `Remote-User`, is an ordinary header.
+const SERVER_VARIABLES: [&str; 19] = [
+    "document-root",
+    "document-uri",
+    "http-proxy",
+    "https-proxy",
+    "path-info",
+    "path-translated",
+    "query-string",
+    "remote-addr",
+    "remote-host",
+    "remote-ident",
+    "remote-port",
+    "remote-user",
+    "request-method",
+    "request-uri",
+    "script-filename",
+    "script-name",
+    "server-name",
+    "server-port",
+    "server-protocol",
+];
 
 pub(super) fn is_plain(name: &str) -> bool {
     name.bytes().all(|byte| IS_PLAIN[usize::from(byte)])
@@ -41,7 +71,7 @@ pub struct Lookalikes {
 
 impl Lookalikes {
     /// Headers that the gateway always handles itself. Requests that imitate its other headers are rejected.
-    const RESERVED_PREFIXES: [&str; 8] = [
+    const RESERVED_PREFIXES: [&str; 10] = [
         "content-",
         "grpc-",
         "http2-settings",
@@ -50,17 +80,20 @@ impl Lookalikes {
         "proxy-",
         "sec-websocket-",
         "x-real-ip",
+        "x-rewrite-url",
+        "x-script-name",
     ];
 
     /// Whether this header is removed.
     pub fn drops(&self, name: &HeaderName) -> bool {
         let name = name.as_str();
-        let Some(mistaken_for) = lookalike_of(name) else { return false };
+        let Some(mistaken_for) = lookalike_of(name) else { return name == PROXY };
         if name.contains('_') && !self.keeps_underscores {
             return true;
         }
 
         self.known.contains(&mistaken_for)
+            || SERVER_VARIABLES.contains(&mistaken_for.as_str())
             || Self::RESERVED_PREFIXES.iter().any(|prefix| mistaken_for.starts_with(prefix))
     }
 }
@@ -84,6 +117,12 @@ mod tests {
             ("proxy_authorization", true, true),
             ("x_real_ip", true, true),
             ("x.real.ip", true, true),
+            ("script_name", true, true),
+            ("path.info", true, true),
+            ("x_script_name", true, true),
+            ("proxy", true, true),
+            ("remote-user", false, false),
+            ("script_name_id", true, false),
             ("my_header", true, false),
             ("x-my_header", true, false),
         ] {

@@ -59,7 +59,7 @@ impl Dropped {
         let reason = if has_underscore && !rule.lookalikes.keeps_underscores {
             "Names with `_` need `underscores` in this list."
         } else {
-            "They resemble headers that the gateway uses, so no value of this setting admits them."
+            "They resemble CGI variables or headers that the gateway uses, so no value of this setting admits them."
         };
         let accepted = Accept::WORDS.into_iter().filter(|(_, accept)| rule.route.accepts(*accept));
         let setting = Setting::of_route(&rule.route, "accept", list(accepted.map(|(word, _)| word)));

@@ -33,7 +33,7 @@ fn with_forward_auth() -> Arc<RouteRule> {
 }
 
 const POST: &str = "POST /v1/a?c=d HTTP/1.1\r\nhost: api.test\r\ncookie: sid=1\r\nremote-user: forged\r\n\
-                    remote_user: forged\r\ncontent-length: 2\r\n\r\nhi";
+                    remote_user: forged\r\nproxy: forged\r\ncontent-length: 2\r\n\r\nhi";
 
 #[tokio::test(start_paused = true)]
 async fn an_approved_request_is_forwarded_with_the_copied_headers() {
@@ -61,7 +61,7 @@ async fn an_approved_request_is_forwarded_with_the_copied_headers() {
     ] {
         assert!(request.contains(line), "{line} in {request}");
     }
-    for claim in ["content-length", "x-original-url", "10.0.0.1", "x-forwarded-method: GET"] {
+    for claim in ["content-length", "x-original-url", "proxy: ", "10.0.0.1", "x-forwarded-method: GET"] {
         assert!(!request.contains(claim), "{claim} in {request}");
     }
     assert!(
