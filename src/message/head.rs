@@ -9,6 +9,7 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::uri::{Authority, PathAndQuery, Scheme, Uri};
 use http::{Method, Request, StatusCode, Version};
+use percent_encoding::{CONTROLS, utf8_percent_encode};
 use smallvec::SmallVec;
 
 use super::header_names::Lookalikes;
@@ -329,6 +330,15 @@ pub fn replace_query(uri: &mut Uri, query: &str) {
     let text = if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") };
     // Cannot fail: a part of a valid target is valid.
     *uri = text.parse().unwrap_or_else(|_| Uri::from_static("/"));
+}
+
+/// Percent-encodes the non-ASCII characters of a target, as curl sends them in a query. `None`: the result is too long.
+#[cold]
+pub(super) fn encode_non_ascii(uri: &Uri) -> Option<Uri> {
+    let target = utf8_percent_encode(uri.path_and_query()?.as_str(), CONTROLS).to_string();
+    let mut parts = uri.clone().into_parts();
+    parts.path_and_query = Some(target.parse().ok()?);
+    Uri::from_parts(parts).ok()
 }
 
 /// The `Host` header for an endpoint. `None`: its name is not a valid header value.

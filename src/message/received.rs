@@ -92,9 +92,8 @@ impl Received {
         let spelled =
             path_normalization::read(parts.uri.path()).map_err(|why| Rejection::Malformed { why })?;
         if parts.uri.query().is_some_and(|query| !query.is_ascii()) {
-            return Err(Rejection::Malformed {
-                why: "the query contains a byte that must be percent-encoded",
-            });
+            parts.uri = head::encode_non_ascii(&parts.uri)
+                .ok_or(Rejection::Malformed { why: "the query is too long after percent-encoding" })?;
         }
 
         let declared_bytes =

@@ -176,3 +176,14 @@ fn connect_is_not_supported_and_an_upgrade_is_an_offer() {
     let upgrade = http::Request::get("/a").header("host", "a").header("upgrade", "websocket");
     assert!(check(upgrade).is_ok());
 }
+
+#[test]
+fn non_ascii_characters_in_a_query_are_percent_encoded() {
+    for target in ["/a?city=Zürich&b=%20+", "http://h/a?city=Zürich&b=%20+"] {
+        let received = check(http::Request::get(target).header("host", "h")).expect("a valid request");
+        assert_eq!((received.path(), received.query()), ("/a", Some("city=Z%C3%BCrich&b=%20+")));
+    }
+
+    let too_long = http::Request::get(format!("/?{}", "ü".repeat(20_000))).header("host", "h");
+    assert!(matches!(check(too_long), Err(Rejection::Malformed { .. })));
+}

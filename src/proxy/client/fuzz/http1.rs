@@ -26,7 +26,7 @@ pub fn check(input: &[u8]) {
             assert_eq!(other.unencoded, bytewise.unencoded, "in reads of {read_bytes} bytes");
         }
     }
-    assert!(bytewise.unencoded.iter().all(|at| b"\"<>".contains(&input[*at])));
+    assert!(bytewise.unencoded.iter().all(|at| b"\"<>".contains(&input[*at]) || !input[*at].is_ascii()));
 
     let passed = &input[..bytewise.passed_bytes];
     let mut start = 0;

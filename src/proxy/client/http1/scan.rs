@@ -120,8 +120,8 @@ impl Scan {
         self.progress
     }
 
-    /// Positions of `"`, `<` and `>` in the query of a target, within the most recent bytes. They are unambiguous but must
-    /// be percent-encoded (RFC 3986 section 3.4), which some clients do not do.
+    /// Positions of `"`, `<`, `>` and non-ASCII bytes in the query of a target, within the most recent bytes. They are
+    /// unambiguous but must be percent-encoded (RFC 3986 section 3.4), which some clients do not do.
     pub(crate) fn take_unencoded(&mut self) -> Vec<usize> {
         std::mem::take(&mut self.unencoded)
     }
@@ -167,9 +167,9 @@ impl Scan {
     fn scan_line(&mut self, at: usize, rest: &[u8]) -> Result<usize, Ambiguity> {
         let end = memchr::memchr(b'\n', rest);
         let count = end.map_or(rest.len(), |end| end + 1);
-        // hyper rejects these characters in a query, so note where `Strict` must percent-encode them.
+        // hyper rejects these characters and invalid UTF-8 in a query, so note where `Strict` must percent-encode them.
         if matches!(self.state, State::Start { .. })
-            && memchr::memchr3(b'"', b'<', b'>', &rest[..count]).is_some()
+            && (memchr::memchr3(b'"', b'<', b'>', &rest[..count]).is_some() || !rest[..count].is_ascii())
         {
             self.record_unencoded(at, &rest[..count]);
         }
@@ -227,8 +227,8 @@ impl Scan {
     /// Records positions for [`Self::take_unencoded`] in a `part` of the request line that begins at `at`.
     fn record_unencoded(&mut self, at: usize, part: &[u8]) {
         let query = query_in(&self.line, part);
-        let offsets = memchr::memchr3_iter(b'"', b'<', b'>', &part[query.clone()]);
-        self.unencoded.extend(offsets.map(|offset| at + query.start + offset));
+        let offsets = query.filter(|offset| matches!(part[*offset], b'"' | b'<' | b'>' | 0x80..));
+        self.unencoded.extend(offsets.map(|offset| at + offset));
     }
 
     fn bytes_max(&self) -> usize {
@@ -328,7 +328,12 @@ fn check_request_line(line: &[u8]) -> Result<(), &'static str> {
         return Err("the request line has no HTTP version");
     };
 
-    if target.iter().all(|b| b.is_ascii_graphic() && *b != b'#') {
+    let is_plain = |b: &u8| b.is_ascii_graphic() && *b != b'#';
+    let Some(first_other) = target.iter().position(|b| !is_plain(b)) else { return Ok(()) };
+
+    // `Strict` encodes the non-ASCII bytes of a query.
+    let (before, rest) = target.split_at(first_other);
+    if before.contains(&b'?') && rest.iter().all(|b| is_plain(b) || !b.is_ascii()) {
         Ok(())
     } else {
         Err("the target contains a fragment or a byte that must be percent-encoded")
@@ -486,7 +491,8 @@ mod tests {
             "GET /\r\n".to_owned(),
             "GET\r\n".to_owned(),
             "GET /#a HTTP/1.1\r\n".to_owned(),
-            "GET /?\u{e4} HTTP/1.1\r\n".to_owned(),
+            "GET /\u{e4}?a HTTP/1.1\r\n".to_owned(),
+            "GET /?\u{e4}#a HTTP/1.1\r\n".to_owned(),
             "POST / HTTP/1.1\r\ncontent-length: 5\r\ncontent-length: 5\r\n".to_owned(),
             "POST / HTTP/1.1\r\ncontent-length: 05\r\n".to_owned(),
             "POST / HTTP/1.1\r\ncontent-length: 9223372036854775808\r\n".to_owned(),
@@ -514,8 +520,8 @@ mod tests {
 
     #[test]
     fn unencoded_characters_are_reported_only_in_the_query() {
-        let text = b"GET /\"<?a=<\">&b=?\" HTTP/1.1\"\r\nx: ?\"\r\n\r\n\r\nGET /?> \r\n";
-        let expected = [10, 11, 12, 17, 47];
+        let text = b"GET /\"<?a=<\">&b=?\" HTTP/1.1\"\r\nx: ?\"\r\n\r\n\r\nGET /?>\xc3\xbc \r\n";
+        let expected = [10, 11, 12, 17, 47, 48, 49];
         for piece in 1..=text.len() {
             let mut scan = Scan::new(200);
             let found = text.chunks(piece).enumerate().flat_map(|(number, part)| {
