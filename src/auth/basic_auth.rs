@@ -36,8 +36,8 @@ pub struct BasicAuthRule {
 
 impl BasicAuthRule {
     pub fn new(settings: &BasicAccess) -> Self {
-        let users =
-            settings.users.iter().rev().map(|entry| (Arc::clone(&entry.user), Arc::new(User::new(entry))));
+        let entries = settings.users.iter().filter(|entry| !entry.is_comment());
+        let users = entries.rev().map(|entry| (Arc::clone(&entry.user), Arc::new(User::new(entry))));
         Self { users: users.collect(), turns: FairSemaphore::new(TURNS, WAITING_MAX) }
     }
 }
@@ -177,6 +177,14 @@ mod tests {
     use super::*;
 
     const PASSWORD: &str = "a password of some length";
+
+    #[test]
+    fn a_stored_comment_is_no_user() {
+        let stored = "#ann:$apr1$OMaZ7UsG$ZcHT826ewp8G6QG77nq6L0".to_owned();
+        let entry = HtpasswdEntry::try_from(stored).expect("a stored configuration opens");
+        let rule = BasicAuthRule::new(&BasicAccess { users: vec![entry], realm: "test".into() });
+        assert!(rule.users.is_empty());
+    }
 
     #[tokio::test]
     async fn a_flood_of_wrong_passwords_is_bounded_and_does_not_delay_another_address() {

@@ -1,7 +1,7 @@
 //! Detects values that the author expects a shell or another proxy to interpret: `${NAME}`, `$remote_addr`, `~/data`. Nothing is
 //! expanded in a gateway configuration, because it must mean the same on every node. A node file expands only `${NAME}`.
 
-use crate::access::HtpasswdEntry;
+use crate::access::{BasicAccess, HtpasswdEntry};
 use crate::diagnostic::limits::{push_bounded, truncate};
 use crate::diagnostic::{Diagnostic, Severity};
 use crate::lookalike::{has_invisible_edge, is_in_typographic_quotes};
@@ -100,7 +100,7 @@ fn describe(key: &str, text: &str, expansion: Expansion) -> Option<(String, &'st
         return None;
     }
     // `$` separates the fields of a password hash.
-    if key == "users" && HtpasswdEntry::parse(text).is_ok() {
+    if key == "users" && is_htpasswd(text) {
         return None;
     }
     if let Some(name) = first(text) {
@@ -151,6 +151,12 @@ fn describe(key: &str, text: &str, expansion: Expansion) -> Option<(String, &'st
     }
     let help = "they become part of the value; replace them with \"";
     is_in_typographic_quotes(text).then(|| ("typographic quotes".to_owned(), "plain quotes", help.to_owned()))
+}
+
+/// Whether `text` has a valid htpasswd entry, or only comments.
+fn is_htpasswd(text: &str) -> bool {
+    let mut entries = HtpasswdEntry::parse_file(text).take(BasicAccess::USERS_MAX).peekable();
+    entries.peek().is_none() || entries.any(|(_, entry)| entry.is_ok())
 }
 
 /// The first variable of another proxy in `text`, or a capture group as in `/$1`.

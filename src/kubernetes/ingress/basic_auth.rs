@@ -1,8 +1,6 @@
 //! `auth-type: basic`: turns the users of a Secret into `access.basic_auth`.
 
-use std::collections::BTreeSet;
-
-use config::access::HtpasswdEntry;
+use config::access::{BasicAccess, HtpasswdEntry};
 use config::units::show_duration;
 use serde_json::{Value, json};
 
@@ -14,7 +12,6 @@ use crate::builder::Builder;
 use crate::object::{Kind, Object};
 use crate::references::local_name;
 
-const USERS_MAX: usize = 1_000;
 /// Stands in for a Secret that is assumed to exist. No password has this hash.
 const ASSUMED_USER: &str = "assumed:{SHA}AAAAAAAAAAAAAAAAAAAAAAAAAAA=";
 
@@ -48,19 +45,21 @@ impl BasicAuth {
         let file = self.htpasswd(namespace, builder)?.unwrap_or_else(|| ASSUMED_USER.to_owned());
         builder.budget.take(namespace, Portion::Half, &[(Resource::ValidationBytes, file.len())])?;
 
-        let mut names = BTreeSet::new();
-        let lines = file.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-        let first_lines = lines.filter(|line| names.insert(line.split(':').next()));
-        let users: Vec<HtpasswdEntry> =
-            first_lines.filter_map(|line| HtpasswdEntry::parse(line).ok()).collect();
-        if !(1..=USERS_MAX).contains(&users.len()) {
+        let mut users = Vec::new();
+        let mut unusable = 0;
+        for (_, entry) in HtpasswdEntry::parse_file(&file) {
+            match entry {
+                Ok(user) => users.push(user),
+                Err(_) => unusable += 1,
+            }
+        }
+        if !(1..=BasicAccess::USERS_MAX).contains(&users.len()) {
             return Err(ProtectionError::Users(self.secret.clone()));
         }
-        if users.len() < names.len() {
+        if unusable > 0 {
             let message = format!(
-                "{} of the users in the Secret {} cannot log in, because their hashes are missing, unsupported or too \
+                "{unusable} of the users in the Secret {} cannot log in, because their hashes are missing, unsupported or too \
                  expensive. Create them with `htpasswd -B`.",
-                names.len() - users.len(),
                 self.secret
             );
             builder.warn(object, "UnsupportedPasswordHash", message);

@@ -1,5 +1,6 @@
 //! `access.basic_auth`: the users of a route, as the lines of an htpasswd file.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -7,19 +8,102 @@ use serde::{Deserialize, Serialize};
 
 use crate::declare::section;
 use crate::diagnostic::Expected;
+use crate::findings::{Findings, ValuePath};
 use crate::kind::{Kind, plain_text, text, texts};
+use crate::reader::{ConfigValue, Diagnostics};
+use crate::shape::Shape;
+use crate::yaml::Value;
 
 /// Each of the two takes about a second per password.
 const BCRYPT_COST_MAX: u32 = 14;
 const SHA_CRYPT_ROUNDS_MAX: u32 = 1_000_000;
+const ENTRY_FORMAT: &str = "USER:HASH, as `htpasswd -nB USER` prints it";
 
 section! {
     /// HTTP Basic authentication (RFC 7617) against a list of users.
     stored pub struct BasicAccess {
-        /// The lines of an htpasswd file, with bcrypt, SHA-crypt, MD5-crypt (`apr1`) or SHA-1 hashes. The first line of a user applies.
-        users: Vec<HtpasswdEntry> = texts(text(HtpasswdEntry::parse), 1_000).at_least(1, "at least one user").required(),
+        /// The text of an htpasswd file or a list of its lines, with bcrypt, SHA-crypt, MD5-crypt (`apr1`) or SHA-1 hashes.
+        /// Lines that start with `#` are ignored. The first line of a user applies.
+        users: Vec<HtpasswdEntry> = Users.required(),
         /// The realm of the challenge. A browser remembers one password for each host and realm.
         realm: String = text(plain_text).or("Restricted"),
+    }
+}
+
+impl BasicAccess {
+    pub const USERS_MAX: usize = 1_000;
+}
+
+/// One or more strings with the lines of an htpasswd file. Only the entries that apply are stored.
+struct Users;
+
+impl Users {
+    const NOT_EMPTY: &str = "at least one user";
+
+    fn stored() -> impl Kind<Value = Vec<HtpasswdEntry>> {
+        texts(text(HtpasswdEntry::parse), BasicAccess::USERS_MAX).at_least(1, Self::NOT_EMPTY)
+    }
+
+    /// Reports the first invalid line of a string. Reads one entry more than the limit, so that the caller can report the excess.
+    fn read_text(value: &ConfigValue<'_>, diagnostics: &mut Diagnostics) -> Option<Vec<HtpasswdEntry>> {
+        let Some(file) = value.text() else {
+            value.report(diagnostics, ENTRY_FORMAT);
+            return None;
+        };
+
+        let mut entries = Vec::new();
+        for (line, entry) in HtpasswdEntry::parse_file(file).take(BasicAccess::USERS_MAX + 1) {
+            match entry {
+                Ok(entry) => entries.push(entry),
+                Err(Expected { expected, help }) => {
+                    let diagnostic = value.report(diagnostics, expected);
+                    diagnostic.help = help;
+                    if file.contains('\n') {
+                        diagnostic.found = format!("an invalid entry on line {line} of this string");
+                    }
+                    return None;
+                }
+            }
+        }
+        Some(entries)
+    }
+}
+
+impl Kind for Users {
+    type Value = Vec<HtpasswdEntry>;
+
+    fn read(&self, value: &ConfigValue<'_>, diagnostics: &mut Diagnostics) -> Option<Self::Value> {
+        let items = match value.value() {
+            Value::List(_) => value.items(diagnostics, BasicAccess::USERS_MAX),
+            _ => vec![value.clone()],
+        };
+        // Read every item before giving up, so that each invalid one is reported.
+        let files: Vec<_> = items.iter().map(|item| Self::read_text(item, diagnostics)).collect();
+
+        let mut names = BTreeSet::new();
+        let mut users = Vec::new();
+        for entries in files {
+            users.extend(entries?.into_iter().filter(|entry| names.insert(Arc::clone(&entry.user))));
+        }
+
+        if users.is_empty() {
+            value.report(diagnostics, Self::NOT_EMPTY).found = "no users".to_owned();
+            return None;
+        }
+        if users.len() > BasicAccess::USERS_MAX {
+            let expected = format!("at most {}", BasicAccess::USERS_MAX);
+            value.report(diagnostics, expected).found = "too many users".to_owned();
+            return None;
+        }
+        Some(users)
+    }
+
+    fn shape(&self) -> Shape {
+        Self::stored().shape()
+    }
+
+    fn check(&self, users: &Self::Value, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
+        Self::stored().check(users, path, findings);
     }
 }
 
@@ -79,6 +163,37 @@ pub struct HtpasswdEntry {
 }
 
 impl HtpasswdEntry {
+    /// The first line of each user, with its line number. Skips empty lines and comments.
+    pub fn parse_file(file: &str) -> impl Iterator<Item = (usize, Result<Self, Expected>)> {
+        let mut names = BTreeSet::new();
+        let lines = file.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate();
+        lines
+            .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
+            .filter(move |&(_, line)| names.insert(line.split(':').next()))
+            .map(|(index, line)| (index + 1, Self::parse(line).and_then(Self::check_encoding)))
+    }
+
+    /// Whether this is a commented-out line. A configuration that version 0.4.0 stored may have one.
+    pub fn is_comment(&self) -> bool {
+        self.user.starts_with('#')
+    }
+
+    /// Rejects a hash that no password can match. [`Self::parse`] accepts it, so that stored configurations open.
+    fn check_encoding(self) -> Result<Self, Expected> {
+        let digest = self.hash.rsplit(['$', '}']).next().unwrap_or_default();
+        let (symbols, has_valid_length) = match self.scheme {
+            HashScheme::Sha1 if self.hash.starts_with("{SHA}") => ("+/=", digest.len() == 28),
+            HashScheme::Sha1 => ("+/=", digest.len().is_multiple_of(4)),
+            HashScheme::Bcrypt => ("./", self.hash.len() == 60),
+            HashScheme::ShaCrypt | HashScheme::Md5Crypt => ("./", true),
+        };
+        if has_valid_length && digest.chars().all(|c| c.is_ascii_alphanumeric() || symbols.contains(c)) {
+            return Ok(self);
+        }
+        Err(Expected::from(ENTRY_FORMAT)
+            .with_help("the hash is not encoded correctly, so no password matches it"))
+    }
+
     /// Drops the comment that nginx allows after a second colon.
     ///
     /// # Errors
@@ -91,7 +206,7 @@ impl HtpasswdEntry {
             Some(scheme) if plain_text(user).is_ok() && user.len().max(hash.len()) <= 255 => {
                 Ok(Self { user: user.into(), hash: hash.into(), scheme })
             }
-            _ => Err(Expected::from("USER:HASH, as `htpasswd -nB USER` prints it").with_help(
+            _ => Err(Expected::from(ENTRY_FORMAT).with_help(
                 "plain text, DES, bcrypt costs above 14 and more than 1,000,000 rounds of SHA-crypt are not accepted",
             )),
         }
@@ -131,6 +246,45 @@ mod tests {
             ["ann", "ann:", "ann:secret", "ann:{PLAIN}x", "ann:$apr1$a$b", &bcrypt(15), &sha_crypt(2_000_000)]
         {
             assert!(HtpasswdEntry::parse(line).is_err(), "{line}");
+        }
+    }
+
+    /// The names that a value of `users` yields, or its diagnostics. `HASH` stands for a hash that resembles a variable.
+    fn names(users: &str) -> Result<String, String> {
+        let users = users.replace("HASH", &format!("$apr1$SALT${}", "a".repeat(22)));
+        let access = format!("{{basic_auth: {{users: {users}}}}}");
+        let file =
+            format!("routes: [{{name: r, match: {{path: /}}, respond: {{status: 200}}, access: {access}}}]");
+        let parsed = gateway::parse(&file).map_err(|errors| format!("{errors:?}"))?;
+        assert!(parsed.warnings.is_empty(), "{:?}", parsed.warnings);
+
+        let access = parsed.value.routes[0].access.token().expect("it is not public");
+        let users = &access.basic_auth.as_ref().expect("it has users").users;
+        Ok(users.iter().map(|entry| &*entry.user).collect::<Vec<_>>().join(" "))
+    }
+
+    #[test]
+    fn comments_and_repeated_users_are_skipped_in_a_file_and_in_a_list() {
+        for users in [
+            r#""\uFEFF#ann:HASH\r\n\r\nbob:HASH:Bob\r\n  # staff\neve:HASH\nbob:old\n""#,
+            "['#ann:HASH', '# staff', 'bob:HASH', 'eve:HASH', 'bob:HASH']",
+        ] {
+            assert_eq!(names(users), Ok("bob eve".to_owned()), "{users}");
+        }
+    }
+
+    #[test]
+    fn a_file_needs_1_to_1000_users_who_can_log_in() {
+        let many = (0..=1_000).map(|number| format!("u{number}:HASH")).collect::<Vec<_>>().join("\\n");
+        let hexadecimal = format!("ann:{{SHA}}{}", "0a".repeat(20));
+        for (file, expected) in [
+            ("#ann:HASH", "no users"),
+            (many.as_str(), "too many users"),
+            ("# staff\\nann:HASH\\nbob:secret", "on line 3"),
+            (hexadecimal.as_str(), "not encoded correctly"),
+        ] {
+            let errors = names(&format!("\"{file}\"")).expect_err(expected);
+            assert!(errors.contains(expected), "{errors}");
         }
     }
 
