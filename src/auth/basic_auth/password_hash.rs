@@ -6,13 +6,13 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use config::access::{HashScheme, HtpasswdEntry};
 use md5::{Digest, Md5};
-use sha_crypt::{PasswordVerifier, ShaCrypt};
+use sha_crypt::{Params, sha256_crypt, sha512_crypt};
 
 pub(super) fn matches(entry: &HtpasswdEntry, password: &[u8]) -> bool {
     let hash = &*entry.hash;
     match entry.scheme {
         HashScheme::Bcrypt => bcrypt::verify(password, hash).unwrap_or(false),
-        HashScheme::ShaCrypt => ShaCrypt::default().verify_password(password, hash).is_ok(),
+        HashScheme::ShaCrypt => matches_sha_crypt(hash, password),
         HashScheme::Md5Crypt => matches_md5_crypt(hash, password),
         HashScheme::Sha1 => matches_sha1(hash, password),
     }
@@ -27,16 +27,53 @@ fn matches_sha1(hash: &str, password: &[u8]) -> bool {
     verify_slices_are_equal(actual.as_ref(), expected).is_ok()
 }
 
+/// The library's own verifier rejects salts that crypt(3) accepts, such as `my_salt-1`.
+fn matches_sha_crypt(hash: &str, password: &[u8]) -> bool {
+    let fields: Vec<&str> = hash.split('$').collect();
+    let (id, params, salt, expected) = match fields[..] {
+        ["", id, salt, expected] => (id, Some(Params::default()), salt, expected),
+        ["", id, rounds, salt, expected] => (id, rounds.parse::<Params>().ok(), salt, expected),
+        _ => return false,
+    };
+    let Some(params) = params else { return false };
+
+    let bytes = if id == "5" {
+        interleave(&sha256_crypt(password, salt.as_bytes(), params), <[u8]>::rotate_left)
+    } else {
+        interleave(&sha512_crypt(password, salt.as_bytes(), params), <[u8]>::rotate_right)
+    };
+    encodes_to(&bytes, expected)
+}
+
+/// SHA-crypt's byte order. Each group has a byte from each third of the digest, and is rotated one step more than the group before.
+fn interleave(digest: &[u8], rotate: fn(&mut [u8], usize)) -> Vec<u8> {
+    let third = digest.len() / 3;
+    let groups = (0..third).flat_map(|index| {
+        let mut group = [digest[2 * third + index], digest[third + index], digest[index]];
+        rotate(&mut group, index % 3);
+        group
+    });
+    groups.chain(digest[3 * third..].iter().copied()).collect()
+}
+
 fn matches_md5_crypt(hash: &str, password: &[u8]) -> bool {
-    const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
     const BYTE_ORDER: [usize; 16] = [12, 6, 0, 13, 7, 1, 14, 8, 2, 15, 9, 3, 5, 10, 4, 11];
 
     let Some((setting, expected)) = hash.rsplit_once('$') else { return false };
     let Some((_, salt)) = setting.rsplit_once('$') else { return false };
     let digest = md5_crypt(password, setting.as_bytes(), salt.as_bytes());
+    encodes_to(&BYTE_ORDER.map(|index| digest[index]), expected)
+}
 
-    let bits = u128::from_le_bytes(BYTE_ORDER.map(|index| digest[index]));
-    let actual: Vec<u8> = (0..22).map(|digit| ALPHABET[((bits >> (6 * digit)) & 63) as usize]).collect();
+/// Compares `bytes` with a digest in the little-endian Base64 of crypt(3).
+fn encodes_to(bytes: &[u8], expected: &str) -> bool {
+    const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+
+    let mut actual = Vec::new();
+    for group in bytes.chunks(3) {
+        let bits = group.iter().rev().fold(0_usize, |bits, byte| (bits << 8) | usize::from(*byte));
+        actual.extend((0..=group.len()).map(|digit| ALPHABET[(bits >> (6 * digit)) & 63]));
+    }
     verify_slices_are_equal(&actual, expected.as_bytes()).is_ok()
 }
 
@@ -80,6 +117,9 @@ mod tests {
             "$5$khTzuhFV2BKRVOdc$EA.yAibWs6odAslnXjT5j3k9yYXJlP8gV.pHzFf7U/0",
             "$6$tlvloI8tlKoH2qAl$gyHMv5SwNbQ3R7slWsPT9SghwQmknH0T4.ZpNDPThDwjCNzausSrBtwhu1MwkerC44lW1ftqcRZLl6uJDc9O70",
             "$5$rounds=1000$abc$NthHLSLeSQbOo6i1u7M4eZF967japSK8mVKayKlxvQC",
+            "$5$my_salt-1$DqrVKadDHZBiM3CVElMbxoog3NjJYJ5wG9R3Gdi/iY6",
+            "$6$my_salt-1$7sPAin8f3qyG0.LdYr5fKmGHAaUA6p7xlZHVUyVmgt3aXIO18VsTjRvxxzDmM/yb/2SvQ1N4BEdHd0O0vZWTg1",
+            "$5$rounds=1000$a_b!$CM8djePzK02bZ5tOydTpwMs6vW0uBPMLcAeBIi0jOW2",
             "{SHA}zNktil/Z2OZYj1TuhevHHchq4k8=",
             "{SSHA}A/5cQkqVM8cebKuFEAUgVuo77i9zYWx0",
         ] {
