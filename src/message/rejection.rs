@@ -127,6 +127,8 @@ pub enum Rejection {
     ProviderDown,
     #[error("the forward-auth service did not respond in time")]
     ForwardAuthTimeout,
+    #[error("the forward-auth service responded in gRPC instead of with an HTTP status")]
+    ForwardAuthGrpc,
     /// The provider and the gateway's login settings do not match.
     #[error(transparent)]
     LoginFailed(LoginError),
@@ -272,6 +274,7 @@ impl Rejection {
             | Self::NoBackend
             | Self::ProviderDown
             | Self::ForwardAuthTimeout
+            | Self::ForwardAuthGrpc
             | Self::LoginFailed(_)
             | Self::QuotaService(_)
             | Self::Fallback { .. } => Fault::Upstream,
@@ -324,7 +327,9 @@ impl Rejection {
             Self::TenantSuspended { .. } => ProblemType::TenantSuspended,
             Self::ForwardAuthDenied { .. } => ProblemType::NotPermitted,
             Self::LoginRequired { .. } => ProblemType::LogIn,
-            Self::ProviderDown | Self::ForwardAuthTimeout => ProblemType::ProviderDown,
+            Self::ProviderDown | Self::ForwardAuthTimeout | Self::ForwardAuthGrpc => {
+                ProblemType::ProviderDown
+            }
             Self::LoginFailed(_) => ProblemType::LoginFailed,
             Self::Contract(violation) => violation.problem_type(),
             Self::Meter(error) => match **error {

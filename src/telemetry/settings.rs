@@ -112,7 +112,10 @@ impl Context<'_> {
                 self.policy("contract", "The request violates this contract.")
             }
             Rejection::Auth(_) => self.access(),
-            Rejection::ForwardAuthDenied { .. } => self.forward_auth(),
+            Rejection::ForwardAuthDenied { .. } => self.forward_auth("This service denied the request."),
+            Rejection::ForwardAuthGrpc => self.forward_auth(
+                "This service responded in gRPC. Forward auth needs a service that decides by HTTP status.",
+            ),
             Rejection::Meter(error) => self.meter(error),
             Rejection::VersionGone { .. } => self.policy("lifecycle", "The sunset date has passed."),
             Rejection::NoPartition => {

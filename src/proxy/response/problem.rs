@@ -164,6 +164,7 @@ fn add_status_headers(headers: &mut HeaderMap, rejection: &Rejection) {
         | Rejection::StaleView
         | Rejection::ProviderDown
         | Rejection::ForwardAuthTimeout
+        | Rejection::ForwardAuthGrpc
         | Rejection::QuotasFull
         | Rejection::UpstreamFull { .. }
         | Rejection::Idempotency(IdempotencyConflict::InProgress | IdempotencyConflict::Undecided)

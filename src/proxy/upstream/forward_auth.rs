@@ -10,6 +10,7 @@ use http::request::Parts;
 use http::{HeaderMap, Request, Response};
 use http_body_util::{BodyExt, Limited};
 use message::body::{BodyError, ClientBody};
+use message::grpc;
 use message::received::Arrival;
 use message::rejection::Rejection;
 use parking_lot::Mutex;
@@ -80,6 +81,7 @@ impl ForwardAuthClient for CachingForwardAuth {
                     debug!(route = %rule.route.name, %upstream, %why, "forward auth failed");
                     return Err(match why {
                         SubrequestError::Timeout => Rejection::ForwardAuthTimeout,
+                        SubrequestError::Grpc => Rejection::ForwardAuthGrpc,
                         _ => Rejection::ProviderDown,
                     });
                 }
@@ -98,8 +100,13 @@ impl ForwardAuthClient for CachingForwardAuth {
 }
 
 /// Returns the service's decision. A 5xx response is an error, not a denial.
+///
+/// So is a gRPC response: its HTTP status is 200 even for a denial, which may be in the headers, the message or the trailers.
 async fn call(pool: &Pool, outgoing: Box<Outgoing>) -> Result<Response<Bytes>, SubrequestError> {
     let (mut parts, body) = subrequest::send(pool, outgoing).await?.into_parts();
+    if grpc::content_type(&parts.headers).is_some() {
+        return Err(SubrequestError::Grpc);
+    }
     if parts.status.is_server_error() {
         return Err(SubrequestError::Status(parts.status));
     }
@@ -111,6 +118,16 @@ async fn call(pool: &Pool, outgoing: Box<Outgoing>) -> Result<Response<Bytes>, S
         Err(_) => BodyError::TooLarge { bytes_max: BODY_BYTES_MAX as u64 },
     })?;
 
+    if parts.status.is_success()
+        && (has_grpc_error(&parts.headers) || body.trailers().is_some_and(has_grpc_error))
+    {
+        return Err(SubrequestError::Grpc);
+    }
+
     parts.headers.remove(http::header::CONTENT_LENGTH);
     Ok(Response::from_parts(parts, body.to_bytes()))
+}
+
+fn has_grpc_error(headers: &HeaderMap) -> bool {
+    headers.get_all(grpc::GRPC_STATUS).iter().any(|status| status != "0")
 }

@@ -18,6 +18,8 @@ pub(super) enum SubrequestError {
     SwitchedProtocols,
     #[error("the upstream responded with status {0}")]
     Status(StatusCode),
+    #[error("the upstream responded in gRPC")]
+    Grpc,
     #[error("response body: {0}")]
     Body(#[from] BodyError),
     #[error("timed out")]

@@ -38,11 +38,11 @@ impl Context<'_> {
     }
 
     /// Only the upstream, because the section's path and headers may hold a secret.
-    pub(super) fn forward_auth(&self) -> Option<SettingEffect> {
+    pub(super) fn forward_auth(&self, effect: &str) -> Option<SettingEffect> {
         let route = self.route?;
         let setting =
             Setting::of_route(route, "forward_auth.upstream", &route.forward_auth.as_ref()?.upstream);
-        Some(setting.cause("This service denied the request."))
+        Some(setting.cause(effect))
     }
 
     pub(super) fn meter(&self, error: &MeterError) -> Option<SettingEffect> {

@@ -129,6 +129,29 @@ async fn forward_auth_fails_closed() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_grpc_response_with_status_200_is_no_approval() {
+    const DENIED: &str =
+        "HTTP/1.1 200 OK\r\ncontent-type: application/grpc\r\ngrpc-status: 7\r\ncontent-length: 0\r\n\r\n";
+    const IN_MESSAGE: &str =
+        "HTTP/1.1 200 OK\r\ncontent-type: application/grpc-web+proto\r\ncontent-length: 2\r\n\r\nno";
+    const UNTYPED: &str = "HTTP/1.1 200 OK\r\ngrpc-status: 16\r\ncontent-length: 0\r\n\r\n";
+    const IN_TRAILERS: &str =
+        "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n0\r\ngrpc-status: 7\r\n\r\n";
+    let scripts: [Script; 4] = [
+        |_, _| UpstreamAction::Respond(DENIED),
+        |_, _| UpstreamAction::Respond(IN_MESSAGE),
+        |_, _| UpstreamAction::Respond(UNTYPED),
+        |_, _| UpstreamAction::Respond(IN_TRAILERS),
+    ];
+    for script in scripts {
+        let mut client = Client::connect_to(script, with_forward_auth()).await;
+        let (head, body) = client.request(GET).await;
+        assert!(head.starts_with("http/1.1 503") && body.contains("provider-down"), "{head} {body}");
+        assert_eq!(client.seen().len(), 1, "only the service is called");
+    }
+}
+
 fn with_settings(settings: &str) -> Arc<RouteRule> {
     public_route(&format!(
         "match: {{path: /v1}}, upstream: blue, forward_auth: {{upstream: green, path: /verify, {settings}}}"
