@@ -18,7 +18,10 @@ step() {
 need() {
     local command=$1
     shift
-    command -v "$command" >/dev/null && return
+    command -v "$command" >/dev/null || debian_packages "$@"
+}
+
+debian_packages() {
     apt-get -o Acquire::Retries=5 update -q
     apt-get -o Acquire::Retries=5 install -qy --no-install-recommends "$@"
 }
