@@ -1,6 +1,6 @@
 //! Access control of the admin API: authentication, role-based access control (RBAC), teams and the audit trail.
 //!
-//! Every request passes [`authentication`], which identifies the [`Principal`] and checks its role against the method and path,
+//! Every request passes [`authentication`], which identifies the [`Principal`] and checks its role against the matched operation,
 //! and then [`audit`], which records a change before its handler runs. Handlers call [`authorization`] for the rules that depend on
 //! the body.
 
@@ -9,21 +9,16 @@ pub mod authentication;
 pub mod authorization;
 pub mod controller;
 pub mod credentials;
+mod dry_run;
 mod team;
 
 use std::convert::Infallible;
 
 use axum::extract::FromRequestParts;
-use axum::http::Method;
 use axum::http::request::Parts;
 use config::ids::TeamName;
 
 use api::operators::Role;
-
-/// The start of the paths of grants and resets.
-const QUOTAS_PREFIX: &str = "/v1/quotas/";
-/// The start of the paths of one tenant.
-const TENANTS_PREFIX: &str = "/v1/tenants/";
 
 /// The authenticated sender of a request.
 #[derive(Clone, Debug)]
@@ -45,38 +40,45 @@ impl<S: Sync> FromRequestParts<S> for Principal {
     }
 }
 
-/// The lowest role that may send a request.
-pub fn required_role(method: &Method, path: &str) -> Role {
-    if *method == Method::GET || *method == Method::HEAD {
-        Role::Viewer
-    } else if ["/v1/cluster/", "/v1/operators", "/v1/test/"].iter().any(|prefix| path.starts_with(prefix)) {
-        Role::Owner
-    } else if path == "/v1/tenants"
-        || [TENANTS_PREFIX, QUOTAS_PREFIX].iter().any(|prefix| path.starts_with(prefix))
-    {
-        Role::Billing
-    } else {
-        Role::Operator
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use api::Description;
+
     use super::*;
 
+    /// The cells of an operation's row in `permissions.txt`, after its method and path.
+    fn permissions(operation: &Description) -> String {
+        let permits = |role, team| {
+            authentication::is_permitted(&Principal { name: String::new(), team, role }, operation)
+        };
+        let team = TeamName::parse("shop").expect("a valid name");
+        let columns = [
+            ("viewer", permits(Role::Viewer, None)),
+            ("billing", permits(Role::Billing, None)),
+            ("operator", permits(Role::Operator, None)),
+            ("owner", permits(Role::Owner, None)),
+            ("team", permits(Role::Operator, Some(team))),
+            ("controller", operation.is_open_to_controller),
+            ("managed", operation.is_overwritten_by_controller),
+        ];
+        columns.map(|(name, is_set)| if is_set { name } else { "-" }).join(" ")
+    }
+
     #[test]
-    fn reading_requires_a_viewer_and_managing_operators_an_owner() {
-        assert_eq!(required_role(&Method::GET, "/v1/operators"), Role::Viewer);
-        assert_eq!(required_role(&Method::POST, "/v1/config"), Role::Operator);
-        assert_eq!(required_role(&Method::DELETE, "/v1/keys/ci"), Role::Operator);
-        for path in ["/v1/operators", "/v1/operators/anna", "/v1/cluster/leave"] {
-            assert_eq!(required_role(&Method::POST, path), Role::Owner);
+    fn every_operation_is_open_to_exactly_the_recorded_callers() {
+        let mut recorded: Vec<String> = include_str!("access/permissions.txt")
+            .lines()
+            .filter(|line| !line.starts_with('#'))
+            .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
+            .collect();
+
+        for operation in crate::routes::all().into_iter().map(|route| route.description) {
+            for path in [operation.path].into_iter().chain(operation.alias) {
+                let row = format!("{} {path} {}", operation.method, permissions(&operation));
+                assert!(recorded.contains(&row), "permissions.txt lacks the row: {row}");
+                recorded.retain(|other| *other != row);
+            }
         }
-        for path in
-            ["/v1/tenants", "/v1/tenants/acme", "/v1/tenants/acme/suspend", "/v1/quotas/monthly/grants"]
-        {
-            assert_eq!(required_role(&Method::POST, path), Role::Billing);
-        }
-        assert!([Role::Viewer, Role::Billing, Role::Operator, Role::Owner].is_sorted_by(|a, b| a < b));
+        assert!(recorded.is_empty(), "no operation has these rows: {recorded:#?}");
     }
 }

@@ -36,13 +36,6 @@ use super::extract::JsonBody;
 use super::offload::Lane;
 use super::rejection::AdminRejection;
 
-/// The largest tenant import in a request body.
-pub const BODY_BYTES_MAX: usize = 4 << 20;
-/// The largest configuration in a request body.
-pub const YAML_BYTES_MAX: usize = GatewayConfiguration::JSON_BYTES_MAX;
-/// The largest [`ConfigSource`]. Its contracts are JSON within JSON strings.
-pub const SOURCE_BYTES_MAX: usize = YAML_BYTES_MAX + config::contract::Contract::TOTAL_BYTES_MAX * 3 / 2;
-
 /// Whether the request body is a [`ConfigSource`], and not YAML.
 pub fn is_parsed(headers: &HeaderMap) -> bool {
     headers.get(header::CONTENT_TYPE).is_some_and(|value| value == ConfigSource::MEDIA_TYPE)

@@ -19,8 +19,6 @@ use super::certificates::some_of;
 use super::extract::JsonBody;
 use super::rejection::AdminRejection;
 
-/// The largest request, with room for indentation.
-pub const BODY_BYTES_MAX: usize = 2 << 20;
 /// The endpoints of one page. Any set fits.
 const PAGE_ENDPOINTS_MAX: usize = 2 * SET_ENDPOINTS_MAX;
 

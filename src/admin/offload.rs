@@ -7,17 +7,16 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::config::GET_CONFIG;
 use axum::extract::{Request, State};
-use axum::http::{Method, StatusCode};
+use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::Response;
 use futures_util::FutureExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use world::Domains;
 
-use super::AdminState;
 use super::rejection::AdminRejection;
+use super::{AdminState, routes};
 
 const SLOTS_PER_LANE: usize = 2;
 /// How long a request waits for a slot. The listeners' connection limits bound the number of waiting requests.
@@ -112,11 +111,7 @@ pub async fn reports(
     request: Request,
     next: Next,
 ) -> Result<Response, AdminRejection> {
-    let path = request.uri().path();
-    // The status is small and must stay available. The configuration has its own lane.
-    let is_report = path == "/metrics"
-        || (path.starts_with("/v1/") && path != "/v1/status" && !GET_CONFIG.has_path(path));
-    if !is_report || !matches!(*request.method(), Method::GET | Method::HEAD) {
+    if !routes::matched(&request).is_offloaded {
         return Ok(next.run(request).await);
     }
     Ok(admin.offload.slot(Lane::Reports).await?.start(next.run(request)).await)

@@ -126,11 +126,9 @@ pub async fn whoami(State(admin): State<Arc<AdminState>>, principal: Principal) 
     let operations = routes::all()
         .into_iter()
         .map(|route| route.description)
-        .filter(|it| !non_voter || it.method.is_safe())
-        .filter(|it| authentication::is_permitted(&principal, it.method, it.path))
-        .filter(|it| {
-            admin.controller.is_none() || !super::access::controller::is_reserved(it.method, it.path)
-        })
+        .filter(|it| !non_voter || it.runs_on_non_voters)
+        .filter(|it| authentication::is_permitted(&principal, it))
+        .filter(|it| admin.controller.is_none() || !it.is_overwritten_by_controller)
         .map(|it| it.id.to_owned())
         .collect();
     let Principal { name, team, role } = principal;

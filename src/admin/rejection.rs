@@ -36,6 +36,10 @@ impl AdminRejection {
         Self::new(StatusCode::NOT_FOUND, detail)
     }
 
+    pub fn unknown_path() -> Self {
+        Self::not_found("The admin API has no such path. /v1/openapi.json lists all operations.")
+    }
+
     /// 409: the state of the cluster does not allow the request.
     pub fn conflict(detail: impl ToString) -> Self {
         Self::new(StatusCode::CONFLICT, detail)

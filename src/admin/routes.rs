@@ -3,15 +3,27 @@
 #[cfg(test)]
 mod reference;
 
-use api::openapi::OpenApi;
-use axum::Json;
+use std::sync::LazyLock;
 
-use super::access::required_role;
+use api::openapi::OpenApi;
+use api::operators::Role;
+use api::{Description, EmptyBody, NoQuery, Operation};
+use axum::Json;
+use axum::extract::{MatchedPath, Request};
+use axum::http::Method;
+
 use super::route::{Route, route, unchecked_route};
 use super::{
     audit, backup, calendar, certificates, configuration, contracts, cookie_key, endpoint_sets, idempotency,
     keys, metrics, monitoring, operators, quotas, revocations, tenants, usage,
 };
+
+/// The rules for a request that matches no operation: a health check, the console, or an unknown path or method. Such a request
+/// reaches a handler only if it reads.
+pub static UNDECLARED: Description =
+    Operation::<NoQuery, EmptyBody, EmptyBody>::get("undeclared", "", "", Role::Viewer)
+        .without_offload()
+        .description();
 
 /// Every operation, except the health checks for load balancers.
 pub fn all() -> Vec<Route> {
@@ -73,7 +85,45 @@ pub fn all() -> Vec<Route> {
     routes
 }
 
+/// [`all`], and in builds with debug assertions the hook for tests.
+pub fn served() -> impl Iterator<Item = Route> {
+    let hooks: Vec<Route> = vec![
+        #[cfg(debug_assertions)]
+        panic_hook(),
+    ];
+    all().into_iter().chain(hooks)
+}
+
+#[cfg(debug_assertions)]
+fn panic_hook() -> Route {
+    use axum::extract::Path;
+
+    const PANIC: Operation<NoQuery, EmptyBody, EmptyBody> = Operation::post(
+        "panic",
+        "/v1/test/panic/{part}/{times}",
+        "Make a part of this node panic.",
+        Role::Owner,
+    )
+    .audit(api::AuditRule::Never)
+    .on_non_voters();
+    unchecked_route(&PANIC, |Path((part, times)): Path<(String, u32)>| async move {
+        world::hooks::arm(part, times);
+    })
+}
+
+/// The operation whose handler the router has selected for `request`, or [`UNDECLARED`].
+pub fn matched(request: &Request) -> &'static Description {
+    static SERVED: LazyLock<Vec<Description>> =
+        LazyLock::new(|| served().map(|route| route.description).collect());
+
+    let Some(path) = request.extensions().get::<MatchedPath>().map(MatchedPath::as_str) else {
+        return &UNDECLARED;
+    };
+    let method = if request.method() == Method::HEAD { Method::GET } else { request.method().clone() };
+    let found = SERVED.iter().find(|it| *it.method == method && (it.path == path || it.alias == Some(path)));
+    found.unwrap_or(&UNDECLARED)
+}
+
 fn openapi() -> OpenApi {
-    let descriptions = all().into_iter().map(|route| route.description);
-    OpenApi::new(descriptions.map(|operation| (operation, required_role(operation.method, operation.path))))
+    OpenApi::new(all().into_iter().map(|route| route.description))
 }

@@ -67,20 +67,16 @@ pub fn serve_controller(
 
 fn router(admin: &Arc<AdminState>) -> Router {
     let mut router = monitoring::undocumented(admin);
-    for Route { description, handler } in routes::all() {
+    for Route { description, handler } in routes::served() {
         if let Some(alias) = description.alias {
             router = router.route(alias, handler.clone());
         }
         router = router.route(description.path, handler);
     }
     router
-        .merge(test_hooks())
-        .fallback(|| async {
-            AdminRejection::not_found(
-                "The admin API has no such path. /v1/openapi.json lists all operations.",
-            )
-        })
-        .layer(DefaultBodyLimit::max(configuration::SOURCE_BYTES_MAX))
+        .fallback(|| async { AdminRejection::unknown_path() })
+        // Access control has already read the body of a write, up to the limit of its operation.
+        .layer(DefaultBodyLimit::disable())
         .layer(axum::middleware::from_fn(to_problem_details))
         .layer(axum::middleware::from_fn_with_state(admin.clone(), offload::reports))
         .with_state(admin.clone())
@@ -109,21 +105,6 @@ pub fn serve_health(
         let transport = Transport::OptionalProxyHeader(Arc::new(proxies));
         connection::serve(listener, transport, router.with_state(admin), connections_max).await;
     })
-}
-
-/// Empty, except in builds with debug assertions, where it lets tests make a part of this node panic.
-fn test_hooks() -> Router<Arc<AdminState>> {
-    #[cfg(debug_assertions)]
-    return Router::new().route(
-        "/v1/test/panic/{part}/{times}",
-        axum::routing::post(
-            |axum::extract::Path((part, times)): axum::extract::Path<(String, u32)>| async move {
-                world::hooks::arm(part, times);
-            },
-        ),
-    );
-    #[cfg(not(debug_assertions))]
-    Router::new()
 }
 
 /// Turns axum's own rejections of queries and bodies into problem documents.

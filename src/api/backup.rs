@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use schemars::{Schema, SchemaGenerator, json_schema};
 
+use super::operators::Role;
 use super::{EmptyBody, NoQuery, Operation, Payload};
 
 /// A `POST`, because it is audited and needs more than the role that may read.
@@ -10,6 +11,7 @@ pub const CREATE_BACKUP: Operation<NoQuery, EmptyBody, BackupFile> = Operation::
     "createBackup",
     "/v1/cluster/backup",
     "Download a consistent backup of the replicated state, which includes secrets.",
+    Role::Owner,
 );
 
 /// The contents of a backup file. The server and the CLI stream it instead of building this value.

@@ -3,18 +3,21 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::operators::Role;
 use super::{EmptyBody, NoQuery, Operation};
 
 pub const GET_CALENDAR: Operation<NoQuery, EmptyBody, CalendarStatus> = Operation::get(
     "getCalendar",
     "/v1/cluster/calendar",
     "Get the time that determines the periods of quotas, and the clocks of the voters.",
+    Role::Viewer,
 );
 
 pub const SET_CALENDAR_BACK: Operation<NoQuery, EmptyBody, CalendarSetBack> = Operation::post(
     "setCalendarBack",
     "/v1/cluster/calendar/set-back",
     "Set a calendar that ran ahead back to the clocks of the voters.",
+    Role::Owner,
 );
 
 /// Times are in milliseconds since the Unix epoch.

@@ -5,29 +5,44 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{EmptyBody, NoQuery, Operation, PageSize};
+use super::operators::Role;
+use super::{AuditedErrors, EmptyBody, NoQuery, Operation, PageSize};
 
 pub const LIST_CERTIFICATES: Operation<CertificateQuery, EmptyBody, CertificateList> = Operation::get(
     "listCertificates",
     "/v1/certificates",
     "List stored certificates and ACME hosts by name.",
-);
+    Role::Viewer,
+)
+.open_to_controller();
 
 pub const PUT_CERTIFICATE: Operation<NoQuery, PutCertificateRequest, CertificateChanged> = Operation::put(
     "putCertificate",
     "/v1/certificates/{name}",
     "Add a certificate, or replace the one with this name.",
-);
+    Role::Operator,
+)
+.open_to_controller()
+.audit_errors(AuditedErrors::All);
 
-pub const DELETE_CERTIFICATE: Operation<NoQuery, EmptyBody, CertificateChanged> =
-    Operation::delete("deleteCertificate", "/v1/certificates/{name}", "Remove a certificate.");
+pub const DELETE_CERTIFICATE: Operation<NoQuery, EmptyBody, CertificateChanged> = Operation::delete(
+    "deleteCertificate",
+    "/v1/certificates/{name}",
+    "Remove a certificate.",
+    Role::Operator,
+)
+.open_to_controller()
+.audit_errors(AuditedErrors::All);
 
 pub const RENEW_CERTIFICATE: Operation<NoQuery, RenewCertificateRequest, CertificateChanged> =
     Operation::post(
         "renewCertificate",
         "/v1/certificates/{name}/renew",
         "Order the certificate of an ACME host now.",
-    );
+        Role::Operator,
+    )
+    .open_to_controller()
+    .audit_errors(AuditedErrors::All);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct CertificateQuery {

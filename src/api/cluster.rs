@@ -7,27 +7,36 @@ use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::operators::Role;
 use super::{EmptyBody, NoQuery, Operation, schema};
 
 pub const STATUS: Operation<NoQuery, EmptyBody, Status> = Operation::get(
     "getStatus",
     "/v1/status",
     "Get this node's role, leader, members, revision, traffic, quotas and health.",
-);
+    Role::Viewer,
+)
+.open_to_controller()
+.without_offload();
 
 pub const INIT: Operation<InitQuery, EmptyBody, ClusterCreated> = Operation::post(
     "createCluster",
     "/v1/cluster/init",
     "Create a cluster, unless a peer already belongs to one.",
+    Role::Owner,
 );
 
 pub const LEAVE: Operation<NoQuery, LeaveRequest, OperationStarted> =
-    Operation::post("removeMember", "/v1/cluster/leave", "Start removing a member.")
+    Operation::post("removeMember", "/v1/cluster/leave", "Start removing a member.", Role::Owner)
         .status(StatusCode::ACCEPTED);
 
-pub const REPLACE: Operation<NoQuery, ReplaceRequest, OperationStarted> =
-    Operation::post("replaceMember", "/v1/cluster/replace", "Start replacing a member with another node.")
-        .status(StatusCode::ACCEPTED);
+pub const REPLACE: Operation<NoQuery, ReplaceRequest, OperationStarted> = Operation::post(
+    "replaceMember",
+    "/v1/cluster/replace",
+    "Start replacing a member with another node.",
+    Role::Owner,
+)
+.status(StatusCode::ACCEPTED);
 
 /// One node's view of itself and of its cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

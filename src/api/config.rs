@@ -12,50 +12,82 @@ use state::revisions::{RevisionNote, StoredRevision};
 use super::contracts::OperationChange;
 use super::monitoring::RevisionSummary;
 use super::operation::{JSON, YAML};
-use super::{Call, EmptyBody, NoQuery, Operation, Payload, schema};
+use super::operators::Role;
+use super::{AuditRule, AuditedErrors, BodyContent, Call, EmptyBody, NoQuery, Operation, Payload, schema};
+
+/// The largest configuration in a request body.
+pub const YAML_BYTES_MAX: usize = GatewayConfiguration::JSON_BYTES_MAX;
+/// The largest [`ConfigSource`]. Its contracts are JSON within JSON strings.
+const SOURCE_BYTES_MAX: usize = YAML_BYTES_MAX + config::contract::Contract::TOTAL_BYTES_MAX * 3 / 2;
 
 pub const GET_CONFIG: Operation<RevisionQuery, EmptyBody, ConfigYaml> = Operation::get(
     "getConfig",
     "/v1/config",
     "Get the gateway configuration as YAML, or as JSON for `Accept: application/json`. The `ETag` is its revision.",
+    Role::Viewer,
 )
-.alias("/v1/document");
+.alias("/v1/document")
+.open_to_controller()
+.without_offload();
 
 pub const APPLY_CONFIG: Operation<ChangeOptions, ConfigSource, ChangeResponse> = Operation::post(
     "applyConfig",
     "/v1/config",
     "Replace the gateway configuration. An invalid one changes nothing, and the response lists up to 100 errors.",
+    Role::Operator,
 )
-.alias("/v1/document");
+.alias("/v1/document")
+.with_dry_run()
+.open_to_teams()
+.open_to_controller()
+.overwritten_by_controller()
+.body_limit(SOURCE_BYTES_MAX)
+.body_content(BodyContent::Configuration)
+.audit_errors(AuditedErrors::All);
 
-pub const CONFIRM_CONFIG: Operation<ConfirmQuery, EmptyBody, ConfigConfirmed> =
-    Operation::post("confirmConfig", "/v1/config/confirm", "Keep the configuration that is on trial.")
-        .alias("/v1/document/confirm");
+pub const CONFIRM_CONFIG: Operation<ConfirmQuery, EmptyBody, ConfigConfirmed> = Operation::post(
+    "confirmConfig",
+    "/v1/config/confirm",
+    "Keep the configuration that is on trial.",
+    Role::Operator,
+)
+.alias("/v1/document/confirm")
+.open_to_teams();
 
 pub const ROLL_BACK_CONFIG: Operation<RollbackQuery, EmptyBody, ChangeResponse> = Operation::post(
     "rollBackConfig",
     "/v1/config/rollback",
     "Apply an earlier revision again, under a new number.",
+    Role::Operator,
 )
-.alias("/v1/document/rollback");
+.alias("/v1/document/rollback")
+.with_dry_run()
+.overwritten_by_controller();
 
 pub const LIST_REVISIONS: Operation<NoQuery, EmptyBody, RevisionList> = Operation::get(
     "listRevisions",
     "/v1/revisions",
     "List the recent revisions of the gateway configuration.",
-);
+    Role::Viewer,
+)
+.open_to_controller();
 
 pub const ROLLOUT: Operation<NoQuery, EmptyBody, Rollout> = Operation::get(
     "getRollout",
     "/v1/rollout",
     "Get the state that a deployment tool checks. The health listener serves it too, with `metrics: true`.",
-);
+    Role::Viewer,
+)
+.open_to_controller();
 
 pub const REPORT_SOURCE: Operation<NoQuery, SourceReport, Rollout> = Operation::post(
     "reportSource",
     "/v1/rollout/source",
     "Report the files of a deployment tool to this node, for the alert `config-drift`. It changes no replicated state, and is not audited.",
-);
+    Role::Operator,
+)
+.open_to_controller()
+.audit(AuditRule::Never);
 
 /// [`APPLY_CONFIG`] as a dry run.
 pub fn plan(source: &ConfigSource) -> Call<ConfigPlan> {

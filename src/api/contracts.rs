@@ -10,16 +10,24 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::config::RevisionQuery;
+use super::operators::Role;
 use super::{EmptyBody, Operation};
 
-pub const LIST_CONTRACTS: Operation<RevisionQuery, EmptyBody, ContractList> =
-    Operation::get("listContracts", "/v1/contracts", "List the OpenAPI contracts of a revision.");
+pub const LIST_CONTRACTS: Operation<RevisionQuery, EmptyBody, ContractList> = Operation::get(
+    "listContracts",
+    "/v1/contracts",
+    "List the OpenAPI contracts of a revision.",
+    Role::Viewer,
+)
+.open_to_controller();
 
 pub const GET_CONTRACT: Operation<RevisionQuery, EmptyBody, ContractDocument> = Operation::get(
     "getContract",
     "/v1/contracts/{name}",
     "Get the stored document of an OpenAPI contract, with its internal operations.",
-);
+    Role::Viewer,
+)
+.open_to_controller();
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ContractList {

@@ -8,13 +8,28 @@ use serde::{Deserialize, Serialize};
 use state::endpoint_sets::StoredEndpoint;
 pub use state::endpoint_sets::{CHANGE_SETS_MAX, ENDPOINTS_MAX, SET_ENDPOINTS_MAX, SETS_MAX, ZONE_BYTES_MAX};
 
-use super::{EmptyBody, NoQuery, Operation, PageSize};
+use super::operators::Role;
+use super::{AuditRule, AuditedErrors, EmptyBody, NoQuery, Operation, PageSize};
+
+/// The largest request, with room for indentation.
+const BODY_BYTES_MAX: usize = 2 << 20;
 
 pub const LIST_ENDPOINT_SETS: Operation<EndpointSetQuery, EmptyBody, EndpointSetList> =
-    Operation::get("listEndpointSets", "/v1/endpoint-sets", "List endpoint sets by name.");
+    Operation::get("listEndpointSets", "/v1/endpoint-sets", "List endpoint sets by name.", Role::Viewer)
+        .open_to_controller();
 
 pub const WRITE_ENDPOINT_SETS: Operation<NoQuery, WriteEndpointSetsRequest, EndpointSetsWritten> =
-    Operation::patch("writeEndpointSets", "/v1/endpoint-sets", "Replace or remove endpoint sets atomically.");
+    Operation::patch(
+        "writeEndpointSets",
+        "/v1/endpoint-sets",
+        "Replace or remove endpoint sets atomically.",
+        Role::Operator,
+    )
+    .open_to_controller()
+    .overwritten_by_controller()
+    .body_limit(BODY_BYTES_MAX)
+    .audit(AuditRule::ExceptController)
+    .audit_errors(AuditedErrors::AllWithDetail);
 
 /// One endpoint of a set.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]

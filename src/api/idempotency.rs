@@ -6,12 +6,14 @@ use config::ids::{RouteName, TenantId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::operators::Role;
 use super::{NoQuery, Operation, schema};
 
 pub const PURGE_IDEMPOTENCY: Operation<NoQuery, PurgeRequest, PurgeResponse> = Operation::post(
     "purgeIdempotencyRecords",
     "/v1/idempotency/purge",
     "Delete stored responses of requests with an `Idempotency-Key`.",
+    Role::Operator,
 );
 
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -8,37 +8,43 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::monitoring::QuotaLimit;
+use super::operators::Role;
 use super::tenants::present;
-use super::{EmptyBody, NoQuery, Operation, PageSize, schema};
+use super::{AuditedErrors, EmptyBody, NoQuery, Operation, PageSize, schema};
 
 pub const LIST_KEYS: Operation<KeyQuery, EmptyBody, KeyList> =
-    Operation::get("listKeys", "/v1/keys", "List API keys by name, without their secrets.");
+    Operation::get("listKeys", "/v1/keys", "List API keys by name, without their secrets.", Role::Viewer);
 
 pub const CREATE_KEY: Operation<NoQuery, CreateKeyRequest, KeySecret> = Operation::post(
     "createKey",
     "/v1/keys",
     "Create or import an API key. Its secret is returned only this once.",
+    Role::Operator,
 );
 
 pub const UPDATE_KEY: Operation<NoQuery, KeyPatch, KeyChanged> = Operation::patch(
     "updateKey",
     "/v1/keys/{name}",
     "Change the limits or models of an API key. `null` removes a setting.",
-);
+    Role::Operator,
+)
+.audit_errors(AuditedErrors::AllWithDetail);
 
 pub const DELETE_KEY: Operation<NoQuery, EmptyBody, KeyChanged> =
-    Operation::delete("deleteKey", "/v1/keys/{name}", "Delete an API key.");
+    Operation::delete("deleteKey", "/v1/keys/{name}", "Delete an API key.", Role::Operator);
 
 pub const ROTATE_KEY: Operation<NoQuery, RotateKeyRequest, KeySecret> = Operation::post(
     "rotateKey",
     "/v1/keys/{name}/rotate",
     "Replace the secret of an API key. The new secret is returned only this once.",
+    Role::Operator,
 );
 
 pub const ROTATE_COOKIE_KEY: Operation<NoQuery, RotateCookieKeyRequest, CookieKeyRotated> = Operation::post(
     "rotateCookieKey",
     "/v1/cluster/cookie-key/rotate",
     "Replace the key that encrypts login cookies, which invalidates all sessions.",
+    Role::Owner,
 );
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -30,7 +30,10 @@ mod timestamp;
 pub mod usage;
 
 pub use call::{ApiError, Call, Reply};
-pub use operation::{Description, EmptyBody, NoQuery, Operation, Payload, PlainText, Query};
+pub use operation::{
+    AuditRule, AuditedErrors, BodyContent, Description, EmptyBody, NoQuery, Operation, Payload, PlainText,
+    Query,
+};
 pub use page::PageSize;
 pub use problem::ProblemDetails;
 pub use timestamp::rfc3339;

@@ -8,7 +8,6 @@ use schemars::{Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::operators::Role;
 use super::{Description, ProblemDetails, schema};
 
 const DESCRIPTION: &str = "The loopback listener needs no token. The response to a change is sent once the change is active on \
@@ -154,8 +153,7 @@ impl ObjectSchema {
 }
 
 impl OpenApi {
-    /// Describes `operations`, each with the role that it requires.
-    pub fn new(operations: impl IntoIterator<Item = (Description, Role)>) -> Self {
+    pub fn new(operations: impl IntoIterator<Item = Description>) -> Self {
         let settings =
             SchemaSettings::draft2020_12().with(|it| it.definitions_path = "/components/schemas".into());
         let mut requests = settings.clone().with(|it| it.inline_subschemas = true).into_generator();
@@ -163,18 +161,18 @@ impl OpenApi {
         let without_defaults = RecursiveTransform(|schema: &mut Schema| drop(schema.remove("default")));
         let mut responses = settings.for_serialize().with_transform(without_defaults).into_generator();
         let mut paths: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
-        for (operation, role) in operations {
+        for operation in operations {
             let method = operation.method.as_str().to_lowercase();
             if let Some(alias) = operation.alias {
                 let object = OperationObject {
                     operation_id: format!("{}Legacy", operation.id),
                     deprecated: true,
                     description: format!("An alias of `{}`.", operation.path),
-                    ..describe(&operation, role, &mut requests, &mut responses)
+                    ..describe(&operation, &mut requests, &mut responses)
                 };
                 paths.entry(alias).or_default().insert(method.clone(), object);
             }
-            let object = describe(&operation, role, &mut requests, &mut responses);
+            let object = describe(&operation, &mut requests, &mut responses);
             paths.entry(operation.path).or_default().insert(method, object);
         }
         let license = License { name: "Apache-2.0", identifier: "Apache-2.0" };
@@ -197,7 +195,6 @@ impl OpenApi {
 
 fn describe(
     operation: &Description,
-    role: Role,
     requests: &mut SchemaGenerator,
     responses: &mut SchemaGenerator,
 ) -> OperationObject {
@@ -215,7 +212,7 @@ fn describe(
         operation_id: operation.id.to_owned(),
         deprecated: false,
         summary: operation.summary,
-        description: format!("Requires the role `{role}`.{alias}"),
+        description: format!("Requires the role `{}`.{alias}", operation.role),
         parameters,
         request_body: (!body.is_empty())
             .then(|| RequestBody { required: is_required, content: content(body) }),

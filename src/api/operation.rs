@@ -1,4 +1,7 @@
-//! The description of one admin API operation: its method, its path, and the types of its query, body and response.
+//! The description of one admin API operation: its method, path and types, and the rules that the server enforces for it.
+//!
+//! The role is a required argument. The other rules have strict defaults: no dry run, a body of at most 64 KiB, audited, and closed to
+//! teams and to the Kubernetes controller.
 
 use std::marker::PhantomData;
 
@@ -9,6 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Call;
+use super::operators::Role;
 
 pub(super) const JSON: &str = "application/json";
 pub(super) const YAML: &str = "application/yaml";
@@ -35,35 +39,94 @@ pub struct Description {
     pub summary: &'static str,
     /// The status of a successful response.
     pub status: StatusCode,
+    /// The lowest role that may call the operation.
+    pub role: Role,
+    pub is_open_to_teams: bool,
+    pub is_open_to_controller: bool,
+    pub is_overwritten_by_controller: bool,
+    pub runs_on_non_voters: bool,
+    pub has_dry_run: bool,
+    /// Whether the handler reads the request body.
+    pub has_body: bool,
+    pub body_bytes_max: usize,
+    pub body_content: BodyContent,
+    pub audit: AuditRule,
+    pub audited_errors: AuditedErrors,
+    /// Whether the handler starts on a blocking thread, in the lane for reports.
+    pub is_offloaded: bool,
     pub(super) query: fn(&mut SchemaGenerator) -> Option<Schema>,
     pub(super) body: fn(&mut SchemaGenerator) -> Vec<(&'static str, Schema)>,
     pub(super) response: fn(&mut SchemaGenerator) -> Vec<(&'static str, Schema)>,
 }
 
+impl Description {
+    pub const DEFAULT_BODY_BYTES_MAX: usize = 64 << 10;
+}
+
+/// Which writes the audit trail records. It always records those that access control rejects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AuditRule {
+    Always,
+    /// For the controller's frequent copies of changes that Kubernetes has audited.
+    ExceptController,
+    /// For operations that change no replicated state.
+    Never,
+}
+
+/// Which 4xx responses of a handler mark the request's audit entry as rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AuditedErrors {
+    /// 400, 403 and 422, which a handler returns before it proposes anything.
+    Invalid,
+    /// Also conflicts and unknown names, so that a client that repeats them displaces no change that was made.
+    All,
+    /// Like `All`, with the error message instead of the status. Only for messages that cannot quote a secret.
+    AllWithDetail,
+}
+
+/// What access control and the audit trail read from a request body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BodyContent {
+    /// A JSON object. The fields that name the target are recorded.
+    Object,
+    /// An object whose `certificate` is a name, and is also recorded.
+    Operator,
+    /// An object whose `key` is the key of a quota, and is also recorded.
+    Adjustment,
+    /// An object that requires the role owner if it covers the tokens of operators.
+    Revocation,
+    /// Tenant records as YAML or JSON. Their IDs are recorded.
+    Tenants,
+    /// A gateway configuration. Only the revision history records it.
+    Configuration,
+}
+
 impl<Q: Query, B: Payload, R: Payload> Operation<Q, B, R> {
     /// A `GET` operation.
-    pub const fn get(id: &'static str, path: &'static str, summary: &'static str) -> Self {
-        Self::new(&Method::GET, id, path, summary)
+    pub const fn get(id: &'static str, path: &'static str, summary: &'static str, role: Role) -> Self {
+        let mut operation = Self::new(&Method::GET, id, path, summary, role);
+        operation.description.is_offloaded = true;
+        operation.on_non_voters()
     }
 
     /// A `POST` operation.
-    pub const fn post(id: &'static str, path: &'static str, summary: &'static str) -> Self {
-        Self::new(&Method::POST, id, path, summary)
+    pub const fn post(id: &'static str, path: &'static str, summary: &'static str, role: Role) -> Self {
+        Self::new(&Method::POST, id, path, summary, role)
     }
 
     /// A `PUT` operation.
-    pub const fn put(id: &'static str, path: &'static str, summary: &'static str) -> Self {
-        Self::new(&Method::PUT, id, path, summary)
+    pub const fn put(id: &'static str, path: &'static str, summary: &'static str, role: Role) -> Self {
+        Self::new(&Method::PUT, id, path, summary, role)
     }
 
     /// A `PATCH` operation.
-    pub const fn patch(id: &'static str, path: &'static str, summary: &'static str) -> Self {
-        Self::new(&Method::PATCH, id, path, summary)
+    pub const fn patch(id: &'static str, path: &'static str, summary: &'static str, role: Role) -> Self {
+        Self::new(&Method::PATCH, id, path, summary, role)
     }
 
     /// A `DELETE` operation.
-    pub const fn delete(id: &'static str, path: &'static str, summary: &'static str) -> Self {
-        Self::new(&Method::DELETE, id, path, summary)
+    pub const fn delete(id: &'static str, path: &'static str, summary: &'static str, role: Role) -> Self {
+        Self::new(&Method::DELETE, id, path, summary, role)
     }
 
     const fn new(
@@ -71,6 +134,7 @@ impl<Q: Query, B: Payload, R: Payload> Operation<Q, B, R> {
         id: &'static str,
         path: &'static str,
         summary: &'static str,
+        role: Role,
     ) -> Self {
         let description = Description {
             id,
@@ -79,6 +143,19 @@ impl<Q: Query, B: Payload, R: Payload> Operation<Q, B, R> {
             alias: None,
             summary,
             status: StatusCode::OK,
+            role,
+            // The operator of a team may do whatever a viewer may.
+            is_open_to_teams: matches!(role, Role::Viewer),
+            is_open_to_controller: false,
+            is_overwritten_by_controller: false,
+            runs_on_non_voters: false,
+            has_dry_run: false,
+            has_body: !B::IS_EMPTY,
+            body_bytes_max: Description::DEFAULT_BODY_BYTES_MAX,
+            body_content: BodyContent::Object,
+            audit: AuditRule::Always,
+            audited_errors: AuditedErrors::Invalid,
+            is_offloaded: false,
             query: Q::schema,
             body: B::content,
             response: R::content,
@@ -98,14 +175,65 @@ impl<Q: Query, B: Payload, R: Payload> Operation<Q, B, R> {
         self
     }
 
+    /// Lets the operators of teams call the operation. Its handler must confine them to their team.
+    pub const fn open_to_teams(mut self) -> Self {
+        self.description.is_open_to_teams = true;
+        self
+    }
+
+    /// Lets the Kubernetes controller call the operation.
+    pub const fn open_to_controller(mut self) -> Self {
+        self.description.is_open_to_controller = true;
+        self
+    }
+
+    /// Rejects operators where the Kubernetes controller runs, because it would overwrite their change.
+    pub const fn overwritten_by_controller(mut self) -> Self {
+        self.description.is_overwritten_by_controller = true;
+        self
+    }
+
+    /// Lets non-voters serve the operation. By default, they only serve reads.
+    pub const fn on_non_voters(mut self) -> Self {
+        self.description.runs_on_non_voters = true;
+        self
+    }
+
+    /// Passes `?dry_run=true` to the handler, which must then change nothing.
+    pub const fn with_dry_run(mut self) -> Self {
+        self.description.has_dry_run = true;
+        self
+    }
+
+    pub const fn body_limit(mut self, bytes: usize) -> Self {
+        self.description.body_bytes_max = bytes;
+        self
+    }
+
+    pub const fn body_content(mut self, content: BodyContent) -> Self {
+        self.description.body_content = content;
+        self
+    }
+
+    pub const fn audit(mut self, audit: AuditRule) -> Self {
+        self.description.audit = audit;
+        self
+    }
+
+    pub const fn audit_errors(mut self, errors: AuditedErrors) -> Self {
+        self.description.audited_errors = errors;
+        self
+    }
+
+    /// For a read that must not wait for other reports, or whose handler offloads its own work.
+    pub const fn without_offload(mut self) -> Self {
+        self.description.is_offloaded = false;
+        self
+    }
+
     /// Erases the types.
     pub const fn description(&self) -> Description {
         self.description
-    }
-
-    /// Whether `path` is this operation's path or its alias. Only for paths without a parameter.
-    pub fn has_path(&self, path: &str) -> bool {
-        path == self.description.path || Some(path) == self.description.alias
     }
 
     /// Builds a call with a query and a body.
@@ -170,6 +298,9 @@ impl Query for NoQuery {
 
 /// A request or response body. Every type with serde and schemars derives is one, as JSON.
 pub trait Payload: Sized {
+    /// Whether this is [`EmptyBody`].
+    const IS_EMPTY: bool = false;
+
     /// The `Content-Type` of [`Self::encode`].
     fn media_type(&self) -> &'static str;
     /// Serializes the body.
@@ -206,6 +337,8 @@ impl<T: Serialize + DeserializeOwned + JsonSchema> Payload for T {
 pub struct EmptyBody;
 
 impl Payload for EmptyBody {
+    const IS_EMPTY: bool = true;
+
     fn media_type(&self) -> &'static str {
         JSON
     }

@@ -4,31 +4,42 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 pub use state::keyring::operators::Role;
 
-use super::{EmptyBody, NoQuery, Operation, schema};
+use super::{BodyContent, EmptyBody, NoQuery, Operation, schema};
 
 /// The request header in which a caller on the loopback listener names itself for the audit trail.
 pub const CALLER_HEADER: &str = "quorumgate-by";
 
-pub const LIST_OPERATORS: Operation<NoQuery, EmptyBody, OperatorList> =
-    Operation::get("listOperators", "/v1/operators", "List the operators who may use this API remotely.");
+pub const LIST_OPERATORS: Operation<NoQuery, EmptyBody, OperatorList> = Operation::get(
+    "listOperators",
+    "/v1/operators",
+    "List the operators who may use this API remotely.",
+    Role::Viewer,
+);
 
 pub const ADD_OPERATOR: Operation<NoQuery, AddOperatorRequest, OperatorAdded> = Operation::post(
     "addOperator",
     "/v1/operators",
     "Add an operator. A new token is returned only this once.",
-);
+    Role::Owner,
+)
+.body_content(BodyContent::Operator);
 
 pub const REMOVE_OPERATOR: Operation<NoQuery, EmptyBody, OperatorRemoved> =
-    Operation::delete("removeOperator", "/v1/operators/{name}", "Remove an operator.");
+    Operation::delete("removeOperator", "/v1/operators/{name}", "Remove an operator.", Role::Owner);
 
 pub const WHOAMI: Operation<NoQuery, EmptyBody, CurrentOperator> = Operation::get(
     "getCurrentOperator",
     "/v1/whoami",
     "Get the caller's name, role and permitted operations.",
+    Role::Viewer,
 );
 
-pub const LIST_AUDIT_ENTRIES: Operation<NoQuery, EmptyBody, AuditTrail> =
-    Operation::get("listAuditEntries", "/v1/audit", "List recent change requests, including rejected ones.");
+pub const LIST_AUDIT_ENTRIES: Operation<NoQuery, EmptyBody, AuditTrail> = Operation::get(
+    "listAuditEntries",
+    "/v1/audit",
+    "List recent change requests, including rejected ones.",
+    Role::Viewer,
+);
 
 fn role_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({"type": "string", "enum": ["viewer", "billing", "operator", "owner"]})

@@ -3,16 +3,23 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{EmptyBody, NoQuery, Operation, schema};
+use super::operators::Role;
+use super::{BodyContent, EmptyBody, NoQuery, Operation, schema};
 
-pub const LIST_REVOCATIONS: Operation<NoQuery, EmptyBody, RevocationList> =
-    Operation::get("listRevocations", "/v1/revocations", "List the revocations that the cluster retains.");
+pub const LIST_REVOCATIONS: Operation<NoQuery, EmptyBody, RevocationList> = Operation::get(
+    "listRevocations",
+    "/v1/revocations",
+    "List the revocations that the cluster retains.",
+    Role::Viewer,
+);
 
 pub const REVOKE: Operation<NoQuery, RevokeRequest, RevokeResponse> = Operation::post(
     "revoke",
     "/v1/revocations",
     "Revoke the tokens of a tenant, a subject or an issuer, or one token by its ID.",
-);
+    Role::Operator,
+)
+.body_content(BodyContent::Revocation);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]

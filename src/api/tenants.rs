@@ -20,52 +20,80 @@ pub use self::close_period::{CLOSE_PERIOD, ClosePeriod, ClosedQuotaPeriod, Perio
 pub use self::impact::{TenantImpact, TenantImpactKind};
 use super::monitoring::QuotaLimit;
 use super::operation::YAML;
-use super::{EmptyBody, NoQuery, Operation, PageSize, Payload, schema};
+use super::operators::Role;
+use super::{AuditedErrors, BodyContent, EmptyBody, NoQuery, Operation, PageSize, Payload, schema};
+
+/// The largest tenant import in a request body.
+const IMPORT_BYTES_MAX: usize = 4 << 20;
 
 pub const LIST_TENANTS: Operation<TenantQuery, EmptyBody, TenantList> =
-    Operation::get("listTenants", "/v1/tenants", "List tenant records by ID.");
+    Operation::get("listTenants", "/v1/tenants", "List tenant records by ID.", Role::Viewer);
 
 pub const SET_TENANTS: Operation<DryRunQuery, TenantsYaml, TenantsSet> =
-    Operation::post("setTenants", "/v1/tenants", "Create or replace tenant records.");
+    Operation::post("setTenants", "/v1/tenants", "Create or replace tenant records.", Role::Billing)
+        .with_dry_run()
+        .body_limit(IMPORT_BYTES_MAX)
+        .body_content(BodyContent::Tenants);
 
 pub const UPDATE_TENANTS: Operation<TenantsUpdateQuery, TenantPatches, TenantsSet> = Operation::patch(
     "updateTenants",
     "/v1/tenants",
     "Change some settings of many tenants, and keep the others.",
-);
+    Role::Billing,
+)
+.with_dry_run()
+.body_limit(IMPORT_BYTES_MAX)
+.body_content(BodyContent::Tenants)
+.audit_errors(AuditedErrors::AllWithDetail);
 
 pub const GET_TENANT: Operation<NoQuery, EmptyBody, TenantDetails> = Operation::get(
     "getTenant",
     "/v1/tenants/{id}",
     "Get the effective limits of a tenant, with or without a record.",
+    Role::Viewer,
 );
 
 pub const UPDATE_TENANT: Operation<TenantUpdateQuery, TenantPatch, TenantsSet> = Operation::patch(
     "updateTenant",
     "/v1/tenants/{id}",
     "Change some settings of a tenant atomically, and keep the others. `null` removes a setting.",
-);
+    Role::Billing,
+)
+.with_dry_run()
+.audit_errors(AuditedErrors::AllWithDetail);
 
 pub const DELETE_TENANT: Operation<DryRunQuery, EmptyBody, TenantDeleted> = Operation::delete(
     "deleteTenant",
     "/v1/tenants/{id}",
     "Delete a tenant record, which resets the tenant to the limits of the gateway configuration.",
-);
+    Role::Billing,
+)
+.with_dry_run()
+.audit_errors(AuditedErrors::AllWithDetail);
 
 pub const SUSPEND_TENANT: Operation<NoQuery, TenantSuspension, TenantStatusChanged> = Operation::post(
     "suspendTenant",
     "/v1/tenants/{id}/suspend",
     "Reject all requests of a tenant. Its settings, usage and credit are kept.",
-);
+    Role::Billing,
+)
+.audit_errors(AuditedErrors::AllWithDetail);
 
-pub const RESUME_TENANT: Operation<NoQuery, EmptyBody, TenantStatusChanged> =
-    Operation::post("resumeTenant", "/v1/tenants/{id}/resume", "Lift the suspension of a tenant.");
+pub const RESUME_TENANT: Operation<NoQuery, EmptyBody, TenantStatusChanged> = Operation::post(
+    "resumeTenant",
+    "/v1/tenants/{id}/resume",
+    "Lift the suspension of a tenant.",
+    Role::Billing,
+)
+.audit_errors(AuditedErrors::AllWithDetail);
 
 pub const UNSCHEDULE_TENANT: Operation<NoQuery, EmptyBody, TenantStatusChanged> = Operation::delete(
     "unscheduleTenant",
     "/v1/tenants/{id}/scheduled",
     "Cancel the scheduled change of a tenant.",
-);
+    Role::Billing,
+)
+.audit_errors(AuditedErrors::AllWithDetail);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct TenantQuery {

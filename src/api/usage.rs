@@ -17,15 +17,21 @@ pub use self::grants::{
     RESET, ResetRequest, VOID, VoidRequest,
 };
 use super::monitoring::ShadowRejections;
+use super::operators::Role;
 use super::{EmptyBody, Operation, PageSize, schema};
 
-pub const LIST_USAGE: Operation<UsageQuery, EmptyBody, UsageList> =
-    Operation::get("listUsage", "/v1/usage", "List the usage of calendar quotas, by key and period.");
+pub const LIST_USAGE: Operation<UsageQuery, EmptyBody, UsageList> = Operation::get(
+    "listUsage",
+    "/v1/usage",
+    "List the usage of calendar quotas, by key and period.",
+    Role::Viewer,
+);
 
 pub const USAGE_HISTORY: Operation<UsageHistoryQuery, EmptyBody, UsageHistory> = Operation::get(
     "getUsageHistory",
     "/v1/usage/history",
     "Get a tenant's usage over the course of the current period.",
+    Role::Viewer,
 );
 
 /// The value of `limit` and `remaining` if there is no limit.

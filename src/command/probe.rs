@@ -6,17 +6,19 @@ use std::time::Duration;
 use api::cluster::{INIT, InitQuery, Readiness, STATUS, Status};
 use api::config::ConfigYaml;
 use api::meta::GET_METRICS;
+use api::operators::Role;
 use api::{EmptyBody, NoQuery, Operation, PlainText};
 
 use super::client;
 use crate::command::error::CommandError;
 
-const LIVE: Operation<NoQuery, EmptyBody, PlainText> = Operation::get("live", "/livez", "Check liveness.");
+const LIVE: Operation<NoQuery, EmptyBody, PlainText> =
+    Operation::get("live", "/livez", "Check liveness.", Role::Viewer);
 const READY: Operation<NoQuery, EmptyBody, Readiness> =
-    Operation::get("ready", "/readyz", "Check readiness.");
+    Operation::get("ready", "/readyz", "Check readiness.", Role::Viewer);
 /// The demo may start an older binary, so this uses the path and media type that every release accepts.
 const APPLY_YAML: Operation<NoQuery, ConfigYaml, PlainText> =
-    Operation::post("applyYaml", "/v1/document", "Replace the gateway configuration.");
+    Operation::post("applyYaml", "/v1/document", "Replace the gateway configuration.", Role::Operator);
 
 pub async fn live(admin: SocketAddr, timeout: Duration) -> Result<(), CommandError> {
     client::send(admin, &LIVE.call(), timeout).await.map(drop)

@@ -11,6 +11,7 @@ use api::cluster::{
 };
 use api::config::{self, ChangeOptions, ConfigApplied, ConfigSource, ConfirmQuery};
 use api::keys::CreateKeyRequest;
+use api::operators::Role;
 use api::revocations::{self, RevokeRequest};
 use api::tenants::{self, TenantsYaml};
 use api::{ApiError, Call, EmptyBody, NoQuery, Operation, Payload};
@@ -33,7 +34,7 @@ use crate::setup::Setup;
 
 /// The readiness probe, which the admin listener serves beside the versioned API.
 const READINESS: Operation<NoQuery, EmptyBody, Readiness> =
-    Operation::get("getReadiness", "/readyz", "Get the readiness.");
+    Operation::get("getReadiness", "/readyz", "Get the readiness.", Role::Viewer);
 
 /// Longer than applying a configuration may take.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(32);

@@ -5,15 +5,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::config::{APPLY_CONFIG, REPORT_SOURCE, ROLL_BACK_CONFIG};
-use api::endpoint_sets::WRITE_ENDPOINT_SETS;
+use api::config::YAML_BYTES_MAX;
 use api::operators::Role;
-use api::revocations::REVOKE;
-use api::tenants::SET_TENANTS;
 use api::usage::UsageKey;
+use api::{AuditRule, AuditedErrors, BodyContent, Description};
 use axum::body::{Body, Bytes, HttpBody};
-use axum::extract::Request;
-use axum::http::{Method, StatusCode, Uri, header};
+use axum::extract::{MatchedPath, Request};
+use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use config::printable;
@@ -25,13 +23,13 @@ use state::audit::AuditEntry;
 use state::proposal::ProposeError;
 use tokio::time::timeout;
 
-use super::{Principal, QUOTAS_PREFIX, TENANTS_PREFIX, authorization, controller, required_role};
+use super::{Principal, authorization, controller, dry_run};
 use crate::offload::Lane;
 use crate::rejection::AdminRejection;
-use crate::{AdminState, configuration, endpoint_sets};
+use crate::{AdminState, configuration, routes};
 
-/// The limit for every body except configurations, tenant imports and endpoint sets.
-const JSON_BODY_BYTES_MAX: usize = 64 << 10;
+/// The largest configuration or tenant import that is read from a caller who may not send it.
+const REJECTED_BYTES_MAX: usize = 4 << 20;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long an oversized body is discarded, so that a client that is still sending receives the error.
 const DISCARD_FOR: Duration = Duration::from_secs(5);
@@ -88,78 +86,71 @@ const PARAMETER_CHARS_MAX: usize = 80;
 const TENANTS_NAMED_MAX: usize = 20;
 
 /// Statuses with which a handler rejects a request before it proposes anything.
-const REJECTED: [StatusCode; 4] = [
-    StatusCode::BAD_REQUEST,
-    StatusCode::FORBIDDEN,
-    StatusCode::METHOD_NOT_ALLOWED,
-    StatusCode::UNPROCESSABLE_ENTITY,
-];
+const REJECTED: [StatusCode; 3] =
+    [StatusCode::BAD_REQUEST, StatusCode::FORBIDDEN, StatusCode::UNPROCESSABLE_ENTITY];
 
 /// Handles an authenticated request. `denied` is set if the operator's role does not allow it.
 pub async fn handle(
     admin: &AdminState,
+    operation: &Description,
     principal: Principal,
     denied: Option<AdminRejection>,
     request: Request,
     next: Next,
 ) -> Response {
-    try_handle(admin, principal, denied, request, next).await.into_response()
+    try_handle(admin, operation, principal, denied, request, next).await.into_response()
 }
 
 async fn try_handle(
     admin: &AdminState,
+    operation: &Description,
     principal: Principal,
     mut rejection: Option<AdminRejection>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, AdminRejection> {
     request.extensions_mut().insert(principal.clone());
-    if required_role(request.method(), request.uri().path()) == Role::Viewer {
+    if matches!(*request.method(), Method::GET | Method::HEAD) {
         return match rejection {
             Some(rejection) => Err(rejection),
             None => Ok(next.run(request).await),
         };
     }
+
+    rejection = rejection.or_else(|| reject_undeclared(operation, &request));
     let (head, body) = request.into_parts();
-    let path = head.uri.path();
-    let has_yaml = head.method == Method::POST && (APPLY_CONFIG.has_path(path) || SET_TENANTS.has_path(path));
-    let is_import = matches!(head.method, Method::POST | Method::PATCH) && SET_TENANTS.has_path(path);
-    let has_contracts =
-        APPLY_CONFIG.has_path(path) && configuration::is_parsed(&head.headers) && rejection.is_none();
-    let writes_endpoints = WRITE_ENDPOINT_SETS.has_path(path) && rejection.is_none();
-    // The controller copies every change of a pod, which Kubernetes has audited. Where it runs, no operator may write endpoint sets.
-    let is_routine = writes_endpoints && admin.controller.is_some() && principal.name == controller::NAME;
-    let limit = match has_yaml || is_import {
-        true if has_contracts => configuration::SOURCE_BYTES_MAX,
-        true if APPLY_CONFIG.has_path(path) && rejection.is_none() => configuration::YAML_BYTES_MAX,
-        true => configuration::BODY_BYTES_MAX,
-        false if writes_endpoints => endpoint_sets::BODY_BYTES_MAX,
-        false => JSON_BODY_BYTES_MAX,
-    };
+    let limit = body_limit(operation, &head.headers, rejection.is_some());
     let body = read_body(body, limit, head.headers.contains_key(header::EXPECT)).await?;
     // The leader would reject both the change and its audit entry.
-    if admin.replica.is_non_voter() && !path.starts_with("/v1/test/") {
+    if admin.replica.is_non_voter() && !operation.runs_on_non_voters {
         return Err(AdminRejection::forbidden(
             "This node is a non-voter, and its admin API is read-only. Send the request to a voter.",
         ));
     }
-    let mut fields = Fields::new();
-    if !has_yaml {
-        // Handlers would read a JSON array as the fields in their order, which the entry would miss.
-        if body.trim_ascii_start().starts_with(b"[") {
-            rejection.get_or_insert_with(|| AdminRejection::invalid("The body must be a JSON object."));
-        }
-        if !is_import && !is_routine {
-            fields = recorded_fields(path, &body);
-        }
+    rejection = rejection.or_else(|| dry_run::reject_invalid(operation, &head.uri, &body));
+    // Handlers would read a JSON array as the fields in their order, which the entry would miss.
+    if operation.body_content != BodyContent::Configuration && body.trim_ascii_start().starts_with(b"[") {
+        rejection.get_or_insert_with(|| AdminRejection::invalid("The body must be a JSON object."));
     }
+
+    let is_audited = match operation.audit {
+        AuditRule::Always => true,
+        // Operators can use the controller's name, so this relies on `is_overwritten_by_controller` to reject them.
+        AuditRule::ExceptController => admin.controller.is_none() || principal.name != controller::NAME,
+        AuditRule::Never => false,
+    };
+    let fields = if is_audited || rejection.is_some() {
+        recorded_fields(operation.body_content, &body)
+    } else {
+        Fields::new()
+    };
     let mut what = describe(&head.method, &head.uri, &fields);
-    if is_import && rejection.is_none() {
+    if operation.body_content == BodyContent::Tenants && rejection.is_none() {
         let body = body.clone();
         what += &admin.offload.run(Lane::Configuration, move || Ok(describe_tenants(&body))).await?;
     }
     // The handler rejects a body that does not parse.
-    if REVOKE.has_path(path)
+    if operation.body_content == BodyContent::Revocation
         && principal.role < Role::Owner
         && rejection.is_none()
         && let Ok(revocation) = serde_json::from_slice(&body)
@@ -168,34 +159,30 @@ async fn try_handle(
         let check = move || Ok(authorization::check_revocation(&keyring, &revocation));
         rejection = admin.offload.run(Lane::Reports, check).await?.err().map(AdminRejection::from);
     }
+
     let entry = Entry::new(admin, principal, what);
     if let Some(rejection) = rejection {
         entry.record_rejection(&rejection.detail).await;
         return Err(rejection);
     }
-    let is_adjustment =
-        path.starts_with(QUOTAS_PREFIX) || path.starts_with(TENANTS_PREFIX) || head.method == Method::PATCH;
-    let is_apply = APPLY_CONFIG.has_path(path);
-    let is_certificate = path.starts_with("/v1/certificates/");
-    let is_recorded = !is_routine
-        && !is_dry_run(&head.uri)
-        && !REPORT_SOURCE.has_path(path)
-        && !path.starts_with("/v1/test/");
+    let is_recorded = is_audited && !dry_run::is_valid(operation, &head.uri);
     if is_recorded {
         entry.record(None).await.map_err(unavailable)?;
     }
+
     let response = next.run(Request::from_parts(head, body.into())).await;
     let status = response.status();
     let can_amend = is_recorded && admin.replica.view().protocol.supports(Feature::FairAuditTrail);
     let rejection = response.extensions().get::<AdminRejection>().cloned();
-    // `apply --watch` repeats a breaking change, which would otherwise displace the changes that were made.
-    let is_rejected = REJECTED.contains(&status)
-        || (is_apply && status == StatusCode::CONFLICT)
-        || (is_certificate && status.is_client_error());
+    let is_rejected = match operation.audited_errors {
+        AuditedErrors::Invalid => REJECTED.contains(&status),
+        AuditedErrors::All | AuditedErrors::AllWithDetail => status.is_client_error(),
+    };
     match rejection {
         Some(denied) if status == StatusCode::FORBIDDEN => entry.record_rejection(&denied.detail).await,
-        // Without this, a grant or a tenant update that conflicts or names an unknown quota would look like one that was made.
-        Some(failed) if can_amend && is_adjustment && status.is_client_error() => {
+        Some(failed)
+            if can_amend && is_rejected && operation.audited_errors == AuditedErrors::AllWithDetail =>
+        {
             entry.record_rejection(&failed.detail).await;
         }
         // Other error messages may quote a secret from the body.
@@ -205,26 +192,40 @@ async fn try_handle(
     Ok(response)
 }
 
-/// Whether the request changes nothing. A handler without dry runs ignores the parameter, so its requests are always recorded.
-pub(super) fn is_dry_run(uri: &Uri) -> bool {
-    let path = uri.path();
-    let has_dry_runs = APPLY_CONFIG.has_path(path)
-        || ROLL_BACK_CONFIG.has_path(path)
-        || SET_TENANTS.has_path(path)
-        || path.strip_prefix(TENANTS_PREFIX).is_some_and(|rest| rest.ends_with("/close-period"))
-        || path.strip_prefix(TENANTS_PREFIX).is_some_and(|id| !id.contains('/'));
-    has_dry_runs
-        && uri.query().is_some_and(|query| query.split('&').any(|parameter| parameter == "dry_run=true"))
+/// Rejects a write that matches no operation, so that no handler can write without declared rules.
+fn reject_undeclared(operation: &Description, request: &Request) -> Option<AdminRejection> {
+    if operation.id != routes::UNDECLARED.id {
+        return None;
+    }
+    if request.extensions().get::<MatchedPath>().is_none() {
+        return Some(AdminRejection::unknown_path());
+    }
+    let detail = "This path does not support the method. /v1/openapi.json lists all operations.";
+    Some(AdminRejection::new(StatusCode::METHOD_NOT_ALLOWED, detail))
+}
+
+/// The operation's limit, or less for a request that is already rejected and for a configuration without contracts.
+fn body_limit(operation: &Description, headers: &HeaderMap, is_rejected: bool) -> usize {
+    match operation.body_content {
+        BodyContent::Configuration | BodyContent::Tenants if is_rejected => REJECTED_BYTES_MAX,
+        _ if is_rejected => Description::DEFAULT_BODY_BYTES_MAX,
+        BodyContent::Configuration if !configuration::is_parsed(headers) => YAML_BYTES_MAX,
+        _ => operation.body_bytes_max,
+    }
 }
 
 /// The `key` of a grant or a reset is an object whose parts are recorded. Elsewhere, `key` is a secret.
-fn recorded_fields(path: &str, body: &[u8]) -> Fields {
+fn recorded_fields(content: BodyContent, body: &[u8]) -> Fields {
+    if matches!(content, BodyContent::Configuration | BodyContent::Tenants) {
+        return Fields::new();
+    }
+
     let mut fields: Fields = serde_json::from_slice(body).unwrap_or_default();
     // `certificate` is the name in an operator's certificate. A client may mistake it for `chain`, and send a file that has the key too.
-    if !path.starts_with("/v1/operators") {
+    if content != BodyContent::Operator {
         fields.remove(&Field::Certificate);
     }
-    if path.starts_with(QUOTAS_PREFIX) {
+    if content == BodyContent::Adjustment {
         #[derive(Deserialize)]
         struct Adjustment {
             key: UsageKey,
@@ -390,19 +391,8 @@ mod tests {
         let path = "/v1/quotas/spend/grants";
         let body = br#"{"id": "order-81", "amount": "2.5", "key": {"tenant": "acme", "client": "ci"}}"#;
         assert_eq!(
-            describe(&Method::POST, &Uri::from_static(path), &recorded_fields(path, body)),
+            describe(&Method::POST, &Uri::from_static(path), &recorded_fields(BodyContent::Adjustment, body)),
             "POST /v1/quotas/spend/grants tenant=acme client=ci amount=2.5 id=order-81"
-        );
-    }
-
-    #[test]
-    fn only_real_dry_runs_are_left_out() {
-        let is_left_out = |path: &str| is_dry_run(&format!("{path}?dry_run=true").parse().expect("a URI"));
-        assert!(["/v1/config", "/v1/tenants", "/v1/tenants/acme"].into_iter().all(is_left_out));
-        assert!(
-            !["/v1/keys", "/v1/tenants/acme/suspend", "/v1/tenants/acme/scheduled"]
-                .into_iter()
-                .any(is_left_out)
         );
     }
 

@@ -6,11 +6,11 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use api::config::{APPLY_CONFIG, CONFIRM_CONFIG};
+use api::Description;
 use api::operators::{CALLER_HEADER, Role};
 use auth::{AuthError, PeerCertificate, api_key, jwt};
 use axum::extract::{ConnectInfo, Request, State};
-use axum::http::{HeaderMap, HeaderName, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use config::identity::{ANY_TENANT, Issuer};
@@ -18,10 +18,10 @@ use config::ids::{IssuerName, TeamName};
 use state::keyring::KeyHash;
 use state::keyring::operators::ExternalCredential;
 
-use super::{Principal, audit, controller, credentials, required_role};
+use super::{Principal, audit, controller, credentials};
 use crate::connection::Peer;
 use crate::rejection::AdminRejection;
-use crate::{AdminState, console};
+use crate::{AdminState, console, routes};
 
 const NAME_CHARS_MAX: usize = 100;
 
@@ -90,8 +90,9 @@ pub async fn local(State(admin): State<Arc<AdminState>>, request: Request, next:
     }
     let name = header_text(request.headers(), HeaderName::from_static(CALLER_HEADER)).unwrap_or_default();
     let principal = Principal { name: printable_name(&name), team: None, role: Role::Owner };
-    let denied = controller::reject_other_writer(&admin, request.method(), request.uri());
-    audit::handle(&admin, principal, denied, request, next).await
+    let operation = routes::matched(&request);
+    let denied = controller::reject_other_writer(&admin, operation, request.uri());
+    audit::handle(&admin, operation, principal, denied, request, next).await
 }
 
 /// The middleware of the remote listener.
@@ -119,10 +120,10 @@ pub async fn remote(
             return (challenge, AdminRejection::new(StatusCode::UNAUTHORIZED, error)).into_response();
         }
     };
-    let denied =
-        check_role(&principal, request.method(), request.uri().path()).err().map(AdminRejection::forbidden);
-    let denied = denied.or_else(|| controller::reject_other_writer(&admin, request.method(), request.uri()));
-    audit::handle(&admin, principal, denied, request, next).await
+    let operation = routes::matched(&request);
+    let denied = check_role(&principal, operation).err().map(AdminRejection::forbidden);
+    let denied = denied.or_else(|| controller::reject_other_writer(&admin, operation, request.uri()));
+    audit::handle(&admin, operation, principal, denied, request, next).await
 }
 
 async fn authenticate(
@@ -161,19 +162,16 @@ async fn authenticate(
 }
 
 /// Whether the role and the team of `principal` permit a request. Its handler may still reject the body.
-pub fn is_permitted(principal: &Principal, method: &Method, path: &str) -> bool {
-    check_role(principal, method, path).is_ok()
+pub fn is_permitted(principal: &Principal, operation: &Description) -> bool {
+    check_role(principal, operation).is_ok()
 }
 
-fn check_role(principal: &Principal, method: &Method, path: &str) -> Result<(), Forbidden> {
-    let required = required_role(method, path);
-    if principal.role < required {
-        return Err(Forbidden::Role { role: principal.role, required });
+fn check_role(principal: &Principal, operation: &Description) -> Result<(), Forbidden> {
+    if principal.role < operation.role {
+        return Err(Forbidden::Role { role: principal.role, required: operation.role });
     }
-    let is_open_to_teams =
-        required == Role::Viewer || APPLY_CONFIG.has_path(path) || CONFIRM_CONFIG.has_path(path);
     match &principal.team {
-        Some(team) if !is_open_to_teams => Err(Forbidden::Team(team.clone())),
+        Some(team) if !operation.is_open_to_teams => Err(Forbidden::Team(team.clone())),
         _ => Ok(()),
     }
 }
@@ -300,17 +298,5 @@ mod tests {
             HeaderMap::from_iter([(header::ORIGIN, "https://shop.example".parse().expect("a header value"))]);
         assert!(check_origin(&headers, "https://node-1.internal:9443").is_err());
         assert!(check_origin(&headers, "https://shop.example").is_ok());
-    }
-
-    #[test]
-    fn a_team_may_apply_and_confirm_under_both_paths_but_not_roll_back() {
-        let team = TeamName::parse("shop").expect("a valid name");
-        let principal = Principal { name: "anna".to_owned(), team: Some(team.clone()), role: Role::Operator };
-        for base in ["/v1/config", "/v1/document"] {
-            let check = |suffix: &str| check_role(&principal, &Method::POST, &format!("{base}{suffix}"));
-            assert_eq!(check(""), Ok(()));
-            assert_eq!(check("/confirm"), Ok(()));
-            assert_eq!(check("/rollback"), Err(Forbidden::Team(team.clone())));
-        }
     }
 }

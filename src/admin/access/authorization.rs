@@ -1,4 +1,4 @@
-//! Authorization that depends on the contents of a request. [`required_role`](super::required_role) covers its method and path.
+//! Authorization that depends on the contents of a request. The operation's [`api::Description`] covers the rest.
 //!
 //! Only an owner may affect how operators log in, and the operator of a team is confined to that team.
 

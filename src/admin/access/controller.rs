@@ -7,12 +7,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::config::{APPLY_CONFIG, ControllerState, REPORT_SOURCE, ROLL_BACK_CONFIG};
+use api::config::ControllerState;
 use api::operators::Role;
+use api::{BodyContent, Description};
 use auth::secrets::{Secret, SecretError};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use parking_lot::Mutex;
@@ -20,9 +21,9 @@ use tokio::sync::oneshot;
 use tracing::{info, warn};
 use world::{BootNs, World};
 
-use super::{Principal, audit};
-use crate::AdminState;
+use super::{Principal, audit, dry_run};
 use crate::rejection::AdminRejection;
+use crate::{AdminState, routes};
 
 /// The controller's name in the audit trail and the revision history.
 pub const NAME: &str = "kubernetes-controller";
@@ -30,19 +31,6 @@ pub const NAME: &str = "kubernetes-controller";
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// How long after its last request the controller counts as connected.
 const CONNECTED_FOR: Duration = Duration::from_secs(90);
-
-const CERTIFICATES: &str = "/v1/certificates";
-const ENDPOINT_SETS: &str = "/v1/endpoint-sets";
-/// What the controller may read, besides the configuration.
-const READABLE: [&str; 7] = [
-    "/v1/status",
-    "/v1/versions",
-    "/v1/rollout",
-    "/v1/revisions",
-    "/v1/contracts",
-    CERTIFICATES,
-    ENDPOINT_SETS,
-];
 
 /// The state of `admin.controller`.
 pub struct ControllerAccess {
@@ -113,76 +101,27 @@ pub async fn authenticate(State(admin): State<Arc<AdminState>>, request: Request
         return (challenge, AdminRejection::new(StatusCode::UNAUTHORIZED, detail)).into_response();
     };
     *access.last_request.lock() = Some(admin.world.clock.boot());
-    let denied = (!is_permitted(request.method(), request.uri().path())).then(|| {
+    let operation = routes::matched(&request);
+    let denied = (!operation.is_open_to_controller).then(|| {
         AdminRejection::forbidden(
             "The controller may only read the status, and manage the configuration, certificates and endpoint sets.",
         )
     });
     // As the only writer, it must also be able to change the issuers that operators log in with.
     let principal = Principal { name: NAME.to_owned(), team: None, role: Role::Owner };
-    audit::handle(&admin, principal, denied, request, next).await
-}
-
-fn is_permitted(method: &Method, path: &str) -> bool {
-    if APPLY_CONFIG.has_path(path) || REPORT_SOURCE.has_path(path) {
-        true
-    } else if method == Method::GET {
-        READABLE.iter().any(|resource| is_within(path, resource))
-    } else {
-        is_within(path, ENDPOINT_SETS) || is_within(path, CERTIFICATES)
-    }
-}
-
-fn is_within(path: &str, resource: &str) -> bool {
-    path.strip_prefix(resource).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-}
-
-/// Whether an operation writes what the controller would overwrite.
-pub fn is_reserved(method: &Method, path: &str) -> bool {
-    !method.is_safe()
-        && (APPLY_CONFIG.has_path(path)
-            || ROLL_BACK_CONFIG.has_path(path)
-            || is_within(path, "/v1/upstreams")
-            || is_within(path, ENDPOINT_SETS))
+    audit::handle(&admin, operation, principal, denied, request, next).await
 }
 
 /// Rejects an operator's write that the controller would overwrite. The first revision is exempt, because a node without one is not
 /// ready.
-pub fn reject_other_writer(admin: &AdminState, method: &Method, uri: &Uri) -> Option<AdminRejection> {
+pub fn reject_other_writer(admin: &AdminState, operation: &Description, uri: &Uri) -> Option<AdminRejection> {
     admin.controller.as_ref()?;
-    let is_first_revision = APPLY_CONFIG.has_path(uri.path())
+    let is_first_revision = operation.body_content == BodyContent::Configuration
         && uri.query().is_some_and(|query| query.split('&').any(|parameter| parameter == "expected=0"));
-    (is_reserved(method, uri.path()) && !is_first_revision && !audit::is_dry_run(uri)).then(|| {
+    (operation.is_overwritten_by_controller && !is_first_revision && !dry_run::is_valid(operation, uri)).then(|| {
         AdminRejection::conflict(
             "The Kubernetes controller manages this cluster's configuration, and would overwrite the change. Change routes and \
              backends with kubectl. For other settings, change the chart's gateway.config, or run `helm rollback`.",
         )
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::routes;
-
-    #[test]
-    fn the_controller_has_no_access_to_credentials_tenants_or_members() {
-        let forbidden =
-            ["keys", "operators", "tenants", "cluster", "usage", "quotas", "revocations", "audit"];
-        for resource in forbidden.map(|name| format!("/v1/{name}")) {
-            let mut operations: Vec<_> = routes::all().into_iter().map(|route| route.description).collect();
-            operations.retain(|it| is_within(it.path, &resource));
-            assert!(!operations.is_empty(), "{resource}");
-            for it in operations {
-                assert!(!is_permitted(it.method, it.path) && !is_reserved(it.method, it.path), "{}", it.id);
-            }
-        }
-    }
-
-    #[test]
-    fn every_readable_resource_exists() {
-        for resource in READABLE {
-            assert!(routes::all().iter().any(|route| route.description.path == resource), "{resource}");
-        }
-    }
 }

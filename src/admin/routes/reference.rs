@@ -72,14 +72,11 @@ fn every_operation_has_a_unique_id_and_a_named_json_response() {
 }
 
 #[test]
-fn an_alias_requires_the_same_role_as_its_path() {
+fn an_operation_declares_a_dry_run_exactly_if_its_query_has_the_parameter() {
+    let document = openapi();
     for operation in all().into_iter().map(|route| route.description) {
-        let role = |path| super::required_role(operation.method, path);
-        assert_eq!(
-            role(operation.alias.unwrap_or(operation.path)),
-            role(operation.path),
-            "{}",
-            operation.path
-        );
+        let described = &document.paths[operation.path][&operation.method.as_str().to_lowercase()];
+        let has_parameter = described.parameters.iter().any(|parameter| parameter.name == "dry_run");
+        assert_eq!(operation.has_dry_run, has_parameter, "{}", operation.id);
     }
 }

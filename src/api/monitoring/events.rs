@@ -6,12 +6,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Alert, RevisionSummary};
+use crate::operators::Role;
 use crate::{EmptyBody, Operation};
 
 pub const EVENTS: Operation<EventsQuery, EmptyBody, Events> = Operation::get(
     "listEvents",
     "/v1/events",
     "List node starts, elections, alerts and revisions of the last 24 hours.",
+    Role::Viewer,
 )
 .alias("/v1/past");
 

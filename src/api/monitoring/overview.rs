@@ -8,12 +8,14 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
 use super::{Alert, NodeOverview, Problem, RequestRecord, ShadowRejections, SloStatus};
+use crate::operators::Role;
 use crate::{EmptyBody, Operation, schema};
 
 pub const OVERVIEW: Operation<OverviewQuery, EmptyBody, Overview> = Operation::get(
     "getOverview",
     "/v1/overview",
     "Get the nodes, traffic, top tenants, latency, SLOs, quotas and alerts of the whole cluster.",
+    Role::Viewer,
 );
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -7,18 +7,21 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::QuotaLimit;
+use crate::operators::Role;
 use crate::{EmptyBody, NoQuery, Operation, schema};
 
 pub const FAILED_REQUESTS: Operation<RequestsQuery, EmptyBody, FailedRequests> = Operation::get(
     "listFailedRequests",
     "/v1/requests",
     "List recent failed and rejected requests on all nodes.",
+    Role::Viewer,
 );
 
 pub const EXPLAIN: Operation<NoQuery, EmptyBody, RequestRecord> = Operation::get(
     "explainRequest",
     "/v1/requests/{request}",
     "Explain how a request was handled, on whichever node.",
+    Role::Viewer,
 );
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -3,18 +3,21 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::operators::Role;
 use crate::{EmptyBody, NoQuery, Operation};
 
 pub const ROUTES: Operation<NoQuery, EmptyBody, RouteList> = Operation::get(
     "listRoutes",
     "/v1/routes",
     "List routes with their traffic, errors and latency of the last 5 to 10 minutes, over all nodes.",
+    Role::Viewer,
 );
 
 pub const GET_ROUTE: Operation<NoQuery, EmptyBody, RouteDetails> = Operation::get(
     "getRoute",
     "/v1/routes/{name}",
     "Get the configuration and the recent traffic of one route.",
+    Role::Viewer,
 );
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]

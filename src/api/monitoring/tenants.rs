@@ -6,16 +6,18 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{QuotaLimit, TenantRequests};
+use crate::operators::Role;
 use crate::{EmptyBody, NoQuery, Operation, PageSize};
 
 pub const SEARCH_TENANTS: Operation<TenantSearchQuery, EmptyBody, TenantMatches> = Operation::get(
     "searchTenants",
     "/v1/search/tenants",
     "Find tenants by the start of their ID, in tenant records, the configuration, API keys, usage and recent traffic.",
+    Role::Viewer,
 );
 
 pub const LIST_PLANS: Operation<NoQuery, EmptyBody, PlanList> =
-    Operation::get("listPlans", "/v1/plans", "List the plans of the gateway configuration.");
+    Operation::get("listPlans", "/v1/plans", "List the plans of the gateway configuration.", Role::Viewer);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

@@ -7,19 +7,23 @@ use serde::{Deserialize, Serialize};
 
 use super::variant_named;
 use crate::config::ConfigApplied;
+use crate::operators::Role;
 use crate::{EmptyBody, NoQuery, Operation};
 
 pub const UPSTREAMS: Operation<NoQuery, EmptyBody, Upstreams> = Operation::get(
     "listUpstreams",
     "/v1/upstreams",
     "List upstream endpoints and their health, as this node sees them.",
+    Role::Viewer,
 );
 
 pub const DRAIN: Operation<NoQuery, DrainRequest, ConfigApplied> = Operation::post(
     "drainEndpoint",
     "/v1/upstreams/{name}/drained",
     "Stop or resume sending new requests to an endpoint, on all nodes.",
-);
+    Role::Operator,
+)
+.overwritten_by_controller();
 
 /// The endpoints of all upstreams, as one node sees them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -3,13 +3,16 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::operators::Role;
 use crate::{EmptyBody, NoQuery, Operation};
 
 pub const VERSIONS: Operation<NoQuery, EmptyBody, Versions> = Operation::get(
     "listVersions",
     "/v1/versions",
     "List the API versions of routes, and the tenants that call them.",
-);
+    Role::Viewer,
+)
+.open_to_controller();
 
 /// The API versions of all routes and their callers, counted by one node since its process started.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]

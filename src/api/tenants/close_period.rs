@@ -5,13 +5,17 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{DryRunQuery, TenantPatch};
-use crate::{Operation, schema};
+use crate::operators::Role;
+use crate::{AuditedErrors, Operation, schema};
 
 pub const CLOSE_PERIOD: Operation<DryRunQuery, ClosePeriod, PeriodsClosed> = Operation::post(
     "closeTenantPeriod",
     "/v1/tenants/{id}/close-period",
     "End a tenant's billing period now, and start the next one with a usage of 0.",
-);
+    Role::Billing,
+)
+.with_dry_run()
+.audit_errors(AuditedErrors::AllWithDetail);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]

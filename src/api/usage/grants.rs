@@ -5,28 +5,42 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{UsageKey, UsageRow};
-use crate::{EmptyBody, NoQuery, Operation, PageSize, schema};
+use crate::operators::Role;
+use crate::{AuditedErrors, BodyContent, EmptyBody, NoQuery, Operation, PageSize, schema};
 
 pub const GRANT: Operation<NoQuery, GrantRequest, QuotaAdjusted> = Operation::post(
     "grantQuota",
     "/v1/quotas/{name}/grants",
     "Add credit to one key of a calendar quota, for the current period.",
-);
+    Role::Billing,
+)
+.body_content(BodyContent::Adjustment)
+.audit_errors(AuditedErrors::AllWithDetail);
 
 pub const RESET: Operation<NoQuery, ResetRequest, QuotaAdjusted> = Operation::post(
     "resetQuota",
     "/v1/quotas/{name}/reset",
     "Make the whole limit available again to one key of a calendar quota. Its usage is still billed.",
-);
+    Role::Billing,
+)
+.body_content(BodyContent::Adjustment)
+.audit_errors(AuditedErrors::AllWithDetail);
 
 pub const VOID: Operation<NoQuery, VoidRequest, GrantVoided> = Operation::post(
     "voidGrant",
     "/v1/quotas/{name}/void",
     "Void what is left of a grant. It is safe to repeat.",
-);
+    Role::Billing,
+)
+.body_content(BodyContent::Adjustment)
+.audit_errors(AuditedErrors::AllWithDetail);
 
-pub const LIST_GRANTS: Operation<GrantQuery, EmptyBody, GrantList> =
-    Operation::get("listGrants", "/v1/grants", "List grants and resets, with what is left of each grant.");
+pub const LIST_GRANTS: Operation<GrantQuery, EmptyBody, GrantList> = Operation::get(
+    "listGrants",
+    "/v1/grants",
+    "List grants and resets, with what is left of each grant.",
+    Role::Viewer,
+);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

@@ -4,6 +4,7 @@
 mod audit;
 mod billing;
 mod controller;
+mod dry_run;
 mod stored_yaml;
 mod teams;
 
@@ -94,12 +95,8 @@ fn a_token_is_limited_by_its_role_and_every_change_is_audited() {
     ]) {
         assert!(parts.iter().all(|part| line.contains(part)), "{parts:?} are missing in {audit}");
     }
-    // and `dry_run` does not hide a change, and a route cannot reach the loopback admin listener
+    // and a route cannot reach the loopback admin listener
     ok(&run(&anna, &["operator", "add", "bob"]));
-    let hidden =
-        request(cluster.nodes[0].admin, "POST", "/v1/keys?dry_run=true", &[], r#"{"name": "hidden"}"#);
-    assert_eq!(hidden.expect("the node runs").status, 200);
-    assert!(ok(&run(&vera, &["audit"])).contains("POST /v1/keys?dry_run=true"));
     let to_admin = format!(
         "upstreams: {{a: {{endpoints: \"http://localhost:{}\"}}}}
 routes: [{{name: a, match: {{path: /v1}}, upstream: a, access: public}}]",

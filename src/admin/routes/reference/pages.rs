@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 use super::fields::Schemas;
 use super::resources::{self, RESOURCES};
 use super::{cell, entries};
-use crate::routes::{all, required_role};
+use crate::routes::all;
 
 const GENERATED: &str = "<!-- Generated from src/api and src/admin/routes/reference. \
                          Update it with `WRITE_SCHEMAS=1 cargo test -p quorumgate-admin routes`. -->";
@@ -43,7 +43,7 @@ pub(super) fn render(document: &Value) -> Vec<(String, String)> {
 
             let heading = format!("{} {}", operation.method, operation.path);
             let described = &document["paths"][operation.path][operation.method.as_str().to_lowercase()];
-            let role = required_role(operation.method, operation.path);
+            let role = operation.role;
             let summary = cell(&described["summary"]);
             contents += &format!("| [`{heading}`](#{}) | {role} | {summary} |\n", anchor(&heading));
 

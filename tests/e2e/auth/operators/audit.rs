@@ -70,6 +70,19 @@ fn both_configuration_paths_take_large_yaml_and_audit_changes_but_not_plans() {
 }
 
 #[test]
+fn a_write_that_matches_no_operation_is_recorded_as_rejected() {
+    let cluster = Cluster::start(1, GATEWAY);
+    let put = |path: &str| request(cluster.nodes[0].admin, "PUT", path, &[], "").expect("the node runs");
+
+    assert_eq!(put("/v1/unknown").status, 404);
+    wait_for_audit(&cluster, "no such path");
+
+    let response = put("/v1/status");
+    assert_eq!((response.status, response.header("allow")), (405, Some("GET,HEAD")));
+    wait_for_audit(&cluster, "does not support the method");
+}
+
+#[test]
 fn an_oversized_body_is_rejected_before_it_is_sent() {
     let cluster = Cluster::start(1, GATEWAY);
     for (path, bytes) in [("/v1/config", 17 << 20), ("/v1/document", 17 << 20), ("/v1/keys", 1 << 20)] {
