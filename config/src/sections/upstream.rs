@@ -57,7 +57,8 @@ section! {
         /// Maximum retries as a percentage of requests.
         retries_share as "retry_budget" alias "retries_share": Percentage = text(Percentage::parse).or("20%"),
         /// Outlier detection: consecutive failures (5xx, timeouts, broken connections) after which an
-        /// endpoint is ejected. `0` disables it.
+        /// endpoint is ejected. `0` disables it. With session affinity, the failures must affect three visitors,
+        /// unless this is below the default.
         eject_after: u32 = Number(0..=1_000).or("5"),
         /// Duration of the first ejection. It doubles with each further one, up to 5 min.
         eject_for: Duration = timeout().or("5s"),
@@ -312,6 +313,13 @@ impl Upstream {
     pub fn has_affinity(&self) -> bool {
         self.sticky_cookie.is_some()
             || (matches!(self.balance, Balance::Hash(_)) && self.hash_balance_factor.is_none())
+    }
+
+    /// Whether an endpoint is ejected only if it fails for several visitors, because an ejection ends its sessions. An `eject_after`
+    /// below the default puts fast ejection first.
+    #[inline]
+    pub fn ejection_needs_several_visitors(&self) -> bool {
+        self.has_affinity() && self.eject_after >= 5
     }
 }
 

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use world::capacity::Owner;
 
 use super::Outgoing;
-use super::endpoints::EndpointConstraints;
+use super::endpoints::{EndpointConstraints, Visitor};
 use super::http1::RequestHead;
 use super::pool::{Pool, PooledConnection, ResponseWait, SendError, Traffic};
 use super::response_head::ResponseHead;
@@ -68,6 +68,7 @@ pub(super) struct AttemptContext<'t> {
     pub upstream: &'t Arc<Upstream>,
     pub traffic: Traffic,
     pub owner: &'t Owner,
+    pub visitor: Option<Visitor>,
     /// With the `Host` that the route sets.
     pub head: RequestHead<'t>,
     /// Completes when the request body has ended or failed.
@@ -107,6 +108,7 @@ impl<'t> AttemptContext<'t> {
             upstream: &outgoing.upstream,
             traffic: outgoing.traffic,
             owner: &outgoing.owner,
+            visitor: outgoing.visitor,
             head,
             end,
             deadline: outgoing.deadline,
@@ -189,6 +191,7 @@ impl<'t> AttemptContext<'t> {
         let address = Arc::clone(connection.address());
         let mut request = Cow::Borrowed(self.head.request);
 
+        connection.visitor = self.visitor;
         connection.record_attempt(attempts);
         if let Some(trace) = &mut attempts.trace {
             let scheme = if upstream.tls.is_some() { Scheme::Https } else { Scheme::Http };

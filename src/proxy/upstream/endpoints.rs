@@ -13,6 +13,7 @@ mod registry;
 mod report;
 mod retry_budget;
 mod selection;
+mod visitors;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,6 +36,7 @@ pub use self::path_history::PathHash;
 pub use self::registry::{ActiveUpstreams, AllEndpoints};
 use self::retry_budget::RetryBudget;
 pub use self::selection::EndpointConstraints;
+pub use self::visitors::Visitor;
 
 /// The endpoints of one upstream definition.
 #[derive(Debug)]

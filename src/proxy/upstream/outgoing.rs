@@ -23,7 +23,7 @@ use message::received::Arrival;
 use message::rejection::Rejection;
 use message::request_id::X_REQUEST_ID;
 use message::upgrade::{self, Upgrade};
-use message::{credential, grpc, head};
+use message::{credential, forwarded, grpc, head};
 use router::RouteRule;
 use router::policy::sticky_cookie;
 use tokio::time::Instant;
@@ -31,6 +31,7 @@ use world::World;
 use world::capacity::Owner;
 
 use super::attempt::Deadline;
+use super::endpoints::Visitor;
 use super::pool::Traffic;
 use super::{endpoints, provider_headers, stamp};
 use crate::steps::{Admitted, UpstreamBound};
@@ -61,6 +62,8 @@ pub struct Outgoing {
     pub(super) is_forward_auth: bool,
     /// The key for consistent hashing, or the id of the address that a sticky cookie names.
     pub(super) key: Option<u64>,
+    /// The sender, for outlier detection. `None`: no upstream of the request has session affinity.
+    pub(super) visitor: Option<Visitor>,
     /// The request must be sent at most once, whatever its method.
     pub(super) is_at_most_once: bool,
     /// The LLM API, which decides the header of the upstream's credential.
@@ -96,6 +99,7 @@ impl Outgoing {
             if forwards_credential { admitted.verified_sources() } else { credential::Sources::default() };
         let upstream = &rule.upstreams[upstream_index];
         let key = Self::hash_key(&admitted, upstream);
+        let visitor = visitor_of(&admitted, upstream, key);
         let present = admitted.received().present();
         let variables = admitted.received().variables().cloned();
         let (mut parts, mut body, mut arrival, charges) = admitted.into_parts();
@@ -192,6 +196,7 @@ impl Outgoing {
             api: None,
             is_other_provider: false,
             key,
+            visitor,
         }))
     }
 
@@ -306,6 +311,9 @@ impl Outgoing {
         request: Request<ClientBody>,
     ) -> Box<Self> {
         let (parts, body) = request.into_parts();
+        let visitor = upstream.has_affinity().then(|| {
+            Visitor::of(None, forwarded::client(&parts.headers, &arrival.caller), None, &parts.headers)
+        });
         Box::new(Self {
             rule,
             upstream,
@@ -323,11 +331,26 @@ impl Outgoing {
             // The only other subrequest is a mirror's, which has `Traffic::Mirrored`.
             is_forward_auth: traffic == Traffic::Requests,
             key: None,
+            visitor,
             is_at_most_once: false,
             api: None,
             is_other_provider: false,
         })
     }
+}
+
+/// See [`Outgoing::visitor`]. `key` is the request's key in `upstream`.
+#[inline]
+fn visitor_of(admitted: &Admitted, upstream: &Upstream, key: Option<u64>) -> Option<Visitor> {
+    // A request for a language model may move on to another of the route's upstreams.
+    if !admitted.rule().upstreams.iter().any(|it| it.has_affinity()) {
+        return None;
+    }
+
+    // A sticky cookie names the endpoint, so all its visitors have the same key.
+    let hash_key = if upstream.sticky_cookie.is_some() { None } else { key };
+    let received = admitted.received();
+    Some(Visitor::of(admitted.identity().map(Arc::as_ref), received.address(), hash_key, received.headers()))
 }
 
 /// The time for all attempts to get a response head: the route's timeout, or a shorter `grpc-timeout`.

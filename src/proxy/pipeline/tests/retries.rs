@@ -4,6 +4,7 @@ use config::action::Respond;
 use config::upstream::{Balance, HashBy};
 use router::policy::direct::Fallback;
 
+use super::callers::behind_a_proxy;
 use super::*;
 use crate::upstream::pool::Traffic;
 
@@ -128,6 +129,22 @@ async fn a_request_with_affinity_is_not_retried_elsewhere_unless_loads_are_bound
         });
         assert_eq!(outcome(first_fails, rule, GET).await, (status.into(), requests));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_moves_only_once_its_endpoint_has_failed_several_visitors() {
+    let rule = two(|rule| {
+        let balance = Balance::Hash(HashBy::Header("x-room".into()));
+        rule.upstreams[0] = Arc::new(Upstream { balance, ..Upstream::clone(&rule.upstreams[0]) });
+    });
+    let mut client = Client::connect_at(|_, _| UpstreamAction::Respond(FAILED), rule, behind_a_proxy()).await;
+    for visitor in [1, 1, 1, 1, 1, 1, 2, 3, 1] {
+        let headers = format!("\r\nx-room: a\r\nx-forwarded-for: 203.0.113.{visitor}\r\n\r\n");
+        client.request(&GET.replace("\r\n\r\n", &headers)).await;
+    }
+
+    let reached_one: Vec<bool> = client.seen().iter().map(|it| it.contains("host: one.test")).collect();
+    assert_eq!(reached_one.iter().position(|it| *it != reached_one[0]), Some(8));
 }
 
 #[tokio::test(start_paused = true)]

@@ -14,7 +14,7 @@ use config::upstream::Upstream;
 use world::BootNs;
 
 use super::outlier::{EjectionReason, EndpointHealth, Gate, Outcome, outliers};
-use super::{Address, EndpointConstraints, Endpoints, PathHash};
+use super::{Address, EndpointConstraints, Endpoints, PathHash, Visitor};
 
 /// How long the outcome of a path at one endpoint serves for comparison with another.
 const COMPARABLE_FOR: Duration = Duration::from_secs(60);
@@ -30,7 +30,7 @@ fn ago(duration: Duration, now: BootNs) -> BootNs {
 impl Endpoints {
     /// Records an outcome that does not depend on a path. `waited_us` is the time until the response head.
     pub fn record(&self, address: &Address, outcome: Outcome, waited_us: Option<NonZeroU32>, now: BootNs) {
-        self.record_request(address, None, outcome, waited_us, now);
+        self.record_request(address, None, None, outcome, waited_us, now);
     }
 
     /// Records the outcome of a request. `waited_us` is the time until the response head.
@@ -38,6 +38,7 @@ impl Endpoints {
         &self,
         address: &Address,
         path: Option<PathHash>,
+        visitor: Option<Visitor>,
         outcome: Outcome,
         waited_us: Option<NonZeroU32>,
         now: BootNs,
@@ -49,7 +50,7 @@ impl Endpoints {
             self.record_latency(address, waited_us.get(), now);
         }
 
-        let may_eject = match outcome {
+        let mut may_eject = match outcome {
             Outcome::Failed => {
                 // `Some` if all consecutive failures had this path, which may then be the cause.
                 let sole_path =
@@ -64,6 +65,9 @@ impl Endpoints {
             if let (Outcome::Good, Some(path)) = (outcome, path) {
                 health.paths.record_success(path, now);
             }
+            if outcome == Outcome::Failed && self.upstream.ejection_needs_several_visitors() {
+                may_eject &= health.record_failed_visitor(visitor, now);
+            }
             health.record(outcome, eject_after, eject_for, may_eject, now)
         });
     }
@@ -74,7 +78,7 @@ impl Endpoints {
         let is_overdue = waited >= ABANDONED_AFTER.max(address.typical_latency() * 10);
         // With affinity, the endpoints serve different sessions, so a quiet one is no cause for suspicion.
         if is_overdue && !self.upstream.has_affinity() && self.hangs(address, path, waited, waited, now) {
-            self.record_request(address, Some(path), Outcome::Failed, None, now);
+            self.record_request(address, Some(path), None, Outcome::Failed, None, now);
         }
     }
 

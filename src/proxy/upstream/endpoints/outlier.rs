@@ -15,6 +15,7 @@ use std::time::Duration;
 use world::BootNs;
 
 use super::path_history::{PathHash, PathHistory};
+use super::visitors::{RecentVisitors, Visitor};
 
 const UNREACHABLE_EJECTION: Duration = Duration::from_secs(1);
 const UNREACHABLE_EJECTION_MAX: Duration = Duration::from_secs(30);
@@ -96,6 +97,8 @@ struct Second {
     number: u64,
     all: u32,
     failed: u32,
+    /// The part of `failed` that the failure rate ignores, because the same visitors failed before.
+    repeated: u32,
 }
 
 /// The health of one endpoint.
@@ -103,6 +106,10 @@ struct Second {
 pub struct EndpointHealth {
     pub(super) paths: PathHistory,
     failed_in_a_row: u32,
+    /// The visitors of the consecutive failures.
+    visitors_in_a_row: RecentVisitors,
+    /// The visitors of the latest failures, whether consecutive or not.
+    failed_visitors: RecentVisitors,
     seconds: [Second; WINDOW_S],
     ejection: Option<Ejection>,
     /// The total duration of past ejections.
@@ -170,6 +177,24 @@ impl EndpointHealth {
         self.paths.sole_failing_path(self.failed_in_a_row.saturating_add(1))
     }
 
+    /// Records the visitor of a failure, directly before [`EndpointHealth::record`]. Returns whether the
+    /// consecutive failures affect several visitors. An unknown visitor never counts as a new one.
+    pub fn record_failed_visitor(&mut self, visitor: Option<Visitor>, now: BootNs) -> bool {
+        if self.failed_in_a_row == 0 {
+            self.visitors_in_a_row = RecentVisitors::default();
+        }
+
+        let mut is_new = false;
+        if let Some(visitor) = visitor {
+            self.visitors_in_a_row.insert(visitor);
+            is_new = self.failed_visitors.insert(visitor);
+        }
+        if !is_new {
+            self.current_second(now).repeated += 1;
+        }
+        self.visitors_in_a_row.are_several()
+    }
+
     pub fn failed_in_a_row(&self) -> u32 {
         self.failed_in_a_row
     }
@@ -223,15 +248,21 @@ impl EndpointHealth {
         self.gate(now)
     }
 
-    /// Counts a request for the failure rate. `seconds` is a ring buffer, whose slots are reset on reuse.
+    /// `seconds` is a ring buffer, whose slots are reset on reuse.
     #[inline]
-    fn count_in_window(&mut self, outcome: Outcome, now: BootNs) {
+    fn current_second(&mut self, now: BootNs) -> &mut Second {
         let number = now.0 / 1_000_000_000;
         let second = &mut self.seconds[(number % WINDOW_S as u64) as usize];
         if second.number != number {
             *second = Second { number, ..Second::default() };
         }
+        second
+    }
 
+    /// Counts a request for the failure rate.
+    #[inline]
+    fn count_in_window(&mut self, outcome: Outcome, now: BootNs) {
+        let second = self.current_second(now);
         second.all += 1;
         if outcome != Outcome::Good {
             second.failed += 1;
@@ -364,7 +395,9 @@ impl EndpointHealth {
     pub fn failures(&self, now: BootNs) -> (u32, u32) {
         let oldest = (now.0 / 1_000_000_000).saturating_sub(WINDOW_S as u64 - 1);
         let recent = self.seconds.iter().filter(|second| second.number >= oldest);
-        recent.fold((0, 0), |(failed, all), second| (failed + second.failed, all + second.all))
+        recent.fold((0, 0), |(failed, all), second| {
+            (failed + second.failed - second.repeated, all + second.all - second.repeated)
+        })
     }
 
     /// Ejects it for its failure rate.

@@ -139,7 +139,7 @@ fn states(endpoints: &Endpoints, ms: u64) -> Vec<&'static str> {
 fn record(endpoints: &Endpoints, index: usize, path: &str, outcome: Outcome, times: usize, ms: u64) {
     let address = &endpoints.addresses()[index];
     for _ in 0..times {
-        endpoints.record_request(address, Some(PathHash::of(path)), outcome, None, BootNs(ms * MS));
+        endpoints.record_request(address, Some(PathHash::of(path)), None, outcome, None, BootNs(ms * MS));
     }
 }
 
@@ -173,6 +173,54 @@ fn a_session_moves_only_while_its_endpoint_is_ejected() {
     let mut phases: Vec<bool> = (0..120).map(is_home).collect();
     phases.dedup();
     assert_eq!(phases, [false, true]);
+}
+
+/// Records a failure at the first endpoint for each of `visitors`.
+fn fail_for(endpoints: &Endpoints, visitors: &[u64]) {
+    let address = &endpoints.addresses()[0];
+    for visitor in visitors {
+        endpoints.record_request(address, None, Some(Visitor(*visitor)), Outcome::Failed, None, BootNs(0));
+    }
+}
+
+#[test]
+fn with_affinity_consecutive_failures_must_affect_several_visitors() {
+    for affinity in ["sticky_cookie: {name: s}", "balance: {hash: address}"] {
+        // given failures of other visitors before the last success
+        let endpoints = endpoints_with(&format!("{THREE}, {affinity}"));
+        fail_for(&endpoints, &[7, 8]);
+        record(&endpoints, 0, "/", Outcome::Good, 1, 0);
+
+        fail_for(&endpoints, &[1, 2].repeat(10));
+        assert_eq!(states(&endpoints, 1)[0], "failing-in-use");
+        fail_for(&endpoints, &[3]);
+        assert_eq!(states(&endpoints, 1)[0], "failing");
+    }
+}
+
+#[test]
+fn a_lower_eject_after_ejects_for_one_visitor() {
+    let endpoints = endpoints_with(&format!("{THREE}, sticky_cookie: {{name: s}}, eject_after: 4"));
+    fail_for(&endpoints, &[1; 4]);
+    assert_eq!(states(&endpoints, 1)[0], "failing");
+}
+
+#[test]
+fn with_affinity_the_failure_rate_ignores_the_repeated_failures_of_a_visitor() {
+    for (visitors, expected) in [
+        ([1, 1, 1, 2, 1, 1, 1, 1, 1, 3], "good"),
+        ([0, 1, 2, 3, 4, 5, 6, 7, 8, 9], "failing-more-than-others"),
+    ] {
+        let endpoints = endpoints_with(&format!("{THREE}, sticky_cookie: {{name: s}}"));
+        record(&endpoints, 1, "/", Outcome::Good, 10, 0);
+        for visitor in visitors {
+            fail_for(&endpoints, &[visitor]);
+            record(&endpoints, 0, "/", Outcome::Good, 1, 0);
+        }
+
+        endpoints.eject_outliers(&endpoints.addresses(), BootNs(MS));
+        assert_eq!(states(&endpoints, 2)[0], expected);
+    }
 }
 
 #[test]

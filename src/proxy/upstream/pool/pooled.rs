@@ -22,7 +22,7 @@ use world::capacity::Owner;
 use super::long_lived::LongLivedPermit;
 use super::{Acquired, Group, Idle, SendError, Transport};
 use crate::upstream::endpoints::outlier::Outcome;
-use crate::upstream::endpoints::{Address, Load, PathHash};
+use crate::upstream::endpoints::{Address, Load, PathHash, Visitor};
 use crate::upstream::http1::RequestHead;
 use crate::upstream::response_head::ResponseHead;
 
@@ -37,6 +37,8 @@ pub struct PooledConnection {
     pub reused: bool,
     /// The path of the request, once it is sent.
     path: Option<PathHash>,
+    /// The sender of the request, if the upstream has session affinity.
+    pub visitor: Option<Visitor>,
     /// Time until the response head, once it has arrived.
     waited_us: Option<NonZeroU32>,
     is_reported: bool,
@@ -67,6 +69,7 @@ impl PooledConnection {
             load,
             reused: acquired.is_reused,
             path: None,
+            visitor: None,
             waited_us: None,
             is_reported: false,
             is_stream: false,
@@ -203,7 +206,14 @@ impl PooledConnection {
         self.is_reported = true;
 
         let now = self.group.world.clock.boot();
-        self.group.endpoints.record_request(self.load.address(), self.path, outcome, self.waited_us, now);
+        self.group.endpoints.record_request(
+            self.load.address(),
+            self.path,
+            self.visitor,
+            outcome,
+            self.waited_us,
+            now,
+        );
     }
 
     /// Returns an unused connection to the pool.
