@@ -58,10 +58,16 @@ impl RouteEdits {
         })
     }
 
-    /// Edits a response that is not a rejection. Cookies that the route itself sets are not rewritten.
-    pub fn apply_to_response(&self, headers: &mut HeaderMap, variables: Option<&Variables>) {
+    /// Edits a response that is not a rejection. Cookies that the route itself sets are not rewritten, nor
+    /// are those for which `is_own_cookie` holds.
+    pub fn apply_to_response(
+        &self,
+        headers: &mut HeaderMap,
+        variables: Option<&Variables>,
+        is_own_cookie: impl Fn(&HeaderValue) -> bool,
+    ) {
         if let Some(rules) = &self.cookies {
-            set_cookie::rewrite(rules, headers);
+            set_cookie::rewrite(rules, headers, is_own_cookie);
         }
         self.response.apply(headers, variables);
     }

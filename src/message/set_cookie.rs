@@ -3,10 +3,18 @@
 use config::headers::RewriteCookies;
 use http::header::{Entry, HeaderMap, HeaderValue, SET_COOKIE};
 
-pub(super) fn rewrite(rules: &RewriteCookies, headers: &mut HeaderMap) {
+pub(super) fn rewrite(
+    rules: &RewriteCookies,
+    headers: &mut HeaderMap,
+    is_exempt: impl Fn(&HeaderValue) -> bool,
+) {
     let Entry::Occupied(mut cookies) = headers.entry(SET_COOKIE) else { return };
-    // Browsers reject a `__Host-` cookie unless its path is `/`.
-    for cookie in cookies.iter_mut().filter(|cookie| !cookie.as_bytes().starts_with(b"__Host-")) {
+    for cookie in cookies.iter_mut() {
+        // Browsers reject a `__Host-` cookie unless its path is `/`.
+        if cookie.as_bytes().starts_with(b"__Host-") || is_exempt(cookie) {
+            continue;
+        }
+
         let mut parts = cookie.as_bytes().split(|byte| *byte == b';');
         let mut rewritten = parts.next().unwrap_or_default().to_vec();
         for attribute in parts {
@@ -78,7 +86,7 @@ mod tests {
         let header =
             |text: &str| (SET_COOKIE, HeaderValue::from_bytes(text.as_bytes()).expect("a header value"));
         let mut headers = HeaderMap::from_iter(cases.map(|(sent, _)| header(sent)));
-        rewrite(&rules, &mut headers);
+        rewrite(&rules, &mut headers, |_| false);
         assert_eq!(headers, HeaderMap::from_iter(cases.map(|(_, expected)| header(expected))));
     }
 }

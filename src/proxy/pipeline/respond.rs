@@ -3,11 +3,12 @@
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, header};
-use message::edits::RouteEdits;
 use message::rejection::Rejection;
 use message::request_id::X_REQUEST_ID;
 use message::variables::Variables;
 use quota::QuotaStatuses;
+use router::RouteRule;
+use router::policy::sticky_cookie;
 use telemetry::exchange::Exchange;
 
 use super::settle::settle;
@@ -58,7 +59,7 @@ pub(super) fn respond(
         limits.add_all(rule, &context.quotas, exchange.settlement.as_deref(), rejection.as_ref());
         limits.write(response.headers_mut(), rule.responses.rate_limit_headers, now);
 
-        edit_headers(&rule.edits, exchange.variables.as_deref(), rejection.as_ref(), response.headers_mut());
+        edit_headers(rule, exchange.variables.as_deref(), rejection.as_ref(), response.headers_mut());
 
         // Rejections are not compressed, so that they stay cheap. A stale or fallback response is, because it
         // replaces the upstream's response.
@@ -90,16 +91,17 @@ pub(super) fn respond(
 }
 
 fn edit_headers(
-    edits: &RouteEdits,
+    rule: &RouteRule,
     variables: Option<&Variables>,
     rejection: Option<&Rejection>,
     headers: &mut HeaderMap,
 ) {
     let is_regular_response = rejection.is_none_or(stale_cache::is_served_stale);
     if is_regular_response {
-        edits.apply_to_response(headers, variables);
+        let is_own_cookie = |cookie: &HeaderValue| sticky_cookie::is_sticky(&rule.upstreams, cookie);
+        rule.edits.apply_to_response(headers, variables, is_own_cookie);
     } else {
-        edits.rejection.apply(headers, variables);
+        rule.edits.rejection.apply(headers, variables);
     }
 
     if let Some(id) = variables.and_then(|variables| variables.kept_request_id.clone()) {

@@ -68,6 +68,12 @@ pub(crate) fn newest(
     with_session.min().map(|(_, index)| index)
 }
 
+/// Whether a `Set-Cookie` value sets the sticky cookie of one of `upstreams`.
+pub fn is_sticky(upstreams: &[Arc<Upstream>], set_cookie: &HeaderValue) -> bool {
+    let name = set_cookie.as_bytes().split(|byte| *byte == b'=').next().unwrap_or_default();
+    upstreams.iter().filter_map(|it| it.sticky_cookie.as_ref()).any(|it| it.name.as_bytes() == name)
+}
+
 /// The `Set-Cookie` value that starts a session at `endpoint`.
 pub fn start_session(
     upstream: &Upstream,

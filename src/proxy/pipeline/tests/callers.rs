@@ -18,6 +18,7 @@ use crate::steps::ProposeIdempotency;
 pub(super) fn route_of(routes: &[&str]) -> Arc<RouteRule> {
     let text = format!(
         "upstreams: {{blue: {{endpoints: \"http://blue.test\"}}, again: {{endpoints: \"http://blue.test:80\"}}, \
+         sticky: {{endpoints: \"http://sticky.test\", sticky_cookie: {{name: s, path: /v1}}}}, \
          green: {{endpoints: \"http://green.test\"}}, gate: {{endpoints: \"http://gate.test\"}}}}\n\
          issuers: {{dev: {{issuer: i, audiences: [a], keys: [{{kid: k, algorithm: HS256, secret: {{file: s}}}}]}}}}\n\
          routes: [{}]\n",

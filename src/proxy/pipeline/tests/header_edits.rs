@@ -81,6 +81,19 @@ async fn only_the_cookies_of_the_upstream_are_rewritten() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_sticky_cookie_keeps_its_configured_path() {
+    const COOKIE: &str = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\nset-cookie: sid=1; path=/\r\n\r\n";
+    let rule = route_of(&[
+        "{name: v1, match: {path: /v1}, upstream: sticky, access: public, rewrite_cookies: {path: {/: /v1}}}",
+    ]);
+    let mut client = Client::connect_to(|_, _| UpstreamAction::Respond(COOKIE), rule).await;
+    let (head, _) = client.request(&get("")).await;
+    let cookies = values(&head, "set-cookie");
+    assert_eq!(cookies[0], "sid=1; path=/v1");
+    assert!(cookies[1].ends_with("; path=/v1; httponly"), "{head}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_a_well_formed_request_id_of_a_trusted_proxy_is_kept() {
     for (keeps, trusted, sent, is_kept) in [
         (true, "192.0.2.0/24", "lb-7", true),
