@@ -68,6 +68,7 @@ mod request_buffering;
 mod responses;
 mod restrictions;
 mod retries;
+mod stale_responses;
 mod stopping;
 mod streams;
 mod transparent;

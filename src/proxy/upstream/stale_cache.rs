@@ -1,11 +1,15 @@
 //! The stale-if-error cache: serves the last good response while the upstream fails, on routes with
 //! `stale_if_error`.
 //!
-//! The cache key covers the caller and every request header that could affect the response. Responses that
-//! RFC 9111 forbids to store are not stored. A stored response is dropped once the upstream denies, redirects
-//! or deletes its resource.
+//! Anonymous callers share a `public` response, which is keyed by its URL and `Vary`. For any other response,
+//! the key covers the caller and every request header that could affect it. A stored response is dropped once
+//! the upstream denies, redirects or deletes its resource.
+
+mod cache_control;
+mod variant;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,14 +18,15 @@ use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Response, StatusCode};
 use message::header_values;
-use message::header_values::INVALID_ITEM;
 use message::rejection::{Fault, Rejection};
 use parking_lot::Mutex;
 use router::RouteRule;
+use router::policy::sticky_cookie;
 use router::rule::Choice;
 use world::BootNs;
 use world::capacity::{self, Holdings, Usage};
 
+use self::cache_control::{StalePolicy, Visibility};
 use super::response_head::is_failure;
 use super::{Content, Outgoing, Reply};
 use crate::steps::UpstreamBound;
@@ -33,30 +38,6 @@ const OVERHEAD_BYTES: usize = 1 << 10;
 /// A younger entry is not replaced; otherwise a busy route would copy every body.
 const FRESH: Duration = Duration::from_secs(1);
 const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
-/// Request headers that are left out of the cache key. A response that varies on one of them is not stored.
-const UNKEYED_HEADERS: [&str; 17] = [
-    "cache-control",
-    "dnt",
-    "forwarded",
-    "if-modified-since",
-    "if-none-match",
-    "pragma",
-    "priority",
-    "quorumgate-admitted-ns",
-    "quorumgate-charges",
-    "referer",
-    "traceparent",
-    "tracestate",
-    "upgrade-insecure-requests",
-    "user-agent",
-    "via",
-    "x-forwarded-for",
-    "x-request-id",
-];
-
-fn is_unkeyed(name: &str) -> bool {
-    UNKEYED_HEADERS.contains(&name) || name.starts_with("sec-")
-}
 
 /// Whether the client receives a stored response instead of this error.
 pub fn is_served_stale(rejection: &Rejection) -> bool {
@@ -87,14 +68,28 @@ type Holder = Option<capacity::Owner>;
 struct Key {
     /// Host and target.
     resource: Digest,
-    audience: Audience,
+    /// [`Audience::caller`] or [`Audience::shared`].
+    audience: Digest,
     /// The request's headers.
     variant: Digest,
 }
 
-/// Who may get a stored response: one caller, on one route and partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Audience(Digest);
+impl Key {
+    /// The keys of a resource: those of one audience, or of all.
+    fn range(resource: Digest, audience: Option<Digest>) -> RangeInclusive<Self> {
+        let bound = |byte| Self { resource, audience: audience.unwrap_or([byte; 32]), variant: [byte; 32] };
+        bound(0)..=bound(u8::MAX)
+    }
+}
+
+/// Whose stored responses a request may get, on its route and partition.
+#[derive(Clone, Copy, Debug)]
+pub struct Audience {
+    caller: Digest,
+    /// All anonymous callers of the URL. `None`: the request has a credential.
+    shared: Option<Digest>,
+    is_verified: bool,
+}
 
 impl Audience {
     /// `None`: the request's route stores no responses.
@@ -104,19 +99,30 @@ impl Audience {
         rule.route.stale_if_error?;
 
         let caller = admitted.caller();
-        // The upstream gets the address, and may build its response on it.
-        let address =
-            if caller.is_anonymous() { admitted.received().address().to_string() } else { String::new() };
+        let received = admitted.received();
         let is_partitioned = matches!(rule.choice, Some(Choice::Partition(_)));
         let partition =
             if is_partitioned { rule.upstreams[bound.upstream_index()].name.as_str() } else { "" };
+        let scope = hash(&[rule.route.name.as_str().as_bytes(), caller.as_bytes(), partition.as_bytes()]);
+        if !caller.is_anonymous() {
+            return Some(Self { caller: scope, shared: None, is_verified: true });
+        }
 
-        Some(Self(hash(&[
-            rule.route.name.as_str().as_bytes(),
-            caller.as_bytes(),
-            address.as_bytes(),
-            partition.as_bytes(),
-        ])))
+        // The upstream gets the address, and may build its response on it.
+        let address = received.address().to_string();
+        // It may also verify a credential that the route ignores.
+        let has_credential = received.headers().contains_key(header::AUTHORIZATION)
+            || received.headers().contains_key("x-api-key")
+            || received.arrival().caller.certificate.is_some();
+        // A rewrite can give several URLs one target, and pass the difference in a header.
+        let query = received.query().unwrap_or_default();
+        let shared = hash(&[scope.as_slice(), received.sent_path().as_bytes(), query.as_bytes()]);
+
+        Some(Self {
+            caller: hash(&[scope.as_slice(), address.as_bytes()]),
+            shared: if has_credential { None } else { Some(shared) },
+            is_verified: false,
+        })
     }
 }
 
@@ -125,8 +131,19 @@ struct Entry {
     holder: Holder,
     at: BootNs,
     expires: BootNs,
+    /// The `Vary` of a shared response, and otherwise empty. It is equal for all entries of one resource and
+    /// audience, so that a lookup computes only one key.
+    vary: Vec<HeaderName>,
     headers: HeaderMap,
     body: Bytes,
+}
+
+/// Where a response is stored, and for how long.
+struct Placement {
+    key: Key,
+    /// See [`Entry::vary`].
+    vary: Vec<HeaderName>,
+    keep_for: Duration,
 }
 
 /// A request's access to the cache: it may store its response, or get a stale one.
@@ -134,7 +151,11 @@ pub struct CacheAccess {
     cache: StaleCache,
     rule: Arc<RouteRule>,
     keep_for: Duration,
+    /// The key of the caller's own response.
     key: Key,
+    /// [`Audience::shared`], and the request's headers for a response's `Vary` to select from.
+    shared: Option<(Digest, HeaderMap)>,
+    is_verified: bool,
     holder: Holder,
     /// A DELETE, which only removes stored responses.
     is_delete: bool,
@@ -180,13 +201,19 @@ impl StaleCache {
         let target = request.uri().to_string();
         let host = headers.get(header::HOST).map(HeaderValue::as_bytes).unwrap_or_default();
         let resource = hash(&[host, target.as_bytes()]);
-        let key = Key { resource, audience, variant: variant_digest(&outgoing.rule, headers) };
+        let key = Key {
+            resource,
+            audience: audience.caller,
+            variant: variant::for_caller(&outgoing.rule, headers),
+        };
 
         Some(Box::new(CacheAccess {
             cache: self.clone(),
             rule: Arc::clone(&outgoing.rule),
             keep_for,
             key,
+            shared: audience.shared.map(|shared| (shared, headers.clone())),
+            is_verified: audience.is_verified,
             holder: Some(outgoing.owner.clone()),
             is_delete,
             now: now(),
@@ -194,23 +221,11 @@ impl StaleCache {
     }
 }
 
-/// A digest of the request headers that are part of the cache key, whatever the order of their names.
-fn variant_digest(rule: &RouteRule, headers: &HeaderMap) -> Digest {
-    let is_keyed =
-        |name: &HeaderName| !is_unkeyed(name.as_str()) && !rule.edits.request.sets_to_request_id(name);
-    let mut keyed: Vec<_> = headers.iter().filter(|(name, _)| is_keyed(name)).collect();
-    // The sort is stable, so the values of one name keep their order.
-    keyed.sort_by_key(|&(name, _)| name.as_str());
-
-    let parts: Vec<_> =
-        keyed.iter().flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]).collect();
-    hash(&parts)
-}
-
 impl Entry {
     fn bytes(&self) -> usize {
         let headers = self.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
-        self.body.len() + headers.sum::<usize>() + OVERHEAD_BYTES
+        let vary = self.vary.iter().map(|name| size_of::<HeaderName>() + name.as_str().len());
+        self.body.len() + headers.chain(vary).sum::<usize>() + OVERHEAD_BYTES
     }
 }
 
@@ -224,15 +239,23 @@ impl Entries {
     }
 
     /// Drops the responses for a resource: those of one audience, or of all.
-    fn invalidate(&mut self, resource: Digest, audience: Option<Audience>) {
-        let bound =
-            |byte| Key { resource, audience: audience.unwrap_or(Audience([byte; 32])), variant: [byte; 32] };
-        let keys: Vec<Key> = self.by_key.range(bound(0)..=bound(u8::MAX)).map(|(key, _)| *key).collect();
+    fn invalidate(&mut self, resource: Digest, audience: Option<Digest>) {
+        let keys: Vec<Key> = self.by_key.range(Key::range(resource, audience)).map(|(key, _)| *key).collect();
         keys.iter().for_each(|key| self.remove(key));
     }
 
+    /// See [`Entry::vary`]. `None`: there is no such entry.
+    fn vary(&self, resource: Digest, audience: Digest) -> Option<&[HeaderName]> {
+        let (_, entry) = self.by_key.range(Key::range(resource, Some(audience))).next()?;
+        Some(entry.vary.as_slice())
+    }
+
     fn insert(&mut self, key: Key, entry: Entry) {
+        if self.vary(key.resource, key.audience).is_some_and(|vary| vary != entry.vary.as_slice()) {
+            self.invalidate(key.resource, Some(key.audience));
+        }
         self.remove(&key);
+
         let now = entry.at;
         self.holdings.add(&entry.holder, entry.bytes() as u64);
         self.by_expiry.insert((entry.expires, key));
@@ -254,7 +277,7 @@ impl Entries {
         }
 
         let (largest, _) = self.holdings.largest()?;
-        let lowest = Key { resource: [0; 32], audience: Audience([0; 32]), variant: [0; 32] };
+        let lowest = Key { resource: [0; 32], audience: [0; 32], variant: [0; 32] };
         self.by_age.range((largest.clone(), BootNs(0), lowest)..).next().map(|(_, _, key)| *key)
     }
 }
@@ -307,71 +330,117 @@ impl CacheAccess {
             return;
         }
 
-        let is_superseded = match status {
-            StatusCode::OK => !is_storable(response.headers()),
+        match status {
+            StatusCode::OK => self.invalidate_other_than(self.placement(response.headers()).map(|it| it.key)),
             // These concern the request, and say nothing about the resource.
             StatusCode::NOT_MODIFIED
             | StatusCode::NOT_ACCEPTABLE
             | StatusCode::REQUEST_TIMEOUT
             | StatusCode::PRECONDITION_FAILED
-            | StatusCode::TOO_MANY_REQUESTS => false,
-            status => !status.is_server_error(),
-        };
-        if is_superseded {
-            self.cache.0.lock().invalidate(self.key.resource, Some(self.key.audience));
+            | StatusCode::TOO_MANY_REQUESTS => {}
+            _ if status.is_server_error() => {}
+            _ => {
+                let mut entries = self.cache.0.lock();
+                entries.invalidate(self.key.resource, Some(self.key.audience));
+
+                // One caller's malformed request must not cost the others their shared response.
+                let is_malformed =
+                    matches!(status, StatusCode::BAD_REQUEST | StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE);
+                if !is_malformed && let Some((audience, _)) = &self.shared {
+                    entries.invalidate(self.key.resource, Some(*audience));
+                }
+            }
         }
     }
 
-    fn stale_response(&self) -> Option<Response<Bytes>> {
-        let entry = self.cache.0.lock().by_key.get(&self.key).cloned()?;
-        let age = Duration::from_nanos(self.now.since(entry.at));
-        if age > self.keep_for {
-            return None;
+    /// Drops the responses that this request could get instead of a newer one, which has `new_key` if it
+    /// may be stored.
+    fn invalidate_other_than(&self, new_key: Option<Key>) {
+        let mut entries = self.cache.0.lock();
+        if new_key != Some(self.key) {
+            entries.invalidate(self.key.resource, Some(self.key.audience));
         }
+        if let Some(shared_key) = self.shared_key(&entries)
+            && new_key != Some(shared_key)
+        {
+            entries.remove(&shared_key);
+        }
+    }
+
+    /// The key of this request among the stored shared responses.
+    fn shared_key(&self, entries: &Entries) -> Option<Key> {
+        let (audience, request) = self.shared.as_ref()?;
+        let vary = entries.vary(self.key.resource, *audience)?;
+        Some(Key { audience: *audience, variant: variant::shared(vary, request), ..self.key })
+    }
+
+    /// The caller's own response, or else a shared one.
+    fn find(&self) -> Option<Entry> {
+        let entries = self.cache.0.lock();
+        // The route's limit may have been lowered since the response was stored.
+        let is_usable = |entry: &Entry| self.now <= entry.expires.min(entry.at.plus(self.keep_for));
+        let keys = [Some(self.key), self.shared_key(&entries)];
+        keys.iter()
+            .flatten()
+            .filter_map(|key| entries.by_key.get(key))
+            .find(|entry| is_usable(entry))
+            .cloned()
+    }
+
+    fn stale_response(&self) -> Option<Response<Bytes>> {
+        let entry = self.find()?;
+        let stored_for = Duration::from_nanos(self.now.since(entry.at));
+        let age_s = cache_control::age_s(&entry.headers).saturating_add(stored_for.as_secs());
 
         let mut response = Response::new(entry.body);
         *response.headers_mut() = entry.headers;
         let headers = response.headers_mut();
-        let upstream_age = headers.get(header::AGE).and_then(|age| age.to_str().ok()?.parse::<u64>().ok());
-        headers
-            .insert(header::AGE, HeaderValue::from(upstream_age.unwrap_or(0).saturating_add(age.as_secs())));
+        headers.insert(header::AGE, HeaderValue::from(age_s));
         headers.insert(CACHE_STATUS, HeaderValue::from_static("quorumgate; fwd=stale; detail=last-good"));
         Some(response)
     }
 
+    /// `None`: a response with these headers must not be stored for this caller.
+    fn placement(&self, headers: &HeaderMap) -> Option<Placement> {
+        let mut cookies = headers.get_all(header::SET_COOKIE).iter();
+        if cookies.any(|cookie| !sticky_cookie::is_sticky(&self.rule.upstreams, cookie)) {
+            return None;
+        }
+
+        let StalePolicy { visibility, usable_for, vary } = StalePolicy::of(headers)?;
+        let keep_for = self.keep_for.min(usable_for);
+        match (visibility, &self.shared) {
+            (Visibility::Public, Some((audience, request))) => {
+                let key = Key { audience: *audience, variant: variant::shared(&vary, request), ..self.key };
+                Some(Placement { key, vary, keep_for })
+            }
+            (Visibility::Private, _) if !self.is_verified => None,
+            _ if vary.iter().any(|name| variant::is_unkeyed(name.as_str())) => None,
+            _ => Some(Placement { key: self.key, vary: Vec::new(), keep_for }),
+        }
+    }
+
     fn store(self, response: &mut Response<Content>) {
-        if response.status() != StatusCode::OK || !is_storable(response.headers()) {
+        if response.status() != StatusCode::OK {
             return;
         }
-        let is_fresh = |entry: &Entry| self.now.since(entry.at) < FRESH.as_nanos() as u64;
-        if self.cache.0.lock().by_key.get(&self.key).is_some_and(is_fresh) {
+        let Some(Placement { key, vary, keep_for }) = self.placement(response.headers()) else { return };
+        let is_fresh =
+            |entry: &Entry| entry.vary == vary && self.now.since(entry.at) < FRESH.as_nanos() as u64;
+        if self.cache.0.lock().by_key.get(&key).is_some_and(is_fresh) {
             return;
         }
 
-        let headers = header_values::stored(response.headers());
-        let expires = self.now.plus(self.keep_for);
-        let entry = Entry { holder: self.holder, at: self.now, expires, headers, body: Bytes::new() };
-        let writer = CacheWriter { cache: self.cache, key: self.key, entry, body: vec![] };
+        let mut headers = header_values::stored(response.headers());
+        // A replayed sticky cookie would move the recipient's session.
+        headers.remove(header::SET_COOKIE);
+        let expires = self.now.plus(keep_for);
+        let entry = Entry { holder: self.holder, at: self.now, expires, vary, headers, body: Bytes::new() };
+        let writer = CacheWriter { cache: self.cache, key, entry, body: vec![] };
         if let Content::Body(body) = response.body_mut() {
             body.store_in(Box::new(writer));
         }
     }
-}
-
-/// Whether the response may be stored and served stale.
-fn is_storable(headers: &HeaderMap) -> bool {
-    let directives =
-        |name| headers.get_all(name).iter().flat_map(header_values::items).map(str::to_ascii_lowercase);
-    let is_forbidden = |word: String| {
-        matches!(
-            word.split('=').next(),
-            Some("no-store" | "private" | "no-cache" | "must-revalidate" | "proxy-revalidate" | "s-maxage")
-        )
-    };
-
-    !headers.contains_key(header::SET_COOKIE)
-        && !directives(header::CACHE_CONTROL).any(|word| word == INVALID_ITEM || is_forbidden(word))
-        && !directives(header::VARY).any(|name| name == "*" || name == INVALID_ITEM || is_unkeyed(&name))
 }
 
 /// A response that is being stored while it streams to the client.
@@ -411,28 +480,17 @@ mod tests {
                 holder: config::ids::TenantId::parse(tenant).ok().map(capacity::Owner::Tenant),
                 at: BootNs(u64::from(number)),
                 expires: BootNs(*expires),
+                vary: Vec::new(),
                 headers: HeaderMap::new(),
                 body: vec![0; 10].into(),
             };
-            let key = Key { resource: [number; 32], audience: Audience([0; 32]), variant: [0; 32] };
+            let key = Key { resource: [number; 32], audience: [0; 32], variant: [0; 32] };
             cache.0.lock().insert(key, entry);
         }
         assert_eq!(cache.usage().used, 3 * (OVERHEAD_BYTES as u64 + 10));
         let cache = cache.0.lock();
         assert_eq!([cache.by_age.len(), cache.by_expiry.len()], [3, 3]);
         cache.by_key.keys().map(|key| key.resource[0]).collect()
-    }
-
-    #[test]
-    fn a_non_ascii_byte_does_not_make_a_private_response_storable() {
-        for (name, value) in [
-            (header::CACHE_CONTROL, "no-store, é"),
-            (header::CACHE_CONTROL, "private=é"),
-            (header::VARY, "é"),
-        ] {
-            let headers = HeaderMap::from_iter([(name, value.parse().expect("a valid value"))]);
-            assert!(!is_storable(&headers), "{value}");
-        }
     }
 
     #[test]
@@ -452,41 +510,37 @@ mod tests {
         // given a stored response with the largest `Age`
         let cache = StaleCache::new(1 << 20);
         let keep_for = Duration::from_secs(60);
-        let key = Key { resource: [0; 32], audience: Audience([0; 32]), variant: [0; 32] };
+        let key = Key { resource: [0; 32], audience: [0; 32], variant: [0; 32] };
         let headers = HeaderMap::from_iter([(header::AGE, HeaderValue::from(u64::MAX))]);
         let at = BootNs(0);
-        let entry = Entry { holder: None, at, expires: at.plus(keep_for), headers, body: Bytes::new() };
+        let entry = Entry {
+            holder: None,
+            at,
+            expires: at.plus(keep_for),
+            vary: Vec::new(),
+            headers,
+            body: Bytes::new(),
+        };
         cache.0.lock().insert(key, entry);
 
         // when it is served two seconds later
         let route = router::testing::route("v1", "/v1", "echo");
         let rule = Arc::new(RouteRule::closed(route, state::ids::Revision(1)));
         let now = at.plus(Duration::from_secs(2));
-        let access = CacheAccess { cache, rule, keep_for, key, holder: None, is_delete: false, now };
+        let access = CacheAccess {
+            cache,
+            rule,
+            keep_for,
+            key,
+            shared: None,
+            is_verified: false,
+            holder: None,
+            is_delete: false,
+            now,
+        };
         let response = access.stale_response().expect("a stored response");
 
         // then its age stays at the maximum
         assert_eq!(response.headers()["age"], "18446744073709551615");
-    }
-
-    #[test]
-    fn private_responses_are_not_stored() {
-        let kept = |name: &'static str, value: &'static str| {
-            let headers = [(HeaderName::from_static(name), HeaderValue::from_static(value))];
-            is_storable(&headers.into_iter().collect())
-        };
-        for (name, value) in [("cache-control", "max-age=60, public"), ("vary", "Accept-Language, Origin")] {
-            assert!(kept(name, value), "{name}: {value}");
-        }
-        for (name, value) in [
-            ("cache-control", "Private"),
-            ("cache-control", "max-age=1, no-store"),
-            ("cache-control", "private=\"x-a\""),
-            ("vary", "*"),
-            ("vary", "accept, User-Agent"),
-            ("set-cookie", "a=1"),
-        ] {
-            assert!(!kept(name, value), "{name}: {value}");
-        }
     }
 }

@@ -1,0 +1,88 @@
+//! The part of a cache key that comes from the request's headers. Pure.
+
+use auth::caller_id::hash;
+use http::{HeaderMap, HeaderName};
+use router::RouteRule;
+
+use super::Digest;
+
+/// Headers that differ between a caller's requests for the same content.
+const INCIDENTAL_HEADERS: &[&str] = &[
+    "cache-control",
+    "dnt",
+    "forwarded",
+    "if-modified-since",
+    "if-none-match",
+    "pragma",
+    "priority",
+    "quorumgate-admitted-ns",
+    "quorumgate-charges",
+    "referer",
+    "upgrade-insecure-requests",
+    "user-agent",
+    "via",
+    "x-forwarded-for",
+];
+
+/// The IDs and timestamps that load balancers, CDNs and tracers add to each request. `baggage` is not among
+/// them, because it may name a user.
+const TRACING_HEADERS: &[&str] = &[
+    "b3",
+    "cf-ray",
+    "correlation-id",
+    "elastic-apm-traceparent",
+    "fly-request-id",
+    "newrelic",
+    "request-id",
+    "sentry-trace",
+    "traceparent",
+    "tracestate",
+    "uber-trace-id",
+    "x-amz-cf-id",
+    "x-amzn-trace-id",
+    "x-appgw-trace-id",
+    "x-arr-log-id",
+    "x-azure-ref",
+    "x-cloud-trace-context",
+    "x-correlation-id",
+    "x-queue-start",
+    "x-request-id",
+    "x-request-start",
+    "x-timer",
+    "x-varnish",
+    "x-vercel-id",
+];
+
+const UNKEYED_PREFIXES: &[&str] = &["sec-", "x-b3-", "x-datadog-"];
+
+/// The headers from which an upstream reconstructs the client's URL.
+const URL_HEADERS: &[&str] =
+    &["x-forwarded-host", "x-forwarded-port", "x-forwarded-prefix", "x-forwarded-proto"];
+
+/// Whether [`for_caller`] leaves this header out.
+pub(super) fn is_unkeyed(name: &str) -> bool {
+    INCIDENTAL_HEADERS.contains(&name)
+        || TRACING_HEADERS.contains(&name)
+        || UNKEYED_PREFIXES.iter().any(|prefix| name.starts_with(*prefix))
+}
+
+/// For one caller's response: every header that could affect it, since an unknown one may be a credential.
+pub(super) fn for_caller(rule: &RouteRule, headers: &HeaderMap) -> Digest {
+    digest(headers, |name| !is_unkeyed(name.as_str()) && !rule.edits.request.sets_to_request_id(name))
+}
+
+/// For a shared response: the headers in its `Vary`, and those that are part of the URL.
+pub(super) fn shared(vary: &[HeaderName], headers: &HeaderMap) -> Digest {
+    digest(headers, |name| vary.contains(name) || URL_HEADERS.contains(&name.as_str()))
+}
+
+/// A digest of the keyed headers, whatever the order of their names.
+fn digest(headers: &HeaderMap, is_keyed: impl Fn(&HeaderName) -> bool) -> Digest {
+    let mut keyed: Vec<_> = headers.iter().filter(|&(name, _)| is_keyed(name)).collect();
+    // The sort is stable, so the values of one name keep their order.
+    keyed.sort_by_key(|&(name, _)| name.as_str());
+
+    let parts: Vec<_> =
+        keyed.iter().flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]).collect();
+    hash(&parts)
+}
