@@ -1,7 +1,7 @@
 //! TCP sockets of the operating system.
 
-mod accepted;
 mod coalescing;
+mod connected;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,8 +18,8 @@ use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream};
 use world::{BoxFuture, Listener, Net, Reserved, Service, Share, Stream};
 
-use self::accepted::AcceptedSocket;
 use self::coalescing::Coalescing;
+use self::connected::ConnectedSocket;
 use super::dns;
 
 /// Connections that the kernel queues until they are accepted.
@@ -149,7 +149,7 @@ impl Sockets {
         let stream = stream.await?;
         stream.set_nodelay(true)?;
         SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
-        Ok(Box::new(Coalescing(stream)) as Box<dyn Stream>)
+        Ok(Box::new(Coalescing(ConnectedSocket::new(stream))) as Box<dyn Stream>)
     }
 
     fn bind_shared(&self, address: SocketAddr) -> io::Result<ListeningSocket> {
@@ -225,7 +225,7 @@ impl Listener for ListeningSocket {
             let listener = listener
                 .ok_or_else(|| io::Error::other("the listener could not be registered with the runtime"))?;
             let (stream, peer) = listener.accept().await?;
-            Ok((Box::new(Coalescing(AcceptedSocket(stream))) as Box<dyn Stream>, peer))
+            Ok((Box::new(Coalescing(ConnectedSocket::new(stream))) as Box<dyn Stream>, peer))
         })
     }
 

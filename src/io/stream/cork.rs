@@ -8,7 +8,7 @@ tokio::task_local! {
     static CORKED: ();
 }
 
-/// Calls `write`, and lets an accepted socket hold back the last partial segment of what it writes. Other streams ignore this.
+/// Calls `write`, and lets a TCP socket hold back the last partial segment of what it writes. Other streams ignore this.
 ///
 /// The caller must shut the stream down next. Otherwise the kernel sends that segment only after about 200 ms.
 pub fn corked<T>(write: impl FnOnce() -> T) -> T {

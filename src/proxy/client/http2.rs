@@ -43,7 +43,7 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
 ) -> CloseReason {
     let limits = &gateway.limits;
     let frames = Frames::new(stream, limits.http2.frame_bytes_max);
-    let has_received = frames.has_received();
+    let is_active = frames.is_active();
     let mut connection = match builder(limits).handshake(frames).await {
         Ok(connection) => connection,
         Err(error) => return CloseReason::Http2Error(error),
@@ -61,7 +61,7 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
         }
     };
 
-    let mut pings = connection.ping_pong().map(|pings| Pings::new(pings, has_received, &limits.http2));
+    let mut pings = connection.ping_pong().map(|pings| Pings::new(pings, is_active, &limits.http2));
     let mut running = Running::default();
     let mut backlog = Backlog::default();
     let mut idle = Idle { since: None, closing: false, timer: LazyTimer::default() };
@@ -138,8 +138,8 @@ fn builder(limits: &Limits) -> Builder {
 /// Pings a client that has been silent for a while.
 struct Pings {
     pings: PingPong,
-    has_received: Arc<AtomicBool>,
-    last_received: Instant,
+    is_active: Arc<AtomicBool>,
+    last_active: Instant,
     awaits_pong: bool,
     timer: Pin<Box<Sleep>>,
     interval: Duration,
@@ -147,34 +147,26 @@ struct Pings {
 }
 
 impl Pings {
-    fn new(pings: PingPong, has_received: Arc<AtomicBool>, limits: &Http2Limits) -> Self {
+    fn new(pings: PingPong, is_active: Arc<AtomicBool>, limits: &Http2Limits) -> Self {
         let interval = limits.ping_interval;
         let timeout = limits.ping_timeout;
         let timer = Box::pin(tokio::time::sleep(interval));
-        Self {
-            pings,
-            has_received,
-            last_received: Instant::now(),
-            awaits_pong: false,
-            timer,
-            interval,
-            timeout,
-        }
+        Self { pings, is_active, last_active: Instant::now(), awaits_pong: false, timer, interval, timeout }
     }
 
-    /// Ready if the client is silent for too long. Any received byte counts, because a pong may be queued behind other data.
+    /// Ready if the client is silent for too long. Any activity counts, because a ping or its pong may be queued behind other data.
     fn poll_unresponsive(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.awaits_pong && self.pings.poll_pong(cx).is_ready() {
             self.awaits_pong = false;
         }
-        if self.has_received.swap(false, Ordering::Relaxed) {
-            self.last_received = Instant::now();
+        if self.is_active.swap(false, Ordering::Relaxed) {
+            self.last_active = Instant::now();
         }
 
         loop {
             ready!(self.timer.as_mut().poll(cx));
             let now = Instant::now();
-            let ping_at = self.last_received + self.interval;
+            let ping_at = self.last_active + self.interval;
             if now < ping_at {
                 self.timer.as_mut().reset(ping_at);
             } else if now < ping_at + self.timeout {

@@ -3,7 +3,7 @@
 //! - It ignores pseudo-headers at the start of request trailers, although they make the request malformed (RFC 9113 section
 //!   8.1). It does reject them after a regular header, so `age` is inserted at the start of all trailers. `age` is not
 //!   allowed in trailers and is removed later.
-//! - It does not report when the client last sent something.
+//! - It does not report when the client last sent or read something.
 //!
 //! Not fixable here: a `"`, `<` or `>` in the query of `:path` resets the stream, and an invalid header name or value closes
 //! the connection, before the gateway sees the request.
@@ -14,9 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncRead, ReadBuf};
-
-use gateway_io::forward_writes;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Length, type, flags and stream id.
 const HEAD_BYTES: usize = 9;
@@ -39,7 +37,8 @@ const AGE: u8 = 0x80 | 21;
 pub(crate) struct Frames<S> {
     stream: S,
     frame_bytes_max: usize,
-    has_received: Arc<AtomicBool>,
+    is_active: Arc<AtomicBool>,
+    is_write_blocked: bool,
     /// Of the current frame, or of the preface.
     left_bytes: usize,
     /// Streams whose requests are incomplete, oldest first. HEADERS on one of them are trailers.
@@ -56,7 +55,8 @@ impl<S> Frames<S> {
         Self {
             stream,
             frame_bytes_max: frame_bytes_max as usize,
-            has_received: Arc::default(),
+            is_active: Arc::default(),
+            is_write_blocked: false,
             left_bytes: PREFACE_BYTES,
             open: Vec::new(),
             held: Vec::new(),
@@ -64,9 +64,18 @@ impl<S> Frames<S> {
         }
     }
 
-    /// Set whenever bytes are received.
-    pub(crate) fn has_received(&self) -> Arc<AtomicBool> {
-        self.has_received.clone()
+    /// Set whenever bytes are received, or the client makes room for a blocked write.
+    pub(crate) fn is_active(&self) -> Arc<AtomicBool> {
+        self.is_active.clone()
+    }
+
+    /// A write that was never blocked proves nothing, because the kernel also buffers data for a client that has vanished.
+    fn track_write<T>(&mut self, polled: Poll<T>) -> Poll<T> {
+        if self.is_write_blocked && polled.is_ready() {
+            self.is_active.store(true, Ordering::Relaxed);
+        }
+        self.is_write_blocked = polled.is_pending();
+        polled
     }
 
     /// How many bytes can be passed on unchanged. `None`: these are trailers, or the frame header is incomplete.
@@ -209,7 +218,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Frames<S> {
                 }
                 continue;
             }
-            self.has_received.store(true, Ordering::Relaxed);
+            self.is_active.store(true, Ordering::Relaxed);
 
             // Usually all bytes stay in `buf` unchanged. New bytes must not overtake those in `held`.
             let mut passed = 0;
@@ -234,11 +243,39 @@ impl<S: AsyncRead + Unpin> AsyncRead for Frames<S> {
     }
 }
 
-forward_writes!(Frames);
+impl<S: AsyncWrite + Unpin> AsyncWrite for Frames<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        let polled = Pin::new(&mut self.stream).poll_write(cx, buf);
+        self.track_write(polled)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let polled = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
+        self.track_write(polled)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let polled = Pin::new(&mut self.stream).poll_flush(cx);
+        self.track_write(polled)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::AsyncReadExt;
+    use futures_util::FutureExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
 
@@ -306,5 +343,18 @@ mod tests {
             write.await.expect("no panic").expect("it is read");
             assert_eq!(got, [expected.as_slice(), &[0, 0]].concat(), "in pieces of {piece}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_silent_client_is_active_once_it_makes_room_for_a_blocked_write() {
+        let (ours, mut client) = tokio::io::duplex(4);
+        let mut frames = Frames::new(ours, 16 << 10);
+        assert!(frames.write_all(b"12345").now_or_never().is_none());
+        assert!(!frames.is_active().load(Ordering::Relaxed));
+
+        client.read_u8().await.expect("data is buffered");
+        frames.write_all(b"5").await.expect("there is room");
+
+        assert!(frames.is_active().load(Ordering::Relaxed));
     }
 }
