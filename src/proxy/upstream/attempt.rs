@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use world::capacity::Owner;
 
 use super::Outgoing;
-use super::endpoints::{EndpointConstraints, Visitor};
+use super::endpoints::{EndpointConstraints, VisitorHash};
 use super::http1::RequestHead;
 use super::pool::{Pool, PooledConnection, ResponseWait, SendError, Traffic};
 use super::response_head::ResponseHead;
@@ -68,7 +68,7 @@ pub(super) struct AttemptContext<'t> {
     pub upstream: &'t Arc<Upstream>,
     pub traffic: Traffic,
     pub owner: &'t Owner,
-    pub visitor: Option<Visitor>,
+    pub visitor: Option<VisitorHash>,
     /// With the `Host` that the route sets.
     pub head: RequestHead<'t>,
     /// Completes when the request body has ended or failed.

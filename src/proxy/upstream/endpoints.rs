@@ -36,7 +36,7 @@ pub use self::path_history::PathHash;
 pub use self::registry::{ActiveUpstreams, AllEndpoints};
 use self::retry_budget::RetryBudget;
 pub use self::selection::EndpointConstraints;
-pub use self::visitors::Visitor;
+pub use self::visitors::VisitorHash;
 
 /// The endpoints of one upstream definition.
 #[derive(Debug)]

@@ -31,7 +31,7 @@ use world::World;
 use world::capacity::Owner;
 
 use super::attempt::Deadline;
-use super::endpoints::Visitor;
+use super::endpoints::VisitorHash;
 use super::pool::Traffic;
 use super::{endpoints, provider_headers, stamp};
 use crate::steps::{Admitted, UpstreamBound};
@@ -63,7 +63,7 @@ pub struct Outgoing {
     /// The key for consistent hashing, or the id of the address that a sticky cookie names.
     pub(super) key: Option<u64>,
     /// The sender, for outlier detection. `None`: no upstream of the request has session affinity.
-    pub(super) visitor: Option<Visitor>,
+    pub(super) visitor: Option<VisitorHash>,
     /// The request must be sent at most once, whatever its method.
     pub(super) is_at_most_once: bool,
     /// The LLM API, which decides the header of the upstream's credential.
@@ -312,7 +312,7 @@ impl Outgoing {
     ) -> Box<Self> {
         let (parts, body) = request.into_parts();
         let visitor = upstream.has_affinity().then(|| {
-            Visitor::of(None, forwarded::client(&parts.headers, &arrival.caller), None, &parts.headers)
+            VisitorHash::of(None, forwarded::client(&parts.headers, &arrival.caller), None, &parts.headers)
         });
         Box::new(Self {
             rule,
@@ -341,7 +341,7 @@ impl Outgoing {
 
 /// See [`Outgoing::visitor`]. `key` is the request's key in `upstream`.
 #[inline]
-fn visitor_of(admitted: &Admitted, upstream: &Upstream, key: Option<u64>) -> Option<Visitor> {
+fn visitor_of(admitted: &Admitted, upstream: &Upstream, key: Option<u64>) -> Option<VisitorHash> {
     // A request for a language model may move on to another of the route's upstreams.
     if !admitted.rule().upstreams.iter().any(|it| it.has_affinity()) {
         return None;
@@ -350,7 +350,12 @@ fn visitor_of(admitted: &Admitted, upstream: &Upstream, key: Option<u64>) -> Opt
     // A sticky cookie names the endpoint, so all its visitors have the same key.
     let hash_key = if upstream.sticky_cookie.is_some() { None } else { key };
     let received = admitted.received();
-    Some(Visitor::of(admitted.identity().map(Arc::as_ref), received.address(), hash_key, received.headers()))
+    Some(VisitorHash::of(
+        admitted.identity().map(Arc::as_ref),
+        received.address(),
+        hash_key,
+        received.headers(),
+    ))
 }
 
 /// The time for all attempts to get a response head: the route's timeout, or a shorter `grpc-timeout`.

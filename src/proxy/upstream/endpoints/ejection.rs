@@ -14,7 +14,7 @@ use config::upstream::Upstream;
 use world::BootNs;
 
 use super::outlier::{EjectionReason, EndpointHealth, Gate, Outcome, outliers};
-use super::{Address, EndpointConstraints, Endpoints, PathHash, Visitor};
+use super::{Address, EndpointConstraints, Endpoints, PathHash, VisitorHash};
 
 /// How long the outcome of a path at one endpoint serves for comparison with another.
 const COMPARABLE_FOR: Duration = Duration::from_secs(60);
@@ -38,7 +38,7 @@ impl Endpoints {
         &self,
         address: &Address,
         path: Option<PathHash>,
-        visitor: Option<Visitor>,
+        visitor: Option<VisitorHash>,
         outcome: Outcome,
         waited_us: Option<NonZeroU32>,
         now: BootNs,

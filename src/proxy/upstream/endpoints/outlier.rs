@@ -15,7 +15,7 @@ use std::time::Duration;
 use world::BootNs;
 
 use super::path_history::{PathHash, PathHistory};
-use super::visitors::{RecentVisitors, Visitor};
+use super::visitors::{RecentVisitors, VisitorHash};
 
 const UNREACHABLE_EJECTION: Duration = Duration::from_secs(1);
 const UNREACHABLE_EJECTION_MAX: Duration = Duration::from_secs(30);
@@ -179,7 +179,7 @@ impl EndpointHealth {
 
     /// Records the visitor of a failure, directly before [`EndpointHealth::record`]. Returns whether the
     /// consecutive failures affect several visitors. An unknown visitor never counts as a new one.
-    pub fn record_failed_visitor(&mut self, visitor: Option<Visitor>, now: BootNs) -> bool {
+    pub fn record_failed_visitor(&mut self, visitor: Option<VisitorHash>, now: BootNs) -> bool {
         if self.failed_in_a_row == 0 {
             self.visitors_in_a_row = RecentVisitors::default();
         }

@@ -179,7 +179,14 @@ fn a_session_moves_only_while_its_endpoint_is_ejected() {
 fn fail_for(endpoints: &Endpoints, visitors: &[u64]) {
     let address = &endpoints.addresses()[0];
     for visitor in visitors {
-        endpoints.record_request(address, None, Some(Visitor(*visitor)), Outcome::Failed, None, BootNs(0));
+        endpoints.record_request(
+            address,
+            None,
+            Some(VisitorHash(*visitor)),
+            Outcome::Failed,
+            None,
+            BootNs(0),
+        );
     }
 }
 

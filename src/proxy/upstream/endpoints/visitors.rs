@@ -15,9 +15,9 @@ const SEVERAL: usize = 3;
 
 /// A hash that identifies the sender of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Visitor(pub(super) u64);
+pub struct VisitorHash(pub(super) u64);
 
-impl Visitor {
+impl VisitorHash {
     /// The verified caller, or else the address. `hash_key` is the key of `balance.hash`.
     pub fn of(
         identity: Option<&Identity>,
@@ -50,11 +50,11 @@ fn is_private(address: IpAddr) -> bool {
 
 /// The last few distinct visitors, oldest first.
 #[derive(Clone, Debug, Default)]
-pub(super) struct RecentVisitors(Vec<Visitor>);
+pub(super) struct RecentVisitors(Vec<VisitorHash>);
 
 impl RecentVisitors {
     /// Returns whether `visitor` is new among them.
-    pub fn insert(&mut self, visitor: Visitor) -> bool {
+    pub fn insert(&mut self, visitor: VisitorHash) -> bool {
         let is_new = !self.0.contains(&visitor);
         self.0.retain(|known| *known != visitor);
         if self.are_several() {
@@ -75,9 +75,9 @@ mod tests {
 
     use super::*;
 
-    fn anonymous(address: &str, hash_key: Option<u64>, user_agent: &'static str) -> Visitor {
+    fn anonymous(address: &str, hash_key: Option<u64>, user_agent: &'static str) -> VisitorHash {
         let headers = HeaderMap::from_iter([(header::USER_AGENT, HeaderValue::from_static(user_agent))]);
-        Visitor::of(None, address.parse().expect("an address"), hash_key, &headers)
+        VisitorHash::of(None, address.parse().expect("an address"), hash_key, &headers)
     }
 
     #[test]

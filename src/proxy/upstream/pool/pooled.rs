@@ -22,7 +22,7 @@ use world::capacity::Owner;
 use super::long_lived::LongLivedPermit;
 use super::{Acquired, Group, Idle, SendError, Transport};
 use crate::upstream::endpoints::outlier::Outcome;
-use crate::upstream::endpoints::{Address, Load, PathHash, Visitor};
+use crate::upstream::endpoints::{Address, Load, PathHash, VisitorHash};
 use crate::upstream::http1::RequestHead;
 use crate::upstream::response_head::ResponseHead;
 
@@ -38,7 +38,7 @@ pub struct PooledConnection {
     /// The path of the request, once it is sent.
     path: Option<PathHash>,
     /// The sender of the request, if the upstream has session affinity.
-    pub visitor: Option<Visitor>,
+    pub visitor: Option<VisitorHash>,
     /// Time until the response head, once it has arrived.
     waited_us: Option<NonZeroU32>,
     is_reported: bool,
