@@ -214,7 +214,7 @@ impl StaleCache {
             key,
             shared: audience.shared.map(|shared| (shared, headers.clone())),
             is_verified: audience.is_verified,
-            holder: Some(outgoing.owner.clone()),
+            holder: Some(outgoing.owner.without_address()),
             is_delete,
             now: now(),
         }))
