@@ -4,12 +4,17 @@
 //! dynamic threshold of shared-memory switches. One owner gets at most half, two that grow together a third each, and an
 //! owner that holds nothing is admitted as long as anything is free. No share has to be configured.
 
+mod visitors;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use config::ids::{RouteName, TenantId};
 use serde::{Deserialize, Serialize};
+
+pub use self::visitors::{Visitor, VisitorTotals};
 
 /// Whether an owner that holds `held` of the `used` units may take more.
 pub fn is_within_share(held: u64, used: u64, limit: u64) -> bool {
@@ -26,6 +31,9 @@ pub enum Owner {
     Client(Arc<str>),
     /// All anonymous callers of a route.
     Route(RouteName),
+    /// Those of them at one address. It cannot be serialized, so replicate [`Owner::without_address`].
+    #[serde(skip)]
+    Visitor(Visitor),
 }
 
 impl Owner {
@@ -38,6 +46,33 @@ impl Owner {
             (Some(tenant), _) => Self::Tenant(tenant.clone()),
             (None, Some(client)) => Self::client(client),
             (None, None) => Self::Route(route.clone()),
+        }
+    }
+
+    /// Narrows the anonymous callers of a route to those at `address`. Other owners are unchanged.
+    #[inline]
+    pub fn with_address(self, address: IpAddr) -> Self {
+        match self {
+            Self::Route(route) => Self::Visitor(Visitor { address: address.into(), route }),
+            other => other,
+        }
+    }
+
+    /// Widens a visitor to its route. Caches that evict from the largest owner need this, because a crowd of small
+    /// visitors would otherwise displace the tenants.
+    pub fn without_address(&self) -> Self {
+        match self {
+            Self::Visitor(visitor) => Self::Route(visitor.route.clone()),
+            other => other.clone(),
+        }
+    }
+
+    /// Set if the owner also counts in [`VisitorTotals`].
+    #[inline]
+    pub fn visitor(&self) -> Option<&Visitor> {
+        match self {
+            Self::Visitor(visitor) => Some(visitor),
+            _ => None,
         }
     }
 
@@ -56,6 +91,7 @@ impl Display for Owner {
             Self::Tenant(tenant) => write!(f, "tenant {tenant}"),
             Self::Client(client) => write!(f, "client {client:?}"),
             Self::Route(route) => write!(f, "route {route}"),
+            Self::Visitor(Visitor { address, route }) => write!(f, "{address} on route {route}"),
         }
     }
 }

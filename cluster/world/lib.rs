@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub mod capacity;
+pub mod client_address;
 mod contract;
 pub mod fatal;
 pub mod histogram;

@@ -8,13 +8,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use config::ids::RouteName;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::capacity::Owner;
 use super::{
     BootNs, BoxFuture, Clock, Disk, Domains, Listener, MonoNs, Net, ReadFile, Rng, Share, Stream, TempFile,
     ThreadError, UnixMs, World,
 };
+
+/// The anonymous callers of `route` at 192.0.2.`host`.
+pub fn visitor(route: &str, host: u8) -> Owner {
+    Owner::Route(RouteName::parse(route).expect("a valid name")).with_address([192, 0, 2, host].into())
+}
 
 /// Tests may write and remove its files through [`Disk`].
 pub struct TestWorld {

@@ -1,7 +1,8 @@
 //! Runs CPU-heavy work of requests off the worker threads, so that one large body does not delay the other requests of its worker.
 //!
 //! A job cannot be preempted, so fairness comes from admission. Each owner has a lane that admits jobs for at most half of the threads, and
-//! only those jobs queue for a thread. Owners therefore take turns, however many jobs each has waiting.
+//! only those jobs queue for a thread. Owners therefore take turns, however many jobs each has waiting. A visitor's job passes its own lane
+//! and then its route's, so that a crowd gets no more turns than a tenant.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -10,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 use world::World;
-use world::capacity::{Owner, is_within_share};
+use world::capacity::{Owner, VisitorTotals, is_within_share};
 
 /// Jobs that run or wait. Owners share them by the rule of [`world::capacity`].
 const JOBS_MAX: u64 = 4_096;
@@ -36,6 +37,23 @@ struct Shared {
 struct Queue {
     jobs: u64,
     lanes: BTreeMap<Owner, Lane>,
+    visitors: VisitorTotals,
+}
+
+impl Queue {
+    fn join_lane(&mut self, owner: Owner, share: usize) -> Arc<Semaphore> {
+        let new = || Lane { jobs: 0, turns: Arc::new(Semaphore::new(share)) };
+        let lane = self.lanes.entry(owner).or_insert_with(new);
+        lane.jobs += 1;
+        Arc::clone(&lane.turns)
+    }
+
+    fn leave_lane(&mut self, owner: &Owner) {
+        match self.lanes.get_mut(owner) {
+            Some(lane) if lane.jobs > 1 => lane.jobs -= 1,
+            _ => drop(self.lanes.remove(owner)),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -49,6 +67,8 @@ struct Job {
     pool: CpuPool,
     owner: Owner,
     turns: Arc<Semaphore>,
+    /// Set for a visitor.
+    route_turns: Option<Arc<Semaphore>>,
 }
 
 impl CpuPool {
@@ -69,7 +89,11 @@ impl CpuPool {
         let job = self.enqueue(owner, *share)?;
         let permits = async {
             let turn = Arc::clone(&job.turns).acquire_owned().await.ok()?;
-            Some((Arc::clone(threads).acquire_owned().await.ok()?, turn))
+            let route_turn = match &job.route_turns {
+                Some(turns) => Some(Arc::clone(turns).acquire_owned().await.ok()?),
+                None => None,
+            };
+            Some((Arc::clone(threads).acquire_owned().await.ok()?, route_turn, turn))
         };
         let permits = tokio::time::timeout(WAIT_MAX, permits).await.ok().flatten().ok_or(Busy)?;
         let (sender, receiver) = oneshot::channel();
@@ -83,14 +107,16 @@ impl CpuPool {
 
     fn enqueue(&self, owner: &Owner, share: usize) -> Result<Job, Busy> {
         let mut queue = self.0.queue.lock();
-        if !is_within_share(queue.lanes.get(owner).map_or(0, |lane| lane.jobs), queue.jobs, JOBS_MAX) {
+        let jobs = queue.lanes.get(owner).map_or(0, |lane| lane.jobs);
+        if !is_within_share(queue.visitors.weighted(owner.visitor(), jobs), queue.jobs, JOBS_MAX) {
             return Err(Busy);
         }
+
         queue.jobs += 1;
-        let new = || Lane { jobs: 0, turns: Arc::new(Semaphore::new(share)) };
-        let lane = queue.lanes.entry(owner.clone()).or_insert_with(new);
-        lane.jobs += 1;
-        Ok(Job { pool: self.clone(), owner: owner.clone(), turns: Arc::clone(&lane.turns) })
+        queue.visitors.add(owner.visitor(), 1);
+        let turns = queue.join_lane(owner.clone(), share);
+        let route_turns = owner.visitor().map(|_| queue.join_lane(owner.without_address(), share));
+        Ok(Job { pool: self.clone(), owner: owner.clone(), turns, route_turns })
     }
 }
 
@@ -98,9 +124,10 @@ impl Drop for Job {
     fn drop(&mut self) {
         let mut queue = self.pool.0.queue.lock();
         queue.jobs -= 1;
-        match queue.lanes.get_mut(&self.owner) {
-            Some(lane) if lane.jobs > 1 => lane.jobs -= 1,
-            _ => drop(queue.lanes.remove(&self.owner)),
+        queue.visitors.release(self.owner.visitor(), 1);
+        queue.leave_lane(&self.owner);
+        if self.route_turns.is_some() {
+            queue.leave_lane(&self.owner.without_address());
         }
     }
 }
@@ -109,7 +136,7 @@ impl Drop for Job {
 mod tests {
     use futures_util::future::join_all;
     use tokio::time::Instant;
-    use world::testing::TestWorld;
+    use world::testing::{TestWorld, visitor};
     use world::{BoxFuture, Domains, ThreadError};
 
     use super::*;
@@ -134,12 +161,17 @@ mod tests {
         }
     }
 
-    /// Submits one job for each letter, which names its owner. Returns the second at which each job ends, or 0 if it did not run.
+    /// Submits one job for each character: a letter names a client, and a digit a visitor.
+    /// Returns the second at which each job ends, or 0 if it did not run.
     async fn ends(owners: &str) -> Vec<u64> {
         let world = World { domains: Arc::new(SlowCores), ..TestWorld::new().world() };
         let pool = CpuPool::default();
         let start = Instant::now();
-        let owners: Vec<Owner> = owners.chars().map(|it| Owner::Client(it.to_string().into())).collect();
+        let owner = |name: char| match name.to_digit(10) {
+            Some(host) => visitor("shop", host as u8),
+            None => Owner::Client(name.to_string().into()),
+        };
+        let owners: Vec<Owner> = owners.chars().map(owner).collect();
         let ends =
             join_all(owners.iter().map(|it| pool.run(&world, it, move || start.elapsed().as_secs()))).await;
         assert!(pool.0.queue.lock().lanes.is_empty());
@@ -163,5 +195,10 @@ mod tests {
         let jobs: Vec<Job> = (0..JOBS_MAX).filter_map(|_| enqueue("a")).collect();
         assert_eq!(jobs.len() as u64, JOBS_MAX / 2);
         assert!(enqueue("b").is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn visitors_take_turns_within_the_share_of_their_route() {
+        assert_eq!(ends("1112a").await, [3, 9, 12, 6, 3]);
     }
 }

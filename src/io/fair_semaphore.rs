@@ -1,6 +1,6 @@
 //! A semaphore with per-tenant fairness, for concurrency limits that all tenants share.
 //!
-//! Every permit belongs to an owner, usually a [`world::capacity::Owner`]. There are two ways to get one:
+//! Every permit belongs to an owner, usually a [`Owner`]. There are two ways to get one:
 //!
 //! - [`FairSemaphore::acquire`] waits in a bounded queue. A lone owner can use every permit and the whole queue.
 //!   Under contention, a released permit goes to the waiting owner that holds the fewest, and a full queue makes
@@ -8,16 +8,20 @@
 //! - [`FairSemaphore::try_acquire_share`] is for limits without a queue. It applies the share rule of
 //!   [`world::capacity`], which keeps permits free for other owners.
 //!
+//! In the queue, the visitors of a route compete with other owners as one, and among themselves by address.
+//!
 //! While most permits are free, a permit only remembers its owner. Owners are looked up and counted once that matters.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::{self, Display};
 use std::sync::Arc;
 
+use config::ids::RouteName;
 use parking_lot::Mutex;
 use slab::Slab;
 use tokio::sync::oneshot;
-use world::capacity::{ShareUsage, Usage, is_within_share};
+use world::capacity::{Owner, ShareUsage, Usage, Visitor, VisitorTotals, is_within_share};
+use world::client_address::ClientAddress;
 
 /// The slot of the permits that have no owner.
 const UNOWNED: usize = 0;
@@ -28,6 +32,21 @@ const OWNERS_MIN: usize = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the wait queue is full")]
 pub struct QueueFull;
+
+/// A type by which permits are divided.
+pub trait PermitOwner: Clone + Ord {
+    fn as_visitor(&self) -> Option<&Visitor> {
+        None
+    }
+}
+
+impl PermitOwner for ClientAddress {}
+
+impl PermitOwner for Owner {
+    fn as_visitor(&self) -> Option<&Visitor> {
+        self.visitor()
+    }
+}
 
 /// A fixed number of permits, divided fairly among owners of type `O`. Clones share the permits.
 pub struct FairSemaphore<O>(Arc<Mutex<State<O>>>);
@@ -60,6 +79,14 @@ struct State<O> {
     prune_at: usize,
     shares: Vec<Share<O>>,
     vacant: Vec<usize>,
+    visitors: VisitorTotals,
+    /// The waiting visitors of each route, and under `None` all other waiting owners. No group is empty.
+    waiting: BTreeMap<Option<RouteName>, WaitingGroup>,
+}
+
+#[derive(Default)]
+struct WaitingGroup {
+    queued: usize,
     /// Waiting owners as (permits held, oldest ticket, slot). The first is served next.
     by_turn: BTreeSet<(usize, u64, usize)>,
     /// Waiting owners as (waiters, slot).
@@ -67,12 +94,20 @@ struct State<O> {
 }
 
 struct Share<O> {
+    visitor: Option<Visitor>,
     held: usize,
     /// In ticket order.
     waiters: VecDeque<(u64, oneshot::Sender<Permit<O>>)>,
 }
 
-impl<O: Clone + Ord> FairSemaphore<O> {
+impl<O> Share<O> {
+    /// Its key in [`State::waiting`].
+    fn group(&self) -> Option<RouteName> {
+        self.visitor.as_ref().map(|visitor| visitor.route.clone())
+    }
+}
+
+impl<O: PermitOwner> FairSemaphore<O> {
     /// At most `queue_max` callers wait in [`Self::acquire`].
     pub fn new(permits: usize, queue_max: usize) -> Self {
         Self(Arc::new(Mutex::new(State {
@@ -84,10 +119,10 @@ impl<O: Clone + Ord> FairSemaphore<O> {
             next_ticket: 0,
             slots: BTreeMap::new(),
             prune_at: OWNERS_MIN,
-            shares: vec![Share { held: 0, waiters: VecDeque::new() }],
+            shares: vec![Share { visitor: None, held: 0, waiters: VecDeque::new() }],
             vacant: Vec::new(),
-            by_turn: BTreeSet::new(),
-            by_queue_length: BTreeSet::new(),
+            visitors: VisitorTotals::default(),
+            waiting: BTreeMap::new(),
         })))
     }
 
@@ -127,7 +162,8 @@ impl<O: Clone + Ord> FairSemaphore<O> {
         state.count_holders();
         let slot = state.slot_of(owner);
         let used = state.holders.len();
-        if !is_within_share(state.shares[slot].held as u64, used as u64, state.permits as u64) {
+        let held = state.visitors.weighted(owner.as_visitor(), state.shares[slot].held as u64);
+        if !is_within_share(held, used as u64, state.permits as u64) {
             return None;
         }
         self.take(&mut state, slot)
@@ -136,6 +172,12 @@ impl<O: Clone + Ord> FairSemaphore<O> {
     /// Takes any free permit for the gateway's own work, such as a health check.
     pub fn try_acquire_unowned(&self) -> Option<Permit<O>> {
         self.take(&mut self.0.lock(), UNOWNED)
+    }
+
+    pub fn held_by(&self, owner: &O) -> usize {
+        let mut state = self.0.lock();
+        state.count_holders();
+        state.slots.get(owner).map_or(0, |slot| state.shares[*slot].held)
     }
 
     pub fn available_permits(&self) -> usize {
@@ -147,12 +189,12 @@ impl<O: Clone + Ord> FairSemaphore<O> {
             return None;
         }
         // A permit was free, so nothing waits and the indexes need no update.
-        state.shares[slot].held += 1;
+        state.count_permit(slot);
         Some(Permit { state: Arc::clone(&self.0), index: state.holders.insert(Holder::Counted(slot)) })
     }
 }
 
-impl<O: Clone + Ord + Display> FairSemaphore<O> {
+impl<O: PermitOwner + Display> FairSemaphore<O> {
     /// Permits in use, and the owner that holds the most.
     pub fn usage(&self) -> Usage {
         let mut state = self.0.lock();
@@ -162,7 +204,7 @@ impl<O: Clone + Ord + Display> FairSemaphore<O> {
         let holders = state.slots.iter().map(|(owner, slot)| (owner, state.shares[*slot].held as u64));
         let largest = holders.filter(|(_, held)| *held > 0).max_by_key(|(_, held)| *held);
         if state.queue_max == 0 {
-            return Usage::new(used, limit, largest);
+            return state.visitors.include_in(Usage::new(used, limit, largest));
         }
         // With a queue, an owner may take every permit that the others leave.
         let top = largest.map(|(owner, held)| ShareUsage {
@@ -174,7 +216,7 @@ impl<O: Clone + Ord + Display> FairSemaphore<O> {
     }
 }
 
-impl<O: Clone + Ord> State<O> {
+impl<O: PermitOwner> State<O> {
     /// Adds the uncounted permits to the shares of their owners.
     fn count_holders(&mut self) {
         if !std::mem::take(&mut self.has_uncounted) {
@@ -184,7 +226,7 @@ impl<O: Clone + Ord> State<O> {
         for (_, holder) in &mut holders {
             if let Holder::Uncounted(owner) = holder {
                 let slot = self.slot_of(owner);
-                self.shares[slot].held += 1;
+                self.count_permit(slot);
                 *holder = Holder::Counted(slot);
             }
         }
@@ -199,9 +241,10 @@ impl<O: Clone + Ord> State<O> {
             self.forget_idle_owners();
         }
         let slot = self.vacant.pop().unwrap_or_else(|| {
-            self.shares.push(Share { held: 0, waiters: VecDeque::new() });
+            self.shares.push(Share { visitor: None, held: 0, waiters: VecDeque::new() });
             self.shares.len() - 1
         });
+        self.shares[slot].visitor = owner.as_visitor().cloned();
         self.slots.insert(owner.clone(), slot);
         slot
     }
@@ -224,13 +267,45 @@ impl<O> State<O> {
         self.permits - self.holders.len()
     }
 
+    /// Adds a permit to a share that has no waiters.
+    fn count_permit(&mut self, slot: usize) {
+        let share = &mut self.shares[slot];
+        share.held += 1;
+        self.visitors.add(share.visitor.as_ref(), 1);
+    }
+
+    /// The slot whose oldest waiter gets the next permit.
+    fn next_in_turn(&self) -> Option<usize> {
+        let candidates = self.waiting.iter().filter_map(|(route, group)| {
+            let &(held, ticket, slot) = group.by_turn.first()?;
+            let held = route.as_ref().map_or(held as u64, |route| self.visitors.held_on(route));
+            Some((held, ticket, slot))
+        });
+        candidates.min().map(|(_, _, slot)| slot)
+    }
+
+    /// The slot that must give up a place in the full queue to `slot`.
+    fn displaced_by(&self, slot: usize) -> Option<usize> {
+        let share = &self.shares[slot];
+        let own_route = if share.visitor.is_some() { self.waiting.get(&share.group()) } else { None };
+
+        let candidates = self.waiting.iter().filter_map(|(route, group)| {
+            let &(waiters, victim) = group.by_queue_length.last()?;
+            Some((if route.is_some() { group.queued } else { waiters }, victim))
+        });
+        let (longest, victim) = candidates.max()?;
+        if longest > own_route.map_or(share.waiters.len(), |group| group.queued) + 1 {
+            return Some(victim);
+        }
+
+        let &(longest, victim) = own_route?.by_queue_length.last()?;
+        (longest > share.waiters.len() + 1).then_some(victim)
+    }
+
     /// Queues a waiter and returns its ticket.
     fn enqueue(&mut self, slot: usize, sender: oneshot::Sender<Permit<O>>) -> Result<u64, QueueFull> {
         if self.queued >= self.queue_max {
-            let &(longest, victim) = self.by_queue_length.last().ok_or(QueueFull)?;
-            if longest <= self.shares[slot].waiters.len() + 1 {
-                return Err(QueueFull);
-            }
+            let victim = self.displaced_by(slot).ok_or(QueueFull)?;
             self.update(victim, |share| share.waiters.pop_back());
         }
         let ticket = self.next_ticket;
@@ -243,7 +318,10 @@ impl<O> State<O> {
     fn release(&mut self, index: usize) -> Option<(usize, oneshot::Sender<Permit<O>>)> {
         let Holder::Counted(slot) = self.holders.remove(index) else { return None };
         self.update(slot, |share| share.held -= 1);
-        let &(_, _, next) = self.by_turn.first()?;
+        self.visitors.release(self.shares[slot].visitor.as_ref(), 1);
+
+        let next = self.next_in_turn()?;
+        self.visitors.add(self.shares[next].visitor.as_ref(), 1);
         let (_, sender) = self.update(next, |share| {
             share.held += 1;
             share.waiters.pop_front()
@@ -254,16 +332,25 @@ impl<O> State<O> {
     /// Changes a share and keeps the indexes in step.
     fn update<T>(&mut self, slot: usize, change: impl FnOnce(&mut Share<O>) -> T) -> T {
         let share = &mut self.shares[slot];
+        let was_waiting = !share.waiters.is_empty();
         if let Some((oldest, _)) = share.waiters.front() {
-            self.by_turn.remove(&(share.held, *oldest, slot));
-            self.by_queue_length.remove(&(share.waiters.len(), slot));
+            let group = self.waiting.entry(share.group()).or_default();
+            group.by_turn.remove(&(share.held, *oldest, slot));
+            group.by_queue_length.remove(&(share.waiters.len(), slot));
+            group.queued -= share.waiters.len();
             self.queued -= share.waiters.len();
         }
+
         let result = change(share);
+
         if let Some((oldest, _)) = share.waiters.front() {
-            self.by_turn.insert((share.held, *oldest, slot));
-            self.by_queue_length.insert((share.waiters.len(), slot));
+            let group = self.waiting.entry(share.group()).or_default();
+            group.by_turn.insert((share.held, *oldest, slot));
+            group.by_queue_length.insert((share.waiters.len(), slot));
+            group.queued += share.waiters.len();
             self.queued += share.waiters.len();
+        } else if was_waiting {
+            self.waiting.retain(|_, group| group.queued > 0);
         }
         result
     }
@@ -318,8 +405,12 @@ impl<O> fmt::Debug for Permit<O> {
 mod tests {
     use futures_util::FutureExt;
     use futures_util::future::BoxFuture;
+    use world::testing::visitor;
 
     use super::*;
+
+    impl PermitOwner for &str {}
+    impl PermitOwner for i32 {}
 
     type Semaphore = FairSemaphore<&'static str>;
     type Acquire<'s> = BoxFuture<'s, Result<Permit<&'static str>, QueueFull>>;
@@ -407,5 +498,49 @@ mod tests {
         }
         assert!(semaphore.0.lock().shares.len() <= OWNERS_MIN + 1);
         assert_eq!(semaphore.usage().top, Some(ShareUsage { owner: "0".to_owned(), used: 1, limit: 2 }));
+    }
+
+    fn enqueue_owner(
+        semaphore: &FairSemaphore<Owner>,
+        owner: Owner,
+    ) -> BoxFuture<'_, Result<Permit<Owner>, QueueFull>> {
+        let mut waiter = async move { semaphore.acquire(&owner).await }.boxed();
+        assert!((&mut waiter).now_or_never().is_none(), "it must wait");
+        waiter
+    }
+
+    #[test]
+    fn neither_one_visitor_nor_a_crowd_keeps_others_waiting() {
+        let cases = [
+            ([1, 1, 1, 1], visitor("shop", 2)),
+            ([1, 2, 3, 4], visitor("blog", 5)),
+            ([1, 2, 3, 4], Owner::Client("paying".into())),
+        ];
+        for (hosts, bystander) in cases {
+            // given visitors that hold every permit and fill the queue
+            let semaphore = FairSemaphore::<Owner>::new(2, 2);
+            let [first, second, third, fourth] = hosts.map(|host| visitor("shop", host));
+            let [released, kept] = [first, second].map(|owner| semaphore.try_acquire(&owner));
+            let waiters = [third, fourth].map(|owner| enqueue_owner(&semaphore, owner));
+
+            // when a bystander arrives, then it gets a place in the queue, and the next permit
+            let bystander = enqueue_owner(&semaphore, bystander);
+            drop(released);
+            assert!(matches!(bystander.now_or_never(), Some(Ok(_))));
+
+            drop((kept, waiters));
+            let state = semaphore.0.lock();
+            assert!(state.waiting.is_empty());
+            assert_eq!(state.visitors, VisitorTotals::default());
+        }
+    }
+
+    #[test]
+    fn without_a_queue_the_visitors_of_a_route_get_three_quarters() {
+        let semaphore = FairSemaphore::<Owner>::new(8, 0);
+        let held: Vec<_> =
+            (0..8).filter_map(|host| semaphore.try_acquire_share(&visitor("shop", host))).collect();
+        assert_eq!(held.len(), 6);
+        assert!(semaphore.try_acquire_share(&visitor("blog", 9)).is_some());
     }
 }

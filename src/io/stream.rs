@@ -1,6 +1,5 @@
 //! Byte streams of clients, upstreams and the admin API: timeouts, minimum rates, connection limits and the TLS client.
 
-pub mod client_address;
 pub mod connection_limit;
 pub mod cork;
 mod forward;
@@ -9,3 +8,5 @@ pub mod read_ahead;
 pub mod stall;
 pub mod tls_client;
 pub mod wall_clock;
+
+pub use world::client_address;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use config::node::MemoryLimit;
 use parking_lot::Mutex;
-use world::capacity::{Holdings, Owner, Usage, is_within_share};
+use world::capacity::{Holdings, Owner, Usage, VisitorTotals, is_within_share};
 
 use super::request::Edit;
 
@@ -25,7 +25,13 @@ pub struct BudgetExhausted;
 #[derive(Clone, Debug)]
 pub struct BufferBudget {
     bytes_max: u64,
-    holdings: Arc<Mutex<Holdings<Owner>>>,
+    charged: Arc<Mutex<ChargedBytes>>,
+}
+
+#[derive(Debug, Default)]
+struct ChargedBytes {
+    holdings: Holdings<Owner>,
+    visitors: VisitorTotals,
 }
 
 impl Default for BufferBudget {
@@ -37,7 +43,7 @@ impl Default for BufferBudget {
 impl BufferBudget {
     /// 512 MiB, or half of a lower memory limit than 1 GiB.
     pub fn new(memory: MemoryLimit) -> Self {
-        Self { bytes_max: memory.scale(BUDGET_BYTES).into(), holdings: Arc::default() }
+        Self { bytes_max: memory.scale(BUDGET_BYTES).into(), charged: Arc::default() }
     }
 
     /// An empty buffer. `expected_bytes` is the length of the body, or an upper bound.
@@ -46,16 +52,18 @@ impl BufferBudget {
     }
 
     pub fn usage(&self) -> Usage {
-        let holdings = self.holdings.lock();
-        Usage::new(holdings.total(), self.bytes_max, holdings.largest())
+        let ChargedBytes { holdings, visitors } = &*self.charged.lock();
+        visitors.include_in(Usage::new(holdings.total(), self.bytes_max, holdings.largest()))
     }
 
     fn charge(&self, owner: &Owner, bytes: u64) -> Result<(), BudgetExhausted> {
-        let mut holdings = self.holdings.lock();
-        if !is_within_share(holdings.held(owner) + bytes, holdings.total() + bytes, self.bytes_max) {
+        let ChargedBytes { holdings, visitors } = &mut *self.charged.lock();
+        let held = visitors.weighted(owner.visitor(), holdings.held(owner));
+        if !is_within_share(held + bytes, holdings.total() + bytes, self.bytes_max) {
             return Err(BudgetExhausted);
         }
         holdings.add(owner, bytes);
+        visitors.add(owner.visitor(), bytes);
         Ok(())
     }
 }
@@ -110,12 +118,16 @@ impl AsRef<[u8]> for BodyBuffer {
 
 impl Drop for BodyBuffer {
     fn drop(&mut self) {
-        self.budget.holdings.lock().release(&self.owner, self.charged as u64);
+        let ChargedBytes { holdings, visitors } = &mut *self.budget.charged.lock();
+        holdings.release(&self.owner, self.charged as u64);
+        visitors.release(self.owner.visitor(), self.charged as u64);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use world::testing::visitor;
+
     use super::*;
 
     fn owner(name: &str) -> Owner {
@@ -124,7 +136,7 @@ mod tests {
 
     #[test]
     fn one_tenant_cannot_use_up_the_budget_and_sent_bodies_are_released() {
-        let budget = BufferBudget { bytes_max: 10_000, holdings: Arc::default() };
+        let budget = BufferBudget { bytes_max: 10_000, charged: Arc::default() };
         let mut large = budget.buffer(owner("a"), 4_000);
         assert_eq!(budget.usage().used, 0, "an announced length costs nothing");
         (0..4).for_each(|_| large.push(&[b' '; 1_000]).expect("within half of the budget"));
@@ -135,5 +147,26 @@ mod tests {
         assert_eq!(budget.usage().used, 4_000 + EDIT_BYTES as u64);
         drop(body);
         assert_eq!(budget.usage().used, 0);
+    }
+
+    #[test]
+    fn unfinished_anonymous_uploads_leave_room_for_other_addresses_and_for_tenants() {
+        let budget = BufferBudget { bytes_max: 100_000, charged: Arc::default() };
+        let upload = |owner: Owner| {
+            let mut buffer = budget.buffer(owner, 1_000);
+            buffer.push(&[b' '; 1_000]).ok().map(|()| buffer)
+        };
+        let route = |number: u8| format!("r{}", number % 10);
+
+        let mut held: Vec<_> = (0..100).filter_map(|n| upload(visitor(&route(n), 1))).collect();
+        assert!(upload(visitor("r0", 1)).is_none());
+        assert!(upload(visitor("r0", 2)).is_some());
+
+        held.extend((0..100).filter_map(|n| upload(visitor(&route(n), n))));
+        assert!(upload(visitor("r0", 200)).is_none());
+        assert!(upload(owner("paying")).is_some());
+
+        drop(held);
+        assert_eq!(budget.charged.lock().visitors, VisitorTotals::default());
     }
 }

@@ -298,10 +298,10 @@ impl Authenticated {
     }
 }
 
-fn owner_of(identity: Option<&Identity>, rule: &RouteRule) -> Owner {
+fn owner_of(identity: Option<&Identity>, routed: &Routed) -> Owner {
     let tenant = identity.and_then(|identity| identity.tenant.as_ref());
     let client = identity.and_then(|identity| identity.client.as_ref());
-    Owner::of(tenant, client, &rule.route.name)
+    Owner::of(tenant, client, &routed.rule.route.name).with_address(routed.received.address())
 }
 
 /// A request that has paid or reserved all its charges. Its
@@ -371,7 +371,7 @@ impl Admitted {
 
     /// Whose share of shared resources the request counts against.
     pub fn owner(&self) -> Owner {
-        owner_of(self.authenticated.identity.as_deref(), self.rule())
+        owner_of(self.authenticated.identity.as_deref(), &self.authenticated.limited.routed)
     }
 
     pub fn received(&self) -> &Received {

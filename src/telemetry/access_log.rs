@@ -268,7 +268,6 @@ impl Target {
             host: if is_combined { None } else { host() },
             referer: header(header::REFERER),
             user_agent: header(header::USER_AGENT),
-            address: None,
         })
     }
 }

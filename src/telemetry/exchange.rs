@@ -71,6 +71,8 @@ pub struct Exchange {
     /// The keyring version against which the credential was last checked, or an earlier one.
     keyring_checked_at: u64,
     pub arrival: Arrival,
+    /// The client address, as reported by trusted proxies. `None`: the request was malformed.
+    pub address: Option<IpAddr>,
     pub method: Method,
     pub path: RecordedPath,
     /// The kinds of headers that the client has sent.
@@ -140,8 +142,6 @@ pub struct Target {
     pub host: Option<Box<str>>,
     pub referer: Option<HeaderValue>,
     pub user_agent: Option<HeaderValue>,
-    /// The client address, as reported by trusted proxies. `None`: the request was malformed.
-    pub address: Option<IpAddr>,
 }
 
 /// The attempts to send a request to its upstream.
@@ -235,6 +235,7 @@ impl Exchange {
             end_hooks: Vec::new(),
             trace: RequestId(context.map_or(arrival.id.0, |context| context.trace)),
             arrival,
+            address: None,
             method,
             path: RecordedPath::default(),
             present,
@@ -392,6 +393,15 @@ impl Exchange {
 
     /// Whose share of a shared resource the request counts against. `None`: it matched no route.
     pub fn owner(&self) -> Option<Owner> {
+        let owner = self.owner_without_address()?;
+        Some(match self.address {
+            Some(address) => owner.with_address(address),
+            None => owner,
+        })
+    }
+
+    /// See [`Owner::without_address`].
+    pub(crate) fn owner_without_address(&self) -> Option<Owner> {
         let client = self.identity.as_ref().and_then(|identity| identity.client.as_ref());
         Some(Owner::of(self.tenant(), client, self.route()?))
     }

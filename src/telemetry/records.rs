@@ -129,7 +129,8 @@ impl Records {
             _ if exchange.validation.as_ref().is_some_and(|it| it.violation.is_some()) => 1,
             _ => 2,
         };
-        self.rings[kind].offer(exchange.owner(), now, || Record::of(exchange, &self.node, kind < 2, now));
+        let owner = exchange.owner_without_address();
+        self.rings[kind].offer(owner, now, || Record::of(exchange, &self.node, kind < 2, now));
     }
 
     pub fn find(&self, id: RequestId) -> Option<RequestRecord> {

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use config::ids::RouteName;
 use config::protocol::{Feature, ProtocolVersion};
 use serde::{Deserialize, Serialize};
-use world::capacity::{Holdings, Owner, Usage, is_within_share};
+use world::capacity::{Holdings, Owner, Usage, Visitor, is_within_share};
 
 use super::{EntryContext, Parts, Record};
 use crate::blob::Blob;
@@ -204,7 +204,7 @@ impl IdempotencyRecord {
         let origin = self.origin.as_ref().map_or(0, |origin| match &origin.owner {
             Owner::Tenant(tenant) => tenant.as_str().len(),
             Owner::Client(client) => client.len(),
-            Owner::Route(_) => 0,
+            Owner::Route(_) | Owner::Visitor(_) => 0,
         });
         answer + origin + 128
     }
@@ -224,7 +224,7 @@ impl IdempotencyRecord {
             let (kind, name) = match owner {
                 Owner::Tenant(tenant) => (0, tenant.as_str()),
                 Owner::Client(client) => (1, &**client),
-                Owner::Route(route) => (2, route.as_str()),
+                Owner::Route(route) | Owner::Visitor(Visitor { route, .. }) => (2, route.as_str()),
             };
             digester.bytes(route.as_str().as_bytes()).number(kind).bytes(name.as_bytes());
         }

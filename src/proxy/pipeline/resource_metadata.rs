@@ -59,9 +59,7 @@ fn serve_for(
     };
 
     exchange.rule = Some(rule.clone());
-    if let Some(target) = &mut exchange.target {
-        target.address = Some(received.address());
-    }
+    exchange.address = Some(received.address());
     for lists in &rule.ip_restrictions {
         lists.check(received.address())?;
     }

@@ -22,9 +22,7 @@ pub(super) async fn route(
 ) -> Result<ControlFlow<Box<Response<Bytes>>, Routed>, Rejection> {
     exchange.cohort = gateway.services.routes.cohort(&received);
     let address = received.address();
-    if let Some(target) = &mut exchange.target {
-        target.address = Some(address);
-    }
+    exchange.address = Some(address);
 
     if let Some(response) = acme_challenge::response(&gateway.services, &received) {
         return Ok(Break(response));

@@ -136,7 +136,7 @@ impl PendingAuthentication {
         };
         let source = limited.routed.verified_source();
         let mut request = forward_auth.request(rule, received, identity.as_deref(), source);
-        request.extensions.insert(owner_of(identity.as_deref(), rule));
+        request.extensions.insert(owner_of(identity.as_deref(), &limited.routed));
         let arrival = received.arrival().clone();
         let headers = services.forward_auth.authorize(Arc::clone(rule), request, arrival).await?;
         Ok(Authenticated { limited, identity, forward_auth_headers: Some(Box::new(headers)) })

@@ -31,7 +31,7 @@ impl Authenticated {
         services: &'s StepServices,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> world::BoxFuture<'s, Result<T, Rejection>> {
-        let owner = owner_of(self.identity.as_deref(), &self.limited.routed.rule);
+        let owner = owner_of(self.identity.as_deref(), &self.limited.routed);
         Box::pin(async move {
             let result = services.cpu.run(&services.world, &owner, work).await;
             result.map_err(|_| Rejection::Overloaded {
@@ -80,14 +80,15 @@ impl Authenticated {
         buffers: &BufferBudget,
         overloaded: Rejection,
     ) -> Result<Buffered<BodyBuffer>, BodyError> {
-        let Routed { received, rule, .. } = &mut self.limited.routed;
+        let owner = owner_of(self.identity.as_deref(), &self.limited.routed);
+        let received = &mut self.limited.routed.received;
         if received.declared_bytes() > bytes_max {
             return Ok(Buffered::OverLimit(Rejection::BodyTooLarge { bytes_max }));
         }
 
         let mut body = received.take_body();
         let expected_bytes = body.size_hint().exact().unwrap_or(bytes_max);
-        let mut buffer = buffers.buffer(owner_of(self.identity.as_deref(), rule), expected_bytes as usize);
+        let mut buffer = buffers.buffer(owner, expected_bytes as usize);
 
         while let Some(data) = next_data(&mut body).await? {
             let is_too_large = (buffer.as_ref().len() + data.len()) as u64 > bytes_max;

@@ -69,7 +69,8 @@ impl IdempotentRequest {
             return Err(Rejection::NotSupported { what: "Idempotency-Key is not supported on gRPC calls" });
         }
 
-        let origin = Origin { owner: admitted.owner(), route: admitted.rule().route.name.clone() };
+        let origin =
+            Origin { owner: admitted.owner().without_address(), route: admitted.rule().route.name.clone() };
         Ok(Some(Box::new(Self {
             keys: RecordKeys::of(admitted, key.as_bytes()),
             keep: rule.keep_for,

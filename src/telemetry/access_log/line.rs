@@ -9,7 +9,6 @@ use std::time::Duration;
 use config::ids::{RouteName, TenantId, UpstreamName};
 use config::node::{AccessLogFile, AccessLogFormat};
 use http::{HeaderValue, Version};
-use message::caller::Caller;
 use serde::Serialize;
 use time::OffsetDateTime;
 use world::UnixMs;
@@ -63,7 +62,7 @@ impl Entry<'_> {
         let mut json = JsonFields(line);
         json.plain("id", &exchange.arrival.id.digits());
         json.plain("trace", &exchange.trace.digits());
-        json.plain("address", &address(target, &exchange.arrival.caller));
+        json.plain("address", &address(exchange));
         json.string("tenant", exchange.tenant().map(TenantId::as_str));
         json.string("client", self.client());
         json.string("method", Some(exchange.method.as_str()));
@@ -111,7 +110,7 @@ impl Entry<'_> {
     fn write_combined(&self, line: &mut Vec<u8>) {
         let Self { exchange, target, time, logs_queries } = *self;
 
-        line.extend_from_slice(&address(target, &exchange.arrival.caller));
+        line.extend_from_slice(&address(exchange));
         line.extend_from_slice(b" - ");
         match self.client().unwrap_or("-") {
             client if client.contains(' ') => write_escaped(line, client.replace(' ', "_").as_bytes()),
@@ -159,8 +158,9 @@ impl Entry<'_> {
 }
 
 /// The client's IP address. That of a direct client is formatted once per connection.
-fn address<'c>(target: &Target, caller: &'c Caller) -> Cow<'c, [u8]> {
-    let address = target.address.unwrap_or(caller.peer.ip());
+fn address(exchange: &Exchange) -> Cow<'_, [u8]> {
+    let caller = &exchange.arrival.caller;
+    let address = exchange.address.unwrap_or(caller.peer.ip());
     if address == caller.peer.ip().to_canonical() {
         Cow::Borrowed(caller.address_field.as_bytes())
     } else {
@@ -292,6 +292,7 @@ mod tests {
     use config::units::Percentage;
     use http::{HeaderMap, Method, Uri};
     use message::body::RequestEnd;
+    use message::caller::Caller;
     use message::header_set::HeaderSet;
     use message::received::Arrival;
     use message::request_id::RequestId;
@@ -308,11 +309,15 @@ mod tests {
             host: Some("a\"b".into()),
             referer: Some(HeaderValue::from_static("/cart?step=1")),
             user_agent: None,
-            address: None,
         }
     }
 
-    fn line_of(target: Target, format: AccessLogFormat, query: bool) -> String {
+    fn line_of(
+        target: Target,
+        address: Option<std::net::IpAddr>,
+        format: AccessLogFormat,
+        query: bool,
+    ) -> String {
         let observers = Arc::new(Observers {
             listeners: Vec::new(),
             traces: None,
@@ -331,6 +336,7 @@ mod tests {
             RequestEnd::default(),
         );
         exchange.target = Some(Box::new(target));
+        exchange.address = address;
         exchange.status = 200;
         exchange.response_bytes = 100;
         exchange.end = ResponseEnd::Complete;
@@ -342,7 +348,7 @@ mod tests {
 
     #[test]
     fn a_json_line_has_its_fields_in_a_fixed_order() {
-        let line = line_of(target(), AccessLogFormat::Json, false);
+        let line = line_of(target(), None, AccessLogFormat::Json, false);
 
         let (start, total_us) = line.rsplit_once(':').expect("a field");
         let expected = concat!(
@@ -359,13 +365,13 @@ mod tests {
     #[test]
     fn a_combined_line_has_queries_only_if_they_are_logged() {
         assert_eq!(
-            line_of(target(), AccessLogFormat::Combined, false),
+            line_of(target(), None, AccessLogFormat::Combined, false),
             "192.0.2.1 - - [23/Dec/2026:22:17:55 +0000] \"GET /orders HTTP/1.1\" 200 100 \"/cart\" \"-\"\n"
         );
 
-        let forwarded = Target { version: Version::HTTP_10, address: "::1".parse().ok(), ..target() };
+        let forwarded = Target { version: Version::HTTP_10, ..target() };
         assert_eq!(
-            line_of(forwarded, AccessLogFormat::Combined, true),
+            line_of(forwarded, "::1".parse().ok(), AccessLogFormat::Combined, true),
             "::1 - - [23/Dec/2026:22:17:55 +0000] \"GET /orders?page=2 HTTP/1.0\" 200 100 \"/cart?step=1\" \"-\"\n"
         );
     }

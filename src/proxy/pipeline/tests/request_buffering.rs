@@ -29,6 +29,13 @@ async fn the_upstream_is_contacted_once_the_body_is_complete_and_gets_its_length
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_anonymous_upload_is_charged_to_its_address() {
+    let client = begin_upload(7, CHUNKED).await;
+    let owner = client.gateway.metered_bodies.usage().top.expect("the body is buffered").owner;
+    assert!(owner.starts_with("address "), "{owner}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_part_of_a_rejected_body_reaches_the_upstream() {
     for (rest, status) in [("5\r\n&b=22\r\n", "413"), ("zz\r\n", "400"), ("", "408")] {
         let mut client = begin_upload(7, CHUNKED).await;

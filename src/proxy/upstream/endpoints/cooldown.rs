@@ -25,7 +25,7 @@ struct Entry {
 
 impl Entry {
     fn applies_to(&self, owner: &Owner) -> bool {
-        self.only_for.as_ref().is_none_or(|only| only == owner)
+        self.only_for.as_ref().is_none_or(|only| *only == owner.without_address())
     }
 
     /// Whether it shows that a timeout of `owner` is not specific to that owner's requests.
@@ -71,9 +71,11 @@ impl Cooldowns {
         let mut entries = self.0.lock();
         entries.retain(|_, entry| entry.end.plus(RETENTION) > now);
 
+        // A second address is too easy to get for it to confirm a timeout.
+        let owner = owner.without_address();
         let is_shared = cause != CooldownCause::Timeout
-            || entries.get(model).is_some_and(|entry| entry.confirms_timeout(owner, now));
-        let only_for = if is_shared { None } else { Some(owner.clone()) };
+            || entries.get(model).is_some_and(|entry| entry.confirms_timeout(&owner, now));
+        let only_for = if is_shared { None } else { Some(owner) };
 
         let end = now.plus(duration);
         if entries.get(model).is_none_or(|entry| entry.end < end || entry.only_for != only_for) {

@@ -50,6 +50,7 @@ impl ApprovalCache {
         // Cookies are only for the browser whose request the service saw.
         headers.remove(header::SET_COOKIE);
 
+        let owner = owner.without_address();
         let expires = now + lifetime;
         self.holdings.add(&owner, 1);
         self.by_expiry.insert((expires, key));

@@ -54,9 +54,21 @@ impl Group {
     /// keep its permit for an hour.
     #[inline]
     fn is_held_to_share(&self, owner: &Owner) -> bool {
-        self.has_node_limit
-            && !matches!(owner, Owner::Route(_))
-            && self.in_flight() >= self.connections_max / 2
+        if !self.has_node_limit {
+            return false;
+        }
+        match owner {
+            Owner::Tenant(_) | Owner::Client(_) => self.in_flight() >= self.connections_max / 2,
+            // Anonymous callers may be all the traffic of a site, and an internal address may be its load balancer.
+            Owner::Visitor(visitor) => !visitor.address.is_internal() && self.is_excluded_from_reserve(owner),
+            Owner::Route(_) => false,
+        }
+    }
+
+    /// The last eighth of the permits is reserved for owners that hold fewer than are free.
+    fn is_excluded_from_reserve(&self, owner: &Owner) -> bool {
+        let free = self.permits.available_permits();
+        7 * free <= self.in_flight() && self.permits.held_by(owner) >= free
     }
 
     #[inline]

@@ -1,5 +1,7 @@
 //! Strict and transparent routes to one upstream.
 
+use world::testing::visitor;
+
 use super::*;
 
 /// The pool of a worker with 800 sockets.
@@ -28,7 +30,8 @@ async fn fill(
 async fn transparent_requests_grow_to_the_nodes_limit_and_leave_the_strict_limit_alone() {
     let pool = pool();
     let upstream = Arc::new(upstream(&["a"]));
-    let owner = Owner::Route(config::ids::RouteName::parse("public").expect("a valid name"));
+    let load_balancer = std::net::IpAddr::from([10, 0, 0, 1]);
+    let owner = visitor("public", 1).without_address().with_address(load_balancer);
 
     let held = fill(&pool, &upstream, Traffic::Transparent, &owner).await;
     assert_eq!(held.len(), 700);
@@ -36,6 +39,15 @@ async fn transparent_requests_grow_to_the_nodes_limit_and_leave_the_strict_limit
 
     let endpoints = |traffic| pool.endpoints(&upstream, traffic);
     assert!(Arc::ptr_eq(&endpoints(Traffic::Requests), &endpoints(Traffic::Transparent)), "health is shared");
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_public_address_leaves_an_eighth_of_the_nodes_limit() {
+    let pool = pool();
+    let upstream = Arc::new(upstream(&["a"]));
+    let held = fill(&pool, &upstream, Traffic::Transparent, &visitor("public", 1)).await;
+    assert_eq!(held.len(), 613);
+    assert_eq!(fill(&pool, &upstream, Traffic::Transparent, &visitor("public", 2)).await.len(), 44);
 }
 
 #[tokio::test(start_paused = true)]
