@@ -151,6 +151,7 @@ impl Route {
     }
 
     /// Whether `accept` or the profile admits a path form or header name.
+    #[inline]
     pub fn accepts(&self, what: Accept) -> bool {
         if self.accept.is_empty() {
             return self.is_transparent() && !self.ignore_defaults.contains(&DefaultKey::Accept);

@@ -1,5 +1,7 @@
 //! Routes: which requests they match, who may send them, which quotas they charge, and how they are handled.
 
+mod protections;
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -27,6 +29,7 @@ use crate::route_defaults::DefaultKey;
 use crate::section::{exactly_one, section};
 use crate::slo::Objectives;
 
+pub use self::protections::{MissingAccess, Protections, Upgrades};
 pub use crate::access::Access;
 pub use crate::matching::{Condition, Match};
 

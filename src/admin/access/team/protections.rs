@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use config::access::Access;
 use config::ids::{RouteName, UpstreamName};
-use config::route::{Match, Route};
+use config::route::{Match, Protections, Route};
 
 use super::references::{credential, destinations};
 use super::{Scope, Split, Violation};
@@ -133,27 +133,52 @@ fn find_weakened<'a>(before: &Routes<'_>, after: &Routes<'a>) -> Option<(&'a Rou
 
 /// The first key in which `new` may admit more than `old`, charge less, or send other requests.
 fn weakened_key(old: &Route, new: &Route) -> Option<&'static str> {
+    let Protections {
+        access,
+        ip_restriction,
+        forward_auth,
+        matches,
+        contract,
+        body_limit,
+        upgrades,
+        accepts,
+        rewrite,
+        strip_prefix,
+        charges,
+        meter,
+        refunded_statuses,
+        on_disconnect,
+        request_headers,
+        mirror,
+        hedge_after,
+        idempotent,
+        // Both routes reach the upstream.
+        is_blocking: _,
+    } = old.protections();
+    let new = new.protections();
+
     // Without authentication and a quota, the path may be all that limits the use of the credential.
-    let may_move = old.access != Access::Public && !old.charges.is_empty();
-    let path = if may_move { &old.matches.path } else { &new.matches.path };
+    let may_move = *access != Access::Public && !charges.is_empty();
+    let path = if may_move { &matches.path } else { &new.matches.path };
     let kept = [
-        ("access", old.access == Access::Public || old.access == new.access),
-        ("quotas", old.charges.iter().all(|charge| new.charges.contains(charge))),
-        ("meter", old.meter == new.meter),
-        ("refund_on", old.refund_on == new.refund_on),
-        ("ip_restriction", old.ip_restriction.is_none() || old.ip_restriction == new.ip_restriction),
-        ("forward_auth", old.forward_auth == new.forward_auth),
-        ("contract", old.contract == new.contract),
-        ("body_bytes_max", old.body_bytes_max == new.body_bytes_max),
-        ("match", old.matches == Match { path: path.clone(), ..new.matches.clone() }),
-        ("rewrite", old.rewrite == new.rewrite),
-        ("strip_prefix", old.strip_prefix == new.strip_prefix),
-        // A header can be the key of a quota.
-        ("headers.request", old.headers.request == new.headers.request),
-        // These send further requests, which no quota counts.
-        ("mirror", old.mirror == new.mirror),
-        ("hedge_after", old.hedge_after == new.hedge_after),
-        ("idempotent", old.idempotent == new.idempotent),
+        ("access", *access == Access::Public || access == new.access),
+        ("quotas", charges.iter().all(|charge| new.charges.contains(charge))),
+        ("meter", meter == new.meter),
+        ("refund_on", refunded_statuses == new.refunded_statuses),
+        ("on_disconnect", on_disconnect == new.on_disconnect),
+        ("ip_restriction", ip_restriction.is_none() || ip_restriction == new.ip_restriction),
+        ("forward_auth", forward_auth == new.forward_auth),
+        ("contract", contract == new.contract),
+        ("body_bytes_max", body_limit == Some(u64::MAX) || body_limit == new.body_limit),
+        ("upgrades", upgrades.includes(new.upgrades)),
+        ("accept", accepts.into_iter().zip(new.accepts).all(|(before, now)| before || !now)),
+        ("match", *matches == Match { path: path.clone(), ..new.matches.clone() }),
+        ("rewrite", rewrite == new.rewrite),
+        ("strip_prefix", strip_prefix == new.strip_prefix),
+        ("headers.request", request_headers == new.request_headers),
+        ("mirror", mirror == new.mirror),
+        ("hedge_after", hedge_after == new.hedge_after),
+        ("idempotent", idempotent == new.idempotent),
     ];
     kept.into_iter().find(|(_, is_kept)| !is_kept).map(|(key, _)| key)
 }

@@ -361,6 +361,25 @@ fn routes_to_an_owners_credential_keep_their_protections_unless_the_upstream_is_
 }
 
 #[test]
+fn a_route_to_an_owners_credential_is_compared_by_its_effective_values() {
+    let with = |keys: &str| {
+        with_provider("quotas: shop") + &BUDGETED.replace("pay-chat,", &format!("pay-chat, {keys},"))
+    };
+    for (before, after, expected) in [
+        ("profile: strict", "profile: transparent", "`body_bytes_max`"),
+        ("profile: strict", "upgrades: websocket", "`upgrades`"),
+        ("profile: strict", "accept: encoded-slashes", "`accept`"),
+        ("body_bytes_max: 1MiB", "body_bytes_max: 1MiB, profile: transparent", "`upgrades`"),
+        ("body_bytes_max: 1MiB", "body_bytes_max: 1MiB, profile: transparent, upgrades: []", "`accept`"),
+        ("body_bytes_max: 1MiB", "body_bytes_max: 1MiB, profile: transparent, upgrades: [], accept: []", ""),
+        ("profile: transparent, ignore_defaults: upgrades", "profile: transparent", "`upgrades`"),
+        ("profile: transparent", "upgrades: websocket", ""),
+    ] {
+        assert_verdict(&with(before), &with(after), expected);
+    }
+}
+
+#[test]
 fn a_metered_route_needs_the_upstreams_of_its_models() {
     for (upstream, grants, models, expected) in [
         ("shop", "", "", "teams.pay.upstreams"),
