@@ -93,6 +93,7 @@ impl<'a> Analysis<'a> {
                 .or_else(|| self.loops(subject));
             found.extend(own.map(|warning| (subject.index, warning)));
             let differs = |other: &Route| {
+                self.spend(protection::comparison_steps(subject.route, other));
                 protection::missing(subject.route, other)
                     .or(protection::missing(other, subject.route))
                     .is_some()

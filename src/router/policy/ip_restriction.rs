@@ -1,7 +1,7 @@
 //! IP allow and deny lists, compiled for binary search. Pure.
 
 use std::cmp::Reverse;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use config::ip_restriction::IpRestriction;
@@ -63,6 +63,37 @@ impl IpRule {
             return Ok(());
         };
         Err(Rejection::AddressDenied { list: Arc::clone(list) })
+    }
+}
+
+/// Whether a route with these `lists` and `match.sources` admits an address that `other` excludes.
+pub(crate) fn admits_excluded(
+    lists: Option<&IpRestriction>,
+    sources: &[IpNet],
+    other: &IpRestriction,
+) -> bool {
+    if lists == Some(other) {
+        return false;
+    }
+
+    let allow = lists.map(|it| it.allow.as_slice()).unwrap_or_default();
+    let deny = lists.map(|it| it.deny.as_slice()).unwrap_or_default();
+    let all = [sources, allow, deny, other.allow.as_slice(), other.deny.as_slice()];
+    let [sources, allow, deny, other_allow, other_deny] = all.map(Networks::new);
+
+    // The outcome can change only where a network begins or ends.
+    let edges = all.into_iter().flatten().flat_map(|network| [network.network(), address_after(network)]);
+    edges.chain([IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)]).any(|address| {
+        let allows = |list: &Networks| list.0.is_empty() || list.contains(address);
+        let is_admitted = allows(&sources) && allows(&allow) && !deny.contains(address);
+        is_admitted && (!allows(&other_allow) || other_deny.contains(address))
+    })
+}
+
+fn address_after(network: &IpNet) -> IpAddr {
+    match network.broadcast() {
+        IpAddr::V4(last) => IpAddr::V4(u32::from(last).wrapping_add(1).into()),
+        IpAddr::V6(last) => IpAddr::V6(u128::from(last).wrapping_add(1).into()),
     }
 }
 

@@ -130,6 +130,7 @@ impl Analysis<'_> {
 
     /// Warns if `open`, whose rewritten paths begin with `new_prefix`, reaches a path of `protected`.
     fn detour(&self, protected: &Subject<'_>, open: &Subject<'_>, new_prefix: &str) -> Option<Diagnostic> {
+        self.spend(protection::comparison_steps(protected.route, open.route));
         let listeners = protection::missing_listeners(protected.route, open.route);
         let missing = protection::missing(protected.route, open.route).or(listeners)?;
         // A request on another listener cannot meet the conditions of the protected route.

@@ -2,11 +2,12 @@
 
 use std::fmt;
 
-use config::access::{HtpasswdEntry, TokenAccess};
+use config::access::TokenAccess;
 use config::action::Action;
-use config::route::{Match, Route};
+use config::route::{Match, MissingAccess, Protections, Route};
 
 use super::subject::Subject;
+use crate::policy::ip_restriction::admits_excluded;
 
 /// The protections that a route lacks, displayed as the predicate of a sentence. It names all of them, so that a suppressed warning
 /// returns when the route loses another.
@@ -38,64 +39,89 @@ pub(super) fn missing(route: &Route, other: &Route) -> Option<Missing> {
     if matches!(other.action, Action::Redirect(_) | Action::Respond(_) | Action::Usage(_)) {
         return None;
     }
-    if is_blocking(route) {
+
+    let Protections {
+        is_blocking,
+        access,
+        ip_restriction,
+        forward_auth,
+        // The warning is about who is admitted. Routes often differ on purpose in what they forward and charge.
+        matches: _,
+        contract: _,
+        body_limit: _,
+        upgrades: _,
+        accepts: _,
+        rewrite: _,
+        strip_prefix: _,
+        charges: _,
+        meter: _,
+        refunded_statuses: _,
+        on_disconnect: _,
+        request_headers: _,
+        mirror: _,
+        hedge_after: _,
+        idempotent: _,
+    } = route.protections();
+    if is_blocking {
         return Some(Missing::reachable("forwards the request instead of rejecting it"));
     }
 
-    let lacks_restriction =
-        route.ip_restriction.is_some() && other.ip_restriction.is_none() && other.matches.sources.is_empty();
-    let lacks_forward_auth = route.forward_auth.is_some() && other.forward_auth.is_none();
+    let other = other.protections();
+    let sources = &other.matches.sources;
     let missing = Missing {
-        reachability: lacks_restriction.then_some("has no `ip_restriction`"),
-        forward_auth: lacks_forward_auth.then_some("has no `forward_auth`"),
-        access: match (route.access.token(), other.access.token()) {
+        reachability: match (ip_restriction, other.ip_restriction) {
+            (None, _) => None,
+            (Some(_), None) if sources.is_empty() => Some("has no `ip_restriction`"),
+            (Some(own), theirs) => admits_excluded(theirs, sources, own).then_some("admits other addresses"),
+        },
+        forward_auth: match (forward_auth, other.forward_auth) {
+            (None, _) => None,
+            (Some(_), None) => Some("has no `forward_auth`"),
+            (Some(own), Some(theirs)) => {
+                (!own.has_same_policy(theirs)).then_some("has another `forward_auth`")
+            }
+        },
+        access: match (access.token(), other.access.token()) {
             (None, _) => [None; 3],
-            (Some(_), None) => [other.forward_auth.is_none().then_some("requires no credential"), None, None],
-            (Some(access), Some(other)) => missing_access(access, other),
+            // The other route leaves authentication to its service.
+            (Some(_), None) if forward_auth.is_none() && other.forward_auth.is_some() => [None; 3],
+            (Some(_), None) => [Some("requires no credential"), None, None],
+            (Some(own), Some(theirs)) => missing_access(own, theirs),
         },
     };
     missing.predicates().next().is_some().then_some(missing)
+}
+
+/// The steps that [`missing`] takes to compare the address lists of two routes.
+pub(super) fn comparison_steps(one: &Route, other: &Route) -> usize {
+    let networks = [one, other].map(|route| {
+        let listed = route.ip_restriction.as_ref().map_or(0, |it| it.allow.len() + it.deny.len());
+        listed + route.matches.sources.len()
+    });
+    if networks.contains(&0) || one.ip_restriction == other.ip_restriction {
+        0
+    } else {
+        networks.iter().sum()
+    }
 }
 
 /// Like [`missing`], for a route that only its listeners protect.
 pub(super) fn missing_listeners(route: &Route, other: &Route) -> Option<Missing> {
     let is_open = other.access.token().is_none()
         && other.forward_auth.is_none()
-        && other.ip_restriction.is_none()
+        && other.ip_restriction.as_ref().is_none_or(|lists| lists.allow.is_empty())
         && other.matches.sources.is_empty();
     (is_open && !route.matches.has_listeners_of(&other.matches))
         .then(|| Missing::reachable("serves other listeners"))
 }
 
 fn missing_access(access: &TokenAccess, other: &TokenAccess) -> [Option<&'static str>; 3] {
-    let has_more_credentials = (other.api_keys && !access.api_keys)
-        || (other.client_certificates && !access.client_certificates)
-        || users(other).iter().any(|user| !users(access).contains(user))
-        || other.issuers.iter().any(|issuer| !access.issuers.contains(issuer));
-    let has_any_scope = access.any_scope.is_empty()
-        || other.scopes.iter().any(|scope| access.any_scope.contains(scope))
-        || (!other.any_scope.is_empty() && is_subset(&other.any_scope, &access.any_scope));
-    let has_claim = |(name, values): (&String, &Vec<String>)| {
-        other.claims.get(name).is_some_and(|it| is_subset(it, values))
-    };
+    let MissingAccess { credentials, scopes, claims } = access.missing_in(other);
     [
-        has_more_credentials.then_some("accepts other credentials"),
-        (!has_any_scope || !is_subset(&access.scopes, &other.scopes))
-            .then_some("does not require the same scopes"),
-        (!access.claims.iter().all(has_claim)).then_some("does not require the same claims"),
+        credentials.then_some("accepts other credentials"),
+        scopes.then_some("does not require the same scopes"),
+        claims.then_some("does not require the same claims"),
     ]
-}
-
-fn users(access: &TokenAccess) -> &[HtpasswdEntry] {
-    access.basic_auth.as_ref().map_or(&[], |basic_auth| &basic_auth.users)
-}
-
-fn is_subset(inner: &[String], outer: &[String]) -> bool {
-    inner.iter().all(|it| outer.contains(it))
-}
-
-fn is_blocking(route: &Route) -> bool {
-    matches!(&route.action, Action::Respond(respond) if respond.status >= 400)
 }
 
 /// Whether `open` is evidently meant to take requests for `host` from `protected`, as `/admin/login` does from `/admin`.
@@ -113,7 +139,7 @@ pub(super) fn is_exception(open: &Subject<'_>, protected: &Subject<'_>, host: &s
         return !own.sources.is_empty() || !is_more_specific || open.is_within(protected);
     }
     let protects_only_writes = !protected.entry.fits_method("GET") && own.methods.is_empty();
-    let blocks_some_clients = is_blocking(protected.route) && has_conditions(theirs) && !has_conditions(own);
+    let blocks_some_clients = protected.route.is_blocking() && has_conditions(theirs) && !has_conditions(own);
     open.paths.first().is_some_and(|path| protected.matches_path(path))
         && open.host_fit(host) >= protected.host_fit(host)
         && !protects_only_writes

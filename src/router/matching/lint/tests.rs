@@ -176,6 +176,38 @@ fn a_warning_names_every_missing_protection() {
 }
 
 #[test]
+fn address_lists_are_compared_by_what_they_admit() {
+    let protected =
+        "/, hosts: a.test; ip_restriction: {allow: [10.0.0.0/9, 10.128.0.0/9], deny: 10.9.0.0/16}";
+    for open in [
+        "/api; ip_restriction: {deny: 192.0.2.7/32}",
+        "/api; ip_restriction: {allow: 10.0.0.0/8}",
+        "/api; ip_restriction: {allow: 10.0.0.0/7, deny: 10.9.0.0/16}",
+        "/api; ip_restriction: {deny: 0.0.0.0/0}",
+        "/api, sources: 192.0.2.0/24",
+    ] {
+        assert_warns(&[protected, open], &["admits other addresses"]);
+    }
+    for closed in [
+        "/api; ip_restriction: {allow: 10.1.0.0/16}",
+        "/api; ip_restriction: {allow: 10.0.0.0/8, deny: 10.8.0.0/15}",
+        "/api, sources: 10.1.0.0/16",
+    ] {
+        assert_eq!(warnings(&[], &routes(&[protected, closed])), [], "{closed}");
+    }
+}
+
+#[test]
+fn an_unrelated_protection_does_not_silence_a_warning() {
+    let open = "/v1; strip_prefix: true, forward_auth: {upstream: u, path: /user}";
+    assert_warns(&["/admin; forward_auth: {upstream: u, path: /staff}", open], &["another `forward_auth`"]);
+    assert_warns(&["/admin; KEY, forward_auth: {upstream: u, path: /user}", open], &["no credential"]);
+
+    let open = "/v1; strip_prefix: true, ip_restriction: {deny: 192.0.2.7}";
+    assert_warns(&["/admin, listeners: [internal]", open], &["serves other listeners"]);
+}
+
+#[test]
 fn a_detour_from_another_listener_is_reported() {
     let internal = "/admin, listeners: [internal]";
     for open in ["/v1; strip_prefix: true", "/v1, listeners: [https]; strip_prefix: true"] {
