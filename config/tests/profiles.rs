@@ -95,3 +95,15 @@ fn older_nodes_are_not_sent_the_new_values() {
         assert_eq!(valid("", keys, "").keys_newer_than(8).len(), 1, "{keys}");
     }
 }
+
+#[test]
+fn path_variants_are_accepted_independently_of_the_profile() {
+    for what in [Accept::OtherCase, Accept::TrailingSlash] {
+        let keys = format!("accept: {}", what.as_str());
+        let effective = |route: Route| (route.accepts(what), route.accepts(Accept::EncodedDots));
+        assert_eq!(effective(route(TRANSPARENT, "")), (false, true));
+        assert_eq!(effective(route(TRANSPARENT, &keys)), (true, true));
+        assert_eq!(effective(route("", &keys)), (true, false));
+        assert_eq!(valid("", &keys, "").keys_newer_than(9).len(), 1);
+    }
+}

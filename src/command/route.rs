@@ -192,9 +192,10 @@ fn explain(
     claims: &BTreeMap<String, Vec<String>>,
 ) -> Explanation {
     let table =
-        Table::with_listeners(&document.listeners, document.routes.iter().map(|route| (route, route)));
+        Table::with_listeners(&document.listeners, document.routes.iter().map(|route| (route, route)))
+            .with_variants(&document.upstreams, |route| route);
     let input = MatchInput::of(received);
-    if let Some(ambiguity) = received.spelled().and_then(|it| table.explain_ambiguity(&input, it, claims)) {
+    if let Some(ambiguity) = table.explain_ambiguity(&input, received.spelled(), claims, |route| route) {
         let summary = match ambiguity {
             Ambiguity::Another(entry, path) => {
                 format!(
@@ -202,6 +203,14 @@ fn explain(
                     entry.name()
                 )
             }
+            Ambiguity::Variant { matched, protected, needed } => format!(
+                "Rejected with 400: an upstream could interpret the path as {}, which {} protects. If the upstream \
+                 distinguishes these paths, add `{}` to the `accept` of {}",
+                protected.matches().path.text(),
+                protected.name(),
+                needed.as_str(),
+                matched.name()
+            ),
             Ambiguity::NotAccepted(entry, what) => {
                 let word = Accept::WORDS.into_iter().find(|(_, it)| *it == what).map_or("", |(word, _)| word);
                 format!("Rejected with 400: {} does not set `accept: [{word}]`", entry.name())

@@ -193,7 +193,8 @@ pub fn compile(
     drop(reusable);
     let header_names = Arc::clone(&compiler.header_names);
     let table =
-        Table::with_listeners(&document.listeners, rules.iter().map(|rule| (&rule.route, Arc::clone(rule))));
+        Table::with_listeners(&document.listeners, rules.iter().map(|rule| (&rule.route, Arc::clone(rule))))
+            .with_variants(&document.upstreams, |rule| &rule.route);
     let by_claims = document.routes.iter().filter(|route| !route.matches.claims.is_empty());
     let by_claims: Vec<&TokenAccess> = by_claims.filter_map(|route| route.access.token()).collect();
     let uses_introspection = |access: &&TokenAccess| {

@@ -299,10 +299,19 @@ impl FindRoute for Routes {
                 .filter(|caller| rule.accepts_kind_of(caller));
             identity.is_some_and(|caller| entry.unmet_claim(|claim, text| caller.has(claim, text)).is_none())
         };
-        let doubt = received
-            .spelled()
-            .and_then(|spelled| published.table.ambiguity(&request, spelled, &mut has_claims));
-        let found = published.table.find(&request, has_claims);
+        let table = &published.table;
+        let spelled = received.spelled();
+        let (search, _) = table.search(&request, &mut has_claims);
+        let mut doubt = spelled.and_then(|spelled| table.ambiguity(&request, spelled, &mut has_claims));
+        if doubt.is_none()
+            && let Some(best) = search.best
+        {
+            doubt = table.protected_variant(best, &request, spelled, |rule| &rule.route, &mut has_claims);
+        }
+        let found = match search.best {
+            Some(best) => Ok(best.entry.value()),
+            None => Err(table.no_match(&request, search.lacking, &mut has_claims)),
+        };
         if needs_token {
             return who_first();
         }

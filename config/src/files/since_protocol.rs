@@ -77,6 +77,9 @@ impl GatewayConfiguration {
         }
         let accepted_by_default = self.route_defaults.iter().flat_map(|defaults| &defaults.accept);
         let mut accepted = self.routes.iter().flat_map(|route| &route.accept).chain(accepted_by_default);
+        if accepted.clone().any(|it| matches!(it, Accept::OtherCase | Accept::TrailingSlash)) {
+            findings.versioned_keys.insert(("accept with other-case or trailing-slash", 10));
+        }
         if accepted.any(|it| {
             matches!(it, Accept::EncodedDots | Accept::EncodedBackslashes | Accept::EncodedControls)
         }) {

@@ -12,7 +12,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use regex::{Regex, RegexBuilder};
-use regex_syntax::hir::{Hir, HirKind};
+use regex_syntax::hir::{Class, ClassUnicode, ClassUnicodeRange, Hir, HirKind};
 use serde::{Deserialize, Serialize};
 
 use self::interned::{Interned, intern};
@@ -89,6 +89,19 @@ impl Pattern {
         self.regex().is_none_or(|regex| regex.is_match(value))
     }
 
+    /// Like [`Pattern::is_match`], but literal ASCII letters match in either case. Classes keep their meaning: with `(?i)`, an
+    /// expression that looks for `[A-Z]` would match almost everything.
+    pub fn is_match_ignoring_case(&self, value: &str) -> bool {
+        let caseless = self.0.caseless.get_or_init(|| {
+            let hir = with_caseless_literals(&regex_syntax::parse(&self.0.text).ok()?);
+            compile(&format!(r"\A(?:{hir})\z")).ok()
+        });
+        match caseless {
+            Some(regex) => regex.is_match(value),
+            None => self.is_match(value),
+        }
+    }
+
     fn regex(&self) -> Option<&Regex> {
         self.0.regex.get_or_init(|| Self::compiled(&self.0.text).ok()).as_ref()
     }
@@ -122,6 +135,31 @@ impl Pattern {
 fn compile(text: &str) -> Result<Regex, regex::Error> {
     let size = Pattern::SIZE_BYTES_MAX;
     RegexBuilder::new(text).size_limit(size).dfa_size_limit(size).build()
+}
+
+fn with_caseless_literals(hir: &Hir) -> Hir {
+    let either_case = |letter: char| {
+        let cases = [letter.to_ascii_lowercase(), letter.to_ascii_uppercase()];
+        Hir::class(Class::Unicode(ClassUnicode::new(cases.map(|it| ClassUnicodeRange::new(it, it)))))
+    };
+    match hir.kind() {
+        HirKind::Literal(bytes) => {
+            Hir::concat(String::from_utf8_lossy(&bytes.0).chars().map(either_case).collect())
+        }
+        HirKind::Capture(capture) => {
+            let mut capture = capture.clone();
+            *capture.sub = with_caseless_literals(&capture.sub);
+            Hir::capture(capture)
+        }
+        HirKind::Repetition(repetition) => {
+            Hir::repetition(repetition.with(with_caseless_literals(&repetition.sub)))
+        }
+        HirKind::Concat(parts) => Hir::concat(parts.iter().map(with_caseless_literals).collect()),
+        HirKind::Alternation(choices) => {
+            Hir::alternation(choices.iter().map(with_caseless_literals).collect())
+        }
+        HirKind::Empty | HirKind::Look(_) | HirKind::Class(_) => hir.clone(),
+    }
 }
 
 /// Appends the literal prefix of `hir`. Returns whether `hir` is entirely literal.

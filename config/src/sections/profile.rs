@@ -153,7 +153,7 @@ impl Route {
     /// Whether `accept` or the profile admits a path form or header name.
     #[inline]
     pub fn accepts(&self, what: Accept) -> bool {
-        if self.accept.is_empty() {
+        if what.is_in_profile() && !self.accept.iter().any(|it| it.is_in_profile()) {
             return self.is_transparent() && !self.ignore_defaults.contains(&DefaultKey::Accept);
         }
         self.accept.contains(&what)

@@ -43,11 +43,12 @@ section! {
         /// Among the matching routes, the highest priority wins, then the most specific match.
         priority: i16 = Number(-Self::PRIORITY_MAX..=Self::PRIORITY_MAX).or("0"),
         /// The defaults for the keys that the route and its upstream leave out. `transparent` keeps the client's `Host`, allows
-        /// upgrades and all of `accept`, has no body limit, has timeouts of 1 h, does not retry after a response, and lifts
+        /// upgrades and unusual path forms, has no body limit, has timeouts of 1 h, does not retry after a response, and lifts
         /// `connections_max`.
         profile: Profile = Words(&Profile::WORDS).or("strict").since(9),
         /// Path forms and header names that the strict profile rejects or drops: `%2F`, `%2E`, `%5C`, encoded control
-        /// characters, `//`, and `_` in header names.
+        /// characters, `//`, and `_` in header names. In both profiles, `other-case` and `trailing-slash` allow a path that differs
+        /// only in that way from a path of a better protected route. List them only if the upstream distinguishes such paths.
         accept: Vec<Accept> = texts(Words(&Accept::WORDS), Accept::WORDS.len()).or_empty("none"),
         /// How requests are handled.
         #[serde(flatten)]
@@ -238,18 +239,31 @@ pub enum Accept {
     EncodedBackslashes,
     /// `%01` to `%1F`, and `%7F`.
     EncodedControls,
+    /// `/Admin`, although another route protects `/admin`.
+    OtherCase,
+    /// `/metrics/`, although another route protects `/metrics`, and the reverse.
+    TrailingSlash,
 }
 
 impl Accept {
     /// The YAML spelling of each variant.
-    pub const WORDS: [(&str, Self); 6] = [
+    pub const WORDS: [(&str, Self); 8] = [
         ("encoded-slashes", Self::EncodedSlashes),
         ("empty-segments", Self::EmptySegments),
         ("underscores", Self::Underscores),
         ("encoded-dots", Self::EncodedDots),
         ("encoded-backslashes", Self::EncodedBackslashes),
         ("encoded-controls", Self::EncodedControls),
+        ("other-case", Self::OtherCase),
+        ("trailing-slash", Self::TrailingSlash),
     ];
+
+    /// Whether the transparent profile includes it. The other values are safe only for some upstreams, so listing them is
+    /// independent of the profile.
+    #[inline]
+    pub fn is_in_profile(self) -> bool {
+        !matches!(self, Self::OtherCase | Self::TrailingSlash)
+    }
 
     pub fn as_str(self) -> &'static str {
         Self::WORDS.iter().find(|(_, accept)| *accept == self).map_or("", |(word, _)| word)

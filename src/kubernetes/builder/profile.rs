@@ -46,11 +46,9 @@ impl Builder<'_> {
         }
         if self.observed.protocol.is_some_and(|protocol| protocol < PROFILE_SINCE) {
             replace_transparent(&mut route, &mut upstreams, forwards, handling.drops_underscores);
-        } else if handling.drops_underscores
-            && self.base.route_defaults.as_ref().is_none_or(|it| it.accept.is_empty())
-        {
-            let others = Accept::WORDS.iter().filter(|(_, accept)| *accept != Accept::Underscores);
-            set_default(&mut route, "accept", others.map(|(word, _)| *word).collect());
+        } else if handling.drops_underscores {
+            let defaults = self.base.route_defaults.as_ref().map(|it| it.accept.as_slice());
+            drop_underscores(&mut route, defaults.unwrap_or_default());
         }
         (route, upstreams)
     }
@@ -70,6 +68,24 @@ impl Builder<'_> {
             None => Ok(()),
         }
     }
+}
+
+/// Spells out the profile's `accept` without `underscores`, unless the route or its defaults replace that list.
+fn drop_underscores(route: &mut Value, defaults: &[Accept]) {
+    let mut listed: Vec<Value> = match route.get("accept") {
+        None => defaults.iter().map(|it| Value::from(it.as_str())).collect(),
+        Some(Value::Array(words)) if words.is_empty() => return,
+        Some(Value::Array(words)) => words.clone(),
+        Some(word) => vec![word.clone()],
+    };
+    let in_profile = Accept::WORDS.into_iter().filter(|(_, accept)| accept.is_in_profile());
+    if in_profile.clone().any(|(word, _)| listed.contains(&Value::from(word))) {
+        return;
+    }
+
+    let others = in_profile.filter(|(_, accept)| *accept != Accept::Underscores);
+    listed.extend(others.map(|(word, _)| Value::from(word)));
+    route["accept"] = Value::Array(listed);
 }
 
 /// The closest settings for a cluster that has not switched to [`PROFILE_SINCE`].

@@ -10,7 +10,9 @@ use crate::matching::ambiguous_paths::Ambiguity;
 
 #[cold]
 pub(super) fn of(ambiguity: &Ambiguity<'_, '_, Arc<RouteRule>>) -> Rejection {
-    let (Ambiguity::NotAccepted(entry, _) | Ambiguity::Another(entry, _)) = ambiguity;
+    let (Ambiguity::NotAccepted(entry, _)
+    | Ambiguity::Another(entry, _)
+    | Ambiguity::Variant { protected: entry, .. }) = ambiguity;
     let route = &entry.value().route;
 
     let setting = match ambiguity {
@@ -18,7 +20,9 @@ pub(super) fn of(ambiguity: &Ambiguity<'_, '_, Arc<RouteRule>>) -> Rejection {
             accepted: route.accept.iter().copied().map(Accept::as_str).collect(),
             needed: needed.as_str(),
         },
-        Ambiguity::Another(..) => MismatchedSetting::Path(route.matches.path.to_string()),
+        Ambiguity::Another(..) | Ambiguity::Variant { .. } => {
+            MismatchedSetting::Path(route.matches.path.to_string())
+        }
     };
     RouteMismatch { why: ambiguity.why(), route: route.name.clone(), setting }.into()
 }

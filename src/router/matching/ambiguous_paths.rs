@@ -4,6 +4,8 @@
 //! split at encoded slashes or backslashes, discard control characters, or merge slashes.
 //! If such an interpretation matches another route, the request
 //! is rejected. Otherwise a client could bypass that route's checks.
+//!
+//! Letter case and trailing slashes have a narrower rule; see `table/variants.rs`.
 
 use config::path_normalization::{self, NormalizedPath, after_host};
 use config::route::Accept;
@@ -20,6 +22,8 @@ pub enum Ambiguity<'t, 'p, T> {
     NotAccepted(&'t Entry<T>, Accept),
     /// Interpreted as this path, the request matches another route.
     Another(&'t Entry<T>, &'p str),
+    /// In another letter case, or with or without a trailing slash, the path belongs to a better protected route.
+    Variant { matched: &'t Entry<T>, protected: &'t Entry<T>, needed: Accept },
 }
 
 impl<T> Ambiguity<'_, '_, T> {
@@ -31,7 +35,7 @@ impl<T> Ambiguity<'_, '_, T> {
             Self::NotAccepted(_, Accept::EncodedBackslashes) => "the path contains an encoded backslash",
             Self::NotAccepted(_, Accept::EncodedControls) => "the path contains an encoded control character",
             Self::NotAccepted(..) => "the path contains an empty segment",
-            Self::Another(..) => "the path is ambiguous",
+            Self::Another(..) | Self::Variant { .. } => "the path is ambiguous",
         }
     }
 }
@@ -102,6 +106,19 @@ impl<T> Table<T> {
         let (_, form) = forms.into_iter().find(|&(is_present, form)| is_present && !entry.accepts(form))?;
         Some(Ambiguity::NotAccepted(entry, form))
     }
+}
+
+/// What the upstream can read once `prefix` is stripped, if it takes the next segment for a host. Each has the prefix again.
+pub(super) fn readings_without_host(prefix: &str, path: &NormalizedPath) -> Vec<String> {
+    let shorten = |reading: &str| without_host(prefix, reading).map(|(whole, _)| whole);
+    let mut readings: Vec<String> = path.readings().filter_map(shorten).collect();
+    if let Some(whole) = path.with_double_slash.as_deref().and_then(shorten) {
+        match path_normalization::read(&whole) {
+            Ok(Some(shortened)) => readings.extend(shortened.readings().map(str::to_owned)),
+            Ok(None) | Err(_) => readings.push(whole),
+        }
+    }
+    readings
 }
 
 /// For the prefix `/app` and the path `/app//x/admin`, returns `/app/admin` and `/admin`.

@@ -9,6 +9,7 @@ use config::path::{Path, Segment};
 use config::route::{Accept, Condition, Match, Route};
 
 use super::match_input::{MatchInput, fits};
+use super::table::variants::Exposure;
 
 /// A route and its value.
 #[derive(Debug)]
@@ -20,6 +21,7 @@ pub struct Entry<T> {
     strips_prefix: bool,
     /// Its position in `routes`, if it is an ordered route: one that names a listener of the configuration.
     pub(crate) position: Option<usize>,
+    pub(super) exposure: Exposure,
     pub(crate) value: T,
 }
 
@@ -129,6 +131,7 @@ impl<T> Entry<T> {
                 .collect(),
             strips_prefix: route.strip_prefix,
             position: None,
+            exposure: Exposure::default(),
             value,
         }
     }

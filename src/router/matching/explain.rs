@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use config::path_normalization::NormalizedPath;
+use config::route::Route;
 
 use super::ambiguous_paths::Ambiguity;
 use super::entry::{Candidate, Entry, HostFit, Preference, Unmet};
@@ -88,16 +89,22 @@ impl<T> Table<T> {
 }
 
 impl<T> Table<T> {
-    /// Like [`Table::ambiguity`], for a request whose token has these claims.
+    /// Why the path of a request is rejected, if its token has these claims.
     pub fn explain_ambiguity<'t, 'p>(
         &'t self,
         request: &MatchInput<'_>,
-        spelled: &'p NormalizedPath,
+        spelled: Option<&'p NormalizedPath>,
         claims: &BTreeMap<String, Vec<String>>,
+        route_of: fn(&T) -> &Route,
     ) -> Option<Ambiguity<'t, 'p, T>> {
-        self.ambiguity(request, spelled, &mut |entry| {
-            entry.unmet_claim(|name, text| has(claims, name, text)).is_none()
-        })
+        let mut has_claims =
+            |entry: &Entry<T>| entry.unmet_claim(|name, text| has(claims, name, text)).is_none();
+        if let Some(ambiguity) = spelled.and_then(|it| self.ambiguity(request, it, &mut has_claims)) {
+            return Some(ambiguity);
+        }
+
+        let matched = self.search(request, &mut has_claims).0.best?;
+        self.protected_variant(matched, request, spelled, route_of, &mut has_claims)
     }
 }
 

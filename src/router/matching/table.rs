@@ -25,6 +25,7 @@
 
 mod ordered;
 mod resource;
+pub(super) mod variants;
 
 use std::collections::BTreeSet;
 
@@ -54,6 +55,8 @@ pub struct Table<T> {
 struct Node {
     /// Child nodes by normalized segment.
     children: FxHashMap<Box<str>, usize>,
+    /// The children whose segment has capitals, by that segment in lower case. See [`Table::with_variants`].
+    capitalized: FxHashMap<Box<str>, Vec<usize>>,
     /// The node for any next segment.
     capture: Option<usize>,
     /// Routes for paths that end here.
@@ -346,12 +349,7 @@ impl<T> Table<T> {
             return node.below.visit(visit);
         };
 
-        // Segments are short, so this is several times faster than `split_once`.
-        let (segment, remainder) = match rest.bytes().position(|byte| byte == b'/') {
-            Some(slash) => (&rest[..slash], Some(&rest[slash + 1..])),
-            None => (rest, None),
-        };
-
+        let (segment, remainder) = split_segment(rest);
         if let Some(child) = node.children.get(segment) {
             self.descend(*child, remainder, visit);
         }
@@ -362,6 +360,15 @@ impl<T> Table<T> {
             node.beyond.visit(visit);
         }
         node.below.visit(visit);
+    }
+}
+
+/// The first segment, and what follows its `/`. Segments are short, so this is several times faster than `split_once`.
+#[inline]
+fn split_segment(rest: &str) -> (&str, Option<&str>) {
+    match rest.bytes().position(|byte| byte == b'/') {
+        Some(slash) => (&rest[..slash], Some(&rest[slash + 1..])),
+        None => (rest, None),
     }
 }
 

@@ -101,7 +101,12 @@ fn no_spelling_gets_past_a_guard(profile: Profile) {
     ] {
         expect(path, &[400]);
     }
-    expect("/x;v=1/y", &[200]);
+    for path in ["/Adm/x", "/%41DM", "/adm.php/", "/ADM.php/", "/CAF%C3%A9/x"] {
+        expect(path, &[400]);
+    }
+    for path in ["/x;v=1/y", "/Admission/", "/Docs/Adm"] {
+        expect(path, &[200]);
+    }
     for host in
         ["admin.example", "admin.example.", "ADMIN.Example", "admin.example:80", "Admin.Example.:8080"]
     {

@@ -15,13 +15,20 @@ pub(super) struct Interned {
     pub text: Arc<str>,
     /// `None`: the expression is invalid.
     pub regex: OnceLock<Option<Regex>>,
+    /// With literals that match in either case. `None`: invalid or too large.
+    pub caseless: OnceLock<Option<Regex>>,
     pub examples: OnceLock<Vec<String>>,
 }
 
 pub(super) fn intern(text: &str) -> Arc<Interned> {
     let mut table = TABLE.lock().unwrap_or_else(PoisonError::into_inner);
     table.get(text).and_then(Weak::upgrade).unwrap_or_else(|| {
-        let new = Arc::new(Interned { text: text.into(), regex: OnceLock::new(), examples: OnceLock::new() });
+        let new = Arc::new(Interned {
+            text: text.into(),
+            regex: OnceLock::new(),
+            caseless: OnceLock::new(),
+            examples: OnceLock::new(),
+        });
         table.insert(Arc::clone(&new.text), Arc::downgrade(&new));
         new
     })

@@ -1,0 +1,105 @@
+//! Decides whether a request gains anything by going through one route instead of another.
+
+use std::net::IpAddr;
+
+use config::access::{ForwardAuth, TokenAccess};
+use config::contract::RouteContract;
+use config::cost::Cost;
+use config::ip_restriction::IpRestriction;
+use config::meter::Meter;
+use config::route::{Charge, MissingAccess, Protections, Route};
+use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
+use ipnet::IpNet;
+
+use crate::matching::match_input::MatchInput;
+
+/// The protections of a route that a variant of its path must not avoid.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct Guards<'a> {
+    is_blocking: bool,
+    access: Option<&'a TokenAccess>,
+    ip_restriction: Option<&'a IpRestriction>,
+    forward_auth: Option<&'a ForwardAuth>,
+    contract: Option<&'a RouteContract>,
+    body_limit: Option<u64>,
+    charges: &'a [Charge],
+    meter: Option<&'a Meter>,
+}
+
+impl<'a> Guards<'a> {
+    pub(super) fn of(route: &'a Route) -> Self {
+        let Protections {
+            is_blocking,
+            access,
+            ip_restriction,
+            forward_auth,
+            contract,
+            body_limit,
+            charges,
+            meter,
+            // A difference in these alone does not justify rejecting a request.
+            matches: _,
+            upgrades: _,
+            accepts: _,
+            rewrite: _,
+            strip_prefix: _,
+            refunded_statuses: _,
+            on_disconnect: _,
+            request_headers: _,
+            mirror: _,
+            hedge_after: _,
+            idempotent: _,
+        } = route.protections();
+        Self {
+            is_blocking,
+            access: access.token(),
+            ip_restriction,
+            forward_auth,
+            contract,
+            body_limit,
+            charges,
+            meter,
+        }
+    }
+
+    /// Whether `other` could reject or charge this request where these guards do not.
+    pub(super) fn lack_any_of(&self, other: &Self, request: &MatchInput<'_>) -> bool {
+        let Self { is_blocking, access, ip_restriction, forward_auth, contract, body_limit, charges, meter } =
+            *other;
+
+        is_blocking
+            || access.is_some_and(|it| {
+                self.access.is_none_or(|own| it.missing_in(own) != MissingAccess::default())
+            })
+            || forward_auth.is_some_and(|it| self.forward_auth.is_none_or(|own| !own.has_same_policy(it)))
+            || !charges.iter().all(|it| self.charges.iter().any(|own| covers(own, it)))
+            || (meter.is_some() && meter != self.meter)
+            || (contract.is_some() && contract != self.contract)
+            || body_limit
+                .is_some_and(|it| it < self.body_limit.unwrap_or(u64::MAX) && may_exceed(request, it))
+            || (excludes(ip_restriction, request.address) && !excludes(self.ip_restriction, request.address))
+    }
+}
+
+/// Whether `own` charges at least as much as `other`, to the same quota.
+fn covers(own: &Charge, other: &Charge) -> bool {
+    match (&own.cost, &other.cost) {
+        (Cost::Fixed(cost), Cost::Fixed(other_cost)) => own.quota == other.quota && cost >= other_cost,
+        _ => own == other,
+    }
+}
+
+fn may_exceed(request: &MatchInput<'_>, body_limit: u64) -> bool {
+    let length = request.headers.get(CONTENT_LENGTH).and_then(|it| it.to_str().ok()?.parse::<u64>().ok());
+    match length {
+        Some(length) => length > body_limit,
+        None => !matches!(request.method, "GET" | "HEAD") || request.headers.contains_key(TRANSFER_ENCODING),
+    }
+}
+
+fn excludes(lists: Option<&IpRestriction>, address: IpAddr) -> bool {
+    let Some(IpRestriction { allow, deny }) = lists else { return false };
+    let address = address.to_canonical();
+    let is_in = |list: &[IpNet]| list.iter().any(|network| network.contains(&address));
+    is_in(deny) || (!allow.is_empty() && !is_in(allow))
+}

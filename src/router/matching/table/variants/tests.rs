@@ -1,0 +1,142 @@
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use config::path_normalization;
+use http::HeaderMap;
+
+use super::*;
+
+const SECTIONS: &str = "
+upstreams: {u: {endpoint_set: pods}, same-pods: {endpoint_set: pods}, other: {endpoints: 'http://other'}}
+quotas: {q: {key: all, limit: 5/s}}
+routes:
+";
+
+/// Each route is `MATCH; OTHER KEYS`. By default, it is public and has the upstream `u`.
+fn table(lines: &[&str]) -> Table<Route> {
+    let mut text = SECTIONS.to_owned();
+    for (index, line) in lines.iter().enumerate() {
+        let (matches, rest) = line.split_once("; ").unwrap_or((line, ""));
+        let rest = rest.replace("KEY", "access: {api_keys: true}").replace("BLOCK", "respond: {status: 403}");
+        let access = if rest.contains("access") { "" } else { "access: public, " };
+        let action =
+            if rest.contains("status") || rest.starts_with("upstream") { "" } else { "upstream: u, " };
+        text += &format!("- {{name: r{index}, match: {{path: {matches}}}, {access}{action}{rest}}}\n");
+    }
+    let document = config::gateway::parse(&text).expect(&text).value;
+    Table::new(document.routes.iter().map(|route| (route, route.clone())))
+        .with_variants(&document.upstreams, |route| route)
+}
+
+/// Checks POST requests from 127.0.0.1 for paths that are separated by spaces.
+#[track_caller]
+fn assert_paths(lines: &[&str], rejected: &str, served: &str) {
+    let table = table(lines);
+    let headers = HeaderMap::new();
+    for (paths, is_rejected) in [(rejected, true), (served, false)] {
+        for path in paths.split_whitespace() {
+            let spelled = path_normalization::read(path).expect(path);
+            let normalized = spelled.as_ref().map_or(path, |it| it.normalized.as_str());
+            let get = MatchInput::get("h", normalized, &headers, IpAddr::from([127, 0, 0, 1]));
+            let request = MatchInput { method: "POST", ..get };
+            let found =
+                table.explain_ambiguity(&request, spelled.as_deref(), &BTreeMap::new(), |route| route);
+            assert_eq!(found.is_some(), is_rejected, "{path} with {lines:?}");
+        }
+    }
+}
+
+#[test]
+fn a_variant_of_every_kind_of_protected_path_is_rejected() {
+    for (path, rejected, served) in [
+        (
+            "/admin",
+            "/Admin /ADMIN/Users/ /%41dmin /Admin;v=1/x",
+            "/ /admin/Users /Administration /Docs/Admin",
+        ),
+        ("/api/Users", "/api/users /API/USERS/7", "/api/Users/7 /api/orders"),
+        ("/caf%C3%A9", "/caf%C3%89", "/caf%C3%A9 /Cafe"),
+        ("{exact: /metrics}", "/metrics/ /Metrics /Metrics/ /metrics/;a", "/metrics /metrics/x"),
+        ("{exact: /login/}", "/login /LOGIN /LOGIN/", "/login/ /login/x"),
+        ("{template: '/users/{id}/keys'}", "/users/7/Keys /users/7/keys/", "/users/Ann/keys /Users/7"),
+        ("{template: '/files/{rest*}'}", "/Files/a", "/Files /files/"),
+        ("{regex: '/v[0-9]+/(getKeys|admin)'}", "/V1/admin /v1/getkeys /v1/admin/", "/v1/getKeys /V1/x"),
+        ("{regex: '/fx/[A-Z]{3}'}", "/FX/EUR", "/fx/new"),
+        ("{regex: '/fx/[a-z]{3}'}", "/fx/EUR", "/fx/EURO"),
+    ] {
+        assert_paths(&["/", &format!("{path}; KEY, priority: 1")], rejected, served);
+    }
+}
+
+#[test]
+fn variants_combine_with_the_other_readings_of_a_path() {
+    let routes = [
+        "/; profile: transparent",
+        "{exact: /a/b}; KEY",
+        "/app; profile: transparent, strip_prefix: true",
+        "/app/admin; KEY",
+    ];
+    assert_paths(&routes, "/A%2Fb /a//B /a/b// /a/b%2F //x/A/b /app//x/Admin", "/A%2Fc /app//x/Y //");
+}
+
+#[test]
+fn a_variant_is_rejected_only_if_its_route_lacks_the_protection() {
+    for (protection, weaker) in [
+        ("KEY", "forward_auth: {upstream: other, path: /}"),
+        ("access: {api_keys: true, scopes: admin}", "KEY"),
+        ("forward_auth: {upstream: other, path: /staff}", "forward_auth: {upstream: other, path: /}"),
+        ("ip_restriction: {allow: 10.0.0.0/8}", "ip_restriction: {deny: 192.0.2.7}"),
+        ("quotas: [{quota: q, cost: 2}]", "quotas: [q]"),
+        ("body_bytes_max: 1KiB", "body_bytes_max: 1MiB"),
+        ("BLOCK", "KEY"),
+    ] {
+        let protected = format!("/admin; {protection}");
+        assert_paths(&["/", &protected], "/Admin", "");
+        assert_paths(&[&format!("/; {weaker}"), &protected], "/Admin", "");
+        assert_paths(&[&format!("/; {protection}"), &protected, "/open"], "", "/Admin /Open");
+    }
+}
+
+#[test]
+fn only_a_route_for_the_same_request_and_service_counts() {
+    for other in [
+        "/admin; upstream: other, KEY",
+        "/admin, hosts: elsewhere.test; KEY",
+        "/admin, methods: DELETE; KEY",
+        "/admin, headers: {x-a: b}; KEY",
+        "/admin; ip_restriction: {allow: 127.0.0.0/8}",
+        "/admin; timeout: 1s",
+    ] {
+        assert_paths(&["/", "/keys; KEY", other], "/Keys", "/Admin");
+    }
+    assert_paths(&["/", "/admin; upstream: same-pods, KEY"], "/Admin", "");
+    assert_paths(&["/", "/admin; KEY", "/Admin; redirect: {status: 301, path: /admin}"], "/ADMIN", "/Admin");
+}
+
+#[test]
+fn public_exceptions_are_served() {
+    for root in ["/; KEY", "/; BLOCK"] {
+        assert_paths(&[root, "/Docs", "{exact: /a/}", "{exact: /b}"], "", "/Docs/X/ /a/ /b");
+    }
+    assert_paths(&["/", "/admin; KEY", "{exact: /admin/login}"], "/Admin/login/", "/Admin/login");
+    assert_paths(&["/a; KEY", "/A", "{exact: /b/}; KEY", "{exact: /b}"], "", "/A/x /b");
+}
+
+#[test]
+fn a_route_for_all_capitals_or_all_directories_does_not_claim_other_paths() {
+    for path in ["{regex: '/.*[A-Z].*'}", "{regex: '/.+/'}", "{template: '/{name}/'}"] {
+        assert_paths(&["/", &format!("{path}; BLOCK, priority: 1")], "", "/robots.txt");
+    }
+}
+
+#[test]
+fn each_accept_value_allows_only_its_own_variant() {
+    assert_paths(&["/; accept: other-case", "{exact: /a}; KEY"], "/a/", "/A /A/");
+    assert_paths(&["/; accept: trailing-slash", "{exact: /a}; KEY"], "/A", "/a/ /A/");
+}
+
+#[test]
+fn equally_protected_routes_need_no_second_lookup() {
+    let table = table(&["/; upstream: other", "/A; KEY", "/b; KEY, timeout: 1s"]);
+    assert!(table.entries.iter().all(|entry| !entry.exposure.rivals.exist));
+}
