@@ -12,7 +12,7 @@ use world::capacity::{Holdings, Owner, Usage, VisitorTotals, is_within_share};
 
 use super::request::Edit;
 
-/// One tenant gets less than half of it, which is more than the highest `meter.body_bytes_max`.
+/// Without a memory limit. One tenant gets less than half of it, which is more than the highest `meter.body_bytes_max`.
 const BUDGET_BYTES: u32 = 512 << 20;
 /// Spare capacity, so that edits need no second allocation.
 const EDIT_BYTES: usize = 384;
@@ -56,10 +56,23 @@ impl BufferBudget {
         visitors.include_in(Usage::new(holdings.total(), self.bytes_max, holdings.largest()))
     }
 
-    fn charge(&self, owner: &Owner, bytes: u64) -> Result<(), BudgetExhausted> {
+    /// Charges `bytes` more for a buffer that already has `charged`.
+    fn charge(&self, owner: &Owner, charged: u64, bytes: u64) -> Result<(), BudgetExhausted> {
         let ChargedBytes { holdings, visitors } = &mut *self.charged.lock();
-        let held = visitors.weighted(owner.visitor(), holdings.held(owner));
-        if !is_within_share(held + bytes, holdings.total() + bytes, self.bytes_max) {
+        let held = visitors.weighted(owner.visitor(), holdings.held(owner)) + bytes;
+        let used = holdings.total() + bytes;
+
+        // Under a memory limit, a share can be smaller than a body that its route allows. The only body of a tenant or an
+        // address may therefore have its share of the full budget, if it leaves an eighth of this budget to others.
+        let is_only_body = match owner.visitor() {
+            Some(visitor) => visitors.held_by(visitor.address) == charged,
+            None => holdings.held(owner) == charged,
+        };
+        // One such body can reach the cap of all visitors, so the other addresses share half of that eighth.
+        let leaves_room = used <= self.bytes_max / 8 * 7
+            || is_within_share(charged + bytes, used, self.bytes_max / 16 * 15);
+        let fits_alone = is_only_body && leaves_room && is_within_share(held, used, BUDGET_BYTES.into());
+        if !fits_alone && !is_within_share(held, used, self.bytes_max) {
             return Err(BudgetExhausted);
         }
         holdings.add(owner, bytes);
@@ -85,7 +98,7 @@ impl BodyBuffer {
         if needed > self.charged {
             // Double the capacity, but not beyond the expected length of the body.
             let capacity = (2 * self.charged).min(self.expected_bytes + EDIT_BYTES).max(needed);
-            self.budget.charge(&self.owner, (capacity - self.charged) as u64)?;
+            self.budget.charge(&self.owner, self.charged as u64, (capacity - self.charged) as u64)?;
             self.charged = capacity;
             self.bytes.reserve_exact(capacity - self.bytes.len());
         }
@@ -135,6 +148,17 @@ mod tests {
     }
 
     #[test]
+    fn one_body_may_exceed_its_share_of_a_small_budget_but_leaves_room() {
+        let budget = BufferBudget { bytes_max: 80_000, charged: Arc::default() };
+        let mut large = budget.buffer(owner("a"), 69_000);
+        (0..69).for_each(|_| large.push(&[b' '; 1_000]).expect("within seven eighths of the budget"));
+
+        assert_eq!(large.push(&[b' '; 1_000]), Err(BudgetExhausted));
+        assert_eq!(budget.buffer(owner("a"), 1).push(b" "), Err(BudgetExhausted));
+        assert_eq!(budget.buffer(owner("b"), 4_000).push(&[b' '; 4_000]), Ok(()));
+    }
+
+    #[test]
     fn one_tenant_cannot_use_up_the_budget_and_sent_bodies_are_released() {
         let budget = BufferBudget { bytes_max: 10_000, charged: Arc::default() };
         let mut large = budget.buffer(owner("a"), 4_000);
@@ -168,5 +192,15 @@ mod tests {
 
         drop(held);
         assert_eq!(budget.charged.lock().visitors, VisitorTotals::default());
+    }
+
+    #[test]
+    fn one_large_anonymous_body_leaves_room_for_other_addresses() {
+        let budget = BufferBudget { bytes_max: 80_000, charged: Arc::default() };
+        let mut large = budget.buffer(visitor("shop", 1), 69_000);
+        (0..69).for_each(|_| large.push(&[b' '; 1_000]).expect("within seven eighths of the budget"));
+
+        assert_eq!(budget.buffer(visitor("blog", 1), 1).push(b" "), Err(BudgetExhausted));
+        assert_eq!(budget.buffer(visitor("shop", 2), 2_000).push(&[b' '; 2_000]), Ok(()));
     }
 }

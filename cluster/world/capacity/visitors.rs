@@ -55,10 +55,15 @@ impl VisitorTotals {
         self.by_route.get(route).copied().unwrap_or(0)
     }
 
+    /// What an address holds on all routes.
+    pub fn held_by(&self, address: ClientAddress) -> u64 {
+        self.by_address.get(&address).copied().unwrap_or(0)
+    }
+
     /// The amount to pass to [`is_within_share`](super::is_within_share) for an owner that holds `held` itself.
     pub fn weighted(&self, visitor: Option<&Visitor>, held: u64) -> u64 {
         let Some(Visitor { address, route }) = visitor else { return held };
-        let group = self.held_on(route).max(self.by_address.get(address).copied().unwrap_or(0));
+        let group = self.held_on(route).max(self.held_by(*address));
         let for_group = group.saturating_sub(held) / GROUP_RATIO;
         let for_total = self.total.saturating_sub(held) / TOTAL_RATIO;
         held + for_group.max(for_total)
