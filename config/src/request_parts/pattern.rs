@@ -12,7 +12,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use regex::{Regex, RegexBuilder};
-use regex_syntax::hir::{Class, ClassUnicode, ClassUnicodeRange, Hir, HirKind};
+use regex_syntax::hir::{Capture, Class, ClassUnicode, ClassUnicodeRange, Hir, HirKind};
 use serde::{Deserialize, Serialize};
 
 use self::interned::{Interned, intern};
@@ -146,13 +146,11 @@ fn with_caseless_literals(hir: &Hir) -> Hir {
         HirKind::Literal(bytes) => {
             Hir::concat(String::from_utf8_lossy(&bytes.0).chars().map(either_case).collect())
         }
-        HirKind::Capture(capture) => {
-            let mut capture = capture.clone();
-            *capture.sub = with_caseless_literals(&capture.sub);
-            Hir::capture(capture)
-        }
+        HirKind::Capture(capture) => with_caseless_literals(&capture.sub),
         HirKind::Repetition(repetition) => {
-            Hir::repetition(repetition.with(with_caseless_literals(&repetition.sub)))
+            // The group keeps `(a+)?` from being printed as `a+?`.
+            let sub = Box::new(with_caseless_literals(&repetition.sub));
+            Hir::repetition(repetition.with(Hir::capture(Capture { index: 1, name: None, sub })))
         }
         HirKind::Concat(parts) => Hir::concat(parts.iter().map(with_caseless_literals).collect()),
         HirKind::Alternation(choices) => {

@@ -15,7 +15,7 @@ fn an_ingress_is_transparent_but_drops_underscores_as_nginx_does() {
 
 #[test]
 fn an_ingress_accepts_another_case_only_on_request_and_still_drops_underscores() {
-    for (base, expected) in [("", false), ("route_defaults: {accept: other-case}", true)] {
+    for (base, expected) in [("", false), ("{routes: [], route_defaults: {accept: other-case}}", true)] {
         let served = serve_with(base, "", &[ingress("shop").prefix("a.test/", "web")]);
         let route = served.route("a.test/").expect("a route");
         assert_eq!(route.accepts(Accept::OtherCase), expected);

@@ -61,6 +61,7 @@ fn a_variant_of_every_kind_of_protected_path_is_rejected() {
         ("{template: '/users/{id}/keys'}", "/users/7/Keys /users/7/keys/", "/users/Ann/keys /Users/7"),
         ("{template: '/files/{rest*}'}", "/Files/a", "/Files /files/"),
         ("{regex: '/v[0-9]+/(getKeys|admin)'}", "/V1/admin /v1/getkeys /v1/admin/", "/v1/getKeys /V1/x"),
+        ("{regex: '/log(?:[0-9]+)?$'}", "/LOG /Log12", "/Logo"),
         ("{regex: '/fx/[A-Z]{3}'}", "/FX/EUR", "/fx/new"),
         ("{regex: '/fx/[a-z]{3}'}", "/fx/EUR", "/fx/EURO"),
     ] {
