@@ -357,8 +357,8 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
                     }
                 };
 
-                // For the quota service, a rejection is an ordinary result.
-                if !IS_QUOTA_SERVICE
+                // A proxy needs this connection for its other clients.
+                if !caller.is_trusted
                     && is_repeated_rejection(&response, follows_rejection)
                     && let Some(delay) = gateway.pacer.delay(PacedWork::Rejection)
                 {

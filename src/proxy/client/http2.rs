@@ -84,7 +84,8 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
                 }
                 drain.activity.set_busy();
 
-                if gateway.pacer.is_pacing() || !backlog.is_empty() {
+                // A call of the quota service usually ends in the turn in which it starts, so a wait would save nothing.
+                if !IS_QUOTA_SERVICE && (gateway.pacer.is_pacing() || !backlog.is_empty()) {
                     backlog.push(stream, limits.http2.streams_max, cx);
                 } else {
                     start(&mut running, stream);

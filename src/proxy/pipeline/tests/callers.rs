@@ -268,7 +268,7 @@ async fn a_stored_response_is_dropped_once_the_upstream_denies_or_deletes_the_re
 }
 
 /// An entrance that trusts the forwarding headers of the tests' client.
-fn behind_a_proxy() -> PortSettings {
+pub(super) fn behind_a_proxy() -> PortSettings {
     let file =
         HttpFile { trusted_proxies: vec!["192.0.2.0/24".parse().expect("a network")], ..HttpFile::default() };
     PortSettings { proxies: Arc::new(Proxies::new(&file)), ..PortSettings::default() }

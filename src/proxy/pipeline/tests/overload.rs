@@ -6,7 +6,8 @@ use futures_util::FutureExt;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep};
 
-use super::{Client, GET, OK, POST, UpstreamAction};
+use super::callers::behind_a_proxy;
+use super::{Client, GET, OK, POST, UpstreamAction, rule};
 
 #[tokio::test(start_paused = true)]
 async fn a_repeated_rejection_waits_for_its_turn_while_other_requests_are_served() {
@@ -31,6 +32,20 @@ async fn a_repeated_rejection_waits_for_its_turn_while_other_requests_are_served
     flood.gateway.pacer.grant_each(1);
     assert!(flood.read_response().await.0.starts_with("http/1.1 404"));
     assert_eq!(begun.elapsed(), Duration::from_secs(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejections_do_not_block_the_connection_of_a_load_balancer() {
+    let mut balancer =
+        Client::connect_at(|_, _| UpstreamAction::Respond(OK), rule(80), behind_a_proxy()).await;
+    let begun = Instant::now();
+    balancer.gateway.pacer.grant_each(0);
+
+    for _ in 0..3 {
+        let (head, _) = balancer.request("GET /unknown HTTP/1.1\r\nhost: api.test\r\n\r\n").await;
+        assert!(head.starts_with("http/1.1 404"));
+    }
+    assert_eq!(begun.elapsed(), Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]
