@@ -10,6 +10,8 @@ const PACE_AFTER: Duration = Duration::from_millis(10);
 const PACE_FOR: Duration = Duration::from_secs(1);
 /// From this lag on, more clients would only add timeouts. The worker then accepts at most one connection per such interval.
 const SEVERE_LAG: Duration = Duration::from_millis(250);
+/// The oldest stream of one HTTP/2 connection can wait for seconds, which must not lock out all new clients.
+const ACCEPT_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// Allowances grow with the requests of a turn, so that busy connections cannot starve new work.
 const REQUESTS_PER_CONNECTION: usize = 64;
@@ -67,7 +69,7 @@ impl PacingPolicy {
         let handshakes = 1 + turn.requests / REQUESTS_PER_CONNECTION;
         let connections = if turn.lag >= SEVERE_LAG || is_flooded {
             // The effect of one more connection shows only after the lag, and it may bring 100 streams.
-            usize::from(now >= self.connection_allowed_at + turn.lag.max(SEVERE_LAG))
+            usize::from(now >= self.connection_allowed_at + turn.lag.clamp(SEVERE_LAG, ACCEPT_INTERVAL_MAX))
         } else {
             handshakes
         };
@@ -108,6 +110,7 @@ mod tests {
     fn severe_lag_or_a_flood_slows_new_connections_without_stopping_them() {
         assert_eq!(connections(Turn { lag: SEVERE_LAG, requests: 640, ..Turn::default() }), 4);
         assert_eq!(connections(Turn { lag: 2 * SEVERE_LAG, ..Turn::default() }), 2);
+        assert_eq!(connections(Turn { lag: 20 * SEVERE_LAG, ..Turn::default() }), 1);
         assert_eq!(connections(Turn { waiting_rejections: 501, ..Turn::default() }), 4);
     }
 }
