@@ -72,10 +72,9 @@ fn report_panic(panic: &PanicHookInfo<'_>) {
         text += &backtrace.to_string();
     }
 
-    // The process may be about to abort, so wait for the write, unless an earlier one is still blocked.
-    let is_blocked = QUEUE.state.lock().is_writing;
+    // The process may be about to abort, so wait for the write. A blocked output delays only the first panic.
     QUEUE.push(text.as_bytes());
-    if !is_blocked {
+    if !QUEUE.is_stalled() {
         QUEUE.flush(PANIC_FLUSH_TIMEOUT);
     }
 }
@@ -89,6 +88,8 @@ struct LogQueue {
 struct State {
     lines: Vec<u8>,
     is_writing: bool,
+    /// A flush has timed out, and no write has finished since.
+    is_stalled: bool,
     dropped: u64,
     /// The value of `dropped` at the last warning.
     reported: u64,
@@ -96,7 +97,8 @@ struct State {
 
 impl LogQueue {
     const fn new() -> Self {
-        let state = State { lines: Vec::new(), is_writing: false, dropped: 0, reported: 0 };
+        let state =
+            State { lines: Vec::new(), is_writing: false, is_stalled: false, dropped: 0, reported: 0 };
         Self { state: Mutex::new(state), queued: Condvar::new(), written: Condvar::new() }
     }
 
@@ -124,6 +126,7 @@ impl LogQueue {
 
         let mut state = self.state.lock();
         state.is_writing = false;
+        state.is_stalled = false;
         state.dropped += failed as u64;
         self.written.notify_all();
 
@@ -138,7 +141,13 @@ impl LogQueue {
 
     fn flush(&self, timeout: Duration) {
         let is_pending = |state: &mut State| state.is_writing || !state.lines.is_empty();
-        self.written.wait_while_for(&mut self.state.lock(), is_pending, timeout);
+        let mut state = self.state.lock();
+        self.written.wait_while_for(&mut state, is_pending, timeout);
+        state.is_stalled = is_pending(&mut state);
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.state.lock().is_stalled
     }
 }
 
@@ -161,6 +170,19 @@ mod tests {
         assert_eq!(queue.write_batch(&mut output), 0);
 
         assert!(output == (line.repeat(fitting) + "next\n").as_bytes());
+    }
+
+    #[test]
+    fn the_output_is_stalled_from_a_failed_flush_until_the_next_write() {
+        let queue = LogQueue::new();
+        queue.push(b"one\n");
+        assert!(!queue.is_stalled());
+
+        queue.flush(Duration::ZERO);
+        assert!(queue.is_stalled());
+
+        queue.write_batch(&mut Vec::new());
+        assert!(!queue.is_stalled());
     }
 
     #[test]
