@@ -12,7 +12,7 @@ use world::capacity::{Holdings, Owner, Usage, is_within_share};
 
 use super::request::Edit;
 
-/// One tenant gets less than half of it, which is more than the highest `meter.body_bytes_max`.
+/// Without a memory limit. One tenant gets less than half of it, which is more than the highest `meter.body_bytes_max`.
 const BUDGET_BYTES: u32 = 512 << 20;
 /// Spare capacity, so that edits need no second allocation.
 const EDIT_BYTES: usize = 384;
@@ -50,9 +50,19 @@ impl BufferBudget {
         Usage::new(holdings.total(), self.bytes_max, holdings.largest())
     }
 
-    fn charge(&self, owner: &Owner, bytes: u64) -> Result<(), BudgetExhausted> {
+    /// Charges `bytes` more for a buffer that already has `charged`.
+    fn charge(&self, owner: &Owner, charged: u64, bytes: u64) -> Result<(), BudgetExhausted> {
         let mut holdings = self.holdings.lock();
-        if !is_within_share(holdings.held(owner) + bytes, holdings.total() + bytes, self.bytes_max) {
+        let held = holdings.held(owner) + bytes;
+        let used = holdings.total() + bytes;
+
+        // Under a memory limit, a share can be smaller than a body that its route allows. An owner's only body may
+        // therefore have its share of the full budget, if it leaves an eighth of this budget to others.
+        let is_only_body = held == charged + bytes;
+        let fits_alone = is_only_body
+            && used <= self.bytes_max / 8 * 7
+            && is_within_share(held, used, BUDGET_BYTES.into());
+        if !fits_alone && !is_within_share(held, used, self.bytes_max) {
             return Err(BudgetExhausted);
         }
         holdings.add(owner, bytes);
@@ -77,7 +87,7 @@ impl BodyBuffer {
         if needed > self.charged {
             // Double the capacity, but not beyond the expected length of the body.
             let capacity = (2 * self.charged).min(self.expected_bytes + EDIT_BYTES).max(needed);
-            self.budget.charge(&self.owner, (capacity - self.charged) as u64)?;
+            self.budget.charge(&self.owner, self.charged as u64, (capacity - self.charged) as u64)?;
             self.charged = capacity;
             self.bytes.reserve_exact(capacity - self.bytes.len());
         }
@@ -120,6 +130,17 @@ mod tests {
 
     fn owner(name: &str) -> Owner {
         Owner::Client(name.into())
+    }
+
+    #[test]
+    fn one_body_may_exceed_its_share_of_a_small_budget_but_leaves_room() {
+        let budget = BufferBudget { bytes_max: 80_000, holdings: Arc::default() };
+        let mut large = budget.buffer(owner("a"), 69_000);
+        (0..69).for_each(|_| large.push(&[b' '; 1_000]).expect("within seven eighths of the budget"));
+
+        assert_eq!(large.push(&[b' '; 1_000]), Err(BudgetExhausted));
+        assert_eq!(budget.buffer(owner("a"), 1).push(b" "), Err(BudgetExhausted));
+        assert_eq!(budget.buffer(owner("b"), 4_000).push(&[b' '; 4_000]), Ok(()));
     }
 
     #[test]
