@@ -398,8 +398,7 @@ async fn feed_replicas(myself: ActorRef<Msg>, mut replicas: watch::Receiver<Arc<
     }
 }
 
-/// Views change with every applied entry. The actor gets only those that change quotas, tenants, members, the
-/// leader or the protocol.
+/// The actor gets only the views that change quotas, tenants, members, the leader or the protocol.
 async fn feed_views(myself: ActorRef<Msg>, mut views: watch::Receiver<Arc<View>>) {
     let mut last_sent = None;
     loop {

@@ -161,7 +161,7 @@ fn invalid_files_are_rejected_by_name_and_an_approaching_expiry_is_reported() {
     let message = wait_for_certificate(&cluster, 0, "degraded", &path);
     assert!(message.contains("the previous certificates stay active until this is fixed"), "{message}");
     assert!(expires_in(&cluster, 0) > DAY * 700);
-    assert!(cluster.log(0).contains("rejected new certificate files"), "{}", cluster.log(0));
+    cluster.wait_for_log(0, "rejected new certificate files");
     // when it does not match its key, then the key is named
     run_pki(&cluster, &["pki", "--out", "other", "node-1"]);
     std::fs::copy(pki(&cluster, "other", "node-1.pem"), &certificate).expect("copied");

@@ -106,7 +106,7 @@ fn the_only_node_with_a_committed_change_exits_and_says_how_to_keep_it() {
         cluster.wait_until_ready();
         cluster.start_node(0);
         assert_eq!(cluster.wait_for_exit(0, |_| {}).code(), Some(74), "{}", cluster.log(0));
-        assert!(cluster.log(0).contains("`quorumgate cluster recover` on this one"), "{}", cluster.log(0));
+        cluster.wait_for_log(0, "`quorumgate cluster recover` on this one");
     });
 }
 
@@ -128,7 +128,7 @@ fn start_second_machines() {
     let exit = poll(TIMEOUT, || cluster.exit_status(twin));
     assert_timing!(exit.is_ok(), "the member did not respond to its twin in time");
     assert_eq!(exit.expect("the twin exits").code(), Some(2));
-    assert!(cluster.log(twin).contains(&conflict), "{}", cluster.log(twin));
+    cluster.wait_for_log(twin, &conflict);
     // With an empty disk, the other members reject it, even while the member restarts.
     std::fs::remove_dir_all(twin_data).expect("removed");
     cluster.start_node(twin);

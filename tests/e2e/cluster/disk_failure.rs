@@ -90,5 +90,5 @@ fn startup_reports_a_full_disk_and_a_port_in_use() {
     let ended = cluster.wait_for_exit(0, |_| {});
     // then it exits with the code for a disk failure
     assert_eq!(ended.code(), Some(74), "{}", cluster.log(0));
-    assert!(cluster.log(0).contains("checking for free space: File too large"), "{}", cluster.log(0));
+    cluster.wait_for_log(0, "checking for free space: File too large");
 }

@@ -301,7 +301,7 @@ fn a_downgrade_is_possible_until_the_protocol_switch() {
     cluster.edit_file(0, |text| text.replace("cluster:\n", "cluster:\n  protocol_max: 2\n"));
     cluster.start_node(0);
     assert_eq!(cluster.wait_for_exit(0, |_| ()).code(), Some(2));
-    assert!(cluster.log(0).contains("remove `cluster.protocol_max`"), "{}", cluster.log(0));
+    cluster.wait_for_log(0, "remove `cluster.protocol_max`");
 }
 
 /// Whether the upstream receives `Authorization` on a route that requires a token.

@@ -65,7 +65,7 @@ fn a_wiped_node_rejoins_from_a_snapshot_without_failing_requests() {
             after.0 != before.0 && after.0.is_some() && after.1 == 0,
             "before {before:?}, after {after:?}"
         );
-        assert!(cluster.log(wiped).contains("installed a snapshot"), "{}", cluster.log(wiped));
+        cluster.wait_for_log(wiped, "installed a snapshot");
         // and it serves, and spent tokens stay spent
         assert_eq!(cluster.decided(wiped, "/many/1", &token).status, 200);
         let served = cluster.upstream.served();

@@ -47,7 +47,7 @@ fn under_a_low_hard_limit_storage_and_peers_keep_their_descriptors() {
     let settings = format!("{LIMITS}debug: {{snapshot_after_entries: 8}}\n");
     let mut cluster = Cluster::start_with(1, GATEWAY, &settings);
     restart_with_ulimit(&mut cluster, "-n 512");
-    assert!(cluster.log(0).contains("limits.connections_max is lowered"), "{}", cluster.log(0));
+    cluster.wait_for_log(0, "limits.connections_max is lowered");
     let node = &cluster.nodes[0];
     let _held = [hold(node.http, 600, b""), hold(node.admin, 40, b""), hold(node.peers, 300, b"")];
     // then it writes snapshots, admits a new member and serves a new client

@@ -52,7 +52,7 @@ fn panic_in(cluster: &mut Cluster, index: usize, part: &str, times: usize, token
     // Some components run only on the leader.
     assert_timing!(outcome.is_ok() || cluster.leader() == index, "{part} did not panic on a follower");
     let exit = outcome.unwrap_or_else(|_| panic!("{part} did not panic"));
-    wait_until(&message, || cluster.log(index).contains(&message));
+    cluster.wait_for_log(index, &message);
     exit.and_then(|status| status.code())
 }
 

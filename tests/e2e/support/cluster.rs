@@ -467,6 +467,11 @@ impl Cluster {
         })
     }
 
+    /// A node writes its log on another thread, so a line can follow the effect that it describes.
+    pub fn wait_for_log(&self, index: usize, text: &str) {
+        wait_until(&format!("{} logs `{text}`", self.nodes[index].name), || self.log(index).contains(text));
+    }
+
     pub fn log(&self, index: usize) -> String {
         let file = self.folder.path().join(format!("{}.log", self.nodes[index].name));
         std::fs::read_to_string(file).unwrap_or_default()
