@@ -22,6 +22,7 @@ use state::blob::Blob;
 use state::idempotency::{IdempotencyChange, IdempotencyKey, IdempotencyStatus, Origin, StoredResponse};
 use state::proposal::ProposeError;
 use telemetry::exchange::Attempts;
+use world::capacity::Owner;
 
 pub use self::recording::RecordedBody;
 use super::idempotency_key::{RecordKeys, unquoted};
@@ -132,6 +133,7 @@ impl IdempotentRequest {
             within: timeout + profile.body_idle_timeout(&outgoing.upstream) + MARGIN,
             keep: self.keep,
             origin: self.origin,
+            proposer: outgoing.owner.clone(),
             held: Vec::new(),
         };
 
@@ -221,6 +223,8 @@ struct Records {
     within: Duration,
     keep: Duration,
     origin: Origin,
+    /// The owner in this node's queue of proposals. Unlike the replicated owner, it includes a visitor's address.
+    proposer: Owner,
     held: Vec<HeldKey>,
 }
 
@@ -277,7 +281,7 @@ impl Records {
         begin: IdempotencyChange,
         stores_response: bool,
     ) -> Result<IdempotencyStatus, ProposeError> {
-        let status = self.store.propose(&self.origin.owner, begin).await;
+        let status = self.store.propose(&self.proposer, begin).await;
         if matches!(status, Ok(IdempotencyStatus::Claimed) | Err(_)) {
             self.held.push(HeldKey { key, stores_response });
         }
@@ -289,7 +293,7 @@ impl Records {
     fn release(&self) -> impl Future<Output = ()> + Send + use<> {
         let attempt = self.attempt;
         let release = |&HeldKey { key, .. }: &HeldKey| {
-            self.store.propose(&self.origin.owner, IdempotencyChange::Release { key, attempt })
+            self.store.propose(&self.proposer, IdempotencyChange::Release { key, attempt })
         };
         join_all(self.held.iter().map(release).collect::<Vec<_>>()).map(drop)
     }
@@ -301,7 +305,7 @@ impl Records {
         for &HeldKey { key, stores_response } in &self.held {
             let stored = if stores_response { answer.clone() } else { withheld.clone() };
             let change = IdempotencyChange::Complete { key, attempt, answer: stored };
-            proposals.push(self.store.propose(&self.origin.owner, change));
+            proposals.push(self.store.propose(&self.proposer, change));
         }
 
         if let Some(why) = join_all(proposals).await.into_iter().find_map(Result::err) {
