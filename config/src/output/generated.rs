@@ -1,14 +1,12 @@
 //! The parts of a configuration that the Kubernetes controller generates.
 
-use crate::access::{Access, HashScheme, HtpasswdEntry};
+use crate::access::{Access, HtpasswdEntry};
 use crate::configuration::GatewayConfiguration;
 
 /// The length of the hash that ends a generated name.
 pub const HASH_CHARS: usize = 12;
 
 const REDACTED: &str = "(redacted)";
-/// Keeps a redacted configuration valid. No password has this hash.
-const UNUSABLE_HASH: &str = "{SHA}AAAAAAAAAAAAAAAAAAAAAAAAAAA=";
 
 /// Whether a route, upstream, quota, listener or endpoint set has a name of the form that is reserved for the controller.
 pub fn is_generated(name: &str) -> bool {
@@ -23,11 +21,7 @@ pub fn redact(configuration: &mut GatewayConfiguration) -> bool {
         if let Access::Token(access) = &mut route.access
             && let Some(basic_auth) = &mut access.basic_auth
         {
-            basic_auth.users = vec![HtpasswdEntry {
-                user: REDACTED.into(),
-                hash: UNUSABLE_HASH.into(),
-                scheme: HashScheme::Sha1,
-            }];
+            basic_auth.users = vec![HtpasswdEntry::locked(REDACTED)];
             is_changed = true;
         }
         for value in route.forward_auth.iter_mut().flat_map(|it| it.headers.values_mut()) {

@@ -49,8 +49,8 @@ impl BasicAuth {
         let mut unusable = 0;
         for (_, entry) in HtpasswdEntry::parse_file(&file) {
             match entry {
-                Ok(user) => users.push(user),
-                Err(_) => unusable += 1,
+                Ok(user) if user.is_well_encoded() => users.push(user),
+                _ => unusable += 1,
             }
         }
         if !(1..=BasicAccess::USERS_MAX).contains(&users.len()) {

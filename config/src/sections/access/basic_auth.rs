@@ -7,12 +7,12 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::declare::section;
-use crate::diagnostic::Expected;
+use crate::diagnostic::{Expected, Severity};
 use crate::findings::{Findings, ValuePath};
 use crate::kind::{Kind, plain_text, text, texts};
 use crate::reader::{ConfigValue, Diagnostics};
 use crate::shape::Shape;
-use crate::yaml::Value;
+use crate::yaml::{Value, quote};
 
 /// Each of the two takes about a second per password.
 const BCRYPT_COST_MAX: u32 = 14;
@@ -65,6 +65,13 @@ impl Users {
                 }
             }
         }
+
+        for entry in entries.iter().filter(|entry| !entry.is_well_encoded()) {
+            let warning = value.report(diagnostics, ENTRY_FORMAT);
+            warning.severity = Severity::Warning;
+            warning.found = format!("a wrongly encoded hash for {}", quote(&entry.user));
+            warning.help = Some("this user cannot log in; create the line again".to_owned());
+        }
         Some(entries)
     }
 }
@@ -87,8 +94,18 @@ impl Kind for Users {
         }
 
         if users.is_empty() {
-            value.report(diagnostics, Self::NOT_EMPTY).found = "no users".to_owned();
-            return None;
+            let diagnostic = value.report(diagnostics, Self::NOT_EMPTY);
+            if !items.iter().filter_map(ConfigValue::text).any(|file| file.contains('#')) {
+                diagnostic.found = "no users".to_owned();
+                return None;
+            }
+
+            // Commenting out the last user must lock that user out. The stored list cannot be empty.
+            diagnostic.severity = Severity::Warning;
+            diagnostic.found = "only comments".to_owned();
+            diagnostic.help =
+                Some("no password is accepted; add a user, or remove the `#` before one".to_owned());
+            users.push(HtpasswdEntry::locked("#none"));
         }
         if users.len() > BasicAccess::USERS_MAX {
             let expected = format!("at most {}", BasicAccess::USERS_MAX);
@@ -170,16 +187,21 @@ impl HtpasswdEntry {
         lines
             .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
             .filter(move |&(_, line)| names.insert(line.split(':').next()))
-            .map(|(index, line)| (index + 1, Self::parse(line).and_then(Self::check_encoding)))
+            .map(|(index, line)| (index + 1, Self::parse(line)))
     }
 
-    /// Whether this is a commented-out line. A configuration that version 0.4.0 stored may have one.
+    /// An entry with a hash that no password has.
+    pub(crate) fn locked(user: &str) -> Self {
+        Self { user: user.into(), hash: "{SHA}AAAAAAAAAAAAAAAAAAAAAAAAAAA=".into(), scheme: HashScheme::Sha1 }
+    }
+
+    /// Whether this is a commented-out line, which a stored configuration may have.
     pub fn is_comment(&self) -> bool {
         self.user.starts_with('#')
     }
 
-    /// Rejects a hash that no password can match. [`Self::parse`] accepts it, so that stored configurations open.
-    fn check_encoding(self) -> Result<Self, Expected> {
+    /// Whether the hash has the alphabet and the length of its scheme.
+    pub fn is_well_encoded(&self) -> bool {
         let digest = self.hash.rsplit(['$', '}']).next().unwrap_or_default();
         let (symbols, has_valid_length) = match self.scheme {
             HashScheme::Sha1 if self.hash.starts_with("{SHA}") => ("+/=", digest.len() == 28),
@@ -187,11 +209,7 @@ impl HtpasswdEntry {
             HashScheme::Bcrypt => ("./", self.hash.len() == 60),
             HashScheme::ShaCrypt | HashScheme::Md5Crypt => ("./", true),
         };
-        if has_valid_length && digest.chars().all(|c| c.is_ascii_alphanumeric() || symbols.contains(c)) {
-            return Ok(self);
-        }
-        Err(Expected::from(ENTRY_FORMAT)
-            .with_help("the hash is not encoded correctly, so no password matches it"))
+        has_valid_length && digest.chars().all(|c| c.is_ascii_alphanumeric() || symbols.contains(c))
     }
 
     /// Drops the comment that nginx allows after a second colon.
@@ -249,18 +267,18 @@ mod tests {
         }
     }
 
-    /// The names that a value of `users` yields, or its diagnostics. `HASH` stands for a hash that resembles a variable.
+    /// The names that a value of `users` yields and its warnings, or its errors. `HASH` stands for a hash that resembles a variable.
     fn names(users: &str) -> Result<String, String> {
         let users = users.replace("HASH", &format!("$apr1$SALT${}", "a".repeat(22)));
         let access = format!("{{basic_auth: {{users: {users}}}}}");
         let file =
             format!("routes: [{{name: r, match: {{path: /}}, respond: {{status: 200}}, access: {access}}}]");
         let parsed = gateway::parse(&file).map_err(|errors| format!("{errors:?}"))?;
-        assert!(parsed.warnings.is_empty(), "{:?}", parsed.warnings);
 
         let access = parsed.value.routes[0].access.token().expect("it is not public");
         let users = &access.basic_auth.as_ref().expect("it has users").users;
-        Ok(users.iter().map(|entry| &*entry.user).collect::<Vec<_>>().join(" "))
+        let warnings = parsed.warnings.iter().map(|warning| warning.found.as_str());
+        Ok(users.iter().map(|entry| &*entry.user).chain(warnings).collect::<Vec<_>>().join(" "))
     }
 
     #[test]
@@ -274,14 +292,20 @@ mod tests {
     }
 
     #[test]
-    fn a_file_needs_1_to_1000_users_who_can_log_in() {
+    fn lines_that_admit_no_user_cause_only_a_warning() {
+        assert_eq!(names("['#ann:HASH']"), Ok("#none only comments".to_owned()));
+
+        let hexadecimal = format!("['ann:{{SHA}}{}', 'bob:HASH']", "0a".repeat(20));
+        assert_eq!(names(&hexadecimal), Ok("ann bob a wrongly encoded hash for \"ann\"".to_owned()));
+    }
+
+    #[test]
+    fn a_file_needs_1_to_1000_valid_lines() {
         let many = (0..=1_000).map(|number| format!("u{number}:HASH")).collect::<Vec<_>>().join("\\n");
-        let hexadecimal = format!("ann:{{SHA}}{}", "0a".repeat(20));
         for (file, expected) in [
-            ("#ann:HASH", "no users"),
+            ("", "no users"),
             (many.as_str(), "too many users"),
             ("# staff\\nann:HASH\\nbob:secret", "on line 3"),
-            (hexadecimal.as_str(), "not encoded correctly"),
         ] {
             let errors = names(&format!("\"{file}\"")).expect_err(expected);
             assert!(errors.contains(expected), "{errors}");
