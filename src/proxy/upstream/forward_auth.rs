@@ -104,7 +104,8 @@ impl ForwardAuthClient for CachingForwardAuth {
 /// So is a gRPC response: its HTTP status is 200 even for a denial, which may be in the headers, the message or the trailers.
 async fn call(pool: &Pool, outgoing: Box<Outgoing>) -> Result<Response<Bytes>, SubrequestError> {
     let (mut parts, body) = subrequest::send(pool, outgoing).await?.into_parts();
-    if grpc::content_type(&parts.headers).is_some() {
+    let is_http_denial = matches!(parts.status.as_u16(), 401 | 403 | 429);
+    if grpc::content_type(&parts.headers).is_some() && !is_http_denial {
         return Err(SubrequestError::Grpc);
     }
     if parts.status.is_server_error() {
