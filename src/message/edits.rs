@@ -58,8 +58,8 @@ impl RouteEdits {
         })
     }
 
-    /// Edits a response that is not a rejection. Cookies that the route itself sets are not rewritten, nor
-    /// are those for which `is_own_cookie` holds.
+    /// Edits a response that is not a rejection. Cookies that the route itself sets are not rewritten.
+    /// Those for which `is_own_cookie` holds keep a path that is public already.
     pub fn apply_to_response(
         &self,
         headers: &mut HeaderMap,

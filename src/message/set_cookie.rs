@@ -3,22 +3,24 @@
 use config::headers::RewriteCookies;
 use http::header::{Entry, HeaderMap, HeaderValue, SET_COOKIE};
 
+/// `is_own` recognizes the gateway's own cookies, whose configured path may be public already.
 pub(super) fn rewrite(
     rules: &RewriteCookies,
     headers: &mut HeaderMap,
-    is_exempt: impl Fn(&HeaderValue) -> bool,
+    is_own: impl Fn(&HeaderValue) -> bool,
 ) {
     let Entry::Occupied(mut cookies) = headers.entry(SET_COOKIE) else { return };
     for cookie in cookies.iter_mut() {
         // Browsers reject a `__Host-` cookie unless its path is `/`.
-        if cookie.as_bytes().starts_with(b"__Host-") || is_exempt(cookie) {
+        if cookie.as_bytes().starts_with(b"__Host-") {
             continue;
         }
 
+        let may_be_public = is_own(cookie);
         let mut parts = cookie.as_bytes().split(|byte| *byte == b';');
         let mut rewritten = parts.next().unwrap_or_default().to_vec();
         for attribute in parts {
-            match replacement(rules, attribute) {
+            match replacement(rules, attribute, may_be_public) {
                 Some(new) => rewritten.extend(new.bytes()),
                 None => rewritten.extend(b";".iter().chain(attribute)),
             }
@@ -30,15 +32,25 @@ pub(super) fn rewrite(
 }
 
 /// The new attribute with its `;`, or an empty string to remove it. `None`: it is unchanged.
-fn replacement(rules: &RewriteCookies, attribute: &[u8]) -> Option<String> {
+fn replacement(rules: &RewriteCookies, attribute: &[u8], may_be_public: bool) -> Option<String> {
     let (name, value) = std::str::from_utf8(attribute).ok()?.split_once('=')?;
     let value = value.trim();
     let new = match name.trim().to_ascii_lowercase().as_str() {
+        "path" if may_be_public && is_public(rules, value) => return None,
         "path" => new_path(rules, value)?,
         "domain" => rules.domain.get(&value.trim_start_matches('.').to_ascii_lowercase())?.clone(),
         _ => return None,
     };
     Some(if new.is_empty() { new } else { format!(";{name}={new}") })
+}
+
+/// Whether `path` matches a replacement more closely than any prefix to replace, as `/shop` does with `{/: /shop}`.
+fn is_public(rules: &RewriteCookies, path: &str) -> bool {
+    let matched_bytes = |prefix: &String| {
+        let rest = path.strip_prefix(prefix.trim_end_matches('/'))?;
+        (rest.is_empty() || rest.starts_with('/')).then_some(path.len() - rest.len())
+    };
+    rules.path.values().filter_map(matched_bytes).max() > rules.path.keys().filter_map(matched_bytes).max()
 }
 
 /// Replaces the longest configured prefix of `path` that ends at a segment boundary. `None`: there is none.
@@ -63,6 +75,26 @@ fn new_path(rules: &RewriteCookies, path: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_path_of_an_own_cookie_is_rewritten_unless_it_is_public_already() {
+        for (old, new, configured, expected) in [
+            ("/", "/shop", "/shop", "/shop"),
+            ("/", "/shop/", "/shop/cart", "/shop/cart"),
+            ("/", "/shop", "/", "/shop"),
+            ("/", "/shop", "/shopping", "/shop/shopping"),
+            ("/app", "/", "/app", "/"),
+        ] {
+            let rules = RewriteCookies {
+                path: [(old.to_owned(), new.to_owned())].into(),
+                domain: Default::default(),
+            };
+            let cookie = HeaderValue::try_from(format!("s=1; Path={configured}")).expect("a header value");
+            let mut headers = HeaderMap::from_iter([(SET_COOKIE, cookie)]);
+            rewrite(&rules, &mut headers, |_| true);
+            assert_eq!(headers[SET_COOKIE], format!("s=1; Path={expected}"));
+        }
+    }
 
     #[test]
     fn only_matching_attributes_of_each_cookie_change() {
