@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use auth::Identity;
 use auth::caller_id::CallerId;
-use gateway_io::stream::client_address::ClientAddress;
 use http::{HeaderMap, header};
+use world::client_address::ClientAddress;
 
 use super::hash;
 
@@ -25,11 +25,12 @@ impl VisitorHash {
         hash_key: Option<u64>,
         headers: &HeaderMap,
     ) -> Self {
+        let address = ClientAddress::from(address);
         let sender = match identity {
             Some(_) => hash(CallerId::new(identity, [], "").as_bytes()),
-            None => hash(ClientAddress::from(address).to_string().as_bytes()),
+            None => hash(address.to_string().as_bytes()),
         };
-        if !is_private(address) {
+        if !address.is_internal() {
             // Any other part of the request would let one client pose as several.
             return Self(sender);
         }
@@ -38,13 +39,6 @@ impl VisitorHash {
         // ejected. Cookies do not distinguish visitors, because some frameworks change them in each response.
         let user_agent = headers.get(header::USER_AGENT).map_or(0, |value| hash(value.as_bytes()));
         Self(sender.rotate_left(1) ^ hash_key.unwrap_or(user_agent))
-    }
-}
-
-fn is_private(address: IpAddr) -> bool {
-    match address.to_canonical() {
-        IpAddr::V4(address) => address.is_private() || address.is_loopback(),
-        IpAddr::V6(address) => address.is_unique_local() || address.is_loopback(),
     }
 }
 
