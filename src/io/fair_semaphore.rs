@@ -174,10 +174,11 @@ impl<O: PermitOwner> FairSemaphore<O> {
         self.take(&mut self.0.lock(), UNOWNED)
     }
 
-    pub fn held_by(&self, owner: &O) -> usize {
+    /// The permits of the visitors at `address`, on all routes.
+    pub fn held_by(&self, address: ClientAddress) -> usize {
         let mut state = self.0.lock();
         state.count_holders();
-        state.slots.get(owner).map_or(0, |slot| state.shares[*slot].held)
+        state.visitors.held_by(address) as usize
     }
 
     pub fn available_permits(&self) -> usize {

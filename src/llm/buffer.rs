@@ -70,7 +70,8 @@ impl BufferBudget {
         };
         // One such body can reach the cap of all visitors, so the other addresses share half of that eighth.
         let leaves_room = used <= self.bytes_max / 8 * 7
-            || is_within_share(charged + bytes, used, self.bytes_max / 16 * 15);
+            || (owner.visitor().is_some()
+                && is_within_share(charged + bytes, used, self.bytes_max / 16 * 15));
         let fits_alone = is_only_body && leaves_room && is_within_share(held, used, BUDGET_BYTES.into());
         if !fits_alone && !is_within_share(held, used, self.bytes_max) {
             return Err(BudgetExhausted);

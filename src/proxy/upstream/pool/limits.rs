@@ -9,6 +9,7 @@ use gateway_io::fair_semaphore::{FairSemaphore, Permit, QueueFull};
 use message::rejection::{Rejection, UpstreamLimit};
 use tokio::time::timeout;
 use world::capacity::Owner;
+use world::client_address::ClientAddress;
 
 use super::{Group, Pool};
 
@@ -60,15 +61,17 @@ impl Group {
         match owner {
             Owner::Tenant(_) | Owner::Client(_) => self.in_flight() >= self.connections_max / 2,
             // Anonymous callers may be all the traffic of a site, and an internal address may be its load balancer.
-            Owner::Visitor(visitor) => !visitor.address.is_internal() && self.is_excluded_from_reserve(owner),
+            Owner::Visitor(visitor) => {
+                !visitor.address.is_internal() && self.is_excluded_from_reserve(visitor.address)
+            }
             Owner::Route(_) => false,
         }
     }
 
-    /// The last eighth of the permits is reserved for owners that hold fewer than are free.
-    fn is_excluded_from_reserve(&self, owner: &Owner) -> bool {
+    /// The last eighth of the permits is reserved for addresses that hold fewer than are free.
+    fn is_excluded_from_reserve(&self, address: ClientAddress) -> bool {
         let free = self.permits.available_permits();
-        7 * free <= self.in_flight() && self.permits.held_by(owner) >= free
+        7 * free <= self.in_flight() && self.permits.held_by(address) >= free
     }
 
     #[inline]

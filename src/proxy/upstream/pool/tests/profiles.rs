@@ -47,6 +47,7 @@ async fn one_public_address_leaves_an_eighth_of_the_nodes_limit() {
     let upstream = Arc::new(upstream(&["a"]));
     let held = fill(&pool, &upstream, Traffic::Transparent, &visitor("public", 1)).await;
     assert_eq!(held.len(), 613);
+    assert!(fill(&pool, &upstream, Traffic::Transparent, &visitor("other", 1)).await.is_empty());
     assert_eq!(fill(&pool, &upstream, Traffic::Transparent, &visitor("public", 2)).await.len(), 44);
 }
 
