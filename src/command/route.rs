@@ -195,7 +195,9 @@ fn explain(
         Table::with_listeners(&document.listeners, document.routes.iter().map(|route| (route, route)))
             .with_variants(&document.upstreams, |route| route);
     let input = MatchInput::of(received);
-    if let Some(ambiguity) = table.explain_ambiguity(&input, received.spelled(), claims, |route| route) {
+    let checked = table.explain_ambiguity(&input, received.spelled(), claims, |route| route);
+    let protected = checked.as_ref().ok().copied().flatten();
+    if let Err(ambiguity) = checked {
         let summary = match ambiguity {
             Ambiguity::Another(entry, path) => {
                 format!(
@@ -218,12 +220,19 @@ fn explain(
         };
         return Explanation { summary, ..Explanation::default() };
     }
-    let explained = table.explain(&input, claims);
+    let mut explained = table.explain(&input, claims);
+    if let Some(entry) = protected {
+        explained.winner = Ok(entry);
+        explained.others.clear();
+    }
     let (winner, summary) = match &explained.winner {
         Ok(entry) => {
             let name = entry.name().as_str();
             let path = &entry.matches().path;
             let mut summary = format!("{name} matches, by {} {}", path.kind(), path.text());
+            if protected.is_some() {
+                summary += " (ignoring letter case and a trailing slash)";
+            }
             if let Err(rejection) =
                 check_limits(document, entry.value(), received).and(new_target(entry.value(), received))
             {

@@ -303,13 +303,17 @@ impl FindRoute for Routes {
         let spelled = received.spelled();
         let (search, _) = table.search(&request, &mut has_claims);
         let mut doubt = spelled.and_then(|spelled| table.ambiguity(&request, spelled, &mut has_claims));
+        let mut serving = search.best.map(|best| best.entry);
         if doubt.is_none()
             && let Some(best) = search.best
         {
-            doubt = table.protected_variant(best, &request, spelled, |rule| &rule.route, &mut has_claims);
+            match table.resolve_variant(best, &request, spelled, |rule| &rule.route, &mut has_claims) {
+                Ok(entry) => serving = Some(entry),
+                Err(ambiguity) => doubt = Some(ambiguity),
+            }
         }
-        let found = match search.best {
-            Some(best) => Ok(best.entry.value()),
+        let found = match serving {
+            Some(entry) => Ok(entry.value()),
             None => Err(table.no_match(&request, search.lacking, &mut has_claims)),
         };
         if needs_token {

@@ -89,22 +89,27 @@ impl<T> Table<T> {
 }
 
 impl<T> Table<T> {
-    /// Why the path of a request is rejected, if its token has these claims.
+    /// Checks the path of a request whose token has these claims. Returns the protected route that serves it in place of the
+    /// matching one, if any.
+    ///
+    /// # Errors
+    /// Why the path is rejected.
     pub fn explain_ambiguity<'t, 'p>(
         &'t self,
         request: &MatchInput<'_>,
         spelled: Option<&'p NormalizedPath>,
         claims: &BTreeMap<String, Vec<String>>,
         route_of: fn(&T) -> &Route,
-    ) -> Option<Ambiguity<'t, 'p, T>> {
+    ) -> Result<Option<&'t Entry<T>>, Ambiguity<'t, 'p, T>> {
         let mut has_claims =
             |entry: &Entry<T>| entry.unmet_claim(|name, text| has(claims, name, text)).is_none();
         if let Some(ambiguity) = spelled.and_then(|it| self.ambiguity(request, it, &mut has_claims)) {
-            return Some(ambiguity);
+            return Err(ambiguity);
         }
 
-        let matched = self.search(request, &mut has_claims).0.best?;
-        self.protected_variant(matched, request, spelled, route_of, &mut has_claims)
+        let Some(matched) = self.search(request, &mut has_claims).0.best else { return Ok(None) };
+        let serving = self.resolve_variant(matched, request, spelled, route_of, &mut has_claims)?;
+        Ok((!std::ptr::eq(serving, matched.entry)).then_some(serving))
     }
 }
 

@@ -1,8 +1,8 @@
-//! Rejects a path that differs from a protected one only in letter case or in a trailing slash. Pure.
+//! Guards a path that differs from a protected one only in letter case or in a trailing slash. Pure.
 //!
 //! Express serves `/Admin` and `/admin/` from its handler for `/admin`. But capitals and trailing slashes are also common in ordinary
-//! requests. So a request is rejected only if, read in that way, it would go to a route that has the same upstream or blocks the path,
-//! and that has a protection which the matched route lacks.
+//! requests. So a request is affected only if, read in that way, it would go to a route that has the same upstream or blocks the path,
+//! and that has a protection which the matched route lacks. The request is then rejected, or in harmless cases served by that route.
 //!
 //! Each route records whether such a route can exist at all, so most requests need no second lookup.
 
@@ -11,9 +11,10 @@ mod guards;
 use std::borrow::Cow;
 
 use config::path::Path;
-use config::path_normalization::{NormalizedPath, decoded};
+use config::path_normalization::{Escapes, NormalizedPath, decoded};
 use config::route::{Accept, Match, Route};
 use config::upstream::Upstream;
+use message::paths;
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 
@@ -26,7 +27,7 @@ use crate::matching::match_input::MatchInput;
 /// What a route could expose of other routes.
 #[derive(Debug, Default)]
 pub(crate) struct Exposure {
-    /// The sorted numbers of its upstreams. Upstreams with the same endpoint set have the same number.
+    /// The sorted numbers of its upstreams. Upstreams with the same endpoints have the same number.
     services: SmallVec<[usize; 1]>,
     rivals: Rivals,
 }
@@ -129,16 +130,17 @@ impl<T> Table<T> {
         self
     }
 
-    /// Checks whether a request for the route `matched` is a variant of a protected path. `has_claims` is as in [`Table::find`].
+    /// The route that serves a request: `matched`, unless the path is a variant of a protected one. `has_claims` is as in
+    /// [`Table::find`].
     #[inline]
-    pub(crate) fn protected_variant<'t, 'p>(
+    pub(crate) fn resolve_variant<'t, 'p>(
         &'t self,
         matched: Candidate<'t, T>,
         request: &MatchInput<'_>,
         spelled: Option<&'p NormalizedPath>,
         route_of: fn(&T) -> &Route,
         has_claims: &mut dyn FnMut(&Entry<T>) -> bool,
-    ) -> Option<Ambiguity<'t, 'p, T>> {
+    ) -> Result<&'t Entry<T>, Ambiguity<'t, 'p, T>> {
         let rivals = matched.entry.exposure.rivals;
         let may_be_variant = rivals.exist
             && (rivals.have_capitals
@@ -147,13 +149,12 @@ impl<T> Table<T> {
                 || matches!(request.path.as_bytes(), [_, .., b'/'])
                 || may_have_capitals(request.path));
         if !may_be_variant {
-            return None;
+            return Ok(matched.entry);
         }
 
-        let mut search =
-            VariantSearch { table: self, matched, request, route_of, has_claims, harmless: None };
-        let (protected, needed) = search.run(spelled)?;
-        Some(Ambiguity::Variant { matched: matched.entry, protected, needed })
+        let serving = matched.entry;
+        VariantSearch { table: self, matched, serving, request, route_of, has_claims, harmless: None }
+            .resolve(spelled)
     }
 
     /// Like [`Table::descend`], for a path in lower case and routes in any case.
@@ -185,6 +186,8 @@ impl<T> Table<T> {
 struct VariantSearch<'t, 'r, T> {
     table: &'t Table<T>,
     matched: Candidate<'t, T>,
+    /// The route whose guards would apply.
+    serving: &'t Entry<T>,
     request: &'r MatchInput<'r>,
     route_of: fn(&T) -> &Route,
     has_claims: &'r mut dyn FnMut(&Entry<T>) -> bool,
@@ -193,8 +196,52 @@ struct VariantSearch<'t, 'r, T> {
 }
 
 impl<'t, T> VariantSearch<'t, '_, T> {
-    /// The route that the request avoids, and the `accept` value that would allow it.
     #[inline(never)]
+    fn resolve<'p>(
+        mut self,
+        spelled: Option<&'p NormalizedPath>,
+    ) -> Result<&'t Entry<T>, Ambiguity<'t, 'p, T>> {
+        let matched = self.matched.entry;
+        let Some((protected, needed)) = self.run(spelled) else { return Ok(matched) };
+
+        // Unusual path forms have been checked only for the matched route.
+        let is_plain =
+            spelled.is_none_or(|it| it.interpretations.is_empty() && it.escapes == Escapes::default());
+        if is_plain && self.can_hand_over_to(protected) {
+            // Another reading may belong to a third route, with further guards.
+            self.serving = protected;
+            self.harmless = None;
+            if self.run(spelled).is_none() {
+                return Ok(protected);
+            }
+        }
+        Err(Ambiguity::Variant { matched, protected, needed })
+    }
+
+    /// Whether `protected` can serve the request. That keeps Django's redirect from `/login` to `/login/` working, and a page
+    /// `/Search` beside a rate-limited `/search`.
+    fn can_hand_over_to(&self, protected: &Entry<T>) -> bool {
+        let path = self.request.path;
+        let own = (self.route_of)(&self.matched.entry.value);
+        let theirs = (self.route_of)(&protected.value);
+
+        // The groups of a regular expression capture nothing from a variant.
+        let has_groups =
+            matches!(theirs.matches.path, Path::Regex(_)) && !theirs.matches.path.capture_names().is_empty();
+        let forwards_alike = !has_groups
+            && protected.exposure.services == self.matched.entry.exposure.services
+            && own.rewrite == theirs.rewrite
+            && paths::for_upstream(own, path) == paths::for_upstream(theirs, path);
+        let lacks_slash = !path.ends_with('/') && theirs.matches.path.text().ends_with('/');
+
+        let own = Guards::of(own);
+        let theirs = Guards::of(theirs);
+        forwards_alike
+            && !theirs.lack_any_of(&own.without_limits(), self.request)
+            && (lacks_slash || !own.lack_any_of(&theirs.without_limits(), self.request))
+    }
+
+    /// The route that the request avoids, and the `accept` value that would allow it.
     fn run(&mut self, spelled: Option<&NormalizedPath>) -> Option<(&'t Entry<T>, Accept)> {
         let Some(spelled) = spelled else { return self.check_path(self.request.path) };
 
@@ -242,10 +289,10 @@ impl<'t, T> VariantSearch<'t, '_, T> {
             return None;
         }
 
-        let own = (self.route_of)(&self.matched.entry.value);
+        let own = (self.route_of)(&self.serving.value);
         let theirs = (self.route_of)(&rival.value);
         if Guards::of(own).lack_any_of(&Guards::of(theirs), self.request)
-            && !are_twins(&own.matches, &theirs.matches)
+            && !are_twins(self.matched.entry.matches(), &theirs.matches)
         {
             return Some(rival);
         }
@@ -300,16 +347,15 @@ impl<'t, T> VariantSearch<'t, '_, T> {
     }
 }
 
-/// By the name of the upstream. The Kubernetes controller gives a Service one upstream for each combination of settings.
+/// By the name of the upstream. One service often has several upstreams, for example with different timeouts.
 fn service_numbers(upstreams: &[Upstream]) -> FxHashMap<&str, usize> {
-    let mut by_set: FxHashMap<&str, usize> = FxHashMap::default();
+    let mut by_endpoints = FxHashMap::default();
     let mut numbers = FxHashMap::default();
     for (index, upstream) in upstreams.iter().enumerate() {
-        let number = match &upstream.endpoint_set {
-            Some(set) => *by_set.entry(set.as_str()).or_insert(index),
-            None => index,
-        };
-        numbers.insert(upstream.name.as_str(), number);
+        let set = upstream.endpoint_set.as_ref().map(|name| name.as_str());
+        let mut addresses: Vec<_> = upstream.endpoints.iter().map(|it| (it.host.as_str(), it.port)).collect();
+        addresses.sort_unstable();
+        numbers.insert(upstream.name.as_str(), *by_endpoints.entry((set, addresses)).or_insert(index));
     }
     numbers
 }

@@ -62,6 +62,11 @@ impl<'a> Guards<'a> {
         }
     }
 
+    /// Without the quotas and the body limit.
+    pub(super) fn without_limits(self) -> Self {
+        Self { charges: &[], body_limit: None, ..self }
+    }
+
     /// Whether `other` could reject or charge this request where these guards do not.
     pub(super) fn lack_any_of(&self, other: &Self, request: &MatchInput<'_>) -> bool {
         let Self { is_blocking, access, ip_restriction, forward_auth, contract, body_limit, charges, meter } =

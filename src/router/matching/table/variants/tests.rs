@@ -7,7 +7,7 @@ use http::HeaderMap;
 use super::*;
 
 const SECTIONS: &str = "
-upstreams: {u: {endpoint_set: pods}, same-pods: {endpoint_set: pods}, other: {endpoints: 'http://other'}}
+upstreams: {u: {endpoint_set: pods}, same-pods: {endpoint_set: pods}, other: {endpoints: 'http://other'}, alias: {endpoints: 'http://other'}}
 quotas: {q: {key: all, limit: 5/s}}
 routes:
 ";
@@ -28,26 +28,50 @@ fn table(lines: &[&str]) -> Table<Route> {
         .with_variants(&document.upstreams, |route| route)
 }
 
-/// Checks POST requests from 127.0.0.1 for paths that are separated by spaces.
-#[track_caller]
-fn assert_paths(lines: &[&str], rejected: &str, served: &str) {
-    let table = table(lines);
+/// For a POST from 127.0.0.1: `400`, `unchanged`, or the name of the route that takes it over.
+fn outcome(table: &Table<Route>, path: &str) -> String {
     let headers = HeaderMap::new();
-    for (paths, is_rejected) in [(rejected, true), (served, false)] {
-        for path in paths.split_whitespace() {
-            let spelled = path_normalization::read(path).expect(path);
-            let normalized = spelled.as_ref().map_or(path, |it| it.normalized.as_str());
-            let get = MatchInput::get("h", normalized, &headers, IpAddr::from([127, 0, 0, 1]));
-            let request = MatchInput { method: "POST", ..get };
-            let found =
-                table.explain_ambiguity(&request, spelled.as_deref(), &BTreeMap::new(), |route| route);
-            assert_eq!(found.is_some(), is_rejected, "{path} with {lines:?}");
-        }
+    let spelled = path_normalization::read(path).expect(path);
+    let normalized = spelled.as_ref().map_or(path, |it| it.normalized.as_str());
+    let get = MatchInput::get("h", normalized, &headers, IpAddr::from([127, 0, 0, 1]));
+    let request = MatchInput { method: "POST", ..get };
+    match table.explain_ambiguity(&request, spelled.as_deref(), &BTreeMap::new(), |route| route) {
+        Ok(None) => "unchanged".to_owned(),
+        Ok(Some(entry)) => entry.name().to_string(),
+        Err(_) => "400".to_owned(),
+    }
+}
+
+/// Paths are separated by spaces. A guarded one is rejected, or taken over by the protected route.
+#[track_caller]
+fn assert_paths(lines: &[&str], guarded: &str, unchanged: &str) {
+    let table = table(lines);
+    for path in guarded.split_whitespace() {
+        assert_ne!(outcome(&table, path), "unchanged", "{path} with {lines:?}");
+    }
+    for path in unchanged.split_whitespace() {
+        assert_eq!(outcome(&table, path), "unchanged", "{path} with {lines:?}");
     }
 }
 
 #[test]
-fn a_variant_of_every_kind_of_protected_path_is_rejected() {
+fn the_protected_route_serves_a_missing_slash_and_a_variant_that_avoids_only_a_limit() {
+    for (lines, path, expected) in [
+        (&["/", "{exact: /a/}; KEY"][..], "/a", "r1"),
+        (&["/", "/a; quotas: [q]"], "/A/caf%C3%A9", "r1"),
+        (&["/", "{exact: /a}; body_bytes_max: 1KiB"], "/a/", "r1"),
+        (&["/", "{exact: /a}; KEY"], "/a/", "400"),
+        (&["/", "/a; KEY"], "/A", "400"),
+        (&["/; KEY", "/a; quotas: [q]"], "/A", "400"),
+        (&["/", "/a; quotas: [q], strip_prefix: true"], "/A/x", "400"),
+        (&["/", "/a; quotas: [q]", "{exact: /a/b}; KEY"], "/A/b/", "400"),
+    ] {
+        assert_eq!(outcome(&table(lines), path), expected, "{path} with {lines:?}");
+    }
+}
+
+#[test]
+fn a_variant_of_every_kind_of_protected_path_is_guarded() {
     for (path, rejected, served) in [
         (
             "/admin",
@@ -81,7 +105,7 @@ fn variants_combine_with_the_other_readings_of_a_path() {
 }
 
 #[test]
-fn a_variant_is_rejected_only_if_its_route_lacks_the_protection() {
+fn a_variant_is_guarded_only_if_its_route_lacks_the_protection() {
     for (protection, weaker) in [
         ("KEY", "forward_auth: {upstream: other, path: /}"),
         ("access: {api_keys: true, scopes: admin}", "KEY"),
@@ -111,6 +135,7 @@ fn only_a_route_for_the_same_request_and_service_counts() {
         assert_paths(&["/", "/keys; KEY", other], "/Keys", "/Admin");
     }
     assert_paths(&["/", "/admin; upstream: same-pods, KEY"], "/Admin", "");
+    assert_paths(&["/; upstream: other", "/admin; upstream: alias, KEY"], "/Admin", "");
     assert_paths(&["/", "/admin; KEY", "/Admin; redirect: {status: 301, path: /admin}"], "/ADMIN", "/Admin");
 }
 
