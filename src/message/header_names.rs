@@ -24,6 +24,8 @@ const IS_PLAIN: [bool; 256] = {
 
 /// CGI turns this header into `HTTP_PROXY`, which sends a service's own requests to the client's proxy (httpoxy).
 pub const PROXY: &str = "proxy";
+/// Some PHP frameworks serve the path in this header instead of the path that was routed.
+pub const REWRITE_URL: &str = "x-rewrite-url";
 
 /// Variables that describe the target, the client, the server or its proxy, as [`lookalike_of`] spells them. A header that is
 /// itself written with `-`, such as Authelia's `Remote-User`, is an ordinary header.
@@ -80,14 +82,14 @@ impl Lookalikes {
         "proxy-",
         "sec-websocket-",
         "x-real-ip",
-        "x-rewrite-url",
+        REWRITE_URL,
         "x-script-name",
     ];
 
     /// Whether this header is removed.
     pub fn drops(&self, name: &HeaderName) -> bool {
         let name = name.as_str();
-        let Some(mistaken_for) = lookalike_of(name) else { return name == PROXY };
+        let Some(mistaken_for) = lookalike_of(name) else { return matches!(name, PROXY | REWRITE_URL) };
         if name.contains('_') && !self.keeps_underscores {
             return true;
         }
@@ -120,6 +122,7 @@ mod tests {
             ("script_name", true, true),
             ("path.info", true, true),
             ("x_script_name", true, true),
+            ("x-rewrite-url", true, true),
             ("proxy", true, true),
             ("remote-user", false, false),
             ("script_name_id", true, false),

@@ -6,7 +6,7 @@ use std::ops::{BitOr, BitOrAssign};
 
 use http::{HeaderMap, HeaderName};
 
-use super::header_names::{PROXY, is_plain};
+use super::header_names::{PROXY, REWRITE_URL, is_plain};
 
 /// Kinds of headers that a message may have. Removing a header from the message does not clear its bit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,7 +21,7 @@ impl HeaderSet {
     pub const FOR_GATEWAY: Self = Self(1 << 2);
     /// `X-Request-Id` and `Quorumgate-*`, which only the gateway sets.
     pub const FROM_GATEWAY: Self = Self(1 << 3);
-    /// `Forwarded`, `X-Forwarded-*`, `X-Real-IP`, `X-Rewrite-URL` and `X-Script-Name`, which only a trusted proxy may set.
+    /// `Forwarded`, `X-Forwarded-*`, `X-Real-IP` and `X-Script-Name`, which only a trusted proxy may set.
     pub const FORWARDING: Self = Self(1 << 4);
     /// A name that a service may mistake for another, or for one of its own variables.
     pub const LOOKALIKE: Self = Self(1 << 5);
@@ -58,8 +58,8 @@ impl HeaderSet {
             "content-length" | "trailer" => Self::FRAMING,
             "expect" | "proxy-authorization" => Self::FOR_GATEWAY,
             "x-request-id" => Self::FROM_GATEWAY,
-            "forwarded" | "x-real-ip" | "x-rewrite-url" | "x-script-name" => Self::FORWARDING,
-            PROXY => Self::LOOKALIKE,
+            "forwarded" | "x-real-ip" | "x-script-name" => Self::FORWARDING,
+            PROXY | REWRITE_URL => Self::LOOKALIKE,
             "traceparent" | "tracestate" => Self::TRACE_CONTEXT,
             "cookie" | "set-cookie" => Self::COOKIE,
             "location" | "content-location" | "refresh" => Self::LOCATION,

@@ -12,7 +12,7 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode, Uri};
 use message::edits::HeaderEdits;
-use message::header_names::{PROXY, lookalike_of};
+use message::header_names::{PROXY, REWRITE_URL, lookalike_of};
 use message::received::{Arrival, Received};
 use message::rejection::Rejection;
 use message::request_id::X_REQUEST_ID;
@@ -316,6 +316,6 @@ impl ForwardAuthRule {
 /// Whether the service never gets this header from a client: it describes the body, or claims what only the gateway knows.
 fn is_withheld(name: &str) -> bool {
     ["content-", "x-original-", "quorumgate-"].iter().any(|prefix| name.starts_with(prefix))
-        || matches!(name, "trailer" | "expect" | PROXY)
+        || matches!(name, "trailer" | "expect" | PROXY | REWRITE_URL)
         || lookalike_of(name).is_some()
 }
