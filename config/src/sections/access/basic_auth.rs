@@ -204,7 +204,9 @@ impl HtpasswdEntry {
     pub fn is_well_encoded(&self) -> bool {
         let digest = self.hash.rsplit(['$', '}']).next().unwrap_or_default();
         let (symbols, has_valid_length) = match self.scheme {
-            HashScheme::Sha1 if self.hash.starts_with("{SHA}") => ("+/=", digest.len() == 28),
+            HashScheme::Sha1 if self.hash.starts_with("{SHA}") => {
+                ("+/=", digest.len() == 28 && digest.ends_with('='))
+            }
             HashScheme::Sha1 => ("+/=", digest.len().is_multiple_of(4)),
             HashScheme::Bcrypt => ("./", self.hash.len() == 60),
             HashScheme::ShaCrypt | HashScheme::Md5Crypt => ("./", true),
