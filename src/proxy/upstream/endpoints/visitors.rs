@@ -18,7 +18,7 @@ const SEVERAL: usize = 3;
 pub struct VisitorHash(pub(super) u64);
 
 impl VisitorHash {
-    /// The verified caller, or else the address. `hash_key` is the key of `balance.hash`.
+    /// One caller at one address. `hash_key` is the key of `balance.hash`.
     pub fn of(
         identity: Option<&Identity>,
         address: IpAddr,
@@ -26,10 +26,9 @@ impl VisitorHash {
         headers: &HeaderMap,
     ) -> Self {
         let address = ClientAddress::from(address);
-        let sender = match identity {
-            Some(_) => hash(CallerId::new(identity, [], "").as_bytes()),
-            None => hash(address.to_string().as_bytes()),
-        };
+        let caller = if identity.is_some() { hash(CallerId::new(identity, [], "").as_bytes()) } else { 0 };
+        // All users of a mobile app may share one API key, so the address counts too.
+        let sender = caller ^ hash(address.to_string().as_bytes());
         if !address.is_internal() {
             // Any other part of the request would let one client pose as several.
             return Self(sender);
@@ -79,6 +78,15 @@ mod tests {
         assert_eq!(anonymous("203.0.113.1", Some(1), "a"), anonymous("203.0.113.1", Some(2), "b"));
         assert_eq!(anonymous("2001:db8::1", None, "a"), anonymous("2001:db8::2", None, "b"));
         assert_ne!(anonymous("203.0.113.1", None, "a"), anonymous("203.0.113.2", None, "a"));
+    }
+
+    #[test]
+    fn users_of_one_credential_differ_by_address() {
+        let identity = Identity::default();
+        let at = |host: u8| {
+            VisitorHash::of(Some(&identity), IpAddr::from([203, 0, 113, host]), None, &HeaderMap::new())
+        };
+        assert_ne!(at(1), at(2));
     }
 
     #[test]
