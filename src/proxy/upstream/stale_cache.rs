@@ -113,10 +113,15 @@ impl Audience {
         // It may also verify a credential that the route ignores.
         let has_credential = received.headers().contains_key(header::AUTHORIZATION)
             || received.headers().contains_key("x-api-key")
-            || received.arrival().caller.certificate.is_some();
+            || received.arrival().caller.certificate.is_some()
+// Without `copy_headers`, a logged-in user looks anonymous.
+|| rule.forward_auth.is_some();
         // A rewrite can give several URLs one target, and pass the difference in a header.
         let query = received.query().unwrap_or_default();
-        let shared = hash(&[scope.as_slice(), received.sent_path().as_bytes(), query.as_bytes()]);
+        // A branch of a traffic split may be a preview.
+        let upstream = rule.upstreams[bound.upstream_index()].name.as_str();
+        let shared =
+            hash(&[scope.as_slice(), upstream.as_bytes(), received.sent_path().as_bytes(), query.as_bytes()]);
 
         Some(Self {
             caller: hash(&[scope.as_slice(), address.as_bytes()]),

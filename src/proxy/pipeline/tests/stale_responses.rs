@@ -53,9 +53,10 @@ async fn anonymous_callers_share_a_public_response_by_url_and_vary() {
         (2, "x-theme: dark\r\ncookie: a=2\r\nx-other: 1\r\n"),
         (2, "x-theme: light\r\n"),
         (2, ""),
+        (2, "x-theme: dark\r\nx-original-url: /other\r\n"),
         (2, "x-theme: dark\r\nx-forwarded-host: other.test\r\n"),
     ];
-    assert_eq!(statuses(&mut client, &requests).await, "200 200 503 503 503");
+    assert_eq!(statuses(&mut client, &requests).await, "200 200 503 503 503 503");
 }
 
 #[tokio::test(start_paused = true)]

@@ -55,9 +55,17 @@ const TRACING_HEADERS: &[&str] = &[
 
 const UNKEYED_PREFIXES: &[&str] = &["sec-", "x-b3-", "x-datadog-"];
 
-/// The headers from which an upstream reconstructs the client's URL.
-const URL_HEADERS: &[&str] =
-    &["x-forwarded-host", "x-forwarded-port", "x-forwarded-prefix", "x-forwarded-proto"];
+/// The headers from which an upstream reconstructs the client's URL, and the gateway's feature flags.
+const ALWAYS_KEYED: &[&str] = &[
+    "quorumgate-flags",
+    "x-forwarded-host",
+    "x-forwarded-port",
+    "x-forwarded-prefix",
+    "x-forwarded-proto",
+    "x-original-url",
+    "x-rewrite-url",
+    "x-script-name",
+];
 
 /// Whether [`for_caller`] leaves this header out.
 pub(super) fn is_unkeyed(name: &str) -> bool {
@@ -71,9 +79,9 @@ pub(super) fn for_caller(rule: &RouteRule, headers: &HeaderMap) -> Digest {
     digest(headers, |name| !is_unkeyed(name.as_str()) && !rule.edits.request.sets_to_request_id(name))
 }
 
-/// For a shared response: the headers in its `Vary`, and those that are part of the URL.
+/// For a shared response: the headers in its `Vary`, and [`ALWAYS_KEYED`].
 pub(super) fn shared(vary: &[HeaderName], headers: &HeaderMap) -> Digest {
-    digest(headers, |name| vary.contains(name) || URL_HEADERS.contains(&name.as_str()))
+    digest(headers, |name| vary.contains(name) || ALWAYS_KEYED.contains(&name.as_str()))
 }
 
 /// A digest of the keyed headers, whatever the order of their names.
