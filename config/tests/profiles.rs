@@ -103,6 +103,9 @@ fn path_variants_are_accepted_independently_of_the_profile() {
         let effective = |route: Route| (route.accepts(what), route.accepts(Accept::EncodedDots));
         assert_eq!(effective(route(TRANSPARENT, "")), (false, true));
         assert_eq!(effective(route(TRANSPARENT, &keys)), (true, true));
+        for defaults in ["profile: transparent, accept: []", "profile: transparent, accept: underscores"] {
+            assert_eq!(effective(route(defaults, &keys)), (true, false), "{defaults}");
+        }
         assert_eq!(effective(route("", &keys)), (true, false));
         assert_eq!(valid("", &keys, "").keys_newer_than(9).len(), 1);
     }

@@ -79,7 +79,10 @@ fn drop_underscores(route: &mut Value, defaults: &[Accept]) {
         Some(word) => vec![word.clone()],
     };
     let in_profile = Accept::WORDS.into_iter().filter(|(_, accept)| accept.is_in_profile());
-    if in_profile.clone().any(|(word, _)| listed.contains(&Value::from(word))) {
+    if in_profile
+        .clone()
+        .any(|(word, accept)| defaults.contains(&accept) || listed.contains(&Value::from(word)))
+    {
         return;
     }
 

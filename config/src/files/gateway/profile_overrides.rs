@@ -37,6 +37,11 @@ pub(super) fn check_llm_routes(configuration: &PartialConfiguration, findings: &
 
 /// Call it once the routes have inherited their profile.
 pub(super) fn record(configuration: &mut PartialConfiguration, empty_defaults: &[DefaultKey]) {
+    let mut accepted_by_default =
+        configuration.route_defaults.iter().flat_map(|it| it.accept.iter().flatten());
+    let defaults_replace_accept =
+        empty_defaults.contains(&DefaultKey::Accept) || accepted_by_default.any(|it| it.is_in_profile());
+
     let mut upstreams = BTreeSet::new();
     for route in configuration.routes.iter_mut().filter(|route| route.profile == Some(Profile::Transparent)) {
         upstreams.extend(route.action.iter().flat_map(|action| action.upstreams()).cloned());
@@ -47,6 +52,13 @@ pub(super) fn record(configuration: &mut PartialConfiguration, empty_defaults: &
             if is_empty.unwrap_or(empty_defaults.contains(&key)) {
                 add(route.ignore_defaults.get_or_insert_default(), key);
             }
+        }
+
+        // `accept: other-case` must not bring back the forms that the defaults have turned off.
+        if defaults_replace_accept
+            && route.accept.as_ref().is_some_and(|own| !own.iter().any(|it| it.is_in_profile()))
+        {
+            add(route.ignore_defaults.get_or_insert_default(), DefaultKey::Accept);
         }
     }
 
