@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::keys::CookieKeyRotated;
+use api::keys::{CookieKeyRotated, RotateCookieKeyRequest};
 use axum::Json;
 use axum::extract::State;
 use state::command::Command;
@@ -11,10 +11,14 @@ use state::secret::SecretKey;
 use state::view::UPGRADE_ALL;
 
 use super::AdminState;
+use super::extract::JsonBody;
 use super::rejection::AdminRejection;
 
 /// Replaces the key with a random one, which invalidates every session. The key is never returned.
-pub async fn rotate(State(admin): State<Arc<AdminState>>) -> Result<Json<CookieKeyRotated>, AdminRejection> {
+pub async fn rotate(
+    State(admin): State<Arc<AdminState>>,
+    JsonBody(RotateCookieKeyRequest {}): JsonBody<RotateCookieKeyRequest>,
+) -> Result<Json<CookieKeyRotated>, AdminRejection> {
     admin.require_cluster()?;
 
     let mut bytes = [0; 16];
