@@ -3,13 +3,15 @@
 //!
 //! The gateway's bucket keys are compared with what was sent. A bucket has one key on all nodes and routes,
 //! and no two buckets share a key, except those by address, which share a fixed number of slots. A local
-//! share is only used where the configuration allows it, and never after the cluster has recovered. In a plan
+//! share is only used where the configuration allows it, and for at most 10 s after an outage. In a plan
 //! with upgrades, a per-client bucket has one key before the switch to protocol 4, which other issuers may
 //! share, and another after it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use config::quota::KeyPart;
+use state::outage::RECOVERY;
+use state::times::ns;
 
 use super::payments::{Payment, Payments};
 use super::steady_state::SETTLE_NS;
@@ -25,7 +27,8 @@ pub struct Charging {
     has_upgrades: bool,
     names: BTreeMap<Bucket, BTreeSet<String>>,
     buckets: BTreeMap<String, Bucket>,
-    recovered_at: Option<TrueNs>,
+    /// No local share may pay after this time. `None` until the cluster has converged.
+    shares_end_at: Option<TrueNs>,
     checked: u64,
 }
 
@@ -36,14 +39,14 @@ impl Charging {
             has_upgrades: plan.has_upgrades(),
             names: BTreeMap::new(),
             buckets: BTreeMap::new(),
-            recovered_at: plan.faults.is_empty().then_some(0),
+            shares_end_at: plan.faults.is_empty().then_some(SETTLE_NS),
             checked: 0,
         }
     }
 
     fn check(&mut self, payment: Payment) -> Verdict {
         let Payment { bucket, at, shared, name, .. } = payment;
-        if shared && self.recovered_at.is_some_and(|recovered| at > recovered + SETTLE_NS) {
+        if shared && self.shares_end_at.is_some_and(|end| at > end) {
             return Err(format!(
                 "a local share paid for {bucket} at {:.3} s of true time, although a leader was reachable",
                 at as f64 / 1e9
@@ -74,7 +77,7 @@ impl Invariant for Charging {
 
     fn observe(&mut self, at: TrueNs, event: &Event) -> Verdict {
         if matches!(event, Event::Converged { .. }) {
-            self.recovered_at.get_or_insert(at);
+            self.shares_end_at.get_or_insert(at + ns(RECOVERY));
         }
         self.payments.observe(at, event)?.into_iter().try_for_each(|payment| self.check(payment))
     }
@@ -178,6 +181,7 @@ mod tests {
             charged.observe(at, &paid(1, &["per-address"], at, true))
         };
         assert_eq!(check(2 * S), Ok(()), "nodes are reconnecting");
-        assert!(check(8 * S).is_err());
+        assert_eq!(check(8 * S), Ok(()), "the tokens of failed nodes have not expired");
+        assert!(check(12 * S).is_err());
     }
 }
