@@ -263,6 +263,8 @@ fn answers(bench: &Harness, bytes: &[u8]) -> usize {
     let mut client = Client::connect(bench.gateway());
     client.send(bytes);
     let answers = client.rest().expect("the node closes, soon or late");
-    let good = b" 200 OK\r\n";
-    answers.windows(good.len()).filter(|window| window == good).count()
+
+    // The gateway itself returns 200 to OPTIONS with `Max-Forwards: 0`, but without `Via`.
+    let text = String::from_utf8_lossy(&answers);
+    text.split("\r\n\r\n").filter(|head| head.contains(" 200 OK\r\n") && head.contains("\r\nvia: ")).count()
 }
