@@ -29,10 +29,14 @@ pub(super) struct Idle {
 }
 
 impl Group {
-    /// Closes the oldest idle connections, if there are too many.
+    /// Closes the oldest idle connection, if one more connection has exceeded `connections_max`.
+    ///
+    /// The sum can be too high, because a queued request has its permit before it takes an idle connection.
+    /// Closing more than one would make such requests reconnect.
     pub(super) fn make_room(&self, idle: &mut VecDeque<Idle>) {
-        let in_flight = self.in_flight();
-        while idle.len() + in_flight > self.connections_max && idle.pop_front().is_some() {}
+        if idle.len() + self.in_flight() > self.connections_max {
+            idle.pop_front();
+        }
     }
 
     /// Closes the oldest idle connection to an address, if a request that cannot be retried would no longer

@@ -238,9 +238,10 @@ impl PooledConnection {
                 since: now,
                 follows_stream: is_stream,
             });
-            // Free the permit first, or `make_room` would count this connection as both busy and idle.
-            drop(slot);
-            group.make_room(&mut idle);
+            // Any other connection already counts against `connections_max`.
+            if matches!(slot, Slot::LongLived { .. }) {
+                group.make_room(&mut idle);
+            }
         }
     }
 }

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 
 use config::upstream::Endpoint;
 use futures_util::FutureExt;
+use futures_util::future::try_join_all;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::{sleep, timeout};
 use world::testing::TestWorld;
@@ -198,6 +199,29 @@ async fn a_tenant_can_use_every_connection_but_cannot_starve_another() {
     drop(first);
     // then it gets that connection ahead of the queue
     assert!(request.await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn queued_requests_reuse_the_connections_of_a_full_pool() {
+    // given four busy connections, and four queued requests, of which the first needs a new connection
+    let net = Arc::new(Hosts::default());
+    let pool = Pool::new(World { net, ..TestWorld::new().world() }, "/".into(), AllEndpoints::default());
+    let upstream = Arc::new(Upstream { connections_max: 4, ..upstream(&["a"]) });
+    let constraints = EndpointConstraints::default();
+    let owner = tenant("acme");
+    let checkout = |fresh| Box::pin(pool.checkout(&upstream, Traffic::Requests, &owner, fresh, &constraints));
+    let busy = try_join_all([false; 4].map(checkout)).await.expect("four connections");
+    let mut queued = [true, false, false, false].map(checkout);
+    assert!(queued.iter_mut().all(|request| request.now_or_never().is_none()));
+
+    // when all responses end before a queued request runs
+    for connection in busy {
+        connection.release();
+    }
+
+    let served = try_join_all(queued).await.expect("four connections");
+    assert_eq!(served.iter().map(|it| it.reused).collect::<Vec<_>>(), [false, true, true, true]);
+    assert!(pool.group(&upstream, Traffic::Requests).idle.lock().is_empty(), "one was replaced");
 }
 
 #[tokio::test(start_paused = true)]
