@@ -23,6 +23,17 @@ const CHUNK_LINE_BYTES_MAX: usize = 1024;
 /// The hexadecimal digits of a `u64`.
 const CHUNK_DIGITS_MAX: usize = 16;
 
+/// The bytes of a target that are neither rejected nor percent-encoded.
+const IS_USUAL_IN_TARGET: [bool; 256] = {
+    let mut table = [false; 256];
+    let mut byte: u8 = 0;
+    while byte < 128 {
+        table[byte as usize] = byte.is_ascii_graphic() && !matches!(byte, b'#' | b'"' | b'<' | b'>');
+        byte += 1;
+    }
+    table
+};
+
 /// Not allowed in trailers: they would change the meaning of the head if merged into it (RFC 9110 section 6.5.1).
 const FORBIDDEN_TRAILERS: [&str; 16] = [
     "authorization",
@@ -167,8 +178,12 @@ impl Scan {
     fn scan_line(&mut self, at: usize, rest: &[u8]) -> Result<usize, Ambiguity> {
         let end = memchr::memchr(b'\n', rest);
         let count = end.map_or(rest.len(), |end| end + 1);
+        let was_start = matches!(self.state, State::Start { .. });
+        let is_usual_start = was_start && self.line.is_empty() && is_usual_request_line(&rest[..count]);
+
         // hyper rejects these characters and invalid UTF-8 in a query, so note where `Strict` must percent-encode them.
-        if matches!(self.state, State::Start { .. })
+        if was_start
+            && !is_usual_start
             && (memchr::memchr3(b'"', b'<', b'>', &rest[..count]).is_some() || !rest[..count].is_ascii())
         {
             self.record_unencoded(at, &rest[..count]);
@@ -196,8 +211,9 @@ impl Scan {
 
         // The line is complete. It is copied only if it began in an earlier read.
         let ambiguity = |why| Ambiguity { unambiguous_bytes: end, why };
-        let was_start = matches!(self.state, State::Start { .. });
-        if self.line.is_empty() {
+        if is_usual_start {
+            self.state = State::Fields(Framing::default());
+        } else if self.line.is_empty() {
             self.state = self.state_after(&rest[..count]).map_err(ambiguity)?;
         } else {
             let mut line = std::mem::take(&mut self.line);
@@ -316,6 +332,14 @@ fn query_in(line: &[u8], more: &[u8]) -> Range<usize> {
     let query_start = (find(b'?', target_start) + 1).min(target_end);
 
     query_start.saturating_sub(line.len())..target_end.saturating_sub(line.len())
+}
+
+/// Whether `line` is a complete request line that passes [`check_request_line`] and needs no percent-encoding. One pass
+/// decides both for almost every request.
+fn is_usual_request_line(line: &[u8]) -> bool {
+    let Some(line) = line.strip_suffix(b" HTTP/1.1\r\n") else { return false };
+    let Some(space) = line.iter().position(|b| *b == b' ') else { return false };
+    line[space + 1..].iter().all(|b| IS_USUAL_IN_TARGET[usize::from(*b)])
 }
 
 /// Rejects fragments, which hyper would drop, and bytes that must be percent-encoded, which hyper would pass on.
@@ -529,6 +553,27 @@ mod tests {
                 scan.take_unencoded().into_iter().map(move |at| number * piece + at)
             });
             assert_eq!(found.collect::<Vec<_>>(), expected, "in pieces of {piece}");
+        }
+    }
+
+    #[test]
+    fn a_usual_request_line_would_pass_the_full_checks() {
+        let usual = b"GET /a?b HTTP/1.1\r\n";
+        assert!(is_usual_request_line(usual));
+
+        for at in 0..usual.len() {
+            for byte in 0..=u8::MAX {
+                let mut line = *usual;
+                line[at] = byte;
+                if !is_usual_request_line(&line) {
+                    continue;
+                }
+
+                let mut scan = Scan::new(200);
+                scan.record_unencoded(0, &line);
+                assert!(scan.take_unencoded().is_empty(), "{}", line.escape_ascii());
+                assert_eq!(scan.state_after(&line), Ok(State::Fields(Framing::default())));
+            }
         }
     }
 
