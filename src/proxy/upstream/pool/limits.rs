@@ -46,7 +46,10 @@ impl Pool {
         }
         let Some(other) = group.strict.clone().or_else(|| group.transparent.lock().upgrade()) else { return };
         let mut idle = other.idle.lock();
-        while own + idle.len() > group.connections_max && idle.pop_front().is_some() {}
+        // Only one, as in `Group::make_room`: queued requests may already hold the permits for the others.
+        if own + idle.len() > group.connections_max {
+            idle.pop_front();
+        }
     }
 }
 

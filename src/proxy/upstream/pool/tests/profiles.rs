@@ -76,3 +76,27 @@ async fn the_upstreams_own_limit_covers_both_profiles() {
     assert_eq!(fill(&pool, &upstream, Traffic::Requests, &owner).await.len(), 2);
     assert_eq!(idle_count(), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_queued_request_replaces_only_one_connection_of_the_other_profile() {
+    // given four busy transparent connections, and four queued requests, of which the first is strict
+    let pool = pool();
+    let upstream = Arc::new(Upstream { connections_max: 4, ..upstream(&["a"]) });
+    let constraints = EndpointConstraints::default();
+    let owner = tenant("acme");
+    let checkout = |traffic| Box::pin(pool.checkout(&upstream, traffic, &owner, false, &constraints));
+    let busy = try_join_all([Traffic::Transparent; 4].map(checkout)).await.expect("four connections");
+    let mut queued =
+        [Traffic::Requests, Traffic::Transparent, Traffic::Transparent, Traffic::Transparent].map(checkout);
+    assert!(queued.iter_mut().all(|request| request.now_or_never().is_none()));
+
+    // when all responses end before a queued request runs
+    for connection in busy {
+        connection.release();
+    }
+
+    // then only the strict request connects
+    let served = try_join_all(queued).await.expect("four connections");
+    assert_eq!(served.iter().map(|it| it.reused).collect::<Vec<_>>(), [false, true, true, true]);
+    assert!(pool.group(&upstream, Traffic::Transparent).idle.lock().is_empty(), "one was replaced");
+}
