@@ -31,8 +31,7 @@ pub enum Owner {
     Client(Arc<str>),
     /// All anonymous callers of a route.
     Route(RouteName),
-    /// Those of them at one address. It cannot be serialized, so replicate [`Owner::without_address`].
-    #[serde(skip)]
+    /// Those of them at one address. Before protocol 10, replicate [`Owner::without_address`] instead.
     Visitor(Visitor),
 }
 

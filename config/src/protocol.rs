@@ -118,6 +118,8 @@ features! {
 
     /// Nodes share the time of a key's last 429, and reject without waiting while the key is over its limit.
     OverLimitKeys: 10,
+    /// The idempotency records of anonymous callers count against their address.
+    VisitorShares: 10,
 }
 
 /// A version of the cluster protocol, which is stored and sent as a plain number.

@@ -1,4 +1,4 @@
-//! The replicated store behind the `IdempotencyRecords-Key` header: a request runs at most once, however often it is
+//! The replicated store behind the `Idempotency-Key` header: a request runs at most once, however often it is
 //! retried.
 //!
 //! ```text
@@ -12,7 +12,8 @@
 //!
 //! A record is never evicted before it expires, because its request could then run twice. Instead, the store
 //! rejects new keys: those of an owner that has used up its share ([`world::capacity`]), or all of them when
-//! it is full.
+//! it is full. An anonymous caller's address selects its share but is no part of the key, so a retry may come from
+//! another address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,10 +21,11 @@ use std::sync::Arc;
 use config::ids::RouteName;
 use config::protocol::{Feature, ProtocolVersion};
 use serde::{Deserialize, Serialize};
-use world::capacity::{Holdings, Owner, Usage, Visitor, is_within_share};
+use world::capacity::{Holdings, Owner, Usage, Visitor, VisitorTotals, is_within_share};
 
 use super::{EntryContext, Parts, Record};
 use crate::blob::Blob;
+use crate::codec;
 use crate::digest::Digester;
 use crate::ids::ClusterTime;
 use crate::snapshot::{PART_MAX, PartV1, in_parts};
@@ -99,6 +101,8 @@ impl IdempotencyChange {
             Self::Begin { .. } | Self::Complete { .. } | Self::Release { .. } => {
                 Feature::IdempotencyKeys.since()
             }
+            Self::BeginOwned { origin: Origin { owner: Owner::Visitor(_), .. }, .. }
+            | Self::Purge(Selection { owner: Some(Owner::Visitor(_)), .. }) => Feature::VisitorShares.since(),
             Self::BeginOwned { .. } | Self::BeginLegacy { .. } | Self::Purge(_) => {
                 Feature::TenantBounds.since()
             }
@@ -106,7 +110,13 @@ impl IdempotencyChange {
     }
 
     /// The form of this change for a cluster that uses `protocol`, if that protocol can express it.
-    pub fn for_protocol(self, protocol: u16) -> Option<Self> {
+    pub fn for_protocol(mut self, protocol: u16) -> Option<Self> {
+        if let Self::BeginOwned { origin, .. } = &mut self
+            && !protocol.supports(Feature::VisitorShares)
+        {
+            origin.owner = origin.owner.without_address();
+        }
+
         let change = match self {
             Self::BeginOwned { key, payload, attempt, within_ns, keep_ns, .. }
             | Self::BeginLegacy { key, payload, attempt, within_ns, keep_ns }
@@ -227,6 +237,9 @@ impl IdempotencyRecord {
                 Owner::Route(route) | Owner::Visitor(Visitor { route, .. }) => (2, route.as_str()),
             };
             digester.bytes(route.as_str().as_bytes()).number(kind).bytes(name.as_bytes());
+            if let Some(visitor) = owner.visitor() {
+                digester.bytes(&codec::encode(&visitor.address));
+            }
         }
         digester.finish()
     }
@@ -245,6 +258,9 @@ pub struct IdempotencyRecords {
     bytes: usize,
     /// Bytes by owner.
     holdings: Holdings<Owner>,
+    /// Bytes by group of visitors. Records of an [`Owner::Route`] are in no group, because nodes of protocol 9
+    /// must reach the same decisions about them.
+    visitors: VisitorTotals,
     /// Wrapping sum of the digests.
     digest: u64,
 }
@@ -349,6 +365,11 @@ impl IdempotencyRecords {
         }
     }
 
+    /// The bytes that count against the share of `owner`.
+    fn weighted_bytes(&self, owner: &Owner) -> u64 {
+        self.visitors.weighted(owner.visitor(), self.holdings.held(owner))
+    }
+
     /// The reason to reject a new record, if there is one.
     fn rejection(&self, origin: Option<&Origin>) -> Option<IdempotencyStatus> {
         let Some(origin) = origin else {
@@ -357,7 +378,7 @@ impl IdempotencyRecords {
         if self.bytes >= Self::BYTES_MAX {
             return Some(IdempotencyStatus::Full);
         }
-        let held = self.holdings.held(&origin.owner);
+        let held = self.weighted_bytes(&origin.owner);
         (!is_within_share(held, self.bytes as u64, Self::BYTES_MAX as u64))
             .then_some(IdempotencyStatus::ShareFull)
     }
@@ -366,7 +387,7 @@ impl IdempotencyRecords {
     /// concurrent ones can exceed a share. Their responses are then not stored, but the keys still are.
     fn is_overdrawn(&self, origin: Option<&Origin>) -> bool {
         origin.is_some_and(|origin| {
-            let held = self.holdings.held(&origin.owner);
+            let held = self.weighted_bytes(&origin.owner);
             !is_within_share(held / 2, self.bytes as u64, Self::BYTES_MAX as u64)
         })
     }
@@ -391,7 +412,8 @@ impl IdempotencyRecords {
         } else {
             Self::BYTES_MAX
         };
-        Usage::new(self.bytes as u64, limit as u64, self.holdings.largest())
+        // This runs for every published view, and the store can hold a million addresses.
+        self.visitors.include_routes_in(Usage::new(self.bytes as u64, limit as u64, self.holdings.largest()))
     }
 
     /// Restores a record's origin from a snapshot. An origin without a record is ignored; the digest then differs.
@@ -406,6 +428,7 @@ impl IdempotencyRecords {
         self.bytes += known.bytes();
         if let Some(origin) = &known.origin {
             self.holdings.add(&origin.owner, known.bytes() as u64);
+            self.visitors.add(origin.owner.visitor(), known.bytes() as u64);
         }
         self.digest = self.digest.wrapping_add(known.digest(&key));
         self.by_expiry.insert((known.kept_until, key));
@@ -417,6 +440,7 @@ impl IdempotencyRecords {
             self.bytes -= known.bytes();
             if let Some(origin) = &known.origin {
                 self.holdings.release(&origin.owner, known.bytes() as u64);
+                self.visitors.release(origin.owner.visitor(), known.bytes() as u64);
             }
             self.digest = self.digest.wrapping_sub(known.digest(key));
             self.by_expiry.remove(&(known.kept_until, *key));
@@ -473,236 +497,4 @@ impl crate::State {
 }
 
 #[cfg(test)]
-mod tests {
-    use config::ids::TenantId;
-
-    use super::*;
-
-    const S: u64 = 1_000_000_000;
-
-    fn begin(key: u8, payload: u8, attempt: u128) -> IdempotencyChange {
-        let key = IdempotencyKey([key; 32]);
-        let payload = [payload; 32];
-        IdempotencyChange::Begin { key, payload, attempt, within_ns: 10 * S, keep_ns: 100 * S }
-    }
-
-    fn answer(text: &str) -> StoredResponse {
-        StoredResponse {
-            status: 201,
-            headers: vec![("a".into(), Blob(b"b".to_vec()))],
-            body: Some(Blob(text.into())),
-        }
-    }
-
-    #[test]
-    fn one_attempt_is_sent_and_the_others_get_its_response() {
-        let mut all = IdempotencyRecords::default();
-        let key = IdempotencyKey([1; 32]);
-        assert_eq!(all.apply_at(&begin(1, 1, 7), ClusterTime(0)), IdempotencyStatus::Claimed);
-        assert_eq!(
-            all.apply_at(&begin(1, 1, 7), ClusterTime(0)),
-            IdempotencyStatus::Claimed,
-            "the same attempt, proposed again"
-        );
-        assert_eq!(all.apply_at(&begin(1, 1, 8), ClusterTime(S)), IdempotencyStatus::InFlight);
-        assert_eq!(all.apply_at(&begin(1, 2, 9), ClusterTime(S)), IdempotencyStatus::PayloadMismatch);
-        // A response from another attempt is ignored.
-        all.apply_at(&IdempotencyChange::Complete { key, attempt: 8, answer: answer("no") }, ClusterTime(S));
-        all.apply_at(
-            &IdempotencyChange::Complete { key, attempt: 7, answer: answer("yes") },
-            ClusterTime(2 * S),
-        );
-        for (attempt, at) in [(7, 3), (8, 50), (9, 99)] {
-            assert_eq!(
-                all.apply_at(&begin(1, 1, attempt), ClusterTime(at * S)),
-                IdempotencyStatus::Completed(answer("yes"))
-            );
-        }
-        // The key is free again after it expires.
-        assert_eq!(all.apply_at(&begin(1, 2, 10), ClusterTime(160 * S)), IdempotencyStatus::Claimed);
-    }
-
-    #[test]
-    fn a_request_is_sent_again_only_if_it_was_never_sent() {
-        let mut all = IdempotencyRecords::default();
-        let key = IdempotencyKey([1; 32]);
-        all.apply_at(&begin(1, 1, 7), ClusterTime(0));
-        assert_eq!(all.apply_at(&begin(1, 1, 8), ClusterTime(10 * S)), IdempotencyStatus::Unknown);
-        all.apply_at(&IdempotencyChange::Release { key, attempt: 8 }, ClusterTime(10 * S));
-        assert_eq!(
-            all.apply_at(&begin(1, 1, 8), ClusterTime(10 * S)),
-            IdempotencyStatus::Unknown,
-            "another attempt holds the key"
-        );
-        all.apply_at(&IdempotencyChange::Release { key, attempt: 7 }, ClusterTime(10 * S));
-        assert_eq!(all.apply_at(&begin(1, 1, 8), ClusterTime(10 * S)), IdempotencyStatus::Claimed);
-        // A `Begin` that arrives after its own `Forget` does not claim the key.
-        let other = IdempotencyKey([2; 32]);
-        all.apply_at(&IdempotencyChange::Release { key: other, attempt: 9 }, ClusterTime(10 * S));
-        assert_eq!(all.apply_at(&begin(2, 1, 9), ClusterTime(11 * S)), IdempotencyStatus::Unknown);
-        assert_eq!(all.apply_at(&begin(2, 1, 10), ClusterTime(12 * S)), IdempotencyStatus::Claimed);
-    }
-
-    #[test]
-    fn the_store_is_bounded() {
-        let mut all = IdempotencyRecords::default();
-        let long = "x".repeat(IdempotencyRecords::BODY_BYTES_MAX);
-        let mut count = 0_u32;
-        loop {
-            let mut key = [0; 32];
-            key[..4].copy_from_slice(&count.to_le_bytes());
-            let key = IdempotencyKey(key);
-            let IdempotencyChange::Begin { payload, attempt, within_ns, keep_ns, .. } = begin(0, 0, 1) else {
-                return;
-            };
-            let begun = IdempotencyChange::Begin { key, payload, attempt, within_ns, keep_ns };
-            if all.apply_at(&begun, ClusterTime(0)) == IdempotencyStatus::Full {
-                break;
-            }
-            all.apply_at(
-                &IdempotencyChange::Complete { key, attempt: 1, answer: answer(&long) },
-                ClusterTime(0),
-            );
-            count += 1;
-        }
-        assert!((1_000..1_025).contains(&count), "{count}");
-        // Expired records make room.
-        assert_eq!(all.apply_at(&begin(200, 1, 1), ClusterTime(160 * S)), IdempotencyStatus::Claimed);
-    }
-
-    fn numbered(number: u32) -> IdempotencyKey {
-        let mut key = [0; 32];
-        key[..4].copy_from_slice(&number.to_le_bytes());
-        IdempotencyKey(key)
-    }
-
-    fn tenant(name: &str) -> Owner {
-        Owner::Tenant(TenantId::parse(name).expect("a tenant"))
-    }
-
-    fn route(name: &str) -> RouteName {
-        RouteName::parse(name).expect("a route")
-    }
-
-    fn begin_owned(number: u32, on_route: &str, of_tenant: &str) -> IdempotencyChange {
-        IdempotencyChange::BeginOwned {
-            key: numbered(number),
-            payload: [0; 32],
-            attempt: 1,
-            within_ns: 10 * S,
-            keep_ns: 100 * S,
-            origin: Origin { route: route(on_route), owner: tenant(of_tenant) },
-        }
-    }
-
-    fn respond(store: &mut IdempotencyRecords, number: u32, body: &str) {
-        let change = IdempotencyChange::Complete { key: numbered(number), attempt: 1, answer: answer(body) };
-        store.apply_at(&change, ClusterTime(0));
-    }
-
-    #[test]
-    fn a_tenant_that_fills_its_share_leaves_room_for_others_and_keeps_its_replays() {
-        let mut store = IdempotencyRecords::default();
-        let long = "x".repeat(IdempotencyRecords::BODY_BYTES_MAX);
-        let mut count = 0;
-        while store.apply_at(&begin_owned(count, "pay", "greedy"), ClusterTime(0))
-            == IdempotencyStatus::Claimed
-        {
-            respond(&mut store, count, &long);
-            count += 1;
-        }
-        assert!((1_000..1_025).contains(&count), "{count}");
-        assert_eq!(
-            store.apply_at(&begin_owned(count, "other", "greedy"), ClusterTime(0)),
-            IdempotencyStatus::ShareFull
-        );
-        assert_eq!(
-            store.apply_at(&begin_owned(0, "pay", "greedy"), ClusterTime(0)),
-            IdempotencyStatus::Completed(answer(&long))
-        );
-        assert_eq!(
-            store.apply_at(&begin_owned(count, "pay", "acme"), ClusterTime(0)),
-            IdempotencyStatus::Claimed
-        );
-        let top = store.usage(Feature::TenantBounds.since()).top.expect("there are owners");
-        assert!(top.owner == "tenant greedy" && top.used >= top.limit, "{top:?}");
-    }
-
-    #[test]
-    fn concurrent_requests_cannot_overdraw_a_share_without_bound() {
-        let mut store = IdempotencyRecords::default();
-        let long = "x".repeat(IdempotencyRecords::BODY_BYTES_MAX);
-        for number in 0..2_100 {
-            assert_eq!(
-                store.apply_at(&begin_owned(number, "pay", "greedy"), ClusterTime(0)),
-                IdempotencyStatus::Claimed
-            );
-        }
-        (0..2_100).for_each(|number| respond(&mut store, number, &long));
-        assert!(store.bytes < IdempotencyRecords::BYTES_MAX * 7 / 10, "{}", store.bytes);
-        let without_body = StoredResponse { status: 201, headers: Vec::new(), body: None };
-        assert_eq!(
-            store.apply_at(&begin_owned(2_099, "pay", "greedy"), ClusterTime(0)),
-            IdempotencyStatus::Completed(without_body)
-        );
-        assert_eq!(
-            store.apply_at(&begin_owned(5_000, "pay", "acme"), ClusterTime(0)),
-            IdempotencyStatus::Claimed
-        );
-    }
-
-    #[test]
-    fn a_purge_deletes_the_selected_records_except_those_in_flight() {
-        let mut store = IdempotencyRecords::default();
-        for (number, (on_route, of_tenant)) in (1..).zip([("a", "x"), ("b", "x"), ("a", "y"), ("b", "y")]) {
-            store.apply_at(&begin_owned(number, on_route, of_tenant), ClusterTime(0));
-            respond(&mut store, number, "ok");
-        }
-        store.apply_at(&begin_owned(5, "a", "x"), ClusterTime(0));
-        store.apply_at(&begin(9, 1, 1), ClusterTime(0));
-        let mut purge =
-            |route, owner, now| store.apply_at(&IdempotencyChange::Purge(Selection { route, owner }), now);
-        assert_eq!(purge(Some(route("a")), Some(tenant("x")), ClusterTime(0)), IdempotencyStatus::Purged(1));
-        assert_eq!(purge(None, Some(tenant("x")), ClusterTime(0)), IdempotencyStatus::Purged(1));
-        assert_eq!(purge(Some(route("a")), None, ClusterTime(0)), IdempotencyStatus::Purged(1));
-        assert_eq!(purge(None, None, ClusterTime(0)), IdempotencyStatus::Purged(1));
-        // The last two are no longer in flight once their responses are overdue.
-        assert_eq!(purge(None, None, ClusterTime(10 * S)), IdempotencyStatus::Purged(2));
-        assert_eq!(store, IdempotencyRecords::default());
-    }
-
-    #[test]
-    fn an_older_protocol_gets_a_plain_begin_and_no_purge() {
-        let owned = begin_owned(1, "a", "x");
-        assert_eq!(owned.clone().for_protocol(Feature::TenantBounds.since()), Some(owned.clone()));
-        assert!(matches!(owned.for_protocol(3), Some(IdempotencyChange::Begin { .. })));
-        assert_eq!(IdempotencyChange::Purge(Selection::default()).for_protocol(3), None);
-    }
-
-    #[test]
-    fn a_legacy_begin_reports_an_existing_record_and_creates_none() {
-        let mut store = IdempotencyRecords::default();
-        let key = IdempotencyKey([1; 32]);
-        let legacy =
-            IdempotencyChange::BeginLegacy { key, payload: [1; 32], attempt: 8, within_ns: S, keep_ns: S };
-        assert_eq!(store.apply_at(&legacy, ClusterTime(0)), IdempotencyStatus::Accepted);
-        assert_eq!(store, IdempotencyRecords::default());
-        store.apply_at(&begin(1, 1, 7), ClusterTime(0));
-        assert_eq!(store.apply_at(&legacy, ClusterTime(0)), IdempotencyStatus::InFlight);
-        assert!(matches!(legacy.for_protocol(3), Some(IdempotencyChange::Begin { .. })));
-    }
-
-    #[test]
-    fn owners_survive_a_snapshot() {
-        use crate::command::Command;
-        use crate::tests::fixture::{Cluster, through_snapshot};
-
-        let mut state = Cluster::with(10, 10).state;
-        state.apply(50, 1, &Command::SetProtocol(Feature::TenantBounds.since()));
-        state.apply(51, 1, &Command::Idempotency(begin_owned(1, "pay", "acme")));
-        state.apply(52, 1, &Command::Idempotency(begin(2, 1, 1)));
-        let restored = through_snapshot(&state);
-        assert_eq!(restored.records.idempotency, state.records.idempotency);
-        assert_eq!(restored.idempotency_usage().top.map(|top| top.owner).as_deref(), Some("tenant acme"));
-    }
-}
+mod tests;

@@ -3,10 +3,13 @@
 //! A visitor belongs to three groups: its route, its address, and all visitors. For its share, it counts as holding a
 //! fraction of what the others in a group hold. With a third, the group approaches three quarters of the resource. Unlike a
 //! fixed cap, this leaves a lone visitor, which may be a load balancer, the same half as a tenant, and keeps room for the next.
+//!
+//! The replicated idempotency store applies these rules too, so changing them needs a new protocol version.
 
 use std::collections::BTreeMap;
 
 use config::ids::RouteName;
+use serde::{Deserialize, Serialize};
 
 use super::{ShareUsage, Usage};
 use crate::client_address::ClientAddress;
@@ -17,7 +20,7 @@ const GROUP_RATIO: u64 = 3;
 const TOTAL_RATIO: u64 = 7;
 
 /// The anonymous callers of one route at one address.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Visitor {
     /// The client address, as reported by trusted proxies.
     pub address: ClientAddress,
@@ -26,7 +29,7 @@ pub struct Visitor {
 }
 
 /// How much of one resource each group of visitors holds. Its methods take `None` for any other owner, which is in no group.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VisitorTotals {
     by_route: BTreeMap<RouteName, u64>,
     by_address: BTreeMap<ClientAddress, u64>,
@@ -70,11 +73,19 @@ impl VisitorTotals {
     }
 
     /// Replaces the top owner of `usage` with a group that is closer to its cap, so that alerts cover the caps too.
-    pub fn include_in(&self, mut usage: Usage) -> Usage {
+    pub fn include_in(&self, usage: Usage) -> Usage {
+        self.include_groups_in(usage, self.by_address.iter().max_by_key(|(_, held)| **held))
+    }
+
+    /// Like [`Self::include_in`], but omits the cap of an address on all routes, which takes a scan of every address.
+    pub fn include_routes_in(&self, usage: Usage) -> Usage {
+        self.include_groups_in(usage, None)
+    }
+
+    fn include_groups_in(&self, mut usage: Usage, address: Option<(&ClientAddress, &u64)>) -> Usage {
         let Some(top) = &mut usage.top else { return usage };
 
         let route = self.by_route.iter().max_by_key(|(_, held)| **held);
-        let address = self.by_address.iter().max_by_key(|(_, held)| **held);
         let groups = [
             route.map(|(route, held)| (format!("route {route}"), *held, GROUP_RATIO)),
             address.map(|(address, held)| (address.to_string(), *held, GROUP_RATIO)),

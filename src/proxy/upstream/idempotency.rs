@@ -22,7 +22,6 @@ use state::blob::Blob;
 use state::idempotency::{IdempotencyChange, IdempotencyKey, IdempotencyStatus, Origin, StoredResponse};
 use state::proposal::ProposeError;
 use telemetry::exchange::Attempts;
-use world::capacity::Owner;
 
 pub use self::recording::RecordedBody;
 use super::idempotency_key::{RecordKeys, unquoted};
@@ -70,8 +69,7 @@ impl IdempotentRequest {
             return Err(Rejection::NotSupported { what: "Idempotency-Key is not supported on gRPC calls" });
         }
 
-        let origin =
-            Origin { owner: admitted.owner().without_address(), route: admitted.rule().route.name.clone() };
+        let origin = Origin { owner: admitted.owner(), route: admitted.rule().route.name.clone() };
         Ok(Some(Box::new(Self {
             keys: RecordKeys::of(admitted, key.as_bytes()),
             keep: rule.keep_for,
@@ -133,7 +131,6 @@ impl IdempotentRequest {
             within: timeout + profile.body_idle_timeout(&outgoing.upstream) + MARGIN,
             keep: self.keep,
             origin: self.origin,
-            proposer: outgoing.owner.clone(),
             held: Vec::new(),
         };
 
@@ -223,8 +220,6 @@ struct Records {
     within: Duration,
     keep: Duration,
     origin: Origin,
-    /// The owner in this node's queue of proposals. Unlike the replicated owner, it includes a visitor's address.
-    proposer: Owner,
     held: Vec<HeldKey>,
 }
 
@@ -281,7 +276,7 @@ impl Records {
         begin: IdempotencyChange,
         stores_response: bool,
     ) -> Result<IdempotencyStatus, ProposeError> {
-        let status = self.store.propose(&self.proposer, begin).await;
+        let status = self.store.propose(&self.origin.owner, begin).await;
         if matches!(status, Ok(IdempotencyStatus::Claimed) | Err(_)) {
             self.held.push(HeldKey { key, stores_response });
         }
@@ -293,7 +288,7 @@ impl Records {
     fn release(&self) -> impl Future<Output = ()> + Send + use<> {
         let attempt = self.attempt;
         let release = |&HeldKey { key, .. }: &HeldKey| {
-            self.store.propose(&self.proposer, IdempotencyChange::Release { key, attempt })
+            self.store.propose(&self.origin.owner, IdempotencyChange::Release { key, attempt })
         };
         join_all(self.held.iter().map(release).collect::<Vec<_>>()).map(drop)
     }
@@ -305,7 +300,7 @@ impl Records {
         for &HeldKey { key, stores_response } in &self.held {
             let stored = if stores_response { answer.clone() } else { withheld.clone() };
             let change = IdempotencyChange::Complete { key, attempt, answer: stored };
-            proposals.push(self.store.propose(&self.proposer, change));
+            proposals.push(self.store.propose(&self.origin.owner, change));
         }
 
         if let Some(why) = join_all(proposals).await.into_iter().find_map(Result::err) {

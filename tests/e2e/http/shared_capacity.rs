@@ -25,13 +25,13 @@ fn a_full_share_of_the_idempotency_store_spares_others_raises_an_alert_and_can_b
         let probe = probes.next().filter(|probe| *probe < 500).expect("the cluster switches its protocol");
         post("/pay", &format!("probe-{probe}"));
     }
-    // when the callers of one route fill their share
+    // when one address fills its share on one route
     let rejected = (0..1_500).map(|number| post("/flooded", &number.to_string())).find(|it| it.status == 429);
     let rejected = rejected.expect("the share has a limit");
     assert_eq!(rejected.json()["type"], "urn:quorumgate:problem:too-many-idempotency-keys");
     // then other routes are served, and the alert names the route
     assert_eq!(post("/pay", "order").status, 200);
-    let has_alert = |body: &str| body.contains("The share of route flooded in idempotency_bytes");
+    let has_alert = |body: &str| body.contains(" on route flooded in idempotency_bytes");
     cluster.wait(0, "/v1/overview", "alerting", |response| has_alert(&response.body));
     // and a purge frees that route's records alone
     let printed = ok(&cluster.run(&["idempotency", "purge", "--route", "flooded"]));

@@ -46,3 +46,8 @@ fn batches_with_hints_keep_their_bytes() {
     let response = LeaseResponseV4 { reply, rejected_ago_ns: vec![None, Some(8)] };
     frozen!(response, LeaseResponseV4, "0101 00 00 00 02 00 0108");
 }
+
+#[test]
+fn visitors_keep_their_bytes() {
+    frozen!(world::testing::visitor("r", 9), world::capacity::Owner, "03 00 c0000209 0172");
+}

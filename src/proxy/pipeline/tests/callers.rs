@@ -181,6 +181,22 @@ async fn hosts_and_tokens_without_a_subject_share_no_idempotency_key() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_anonymous_record_counts_against_its_address_from_protocol_10() {
+    let rule =
+        route_of(&["{name: v1, match: {path: /v1}, upstream: blue, access: public, idempotency_keys: {}}"]);
+    for (protocol, owner) in [(9, "route v1"), (10, "address ")] {
+        let store = Store::at_protocol(protocol);
+        let mut client = store.client(|_, _| UpstreamAction::Respond(OK), rule.clone()).await;
+        for expected in ["200", "200 replayed"] {
+            assert_eq!(client.outcome(&payment("api.test", "")).await, expected);
+        }
+
+        let top = store.0.lock().idempotency_usage().top.expect("the record has an owner");
+        assert!(top.owner.starts_with(owner), "{top:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_public_route_replays_only_to_the_same_credentials() {
     let rule =
         route_of(&["{name: v1, match: {path: /v1}, upstream: blue, access: public, idempotency_keys: {}}"]);
