@@ -110,12 +110,12 @@ impl Audience {
 
         // The upstream gets the address, and may build its response on it.
         let address = received.address().to_string();
-        // It may also verify a credential that the route ignores.
+        // It may also verify a credential that the route ignores. And under forward auth without `copy_headers`,
+        // a logged-in user looks anonymous.
         let has_credential = received.headers().contains_key(header::AUTHORIZATION)
             || received.headers().contains_key("x-api-key")
             || received.arrival().caller.certificate.is_some()
-// Without `copy_headers`, a logged-in user looks anonymous.
-|| rule.forward_auth.is_some();
+            || rule.forward_auth.is_some();
         // A rewrite can give several URLs one target, and pass the difference in a header.
         let query = received.query().unwrap_or_default();
         // A branch of a traffic split may be a preview.
