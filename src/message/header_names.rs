@@ -62,6 +62,14 @@ pub fn lookalike_of(name: &str) -> Option<String> {
     (!is_plain(name)).then(|| name.replace(|char: char| !char.is_ascii_alphanumeric(), "-"))
 }
 
+/// Whether a server may read this header as one of its own variables. Every route drops such a header.
+pub fn is_server_variable(name: &HeaderName) -> bool {
+    match lookalike_of(name.as_str()) {
+        Some(mistaken_for) => SERVER_VARIABLES.contains(&mistaken_for.as_str()),
+        None => matches!(name.as_str(), PROXY | REWRITE_URL),
+    }
+}
+
 /// Decides which client headers are removed because a service may mistake them for others.
 #[derive(Clone, Debug, Default)]
 pub struct Lookalikes {

@@ -1,13 +1,16 @@
-//! Logs each exchange at `debug`, and a rate-limited warning for rejections that are not the client's fault.
+//! Logs each exchange at `debug`, and a rate-limited warning for rejections that are not the client's fault, and for
+//! dropped CGI variables of a front proxy.
 
 use config::ids::{RouteName, TenantId, UpstreamName};
 use message::rejection::Fault;
 use parking_lot::Mutex;
 use tracing::{Level, debug, enabled, warn};
 use world::World;
+use world::client_address::ClientAddress;
 use world::warnings::WarningLimiter;
 
 use super::exchange::{Exchange, ExchangeObserver};
+use super::settings::Dropped;
 
 /// The debug log of one data-plane thread.
 pub struct DebugLog {
@@ -20,10 +23,32 @@ impl DebugLog {
     pub fn new(world: World) -> Self {
         Self { world, warnings: Mutex::default() }
     }
+
+    /// A front proxy may set `SCRIPT_NAME` to mount an application under a prefix. The header is dropped even then,
+    /// because a cloud load balancer also forwards the one that a client sends.
+    #[cold]
+    fn warn_of_dropped_variables(&self, exchange: &Exchange, dropped: &Dropped) {
+        let caller = &exchange.arrival.caller;
+        let may_be_proxy = caller.is_trusted || ClientAddress::from(caller.peer.ip()).is_internal();
+        if !may_be_proxy || !exchange.was_sent() {
+            return;
+        }
+        let Some(description) = dropped.describe_variables() else { return };
+        let Some(suppressed) = self.warnings.lock().line("cgi-variables", self.world.clock.boot()) else {
+            return;
+        };
+
+        let route = exchange.route().map(RouteName::as_str);
+        warn!(id = %exchange.arrival.id, peer = %caller.peer, route, suppressed, "{description}");
+    }
 }
 
 impl ExchangeObserver for DebugLog {
     fn ended(&self, exchange: &Exchange) {
+        if let Some(dropped) = &exchange.dropped {
+            self.warn_of_dropped_variables(exchange, dropped);
+        }
+
         // At most one warning per second for each reason. It reports how many were suppressed.
         let warned = exchange.rejection.as_ref().filter(|rejection| rejection.fault() != Fault::Client);
         let suppressed =

@@ -5,6 +5,7 @@ use api::monitoring::SettingEffect;
 use config::route::{Accept, Route};
 use config::upstream::Upstream;
 use http::{HeaderMap, HeaderName};
+use message::header_names::is_server_variable;
 use message::header_set::HeaderSet;
 use message::upgrade;
 use router::RouteRule;
@@ -13,12 +14,14 @@ use super::{Context, Setting, list};
 
 const NAMES_MAX: usize = 4;
 
-/// What a route's `upgrades` and `accept` remove from a request.
+/// What a route's `upgrades` and `accept` remove from a request, and what every route removes.
 #[derive(Debug)]
 pub struct Dropped {
     upgrade: Option<Box<str>>,
     /// The first names that an upstream could mistake for others.
     lookalikes: Vec<HeaderName>,
+    /// The first CGI variables, such as `SCRIPT_NAME`, that the route neither sets nor removes itself.
+    variables: Vec<HeaderName>,
 }
 
 impl Dropped {
@@ -32,9 +35,42 @@ impl Dropped {
         }
 
         let upgrade = upgrade::not_permitted(headers, &rule.route).map(Box::from);
-        let lookalikes: Vec<_> =
-            headers.keys().filter(|name| rule.lookalikes.drops(name)).take(NAMES_MAX).cloned().collect();
-        (upgrade.is_some() || !lookalikes.is_empty()).then(|| Box::new(Self { upgrade, lookalikes }))
+        let mut lookalikes = Vec::new();
+        let mut variables = Vec::new();
+        for name in headers.keys().filter(|name| rule.lookalikes.drops(name)) {
+            let is_variable = is_server_variable(name);
+            if is_variable && rule.edits.request.names().any(|edited| edited == name) {
+                continue;
+            }
+            let names = if is_variable { &mut variables } else { &mut lookalikes };
+            if names.len() < NAMES_MAX {
+                names.push(name.clone());
+            }
+        }
+
+        if upgrade.is_none() && lookalikes.is_empty() && variables.is_empty() {
+            return None;
+        }
+        Some(Box::new(Self { upgrade, lookalikes, variables }))
+    }
+
+    /// Names the dropped CGI variables and the remedy. `None`: there are none.
+    pub(crate) fn describe_variables(&self) -> Option<String> {
+        if self.variables.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "The gateway dropped the request headers {}, which a server may read as CGI variables. If the upstream \
+             needs one, set it in the route's `headers.request.set`. Otherwise list it in `headers.request.remove`.",
+            list(&self.variables)
+        ))
+    }
+
+    fn variable_effect(&self, route: &Route) -> Option<SettingEffect> {
+        let effect = self.describe_variables()?;
+        // Only the names, because a value may be a secret.
+        let names = list(route.headers.request.set.keys());
+        Some(Setting::of_route(route, "headers.request.set", names).note(effect))
     }
 
     pub(crate) fn has_upgrade(&self) -> bool {
@@ -59,7 +95,7 @@ impl Dropped {
         let reason = if has_underscore && !rule.lookalikes.keeps_underscores {
             "Names with `_` need `underscores` in this list."
         } else {
-            "They resemble CGI variables or headers that the gateway uses, so no value of this setting admits them."
+            "They resemble headers that the gateway uses, so no value of this setting admits them."
         };
         let accepted = Accept::WORDS.into_iter().filter(|(_, accept)| rule.route.accepts(*accept));
         let setting = Setting::of_route(&rule.route, "accept", list(accepted.map(|(word, _)| word)));
@@ -78,6 +114,7 @@ impl Context<'_> {
         {
             effects.extend(dropped.upgrade_effect(&rule.route));
             effects.extend(dropped.lookalike_effect(rule));
+            effects.extend(dropped.variable_effect(&rule.route));
         }
         if exchange.present.has(HeaderSet::FORWARDING) && !exchange.arrival.caller.is_trusted {
             let setting = Setting::of_node("http.trusted_proxies", &self.node.trusted_proxies);

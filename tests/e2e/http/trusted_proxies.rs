@@ -79,3 +79,29 @@ fn only_trusted_proxies_can_set_the_client_address() {
     assert_eq!(send_from(&cluster, BALANCER, &get("/open", "")), "");
     assert!(send_from(&cluster, UNTRUSTED, &first).starts_with("HTTP/1.1 400"));
 }
+
+#[test]
+fn dropping_the_script_name_of_a_proxy_logs_a_warning_until_the_route_sets_it() {
+    let gateway = "
+upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"]}}
+route_defaults: {accept: [underscores]}
+routes:
+  - {name: shop, match: {path: /shop}, upstream: echo, access: public, headers: {request: {set: {script_name: /shop}}}}
+  - {name: wiki, match: {path: /wiki}, upstream: echo, access: public}
+";
+    let cluster = Cluster::start_with_http(1, gateway, ", trusted_proxies: [127.0.0.2/32]", "");
+
+    // when a trusted proxy sends the header to both routes, then the upstream does not receive its value
+    for path in ["/shop", "/wiki"] {
+        let request =
+            format!("GET {path} HTTP/1.1\r\nhost: a\r\nconnection: close\r\nSCRIPT_NAME: /prefix\r\n\r\n");
+        let response = send_from(&cluster, PROXY, request.as_bytes());
+        assert!(response.starts_with("HTTP/1.1 200") && !response.contains("/prefix"), "{response}");
+    }
+
+    // and the log has the remedy, only for the route that lacks it
+    cluster.wait_for_log(0, "`headers.request.set`");
+    let log = cluster.log(0);
+    let warnings: Vec<_> = log.lines().filter(|line| line.contains("headers [script_name]")).collect();
+    assert!(matches!(warnings[..], [line] if line.contains("wiki")), "{log}");
+}

@@ -96,6 +96,7 @@ fn a_failure_names_its_setting_to_the_operator_only() {
         ("GET /office", "", "routes.office.ip_restriction.allow", "[10.0.0.0/8]"),
         ("GET /chat", WEBSOCKET, "routes.app.upgrades", "[]"),
         ("GET /legacy", "x_user: ann\r\n", "routes.app.accept", "[]"),
+        ("GET /legacy", "script_name: /x\r\n", "routes.app.headers.request.set", "[]"),
         ("GET /proxied", "x-forwarded-for: 10.0.0.1\r\n", "http.trusted_proxies", "[]"),
         ("GET /web", "origin: https://b.example\r\n", "routes.web.cors.origins", "[https://a.example]"),
         ("GET /bad", "", "upstreams.app.preserve_host", "false"),
