@@ -1,7 +1,7 @@
 //! A temporary local cluster: a directory with certificates and configuration files, an echo upstream, and
 //! child processes.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -92,6 +92,8 @@ pub struct LocalCluster {
     /// What reached the upstream.
     pub recorder: Arc<Recorder>,
     folder: tempfile::TempDir,
+    /// See [`claim_ports`].
+    _port_claims: Vec<UdpSocket>,
 }
 
 /// The secret of the demo's tokens; it protects nothing.
@@ -115,7 +117,7 @@ impl LocalCluster {
             .map_err(CommandError::io("issue certificates"))?;
         write(&folder.path().join("dev.secret"), SECRET)?;
 
-        let ports = free_ports(count * 3)?;
+        let (ports, port_claims) = claim_ports(count * 3)?;
         let mut nodes = Vec::new();
         for (index, name) in names.iter().enumerate() {
             let [cluster, http, admin] = [0, 1, 2].map(|kind| loopback(ports[index * 3 + kind]));
@@ -127,7 +129,7 @@ impl LocalCluster {
             write(&file, &node_file(name, cluster, http, admin, &peers))?;
             nodes.push(DemoNode { name: name.clone(), http, admin, file, child: None });
         }
-        let mut cluster = Self { nodes, echo, recorder, folder };
+        let mut cluster = Self { nodes, echo, recorder, folder, _port_claims: port_claims };
         for index in 0..count {
             cluster.spawn(index, program)?;
         }
@@ -285,15 +287,21 @@ fn loopback(port: u16) -> SocketAddr {
 
 /// Ports that were free a moment ago. They lie below the ephemeral range, because a restarted node must get
 /// the same ports.
-fn free_ports(count: usize) -> Result<Vec<u16>, DemoError> {
+///
+/// A TCP port is unbound while its node is down. Each is therefore claimed by binding the UDP port of the same number, which
+/// other demos and the end-to-end tests respect.
+fn claim_ports(count: usize) -> Result<(Vec<u16>, Vec<UdpSocket>), DemoError> {
     // Five nodes need 15 ports, so demos with adjacent process IDs start 16 ports apart.
     let first = 12_000 + u16::try_from(std::process::id() % 625 * 16).unwrap_or(0);
-    let free: Vec<u16> =
-        (first..30_000).filter(|port| TcpListener::bind(loopback(*port)).is_ok()).take(count).collect();
+    let (free, claims): (Vec<u16>, Vec<UdpSocket>) = (first..30_000)
+        .filter_map(|port| Some((port, UdpSocket::bind(loopback(port)).ok()?)))
+        .filter(|(port, _)| TcpListener::bind(loopback(*port)).is_ok())
+        .take(count)
+        .unzip();
     if free.len() < count {
         return Err(DemoError::NoFreePorts { first, count });
     }
-    Ok(free)
+    Ok((free, claims))
 }
 
 fn write(path: &Path, text: &str) -> Result<(), CommandError> {
@@ -319,4 +327,18 @@ debug: {{stamp_admissions: true}}
 /// A token for the demo's issuer.
 pub fn token(tenant: &str, client: &str) -> Result<String, SigningError> {
     crate::command::token::development(SECRET.as_bytes(), tenant, client, &["orders:read", "reports:read"])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_claimed_port_is_not_chosen_again_while_no_node_listens_on_it() {
+        let (first, _claims) = claim_ports(3).expect("free ports");
+
+        let (second, _) = claim_ports(3).expect("free ports");
+
+        assert!(second.iter().all(|port| !first.contains(port)), "{first:?} and {second:?}");
+    }
 }
