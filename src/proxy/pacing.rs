@@ -7,7 +7,8 @@
 //! the next turn at once while anything waits, so it changes the order of work and never leaves the CPU idle. Excess connections
 //! stay in the kernel's accept queue, where they cost the worker nothing. Without lag, new work only reads one flag.
 //!
-//! Timing a turn instead of a late timer ignores a pause of an idle process.
+//! A container's CPU limit pauses the process. The timer expires meanwhile, so the timed turn is the first of a time slice, and no
+//! pause falls into it. A late timer therefore begins pacing too. It is not reported as lag, because an idle process can be paused.
 
 mod policy;
 
@@ -171,6 +172,7 @@ impl Pacer {
                     // Both outcomes start the next turn.
                     let _ = timeout(PROBE_INTERVAL, self.demand.notified()).await;
                     busy_since = Instant::now();
+                    policy.record_wake(now + PROBE_INTERVAL, busy_since);
                 }
             }
         })
@@ -249,12 +251,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_lagging_worker_takes_one_connection_per_turn_without_idling() {
-        // given a worker that is paused while it is idle, which is no lag
+        // given a worker without lag
         let pacer = Arc::<Pacer>::default();
         tokio::spawn(pacer.clone().run(0, 100, Telemetry::new().recorder()));
-        sleep(PROBE_INTERVAL / 2).await;
-        advance(Duration::from_secs(60)).await;
-        sleep(PROBE_INTERVAL).await;
+        sleep(PROBE_INTERVAL * 3 / 2).await;
         assert!(pacer.delay(PacedWork::Connection).is_none());
 
         // when its turns take long, and 50 connections arrive
@@ -273,6 +273,22 @@ mod tests {
         assert_eq!(begun.elapsed(), Duration::ZERO);
         sleep(Duration::from_secs(2)).await;
         assert!(!pacer.is_pacing());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_between_short_turns_begins_pacing_and_delays_no_connection() {
+        let pacer = Arc::<Pacer>::default();
+        tokio::spawn(pacer.clone().run(0, 100, Telemetry::new().recorder()));
+        sleep(PROBE_INTERVAL / 2).await;
+
+        advance(Duration::from_millis(400)).await;
+        sleep(PROBE_INTERVAL / 2).await;
+
+        let begun = Instant::now();
+        for _ in 0..50 {
+            pacer.delay(PacedWork::Connection).expect("the worker was paused").await;
+        }
+        assert_eq!(begun.elapsed(), Duration::ZERO);
     }
 
     #[tokio::test(start_paused = true)]

@@ -6,6 +6,8 @@ use tokio::time::Instant;
 
 /// Pacing begins when a worker has not caught up for this long. It costs little, so it may begin early.
 const PACE_AFTER: Duration = Duration::from_millis(10);
+/// A timer that is this late shows that the process got no CPU time.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// Keeps one short turn from letting the whole accept queue in.
 const PACE_FOR: Duration = Duration::from_secs(1);
 /// From this lag on, more clients would only add timeouts. The worker then accepts at most one connection per such interval.
@@ -56,6 +58,13 @@ impl PacingPolicy {
 
     pub fn is_pacing(&self, now: Instant) -> bool {
         now < self.pace_until
+    }
+
+    /// Records that the pacer's task woke at `now`, with a timer that was set for `due`.
+    pub fn record_wake(&mut self, due: Instant, now: Instant) {
+        if now >= due + PAUSE_MIN {
+            self.pace_until = now + PACE_FOR;
+        }
     }
 
     /// Records a turn that ended at `now`, and returns the allowance of the next.
