@@ -66,10 +66,15 @@ impl VisitorTotals {
     /// The amount to pass to [`is_within_share`](super::is_within_share) for an owner that holds `held` itself.
     pub fn weighted(&self, visitor: Option<&Visitor>, held: u64) -> u64 {
         let Some(Visitor { address, route }) = visitor else { return held };
-        let group = self.held_on(route).max(self.held_by(*address));
-        let for_group = group.saturating_sub(held) / GROUP_RATIO;
-        let for_total = self.total.saturating_sub(held) / TOTAL_RATIO;
-        held + for_group.max(for_total)
+        let at_address = self.held_by(*address);
+        // An address may be a load balancer. What it holds on other routes is exempt up to `held`, so that two
+        // equally busy routes get a third each, as two tenants do.
+        let exempt = at_address.min(2 * held);
+
+        let for_route = self.held_on(route).saturating_sub(held) / GROUP_RATIO;
+        let for_address = (at_address - exempt) / GROUP_RATIO;
+        let for_total = (self.total - exempt) / TOTAL_RATIO;
+        held + for_route.max(for_address).max(for_total)
     }
 
     /// Replaces the top owner of `usage` with a group that is closer to its cap, so that alerts cover the caps too.
@@ -141,6 +146,20 @@ mod tests {
 
         totals.release(visitor("shop", 1).visitor(), 400);
         assert_eq!(totals, VisitorTotals::default());
+    }
+
+    #[test]
+    fn one_address_gets_a_third_on_each_of_two_routes_and_leaves_room_for_another_route() {
+        let mut totals = VisitorTotals::default();
+        let owners = [visitor("shop", 1), visitor("blog", 1)];
+        for held in 0..LIMIT / 3 {
+            for owner in &owners {
+                assert!(is_within_share(totals.weighted(owner.visitor(), held), totals.total, LIMIT));
+                totals.add(owner.visitor(), 1);
+            }
+        }
+
+        assert!(is_within_share(totals.weighted(visitor("wiki", 1).visitor(), 0), totals.total, LIMIT));
     }
 
     #[test]
