@@ -33,6 +33,8 @@ pub(crate) struct Reported {
     keep: bool,
     /// The report frees tokens, or closes, voids or renews a lease, so it is logged even without a grant.
     must_log: bool,
+    /// Tokens that the report returns, and that the gateway's own waiters need: the grant of a void batch.
+    regranted: Tokens,
 }
 
 /// What the reply says about the requests that wait at the gateway.
@@ -81,6 +83,8 @@ pub(crate) struct Sizing<'a> {
     constrained: BTreeSet<Key>,
     /// The tokens that waiting requests lack, in the items that are not decided yet.
     awaited: BTreeMap<Key, Tokens>,
+    /// The sum of [`Reported::regranted`] in those items.
+    regranted: BTreeMap<Key, Tokens>,
     /// Recalls to send immediately.
     pub recalls: Vec<(RaftId, Push)>,
 }
@@ -95,6 +99,7 @@ impl<'a> Sizing<'a> {
             shadows: BTreeMap::new(),
             constrained: BTreeSet::new(),
             awaited: BTreeMap::new(),
+            regranted: BTreeMap::new(),
             recalls: Vec::new(),
         }
     }
@@ -122,7 +127,14 @@ impl<'a> Sizing<'a> {
             shadow.add(item.spent);
         }
         let lease_before = shadow.lease(session).cloned();
+        let central_before = shadow.central();
         let keep = shadow.report(session, item.lid, item.held, item.spent);
+
+        let returned = u64::try_from(shadow.central() - central_before).unwrap_or(0);
+        let regranted = returned.min(item.need.saturating_sub(item.held));
+        if regranted > 0 {
+            *self.regranted.entry(item.key).or_default() += regranted;
+        }
 
         let must_log = match lease_before {
             Some(lease) if Some(lease.lid) == item.lid => {
@@ -136,7 +148,7 @@ impl<'a> Sizing<'a> {
             // still count it.
             None => item.held > 0 || item.lid.is_some() || returns_allowance,
         };
-        Some(Reported { keep, must_log })
+        Some(Reported { keep, must_log, regranted })
     }
 
     /// Sizes the grant for one item, and forms the reply. `reported` is the item's result of
@@ -158,10 +170,8 @@ impl<'a> Sizing<'a> {
             demand_all: self.demands.total_per_ks(item.key, self.now).max(item.demand_per_ks),
             waits_for_refill: item.hints.waits_for_refill,
         };
-        let awaited_by_others = self.awaited.get_mut(&item.key).map_or(0, |awaited| {
-            *awaited = awaited.saturating_sub(item.need.saturating_sub(item.held));
-            *awaited
-        });
+        let awaited_by_others = deduct(&mut self.awaited, item.key, item.need.saturating_sub(item.held));
+        let regranted_to_others = deduct(&mut self.regranted, item.key, reported.regranted);
 
         // The grant is taken from the copy of the bucket, so that later items of the entry see what is left.
         let Some(Some(shadow)) = self.shadows.get_mut(&item.key) else { return self.no_bucket(item) };
@@ -169,7 +179,11 @@ impl<'a> Sizing<'a> {
             let turn = self.demands.top_up_turn(item.key, session, self.now);
             sizing::grant_over_limit(&Level::of(shadow), &request, awaited_by_others, turn)
         } else {
-            sizing::grant(&Level::of(shadow), &request)
+            // The ledger applies the items in order, so it cannot grant this item what later ones return.
+            // Counting on those tokens would leave them in the bucket, and reject the waiters of both.
+            let mut level = Level::of(shadow);
+            level.central = level.central.saturating_sub_unsigned(regranted_to_others);
+            sizing::grant(&level, &request)
         };
         self.demands.record_grant(session, item, grant, self.now);
         if grant > 0 {
@@ -334,4 +348,11 @@ fn item_to_log(item: &LeaseRequestItem, grant: Tokens) -> Item {
         max: grant,
         ttl_ns: ns(TTL),
     }
+}
+
+/// Subtracts an item's tokens from the sum of its key, and returns what is left for the later items.
+fn deduct(sums: &mut BTreeMap<Key, Tokens>, key: Key, tokens: Tokens) -> Tokens {
+    let Some(sum) = sums.get_mut(&key) else { return 0 };
+    *sum = sum.saturating_sub(tokens);
+    *sum
 }

@@ -311,3 +311,27 @@ fn without_a_leader_a_key_is_soon_undecided_instead_of_over_its_limit() {
     let undecided = later.iter().filter(|it| it.end == Some(End::Undecided)).count();
     assert!(undecided >= 170, "{undecided} of {}", later.len());
 }
+
+#[test]
+fn a_burst_gets_every_token_of_a_slow_bucket_although_batches_time_out() {
+    let limit = Limit { tokens: 40, per_ns: 30 * 86_400 * SECOND, burst: 40 };
+    let misses_tokens = |seed: &u64| {
+        // given nodes that expect fast replies, and then run short of CPU
+        let mut rig = Rig::new(*seed, Conditions::NEAR, limit, 3);
+        for number in 0..60 {
+            rig.request_for(SECOND + number as u64 * 20 * MS, number % 3, 100 + number as u64 % 2);
+        }
+        rig.run_to(3 * SECOND);
+        rig.conditions = Conditions::STARVED;
+        rig.admissions.clear();
+
+        // when a tenant sends more than its 40 requests
+        let mut dice = Dice(*seed);
+        for number in 0..46 {
+            rig.request(rig.now + dice.within(0, seed * MS), number % 3);
+        }
+        rig.run_to(8 * SECOND);
+        rig.admissions.len() != 40
+    };
+    assert_eq!(Vec::from_iter((0..500).filter(misses_tokens)), [0; 0]);
+}

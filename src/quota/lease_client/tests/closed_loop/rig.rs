@@ -76,6 +76,8 @@ impl Conditions {
     pub const FAR: Self = Self::of((200_000, 5 * MS), (MS, 8 * MS));
     /// Overloaded machines.
     pub const SLOW: Self = Self::of((MS, 12 * MS), (5 * MS, 40 * MS));
+    /// Machines that are short of CPU.
+    pub const STARVED: Self = Self::of((MS, 50 * MS), (10 * MS, 150 * MS));
     /// Messages are late, lost and duplicated, clocks drift, and leaders may be deposed.
     pub const STORM: Self = Self {
         late_permille: 50,
@@ -246,7 +248,7 @@ pub struct Rig {
     pub drawn: u64,
     charge: Charge,
     pub(super) dice: Dice,
-    conditions: Conditions,
+    pub conditions: Conditions,
     events: BTreeMap<(u64, u64), Event>,
     pub(super) count: u64,
     nodes: Vec<Node>,
