@@ -5,11 +5,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::access::Access;
 use crate::configuration::{GatewayConfiguration, PartialConfiguration};
 use crate::declare::section;
 use crate::findings::{Findings, ValuePath};
-use crate::kind::{DurationIn, Kind};
+use crate::kind::{DurationIn, Kind, Words};
 use crate::period::PeriodKind;
 use crate::quota::{Mode, OnQuorumLoss, Quota};
 use crate::route::Route;
@@ -21,6 +23,31 @@ section! {
         /// How long a node without a quorum keeps serving from its last state. It may accept revoked credentials meanwhile, and
         /// admits its share of each quota. A route's `serve_stale_for` and a quota's `on_quorum_loss` override it. `0s` fails closed.
         serve_for: Duration = DurationIn(Duration::ZERO..=QuorumLoss::SERVE_FOR_MAX).required(),
+        /// How much such a node admits of each rate limit, quota per minute or hour, and concurrency limit. With `share`, one of
+        /// three nodes admits a third, and returns 503 beyond it. With `whole`, it admits the whole limit, and returns 429 beyond it,
+        /// so each node that is cut off can admit the limit once more. Longer periods and money always use shares.
+        rate_limits: RateLimits =
+            Words(&[("share", RateLimits::Share), ("whole", RateLimits::Whole)]).or("share").since(10),
+    }
+}
+
+/// The fraction of a short-term limit that a node without a quorum admits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RateLimits {
+    /// 1/N on each of N nodes.
+    #[default]
+    Share,
+    Whole,
+}
+
+impl RateLimits {
+    /// What a limit is divided by on each of `nodes` nodes. At least 1.
+    pub fn divisor(self, nodes: u64) -> u64 {
+        match self {
+            Self::Share => nodes.max(1),
+            Self::Whole => 1,
+        }
     }
 }
 
@@ -38,12 +65,18 @@ pub struct OutagePolicy {
     pub has_setting: bool,
     /// Whether any route or quota fails open.
     pub fails_open: bool,
+    pub rate_limits: RateLimits,
 }
 
 impl GatewayConfiguration {
     /// `quorum_loss.serve_for`, or zero.
     pub fn serve_for(&self) -> Duration {
         self.quorum_loss.as_ref().map_or(Duration::ZERO, |setting| setting.serve_for)
+    }
+
+    /// `quorum_loss.rate_limits`. It also applies to quotas with their own `on_quorum_loss: local-share`.
+    pub fn outage_rate_limits(&self) -> RateLimits {
+        self.quorum_loss.as_ref().map_or(RateLimits::Share, |setting| setting.rate_limits)
     }
 
     /// The routes that return 503 without a quorum, because of their credentials or a quota's default limit.
@@ -68,6 +101,7 @@ impl GatewayConfiguration {
             grace,
             has_setting: !self.serve_for().is_zero(),
             fails_open: has_local_shares || !grace.is_zero(),
+            rate_limits: self.outage_rate_limits(),
         }
     }
 }
@@ -142,6 +176,27 @@ routes:
         for setting in ["", "quorum_loss: {serve_for: 0s}"] {
             assert_eq!(effective(&parse(setting)), (vec![0, 0, 7200], vec![OnQuorumLoss::Deny; 2]));
         }
+    }
+
+    #[test]
+    fn shares_are_the_default_and_are_stored_as_protocol_9_stores_them() {
+        for setting in ["quorum_loss: {serve_for: 1h}", "quorum_loss: {serve_for: 1h, rate_limits: share}"] {
+            let open = parse(setting);
+            let stored = serde_json::to_string(&open.quorum_loss).expect("plain data");
+
+            assert_eq!(stored, r#"{"serve_for":{"secs":3600,"nanos":0}}"#);
+            assert_eq!(open.keys_newer_than(9), [""; 0]);
+            assert_eq!(open.outage_policy().rate_limits.divisor(3), 3);
+        }
+    }
+
+    #[test]
+    fn whole_limits_need_protocol_10_and_are_exported() {
+        let whole = parse("quorum_loss: {serve_for: 1h, rate_limits: whole}");
+
+        assert_eq!(whole.outage_policy().rate_limits.divisor(3), 1);
+        assert_eq!(whole.keys_newer_than(9), ["rate_limits"]);
+        assert_eq!(gateway::parse(&export::to_yaml(&whole)).expect("it is valid").value, whole);
     }
 
     #[test]
