@@ -125,8 +125,7 @@ impl LedgerReplica {
         };
         let at_other_nodes = bucket.out_total() - own_lease.map_or(0, |lease| lease.out);
         let unleased = bucket.central - signed(unbooked_draws);
-        let at_most =
-            (unleased + in_transit + signed(at_other_nodes)).saturating_add_unsigned(bucket.lost(&limit));
+        let at_most = unleased + in_transit + signed(at_other_nodes);
 
         // The refill is not capped at the burst, because later entries may have made room for all of it.
         let refilled_to = |tokens: i64, time: ClusterTime| {

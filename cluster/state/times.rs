@@ -35,7 +35,7 @@ pub(crate) const SESSION_TTL: Duration = Duration::from_secs(60);
 pub const SESSION_RENEWED_EVERY: Duration = Duration::from_secs(24);
 /// How often a gateway reports all its draws. That renews its permit to draw, which has the TTL of a lease.
 pub const DRAWS_REPORTED_EVERY: Duration = Duration::from_secs(1);
-/// The longest time for which the tokens that a fault has cost a bucket turn a 429 into a 503. Any draw refills within it.
+/// The refill replaces any draw that a crash has cost a bucket within this time.
 pub const LOSS_REFILLED_WITHIN: Duration = Duration::from_secs(90);
 
 /// Reports and prefetches for which no request waits are logged at multiples of this in cluster time, so that

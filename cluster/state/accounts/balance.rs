@@ -240,7 +240,11 @@ impl Accounts {
                 drawing += 1;
             }
         }
-        leased.saturating_add(position.balance.draws.set_aside(drawing))
+
+        // The set-aside is not proportional to the holders, and `remaining` lacks that of the crashed ones.
+        let draws = position.balance.draws;
+        let crashes = if position.quota.on_crash == OnCrash::Forgive { 0 } else { position.balance.crashes };
+        leased.saturating_add(draws.set_aside(crashes.saturating_add(drawing)) - draws.set_aside(crashes))
     }
 
     pub(crate) fn lease(&self, id: AccountId, holder: HolderId) -> u64 {

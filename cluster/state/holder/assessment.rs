@@ -137,7 +137,12 @@ impl<'a> Context<'a> {
             check = if can_book { Check::Overage } else { Check::Uncounted };
         }
 
-        let status = position.as_ref().map_or(Status::UNKNOWN, |position| status(position, cell));
+        let mut status = position.as_ref().map_or(Status::UNKNOWN, |position| status(position, cell));
+        if let Some(position) = &position
+            && matches!(check, Check::Rejected(RejectionReason::Exhausted))
+        {
+            status.remaining = status.remaining.saturating_sub(self.written_off(position));
+        }
         Assessment { position, status, check }
     }
 
@@ -195,6 +200,25 @@ impl<'a> Context<'a> {
         remaining(position, cell) - i128::from(stranded) < position.required(amount)
     }
 
+    /// What silent nodes hold of an account with large draws. It counts as spent, like the tokens of an
+    /// expired permit, because the loss ends with the minute or the hour.
+    fn written_off(&self, position: &Position<'_>) -> u64 {
+        // Around an outage no node can report, so silence does not show that a node is down.
+        let can_nodes_report = !self.is_ledger_silent && self.local_terms.is_none();
+        if !can_nodes_report || !position.balance.draws.has_large() {
+            return 0;
+        }
+        self.accounts.held_by_silent_holders(position, self.age_ns)
+    }
+
+    /// Whether `amount` would be free if the nodes that may still be running had released their large draws.
+    /// A running node does that as soon as it sees the constraint.
+    fn lacks_only_large_draws(&self, position: &Position<'_>, amount: u64) -> bool {
+        let balance = &position.balance;
+        let unavailable = i128::from(balance.leased) + i128::from(self.written_off(position));
+        balance.draws.has_large() && balance.remaining - unavailable >= position.required(amount)
+    }
+
     /// How much this node may still take from the account without a lease.
     pub(super) fn drawable(&self, position: &Position<'_>, cell: Option<&Cell>) -> u64 {
         let size = self.id.map_or(0, |id| self.accounts.draw_size(position, id));
@@ -210,12 +234,13 @@ impl<'a> Context<'a> {
         charge: &Charge,
         arrival: Option<Arrival>,
     ) -> Check {
-        let Some(arrival) = arrival else { return Check::Rejected(RejectionReason::Overloaded) };
         // A node that is down releases nothing, so every request would wait in vain until the period ends.
-        if lacks_only_large_draws(position, charge.amount) && self.is_stranded(position, cell, charge.amount)
+        if remaining(position, cell) - i128::from(self.written_off(position))
+            < position.required(charge.amount)
         {
-            return Check::Rejected(RejectionReason::Undecided);
+            return Check::Rejected(RejectionReason::Exhausted);
         }
+        let Some(arrival) = arrival else { return Check::Rejected(RejectionReason::Overloaded) };
 
         let wait = charge.short_wait().unwrap_or(default_wait(position, charge));
         let deadline = arrival.dequeued_at.plus(wait);
@@ -249,7 +274,7 @@ impl<'a> Context<'a> {
             return RejectionReason::Undecided;
         }
         // The amount would be free if the other nodes had released their draws.
-        if !is_obtainable && lacks_only_large_draws(position, amount) {
+        if !is_obtainable && self.lacks_only_large_draws(position, amount) {
             return RejectionReason::Undecided;
         }
 
@@ -287,13 +312,6 @@ fn default_wait(position: &Position<'_>, charge: &Charge) -> Duration {
     } else {
         BUDGET_WAIT
     }
-}
-
-/// Whether `amount` would be free if every node had released its large draw. A running node does that as soon
-/// as it sees the constraint.
-fn lacks_only_large_draws(position: &Position<'_>, amount: u64) -> bool {
-    let balance = &position.balance;
-    balance.draws.has_large() && balance.remaining - i128::from(balance.leased) >= position.required(amount)
 }
 
 /// What a cell may spend. Idle slots are not used while the nodes hold more than the limit, which happens

@@ -14,7 +14,7 @@ use config::quota::Limit;
 use smallvec::SmallVec;
 
 use super::client_keys::NO_SESSION;
-use super::draws::{Constraint, refill_ns, refill_pending};
+use super::draws::{Constraint, refill_ns};
 use super::limit_change::ChangeRule;
 use super::rate_shares::RateShare;
 use super::rules::{Rule, all_hold, holds};
@@ -55,7 +55,8 @@ pub struct Bucket {
     pub(crate) shares: Box<[RateShare]>,
     /// Boxed, because few buckets have one.
     pub(crate) constraint: Option<Box<Constraint>>,
-    /// When the refill has replaced the tokens that faults have cost it, or 0.
+    /// When the refill has replaced the tokens that faults have cost it, or 0. No decision depends on it,
+    /// but it is a part of the snapshots and the digest of protocol 9.
     pub(crate) lost_until: ClusterTime,
 }
 
@@ -221,11 +222,6 @@ impl Bucket {
         let earlier_losses_ns = self.lost_until.0.saturating_sub(self.at.0);
         let all_losses_ns = earlier_losses_ns.saturating_add(refill_ns(limit, tokens));
         self.lost_until = ClusterTime(self.at.0.saturating_add(all_losses_ns.min(ns(LOSS_REFILLED_WITHIN))));
-    }
-
-    /// The tokens that faults have cost the bucket, and that the refill has not replaced yet.
-    pub(crate) fn lost(&self, limit: &Limit) -> Tokens {
-        refill_pending(limit, self.lost_until.0.saturating_sub(self.at.0))
     }
 
     /// The tokens that can be granted while `set_aside` stay in the bucket.

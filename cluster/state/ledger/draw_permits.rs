@@ -56,11 +56,6 @@ impl DrawPermits {
         Some(ClusterTime(self.held.get(&session)?.exp.0.saturating_sub(ns(TTL))))
     }
 
-    /// Whether the session has a permit, and has missed two reports.
-    pub(crate) fn is_silent(&self, session: SessionId, now: ClusterTime) -> bool {
-        self.held.get(&session).is_some_and(|permit| permit.is_silent(now))
-    }
-
     /// Whether a node that is not silent has yet to release its tokens under the constraint with this number.
     pub(crate) fn expects_release(&self, constraint: u64, now: ClusterTime) -> bool {
         self.held.values().any(|permit| permit.synced.constraint < constraint && !permit.is_silent(now))

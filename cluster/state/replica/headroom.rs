@@ -10,7 +10,7 @@ use crate::times::ns;
 /// The tokens of one key, as far as a node can tell without the leader.
 #[derive(Clone, Copy, Debug)]
 pub struct Headroom {
-    /// The most that the key can have: other nodes' leases, rate shares and lost tokens count as unspent.
+    /// The most that the key can have: other nodes' leases and rate shares count as unspent.
     pub at_most: TokenLevel,
     /// The tokens in the ledger's bucket alone.
     pub unleased: TokenLevel,

@@ -95,9 +95,8 @@ fn an_expired_permit_costs_existing_and_new_keys_one_draw_unless_it_was_released
     rig.run_until(EXPIRY, &[0, 1]);
 
     assert_eq!(keys.map(|key| rig.level(key)), [15 + 7 - 5, 15 + 7, 60 - 5]);
-    assert_eq!(keys.map(|key| rig.bucket(key).bucket.lost(&LIMIT)), [5, 0, 5]);
     rig.run_until(EXPIRY + 5 * S, &[0, 1]);
-    assert_eq!((rig.level(keys[2]), rig.bucket(keys[2]).bucket.lost(&LIMIT)), (60, 0));
+    assert_eq!(rig.level(keys[2]), 60);
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn a_crash_costs_one_draw_in_its_own_period() {
 }
 
 #[test]
-fn a_node_that_is_down_causes_no_429_and_holds_nothing_in_later_periods() {
+fn a_node_that_has_just_failed_causes_no_429_and_holds_nothing_in_later_periods() {
     let mut rig = Rig::with_large_draws(3, &quota(60, "minute"));
     rig.crash(2, 600_000);
 
@@ -73,7 +73,7 @@ fn a_node_that_is_down_causes_no_429_and_holds_nothing_in_later_periods() {
 }
 
 #[test]
-fn requests_stop_waiting_for_the_draw_of_a_node_that_stays_down() {
+fn the_draw_of_a_node_that_stays_down_counts_as_spent() {
     let mut rig = Rig::with_large_draws(3, &quota(60, "hour"));
     rig.crash(2, 600_000);
     send(&mut rig, 90, 10);
@@ -81,7 +81,23 @@ fn requests_stop_waiting_for_the_draw_of_a_node_that_stays_down() {
     let waited = rig.waited;
 
     rig.call(0, Call::new("acme", "q"));
-    assert_eq!((rig.waited, rig.denied(RejectionReason::Undecided)), (waited, 4));
+    assert_eq!((rig.waited, rig.denied(RejectionReason::Undecided)), (waited, 3));
+    assert_eq!(rig.denied(RejectionReason::Exhausted), 1);
+}
+
+#[test]
+fn a_limit_is_exhausted_after_one_node_has_restarted_and_another_stays_down() {
+    // Under this limit, 2 are set aside for one node, but 5 for two.
+    let mut rig = Rig::with_large_draws(3, &quota(59, "hour"));
+    rig.crash(0, 500);
+    rig.run(3_000);
+    rig.crash(2, 600_000);
+    send(&mut rig, 90, 10);
+    rig.run(5_000);
+    rig.denials.clear();
+
+    rig.call(0, Call::new("acme", "q"));
+    assert_eq!(rig.denials, [(RejectionReason::Exhausted, 1)].into());
 }
 
 #[test]

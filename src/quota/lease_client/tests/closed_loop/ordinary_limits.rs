@@ -144,13 +144,13 @@ fn a_loss_of_the_quorum_costs_nothing() {
 }
 
 #[test]
-fn a_crash_costs_one_draw_and_causes_no_429_until_that_is_refilled() {
-    for after_ms in [0, 500, 4_000, 8_000] {
+fn a_crash_costs_one_draw_and_causes_503_only_until_the_permit_expires() {
+    for (after_ms, ends) in [(0, [59, 0, 1]), (500, [59, 0, 1]), (4_000, [59, 0, 1]), (8_000, [59, 1, 0])] {
         let mut rig = started(per(60, 3_600), 3);
         rig.kill(2);
         rig.run_to(rig.now + after_ms * MS);
 
-        assert_eq!(burst(&mut rig, 60, |_| 0), [59, 0, 1], "{after_ms} ms");
+        assert_eq!(burst(&mut rig, 60, |_| 0), ends, "{after_ms} ms");
 
         rig.run_to(rig.now + 70 * SECOND);
         assert_eq!(burst(&mut rig, 2, |_| 0), [1, 1, 0], "{after_ms} ms");
