@@ -8,8 +8,8 @@
 //! twice, and refill is ignored. Source: `docs/internals/quota-algorithm.md`, limit changes and the leader's
 //! decisions.
 //!
-//! A limit per minute or hour that has draws and has not changed is checked without that margin: whatever fails, a tenant gets no
-//! 429 until it has asked for more than its burst.
+//! A limit per minute or hour that has draws and has not changed is checked without that margin: a tenant gets no 429 until it has
+//! requested more than its burst, less one draw for each permit that faults may have let expire.
 //!
 //! Not checked: quotas that are not keyed by tenant, routes that a node serves without a valid view, local
 //! shares, limits that may have changed before protocol 4, and plans with excessive clock drift.
@@ -22,10 +22,13 @@ use config::route::Access;
 use state::allowance::allowance;
 use state::draws::draw_size;
 use state::leader::is_prefetched;
+use state::times::{TTL_NODE, ns};
 
 use super::clock_drift::{Slack, exceeds_drift_bound};
+use super::leader_failover::{ELSEWHERE, disturbance_ns};
 use super::limit_changes::LimitChanges;
 use super::{Invariant, Verdict};
+use crate::faults::Fault;
 use crate::history::event::{Event, Request, RequestEnd};
 use crate::history::recorder::Counts;
 use crate::history::request::RequestNumber;
@@ -42,6 +45,9 @@ pub struct FalseRejection {
     is_checked: bool,
     /// The cluster has draws from its start.
     has_draws: bool,
+    nodes: u64,
+    /// The most permits that may have expired so far.
+    expired_permits: u64,
     limits: LimitChanges,
     open: BTreeMap<RequestNumber, (TrueNs, Request)>,
     /// The cost of all requests so far that a bucket may have had to pay for.
@@ -55,6 +61,8 @@ impl FalseRejection {
         Self {
             is_checked: !exceeds_drift_bound(plan),
             has_draws: !plan.has_upgrades(),
+            nodes: plan.setup.nodes.into(),
+            expired_permits: 0,
             limits: LimitChanges::new(plan, Slack::NONE),
             open: BTreeMap::new(),
             requested: BTreeMap::new(),
@@ -81,6 +89,26 @@ impl FalseRejection {
         }
     }
 
+    /// The most permits that can expire because of an event.
+    fn permits_at_risk(&self, event: &Event) -> u64 {
+        match event {
+            Event::ProcessKilled { .. }
+            | Event::ProcessEnded { .. }
+            | Event::ProcessPaused { paused: true, .. } => 1,
+            // No node has a permit while the cluster forms.
+            Event::Majority { reached: false, .. } => u64::from(!self.requested.is_empty()),
+            Event::FaultBegan(sentence) => {
+                let fault: Fault = sentence.parse().expect("faults round-trip");
+                if ELSEWHERE.contains(&fault.kind.name()) {
+                    return 0;
+                }
+                // With a bad network or disk, every node can lose one permit after another.
+                self.nodes * (1 + disturbance_ns(&fault) / ns(TTL_NODE))
+            }
+            _ => 0,
+        }
+    }
+
     /// The limits that a bucket has had so far. `None` if it is not checked.
     fn history(&self, bucket: &Bucket) -> Option<Vec<Limit>> {
         // Other buckets also pay for clients that hang up, whose requests are not in the history.
@@ -103,7 +131,7 @@ impl FalseRejection {
             && !is_prefetched(limit)
             && draw_size(limit, 1) > 0
         {
-            return Some(requested);
+            return Some(requested + self.expired_permits * draw_size(limit, 1));
         }
 
         let is_slow =
@@ -155,6 +183,7 @@ impl Invariant for FalseRejection {
 
     fn observe(&mut self, at: TrueNs, event: &Event) -> Verdict {
         self.limits.observe(at, event);
+        self.expired_permits += self.permits_at_risk(event);
         match event {
             Event::RequestSent(request) if self.is_checked => {
                 self.count(request);
@@ -181,13 +210,27 @@ mod tests {
 
     /// Revisions become active at 10 s, 20 s, …. The last of `count` requests at `at` gets 429.
     fn check(plan: &Plan, count: u64, at: TrueNs) -> Verdict {
+        check_after_crashes(plan, 0, count, at)
+    }
+
+    fn check_after_crashes(plan: &Plan, crashes: u8, count: u64, at: TrueNs) -> Verdict {
         let mut entitled = FalseRejection::new(plan);
+        (1..=crashes).try_for_each(|host| entitled.observe(S, &Event::ProcessKilled { host }))?;
         for revision in 1..plan.setup.gateway.len() {
             apply(&mut entitled, revision);
         }
         (1..=count).try_for_each(|number| entitled.observe(at, &request(number)))?;
         let end = RequestEnd::Responded { status: 429, echo: None, why: "over-quota".to_owned() };
         entitled.observe(at, &Event::RequestEnded { number: count, node: 1, end })
+    }
+
+    #[test]
+    fn each_crash_justifies_a_429_one_draw_earlier() {
+        let plan = plan_with(&[Some("100/min")]);
+        for (crashes, entitled) in [(0, 100), (1, 92), (2, 84)] {
+            assert!(check_after_crashes(&plan, crashes, entitled, 13 * S).is_err());
+            assert_eq!(check_after_crashes(&plan, crashes, entitled + 1, 13 * S), Ok(()));
+        }
     }
 
     #[test]

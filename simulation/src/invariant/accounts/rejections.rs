@@ -3,16 +3,18 @@
 //! * `full-use`: `quota-exhausted` only if what was used and lost leaves no room for the reservation, within
 //!   the current limit and grants. In a healthy cluster, `quota-reserved` only if requests in progress and spare
 //!   leases can hold the rest. If the quota overflows into credit, `quota-exhausted` needs both to be exhausted.
+//!   In a minute or an hour, what unreachable nodes may hold counts as lost.
 //! * `shadow`: a quota in shadow mode rejects nothing, and books what exceeds its limit as overage.
 
 use std::collections::BTreeMap;
 
+use config::period::PeriodKind;
 use config::quota::{Mode, Quota, QuotaKind};
 
 use super::account::Account;
 use super::books::{Books, Entry};
 use super::calendar::VIEW_LAG_NS;
-use super::disruptions::NEVER;
+use super::disruptions::{Interval, NEVER};
 use super::history::Trace;
 use super::{CONCURRENCY_EXCEEDED, Coverage, EXHAUSTED, Finding, RESERVED};
 use crate::machine::clock::TrueNs;
@@ -77,11 +79,16 @@ fn may_reject(account: &Account<'_>, entry: &Entry<'_>, why: &str, spent: &mut S
     let history = account.key.history;
     let Trace { sent, ended, .. } = *entry.trace;
     let Some(room) = room(account, entry, ended, spent) else { return true };
-    if why != RESERVED {
-        return false;
-    }
     let recently = sent.saturating_sub(history.disruptions.report_ns);
-    if !history.disruptions.is_healthy(recently, ended) || !history.is_responsive(account.key.quota.wait) {
+    let is_healthy = history.disruptions.is_healthy(recently, ended);
+    if why != RESERVED {
+        // `room` already lacks what crashed nodes held, but a partitioned or paused node is silent too.
+        let is_short_period = matches!(account.key.quota.period, Some(PeriodKind::Minute | PeriodKind::Hour));
+        return is_short_period
+            && !is_healthy
+            && room < account.held_max(Interval { from: sent, until: ended });
+    }
+    if !is_healthy || !history.is_responsive(account.key.quota.wait) {
         return true;
     }
     let others = account.possible().filter(|other| other.trace.request.number != entry.trace.request.number);
