@@ -176,4 +176,9 @@ impl ReplicaBucket {
     pub fn total(&self) -> Tokens {
         u64::try_from(self.bucket.total()).unwrap_or(0)
     }
+
+    /// How much of the next token is refilled, in units of 1/`limit.per_ns` tokens.
+    pub fn fraction(&self) -> u64 {
+        self.bucket.rem
+    }
 }

@@ -6,6 +6,7 @@
 //! clients.
 
 mod count;
+mod local_share;
 pub mod over_limit;
 mod rate_share;
 mod replica_rejection;
@@ -20,6 +21,7 @@ use state::ids::Key;
 use world::BootNs;
 
 use self::count::CachedCount;
+use self::local_share::PublishedLocalShare;
 use self::over_limit::OverLimit;
 use self::rate_share::PublishedRateShare;
 pub use super::counts::Counts;
@@ -40,6 +42,7 @@ const FULL_COUNT_TTL: Duration = Duration::from_millis(500);
 pub struct Entry {
     pub cell: LeaseCell,
     pub rate_share: PublishedRateShare,
+    pub local_share: PublishedLocalShare,
     pub over_limit: OverLimit,
     /// The counters of its quota.
     pub counts: Arc<Counts>,
@@ -77,6 +80,7 @@ impl Entry {
         Self {
             cell: LeaseCell::new(),
             rate_share: PublishedRateShare::default(),
+            local_share: PublishedLocalShare::default(),
             over_limit: OverLimit::default(),
             counts,
             waiting: AtomicU32::new(0),
@@ -103,6 +107,11 @@ impl Entry {
     /// The state of the key for `RateLimit` headers.
     #[inline]
     pub fn status(&self, charge: &Charge, draws: &SharedDraws, now: BootNs) -> QuotaStatus {
+        // The replica does not show what a local share pays.
+        if let Some(left) = self.local_share.left(now) {
+            let limit = self.limit();
+            return QuotaStatus::new(charge, limit, left.min(limit.burst));
+        }
         // The few tokens that the key has may be at other nodes, so none is promised.
         if self.over_limit.is_active(now) {
             return QuotaStatus::new(charge, self.limit(), 0);

@@ -19,6 +19,8 @@ pub struct LateCost {
     entry: Arc<Entry>,
     id: OpenCostId,
     reserved: u32,
+    /// Whether the local share has paid the reservation.
+    is_prepaid: bool,
     /// The highest cost that is expected: by default the reservation.
     pub expected_max: u64,
     /// The deadline of the lease when the tokens were reserved.
@@ -36,7 +38,10 @@ impl LateCost {
 
     /// A reservation that the local share has paid.
     pub fn prepaid(index: usize, entry: &Arc<Entry>, charge: &Charge) -> Self {
-        Self::new(index, entry, charge, entry.cell.open_prepaid(charge.cost), BootNs(u64::MAX))
+        let mut late =
+            Self::new(index, entry, charge, entry.cell.open_prepaid(charge.cost), BootNs(u64::MAX));
+        late.is_prepaid = true;
+        late
     }
 
     fn new(index: usize, entry: &Arc<Entry>, charge: &Charge, id: OpenCostId, deadline: BootNs) -> Self {
@@ -47,6 +52,7 @@ impl LateCost {
             entry,
             id,
             reserved: charge.cost,
+            is_prepaid: false,
             expected_max: charge.cost.into(),
             deadline,
             cost: Some(0),
@@ -78,6 +84,9 @@ impl LateCost {
         let cost = cost.unwrap_or(reserved).min(self.expected_max + self.entry.limit().burst);
         self.cost = None;
         self.entry.cell.settle(self.id, cost);
+        if self.is_prepaid {
+            self.entry.local_share.refund(reserved.saturating_sub(cost));
+        }
         self.entry.must_wake_after_settling()
     }
 }

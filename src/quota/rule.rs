@@ -112,7 +112,7 @@ impl QuotaStatus {
         Self::new(charge, self.limit, self.left.min(u64::from(charge.cost).saturating_sub(1)))
     }
 
-    /// The state just after `cost` was paid. The estimate alone lacks what a local share pays.
+    /// The state just after `cost` was paid. The estimate alone may not include that payment.
     pub(crate) fn after_paying(self, cost: u32) -> Self {
         Self { left: self.left.min(self.limit.burst.saturating_sub(cost.into())), ..self }
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use state::ids::Key;
+use state::replica::LedgerReplica;
 use world::BootNs;
 
 use super::key_state::KeyState;
@@ -88,7 +89,8 @@ impl<'a> Attempt<'a> {
         index: usize,
         state: &mut KeyState,
         local_shares: &LocalShares,
-        gateways: u64,
+        replica: &LedgerReplica,
+        divisor: u64,
     ) -> bool {
         if !local_shares.may_pay(&state.rule) {
             return false;
@@ -97,12 +99,22 @@ impl<'a> Attempt<'a> {
         let charge = &self.waiter.charges[index];
         let limit = state.entry.limit();
         let local_share =
-            state.local_share.get_or_insert_with(|| local_shares.unused(charge.key, limit, gateways));
+            state.local_share.get_or_insert_with(|| local_shares.unused(charge.key, limit, divisor));
+
+        // The bound of a partial share counts each reservation in full.
+        let refunds = state.entry.local_share.take_refunds();
+        if local_shares.are_whole() {
+            local_share.put_back(refunds);
+        }
 
         // The arrival time is tried first: requests that have waited for a leader arrived one by one, and
         // must not count as a burst.
-        let is_paid = local_share.take(charge.cost, self.waiter.arrived, limit, gateways)
-            || local_share.take(charge.cost, self.now, limit, gateways);
+        let is_paid = [self.waiter.arrived, self.now].into_iter().any(|at| {
+            if local_shares.are_whole() {
+                local_share.cap_at_replica(charge.key, replica, at, limit);
+            }
+            local_share.take(charge.cost, at, limit, divisor)
+        });
         if is_paid {
             self.reservation.pay_from_local_share(index, &state.entry, charge);
             self.from_local_shares.push((charge.key, charge.cost));

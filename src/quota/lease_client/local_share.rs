@@ -1,11 +1,13 @@
 //! The bucket behind `on_quorum_loss: local-share`: rate r/N and burst ⌊B/N⌋, at least 1.
 //!
-//! It is never reset, so that a gateway cannot create tokens by leaving and joining. N is the number of
-//! gateways in the last view.
+//! It is never reset, so that a gateway cannot create tokens by leaving and joining. The divisor N is the
+//! number of gateways in the last view, or 1 with `rate_limits: whole`.
 
 use std::time::Duration;
 
 use config::quota::Limit;
+use state::ids::Key;
+use state::replica::LedgerReplica;
 use world::BootNs;
 
 /// One key's local bucket. Counts in token-fractions of `1 / (per_ns · N)`, so nothing is rounded away.
@@ -27,14 +29,25 @@ impl LocalShare {
         Self { tokens, rest: 0, at }
     }
 
-    pub fn tokens_at(mut self, now: BootNs, limit: Limit, gateways: u64) -> u64 {
-        self.refill(now, limit, gateways);
+    pub fn tokens_at(mut self, now: BootNs, limit: Limit, divisor: u64) -> u64 {
+        self.refill(now, limit, divisor);
         self.tokens
     }
 
+    /// Lowers a whole bucket to the level that `key` has in `replica` at `now`.
+    ///
+    /// Leased tokens count as unspent. The replica refills too, so a repeated call deducts nothing twice.
+    pub fn cap_at_replica(&mut self, key: Key, replica: &LedgerReplica, now: BootNs, limit: Limit) {
+        self.refill(now, limit, 1);
+        let Some(bucket) = replica.bucket(key, self.at) else { return };
+
+        let level = (bucket.total(), u128::from(bucket.fraction()));
+        (self.tokens, self.rest) = level.min((self.tokens, self.rest));
+    }
+
     /// Takes `cost`, or nothing.
-    pub fn take(&mut self, cost: u32, now: BootNs, limit: Limit, gateways: u64) -> bool {
-        self.refill(now, limit, gateways);
+    pub fn take(&mut self, cost: u32, now: BootNs, limit: Limit, divisor: u64) -> bool {
+        self.refill(now, limit, divisor);
         let Some(left) = self.tokens.checked_sub(u64::from(cost)) else { return false };
         self.tokens = left;
         true
@@ -42,34 +55,35 @@ impl LocalShare {
 
     /// The time from the last [`LocalShare::take`] until it holds `cost` tokens. `None` if `cost` exceeds its
     /// burst.
-    pub fn wait(&self, cost: u32, limit: Limit, gateways: u64) -> Option<Duration> {
+    pub fn wait(&self, cost: u32, limit: Limit, divisor: u64) -> Option<Duration> {
         let cost = u64::from(cost);
-        if cost > burst(limit, gateways) {
+        if cost > burst(limit, divisor) {
             return None;
         }
 
-        let units_per_token = u128::from(limit.per_ns) * u128::from(gateways.max(1));
+        let units_per_token = u128::from(limit.per_ns) * u128::from(divisor.max(1));
         let lacking = u128::from(cost.saturating_sub(self.tokens)) * units_per_token;
         let ns = lacking.saturating_sub(self.rest).div_ceil(u128::from(limit.tokens.max(1)));
         Some(Duration::from_nanos(u64::try_from(ns).unwrap_or(u64::MAX)))
     }
 
-    /// Returns what [`LocalShare::take`] took for a request that was not admitted.
-    pub fn put_back(&mut self, cost: u32) {
-        self.tokens += u64::from(cost);
+    /// Returns tokens that [`LocalShare::take`] took and the request did not use. The next refill caps the
+    /// level at the burst.
+    pub fn put_back(&mut self, tokens: u64) {
+        self.tokens = self.tokens.saturating_add(tokens);
     }
 
     /// Whether it is full, like one that was never used.
-    pub fn is_full(self, now: BootNs, limit: Limit, gateways: u64) -> bool {
-        self.tokens_at(now, limit, gateways) == burst(limit, gateways)
+    pub fn is_full(self, now: BootNs, limit: Limit, divisor: u64) -> bool {
+        self.tokens_at(now, limit, divisor) == burst(limit, divisor)
     }
 
-    fn refill(&mut self, now: BootNs, limit: Limit, gateways: u64) {
-        let units_per_token = u128::from(limit.per_ns) * u128::from(gateways.max(1));
+    fn refill(&mut self, now: BootNs, limit: Limit, divisor: u64) {
+        let units_per_token = u128::from(limit.per_ns) * u128::from(divisor.max(1));
         let new_units = u128::from(now.since(self.at)) * u128::from(limit.tokens) + self.rest;
         self.at = self.at.max(now);
 
-        let burst = burst(limit, gateways);
+        let burst = burst(limit, divisor);
         // Most shares are full again at each use, which needs no division.
         let units_until_full = u128::from(burst.saturating_sub(self.tokens)).saturating_mul(units_per_token);
         if new_units >= units_until_full {
@@ -82,8 +96,8 @@ impl LocalShare {
     }
 }
 
-fn burst(limit: Limit, gateways: u64) -> u64 {
-    (limit.burst / gateways.max(1)).max(1)
+fn burst(limit: Limit, divisor: u64) -> u64 {
+    (limit.burst / divisor.max(1)).max(1)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use config::quorum_loss::RateLimits;
 use config::quota::{Limit, OnQuorumLoss};
 use serde::{Deserialize, Serialize};
 use state::ids::{Key, Tokens};
@@ -32,6 +33,7 @@ pub(super) struct LocalShares {
     /// When the shares held what `saved` says. By default, they were empty.
     from: BootNs,
     saved: SavedShares,
+    rate_limits: RateLimits,
     outage: Option<Outage>,
     recovers_until: BootNs,
     /// Whether the ledger has been silent for too long.
@@ -46,6 +48,16 @@ impl LocalShares {
     pub fn may_pay(&self, quota: &QuotaRule) -> bool {
         quota.on_quorum_loss == OnQuorumLoss::LocalShare
             && self.outage.is_none_or(|outage| outage.allows_local_shares())
+    }
+
+    /// Whether each share is the whole limit, so that a request beyond it is over that limit.
+    pub fn are_whole(&self) -> bool {
+        self.rate_limits == RateLimits::Whole
+    }
+
+    /// What a limit is divided by to get this node's share.
+    pub fn divisor(&self, gateways: u64) -> u64 {
+        self.rate_limits.divisor(gateways)
     }
 
     /// Whether an outage is in progress or has only just ended.
@@ -63,12 +75,14 @@ impl LocalShares {
     }
 
     /// The share of a key that this process has not spent from, or that was full when it was dropped.
-    pub fn unused(&self, key: Key, limit: Limit, gateways: u64) -> LocalShare {
+    pub fn unused(&self, key: Key, limit: Limit, divisor: u64) -> LocalShare {
         let tokens = match self.saved.tokens.get(&key) {
             Some(&saved) => saved,
+            // The replica's level caps it before it pays.
+            None if self.are_whole() => limit.burst,
             None => {
                 let empty = LocalShare::new(BootNs(0));
-                empty.tokens_at(BootNs(0).plus(self.saved.filled_for), limit, gateways)
+                empty.tokens_at(BootNs(0).plus(self.saved.filled_for), limit, divisor)
             }
         };
         LocalShare::holding(tokens, self.from)
@@ -91,6 +105,11 @@ impl LeaseClient {
         }
     }
 
+    /// Sets which fraction of its limit a local share has.
+    pub fn set_outage_rate_limits(&mut self, rate_limits: RateLimits) {
+        self.local_shares.rate_limits = rate_limits;
+    }
+
     /// Sets when callers got new keys. A new key must not find a full local share, whatever was spent under
     /// the old one.
     pub fn set_rekeyed_at(&mut self, at: BootNs) {
@@ -105,15 +124,16 @@ impl LeaseClient {
     /// What the next process may continue with, if this one admits no more requests.
     pub fn save_local_shares(&self, now: BootNs) -> SavedShares {
         let local = &self.local_shares;
+        let divisor = local.divisor(self.gateways);
         let used = self.keys.iter().filter(|(_, state)| state.local_share.is_some()).map(|(key, _)| key);
 
         let mut tokens = BTreeMap::new();
         for &key in used.chain(local.saved.tokens.keys()) {
             let Some(&limit) = self.limits.limit(key) else { continue };
             let share = self.keys.get(&key).and_then(|state| state.local_share);
-            let share = share.unwrap_or_else(|| local.unused(key, limit, self.gateways));
-            if !share.is_full(now, limit, self.gateways) {
-                tokens.insert(key, share.tokens_at(now, limit, self.gateways));
+            let share = share.unwrap_or_else(|| local.unused(key, limit, divisor));
+            if !share.is_full(now, limit, divisor) {
+                tokens.insert(key, share.tokens_at(now, limit, divisor));
             }
         }
 
@@ -139,7 +159,9 @@ impl LeaseClient {
 
         let waiting: Vec<WaiterId> = self.waiters.by_id.keys().copied().collect();
         for id in waiting {
-            self.serve(id, now);
+            if !self.serve(id, now) {
+                self.reject_if_over_whole_limit(id, now);
+            }
         }
     }
 }

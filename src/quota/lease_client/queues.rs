@@ -39,7 +39,7 @@ impl LeaseClient {
             self.keys.get(&charge.key).is_some_and(|state| state.is_undecided(charge.cost, now))
         };
         let indexes: Vec<usize> = waiter.lacking.iter().copied().filter(is_undecided).collect();
-        if !indexes.is_empty() && !self.serve_if_recovering(id, now) {
+        if !indexes.is_empty() && !self.decide_if_recovering(id, now) {
             self.resolve(id, Verdict::Undecided { indexes, retry_after: None }, now);
         }
     }
@@ -47,11 +47,12 @@ impl LeaseClient {
     /// Rejects a request that the local share cannot pay now. Waiting would gain nothing: the time of the
     /// next token is known.
     pub(super) fn reject_if_local_share_is_empty(&mut self, id: WaiterId, now: BootNs) {
-        let Some(waiter) = self.waiters.by_id.get(&id) else { return };
-        if !self.local_shares.is_cut_off {
+        if !self.local_shares.is_cut_off || self.reject_if_over_whole_limit(id, now) {
             return;
         }
+        let Some(waiter) = self.waiters.by_id.get(&id) else { return };
 
+        let divisor = self.local_shares.divisor(self.gateways);
         let mut has_empty_local_share = false;
         let mut retry_after = None;
         for index in &waiter.lacking {
@@ -63,7 +64,7 @@ impl LeaseClient {
 
             has_empty_local_share = true;
             if let Some(local_share) = state.local_share {
-                let refill_time = local_share.wait(charge.cost, state.entry.limit(), self.gateways);
+                let refill_time = local_share.wait(charge.cost, state.entry.limit(), divisor);
                 retry_after = retry_after.max(refill_time);
             }
         }
@@ -72,6 +73,33 @@ impl LeaseClient {
             let indexes = waiter.lacking.to_vec();
             self.resolve(id, Verdict::Undecided { indexes, retry_after }, now);
         }
+    }
+
+    /// Rejects a request with 429 if a local share of the whole limit has just failed to pay it. Returns
+    /// whether it was rejected.
+    pub(super) fn reject_if_over_whole_limit(&mut self, id: WaiterId, now: BootNs) -> bool {
+        let Some(waiter) = self.waiters.by_id.get(&id) else { return false };
+        if !self.local_shares.are_whole() {
+            return false;
+        }
+
+        let mut rejected = Vec::new();
+        for &index in &waiter.lacking {
+            let charge = &waiter.charges[index];
+            let state = &self.keys[&charge.key];
+            if self.local_shares.may_pay(&state.rule)
+                && let Some(local_share) = state.local_share
+                && let Some(retry_after) = local_share.wait(charge.cost, state.entry.limit(), 1)
+            {
+                rejected.push((index, retry_after));
+            }
+        }
+
+        let is_over = !rejected.is_empty();
+        if is_over {
+            self.resolve(id, Verdict::Over(rejected), now);
+        }
+        is_over
     }
 
     /// Counts a request as demand when it arrives, not when it is served.
@@ -95,15 +123,18 @@ impl LeaseClient {
     }
 
     /// The last attempt for a request that would get 503. Around an outage, local shares pay even if the
-    /// ledger has responded.
-    fn serve_if_recovering(&mut self, id: WaiterId, now: BootNs) -> bool {
-        !self.draining && self.local_shares.is_recovering(now) && self.serve_with(id, now, true)
+    /// ledger has responded. Returns whether the request has its verdict.
+    fn decide_if_recovering(&mut self, id: WaiterId, now: BootNs) -> bool {
+        !self.draining
+            && self.local_shares.is_recovering(now)
+            && (self.serve_with(id, now, true) || self.reject_if_over_whole_limit(id, now))
     }
 
     /// [`LeaseClient::serve`], with a choice of whether local shares may pay. Returns whether it was served.
     fn serve_with(&mut self, id: WaiterId, now: BootNs, uses_local_shares: bool) -> bool {
         let Some(waiter) = self.waiters.by_id.get(&id) else { return false };
 
+        let divisor = self.local_shares.divisor(self.gateways);
         let mut attempt = Attempt::new(id, waiter, now);
         let mut lacking = SmallVec::new();
         for (index, charge) in waiter.charges.iter().enumerate() {
@@ -111,7 +142,9 @@ impl LeaseClient {
             if attempt.try_ledger_tokens(index, state, &self.draws, self.view_until) {
                 continue;
             }
-            if uses_local_shares && attempt.try_local_share(index, state, &self.local_shares, self.gateways) {
+            if uses_local_shares
+                && attempt.try_local_share(index, state, &self.local_shares, &self.replica, divisor)
+            {
                 continue;
             }
             lacking.push(index);
@@ -122,7 +155,7 @@ impl LeaseClient {
         if !lacking.is_empty() {
             for (key, cost) in from_local_shares {
                 let local_share = self.keys.get_mut(&key).and_then(|state| state.local_share.as_mut());
-                local_share.expect("tokens were just taken from it").put_back(cost);
+                local_share.expect("tokens were just taken from it").put_back(cost.into());
             }
             drop(reservation);
             self.move_to_queues(id, lacking);
@@ -142,6 +175,10 @@ impl LeaseClient {
             // After a rename, the entry still has the counters of the previous name.
             let counts = self.counts.get(&state.rule.name).unwrap_or(&state.entry.counts);
             counts.paid_by_local_share();
+
+            let local_share = state.local_share.expect("tokens were just taken from it");
+            let left = local_share.tokens_at(now, state.entry.limit(), divisor);
+            state.entry.local_share.set_left(left, now);
         }
 
         self.resolve(id, Verdict::Ready(reservation, to_draw), now);
@@ -227,7 +264,7 @@ impl LeaseClient {
         }
 
         let verdict = Verdict::Undecided { indexes: waiter.lacking.to_vec(), retry_after: None };
-        if !self.serve_if_recovering(id, now) {
+        if !self.decide_if_recovering(id, now) {
             self.resolve(id, verdict, now);
         }
     }

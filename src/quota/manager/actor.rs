@@ -190,6 +190,9 @@ impl State {
         self.lease_client.set_protocol(view.protocol);
         self.lease_client.set_rekeyed_at(BootNs(self.shared.rekeyed_at_ns.load(Acquire)));
         self.lease_client.set_outage(now, self.shared.ledger.outage(now));
+        if let Some(configuration) = &view.configuration {
+            self.lease_client.set_outage_rate_limits(configuration.outage_rate_limits());
+        }
         self.lease_client.set_replica(&replica);
         self.lease_client.set_limits(now, Arc::clone(&view.amounts));
         if !Arc::ptr_eq(&self.shared.limits.load(), &view.amounts) {

@@ -59,8 +59,8 @@ impl LeaseClient {
 
         // Dropping a local share that is not full would forget what was spent from it.
         let limit = state.entry.limit();
-        let is_local_share_full =
-            state.local_share.is_none_or(|share| share.is_full(now, limit, self.gateways));
+        let divisor = self.local_shares.divisor(self.gateways);
+        let is_local_share_full = state.local_share.is_none_or(|share| share.is_full(now, limit, divisor));
         if state.is_forgettable(now) && is_local_share_full && state.waiter_count == 0 {
             self.forget(key);
         } else {

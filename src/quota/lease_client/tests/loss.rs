@@ -1,11 +1,13 @@
 //! Tests of the local share during quorum loss.
 
-use config::quorum_loss::OutagePolicy;
-use state::key::{KeyValues, key};
+use config::quorum_loss::{OutagePolicy, RateLimits};
+use config::quota::Quota;
+use state::key::{KeyValues, key, limit_id};
 use state::outage::Outage;
 use state::tenants::Tenants;
 
 use super::*;
+use crate::draws::test_ledger::TestLedger;
 
 const SHARED: OnQuorumLoss = OnQuorumLoss::LocalShare;
 /// One per minute with burst 10. A fifth of that is one token per five minutes with burst 2.
@@ -20,6 +22,51 @@ impl Bench {
         bench.collect();
         bench.run_healthy(900);
         bench
+    }
+
+    /// A new process on a gateway of five, with `rate_limits: whole` and no quorum.
+    fn alone_with_whole_limits() -> Self {
+        let mut bench = Self::new(SLOW);
+        bench.lease_client.on_view(bench.now, &[LimitId(1)].into(), 5);
+        let rate_limits = RateLimits::Whole;
+        let policy = OutagePolicy {
+            grace: Duration::from_secs(3600),
+            has_setting: true,
+            fails_open: true,
+            rate_limits,
+        };
+        let outage = Outage {
+            age: Some(Duration::ZERO),
+            is_leaderless: true,
+            has_view_lease: false,
+            nodes: 5,
+            policy,
+        };
+        bench.lease_client.set_outage_rate_limits(rate_limits);
+        bench.lease_client.set_outage(bench.now, Some(outage));
+        bench
+    }
+
+    /// Sends 12 requests at once, and advances the time by a second. Returns how many were admitted, and the
+    /// `Retry-After` in seconds of the others, which must be over their limit.
+    fn exceed(&mut self, charge: &Charge) -> (usize, u64) {
+        for _ in 0..12 {
+            self.admit(std::slice::from_ref(charge));
+        }
+        self.pass(SECOND);
+
+        let mut admitted = 0;
+        let mut retry_after_s = 0;
+        for verdict in self.seen() {
+            match verdict {
+                Verdict::Ready(..) => admitted += 1,
+                Verdict::Over(rejected) => {
+                    retry_after_s = rejected[0].1.as_secs() + u64::from(rejected[0].1.subsec_nanos() > 0)
+                }
+                other => panic!("{other:?}"),
+            }
+        }
+        (admitted, retry_after_s)
     }
 
     /// Advances the time while the leader replies to everything.
@@ -170,7 +217,12 @@ fn with_quorum_loss_a_new_process_has_a_full_share_only_if_it_has_had_a_quorum()
     {
         let mut bench = Bench::new(SLOW);
         bench.lease_client.view_until = BootNs(has_had_quorum.into());
-        let policy = OutagePolicy { grace: Duration::from_secs(3600), has_setting, fails_open: true };
+        let policy = OutagePolicy {
+            grace: Duration::from_secs(3600),
+            has_setting,
+            fails_open: true,
+            rate_limits: RateLimits::Share,
+        };
         let outage = Outage {
             age: Some(Duration::ZERO),
             is_leaderless: true,
@@ -208,5 +260,64 @@ fn a_share_is_not_charged_for_what_another_quota_leaves_undecided() {
     for _ in 0..2 {
         bench.admit(&both[..1]);
         assert!(is_ready(&bench.seen()));
+    }
+}
+
+#[test]
+fn a_whole_limit_has_the_whole_burst_and_rate_and_rejects_beyond_them() {
+    let mut bench = Bench::alone_with_whole_limits();
+    let one = charge(1, 1, SLOW, SHARED);
+    assert_eq!(bench.exceed(&one), (10, 60));
+
+    bench.pass(199 * SECOND);
+
+    assert_eq!(bench.exceed(&one), (3, 40));
+}
+
+#[test]
+fn a_whole_limit_continues_from_the_level_of_the_replica() {
+    // given a replica in which 7 of 10 tokens were spent 90 s ago
+    let mut bench = Bench::alone_with_whole_limits();
+    let quota = Quota::new(QuotaName::parse("q").expect("a valid name"), Vec::new(), SLOW);
+    let key = Key { limit: limit_id(&quota), tenant: 0, value: 1 };
+    let mut ledger = TestLedger::new(vec![quota]);
+    for (seq, draws) in [(1, Vec::new()), (2, vec![(key, 7)])] {
+        let synced = bench.lease_client.replica.ledger().draw_version();
+        let report = DrawReport { session: TestLedger::SESSION, seq, synced, is_last: false, draws };
+        bench.lease_client.replica = ledger.book(report, bench.now);
+    }
+    bench.pass(90 * SECOND);
+    // then 4 tokens are left, and half of the next
+    assert_eq!(bench.exceed(&Charge { key, ..charge(1, 1, SLOW, SHARED) }), (4, 30));
+}
+
+#[test]
+fn a_whole_limit_gets_back_what_a_reservation_did_not_use() {
+    let mut bench = Bench::alone_with_whole_limits();
+    bench.admit(&[Charge { is_late: true, ..charge(1, 9, SLOW, SHARED) }]);
+    bench.pass(SECOND);
+    let Some(Verdict::Ready(reservation, _)) = bench.seen().pop() else { panic!("it was not admitted") };
+
+    for late in reservation.commit(bench.now, |_| {}).expect("a local share does not expire") {
+        late.settle(Some(2));
+    }
+
+    assert_eq!(bench.exceed(&charge(1, 1, SLOW, SHARED)).0, 8);
+}
+
+#[test]
+fn the_remaining_count_falls_with_what_a_local_share_pays() {
+    for (rate_limits, expected) in [(RateLimits::Share, [1, 0]), (RateLimits::Whole, [9, 8])] {
+        let mut bench = Bench::alone_with_whole_limits();
+        bench.lease_client.set_outage_rate_limits(rate_limits);
+        bench.pass(900 * SECOND);
+        let one = charge(1, 1, SLOW, SHARED);
+
+        for left in expected {
+            bench.admit(std::slice::from_ref(&one));
+            bench.pass(500 * MS);
+            let status = bench.entries[&one.key].status(&one, &bench.lease_client.draws, bench.now);
+            assert_eq!(status.left, left, "{rate_limits:?}");
+        }
     }
 }
