@@ -17,8 +17,8 @@ gateway:
   # Without one, a new cluster responds with 404, and an existing cluster keeps its active revision.
   #
   # Decide here what happens while most voters are down (docs/operate/quorum-loss.md):
-  #   quorum_loss: {serve_for: 1h}   the other pods keep serving, with approximate limits and no new revocations
-  #   quorum_loss: {serve_for: 0s}   routes with credentials or quotas return 503 after 5 s; this is the default
+  #   quorum_loss: {serve_for: 1h, rate_limits: whole}   the other pods keep serving, with approximate limits and no new revocations
+  #   quorum_loss: {serve_for: 0s}                       routes with credentials or quotas return 503 after 5 s; this is the default
   config:
   # More files in the same directory, by name: other parts of the configuration, and public keys.
   files: {}
