@@ -150,6 +150,10 @@ impl Journal {
         self.entries.get(&id).map(|entry| &entry.usage)
     }
 
+    pub fn has_open_requests(&self, id: AccountId) -> bool {
+        self.entries.get(&id).is_some_and(|entry| entry.open > 0)
+    }
+
     pub fn has_room(&self, id: AccountId, owner: &Owner) -> bool {
         self.entries.contains_key(&id)
             || is_within_share(self.owners.held(owner), self.entries.len() as u64, self.entries_max)

@@ -1,10 +1,13 @@
 //! Admits requests without a quorum (docs/internals/quorum-loss.md).
 //!
 //! With 900 of a monthly quota left and three nodes, each node may spend 300. The journal records that. Of 10
-//! concurrency slots, each node may use 4.
+//! concurrency slots, each node may use 4. With `rate_limits: whole`, the share of a concurrency limit, or of
+//! a quota per minute or hour, is all that is left.
 
 use std::time::Duration;
 
+use config::period::PeriodKind;
+use config::quorum_loss::RateLimits;
 use config::quota::{Mode, OnQuorumLoss};
 use world::{BootNs, UnixMs};
 
@@ -26,6 +29,20 @@ pub(super) struct LocalTerms {
     minute: Minute,
     /// When the outage was last observed.
     seen_at: BootNs,
+}
+
+impl LocalTerms {
+    /// The fraction of an account that this node may admit. Money and periods above an hour are always divided.
+    fn fraction(&self, position: &Position<'_>) -> RateLimits {
+        let quota = position.quota;
+        let has_short_period = matches!(quota.period, Some(PeriodKind::Minute | PeriodKind::Hour));
+        let limits_rate = position.is_slots || (has_short_period && !quota.unit.is_money());
+        if limits_rate { self.outage.policy.rate_limits } else { RateLimits::Share }
+    }
+
+    fn share(&self, position: &Position<'_>) -> u64 {
+        share_of(position, self.fraction(position).divisor(self.outage.nodes))
+    }
 }
 
 /// A charge that the local share can pay.
@@ -75,16 +92,17 @@ impl<'a> Context<'a> {
             return None;
         }
 
-        let share = if never_rejects { UNLIMITED } else { share_of(&position, terms.outage.nodes) };
+        let share = if never_rejects { UNLIMITED } else { terms.share(&position) };
+        let fraction = terms.fraction(&position);
         let mut status = status(&position, cells.get(position.id));
         let check = if position.is_slots {
             let in_use = cells.slots_in_use(position.id);
             status.remaining = position.balance.limit.saturating_sub(in_use);
-            check_slot(share, in_use)
+            check_slot(share, fraction, in_use)
         } else {
             // The replica lacks what the local share has paid, so the response headers subtract it.
             status.reserve(cells.journal.get(position.id).map_or(0, |usage| usage.spent));
-            check_amount(cells, request, charge, &position, share)
+            check_amount(cells, request, charge, &position, share, fraction)
         };
 
         // While a leader may still respond, a request beyond the share waits for it.
@@ -100,7 +118,7 @@ impl<'a> Context<'a> {
         let Some(terms) = self.local_terms else { return false };
         self.has_no_quorum
             && position.quota.on_quorum_loss == OnQuorumLoss::LocalShare
-            && i128::from(share_of(position, terms.outage.nodes)) < position.required(amount)
+            && i128::from(terms.share(position)) < position.required(amount)
     }
 
     /// Takes the charge at `index` from the local share.
@@ -136,8 +154,8 @@ impl<'a> Context<'a> {
 }
 
 /// Checks a charge against this node's `share` of a concurrency limit.
-fn check_slot(share: u64, in_use: u64) -> Check {
-    if share == 0 {
+fn check_slot(share: u64, fraction: RateLimits, in_use: u64) -> Check {
+    if share == 0 || (fraction == RateLimits::Whole && in_use >= share) {
         Check::Rejected(RejectionReason::ConcurrencyExceeded)
     } else if in_use >= share {
         // The other nodes may have free slots, so the client need not have reached its limit.
@@ -154,6 +172,7 @@ fn check_amount(
     charge: &Charge,
     position: &Position<'_>,
     share: u64,
+    fraction: RateLimits,
 ) -> Check {
     let journal = &cells.journal;
     let id = position.id;
@@ -174,12 +193,23 @@ fn check_amount(
 
     // A share that is in use can shrink, but not grow.
     let available = match usage {
+        // After an earlier outage, `share` already lacks the booked part of `spent`. Subtracting that part
+        // twice would cause a 429 below the limit.
+        Some(usage) if fraction == RateLimits::Whole => {
+            let limit = position.balance.limit.saturating_add(position.balance.granted);
+            usage.share.min(limit).saturating_sub(usage.spent).min(share)
+        }
         Some(usage) => usage.share.min(share).saturating_sub(usage.spent),
         None => share,
     };
     if i128::from(available) < position.required(charge.amount) {
-        // The other nodes' shares may be unused, so the client need not have reached its limit.
-        return Check::Rejected(RejectionReason::ShareSpent);
+        return Check::Rejected(match fraction {
+            // The other nodes' shares may be unused, so the client need not have reached its limit.
+            RateLimits::Share => RejectionReason::ShareSpent,
+            // An open request may cost less than it has reserved.
+            RateLimits::Whole if journal.has_open_requests(id) => RejectionReason::Reserved,
+            RateLimits::Whole => RejectionReason::Exhausted,
+        });
     }
 
     Check::Local(LocalFit { share, needs_write: !journal.covers(id, charge.amount), is_overage: false })
