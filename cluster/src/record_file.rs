@@ -12,7 +12,7 @@ use crate::blocking::blocking;
 
 #[derive(Clone, Copy, Debug)]
 pub struct RecordFile {
-    name: &'static str,
+    pub(crate) name: &'static str,
     kind: Kind,
 }
 

@@ -10,7 +10,9 @@
 //! So no token that this disk knows to be leased is leased twice. Entries that only the lost disks had are
 //! lost. Nodes of the old cluster are rejected because of their cluster ID.
 //!
-//! The account holders of the old cluster can no longer report, so they are treated as crashed: their leases count as lost.
+//! The usage that this node has saved without a quorum is booked into the new snapshot, so the new directory
+//! needs no journal. The remaining account holders can no longer report, so they are treated as crashed: their
+//! leases count as lost.
 
 pub(crate) mod peers;
 
@@ -22,17 +24,20 @@ use config::node::NodeFile;
 use config::protocol::{Feature, ProtocolVersion};
 use state::audit::AuditEntry;
 use state::command::{Command, Member};
+use state::holder::SavedUsage;
 use state::ids::{RaftId, Revision};
 use state::view::ViewMember;
 use world::World;
 use world::fatal::{Fatal, FatalSignal};
 
 use crate::blocking::blocking;
+use crate::journal_file::{self, JournalFile};
 use crate::membership::identity;
 pub use crate::membership::identity::IDENTITY;
 use crate::peer::message::control::IdentityV1;
 use crate::raft::offline::{self, DiskContents};
 use crate::raft::types::{LogId, term};
+use crate::record_file::RecordFile;
 
 /// The subdirectory in which the new cluster's files are staged. While it contains an identity file, the
 /// recovery must be completed before the node can start.
@@ -78,7 +83,7 @@ pub async fn inspect(world: &World, node: &NodeFile) -> Result<Inspection, Fatal
 /// disk of `fresh`. The old data is not modified, even on an error.
 pub async fn recover(world: &World, fresh: &World, node: &NodeFile, into: &Path) -> Result<Recovered, Fatal> {
     let _lock = lock(world, node, &node.data)?;
-    let (identity, held) = read(world, node).await?;
+    let (identity, mut held) = read(world, node).await?;
     let voters: BTreeSet<u64> = held.membership.voter_ids().collect();
     if voters == BTreeSet::from([identity.raft_id]) {
         return Err(Fatal::Setup(format!(
@@ -92,6 +97,11 @@ pub async fn recover(world: &World, fresh: &World, node: &NodeFile, into: &Path)
             node.name
         )));
     }
+
+    let index = held.last.map_or(0, |id| id.index);
+    let usage = read_saved_usage(world, node).await?;
+    usage.book(&mut held.state, RaftId(identity.raft_id), index, world.clock.wall());
+
     let _fresh_lock = lock(fresh, node, into)?;
     write_cluster(fresh, node, into, held, identity.cluster_id, "cluster recover").await
 }
@@ -163,6 +173,23 @@ async fn read(world: &World, node: &NodeFile) -> Result<(IdentityV1, DiskContent
         )));
     }
     Ok((identity, held))
+}
+
+async fn read_saved_usage(world: &World, node: &NodeFile) -> Result<SavedUsage, Fatal> {
+    let unreadable = |name: &str, error: std::io::Error| {
+        Fatal::Storage(format!(
+            "cannot read {}: {error}. It holds usage that is not billed yet. To recover without billing that usage, \
+             move the file out of the data directory",
+            node.data.join(name).display()
+        ))
+    };
+
+    let journal = JournalFile::new(world.clone()).load().await;
+    let last_reports = RecordFile::LAST_REPORTS.load(world).await;
+    Ok(SavedUsage {
+        journal: journal.map_err(|error| unreadable(journal_file::FILE, error))?,
+        last_reports: last_reports.map_err(|error| unreadable(RecordFile::LAST_REPORTS.name, error))?,
+    })
 }
 
 fn inspection(identity: IdentityV1, held: &DiskContents) -> Inspection {

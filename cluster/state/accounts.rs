@@ -417,6 +417,15 @@ impl State {
         outcomes
     }
 
+    /// Applies a stopped node's report outside the log, after advancing the calendar to `minute`. It settles no
+    /// period, because further reports and the usage gap follow.
+    pub(crate) fn apply_offline(&mut self, index: u64, minute: Minute, report: &AccountCommand) {
+        let entry = self.entry_context(index);
+        let accounts = self.accounts_mut();
+        accounts.change_calendar(CalendarChange::Advance(minute));
+        accounts.apply(report, entry);
+    }
+
     /// Records that the data is about to start a new cluster, and may lack usage.
     pub(super) fn record_usage_gap(&mut self) {
         if self.accounts().has_billing {

@@ -25,6 +25,7 @@
 //! | `outbox` | the pending reports, and when they are resent |
 //! | `local_share`, `journal` | admission without a quorum; its record on disk, and its booking |
 //! | `last_reports` | what a process that stops without a quorum leaves to the next one |
+//! | `saved_usage` | books the journal and the last reports for `cluster recover` |
 
 mod admission;
 mod assessment;
@@ -40,6 +41,7 @@ mod remaining;
 mod reporting;
 mod request;
 mod review;
+mod saved_usage;
 mod settlement;
 #[cfg(test)]
 mod tests;
@@ -65,6 +67,7 @@ pub use self::request::{
     Status, Ticket, Tickets,
 };
 use self::review::Scan;
+pub use self::saved_usage::SavedUsage;
 pub use self::waiters::WaiterId;
 use self::waiters::Waiters;
 use crate::accounts::{Accounts, HolderId, UsageRow};

@@ -3,6 +3,7 @@
 mod billing;
 mod closed_period_model;
 mod faults;
+mod outages;
 mod overdraft;
 mod overdraft_model;
 mod queue;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use api::cluster::NodeIdentity;
+use cluster::journal_file::FILE as JOURNAL;
 use cluster::recover::{FOLDER, IDENTITY, Inspection, Recovered};
 use config::node::NodeFile;
 use gateway_io::os::real;
@@ -108,6 +109,7 @@ fn render(file: &NodeFile, recovered: Option<Recovered>, backup: &str) -> String
     format!(
         "{result}\nOld files: {backup}\n\
          Next, start this node. Start the others with empty data directories; they join automatically.\n\
+         If another node has the file {JOURNAL}, keep only that file, so that its usage during the outage is billed too.\n\
          Never start a node on another data directory of the old cluster again.\n"
     )
 }

@@ -77,3 +77,32 @@ fn one_disk_of_three_recovers_the_configuration_and_quota_usage() {
     });
     assert_eq!(cluster.status(0)["members"].as_array().map(Vec::len), Some(3));
 }
+
+#[test]
+fn a_recovery_bills_what_the_last_node_has_served() {
+    const FAIL_OPEN: &str = "
+quorum_loss: {serve_for: 1h}
+upstreams: {}
+quotas: {yearly: {key: route, limit: 10000, period: year}}
+routes: [{name: all, match: {path: /}, respond: {status: 200}, access: public, quotas: [yearly]}]
+";
+    // given a node that has served one request with a quorum, and 40 without
+    let mut cluster = Cluster::start(3, FAIL_OPEN);
+    let serve_one = |cluster: &Cluster| wait_until("a 200", || cluster.get(2, "/", None).status == 200);
+    serve_one(&cluster);
+    cluster.kill(0);
+    cluster.kill(1);
+    (0..40).for_each(|_| serve_one(&cluster));
+    cluster.terminate(2);
+
+    // when it is recovered
+    let (done, message) =
+        run(&cluster, &["cluster", "recover", "--config", "node-3.yaml", "--i-have-lost-the-majority"]);
+    assert!(done, "{message}");
+    cluster.start_node(2);
+
+    // then all of them are billed
+    cluster.wait(2, "/v1/usage", "billed", |usage| {
+        usage.status == 200 && usage.json()["usage"][0]["used"] == "41"
+    });
+}

@@ -74,6 +74,23 @@ impl Journal {
         Some(LocalReport { node, journal: id, seq, items: pending })
     }
 
+    /// All reports that `accounts` lack, in order. No process may be using the journal.
+    pub fn into_reports(mut self, node: RaftId, accounts: &Accounts) -> Vec<LocalReport> {
+        self.follow_ledger(accounts.journal_seq(self.head.id));
+
+        let mut reports = Vec::new();
+        loop {
+            if self.head.pending.is_empty() {
+                self.prepare_report(BootNs(0));
+            }
+            let items = std::mem::take(&mut self.head.pending);
+            if items.is_empty() {
+                return reports;
+            }
+            reports.push(LocalReport { node, journal: self.head.id, seq: self.head.seq, items });
+        }
+    }
+
     /// Drops the pending report once the ledger has booked it, and all usage if the journal is outdated.
     fn follow_ledger(&mut self, booked_seq: u64) {
         let is_pending_booked = booked_seq == self.head.seq && !self.head.pending.is_empty();
