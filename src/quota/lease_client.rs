@@ -40,7 +40,6 @@ use state::ids::{Key, LimitId};
 use state::lease::{LeaseRequest, Push};
 use state::limits::EffectiveLimits;
 use state::replica::LedgerReplica;
-use state::times::FAILOVER_MAX;
 use ticks::Ticks;
 pub use waiter::{Charges, Payment, Verdict, WaiterId};
 use waiter::{Waiter, Waiters};
@@ -228,7 +227,7 @@ impl LeaseClient {
         } else {
             // An unresponsive leader may be replaced. Nodes that are busy or distant take long to notice that
             // it is gone.
-            now.plus(wait.max(default_wait)).max(silent_since.plus(FAILOVER_MAX))
+            now.plus(wait.max(default_wait)).max(silent_since.plus(self.local_shares.failover_wait()))
         };
 
         // A request that arrives before draws are permitted never draws: the switch to protocol 9, which

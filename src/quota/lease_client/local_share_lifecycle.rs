@@ -18,6 +18,8 @@ use crate::rule::QuotaRule;
 
 /// How long the ledger may be silent if the node's probes find no leader either.
 const SILENCE_IN_OUTAGE: Duration = Duration::from_millis(200);
+/// A probe can succeed just after the ledger became silent, so the outage can begin this much later.
+const DETECTION_LAG: Duration = Duration::from_millis(250);
 const FILLS_ANY_SHARE: Duration = Duration::from_secs(366 * 86_400);
 
 /// What the local shares held when a process stopped. This is also the layout on disk.
@@ -34,9 +36,11 @@ pub(super) struct LocalShares {
     from: BootNs,
     saved: SavedShares,
     rate_limits: RateLimits,
+    /// Whether `quorum_loss` is set. Only then is a leader that commits nothing an [`Outage`].
+    has_setting: bool,
     outage: Option<Outage>,
     recovers_until: BootNs,
-    /// Whether the ledger has been silent for too long.
+    /// Whether local shares pay without a wait for the ledger.
     pub is_cut_off: bool,
 }
 
@@ -72,6 +76,17 @@ impl LocalShares {
     /// How long the ledger may be silent until this node is cut off.
     pub fn silence_max(&self) -> Duration {
         if self.outage.is_some_and(|outage| outage.is_leaderless) { SILENCE_IN_OUTAGE } else { FAILOVER_MAX }
+    }
+
+    /// How long requests wait for a silent ledger while this node may still have a quorum.
+    pub fn failover_wait(&self) -> Duration {
+        if self.has_setting { FAILOVER_MAX + DETECTION_LAG } else { FAILOVER_MAX }
+    }
+
+    /// With `quorum_loss`, rate limits fail open in the same outages as accounts. A quota that has only its
+    /// own `on_quorum_loss` goes by the ledger's silence.
+    fn may_be_cut_off(&self, now: BootNs) -> bool {
+        !self.has_setting || self.outage.is_some() || self.is_recovering(now)
     }
 
     /// The share of a key that this process has not spent from, or that was full when it was dropped.
@@ -110,6 +125,11 @@ impl LeaseClient {
         self.local_shares.rate_limits = rate_limits;
     }
 
+    /// Sets whether the configuration has `quorum_loss`.
+    pub fn set_has_quorum_loss(&mut self, has_setting: bool) {
+        self.local_shares.has_setting = has_setting;
+    }
+
     /// Sets when callers got new keys. A new key must not find a full local share, whatever was spent under
     /// the old one.
     pub fn set_rekeyed_at(&mut self, at: BootNs) {
@@ -143,7 +163,7 @@ impl LeaseClient {
         }
     }
 
-    /// When this node is cut off, unless the ledger responds first.
+    /// The earliest time at which this node is cut off, unless the ledger responds first.
     pub(super) fn cut_off_at(&self) -> Option<BootNs> {
         Some(self.session.silent_since()?.plus(self.local_shares.silence_max()))
     }
@@ -151,7 +171,8 @@ impl LeaseClient {
     /// Notices that this node is cut off, and then lets local shares pay the waiting requests in the order of
     /// their arrival.
     pub(super) fn update_cut_off(&mut self, now: BootNs) {
-        let is_cut_off = self.cut_off_at().is_some_and(|at| now >= at);
+        let is_cut_off =
+            self.local_shares.may_be_cut_off(now) && self.cut_off_at().is_some_and(|at| now >= at);
         let was_cut_off = std::mem::replace(&mut self.local_shares.is_cut_off, is_cut_off);
         if was_cut_off || !is_cut_off {
             return;

@@ -211,6 +211,27 @@ fn the_share_pays_the_requests_that_wait_when_it_opens() {
 }
 
 #[test]
+fn with_quorum_loss_a_share_pays_only_in_an_outage() {
+    let policy =
+        OutagePolicy { grace: Duration::from_secs(3600), has_setting: true, ..OutagePolicy::default() };
+    let outage =
+        Outage { age: Some(Duration::ZERO), is_leaderless: true, has_view_lease: true, nodes: 5, policy };
+    for outage in [None, Some(outage)] {
+        // given a request that has waited for a silent ledger for longer than a failover
+        let mut bench = Bench::of_five(SLOW);
+        bench.lease_client.set_has_quorum_loss(true);
+        bench.admit(&[charge(1, 1, SLOW, SHARED)]);
+        bench.pass(2550 * MS);
+        assert!(bench.seen().is_empty());
+
+        bench.lease_client.set_outage(bench.now, outage);
+        bench.pass(SECOND);
+
+        assert_eq!(is_ready(&bench.seen()), outage.is_some());
+    }
+}
+
+#[test]
 fn with_quorum_loss_a_new_process_has_a_full_share_only_if_it_has_had_a_quorum() {
     for (has_had_quorum, has_setting, is_admitted) in
         [(true, true, true), (false, true, false), (true, false, false)]
