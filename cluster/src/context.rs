@@ -330,8 +330,11 @@ async fn watch_role(
         let next = {
             let now = metrics.borrow_watched();
             let term = now.vote.leader_id.term;
+            let leading = (now.state.is_leader() && now.vote.committed).then_some(term);
+            let held = role.borrow();
             Role {
-                leading: (now.state.is_leader() && now.vote.committed).then_some(term),
+                leading,
+                since: if held.leading == leading { held.since } else { context.world.clock.boot() },
                 leader: now.current_leader,
                 term,
                 membership: now.membership_config.clone(),

@@ -173,7 +173,7 @@ impl Plan {
 }
 
 impl Apply {
-    /// The exit code is 1 if the configuration was applied, but a node does not serve all of it.
+    /// The exit code is 1 if the configuration was applied, but a node reports that it cannot serve all of it.
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
         if let Some(interval) = self.watch {
             if self
@@ -396,9 +396,9 @@ impl ApplyOutcome {
         Ok(self.exit_code())
     }
 
-    /// 1 if a node does not serve all of the configuration.
+    /// 1 if a node cannot serve all of the configuration. A node that is down activates it when it returns.
     pub fn exit_code(&self) -> ExitCode {
-        if is_active_everywhere(&self.reply.value) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        if self.reply.value.incomplete.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 }
 

@@ -99,12 +99,18 @@ pub async fn send<R: Payload>(
     Ok(call.decode(head.status, body)?)
 }
 
-/// Warns about each node that did not acknowledge a change, and returns exit code 1 if there is one. `consequence` is a sentence
-/// about what such a node does meanwhile.
+/// Warns about each node that did not acknowledge a change. The change is committed, so the exit code is 0. `consequence` is a
+/// sentence about what such a node does meanwhile.
 pub fn report_unconfirmed(nodes: &[String], consequence: &str) -> ExitCode {
     for node in nodes {
         note!("{node} has not confirmed it, and may be down or partitioned. {consequence}");
     }
+    ExitCode::SUCCESS
+}
+
+/// Like [`report_unconfirmed`] for a change that withdraws access. The exit code is 1 if a node may still grant that access.
+pub fn report_unconfirmed_revocation(nodes: &[String], consequence: &str) -> ExitCode {
+    report_unconfirmed(nodes, consequence);
     if nodes.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 

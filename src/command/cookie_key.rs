@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use api::keys::{ROTATE_COOKIE_KEY, RotateCookieKeyRequest};
 
-use super::client::{AdminArgs, print_reply, report_unconfirmed};
+use super::client::{AdminArgs, print_reply, report_unconfirmed_revocation};
 use super::print::Format;
 use crate::command::error::CommandError;
 
@@ -27,6 +27,6 @@ impl CookieKey {
         print_reply(format, &reply, |_| {
             "Rotated the cookie key. Existing login sessions are no longer valid.\n".to_owned()
         })?;
-        Ok(report_unconfirmed(&reply.value.unconfirmed, "It does not know the new key yet."))
+        Ok(report_unconfirmed_revocation(&reply.value.unconfirmed, "It does not know the new key yet."))
     }
 }

@@ -10,7 +10,10 @@ use clap::Subcommand;
 use config::ids::{KeyName, TenantId};
 use serde::{Deserialize, Serialize};
 
-use super::client::{self, AdminArgs, CHANGE_TIMEOUT, print_reply, print_value, report_unconfirmed};
+use super::client::{
+    self, AdminArgs, CHANGE_TIMEOUT, print_reply, print_value, report_unconfirmed,
+    report_unconfirmed_revocation,
+};
 use super::print::{self, Format};
 use super::tenant::set::limit_changes;
 use super::usage::print_warnings;
@@ -142,11 +145,14 @@ impl Key {
             }
             KeyCommand::List { tenant, admin } => list(admin, tenant.as_deref(), format).await,
             KeyCommand::Rotate { name, overlap, again, admin } => {
+                let is_revocation =
+                    config::units::parse_duration(&overlap).is_ok_and(|overlap| overlap.is_zero());
+                let report = if is_revocation { report_unconfirmed_revocation } else { report_unconfirmed };
                 let request = RotateKeyRequest { overlap: Some(overlap), again };
                 let reply = admin.change(&ROTATE_KEY.with_body(&request).path(&name)).await?;
                 print_reply(format, &reply, |rotated| format!("{}\n", rotated.key))?;
                 print_warnings(&reply.value.warnings);
-                Ok(report_unconfirmed(&reply.value.unconfirmed, "It does not know the new secret yet."))
+                Ok(report(&reply.value.unconfirmed, "It does not know the new secret yet."))
             }
             KeyCommand::Delete { name, admin } => {
                 let reply = admin.change(&DELETE_KEY.call().path(&name)).await?;
@@ -154,7 +160,7 @@ impl Key {
                 print_warnings(&reply.value.warnings);
                 let consequence =
                     "Until it reconnects, it accepts no API keys, except on routes that fail open.";
-                Ok(report_unconfirmed(&reply.value.unconfirmed, consequence))
+                Ok(report_unconfirmed_revocation(&reply.value.unconfirmed, consequence))
             }
         }
     }

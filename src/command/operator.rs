@@ -8,7 +8,7 @@ use api::operators::{
 };
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 
-use super::client::{AdminArgs, print_reply, report_unconfirmed};
+use super::client::{AdminArgs, print_reply, report_unconfirmed, report_unconfirmed_revocation};
 use super::print::{self, Format};
 use crate::command::error::CommandError;
 
@@ -97,7 +97,7 @@ impl Operator {
             OperatorCommand::Remove { name, admin } => {
                 let reply = admin.change(&REMOVE_OPERATOR.call().path(&name)).await?;
                 print_reply(format, &reply, |_| format!("Removed operator {name}.\n"))?;
-                Ok(report_unconfirmed(&reply.value.unconfirmed, IF_UNCONFIRMED))
+                Ok(report_unconfirmed_revocation(&reply.value.unconfirmed, IF_UNCONFIRMED))
             }
         }
     }

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use gateway_io::note;
 use serde::Deserialize;
 
-use super::client::{AdminArgs, print_reply, report_unconfirmed};
+use super::client::{AdminArgs, print_reply, report_unconfirmed, report_unconfirmed_revocation};
 use super::print::{self, Format};
 use crate::command::error::{CommandError, CommandFailure};
 
@@ -80,10 +80,11 @@ impl Revoke {
             note!("warning: {warning}");
         }
         let consequence = "Until it reconnects, it accepts no tokens, except on routes that fail open.";
-        let exit_code = report_unconfirmed(&reply.value.unconfirmed, consequence);
-        if !undo {
-            warn_of_stale_nodes(&reply.value);
+        if undo {
+            return Ok(report_unconfirmed(&reply.value.unconfirmed, consequence));
         }
+        let exit_code = report_unconfirmed_revocation(&reply.value.unconfirmed, consequence);
+        warn_of_stale_nodes(&reply.value);
         Ok(exit_code)
     }
 }

@@ -20,7 +20,7 @@ use config::printable;
 use gateway_io::note;
 use loader::input::Input;
 
-use super::client::{AdminArgs, print_reply, report_unconfirmed};
+use super::client::{AdminArgs, print_reply, report_unconfirmed, report_unconfirmed_revocation};
 use super::error::CommandError;
 use super::print::Format;
 
@@ -115,14 +115,22 @@ impl Tenant {
             }
             TenantCommand::Suspend { tenant, reason, admin } => {
                 let call = SUSPEND_TENANT.with_body(&TenantSuspension { reason }).path(&tenant);
-                change_status(admin, &call, "Suspended", format).await
+                change_status(admin, &call, "Suspended", report_unconfirmed_revocation, format).await
             }
             TenantCommand::Resume { tenant, admin } => {
-                change_status(admin, &RESUME_TENANT.call().path(&tenant), "Resumed", format).await
+                change_status(
+                    admin,
+                    &RESUME_TENANT.call().path(&tenant),
+                    "Resumed",
+                    report_unconfirmed,
+                    format,
+                )
+                .await
             }
             TenantCommand::Unschedule { tenant, admin } => {
                 let call = UNSCHEDULE_TENANT.call().path(&tenant);
-                change_status(admin, &call, "Cancelled the scheduled change of", format).await
+                change_status(admin, &call, "Cancelled the scheduled change of", report_unconfirmed, format)
+                    .await
             }
             TenantCommand::Remove { tenant, admin } => {
                 let reply =
@@ -141,6 +149,7 @@ async fn change_status(
     admin: AdminArgs,
     call: &Call<TenantStatusChanged>,
     action: &str,
+    report: fn(&[String], &str) -> ExitCode,
     format: Format,
 ) -> Result<ExitCode, CommandError> {
     let reply = admin.change(call).await?;
@@ -152,7 +161,7 @@ async fn change_status(
             format!("{action} tenant {}.\n", status.tenant)
         }
     })?;
-    Ok(report_unconfirmed(&reply.value.unconfirmed, "It may still treat the tenant as before."))
+    Ok(report(&reply.value.unconfirmed, "It may still treat the tenant as before."))
 }
 
 fn warn(warnings: &[String]) {

@@ -13,6 +13,7 @@ use state::ids::RaftId;
 use state::lease::LeaseError;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
+use world::BootNs;
 
 use super::introductions::Introductions;
 use super::serving::MemberReport;
@@ -79,6 +80,8 @@ pub(crate) struct RaftNode {
 pub(crate) struct Role {
     /// The current term, if this node is the leader.
     pub leading: Option<u64>,
+    /// When `leading` got its value.
+    pub since: BootNs,
     pub leader: Option<u64>,
     pub term: u64,
     /// The last membership in the log, committed or not.
@@ -116,6 +119,15 @@ impl RaftNode {
 
     pub fn is_leader(&self) -> bool {
         self.role.borrow().leading.is_some()
+    }
+
+    /// When this node learned that it leads the current term. `None` if it does not lead.
+    pub fn elected_at(&self) -> Option<BootNs> {
+        // The published role may still be that of an earlier term.
+        let metrics = self.raft.server_metrics();
+        let term = metrics.borrow_watched().vote.leader_id.term;
+        let role = self.role.borrow();
+        (role.leading == Some(term)).then_some(role.since)
     }
 
     /// Whether the membership has a node with this ID and name.

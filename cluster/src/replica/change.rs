@@ -21,11 +21,12 @@ use state::tenants::{TenantUpdate, TenantWrite, TenantsChange};
 use state::view::{NO_CLUSTER, UPGRADE_ALL};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
+use world::BootNs;
 
 use super::tenant_update;
 use super::views::publish;
 use crate::context::Context;
-use crate::context::quorum::{VIEW_LEASE, VIEW_LEASES_EXPIRE_AFTER};
+use crate::context::quorum::{PROBE_TIMEOUT, VIEW_LEASE, VIEW_LEASES_EXPIRE_AFTER};
 use crate::context::raft_node::RaftNode;
 use crate::context::serving::MemberReport;
 use crate::context::slot_requests::SlotRequest;
@@ -437,20 +438,53 @@ pub(super) async fn await_activation(
     has_it: impl Fn(&MemberReport) -> bool,
 ) -> Applied {
     publish(context, raft_node, false);
-    let ended = context.world.clock.boot().plus(VIEW_LEASES_EXPIRE_AFTER);
+    let committed_at = context.world.clock.boot();
     loop {
         let changed = raft_node.served_changed.notified();
         tokio::pin!(changed);
         changed.as_mut().enable();
-        let applied = activation_status(context, raft_node, &has_it);
-        let left = ended.since(context.world.clock.boot());
-        if applied.unconfirmed.is_empty() || left == 0 {
-            return applied;
+        let deadline = activation_deadline(raft_node, committed_at, &has_it);
+        let left = deadline.map_or(0, |deadline| deadline.since(context.world.clock.boot()));
+        if left == 0 {
+            return activation_status(context, raft_node, &has_it);
         }
         // Wakes when the lease expires or a member reports. If the timer and the clock disagree, the loop
         // just runs again.
         let _ = timeout(Duration::from_nanos(left).max(Duration::from_millis(1)), changed).await;
     }
+}
+
+/// Until when to wait for the members that have not activated a change. `None` if all have.
+fn activation_deadline(
+    raft_node: &RaftNode,
+    committed_at: BootNs,
+    has_it: &impl Fn(&MemberReport) -> bool,
+) -> Option<BootNs> {
+    let elected_at = raft_node.elected_at();
+    let responsive = raft_node.responsive_members(PROBE_TIMEOUT);
+    let members = raft_node.members_and_leaving();
+    let served = raft_node.served.lock();
+
+    let pending = members.into_keys().filter(|id| !served.get(id).is_some_and(has_it));
+    let deadlines = pending.map(|id| {
+        // A node that has just started or joined is about to send its first probe.
+        let is_running = id == raft_node.raft_id.0 || responsive.contains(&id);
+        let probed_at = if is_running { Some(committed_at) } else { served.get(&id).map(|report| report.at) };
+        stale_lease_expiry(committed_at, elected_at, probed_at)
+    });
+    deadlines.max()
+}
+
+/// When a member can no longer hold a view lease without the change.
+///
+/// A lease counts from when its probe was sent. This leader has received that probe by `probed_at`, or an earlier leader has before
+/// `elected_at`. A probe after `committed_at` grants no lease without the change.
+fn stale_lease_expiry(committed_at: BootNs, elected_at: Option<BootNs>, probed_at: Option<BootNs>) -> BootNs {
+    let last_probe = match elected_at {
+        Some(elected_at) => elected_at.max(probed_at.unwrap_or(elected_at)),
+        None => committed_at,
+    };
+    last_probe.min(committed_at).plus(VIEW_LEASES_EXPIRE_AFTER)
 }
 
 /// What members have reported so far.
@@ -479,6 +513,23 @@ mod tests {
     use state::keyring::{RevocationScope, RevocationTarget};
 
     use super::*;
+
+    #[test]
+    fn a_change_waits_only_for_a_lease_that_can_still_be_valid() {
+        let at = |seconds: u64| BootNs(0).plus(Duration::from_secs(seconds));
+        for (case, elected_at, probed_at, wait_s) in [
+            ("long dead", Some(10), Some(80), 0),
+            ("dead since before the election", Some(10), None, 0),
+            ("just died", Some(10), Some(97), 2),
+            ("still probing", Some(10), Some(104), 5),
+            ("a lease from the previous leader", Some(99), None, 4),
+            ("a probe from an earlier term", Some(99), Some(20), 4),
+            ("no longer the leader", None, Some(20), 5),
+        ] {
+            let expiry = stale_lease_expiry(at(100), elected_at.map(at), probed_at.map(at));
+            assert_eq!(Duration::from_nanos(expiry.since(at(100))).as_secs(), wait_s, "{case}");
+        }
+    }
 
     #[test]
     fn changes_with_an_extended_tenant_id_are_recognized() {

@@ -47,10 +47,10 @@ fn a_disk_fills_up(on_the_leader: bool) {
     let applied = cluster.apply(
         &GATEWAY.replace("plenty: {key: tenant, limit: 100/s}", "plenty: {key: tenant, limit: 200/s}"),
     );
-    // The node that is gone is named, and the exit code says that it does not serve the change.
+    // The node that is gone is named, and the change succeeds without it.
     let output = String::from_utf8_lossy(&applied.stdout).into_owned();
     let named = output.contains(&format!("{} has not confirmed it", cluster.nodes[victim].name));
-    assert!(applied.status.code() == Some(1) && named, "{applied:?}");
+    assert!(applied.status.success() && named, "{applied:?}");
     // when there is room again
     cluster.start_node(victim);
     // then the node restarts on its disk, and receives the change

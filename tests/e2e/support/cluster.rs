@@ -292,7 +292,7 @@ impl Cluster {
 
             let applied = self.apply(gateway);
             assert!(applied.status.success() || has_timed_out(&applied), "{applied:?}");
-            applied.status.success()
+            !has_timed_out(&applied)
         });
     }
 

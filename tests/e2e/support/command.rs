@@ -24,14 +24,18 @@ pub fn quorumgate(folder: &Path, args: &[&str]) -> Output {
         .expect("the binary was built")
 }
 
-fn failed_with(output: &Output, messages: &[&str]) -> bool {
+fn mentions(output: &Output, messages: &[&str]) -> bool {
     let streams = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes)).concat();
-    !output.status.success() && messages.iter().any(|message| streams.contains(message))
+    messages.iter().any(|message| streams.contains(message))
 }
 
-/// Whether a command failed because the leader or another node did not respond in time.
+fn failed_with(output: &Output, messages: &[&str]) -> bool {
+    !output.status.success() && mentions(output, messages)
+}
+
+/// Whether the leader or another node did not respond to a command in time.
 pub fn has_timed_out(output: &Output) -> bool {
-    failed_with(output, &NO_LEADER) || failed_with(output, &[UNCONFIRMED])
+    failed_with(output, &NO_LEADER) || mentions(output, &[UNCONFIRMED])
 }
 
 /// Marks it as timing if a command failed for lack of a leader.
