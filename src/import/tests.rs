@@ -135,17 +135,29 @@ fn a_limit_fails_open_unless_kong_would_fail_without_its_store() {
         let text = with_plugins(&format!("{{name: rate-limiting, config: {{hour: 5, {config}}}}}"), "").text;
         let imported = config::gateway::parse(&text).expect("it is valid").value;
         assert_eq!(imported.routes_failing_closed().count(), usize::from(!fails_open), "{text}");
+        assert_eq!(text.contains("rate_limits: whole"), fails_open, "{text}");
+    }
+}
+
+#[test]
+fn a_limit_warns_of_its_header_names_unless_kong_hides_them() {
+    for is_hidden in [false, true] {
+        let plugin =
+            format!("{{name: rate-limiting, config: {{hour: 5, hide_client_headers: {is_hidden}}}}}");
+        let warnings = with_plugins(&plugin, "").warnings;
+        assert_eq!(warnings.iter().any(|note| note.message.contains("Remaining-Minute")), !is_hidden);
     }
 }
 
 #[test]
 fn a_limit_by_address_has_the_windows_of_kong() {
     let global = "plugins: [{name: rate-limiting, config: {hour: 9}}]";
-    let imported = with_plugins("{name: rate-limiting, config: {second: 1, minute: 10, year: 1200}}", global);
+    let imported =
+        with_plugins("{name: rate-limiting, config: {second: 10, minute: 10, year: 1200}}", global);
     assert_has(
         &imported,
         &[
-            "{key: address, limit: \"1/1s\"}",
+            "{key: address, limit: \"10/s\"}",
             "{key: address, limit: 10, period: minute}",
             "{key: address, limit: 1200, period: year}",
         ],

@@ -1,7 +1,7 @@
 //! The plugin rate-limiting.
 //!
-//! Kong counts in fixed windows, which calendar quotas reproduce. They have no seconds. There a token bucket bounds every
-//! interval, because `5/s` could admit 10 requests within one of Kong's windows.
+//! Kong counts in fixed windows, which calendar quotas reproduce. They have no seconds. There a token bucket has the same
+//! sustained rate and burst.
 
 use serde_json::{Value, json};
 
@@ -14,6 +14,8 @@ const PERIODS: [&str; 6] = ["second", "minute", "hour", "day", "month", "year"];
 const KEYS: &str = "second minute hour day month year limit_by header_name path hide_client_headers error_code error_message \
     policy fault_tolerant sync_rate redis redis_host redis_port redis_username redis_password redis_database redis_timeout \
     redis_ssl redis_ssl_verify redis_server_name";
+const HEADERS_WARNING: &str = "Clients no longer receive Kong's rate limit headers, such as `RateLimit-Remaining` and \
+    `X-RateLimit-Remaining-Minute`. Change clients that read them to `RateLimit` or `X-RateLimit-Remaining`.";
 
 impl<'a> Converter<'a> {
     /// Adds the limit for all clients, and those of single consumers. The route's `access` must be set.
@@ -173,29 +175,27 @@ impl<'a> Converter<'a> {
                 );
             }
         }
+        let has_headers = !config.get("hide_client_headers").flag_or(false)?;
+        if has_headers && !self.warnings.iter().any(|note| note.message == HEADERS_WARNING) {
+            self.warn(&plugin.item, HEADERS_WARNING);
+        }
         // The policy `local`, Kong's default, has no store that could fail.
         let has_store = config.get("policy").text()?.is_some_and(|policy| policy != "local");
         let is_fault_tolerant = config.get("fault_tolerant").flag_or(true)? || !has_store;
         if is_fault_tolerant {
             // Kong serves for as long as its store is down, and this is our longest time.
-            self.document["quorum_loss"] = json!({"serve_for": "24h"});
+            self.document["quorum_loss"] = json!({"serve_for": "24h", "rate_limits": "whole"});
         }
         let mut limits = Vec::new();
         for period in PERIODS {
             let item = config.get(period);
             let Some(count) = item.count()? else { continue };
-            let mut quota = if period != "second" {
+            let mut quota = if period == "second" {
+                json!({"limit": format!("{count}/s")})
+            } else {
                 // Kong also counts the requests that fail.
                 draft.route["refund_on"] = json!([]);
                 json!({"limit": count, "period": period})
-            } else if count == 1 {
-                json!({"limit": "1/1s"})
-            } else {
-                self.warn(&item, format!(
-                    "To admit at most {count} in any 1s, the burst and the sustained rate are half of that. \
-                     `limit: {count}/1s` has the full rate, but admits up to twice as many after a pause."
-                ));
-                json!({"limit": {"at_most": format!("{count} in any 1s")}})
             };
             if !is_fault_tolerant {
                 quota["on_quorum_loss"] = json!("deny");
