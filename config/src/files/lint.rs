@@ -7,6 +7,7 @@ mod combinations;
 mod literals;
 mod model_routing;
 mod pricing;
+mod quorum_loss;
 
 use std::collections::BTreeSet;
 
@@ -23,6 +24,7 @@ pub(crate) fn gateway(tree: &Node, configuration: &GatewayConfiguration) -> Vec<
     model_routing::check(configuration, &mut findings);
     budgets::check(configuration, &mut findings);
     pricing::check(configuration, &mut findings);
+    quorum_loss::check(tree, configuration, &mut findings);
     findings.finish()
 }
 

@@ -68,6 +68,14 @@ pub struct OutagePolicy {
     pub rate_limits: RateLimits,
 }
 
+impl Quota {
+    /// Whether its default limit causes 503 without a quorum.
+    pub(crate) fn fails_closed(&self) -> bool {
+        let is_unlimited = self.limit.amount().is_some_and(|amount| amount.finite().is_none());
+        self.on_quorum_loss == OnQuorumLoss::Deny && self.mode == Mode::Enforce && !is_unlimited
+    }
+}
+
 impl GatewayConfiguration {
     /// `quorum_loss.serve_for`, or zero.
     pub fn serve_for(&self) -> Duration {
@@ -81,11 +89,9 @@ impl GatewayConfiguration {
 
     /// The routes that return 503 without a quorum, because of their credentials or a quota's default limit.
     pub fn routes_failing_closed(&self) -> impl Iterator<Item = &Route> {
-        let needs_quorum = |quota: &&Quota| {
-            let is_unlimited = quota.limit.amount().is_some_and(|amount| amount.finite().is_none());
-            quota.on_quorum_loss == OnQuorumLoss::Deny && quota.mode == Mode::Enforce && !is_unlimited
-        };
-        let closed = BTreeSet::from_iter(self.quotas.iter().filter(needs_quorum).map(|quota| &quota.name));
+        let closed = BTreeSet::from_iter(
+            self.quotas.iter().filter(|quota| quota.fails_closed()).map(|quota| &quota.name),
+        );
         self.routes.iter().filter(move |route| {
             route.access.token().is_some_and(|access| access.serve_stale_for.is_zero())
                 || route.charges.iter().any(|charge| closed.contains(&charge.quota))
