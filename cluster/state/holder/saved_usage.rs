@@ -31,7 +31,11 @@ impl SavedUsage {
         // These reports come first, because they return leases and draws, and the journal is billed only from
         // what is free. The last of them deregisters the holder, so its older checkpoint has no effect.
         for saved in self.last_reports.iter().chain(&checkpoint) {
-            while let Some(report) = state.accounts().holder_on(node).and_then(|it| saved.next_for(it)) {
+            let mut last_seq = 0;
+            while let Some(report) = state.accounts().holder_on(node).and_then(|it| saved.next_for(it))
+                && report.seq > last_seq
+            {
+                last_seq = report.seq;
                 state.apply_offline(index, calendar, &AccountCommand::Report(report));
             }
         }
