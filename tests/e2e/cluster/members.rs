@@ -323,7 +323,9 @@ fn all_nodes_are_replaced_and_one_moves_under_load_without_errors() {
     assert_eq!(cluster.terminate(third).code(), Some(0), "{}", cluster.log(third));
     // One node is down, and is named.
     let applied = cluster.apply(&gateway().replace("wait: 10s", "wait: 9s"));
-    assert_eq!(applied.status.code(), Some(1), "{applied:?}");
+    let warning = format!("{} has not confirmed it", cluster.nodes[third].name);
+    let is_named = String::from_utf8_lossy(&applied.stdout).contains(&warning);
+    assert!(applied.status.success() && is_named, "{applied:?}");
     for (_, load) in loads {
         load.stop();
     }
