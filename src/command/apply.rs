@@ -416,8 +416,8 @@ fn summary(applied: &ConfigApplied) -> String {
     }
     for node in &applied.unconfirmed {
         text += &format!(
-            "\n  {node} has not confirmed it, and may be down or partitioned. Until it does, it serves its previous public routes, and \
-             returns 503 to requests with tokens, except on routes that fail open."
+            "\n  {node} has not confirmed it, and may be down or partitioned. Until it does, it serves its previous public routes and \
+             routes that fail open, with their previous access rules. Other requests with tokens get 503."
         );
     }
     for (node, reasons) in &applied.incomplete {
