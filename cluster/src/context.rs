@@ -59,11 +59,13 @@ use crate::peer::message::quota::PushV1;
 use crate::peer::{Identity, Lane, Peers};
 use crate::raft::backend::Redb;
 use crate::raft::check::TERM_MAX;
+use crate::raft::disk_health::DiskHealth;
 use crate::raft::log::{Log, WriteStats};
 use crate::raft::machine::{Machine, Raft, check_protocol};
 use crate::raft::network::{Addresses, LocalNode, Network, Transfers, target};
 use crate::raft::offline::STORE;
 use crate::raft::serve::Service;
+use crate::raft::store::Store;
 use crate::raft::types::{PeerNode, RaftFatal, TypeConfig, WatchReceiver};
 
 const PUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -83,6 +85,7 @@ pub(crate) struct Published {
     pub jwks_refresh: Arc<jwks_refresh::JwksRefreshState>,
     pub keyring_at: Arc<AtomicU64>,
     pub log_writes: Arc<Mutex<WriteStats>>,
+    pub disk_health: Arc<DiskHealth>,
     pub peer_queries: mpsc::Sender<PeerQuery>,
     pub signal: FatalSignal,
 }
@@ -118,6 +121,7 @@ pub(crate) struct Context {
     /// Set before a deliberate shutdown of the Raft core.
     pub is_shutting_down: AtomicBool,
     pub log_writes: Arc<Mutex<WriteStats>>,
+    pub disk_health: Arc<DiskHealth>,
     identity: Arc<Mutex<Identity>>,
     raft_node: Mutex<Option<Arc<RaftNode>>>,
     start_tasks: StartTasks,
@@ -144,6 +148,7 @@ impl Context {
             jwks_refresh,
             keyring_at,
             log_writes,
+            disk_health,
             peer_queries,
             signal,
         } = published;
@@ -160,6 +165,7 @@ impl Context {
             jwks_refresh,
             keyring_at,
             log_writes,
+            disk_health,
             peer_queries,
             signal,
             pushes,
@@ -212,11 +218,25 @@ impl Context {
     pub async fn start_raft_node(self: &Arc<Self>, identity: &IdentityV1) -> Result<Arc<RaftNode>, Fatal> {
         let failed = |what| move |error: std::io::Error| self.signal.storage(what, &error);
         let world = self.world.clone();
-        let opened = blocking(&self.world, move || Redb::open_existing(&world, Path::new(STORE))).await;
+        let is_suspended = self.disk_health.is_suspended();
+        let opened = blocking(&self.world, move || {
+            let path = Path::new(STORE);
+            if is_suspended {
+                return Store::in_memory(&world, path);
+            }
+            Ok(Store::new(&world, path, Redb::open_existing(&world, path)?))
+        })
+        .await;
         let backend = Arc::new(opened.map_err(failed("opening the log"))?);
-        let log = Log::open(&self.world, backend, self.signal.clone(), self.log_writes.clone())
-            .await
-            .map_err(failed("reading the log"))?;
+        let log = Log::open(
+            &self.world,
+            backend,
+            self.signal.clone(),
+            self.log_writes.clone(),
+            self.disk_health.clone(),
+        )
+        .await
+        .map_err(failed("reading the log"))?;
         if log.term() > TERM_MAX {
             return Err(Fatal::Setup(format!(
                 "the data directory {} holds Raft term {}, above the maximum of {TERM_MAX}, so no election is possible. If a \

@@ -9,6 +9,7 @@ use world::World;
 
 use crate::blocking::blocking;
 use crate::raft::backend::{Backend, Redb, Write};
+use crate::raft::store::Store;
 
 /// The file's name in the data directory.
 pub const FILE: &str = "local-usage.redb";
@@ -16,8 +17,8 @@ pub const FILE: &str = "local-usage.redb";
 #[derive(Debug)]
 pub struct JournalFile {
     world: World,
-    /// `None` before the first write, and after a failed one.
-    store: Option<Redb>,
+    /// `None` while the file is closed.
+    store: Option<Store>,
 }
 
 impl JournalFile {
@@ -35,8 +36,11 @@ impl JournalFile {
             if !Redb::is_initialized(&world, Path::new(FILE))? {
                 return Ok(Vec::new());
             }
+            // Opening the file writes to it, which fails on a full disk.
+            let store =
+                Redb::open(&world, Path::new(FILE)).or_else(|_| Redb::copy_of(&world, Path::new(FILE)))?;
             let mut records = Vec::new();
-            for (key, record) in Redb::open(&world, Path::new(FILE))?.load()?.entries {
+            for (key, record) in store.load()?.entries {
                 records.push((key, codec::decode_stored(codec::open(Kind::Journal, &record)?)?));
             }
             Ok(records)
@@ -47,7 +51,7 @@ impl JournalFile {
     /// Atomic, and durable on return.
     ///
     /// # Errors
-    /// The disk failed. The same write can be tried again.
+    /// The disk failed. The next write must have the same changes, and goes to a new file.
     pub async fn write(&mut self, changes: JournalWrite) -> io::Result<()> {
         let world = self.world.clone();
         let store = self.store.take();
@@ -63,11 +67,12 @@ impl JournalFile {
                     None => Write::Remove(*key),
                 });
             }
-            store.write(&batch)?;
-            Ok(store)
+            let result = store.write(&batch);
+            Ok((store, result))
         });
-        self.store = Some(written.await?);
-        Ok(())
+        let (store, result) = written.await?;
+        self.store = Some(store);
+        result
     }
 
     /// Closes the file until the next write.
@@ -87,10 +92,10 @@ impl Drop for JournalFile {
     }
 }
 
-fn open(world: &World) -> io::Result<Redb> {
+fn open(world: &World) -> io::Result<Store> {
     // A crash may have interrupted its creation.
     if !Redb::is_initialized(world, Path::new(FILE))? {
         world.disk.remove(Path::new(FILE))?;
     }
-    Redb::open(world, Path::new(FILE))
+    Ok(Store::new(world, Path::new(FILE), Redb::open(world, Path::new(FILE))?))
 }

@@ -4,6 +4,8 @@
 //! types      aliases for openraft's types
 //! wire       openraft's types ↔ versioned structs
 //! backend    durable storage: a small trait over redb
+//! store      replaces a redb file after a failed write
+//! disk_health  suspends Raft during a disk fault
 //! log        log and vote: an in-memory image and a single writer
 //! snapshot   the snapshot file
 //! incoming   receives snapshots
@@ -22,6 +24,7 @@ mod appends;
 pub mod backend;
 pub(crate) mod check;
 mod commit_notifications;
+pub mod disk_health;
 pub mod incoming;
 pub mod log;
 pub mod machine;
@@ -29,6 +32,7 @@ pub(crate) mod network;
 pub mod offline;
 pub(crate) mod serve;
 pub mod snapshot;
+pub(crate) mod store;
 pub mod types;
 pub(crate) mod wire;
 

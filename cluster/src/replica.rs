@@ -11,7 +11,7 @@
 //! non_voter_access  the RPCs that a non-voter may send
 //! tenant_update     forwards a partial update of a tenant
 //! view_age          the age of the view across restarts
-//! stalled_disk      a leader resigns when its disk hangs
+//! stalled_disk      notices a disk that hangs
 //! ```
 
 mod account_rpc;
@@ -84,6 +84,8 @@ pub use crate::membership::bootstrap::{BootstrapError, BootstrapOptions};
 pub use crate::membership::operations::OperationError;
 use crate::peer::message::members::MembersV1;
 pub use crate::peer::message::members::{EndedV1 as Ended, ProgressV1 as Progress, ReportV1 as Report};
+pub use crate::raft::disk_health::DiskFault;
+use crate::raft::disk_health::DiskHealth;
 use crate::raft::log::WriteStats;
 use crate::raft::snapshot::Content;
 use crate::refusals::Reason;
@@ -115,6 +117,7 @@ pub struct Replica {
     jwks_refresh: Arc<JwksRefreshState>,
     keyring_at: Arc<AtomicU64>,
     log_writes: Arc<Mutex<WriteStats>>,
+    disk_health: Arc<DiskHealth>,
     /// One permit: a backup keeps an old version of the state in memory.
     backups: Arc<Semaphore>,
     /// True once the thread has exited and no longer uses the disk.
@@ -158,6 +161,7 @@ impl Replica {
         let jwks_refresh = Arc::<JwksRefreshState>::default();
         let keyring_at = Arc::<AtomicU64>::default();
         let log_writes = Arc::<Mutex<WriteStats>>::default();
+        let disk_health = Arc::<DiskHealth>::default();
         let published = Published {
             view,
             accounts: published_accounts,
@@ -168,6 +172,7 @@ impl Replica {
             jwks_refresh: jwks_refresh.clone(),
             keyring_at: keyring_at.clone(),
             log_writes: log_writes.clone(),
+            disk_health: disk_health.clone(),
             peer_queries: looked,
             signal: signal.clone(),
         };
@@ -205,6 +210,7 @@ impl Replica {
             jwks_refresh,
             keyring_at,
             log_writes,
+            disk_health,
             backups: Arc::new(Semaphore::new(1)),
             over,
             is_non_voter,
@@ -395,6 +401,16 @@ impl Replica {
     /// How long this node's writes to the Raft log have taken since startup.
     pub fn log_writes(&self) -> WriteStats {
         *self.log_writes.lock()
+    }
+
+    /// Set while this node has suspended Raft, because its disk does not work.
+    pub fn disk_fault(&self) -> Option<DiskFault> {
+        self.disk_health.fault()
+    }
+
+    /// Whether this node keeps serving when its disk does not work.
+    pub fn tolerates_disk_faults(&self) -> bool {
+        self.disk_health.tolerates_faults()
     }
 
     /// Whether this process started on a data directory that was reverted to an earlier copy.

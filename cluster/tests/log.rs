@@ -32,8 +32,9 @@ impl StoreBuilder<TypeConfig, Log, Machine, tempfile::TempDir> for Fresh {
         let world = loopback::world(dir.path());
         let backend = Arc::new(Redb::open(&world, Path::new("log")).expect("an empty store opens"));
         let (signal, _) = FatalSignal::new(dir.path().to_owned());
-        let log =
-            Log::open(&world, backend, signal.clone(), Arc::default()).await.expect("an empty log opens");
+        let log = Log::open(&world, backend, signal.clone(), Arc::default(), Arc::default())
+            .await
+            .expect("an empty log opens");
         let (machine, _) =
             Machine::open(&world, log.clone(), signal, PROTOCOL_MAX).await.expect("there is no snapshot");
         Ok((dir, log, machine))
@@ -50,7 +51,9 @@ async fn empty_log(dir: &Path) -> (Log, Arc<Redb>) {
     let world = loopback::world(dir);
     let backend = Arc::new(Redb::open(&world, Path::new("log")).expect("an empty store opens"));
     let (signal, _) = FatalSignal::new(dir.to_owned());
-    let log = Log::open(&world, backend.clone(), signal, Arc::default()).await.expect("an empty log opens");
+    let log = Log::open(&world, backend.clone(), signal, Arc::default(), Arc::default())
+        .await
+        .expect("an empty log opens");
     (log, backend)
 }
 
@@ -128,7 +131,7 @@ async fn a_write_is_reported_as_pending_until_it_completes() {
     let backend = Arc::new(ExpectsPending::default());
     let stats = backend.0.clone();
     let (signal, _) = FatalSignal::new(dir.path().to_owned());
-    let mut log = Log::open(&loopback::world(dir.path()), backend, signal, stats.clone())
+    let mut log = Log::open(&loopback::world(dir.path()), backend, signal, stats.clone(), Arc::default())
         .await
         .expect("an empty log opens");
     log.save_vote(&Vote::new(1, 1)).await.expect("it is pending during the write");

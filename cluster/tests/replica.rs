@@ -10,6 +10,7 @@ mod relay;
 mod serving;
 mod snapshots;
 mod storage;
+mod suspension;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

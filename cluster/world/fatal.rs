@@ -1,7 +1,7 @@
 //! Errors that terminate the node's process. Only the first one is reported.
 //!
 //! After a failed write the contents of the disk are unknown, so nothing is retried: the process exits, its
-//! supervisor restarts it, and it recovers from the disk.
+//! supervisor restarts it, and it recovers from the disk. With `quorum_loss`, the node suspends Raft instead.
 
 use std::any::Any;
 use std::future::Future;

@@ -394,6 +394,8 @@ pub struct Readiness {
 }
 
 impl Readiness {
+    /// The component that is present while a disk fault has suspended Raft.
+    pub const DISK: &str = "disk";
     /// The component that reports whether the node holds a view lease.
     pub const VIEW: &str = "view";
 

@@ -1,9 +1,11 @@
 //! What a process leaves on the disk for the node's next process: unreported usage, and local shares.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use cluster::journal_file::{self, JournalFile};
 use cluster::record_file::RecordFile;
+use cluster::replica::Replica;
 use config::protocol::{Feature, ProtocolVersion};
 use quota::accounts::AccountManager;
 use tokio::time::{sleep, timeout};
@@ -19,6 +21,8 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause after a write to the journal, in which further changes gather.
 const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// With `quorum_loss`, requests stop waiting for a write to the journal after this time. It is shorter than their timeout.
+const WRITE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The journal's file is closed after this time without a change.
 const CLOSE_AFTER: Duration = Duration::from_secs(30);
 
@@ -48,30 +52,65 @@ pub async fn restore(services: &Services) -> Result<Child, Fatal> {
         ))
     })?;
     services.accounts.restore_journal(records);
-    let state = (services.accounts.clone(), journal);
-    Ok(job("usage-journal", state, |(accounts, journal)| Box::pin(write_journal(accounts, journal))))
+    let state = (services.accounts.clone(), services.replica.clone(), journal);
+    Ok(job("usage-journal", state, |(accounts, replica, journal)| {
+        Box::pin(write_journal(accounts, replica, journal))
+    }))
 }
 
 /// Runs forever.
-async fn write_journal(accounts: &AccountManager, journal: &mut JournalFile) {
+async fn write_journal(accounts: &AccountManager, replica: &Replica, journal: &mut JournalFile) {
     loop {
         let changes = match timeout(CLOSE_AFTER, accounts.next_journal_write()).await {
             Ok(changes) => changes,
             Err(_) => {
-                journal.close().await;
+                watch_disk(accounts, replica, journal.close()).await;
+                accounts.set_journal_in_memory(false);
                 accounts.next_journal_write().await
             }
         };
-        match journal.write(changes).await {
+        match watch_disk(accounts, replica, journal.write(changes)).await {
             Ok(()) => {
                 accounts.on_journal_written();
+                accounts.set_journal_in_memory(false);
                 sleep(WRITE_INTERVAL).await;
             }
+            Err(error) if replica.tolerates_disk_faults() => {
+                keep_usage_in_memory(accounts, &error.to_string());
+                sleep(RETRY_INTERVAL).await;
+            }
             Err(error) => {
+                accounts.set_journal_in_memory(false);
                 warn!(%error, "cannot write to the data directory; calendar quotas return 503 until that is possible");
                 sleep(RETRY_INTERVAL).await;
             }
         }
+    }
+}
+
+/// Runs an operation on the journal's file. With `quorum_loss`, requests continue if it hangs.
+async fn watch_disk<T>(
+    accounts: &AccountManager,
+    replica: &Replica,
+    operation: impl Future<Output = T>,
+) -> T {
+    let mut operation = pin!(operation);
+    if let Ok(result) = timeout(WRITE_WAIT_MAX, &mut operation).await {
+        return result;
+    }
+
+    if replica.tolerates_disk_faults() {
+        keep_usage_in_memory(accounts, "a write does not complete");
+    }
+    operation.await
+}
+
+fn keep_usage_in_memory(accounts: &AccountManager, reason: &str) {
+    if !accounts.set_journal_in_memory(true) {
+        warn!(
+            reason,
+            "usage from local shares stays in memory until the disk works; it is not billed if this node stops before then"
+        );
     }
 }
 

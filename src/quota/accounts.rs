@@ -42,8 +42,6 @@ use crate::wait_times::WaitTimes;
 
 /// A request times out this long after its wait, even if the actor does not run its timers.
 const ACTOR_LATE_MAX: Duration = Duration::from_secs(1);
-/// How long a request waits for the disk to record that it spends a local share.
-const JOURNAL_TIMEOUT: Duration = Duration::from_millis(2_500);
 const NS_PER_MS: u64 = 1_000_000;
 
 /// The cluster's accounts, as this node reaches them through its replica.
@@ -97,6 +95,8 @@ struct Shared {
     journal_changed: Notify,
     /// The number of its completed writes.
     journal_writes: watch::Sender<u64>,
+    /// See [`AccountManager::set_journal_in_memory`].
+    is_journal_in_memory: watch::Sender<bool>,
 }
 
 struct State {
@@ -284,6 +284,7 @@ impl AccountManager {
             is_drained: watch::Sender::new(false),
             journal_changed: Notify::new(),
             journal_writes: watch::Sender::new(0),
+            is_journal_in_memory: watch::Sender::new(false),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -356,7 +357,7 @@ impl AccountManager {
         let needs_write = verdict.iter().flatten().any(|ticket| ticket.needs_journal_write());
         let unix_s = shared.state.lock().unix_s(shared.clock.boot());
         let reservation = self.conclude(charges, verdict, unix_s)?;
-        if needs_write && timeout(JOURNAL_TIMEOUT, self.flush_journal()).await.is_err() {
+        if needs_write && !self.wait_for_journal().await {
             return Err(undecided(charges));
         }
         Ok(reservation)

@@ -108,17 +108,22 @@ impl RaftNode {
         if id == self.raft_id.0 { None } else { target(id, node) }
     }
 
-    /// The RPC target of the leader. `None` if it is unknown or this node.
+    /// The RPC target of the leader. `None` if it is unknown or this node, and while Raft is suspended.
     ///
     /// Also `None` until a leader has reached this process. Until then it may be a clone of the member, and would take over the
     /// member's leases.
     pub fn leader(&self) -> Option<Target> {
         let leader = self.role.borrow().leader.filter(|_| self.is_reached.load(Ordering::Relaxed))?;
-        self.member(leader)
+        self.member(leader).filter(|_| !self.is_suspended())
     }
 
     pub fn is_leader(&self) -> bool {
-        self.role.borrow().leading.is_some()
+        self.role.borrow().leading.is_some() && !self.is_suspended()
+    }
+
+    /// Whether a disk fault keeps this node out of Raft. `role` is then out of date, as on a partitioned node.
+    pub fn is_suspended(&self) -> bool {
+        self.log.health().is_suspended()
     }
 
     /// When this node learned that it leads the current term. `None` if it does not lead.
@@ -182,6 +187,9 @@ impl RaftNode {
         &self,
         question: impl FnOnce(oneshot::Sender<Result<T, LeaseError>>) -> SlotRequest,
     ) -> Result<T, LeaseError> {
+        if self.is_suspended() {
+            return Err(LeaseError::NotLeader);
+        }
         let (reply, answer) = oneshot::channel();
         self.slot_requests.try_send(question(reply)).map_err(|e| match e {
             mpsc::error::TrySendError::Full(_) => LeaseError::Overloaded,

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use redb::backends::InMemoryBackend;
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
 
 use world::World;
@@ -69,7 +70,7 @@ pub trait Backend: Debug + Send + Sync + 'static {
     /// Writes a batch; all of it is durable on return.
     ///
     /// # Errors
-    /// The contents of the disk are then unknown: the process must exit without retrying.
+    /// The contents of the file are then unknown, so it must not be written again.
     fn write(&self, batch: &[Write]) -> io::Result<()>;
 }
 
@@ -77,6 +78,7 @@ const ENTRIES: TableDefinition<'static, u64, &'static [u8]> = TableDefinition::n
 const FACTS: TableDefinition<'static, &'static str, &'static [u8]> = TableDefinition::new("facts");
 /// The log is read once, at start; a large page cache would only duplicate the in-memory image.
 const CACHE_BYTES: usize = 2 << 20;
+const COPY_CHUNK_BYTES: u64 = 1 << 20;
 
 /// The magic number of a store. Source: redb's description of its file format, "Super-header".
 const MAGIC: [u8; 9] = *b"redb\x1a\x0a\xa9\x0d\x0a";
@@ -110,10 +112,32 @@ impl Redb {
     pub fn open_existing(world: &World, path: &Path) -> io::Result<Self> {
         let storage = world.disk.store(path)?;
         if storage.len()? == 0 {
-            let text = format!("{} is missing or empty: this node's vote and log are lost", path.display());
-            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+            return Err(missing(path));
         }
         Self::over(storage)
+    }
+
+    /// Like [`Redb::open_existing`], but opens a copy in memory. redb writes whenever it opens a file, and its read-only mode rejects a
+    /// file that was not closed. Blocks.
+    pub(crate) fn copy_of(world: &World, path: &Path) -> io::Result<Self> {
+        let file = world.disk.open(path)?.filter(|file| file.size() > 0).ok_or_else(|| missing(path))?;
+        let copy: Box<dyn StorageBackend> = Box::new(InMemoryBackend::new());
+        copy.set_len(file.size())?;
+        for (offset, mut chunk) in chunks(file.size()) {
+            file.read_at(offset, &mut chunk)?;
+            copy.write(offset, &chunk)?;
+        }
+        Self::over(copy)
+    }
+
+    /// Atomically replaces the file at `path` with the last commit. Durable on return. Blocks.
+    pub(super) fn save_as(&self, world: &World, path: &Path) -> io::Result<()> {
+        let mut draft = world.disk.temp_file(path)?;
+        for (offset, mut chunk) in chunks(self.storage.len()?) {
+            self.storage.read(offset, &mut chunk)?;
+            draft.append(&chunk)?;
+        }
+        draft.persist()
     }
 
     /// Whether the store at `path` was completely initialized. redb writes its magic number last. Blocks.
@@ -204,6 +228,17 @@ impl Backend for Redb {
         transaction.commit().map_err(other)?;
         self.mark_complete()
     }
+}
+
+fn missing(path: &Path) -> io::Error {
+    let text = format!("{} is missing or empty: this node's vote and log are lost", path.display());
+    io::Error::new(io::ErrorKind::InvalidData, text)
+}
+
+/// The offset of each chunk of a file, and a buffer of its length.
+fn chunks(size: u64) -> impl Iterator<Item = (u64, Vec<u8>)> {
+    let offsets = (0..size).step_by(COPY_CHUNK_BYTES as usize);
+    offsets.map(move |offset| (offset, vec![0; COPY_CHUNK_BYTES.min(size - offset) as usize]))
 }
 
 /// Converts a redb error, preserving an underlying I/O error and its kind.
@@ -339,7 +374,7 @@ mod tests {
 
     #[test]
     fn nothing_is_written_after_a_failure_that_redb_has_not_seen() {
-        let store = Redb::over(Box::new(redb::backends::InMemoryBackend::new())).expect("a new store");
+        let store = Redb::over(Box::new(InMemoryBackend::new())).expect("a new store");
         store.write(&[Write::Put(1, vec![1])]).expect("the disk works");
         let file = store.storage.file.clone();
         let contents = || {

@@ -6,6 +6,7 @@
 //! ```
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -14,6 +15,7 @@ use tokio::time::timeout;
 use world::World;
 use world::fatal::{FatalSignal, is_unknown_format};
 
+use super::disk_health::{DiskHealth, check_space};
 use super::snapshot::{Received, SnapshotWriter};
 use super::types::Vote;
 use crate::blocking::{blocking, drop_in_background};
@@ -53,6 +55,7 @@ pub enum ChunkResult {
 pub struct SnapshotReceiver {
     world: World,
     signal: FatalSignal,
+    health: Arc<DiskHealth>,
     piece_within: Duration,
     transfer: Mutex<Option<Transfer>>,
 }
@@ -76,9 +79,9 @@ struct Chunk {
 }
 
 impl SnapshotReceiver {
-    /// `signal` is raised if the disk fails. A transfer without a chunk for `piece_within` is aborted.
-    pub fn new(world: World, signal: FatalSignal, piece_within: Duration) -> Self {
-        Self { world, signal, piece_within, transfer: Mutex::default() }
+    /// `signal` is raised if the disk fails, unless `health` tolerates that. A transfer without a chunk for `piece_within` is aborted.
+    pub fn new(world: World, signal: FatalSignal, health: Arc<DiskHealth>, piece_within: Duration) -> Self {
+        Self { world, signal, health, piece_within, transfer: Mutex::default() }
     }
 
     /// Accepts the next chunk.
@@ -112,7 +115,14 @@ impl SnapshotReceiver {
         }
         if offset == 0 {
             let (pieces, queue) = mpsc::channel(1);
-            let received = receive(self.world.clone(), self.signal.clone(), self.piece_within, queue);
+            let received = receive(
+                self.world.clone(),
+                self.signal.clone(),
+                self.health.clone(),
+                total,
+                self.piece_within,
+                queue,
+            );
             tokio::spawn(self.signal.guard("the snapshot receiver", received));
             *slot = Some(Transfer { vote, last, total, next: 0, pieces });
         }
@@ -136,7 +146,14 @@ impl SnapshotReceiver {
 }
 
 /// Runs one transfer until it completes, fails, times out or is replaced.
-async fn receive(world: World, signal: FatalSignal, within: Duration, mut pieces: mpsc::Receiver<Chunk>) {
+async fn receive(
+    world: World,
+    signal: FatalSignal,
+    health: Arc<DiskHealth>,
+    total_bytes: u64,
+    within: Duration,
+    mut pieces: mpsc::Receiver<Chunk>,
+) {
     let mut writer = None;
     while let Ok(Some(Chunk { bytes, last, reply })) = timeout(within, pieces.recv()).await {
         let held = writer.take();
@@ -157,10 +174,20 @@ async fn receive(world: World, signal: FatalSignal, within: Duration, mut pieces
             Ok(Progress::Whole(received)) => return drop(reply.send(Ok(Some(received)))),
             Err(error) => {
                 // Damage and unknown formats are the sender's fault; anything else is this node's disk.
-                if error.kind() != io::ErrorKind::InvalidData && !is_unknown_format(&error) {
+                if error.kind() == io::ErrorKind::InvalidData || is_unknown_format(&error) {
+                    return drop(reply.send(Err(error)));
+                }
+
+                // The leader restarts the transfer when this node has resumed Raft.
+                drop(reply.send(Err(io::Error::new(error.kind(), error.to_string()))));
+                let has_space = || {
+                    let disk = world.clone();
+                    blocking(&world, move || check_space(&disk, total_bytes))
+                };
+                if let Err(error) = health.recover("writing a snapshot", error, has_space).await {
                     signal.raise(signal.storage("writing a snapshot", &error));
                 }
-                return drop(reply.send(Err(error)));
+                return;
             }
         }
     }

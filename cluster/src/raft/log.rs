@@ -10,8 +10,8 @@
 //! - `committed` is written with the next batch, or alone after one idle second, so that a node that restarts
 //!   without a quorum serves what it served before. That costs a page, so it is written only once per second
 //!   while the entries change nothing but token buckets.
-//! - After a failed write the contents of the disk are unknown: callbacks fail, the queue closes, and the
-//!   process must exit.
+//! - After a failed write the contents of the file are unknown. With `quorum_loss`, callbacks wait until a new
+//!   file holds the batch. Otherwise they fail, the queue closes, and the process must exit.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -33,6 +33,7 @@ use world::hooks::panic_point;
 use world::{HISTORY, MonoNs, World};
 
 use super::backend::{Backend, Loaded, MetaKey, Write};
+use super::disk_health::DiskHealth;
 use super::types::{Entry, Local, LogId, TypeConfig, Vote};
 use super::wire;
 use crate::blocking::{blocking, drop_in_background};
@@ -44,8 +45,12 @@ const QUEUE_MAX: usize = 1024;
 const BATCH_MAX: usize = 512;
 /// How long `committed` waits for a batch.
 const COMMITTED_WITHIN: Duration = Duration::from_secs(1);
+/// With `quorum_loss`, an idle log writes this often, so that a disk fault is noticed before a request needs a commit.
+const IDLE_WRITE_INTERVAL: Duration = Duration::from_secs(3);
 /// Maximum bytes of entries per message to a follower, regardless of the range that openraft requests.
 const READ_BYTES_MAX: usize = 1 << 20;
+
+pub(crate) const WRITING_LOG: &str = "writing the log";
 
 /// A write that takes this long counts as hung.
 pub const WRITE_STALLED: Duration = Duration::from_secs(5);
@@ -92,6 +97,7 @@ pub struct Log {
     world: World,
     image: Arc<Mutex<Image>>,
     queue: mpsc::Sender<Op>,
+    health: Arc<DiskHealth>,
 }
 
 #[derive(Debug, Default)]
@@ -100,6 +106,8 @@ pub(super) struct Image {
     pub(super) vote: Option<Vote>,
     purged: Option<LogId>,
     pub(super) committed: Option<LogId>,
+    /// When `committed` last changed.
+    committed_at: MonoNs,
     /// `committed` has not been written to disk yet.
     committed_waits: bool,
     /// The last `committed` that is durable.
@@ -189,7 +197,7 @@ impl Debug for Op {
 
 impl Log {
     /// Loads the log from `backend` and spawns the writer on the current runtime. `signal` is raised if a
-    /// write fails.
+    /// write fails, unless `health` tolerates that.
     ///
     /// # Errors
     /// A record is corrupt. The log cannot be trusted, and the node must not start.
@@ -198,6 +206,7 @@ impl Log {
         backend: Arc<dyn Backend>,
         signal: FatalSignal,
         stats: Arc<Mutex<WriteStats>>,
+        health: Arc<DiskHealth>,
     ) -> io::Result<Self> {
         let loaded = blocking(world, {
             let backend = backend.clone();
@@ -216,9 +225,22 @@ impl Log {
             committed_due: Instant::now(),
             signal: signal.clone(),
             stats,
+            health: health.clone(),
         };
         tokio::spawn(signal.guard("the log writer", writer.run()));
-        Ok(Self { world: world.clone(), image, queue })
+        Ok(Self { world: world.clone(), image, queue, health })
+    }
+
+    pub(crate) fn health(&self) -> &Arc<DiskHealth> {
+        &self.health
+    }
+
+    /// For how long entries have waited without any commit. A log that commits slowly but steadily stays below the time of one commit.
+    pub(crate) fn commit_stall(&self, now: MonoNs) -> Duration {
+        let image = self.image.lock();
+        let next = image.committed.map_or(0, |id| id.index + 1);
+        let Some(oldest) = image.entries.get(&next) else { return Duration::ZERO };
+        Duration::from_nanos(now.since(oldest.received.unwrap_or_default().max(image.committed_at)))
     }
 
     /// The last entry's index, or `None` if the log is empty and was never purged.
@@ -402,7 +424,10 @@ impl RaftLogStorage<TypeConfig> for Log {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let mut image = self.image.lock();
-        image.committed_waits |= image.committed != committed;
+        if image.committed != committed {
+            image.committed_waits = true;
+            image.committed_at = self.world.clock.mono();
+        }
         image.committed = committed;
         Ok(())
     }
@@ -464,10 +489,18 @@ struct Writer {
     committed_due: Instant,
     signal: FatalSignal,
     stats: Arc<Mutex<WriteStats>>,
+    health: Arc<DiskHealth>,
 }
 
 impl Writer {
     async fn run(mut self) {
+        if self.health.is_suspended()
+            && let Err(error) = self.wait_for_disk().await
+        {
+            return self.signal.raise(self.signal.storage(WRITING_LOG, &error));
+        }
+
+        let mut written_at = Instant::now();
         let mut batch = Vec::with_capacity(BATCH_MAX);
         // On a timeout, only `committed` is written. The loop ends when all senders are gone.
         while timeout(COMMITTED_WITHIN, self.ops.recv_many(&mut batch, BATCH_MAX)).await != Ok(0) {
@@ -478,18 +511,20 @@ impl Writer {
                 done.push(op.done);
             }
             panic_point("log");
+            if self.health.tolerates_faults() && written_at.elapsed() >= IDLE_WRITE_INTERVAL {
+                self.image.lock().committed_waits = true;
+            }
             let (committed, write) = self.committed(&writes, &done).unzip();
             writes.extend(write);
             if writes.is_empty() && done.is_empty() {
                 continue;
             }
-            let backend = self.backend.clone();
-            self.stats.lock().pending_since = Some(self.world.clock.mono());
-            let result = blocking(&self.world, move || backend.write(&writes)).await;
-            self.stats.lock().complete(self.world.clock.mono());
+
+            let result = self.write(writes.into()).await;
+            written_at = Instant::now();
             let failed = result.err().map(|error| {
                 // Raise this first, because any error that the Raft core reports next is a consequence of it.
-                self.signal.raise(self.signal.storage("writing the log", &error));
+                self.signal.raise(self.signal.storage(WRITING_LOG, &error));
                 error.to_string()
             });
             if failed.is_none() && committed.is_some() {
@@ -502,6 +537,31 @@ impl Writer {
                 return;
             }
         }
+    }
+
+    /// After a start on a full disk, returns once the log is durable in a new file.
+    async fn wait_for_disk(&self) -> io::Result<()> {
+        self.stats.lock().pending_since = Some(self.world.clock.mono());
+        self.health.resume_after(WRITING_LOG, || self.attempt(Vec::new().into())).await?;
+        self.stats.lock().pending_since = None;
+        Ok(())
+    }
+
+    /// Makes a batch durable. It counts as pending throughout a disk fault. An error is fatal.
+    async fn write(&self, batch: Arc<[Write]>) -> io::Result<()> {
+        self.stats.lock().pending_since = Some(self.world.clock.mono());
+        let result = match self.attempt(batch.clone()).await {
+            Ok(()) => Ok(()),
+            Err(error) => self.health.recover(WRITING_LOG, error, || self.attempt(batch.clone())).await,
+        };
+        self.stats.lock().complete(self.world.clock.mono());
+        self.health.set_hung(false);
+        result
+    }
+
+    async fn attempt(&self, batch: Arc<[Write]>) -> io::Result<()> {
+        let backend = self.backend.clone();
+        blocking(&self.world, move || backend.write(&batch)).await
     }
 
     /// The write that persists `committed`, if it is due. It never points past the log on disk: a
@@ -545,6 +605,61 @@ impl Writer {
                 // openraft stops waiting only when it shuts down.
                 let _ = answer.send(result());
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::entry::RaftEntry;
+    use openraft::storage::RaftLogStorageExt;
+    use redb::backends::InMemoryBackend;
+    use tokio::time::sleep;
+    use world::testing::TestWorld;
+
+    use super::*;
+    use crate::raft::backend::Redb;
+
+    fn id(index: u64) -> LogId {
+        LogIdV1 { term: 1, index }.into()
+    }
+
+    async fn log_of_two_entries(stats: Arc<Mutex<WriteStats>>) -> Log {
+        let backend = Arc::new(Redb::over(Box::new(InMemoryBackend::new())).expect("a new store"));
+        let (signal, _) = FatalSignal::new("/data".into());
+        let world = TestWorld::new().world();
+        let mut log =
+            Log::open(&world, backend, signal, stats, Arc::default()).await.expect("an empty log opens");
+        log.blocking_append([Entry::new_blank(id(0)), Entry::new_blank(id(1))]).await.expect("it is written");
+        log
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_commit_ends_a_stall_and_an_idle_log_has_none() {
+        let mut log = log_of_two_entries(Arc::default()).await;
+
+        let mut stalls_s = Vec::new();
+        for committed in [None, None, Some(id(0)), Some(id(1))] {
+            log.save_committed(committed).await.expect("it is noted");
+            sleep(Duration::from_secs(2)).await;
+            stalls_s.push(log.commit_stall(log.world.clock.mono()).as_secs());
+        }
+
+        assert_eq!(stalls_s, [2, 4, 2, 0]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_log_writes_only_if_faults_are_tolerated() {
+        let stats = Arc::<Mutex<WriteStats>>::default();
+        let mut log = log_of_two_entries(stats.clone()).await;
+        log.save_committed(Some(id(1))).await.expect("it is noted");
+        log.flush_committed(1).await.expect("it is written");
+        let before = stats.lock().completed.count;
+
+        for tolerates_faults in [false, true] {
+            log.health.set_tolerates_faults(tolerates_faults);
+            sleep(2 * IDLE_WRITE_INTERVAL).await;
+            assert_eq!(stats.lock().completed.count > before, tolerates_faults);
         }
     }
 }

@@ -21,6 +21,7 @@ use world::fatal::{Fatal, FatalSignal};
 use world::hooks::{self, panic_point};
 use world::{HISTORY, World};
 
+use super::disk_health::DiskHealth;
 use super::log::Log;
 use super::snapshot::{Content, Snapshot, SnapshotData, SnapshotStore};
 use super::types::{Local, LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig, term};
@@ -244,12 +245,23 @@ impl RaftStateMachine<TypeConfig> for Machine {
 
     async fn get_snapshot_builder(&mut self) -> Builder {
         let content = self.shared.lock().content();
-        Builder { content: Some(content), snapshots: self.snapshots.clone(), signal: self.signal.clone() }
+        Builder {
+            content: Some(content),
+            snapshots: self.snapshots.clone(),
+            signal: self.signal.clone(),
+            health: self.log.health().clone(),
+            world: self.world.clone(),
+        }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
         let install = self.snapshots.install(meta, snapshot);
-        let content = self.signal.catch_panic("installing a snapshot", install).await?;
+        let (content, stored) = self.signal.catch_panic("installing a snapshot", install).await?;
+        if let Err(error) = stored {
+            let attempt = || self.snapshots.store(content.clone());
+            self.log.health().recover("installing a snapshot", error, attempt).await?;
+        }
+
         self.check_protocol(content.state.protocol())?;
         let index = content.meta.last_log_id.map_or(0, |id| id.index);
         let replaced = {
@@ -281,6 +293,8 @@ pub struct Builder {
     content: Option<Content>,
     snapshots: SnapshotStore,
     signal: FatalSignal,
+    health: Arc<DiskHealth>,
+    world: World,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
@@ -288,6 +302,13 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let content = self.content.take().ok_or_else(|| io::Error::other("a builder builds one snapshot"))?;
-        self.signal.catch_panic("building a snapshot", self.snapshots.store(content)).await
+        let attempt =
+            || self.signal.catch_panic("building a snapshot", self.snapshots.store(content.clone()));
+        let result = match attempt().await {
+            Ok(snapshot) => Ok(snapshot),
+            Err(error) => self.health.recover("building a snapshot", error, attempt).await,
+        };
+        drop_in_background(&self.world, content);
+        result
     }
 }

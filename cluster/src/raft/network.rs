@@ -217,6 +217,10 @@ impl Client {
         within: Duration,
     ) -> Result<A, Unreachable<TypeConfig>> {
         let unreachable = |why: String| Unreachable::new(&AnyError::error(why));
+        if let Some(fault) = self.me.log.as_ref().and_then(|log| log.health().fault()) {
+            return Err(unreachable(fault.to_string()));
+        }
+
         let target = match self.addresses.0.lock().get(&self.id) {
             Some(node) => target(self.id, node),
             None => target(self.id, &self.node),

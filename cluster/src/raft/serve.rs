@@ -72,12 +72,8 @@ pub(crate) struct Service {
 impl Service {
     /// `signal` is raised if an incoming snapshot cannot be written, or if the leader lacks committed entries.
     pub fn new(raft: Raft, log: Log, world: World, signal: FatalSignal) -> Self {
-        Self {
-            raft,
-            log,
-            signal: signal.clone(),
-            incoming: Arc::new(SnapshotReceiver::new(world, signal, CHUNK_TIMEOUT)),
-        }
+        let incoming = SnapshotReceiver::new(world, signal.clone(), log.health().clone(), CHUNK_TIMEOUT);
+        Self { raft, log, signal, incoming: Arc::new(incoming) }
     }
 
     /// Serves one RPC of member `from`.
@@ -149,7 +145,7 @@ impl Service {
     }
 
     /// Starts an election before the leader lease of `term` has expired, because a majority has lost contact
-    /// with that leader. Returns false if this node no longer follows it.
+    /// with that leader. Returns false if this node no longer follows it, or cannot store a vote.
     ///
     /// Voters ignore the leader lease only during a leadership transfer, so this issues one on the leader's
     /// behalf.
@@ -159,7 +155,7 @@ impl Service {
             let now = metrics.borrow_watched();
             (now.vote, now.id)
         };
-        if vote.leader_id.term != term || !vote.committed {
+        if vote.leader_id.term != term || !vote.committed || self.log.health().is_suspended() {
             return false;
         }
         let request = openraft::raft::TransferLeaderRequest::new(vote, id, None);

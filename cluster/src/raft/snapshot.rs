@@ -182,8 +182,12 @@ impl SnapshotStore {
         blocking(&self.world, move || snapshots.replace(meta, draft, |held, new| held <= new)).await
     }
 
-    /// Makes a snapshot from the leader durable, and returns its contents.
-    pub(crate) async fn install(&self, meta: &SnapshotMeta, data: SnapshotData) -> io::Result<Content> {
+    /// Returns the contents of a snapshot from the leader, and the result of making it durable.
+    pub(crate) async fn install(
+        &self,
+        meta: &SnapshotMeta,
+        data: SnapshotData,
+    ) -> io::Result<(Content, io::Result<()>)> {
         let snapshots = self.clone();
         let expected = meta.clone();
         blocking(&self.world, move || {
@@ -201,8 +205,7 @@ impl SnapshotStore {
                     format!("the snapshot file holds {}, but its sender announced {expected}", content.meta);
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }
-            snapshots.replace(expected, draft, |_, _| true)?;
-            Ok(content)
+            Ok((content, snapshots.replace(expected, draft, |_, _| true).map(drop)))
         })
         .await
     }

@@ -372,7 +372,7 @@ pub(crate) async fn serve_watch(raft_node: &RaftNode, question: WatchV1) -> Watc
     let resigned = role.wait_for(|role| role.leading != Some(question.term));
     let hold = Duration::from_millis(question.hold_ms.into()).min(HOLD);
     // Also false if the node stops, which drops the sender.
-    let leads = tokio::time::timeout(hold, resigned).await.is_err();
+    let leads = tokio::time::timeout(hold, resigned).await.is_err() && !raft_node.is_suspended();
     WatchResponseV1 { leads }
 }
 

@@ -14,6 +14,8 @@ use crate::refusals::Reason;
 pub(super) enum RpcError {
     #[error("this node is stopping")]
     Stopping,
+    #[error("this node has suspended Raft until its disk works")]
+    Suspended,
     #[error("this node belongs to no cluster yet")]
     NoCluster,
     #[error("too many admin API queries are pending on this node")]

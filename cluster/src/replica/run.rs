@@ -55,6 +55,8 @@ use crate::peer::message::accounts::CommittedV1;
 use crate::peer::message::kind;
 use crate::peer::message::members::{MembersV1, ReportV1};
 use crate::peer::{CallError, Identity, IdentitySource, Lane, PeerListener, Peers};
+use crate::raft::disk_health::check_writable;
+use crate::raft::log::WRITING_LOG;
 use crate::raft::snapshot::Content;
 use crate::recover;
 
@@ -64,9 +66,6 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Short, so that a node that is down does not delay the console or the CLI.
 const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Written and removed at start, so that a full disk is reported then, and not at the first write.
-const SPACE_CHECK_FILE: &str = "room";
-const SPACE_CHECK_BYTES: usize = 1 << 20;
 
 /// Why a member did not respond to an admin API query.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -188,12 +187,12 @@ async fn start(
     certificate: watch::Sender<CertificateStatus>,
 ) -> Result<(Arc<Context>, PeerListener), Fatal> {
     let signal = published.signal.clone();
-    let disk = world.disk.clone();
-    let room = blocking(&world, move || {
-        disk.write(Path::new(SPACE_CHECK_FILE), &vec![0; SPACE_CHECK_BYTES])?;
-        disk.remove(Path::new(SPACE_CHECK_FILE))
-    });
-    room.await.map_err(|error| signal.storage("checking for free space", &error))?;
+    let disk = world.clone();
+    let write_error = blocking(&world, move || check_writable(&disk)).await.err();
+    if let Some(error) = &write_error {
+        published.disk_health.suspend(WRITING_LOG, error);
+    }
+
     let disk = world.clone();
     let files = file.clone();
     let (tls, unfinished, member, is_retired) = blocking(&world, move || {
@@ -244,6 +243,15 @@ async fn start(
     if let Some(member) = &member {
         context.start_raft_node(member).await?;
     }
+
+    // Only the stored configuration shows whether this node may serve on a full disk.
+    if let Some(error) = write_error {
+        if !context.raft_node().is_some_and(|raft_node| has_quorum_loss(&raft_node)) {
+            return Err(signal.storage("checking for free space", &error));
+        }
+        context.disk_health.log_state();
+    }
+
     duplicate::check_at_start(&context).await?;
     let service = Arc::new(PeerService(Arc::downgrade(&context)));
     let listener = PeerListener::open(&world, listen, tls, me, service, &signal)
@@ -253,6 +261,11 @@ async fn start(
         tokio::spawn(signal.guard("the certificate watcher", credentials.watch(context.lifecycle.clone())));
     }
     Ok((context, listener))
+}
+
+fn has_quorum_loss(raft_node: &RaftNode) -> bool {
+    let replicated = raft_node.shared.replicated.lock();
+    replicated.state.configuration().is_some_and(|configuration| configuration.outage_policy().has_setting)
 }
 
 /// Spawns a member's background tasks.

@@ -131,6 +131,10 @@ async fn consensus(
         return Err(RpcError::OwnRaftId);
     }
     refuse_removed(&raft_node, id)?;
+    // A follower would take a rejected poll for an older version, and not start an election.
+    if raft_node.is_suspended() && kind != kind::WATCH {
+        return Err(RpcError::Suspended);
+    }
     if kind == kind::INTRODUCTION {
         introduction::check(context, &raft_node, id, &from.name, read(payload)?).await?;
         return Ok(Bytes::new());

@@ -95,6 +95,9 @@ async fn keep_renewed(context: &Context, raft_node: &RaftNode, began: BootNs) {
 }
 
 async fn renew(context: &Context, raft_node: &RaftNode) -> Renewal {
+    if raft_node.is_suspended() {
+        return Renewal::NoLeader;
+    }
     let Some(report) = durable_report(context, raft_node).await else { return Renewal::Lagging };
     let sent = context.world.clock.boot();
     let mut response = pin!(timeout(probe_timeout(context, raft_node), probe(context, raft_node, report)));
@@ -253,12 +256,21 @@ pub(crate) async fn serve_probe(
     raft_node.served_changed.notify_waiters();
     let read_index = async {
         let (read, _) = raft_node.raft.get_read_log_id(ReadPolicy::ReadIndex).await.ok()?;
+        let mut applied = raft_node.shared.applied.clone();
+        applied.wait_for(|_| !is_unable_to_commit(context, raft_node)).await.ok()?;
         calendar::wait_until_current(raft_node, clock, read.index()).await
     };
     match timeout(probe_timeout(context, raft_node), read_index).await {
         Ok(Some(index)) => ProbeResponseV1::ReadIndex(index),
         Ok(None) | Err(_) => ProbeResponseV1::NotLeader,
     }
+}
+
+/// Followers acknowledge heartbeats without writing, so a majority confirms even a leader that cannot commit. With `quorum_loss`, that
+/// leader renews no view lease, and local shares take over. Without the setting, that would only reject more requests.
+fn is_unable_to_commit(context: &Context, raft_node: &RaftNode) -> bool {
+    context.disk_health.tolerates_faults()
+        && raft_node.log.commit_stall(context.world.clock.mono()) >= probe_timeout(context, raft_node)
 }
 
 /// Upgrades the cluster's protocol once all members support a newer one. A silent member is assumed to return

@@ -71,6 +71,7 @@ fn follow_policy(context: &Context, next: &View) {
         _ => before,
     };
     serving.contact.set_policy(policy, next.members.len());
+    context.disk_health.set_tolerates_faults(policy.has_setting);
 
     let access_rules =
         |view: &View| (view.revision, view.trial, view.keyring.changed_at(), view.tenants.changed_at());
@@ -119,6 +120,7 @@ fn build(context: &Context, raft_node: &RaftNode) -> View {
             voter: voters.contains(id),
         })
     });
+    let is_suspended = raft_node.is_suspended();
     let log_entries = raft_node.log.count();
     let replicated = raft_node.shared.replicated.lock();
     let state = &replicated.state;
@@ -142,9 +144,9 @@ fn build(context: &Context, raft_node: &RaftNode) -> View {
         tenants: state.tenants().clone(),
         audit_log: state.audit_trail().clone(),
         secret: state.secret(),
-        leader: role.leader.map(RaftId),
+        leader: role.leader.filter(|_| !is_suspended).map(RaftId),
         term: role.term,
-        is_leader: role.leading.is_some(),
+        is_leader: role.leading.is_some() && !is_suspended,
         applied_index: replicated.applied_index(),
         buckets: state.ledger().buckets(),
         bucket_usage: state.bucket_usage(),

@@ -96,6 +96,8 @@ pub(super) struct Journal {
     /// The calendar when the oldest entry was created.
     first_minute: Minute,
     last_key: u64,
+    /// No write has included an entry with a higher key.
+    last_written_key: u64,
     /// The entries to save in the next write.
     changed: BTreeSet<AccountId>,
     /// The other changes for the next write: the head, the checkpoint and removed entries.
@@ -128,6 +130,7 @@ impl Journal {
                 JournalRecord::Entry(usage) => self.insert(key, usage, None),
             }
         }
+        self.last_written_key = self.last_key;
         checkpoint
     }
 
@@ -245,7 +248,15 @@ impl Journal {
         if let Some(at) = entry.usage.expires_at {
             self.expiries.remove(&(at, id));
         }
-        self.records.insert(entry.key, None);
+
+        // While the disk does not work, the entries of past minutes must leave nothing behind.
+        self.changed.remove(&id);
+        if entry.key <= self.last_written_key {
+            self.records.insert(entry.key, None);
+        } else {
+            // Callers may be waiting for the write that would have saved the entry.
+            self.save_head();
+        }
     }
 
     fn save_head(&mut self) {
@@ -286,6 +297,7 @@ impl Journal {
             records.push((entry.key, Some(JournalRecord::Entry(saved))));
         }
 
+        self.last_written_key = self.last_key;
         self.writing = Some(records.into());
         self.writing.clone()
     }

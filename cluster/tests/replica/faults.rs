@@ -33,6 +33,10 @@ impl Faults {
         self.0.fault.store(fault as u8, SeqCst);
     }
 
+    pub fn repair(&self) {
+        self.0.fault.store(0, SeqCst);
+    }
+
     /// Changes and syncs that were tried after one had failed.
     pub fn tried_again(&self) -> u64 {
         self.0.later.load(SeqCst)

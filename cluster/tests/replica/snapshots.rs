@@ -301,8 +301,12 @@ async fn a_stalled_transfer_is_aborted_and_a_restarted_one_replaces_it() {
     let new = pieces(vote(2), &bytes);
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (signal, fatal) = FatalSignal::new(dir.path().to_owned());
-    let incoming =
-        SnapshotReceiver::new(loopback::world(dir.path()), signal.clone(), Duration::from_millis(200));
+    let incoming = SnapshotReceiver::new(
+        loopback::world(dir.path()),
+        signal.clone(),
+        Arc::default(),
+        Duration::from_millis(200),
+    );
     // when only the first chunk arrives
     assert!(matches!(incoming.take(old[0].clone()).await, Ok(ChunkResult::Next(n)) if n == old[1].offset));
     // then the transfer is aborted, and the sender must restart it
@@ -310,7 +314,7 @@ async fn a_stalled_transfer_is_aborted_and_a_restarted_one_replaces_it() {
     let late = incoming.take(old[1].clone()).await.expect_err("it has ended");
     assert!(matches!(late, TransferError::Aborted), "{late}");
     // when a transfer is running, then an older leader cannot disturb it, and an out-of-order chunk aborts it
-    let incoming = SnapshotReceiver::new(loopback::world(dir.path()), signal, LONG);
+    let incoming = SnapshotReceiver::new(loopback::world(dir.path()), signal, Arc::default(), LONG);
     assert!(matches!(incoming.take(new[0].clone()).await, Ok(ChunkResult::Next(_))));
     assert_eq!(files(dir.path()), 1);
     let refused = incoming.take(old[0].clone()).await.expect_err("a newer one runs");

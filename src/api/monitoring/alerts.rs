@@ -108,6 +108,7 @@ pub enum AlertRule {
     UsageWebhooks,
     WaivedCosts,
     ClockSkew,
+    DiskFailed,
     DiskSlow,
     DiskSpace,
     UnpricedTool,

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use api::cluster::{self, MemberStatus, QuorumLossStatus, RaftRole, STATUS};
+use api::cluster::{self, MemberStatus, QuorumLossStatus, RaftRole, Readiness, STATUS};
 use api::monitoring::{NodeOverview, OVERVIEW, OverviewQuery};
 use api::quorum_margin;
 use config::units::show_duration;
@@ -76,6 +76,9 @@ fn render(status: &cluster::Status) -> String {
     let role = if is_non_voter { "non-voter".to_owned() } else { status.role.to_string() };
     row("node", &format!("{} ({role}), term {}", status.node.name, status.term));
     row("quorum", &quorum(status));
+    if let Some(fault) = disk_fault(status) {
+        row("disk", &format!("FAILED: {fault}"));
+    }
     if let Some(warning) = margin_warning(status) {
         row("warning", &warning);
     }
@@ -101,9 +104,14 @@ fn render(status: &cluster::Status) -> String {
     out
 }
 
+fn disk_fault(status: &cluster::Status) -> Option<&str> {
+    status.health.components.get(Readiness::DISK)?.detail.as_deref()
+}
+
 fn quorum(status: &cluster::Status) -> String {
     match status.view_age_ms {
         Some(age_ms) if status.quorum => format!("yes, confirmed {} ago", age(age_ms)),
+        _ if disk_fault(status).is_some() => "NO: this node cannot write to its disk".to_owned(),
         _ if status.role == RaftRole::None => match &status.membership.joining {
             Some(state) => format!("no: this node is joining a cluster: {state}"),
             None => "no: this node is not a member of a cluster; create one with `quorumgate cluster init`, or list its nodes \

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::calendar::CalendarJump;
+use api::cluster::Readiness;
 use api::monitoring::{
     Alert, AlertRule, EndpointState, NodeOverview, NodeStatus, PendingRollback, Problem, SloStatus,
     TenantQuotaUsage, TenantRequests, percent,
@@ -258,7 +259,8 @@ fn slo_burn_rate(slo: &SloStatus) -> Option<Alert> {
 fn node_health(node: &NodeOverview) -> impl Iterator<Item = Alert> {
     // A non-voter that does not serve is starting or stopping, unless it cannot use the configuration.
     let is_routine = node.non_voter && node.state.status == NodeStatus::Unready;
-    let failing = node.state.failing_components.iter();
+    // A failed disk has its own rule.
+    let failing = node.state.failing_components.iter().filter(|component| component.name != Readiness::DISK);
     failing.filter(move |component| !is_routine || component.kind == "configuration-unusable").map(
         |component| {
             let is_outage = node.state.status == NodeStatus::Unready && !component.planned;

@@ -143,6 +143,7 @@ impl Probe {
         let components = [
             ("cluster", Some(self.cluster(&view))),
             (Readiness::VIEW, Some(self.view_lease(&view))),
+            (Readiness::DISK, self.disk()),
             ("quotas", Some(self.quotas())),
             ("configuration", Some(self.configuration(&view))),
             ("providers", self.identity_providers()),
@@ -243,6 +244,12 @@ impl Probe {
                 ),
             ),
         }
+    }
+
+    /// Not unready, because the disks of all nodes can fail together.
+    fn disk(&self) -> Option<ComponentHealth> {
+        let fault = self.replica.disk_fault()?;
+        Some(degraded("disk-failed", format!("{fault}; Raft is suspended until the disk works")))
     }
 
     fn quotas(&self) -> ComponentHealth {

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::cluster::Readiness;
 use api::monitoring::{Alert, AlertRule, MachineStatus, NodeOverview};
 use cluster::raft::log::{WRITE_STALLED, WriteDurations};
 use config::node::Severity;
@@ -101,7 +102,18 @@ impl WriteWindow {
 }
 
 pub(super) fn alerts(node: &NodeOverview) -> impl Iterator<Item = Alert> {
-    [clock_skew, slow_disk, low_space].into_iter().filter_map(|rule| rule(&node.name, &node.state.machine))
+    let status = &node.state.machine;
+    let disk = failed_disk(node).or_else(|| slow_disk(&node.name, status));
+    [clock_skew(&node.name, status), disk, low_space(&node.name, status)].into_iter().flatten()
+}
+
+fn failed_disk(node: &NodeOverview) -> Option<Alert> {
+    let component =
+        node.state.failing_components.iter().find(|component| component.name == Readiness::DISK)?;
+    let summary = format!("{} cannot write to its disk", node.name);
+    let remedy = "Free space or repair the disk, and the node recovers by itself. A restart loses the usage that it holds in memory";
+    let alert = Alert::new(AlertRule::DiskFailed, &node.name, Severity::Critical, &summary);
+    Some(alert.with_detail(component.detail.clone()).with_detail(remedy))
 }
 
 fn clock_skew(node: &str, status: &MachineStatus) -> Option<Alert> {
@@ -132,7 +144,7 @@ fn low_space(node: &str, status: &MachineStatus) -> Option<Alert> {
     let free = status.disk_free_bytes.filter(|free| *free < FREE_WARNING_BYTES)?;
     let severity = if free < FREE_CRITICAL_BYTES { Severity::Critical } else { Severity::Warning };
     let summary = format!("The disk of {node} has {} MiB free", free >> 20);
-    let remedy = "The node exits when a write fails. Free space, or grow the volume of its data directory";
+    let remedy = "When a write fails, the node exits, or suspends Raft under `quorum_loss`. Free space, or grow the volume of its data directory";
     Some(Alert::new(AlertRule::DiskSpace, node, severity, &summary).with_detail(remedy))
 }
 
@@ -163,6 +175,19 @@ mod tests {
             let raised: String = alerts.iter().map(|it| format!("{:?} {}", it.severity, it.key)).collect();
             assert_eq!(raised, expected, "{field}: {value}");
         }
+    }
+
+    #[test]
+    fn a_suspended_node_raises_one_critical_alert_with_the_cause() {
+        let disk = serde_json::json!({"name": "disk", "detail": "the disk is full", "planned": false});
+        let nodes = serde_json::json!([{"name": "a", "failing_components": [disk], "machine": {"log_write_pending_ms": 9_000}}]);
+        let nodes = serde_json::from_value(nodes).expect("node reports");
+
+        let alerts = evaluate(&ClusterSnapshot { nodes, ..ClusterSnapshot::default() });
+
+        let raised: String = alerts.iter().map(|it| format!("{:?} {}", it.severity, it.key)).collect();
+        assert_eq!(raised, "Critical disk-failed/a");
+        assert_eq!(alerts[0].details[0], "the disk is full");
     }
 
     #[test]

@@ -64,8 +64,9 @@ impl TempFile for DraftFile {
 
     fn persist(mut self: Box<Self>) -> io::Result<()> {
         self.file.sync_all()?;
-        let temporary = self.temporary.take().expect("a draft is kept once: that consumes it");
+        let temporary = self.temporary.as_ref().expect("a draft is kept once: that consumes it");
         fs::rename(temporary, &self.path)?;
+        self.temporary = None;
         sync_dir(parent(&self.path)?)
     }
 }
@@ -129,7 +130,8 @@ impl Disk for Files {
         }
         remove_drafts(&dir)?;
         file.set_len(0)?;
-        writeln!(file, "{}", std::process::id())?;
+        // A node may start on a full disk, and only the message above needs the process ID.
+        let _ = writeln!(file, "{}", std::process::id());
         *self.root.lock() = dir;
         Ok(Box::new(LockGuard { _file: file }))
     }

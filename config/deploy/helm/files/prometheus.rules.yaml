@@ -102,7 +102,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} has not completed a write for {{ $value | humanizeDuration }}"
-          description: Repair the disk, or stop the node.
+          description: Free space or repair the disk. With quorum_loss, a restart loses the usage that the node holds in memory.
 
       - alert: QuorumgateDiskSpaceLow
         expr: quorumgate_disk_free_bytes >= 128 * 2^20 < 512 * 2^20
@@ -117,7 +117,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B free"
-          description: The node exits when a write fails. Free space, or grow the volume of the data directory.
+          description: When a write fails, the node exits or suspends Raft. Free space, or grow the volume of the data directory.
 
       - alert: QuorumgateErrors
         # A burn rate that exhausts a 30-day error budget for 99.9 % in two days, over the last hour and the last 5 minutes.

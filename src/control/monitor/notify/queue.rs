@@ -22,9 +22,10 @@ pub struct Evaluation<'a> {
 }
 
 impl Evaluation<'_> {
-    /// A node without a quorum may be the one that is partitioned, so it can neither raise nor resolve another alert.
+    /// A node without a quorum may be the one that is partitioned, so it can neither raise nor resolve most alerts. A failed disk
+    /// is no effect of a partition, and may be why there is no quorum.
     fn covers(&self, alert: &Alert) -> bool {
-        self.has_quorum || alert.rule() == Some(AlertRule::NoQuorum)
+        self.has_quorum || matches!(alert.rule(), Some(AlertRule::NoQuorum | AlertRule::DiskFailed))
     }
 
     fn sends(&self, alert: &Alert) -> bool {
