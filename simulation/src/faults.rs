@@ -21,6 +21,6 @@ pub use non_voters::with_non_voters;
 pub use sentence::manual;
 pub use several_nodes::parse_all;
 pub use targeted::{
-    with_certificates, with_held_slots, with_machines, with_quorum_loss, with_rollouts, with_slot_queues,
-    with_snapshots, with_surges,
+    with_certificates, with_held_slots, with_machines, with_outages, with_quorum_loss, with_rollouts,
+    with_slot_queues, with_snapshots, with_surges,
 };

@@ -123,7 +123,7 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
         Box::new(endpoint_failover::EndpointFailover::new(plan)),
         Box::new(endpoint_sets::EndpointSets::new(plan)),
         Box::new(steady_state::SteadyState::new(plan)),
-        Box::new(leader_rejection::LeaderRejection::default()),
+        Box::new(leader_rejection::LeaderRejection::new(plan)),
         Box::new(mixed_cost_rejection::MixedCostRejection::new(plan)),
         if clock_drift::exceeds_drift_bound(plan) {
             Box::new(excessive_drift::ExcessiveDrift::new(plan)) as Box<dyn Invariant>
@@ -229,6 +229,16 @@ mod testing {
             let text = lines.collect::<Vec<_>>().join("\n");
             *revision = Revision::parse("open", &text).unwrap_or_else(|why| panic!("{why}"));
         }
+    }
+
+    /// Three nodes with `rate_limits: whole`, and these settings for the quota of the public route.
+    pub fn whole_plan(settings: &str) -> Plan {
+        let mut plan = Plan::draw(3, Some(3), 30_000, &[]);
+        open_quota(&mut plan, settings);
+        let text =
+            format!("quorum_loss: {{serve_for: 1h, rate_limits: whole}}\n{}", plan.setup.gateway[0].text);
+        plan.setup.gateway = vec![Revision::parse("whole", &text).unwrap_or_else(|why| panic!("{why}"))];
+        plan
     }
 
     /// A request reached an upstream, and these quotas paid a token each at this instant.

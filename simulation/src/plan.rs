@@ -122,6 +122,7 @@ impl Plan {
             Workload::Certificates => faults::with_certificates,
             Workload::Rollouts => faults::with_rollouts,
             Workload::QuorumLoss => faults::with_quorum_loss,
+            Workload::Outages => faults::with_outages,
             Workload::Machines => faults::with_machines,
             Workload::RateShares | Workload::Draws => faults::with_surges,
             Workload::Billing if setup.has_accounts() => faults::with_billing,
@@ -146,6 +147,12 @@ impl Plan {
     /// Whether nodes start on the previous version.
     pub fn has_upgrades(&self) -> bool {
         self.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Upgrade { .. }))
+    }
+
+    /// Whether a node may have to serve without writing to its disk.
+    pub(crate) fn has_disk_faults(&self) -> bool {
+        let names = ["disk-full", "disk-hang", "disk-error", "slow-disk"];
+        self.faults.iter().any(|fault| names.contains(&fault.kind.name()))
     }
 
     /// Whether nodes start on a protocol that lacks `feature`.
@@ -318,6 +325,20 @@ mod tests {
                 let text = plan.text();
                 assert_eq!(Plan::parse(&text).unwrap_or_else(|error| panic!("{error}\n{text}")), plan);
             }
+        }
+    }
+
+    #[test]
+    fn outages_draw_whole_limits_and_hung_disks_but_released_workloads_do_not() {
+        let texts = |workload: &str| {
+            let plan = |seed| Plan::parse(&format!("{{seed: {seed}, workload: {workload}}}"));
+            String::from_iter((0..30).map(|seed: u64| plan(seed).expect("a valid plan").text()))
+        };
+        let outages = texts("outages");
+        let released = texts("quorum-loss");
+
+        for part in ["rate_limits: whole", "period: hour", "disk-hang"] {
+            assert!(outages.contains(part) && !released.contains(part), "{part}");
         }
     }
 

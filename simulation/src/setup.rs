@@ -22,7 +22,9 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use config::identity::Issuer;
-use config::quota::{KeyPart, OnQuorumLoss};
+use config::period::PeriodKind;
+use config::quorum_loss::RateLimits;
+use config::quota::{KeyPart, OnQuorumLoss, Quota};
 use jiff::Timestamp;
 
 use changing_access::ChangingAccess;
@@ -207,6 +209,22 @@ impl Setup {
     pub fn has_local_shares(&self) -> bool {
         let mut quotas = self.gateway.iter().flat_map(|revision| &revision.document.quotas);
         quotas.any(|quota| quota.on_quorum_loss == OnQuorumLoss::LocalShare)
+    }
+
+    /// Whether every revision has `quorum_loss`, so that a node keeps serving when its disk fails.
+    pub fn always_fails_open(&self) -> bool {
+        self.gateway.iter().all(|revision| !revision.document.serve_for().is_zero())
+    }
+
+    /// Whether any revision has `rate_limits: whole`.
+    pub fn has_whole_limits(&self) -> bool {
+        self.gateway.iter().any(|revision| revision.document.outage_rate_limits() == RateLimits::Whole)
+    }
+
+    /// Into how many local shares a quota is divided at least, in a cluster of `nodes`.
+    pub fn share_count(&self, quota: &Quota, nodes: u64) -> u64 {
+        let is_short = matches!(quota.period, None | Some(PeriodKind::Minute | PeriodKind::Hour));
+        if self.has_whole_limits() && is_short && !quota.unit.is_money() { 1 } else { nodes }
     }
 
     /// Whether any issuer uses the identity provider's JWKS.

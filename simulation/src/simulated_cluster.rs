@@ -132,6 +132,8 @@ pub struct SimulatedCluster {
     majority: usize,
     /// Nodes that cannot reach a majority.
     alone: BTreeSet<HostNumber>,
+    /// The last time at which a majority of the disks was writable.
+    majority_writable_at: TrueNs,
     /// The last [`Event::WallClocks`], or `None` if the plan has no accounts.
     wall_minutes: Option<Vec<i64>>,
     /// The faults of each upstream, in the order of the upstreams' hosts.
@@ -231,6 +233,7 @@ impl SimulatedCluster {
             // Of the fewest members that the plan leaves.
             majority: usize::try_from(plan.members_min() / 2 + 1).expect("a cluster is small"),
             alone: BTreeSet::new(),
+            majority_writable_at: 0,
             wall_minutes: setup.has_accounts().then(Vec::new),
             upstream_faults: upstreams.into_iter().map(|name| (name, Arc::default())).collect(),
             provider_faults: Arc::default(),
@@ -362,6 +365,9 @@ impl SimulatedCluster {
             if is_armed && hooks::disarm(ACCOUNT_ACTOR) == 0 {
                 self.faults.panics.remove(&number);
                 self.recorder.record(Event::AccountActorPanicked { host: number });
+            }
+            if self.disks.get(&number).is_some_and(SimDisk::take_failure) {
+                self.recorder.record(Event::DiskFailed { host: number });
             }
             if self.disks.get(&number).is_some_and(SimDisk::is_cut) {
                 // The machine lost power first, so the process's result does not count.

@@ -125,7 +125,7 @@ fn a_quorum_loss_names_its_victims_and_the_setting_that_helps() {
     let fault = "--fault 'kill node-1 node-2 for 10s' --seeds 1";
     let output = folder.run(&format!("simulate shop.yaml --traffic access.log {fault} --expect expect.yaml --report r.html --junit j.xml"), 3);
 
-    for part in ["tenant acme", "% [100%]", "Add `quorum_loss", "NOT AS EXPECTED: failed 0"] {
+    for part in ["tenant acme", "% [100%]", "Add `quorum_loss", "whole}`", "NOT AS EXPECTED: failed 0"] {
         assert!(
             output.contains(part) && folder.read("r.html").contains(part),
             "{part} is missing in {output}"

@@ -161,6 +161,8 @@ pub enum FaultKind {
     ClientsCutOff { node: WhichNode },
     /// Writes that need space fail.
     DiskFull { node: WhichNode },
+    /// No sync returns until the fault ends.
+    DiskHang { node: WhichNode },
     /// One disk operation fails, after `after_ops` more.
     DiskError { node: WhichNode, after_ops: u64 },
     /// Adds latency to syncs and file reads.
@@ -279,6 +281,7 @@ impl FaultKind {
             | Self::Mute { node }
             | Self::ClientsCutOff { node }
             | Self::DiskFull { node }
+            | Self::DiskHang { node }
             | Self::DiskError { node, .. }
             | Self::SlowDisk { node, .. }
             | Self::SlowSnapshot { node, .. }
@@ -348,6 +351,7 @@ impl FaultKind {
             Self::Reset { .. } => "reset",
             Self::ClientsCutOff { .. } => "clients-cut-off",
             Self::DiskFull { .. } => "disk-full",
+            Self::DiskHang { .. } => "disk-hang",
             Self::DiskError { .. } => "disk-error",
             Self::SlowDisk { .. } => "slow-disk",
             Self::SlowSnapshot { .. } => "slow-snapshot",
@@ -395,7 +399,7 @@ impl FaultKind {
 }
 
 /// The names of all kinds.
-pub const NAMES: [&str; 59] = [
+pub const NAMES: [&str; 60] = [
     "kill",
     "power-cut",
     "cut-commit",
@@ -413,6 +417,7 @@ pub const NAMES: [&str; 59] = [
     "reset",
     "clients-cut-off",
     "disk-full",
+    "disk-hang",
     "disk-error",
     "slow-disk",
     "slow-snapshot",
@@ -457,8 +462,9 @@ pub const NAMES: [&str; 59] = [
     "rollout",
 ];
 
-/// The kinds that are generated only for the workload `non-voters`, `snapshots`, `machines`, `billing`, `certificates` or `rollouts`.
-pub const OF_ONE_WORKLOAD: [&str; 12] = [
+/// The kinds that are generated only for one workload, such as `non-voters` or `outages`.
+pub const OF_ONE_WORKLOAD: [&str; 13] = [
+    "disk-hang",
     "scale",
     "non-voters",
     "slow-snapshot",

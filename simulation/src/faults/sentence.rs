@@ -165,6 +165,7 @@ impl fmt::Display for Fault {
             | FaultKind::Mute { node }
             | FaultKind::ClientsCutOff { node }
             | FaultKind::DiskFull { node }
+            | FaultKind::DiskHang { node }
             | FaultKind::NoSecret { node }
             | FaultKind::Leave { node }
             | FaultKind::Replace { node }
@@ -399,6 +400,7 @@ impl<'a> Words<'a> {
             "reset" => FaultKind::Reset { one: self.node()?, other: self.node()? },
             "clients-cut-off" => FaultKind::ClientsCutOff { node: self.which_node()? },
             "disk-full" => FaultKind::DiskFull { node: self.which_node()? },
+            "disk-hang" => FaultKind::DiskHang { node: self.which_node()? },
             "disk-error" => FaultKind::DiskError { node: self.which_node()?, after_ops: self.operations()? },
             "slow-snapshot" => {
                 FaultKind::SlowSnapshot { node: self.which_node()?, by_ms: self.after("by", Self::time)? }
@@ -533,6 +535,7 @@ mod tests {
             "at 5s upstream orders-db hangs for 4s",
             "at 5s provider forgets for 4s",
             "at 5s new-key",
+            "at 5s disk-hang node-2 for 20s",
             "at 5s ca limits for 4s",
             "at 5s certificate 2 removed",
             "at 5s rollout",

@@ -101,13 +101,6 @@ pub fn with_surges(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) ->
 /// may also crash while it reports its usage afterwards.
 pub fn with_quorum_loss(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
     let mut random = Random::new(seed, "quorum loss faults");
-    let stops = |node| {
-        [
-            FaultKind::Kill { node },
-            FaultKind::Stop { node },
-            FaultKind::PowerCut { node, unsynced: Unsynced::Torn },
-        ]
-    };
     let last = WhichNode::Node(setup.nodes);
     let causes = if random.one_in(2) {
         vec![FaultKind::Isolate { node: last }]
@@ -135,6 +128,45 @@ pub fn with_quorum_loss(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str
         });
     }
     with_general(faults, seed, setup, until_ms, allowed)
+}
+
+/// The disks of all nodes, of a majority or of the last node are full or hang for about 16 s. That node may restart meanwhile.
+///
+/// A third of the plans have the faults of [`with_quorum_loss`] instead.
+pub fn with_outages(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
+    let mut random = Random::new(seed, "outage faults");
+    if random.one_in(3) {
+        return with_quorum_loss(seed, setup, until_ms, allowed);
+    }
+
+    // The first node usually leads, so the majority consists of its followers.
+    let first = *random.pick(&[1, 1, 1, setup.nodes / 2 + 1, setup.nodes / 2 + 1, setup.nodes]);
+    let hangs = random.one_in(2);
+    let mut faults = Vec::new();
+    for node in (first..=setup.nodes).map(WhichNode::Node) {
+        let kind = if hangs { FaultKind::DiskHang { node } } else { FaultKind::DiskFull { node } };
+        faults.push(Fault {
+            at_ms: random.within(2_000..=2_500),
+            for_ms: random.within(16_000..=17_000),
+            kind,
+        });
+    }
+
+    if random.one_in(3) {
+        let kind = random.pick(&stops(WhichNode::Node(setup.nodes))).clone();
+        // The later restart interrupts the recovery of the disk.
+        let at_ms = if random.one_in(2) { RESTART_MS } else { random.within(18_000..=20_000) };
+        faults.push(Fault { at_ms, for_ms: random.within(100..=800), kind });
+    }
+    with_general(faults, seed, setup, until_ms, allowed)
+}
+
+fn stops(node: WhichNode) -> [FaultKind; 3] {
+    [
+        FaultKind::Kill { node },
+        FaultKind::Stop { node },
+        FaultKind::PowerCut { node, unsynced: Unsynced::Torn },
+    ]
 }
 
 /// Only general faults, because starvation is checked while the cluster is healthy.

@@ -145,6 +145,10 @@ pub enum Event {
         host: HostNumber,
         paused: bool,
     },
+    /// The operation that a `disk-error` selected has failed, possibly long after that fault.
+    DiskFailed {
+        host: HostNumber,
+    },
     /// The clients start. The times of a plan count from here.
     TrafficBegan,
     /// The fault's sentence.
@@ -370,7 +374,7 @@ pub enum Event {
         name: String,
         was_removed: bool,
     },
-    /// Whether the simulated network lets a node reach a majority of the members.
+    /// Whether the simulated network lets a node reach a majority of the members. With `quorum_loss`, they must be able to write.
     Majority {
         host: HostNumber,
         reached: bool,

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::clock_drift::exceeds_drift_bound;
-use super::leader_failover::{BETWEEN_NODES, ELSEWHERE, SETTLE_NS, disturbance_ns};
+use super::leader_failover::{BETWEEN_NODES, DISK_RECOVERY_NS, ELSEWHERE, SETTLE_NS, disturbance_ns};
 use super::{Invariant, Verdict};
 use crate::faults::Fault;
 use crate::history::event::Event;
@@ -122,6 +122,9 @@ impl Invariant for AutomaticRollback {
 
     fn observe(&mut self, at: TrueNs, event: &Event) -> Verdict {
         match *event {
+            Event::DiskFailed { .. } => {
+                self.disturbed_until = self.disturbed_until.max(at + DISK_RECOVERY_NS + SETTLE_NS);
+            }
             Event::TrialSent { trial, within_ms, is_canary } => {
                 let within_ns = within_ms * MS_NS;
                 let (served, met) = Default::default();

@@ -42,6 +42,8 @@ const STARTED_NS: TrueNs = 3_000 * MS_NS;
 /// This long after a network fault, connections are restored and the followers' latency estimates have
 /// recovered.
 pub(super) const SETTLE_NS: TrueNs = 5_000 * MS_NS;
+/// A node has resumed Raft this long after its disk works again.
+pub(super) const DISK_RECOVERY_NS: TrueNs = 2_000 * MS_NS;
 /// A new leader is known to all voters after this time.
 const LEADS_NS: TrueNs = 1_000 * MS_NS;
 /// A leader that shuts down transfers leadership first, and exits within this time.
@@ -85,7 +87,7 @@ pub(super) const ELSEWHERE: [&str; 33] = [
     "non-member",
 ];
 /// Temporary faults of a node's disk or of the network between nodes.
-pub(super) const BETWEEN_NODES: [&str; 12] = [
+pub(super) const BETWEEN_NODES: [&str; 13] = [
     "isolate",
     "deaf",
     "mute",
@@ -97,13 +99,18 @@ pub(super) const BETWEEN_NODES: [&str; 12] = [
     "slow-disk",
     "slow-snapshot",
     "disk-full",
+    "disk-hang",
     "disk-error",
 ];
 
 /// How long a fault has an effect. A write that begins just before a disk recovers is still slow, and can have two syncs.
 pub(super) fn disturbance_ns(fault: &Fault) -> TrueNs {
-    let last_write_ms = if let FaultKind::SlowDisk { by_ms, .. } = fault.kind { 2 * by_ms } else { 0 };
-    (fault.for_ms + last_write_ms) * MS_NS
+    let afterwards_ns = match fault.kind {
+        FaultKind::SlowDisk { by_ms, .. } => 2 * by_ms * MS_NS,
+        FaultKind::DiskFull { .. } | FaultKind::DiskHang { .. } => DISK_RECOVERY_NS,
+        _ => 0,
+    };
+    fault.for_ms * MS_NS + afterwards_ns
 }
 
 #[derive(Clone, Copy, Default)]
@@ -210,14 +217,20 @@ impl LeaderFailover {
             | FaultKind::Deaf { node }
             | FaultKind::Mute { node }
             | FaultKind::DiskFull { node }
+            | FaultKind::DiskHang { node }
             | FaultKind::DiskError { node, .. }
             | FaultKind::SlowDisk { node, .. }
             | FaultKind::SlowSnapshot { node, .. } => of_one(node),
             _ => fault.kind.nodes(),
         };
-        let until = at + disturbance_ns(fault);
+        self.disturb(&hit, at + disturbance_ns(fault));
+    }
+
+    /// Marks all links of one node, or the link between two nodes.
+    fn disturb(&mut self, hit: &[HostNumber], until: TrueNs) {
+        let voters: Vec<HostNumber> = self.voters.keys().copied().collect();
         for (one, other) in voters.iter().flat_map(|one| voters.iter().map(move |other| (*one, *other))) {
-            let is_hit = match hit[..] {
+            let is_hit = match *hit {
                 [node] => one == node || other == node,
                 _ => hit.contains(&one) && hit.contains(&other),
             };
@@ -298,6 +311,10 @@ impl Invariant for LeaderFailover {
             Event::FaultBegan(ref sentence) => {
                 let fault = sentence.parse().map_err(|_| format!("found {sentence:?}, expected a fault"))?;
                 self.fault_began(at, &fault);
+            }
+            Event::DiskFailed { host } => {
+                self.lost = None;
+                self.disturb(&[host], at + DISK_RECOVERY_NS);
             }
             Event::Leads { host, term } => self.is_elected(host, term, at),
             Event::ProcessStarted { host, .. }

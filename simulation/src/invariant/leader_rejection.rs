@@ -5,30 +5,53 @@
 //! node that has had no majority for longer than that must therefore not respond with 429. The simulated
 //! network determines whether it has a majority.
 //!
-//! A node rejects requests for accounts from its own replica, so those rejections are exempt.
+//! A node rejects requests for accounts from its own replica, so those rejections are exempt. So are routes with a
+//! local share under `rate_limits: whole`, which [`outage_service`](super::outage_service) checks.
 //!
 //! The converse is not guaranteed: a request that needs tokens of two contended quotas may stay undecided
 //! although there is a leader.
 
 use std::collections::BTreeMap;
 
+use config::quorum_loss::RateLimits;
+use config::quota::OnQuorumLoss;
+
 use super::accounts::ACCOUNT_REJECTIONS;
 use super::{Invariant, Verdict};
-use crate::history::event::{Event, RequestEnd};
+use crate::history::event::{Event, Request, RequestEnd};
 use crate::history::recorder::Counts;
 use crate::history::request::RequestNumber;
 use crate::machine::addresses::HostNumber;
 use crate::machine::clock::{MS_NS, TrueNs};
+use crate::plan::Plan;
+use crate::revision::Revision;
 
 /// The life of a permit, on the slowest clock of a plan.
 const REJECTION_VALID_NS: TrueNs = 7_200 * MS_NS;
 
 #[derive(Default)]
 pub struct LeaderRejection {
+    gateway: Vec<Revision>,
     sent: BTreeMap<RequestNumber, TrueNs>,
     /// Nodes that reach no majority, and since when.
     alone: BTreeMap<HostNumber, TrueNs>,
     checked: u64,
+}
+
+impl LeaderRejection {
+    pub fn new(plan: &Plan) -> Self {
+        Self { gateway: plan.setup.gateway.clone(), ..Self::default() }
+    }
+}
+
+fn has_whole_limit(revision: &Revision, request: &Request) -> bool {
+    if revision.document.outage_rate_limits() != RateLimits::Whole {
+        return false;
+    }
+
+    let Some(route) = revision.takes(&request.route) else { return false };
+    let mut quotas = route.charges.iter().filter_map(|charge| revision.quota(charge.quota.as_str()));
+    quotas.any(|quota| quota.on_quorum_loss == OnQuorumLoss::LocalShare)
 }
 
 impl Invariant for LeaderRejection {
@@ -44,7 +67,7 @@ impl Invariant for LeaderRejection {
             Event::Majority { host, reached: false } => {
                 self.alone.insert(*host, at);
             }
-            Event::RequestSent(request) => {
+            Event::RequestSent(request) if !self.gateway.iter().any(|it| has_whole_limit(it, request)) => {
                 self.sent.insert(request.number, at);
             }
             Event::RequestEnded { number, node, end: RequestEnd::Responded { status, why, .. } } => {

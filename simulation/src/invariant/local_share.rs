@@ -4,7 +4,9 @@
 //! The interval covers the requests that were both sent and admitted in it. The share is empty at the first start
 //! and after a crash. With `quorum_loss`, it may be full once the node has reached a majority.
 //!
-//! N is the fewest members that the cluster can have had. A partitioned node does not learn of
+//! With `rate_limits: whole`, N is 1, and the bucket may be full in each process whose predecessor could not save it.
+//!
+//! Otherwise N is the fewest members that the cluster can have had. A partitioned node does not learn of
 //! new revisions, so the largest limit so far applies. [`charging`](super::charging) checks that only such nodes
 //! use a share.
 
@@ -31,7 +33,10 @@ type Admissions = BTreeMap<(TrueNs, RequestNumber), (TrueNs, u64)>;
 
 pub struct LocalShare {
     gateway: Vec<Revision>,
-    members_min: u64,
+    /// N.
+    share_count: u64,
+    is_whole: bool,
+    has_disk_faults: bool,
     fast_ppm: u32,
     payments: Payments,
     revisions: ActiveRevisions,
@@ -47,9 +52,12 @@ pub struct LocalShare {
 
 impl LocalShare {
     pub fn new(plan: &Plan) -> Self {
+        let is_whole = plan.setup.has_whole_limits();
         Self {
             gateway: plan.setup.gateway.clone(),
-            members_min: plan.members_min(),
+            share_count: if is_whole { 1 } else { plan.members_min() },
+            is_whole,
+            has_disk_faults: plan.has_disk_faults(),
             fast_ppm: slack(plan).fast_ppm,
             payments: Payments::new(plan),
             revisions: ActiveRevisions::new(0),
@@ -71,8 +79,8 @@ impl LocalShare {
     fn share(&self, bucket: &Bucket, at: TrueNs) -> Limit {
         let limits = self.revisions.ordered(at).filter_map(|number| bucket.limit(&self.gateway[number]));
         let shares = limits.map(|limit| Limit {
-            per_ns: limit.per_ns.saturating_mul(self.members_min),
-            burst: (limit.burst / self.members_min).max(1),
+            per_ns: limit.per_ns.saturating_mul(self.share_count),
+            burst: (limit.burst / self.share_count).max(1),
             ..limit
         });
         shares.reduce(larger).unwrap_or(NOTHING)
@@ -121,7 +129,7 @@ impl Invariant for LocalShare {
         let payments = self.payments.observe(at, event).unwrap_or_default();
         match event {
             Event::ProcessStarted { host, .. } => {
-                self.began.entry(*host).or_insert((at, false));
+                self.began.entry(*host).or_insert((at, self.is_whole));
                 self.serving.remove(host);
                 self.fill_unless_alone(*host, at);
             }
@@ -132,9 +140,14 @@ impl Invariant for LocalShare {
                 self.alone.remove(host);
                 self.fill_unless_alone(*host, at);
             }
-            Event::ProcessKilled { host } if self.serving.contains(host) => {
+            Event::ProcessKilled { host } if self.is_whole || self.serving.contains(host) => {
                 // It may have admitted a request in the millisecond of its crash.
-                self.began.insert(*host, (at + MS_NS, false));
+                self.began.insert(*host, (at + MS_NS, self.is_whole));
+            }
+            Event::ProcessEnded { host, why, .. }
+                if self.is_whole && (self.has_disk_faults || why != Event::GRACEFUL_EXIT) =>
+            {
+                self.began.insert(*host, (at + MS_NS, true));
             }
             Event::Arrived { number, node, .. } => {
                 self.serving.insert(*node);
@@ -149,13 +162,15 @@ impl Invariant for LocalShare {
 
     fn counts(&self) -> Counts {
         let admitted = self.admissions.values().map(|admissions| admissions.len() as u64).sum();
-        Counts::from([("admissions from local shares".to_owned(), admitted)])
+        let what =
+            if self.is_whole { "admissions from whole limits" } else { "admissions from local shares" };
+        Counts::from([(what.to_owned(), admitted)])
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{open_quota, paid, sent_openly};
+    use super::super::testing::{open_quota, paid, sent_openly, whole_plan};
     use super::*;
 
     const S: TrueNs = 1_000 * MS_NS;
@@ -192,6 +207,27 @@ mod tests {
         assert_eq!(check(&[9 * S, 9 * S]), Ok(()), "two are all that it holds");
         assert!(check(&[9 * S, 9 * S, 9 * S]).is_err());
         assert!(check(&[9 * S, 9 * S, 9 * S + S / 2]).is_err(), "nothing fills it but time");
+    }
+
+    #[test]
+    fn a_whole_limit_pays_one_burst_and_another_only_after_a_crash() {
+        let admitted_around = |exit: Event| {
+            let mut shares = LocalShare::new(&whole_plan("limit: {rate: 6/h, burst: 6}"));
+            shares.observe(0, &Event::ProcessStarted { host: 1, process: 1 }).expect("no payment");
+            let is_valid = |&number: &u64| {
+                let at = number * S;
+                if number == 7 {
+                    shares.observe(at - S / 2, &exit).expect("no payment");
+                }
+                shares.observe(at, &sent_openly(number)).expect("no payment");
+                shares.observe(at, &paid(number, &["per-address"], at, true)).is_ok()
+            };
+            (1..20).take_while(is_valid).count()
+        };
+
+        let why = Event::GRACEFUL_EXIT.to_owned();
+        assert_eq!(admitted_around(Event::ProcessEnded { host: 1, why, bug: false }), 6);
+        assert_eq!(admitted_around(Event::ProcessKilled { host: 1 }), 12);
     }
 
     #[test]

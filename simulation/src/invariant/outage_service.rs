@@ -2,6 +2,11 @@
 //! returns. Source: `docs/operate/quorum-loss.md`.
 //!
 //! It is checked for rate limits and calendar quotas with fixed costs, in plans with one revision whose faults only stop or cut off nodes.
+//!
+//! It is also checked in plans whose faults only fill or hang disks, except for the first 10 s of each fault. No node may exit there.
+//!
+//! With `rate_limits: whole`, the share is the whole limit, less what the tenant has requested from other nodes. Within it, a node
+//! without a quorum returns no `over-quota` either.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,6 +14,7 @@ use std::sync::Arc;
 use config::cost::Cost;
 use config::quota::{OnQuorumLoss, Quota};
 
+use super::grace_period::LEASE_EXPIRED_NS;
 use super::{Invariant, Verdict};
 use crate::faults::{Fault, FaultKind};
 use crate::history::event::{Event, Request, RequestEnd};
@@ -20,20 +26,28 @@ use crate::plan::Plan;
 use crate::revision::Revision;
 use crate::revision::bucket::{Bucket, Requester, charged_keys};
 use crate::revision::costs::scaled;
+use crate::setup::Setup;
 
 /// By this time after the start of the traffic, every node has the age of its view on its disk.
 const SAVED_BY_MS: u64 = 2_000;
 /// A process has begun to fill its shares by then.
 const STARTED_WITHIN_NS: TrueNs = 1_000 * MS_NS;
+/// Every node has noticed a full or hung disk by then.
+const DISK_DETECTED_NS: TrueNs = 10_000 * MS_NS;
 
 pub struct OutageService {
     /// `None` if the plan is not checked.
     revision: Option<Arc<Revision>>,
-    nodes: u64,
+    setup: Setup,
+    has_disk_faults: bool,
+    /// Until then, nodes may not have noticed the last disk fault.
+    undetected_until: TrueNs,
+    /// Since when each process has reached no majority.
+    alone_since: BTreeMap<HostNumber, TrueNs>,
     for_ms: u64,
     restarted: BTreeMap<HostNumber, TrueNs>,
-    /// For each share of a rate limit, the time from which it refills, if it had paid every request.
-    empty_at: BTreeMap<(HostNumber, Bucket), i128>,
+    /// For each share of a rate limit, the time from which it refills, if it had paid every request. A whole limit has no node.
+    empty_at: BTreeMap<(Option<HostNumber>, Bucket), i128>,
     /// What was requested of each calendar quota, at all nodes.
     requested: BTreeMap<Bucket, u128>,
     entitled: BTreeSet<RequestNumber>,
@@ -46,16 +60,25 @@ fn is_covered(fault: &Fault) -> bool {
     fault.at_ms >= SAVED_BY_MS && (is_set_back || stops)
 }
 
+fn is_covered_disk_fault(fault: &Fault) -> bool {
+    fault.at_ms >= SAVED_BY_MS
+        && matches!(fault.kind, FaultKind::DiskFull { .. } | FaultKind::DiskHang { .. })
+}
+
 impl OutageService {
     pub fn new(plan: &Plan) -> Self {
         let setup = &plan.setup;
+        let has_only_disk_faults = setup.always_fails_open() && plan.faults.iter().all(is_covered_disk_fault);
         let is_checked = setup.gateway.len() == 1
             && setup.gateway[0].document.quorum_loss.is_some()
             && setup.sync_ms.1 <= 40
-            && plan.faults.iter().all(is_covered);
+            && (has_only_disk_faults || plan.faults.iter().all(is_covered));
         Self {
             revision: is_checked.then(|| Arc::new(setup.gateway[0].clone())),
-            nodes: setup.nodes.into(),
+            setup: setup.clone(),
+            has_disk_faults: is_checked && plan.has_disk_faults(),
+            undetected_until: 0,
+            alone_since: BTreeMap::new(),
             for_ms: plan.for_ms,
             restarted: BTreeMap::new(),
             empty_at: BTreeMap::new(),
@@ -92,7 +115,8 @@ impl OutageService {
         let requested = self.requested.entry(bucket).or_default();
         *requested += if let Cost::Fixed(amount) = cost { scaled(quota.unit, *amount).max } else { limit };
         let has_default_limits = revision.document.plans.is_empty() && revision.document.tenants.is_empty();
-        Some(has_default_limits && 2 * *requested * u128::from(self.nodes) <= limit)
+        let share_count = self.setup.share_count(quota, self.setup.nodes.into());
+        Some(has_default_limits && 2 * *requested * u128::from(share_count) <= limit)
     }
 
     /// Whether a share with half the burst would pay. The other half absorbs network delays.
@@ -108,15 +132,27 @@ impl OutageService {
             return None;
         }
 
+        let is_whole = self.setup.has_whole_limits();
+        let share_count = if is_whole { 1 } else { u64::from(self.setup.nodes) };
+        let node = (!is_whole).then_some(node);
+
         let limit = bucket.limit(revision)?;
-        let token_ns = limit.per_ns.checked_mul(self.nodes)?.checked_div(limit.tokens)?;
+        let token_ns = limit.per_ns.checked_mul(share_count)?.checked_div(limit.tokens)?;
         let token_ns = i128::from(token_ns);
-        let full_since = i128::from(at) - token_ns * i128::from(limit.burst / self.nodes / 2);
+        let full_since = i128::from(at) - token_ns * i128::from(limit.burst / share_count / 2);
         // A node's first process has had a quorum, so its shares start full.
-        let restarted = self.restarted.get(&node).map_or(i128::MIN, |at| (at + STARTED_WITHIN_NS).into());
+        let restarted = node
+            .and_then(|node| self.restarted.get(&node))
+            .map_or(i128::MIN, |at| (at + STARTED_WITHIN_NS).into());
         let empty_at = self.empty_at.entry((node, bucket)).or_insert(i128::MIN);
         *empty_at = full_since.max(restarted).max(*empty_at) + token_ns * i128::from(cost.to_whole()?);
         Some(*empty_at <= at.into())
+    }
+
+    /// Whether only the node's own bucket of the whole limit can have caused a 429.
+    fn decides_alone(&self, node: HostNumber, at: TrueNs) -> bool {
+        self.setup.has_whole_limits()
+            && self.alone_since.get(&node).is_some_and(|since| since + LEASE_EXPIRED_NS < at)
     }
 }
 
@@ -129,6 +165,17 @@ impl Invariant for OutageService {
         match event {
             Event::ProcessStarted { host, process: 2.. } => {
                 self.restarted.insert(*host, at);
+                self.alone_since.entry(*host).and_modify(|since| *since = at);
+            }
+            Event::Majority { host, reached: false } => {
+                self.alone_since.insert(*host, at);
+            }
+            Event::Majority { host, reached: true } => {
+                self.alone_since.remove(host);
+            }
+            Event::FaultBegan(_) if self.has_disk_faults => self.undetected_until = at + DISK_DETECTED_NS,
+            Event::ProcessEnded { host, why, .. } if self.has_disk_faults => {
+                return Err(format!("node {host} exited instead of serving without its disk: {why}"));
             }
             Event::RequestSent(request) => {
                 let Some(revision) = self.revision.clone() else { return Ok(()) };
@@ -136,8 +183,12 @@ impl Invariant for OutageService {
                     self.entitled.insert(request.number);
                 }
             }
-            Event::RequestEnded { number, node, end } if self.entitled.contains(number) => {
-                if let RequestEnd::Responded { status: 503, echo: None, why } = end {
+            Event::RequestEnded { number, node, end }
+                if self.entitled.contains(number) && at >= self.undetected_until =>
+            {
+                if let RequestEnd::Responded { status, echo: None, why } = end
+                    && (*status == 503 || (why == "over-quota" && self.decides_alone(*node, at)))
+                {
                     return Err(format!(
                         "request {number} got {why} from node {node}, but was within its shares"
                     ));

@@ -64,8 +64,11 @@ struct Inner {
     /// The power was cut in the middle of an operation, and the process has not been killed yet.
     is_cut: bool,
     is_full: bool,
+    /// The number of faults that keep syncs from returning.
+    hangs: u32,
     /// Fails one operation, after this many more.
     fail_after: Option<u64>,
+    has_failed: bool,
     sync_ms: (u64, u64),
     slower_ms: u64,
     /// The time that writing a temporary file takes. Only snapshots use them.
@@ -89,7 +92,9 @@ impl SimDisk {
             cut_leaves: Unsynced::Lost,
             is_cut: false,
             is_full: false,
+            hangs: 0,
             fail_after: None,
+            has_failed: false,
             sync_ms,
             slower_ms: 0,
             temp_file_ms: 0,
@@ -171,6 +176,26 @@ impl SimDisk {
     /// Sets whether the disk is full.
     pub fn fill(&self, is_full: bool) {
         self.inner().is_full = is_full;
+    }
+
+    /// Keeps syncs from returning until [`SimDisk::end_hang`]. Their data is written, but the process cannot know that.
+    pub fn begin_hang(&self) {
+        self.inner().hangs += 1;
+    }
+
+    pub fn end_hang(&self) {
+        self.inner().hangs -= 1;
+    }
+
+    /// Whether it is neither full nor hung.
+    pub fn is_writable(&self) -> bool {
+        let inner = self.inner();
+        !inner.is_full && inner.hangs == 0
+    }
+
+    /// Whether the failure of [`SimDisk::fail_after`] has occurred since the last call.
+    pub fn take_failure(&self) -> bool {
+        std::mem::take(&mut self.inner().has_failed)
     }
 
     /// Makes every sync and every read of a file take this much longer.
@@ -255,6 +280,7 @@ impl Inner {
         if let Some(left) = &mut self.fail_after {
             if *left == 0 {
                 self.fail_after = None;
+                self.has_failed = true;
                 self.counts.errors += 1;
                 return Err(io::Error::other("input/output error of the simulated disk"));
             }

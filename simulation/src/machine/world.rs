@@ -23,6 +23,7 @@ use crate::machine::random::Random;
 
 /// The duration of blocking work, excluding syncs. It runs inline, and its caller resumes this much later.
 const BLOCKING_TAKES: Duration = Duration::from_millis(1);
+const HANG_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 pub fn world(
     number: HostNumber,
@@ -144,8 +145,14 @@ impl Domains for SimDomains {
     fn blocking(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
         let disk = self.disk.clone();
         Box::pin(async move {
+            let syncs_before = disk.sync_count();
             work();
+            let has_synced = disk.sync_count() > syncs_before;
+
             tokio::time::sleep(BLOCKING_TAKES + disk.take_owed()).await;
+            while has_synced && disk.is_hung() {
+                tokio::time::sleep(HANG_POLL_INTERVAL).await;
+            }
         })
     }
 

@@ -22,6 +22,17 @@ pub const RESTART_MS: u64 = 11_500;
 const SURGES_MS: [(u64, u64); 2] = [(9_200, 11_000), (15_500, 17_500)];
 
 pub fn draw(seed: u64, machines: Setup) -> Setup {
+    draw_with(seed, machines, "", &["month", "day", "never"])
+}
+
+/// Two thirds of the plans have whole limits, and half have a window to which that setting applies.
+pub fn draw_for_outages(seed: u64, machines: Setup) -> Setup {
+    let has_shares = Random::new(seed, "outage rate limits").one_in(3);
+    draw_with(seed, machines, if has_shares { "" } else { ", rate_limits: whole" }, &["month", "hour"])
+}
+
+/// - `settings`: the keys of `quorum_loss` after `serve_for`.
+fn draw_with(seed: u64, machines: Setup, settings: &str, periods: &[&str]) -> Setup {
     let mut random = Random::new(seed, "quorum loss");
     let rate = *random.pick(&[
         "{rate: 120/min, burst: 120}",
@@ -32,7 +43,7 @@ pub fn draw(seed: u64, machines: Setup) -> Setup {
         "500/s",
     ]);
     let limit = *random.pick(&[100, 250, 250, 100_000]);
-    let period = *random.pick(&["month", "day", "never"]);
+    let period = *random.pick(periods);
     let mut quotas = format!(
         "rate: {{key: tenant, limit: {rate}}}, calls: {{key: tenant, limit: {limit}, period: {period}}}"
     );
@@ -44,7 +55,8 @@ pub fn draw(seed: u64, machines: Setup) -> Setup {
         charges += ", parallel";
     }
     let serve_for = *random.pick(&["1h", "1h", "1h", "5s"]);
-    let text = format!("quorum_loss: {{serve_for: {serve_for}}}\n{}", document(&quotas, &charges).text);
+    let text =
+        format!("quorum_loss: {{serve_for: {serve_for}{settings}}}\n{}", document(&quotas, &charges).text);
     let revision = Revision::parse("generated gateway document", &text)
         .unwrap_or_else(|diagnostics| panic!("{diagnostics}"));
 

@@ -11,7 +11,7 @@ use config::gateway::GatewayConfiguration;
 use config::ids::RouteName;
 use config::path::Path;
 use config::period::PeriodKind;
-use config::quorum_loss::QuorumLoss;
+use config::quorum_loss::{QuorumLoss, RateLimits};
 use config::quota::{OnCrash, OnQuorumLoss, Overdraft, OverflowAfter, Threshold};
 use config::route::Access;
 
@@ -49,7 +49,9 @@ impl Setup {
                 self.add_rate_limit(&mut random);
             }
             if random.one_in(6) {
-                self.edit(fail_open);
+                let rate_limits =
+                    *Random::new(seed, "whole limits").pick(&[RateLimits::Share, RateLimits::Whole]);
+                self.edit(|configuration| fail_open(configuration, rate_limits));
             }
             if random.one_in(3) {
                 self.edit(allow_overdrafts);
@@ -212,9 +214,9 @@ fn spend_credit_before_overage(configuration: &mut GatewayConfiguration) {
     }
 }
 
-fn fail_open(configuration: &mut GatewayConfiguration) {
+fn fail_open(configuration: &mut GatewayConfiguration, rate_limits: RateLimits) {
     let serve_for = Duration::from_secs(3_600);
-    configuration.quorum_loss = Some(QuorumLoss { serve_for });
+    configuration.quorum_loss = Some(QuorumLoss { serve_for, rate_limits });
     for quota in &mut configuration.quotas {
         quota.on_quorum_loss = OnQuorumLoss::LocalShare;
     }

@@ -34,13 +34,15 @@ pub enum Workload {
     Rollouts,
     /// With `quorum_loss`, a node is cut off or most nodes are down, and that node restarts meanwhile.
     QuorumLoss,
+    /// Like `QuorumLoss`, mostly with `rate_limits: whole`, and with disks that fill or hang together.
+    Outages,
     /// Up to 25 non-voters that come and go. No seed has it by default.
     NonVoters,
 }
 
 impl Workload {
     /// The names in plan files.
-    pub const WORDS: [(&str, Self); 15] = [
+    pub const WORDS: [(&str, Self); 16] = [
         ("rate-limits", Self::RateLimits),
         ("rate-shares", Self::RateShares),
         ("draws", Self::Draws),
@@ -56,6 +58,7 @@ impl Workload {
         ("certificates", Self::Certificates),
         ("rollouts", Self::Rollouts),
         ("quorum-loss", Self::QuorumLoss),
+        ("outages", Self::Outages),
     ];
 
     /// Each aims at one situation that the other workloads rarely reach.
@@ -82,6 +85,7 @@ impl Workload {
         let mut random = Random::new(seed, "workload");
         let has_shares = Random::new(seed, "rate share workload").one_in(3);
         let buckets = if has_shares { Self::RateShares } else { Self::RateLimits };
+        let buckets = if Random::new(seed, "outage workload").one_in(4) { Self::Outages } else { buckets };
         let has_fallbacks = Random::new(seed, "fallback workload").one_in(4);
         let accounts = if has_fallbacks { Self::Fallbacks } else { Self::Accounts };
         let general = if random.one_in(3) { accounts } else { buckets };
@@ -108,6 +112,7 @@ impl Workload {
             Self::Certificates => targeted::certificates(seed, machines),
             Self::Rollouts => targeted::rollouts(seed, machines),
             Self::QuorumLoss => quorum_loss::draw(seed, three_or_more()),
+            Self::Outages => quorum_loss::draw_for_outages(seed, three_or_more()),
             Self::NonVoters => non_voters::draw(seed, machines),
         }
     }

@@ -55,12 +55,15 @@ fn without_leader(problem: &str, plan: &Plan, balancer: &BalancerPlan) -> String
     let mut advice = if plan.faults.is_empty() {
         "The leader did not decide in time. Lengthen the quota's `wait`, or raise its `burst`."
     } else if configuration.serve_for().is_zero() {
-        "A node that cannot reach a leader fails closed. Add `quorum_loss: {serve_for: 1h}` to keep serving."
+        "A node that cannot reach a leader fails closed. Add `quorum_loss: {serve_for: 1h, rate_limits: whole}` to keep serving."
     } else if problem == "stale-view" {
         "The outage outlasted `quorum_loss.serve_for` or the route's `serve_stale_for`. Raise that."
+    } else if !plan.setup.has_whole_limits() {
+        "Without a leader, a node admits only its share of each limit, and nothing with `on_quorum_loss: deny`. Add \
+         `rate_limits: whole` to `quorum_loss`. For money, or a period of a day or more, raise the quota's `limit`."
     } else {
-        "Without a leader, a node admits only its share of each limit, and nothing with `on_quorum_loss: deny`. Raise the quota's \
-         `limit` or `burst`, or place the nodes so that no such fault hits a majority."
+        "Without a leader, a node admits only its share of money and of periods of a day or more, and nothing with \
+         `on_quorum_loss: deny`. Raise the quota's `limit`, or place the nodes so that no such fault hits a majority."
     }
     .to_owned();
 

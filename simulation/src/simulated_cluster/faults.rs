@@ -33,7 +33,7 @@ pub struct ActiveFaults {
     pub(super) crash_loops: BTreeMap<HostNumber, CrashLoop>,
     /// Nodes that the operator was asked to remove.
     leaving: BTreeSet<HostNumber>,
-    /// Nodes whose disk has been full, has failed an operation, or was reverted.
+    /// Nodes whose disk has been full or hung, has failed an operation, or was reverted.
     faulty_disks: BTreeSet<HostNumber>,
     /// Wiped nodes on which the operator runs `cluster init` when they start.
     pub(super) init_at_start: BTreeSet<HostNumber>,
@@ -79,6 +79,7 @@ enum Undo {
     Widen(Vec<(HostNumber, HostNumber)>, u64),
     StopLosingSome(Vec<(HostNumber, HostNumber)>, u8),
     EmptyDisk(HostNumber),
+    EndDiskHang(HostNumber),
     SpeedUpDisk(HostNumber),
     SpeedUpSnapshots(HostNumber),
     HealUpstream(usize, (Option<u16>, UpstreamFault)),
@@ -221,6 +222,12 @@ impl SimulatedCluster {
                 self.faults.faulty_disks.insert(number);
                 self.disks[&number].fill(true);
                 Undo::EmptyDisk(number)
+            }
+            FaultKind::DiskHang { node } => {
+                let number = self.node(node);
+                self.faults.faulty_disks.insert(number);
+                self.disks[&number].begin_hang();
+                Undo::EndDiskHang(number)
             }
             FaultKind::DiskError { node, after_ops } => {
                 let number = self.node(node);
@@ -458,6 +465,7 @@ impl SimulatedCluster {
                 links.iter().for_each(|(from, to)| self.network.stop_losing_some(*from, *to, percent));
             }
             Undo::EmptyDisk(number) => self.disks[&number].fill(false),
+            Undo::EndDiskHang(number) => self.disks[&number].end_hang(),
             Undo::SpeedUpDisk(number) => self.disks[&number].slow_down(0),
             Undo::SpeedUpSnapshots(number) => self.disks[&number].slow_down_temp_files(0),
             Undo::HealUpstream(index, fault) => {

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::faults::{Fault, FaultKind};
 use crate::history::event::Event;
-use crate::invariant::leader_failover::{BETWEEN_NODES, ELSEWHERE, SETTLE_NS, disturbance_ns};
+use crate::invariant::leader_failover::{
+    BETWEEN_NODES, DISK_RECOVERY_NS, ELSEWHERE, SETTLE_NS, disturbance_ns,
+};
 use crate::machine::addresses::{HostNumber, NODES_MAX};
 use crate::machine::clock::{MS_NS, TrueNs};
 use crate::plan::Plan;
@@ -12,8 +14,8 @@ use crate::plan::Plan;
 /// The slots of a dead node are back within this time.
 const SLOTS_RETURN_NS: TrueNs = 7_000 * MS_NS;
 /// After these faults, a node that stopped gracefully may be unable to save or deliver its last reports.
-const LOSE_LAST_REPORTS: [&str; 8] =
-    ["leave", "replace", "wipe", "revert", "disk-full", "disk-error", "slow-disk", "pause"];
+const LOSE_LAST_REPORTS: [&str; 9] =
+    ["leave", "replace", "wipe", "revert", "disk-full", "disk-hang", "disk-error", "slow-disk", "pause"];
 /// The end of an interval that is still open.
 pub const NEVER: TrueNs = TrueNs::MAX / 2;
 
@@ -53,6 +55,8 @@ pub struct Disruptions {
     is_formed: bool,
     /// Whether the plan has none of [`LOSE_LAST_REPORTS`].
     pub keeps_last_reports: bool,
+    /// Whether a restart may lose usage that a node could not write to its journal.
+    pub has_disk_faults: bool,
     /// The index in `disrupted` for each stopped node whose last reports may be on its disk.
     undelivered: BTreeMap<HostNumber, usize>,
     /// When the cluster may not have committed reports promptly.
@@ -75,7 +79,13 @@ impl Disruptions {
         let running = (1..=plan.setup.nodes).collect();
         let keeps_last_reports =
             plan.faults.iter().all(|fault| !LOSE_LAST_REPORTS.contains(&fault.kind.name()));
-        Self { report_ns: plan.setup.report_ms() * MS_NS, running, keeps_last_reports, ..Self::default() }
+        Self {
+            report_ns: plan.setup.report_ms() * MS_NS,
+            running,
+            keeps_last_reports,
+            has_disk_faults: plan.has_disk_faults(),
+            ..Self::default()
+        }
     }
 
     pub fn observe(&mut self, at: TrueNs, event: &Event) {
@@ -111,6 +121,9 @@ impl Disruptions {
             Event::ProcessKilled { host } => self.process_ended(host, at, false),
             Event::ProcessEnded { host, ref why, .. } if host <= NODES_MAX => {
                 self.process_ended(host, at, why == Event::GRACEFUL_EXIT);
+            }
+            Event::DiskFailed { .. } => {
+                self.disrupt(at, at + DISK_RECOVERY_NS + SETTLE_NS);
             }
             // The holder outlives its actor, so nothing may be lost.
             Event::AccountActorPanicked { .. } => {

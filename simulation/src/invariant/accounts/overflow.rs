@@ -98,14 +98,19 @@ fn check_pool(books: &Books<'_>, pool: &[&Key<'_>], coverage: &mut Coverage) -> 
         );
         readings.push(reading);
     }
-    let counted = entries().map(|entry| entry.pooled.counted).sum();
+
+    // As in `budget` and `bill`, local shares can admit more than the ledger bills afterwards.
+    let may_exceed_limit =
+        pool.iter().flat_map(|key| key.accounts()).any(|account| account.may_exceed_limit());
+    let is_covered = |entry: &&Entry<'_>| !(may_exceed_limit && entry.may_be_local);
+    let counted = entries().filter(is_covered).map(|entry| entry.pooled.counted).sum();
     if counted > capacity {
         return fail("spent", counted, Bounds::up_to(capacity));
     }
     let Some(readings) = readings.into_iter().collect::<Option<Vec<_>>>() else { return Ok(()) };
     let included = || entries().filter(|entry| readings.iter().all(|reading| reading.includes(entry)));
     let expected = Bounds {
-        min: included().map(|it| it.pooled.used.min).sum(),
+        min: included().filter(is_covered).map(|it| it.pooled.used.min).sum(),
         max: entries().map(|it| it.pooled.used.max).sum(),
     };
     let billed = readings.iter().map(|reading| reading.billed).sum();

@@ -10,7 +10,7 @@ use redb::StorageBackend;
 use world::{Disk, ReadFile, TempFile};
 
 use crate::machine::disk::SimDisk;
-use crate::machine::disk::store::range;
+use crate::machine::disk::store::{Store, range};
 
 #[derive(Clone)]
 pub struct DiskHandle {
@@ -21,6 +21,14 @@ pub struct DiskHandle {
 impl DiskHandle {
     pub(super) fn new(disk: SimDisk, process: u64) -> Self {
         Self { disk, process }
+    }
+
+    pub fn sync_count(&self) -> u64 {
+        self.disk.counts().syncs
+    }
+
+    pub fn is_hung(&self) -> bool {
+        self.disk.inner().hangs > 0
     }
 
     /// The latency of the operations since the last call.
@@ -44,7 +52,8 @@ impl Disk for DiskHandle {
         let mut inner = self.disk.inner();
         inner.reads(self.process)?;
         let path = inner.at(path);
-        inner.stores.entry(path.clone()).or_default();
+        let bytes = inner.files.remove(&path).unwrap_or_default();
+        inner.stores.entry(path.clone()).or_insert_with(|| Store::with_synced(bytes));
         Ok(Box::new(OpenStore { handle: self.clone(), path }))
     }
 
@@ -61,6 +70,7 @@ impl Disk for DiskHandle {
         let mut inner = self.disk.inner();
         inner.changes(self.process, true)?;
         let path = inner.at(path);
+        inner.stores.remove(&path);
         inner.files.insert(path, bytes.to_owned());
         inner.synced();
         Ok(())

@@ -25,6 +25,10 @@ enum Op {
 }
 
 impl Store {
+    pub fn with_synced(bytes: Vec<u8>) -> Self {
+        Self { view: bytes.clone(), durable: bytes, cache: Vec::new() }
+    }
+
     pub fn len(&self) -> u64 {
         self.view.len() as u64
     }

@@ -25,6 +25,17 @@ fn content(disk: &SimDisk) -> Vec<u8> {
 }
 
 #[test]
+fn a_file_that_replaces_a_store_is_durable_and_opens_as_a_store() {
+    let disk = disk();
+    half_written(&disk).write(Path::new("log"), &[3; 512]).expect("replaced");
+
+    for _ in 0..2 {
+        disk.cut(Unsynced::Lost);
+        assert_eq!(content(&disk), [3; 512]);
+    }
+}
+
+#[test]
 fn a_power_cut_loses_what_was_not_synced_keeps_it_or_tears_it() {
     let after = |unsynced| {
         let disk = disk();
