@@ -7,6 +7,10 @@ use tokio::sync::oneshot;
 
 use world::World;
 
+#[derive(Debug, thiserror::Error)]
+#[error("blocking work panicked")]
+pub(crate) struct Panicked;
+
 /// Runs `work` on the blocking pool and waits for its result.
 pub(crate) async fn blocking<T: Send + 'static>(
     world: &World,
@@ -38,7 +42,7 @@ async fn run(world: &World, work: Work) -> AnyResult {
         let _ = tx.send(result);
     }));
     run.await;
-    rx.await.unwrap_or_else(|_| Err(io::Error::other("blocking work panicked")))
+    rx.await.unwrap_or_else(|_| Err(io::Error::other(Panicked)))
 }
 
 /// Drops a large value on the blocking pool, so that it does not stall the runtime.

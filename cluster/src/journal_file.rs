@@ -97,5 +97,9 @@ fn open(world: &World) -> io::Result<Store> {
     if !Redb::is_initialized(world, Path::new(FILE))? {
         world.disk.remove(Path::new(FILE))?;
     }
-    Ok(Store::new(world, Path::new(FILE), Redb::open(world, Path::new(FILE))?))
+    match Redb::open(world, Path::new(FILE)) {
+        Ok(file) => Ok(Store::new(world, Path::new(FILE), file)),
+        // Opening the file writes to it, so it must now be replaced.
+        Err(error) => Store::in_memory(world, Path::new(FILE)).map_err(|_| error),
+    }
 }

@@ -14,6 +14,8 @@ use tokio::time::{Instant, sleep};
 use world::fatal::is_unknown_format;
 use world::{HISTORY, World};
 
+use crate::blocking::Panicked;
+
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 /// An attempt may encode a large snapshot, so the pause after it is this many times as long.
@@ -122,7 +124,9 @@ impl DiskHealth {
 
 /// Whether a working disk would not help.
 fn is_permanent(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) || is_unknown_format(error)
+    matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
+        || is_unknown_format(error)
+        || error.get_ref().is_some_and(|cause| cause.is::<Panicked>())
 }
 
 /// Writes and removes a small file. Blocks.
@@ -164,11 +168,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn damaged_data_is_always_fatal_and_a_full_disk_is_fatal_without_the_setting() {
-        for (has_setting, kind) in [(true, ErrorKind::InvalidData), (false, ErrorKind::StorageFull)] {
+    async fn damage_and_panics_are_always_fatal_and_a_full_disk_is_fatal_without_the_setting() {
+        for (has_setting, error) in [
+            (true, io::Error::other(Panicked)),
+            (true, ErrorKind::InvalidData.into()),
+            (false, ErrorKind::StorageFull.into()),
+        ] {
             let health = DiskHealth::default();
             health.set_tolerates_faults(has_setting);
-            let result = health.recover("writing", kind.into(), || ready(Ok(()))).await;
+            let kind = error.kind();
+            let result = health.recover("writing", error, || ready(Ok(()))).await;
             assert_eq!(result.expect_err("it is fatal").kind(), kind);
         }
     }

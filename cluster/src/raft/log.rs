@@ -547,14 +547,17 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes a batch durable. It counts as pending throughout a disk fault. An error is fatal.
+    /// Makes a batch durable. It counts as pending throughout a disk fault, but a failure adds no duration. An error is fatal.
     async fn write(&self, batch: Arc<[Write]>) -> io::Result<()> {
         self.stats.lock().pending_since = Some(self.world.clock.mono());
         let result = match self.attempt(batch.clone()).await {
-            Ok(()) => Ok(()),
+            Ok(()) => {
+                self.stats.lock().complete(self.world.clock.mono());
+                Ok(())
+            }
             Err(error) => self.health.recover(WRITING_LOG, error, || self.attempt(batch.clone())).await,
         };
-        self.stats.lock().complete(self.world.clock.mono());
+        self.stats.lock().pending_since = None;
         self.health.set_hung(false);
         result
     }

@@ -217,3 +217,16 @@ fn a_recovery_bills_each_tenant_in_the_period_that_admitted_it() {
 
     assert_eq!(node.recover(true), vec![80; 2 * tenants]);
 }
+
+#[test]
+fn expired_entries_do_not_pile_up_while_the_disk_does_not_work() {
+    let mut node = Survivor::new("limit: 60, period: minute");
+    for _ in 0..100 {
+        node.cut_off_for(60, RateLimits::Whole);
+        node.spend("acme", 1).expect("it fits");
+    }
+
+    let write = node.holder.next_journal_write().expect("the journal has changes");
+
+    assert!(write.len() < 10, "{} records", write.len());
+}
