@@ -94,6 +94,7 @@ impl FalseRejection {
         match event {
             Event::ProcessKilled { .. }
             | Event::ProcessEnded { .. }
+            | Event::DiskFailed { .. }
             | Event::ProcessPaused { paused: true, .. } => 1,
             // No node has a permit while the cluster forms.
             Event::Majority { reached: false, .. } => u64::from(!self.requested.is_empty()),
