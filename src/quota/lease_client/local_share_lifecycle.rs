@@ -36,8 +36,6 @@ pub(super) struct LocalShares {
     from: BootNs,
     saved: SavedShares,
     rate_limits: RateLimits,
-    /// Whether `quorum_loss` is set. Only then is a leader that commits nothing an [`Outage`].
-    has_setting: bool,
     outage: Option<Outage>,
     recovers_until: BootNs,
     /// Whether local shares pay without a wait for the ledger.
@@ -80,13 +78,13 @@ impl LocalShares {
 
     /// How long requests wait for a silent ledger while this node may still have a quorum.
     pub fn failover_wait(&self) -> Duration {
-        if self.has_setting { FAILOVER_MAX + DETECTION_LAG } else { FAILOVER_MAX }
+        if self.are_whole() { FAILOVER_MAX + DETECTION_LAG } else { FAILOVER_MAX }
     }
 
-    /// With `quorum_loss`, rate limits fail open in the same outages as accounts. A quota that has only its
-    /// own `on_quorum_loss` goes by the ledger's silence.
+    /// A whole limit opens only in an outage, like the shares of accounts. A share of 1/N also pays while the
+    /// ledger is merely too slow, as with a disk that takes 2 s per write.
     fn may_be_cut_off(&self, now: BootNs) -> bool {
-        !self.has_setting || self.outage.is_some() || self.is_recovering(now)
+        !self.are_whole() || self.outage.is_some() || self.is_recovering(now)
     }
 
     /// The share of a key that this process has not spent from, or that was full when it was dropped.
@@ -123,11 +121,6 @@ impl LeaseClient {
     /// Sets which fraction of its limit a local share has.
     pub fn set_outage_rate_limits(&mut self, rate_limits: RateLimits) {
         self.local_shares.rate_limits = rate_limits;
-    }
-
-    /// Sets whether the configuration has `quorum_loss`.
-    pub fn set_has_quorum_loss(&mut self, has_setting: bool) {
-        self.local_shares.has_setting = has_setting;
     }
 
     /// Sets when callers got new keys. A new key must not find a full local share, whatever was spent under

@@ -192,7 +192,6 @@ impl State {
         self.lease_client.set_outage(now, self.shared.ledger.outage(now));
         if let Some(configuration) = &view.configuration {
             self.lease_client.set_outage_rate_limits(configuration.outage_rate_limits());
-            self.lease_client.set_has_quorum_loss(!configuration.serve_for().is_zero());
         }
         self.lease_client.set_replica(&replica);
         self.lease_client.set_limits(now, Arc::clone(&view.amounts));

@@ -211,7 +211,7 @@ fn the_share_pays_the_requests_that_wait_when_it_opens() {
 }
 
 #[test]
-fn with_quorum_loss_a_share_pays_only_in_an_outage() {
+fn a_whole_limit_pays_only_in_an_outage() {
     let policy =
         OutagePolicy { grace: Duration::from_secs(3600), has_setting: true, ..OutagePolicy::default() };
     let outage =
@@ -219,7 +219,7 @@ fn with_quorum_loss_a_share_pays_only_in_an_outage() {
     for outage in [None, Some(outage)] {
         // given a request that has waited for a silent ledger for longer than a failover
         let mut bench = Bench::of_five(SLOW);
-        bench.lease_client.set_has_quorum_loss(true);
+        bench.lease_client.set_outage_rate_limits(RateLimits::Whole);
         bench.admit(&[charge(1, 1, SLOW, SHARED)]);
         bench.pass(2550 * MS);
         assert!(bench.seen().is_empty());
