@@ -132,8 +132,8 @@ pub struct SimulatedCluster {
     majority: usize,
     /// Nodes that cannot reach a majority.
     alone: BTreeSet<HostNumber>,
-    /// The last time at which a majority of the disks was writable.
-    majority_writable_at: TrueNs,
+    /// The last [`Event::DiskOutage`].
+    is_in_disk_outage: bool,
     /// The last [`Event::WallClocks`], or `None` if the plan has no accounts.
     wall_minutes: Option<Vec<i64>>,
     /// The faults of each upstream, in the order of the upstreams' hosts.
@@ -233,7 +233,7 @@ impl SimulatedCluster {
             // Of the fewest members that the plan leaves.
             majority: usize::try_from(plan.members_min() / 2 + 1).expect("a cluster is small"),
             alone: BTreeSet::new(),
-            majority_writable_at: 0,
+            is_in_disk_outage: false,
             wall_minutes: setup.has_accounts().then(Vec::new),
             upstream_faults: upstreams.into_iter().map(|name| (name, Arc::default())).collect(),
             provider_faults: Arc::default(),
@@ -379,6 +379,7 @@ impl SimulatedCluster {
         recorder::now_runs(0, self.now);
         if (self.now / MS_NS).is_multiple_of(MAJORITIES_EVERY_MS) {
             self.record_majorities();
+            self.record_disk_outage();
             self.record_wall_clocks();
         }
         each(&self.recorder, self.now)

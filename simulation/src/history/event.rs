@@ -149,6 +149,10 @@ pub enum Event {
     DiskFailed {
         host: HostNumber,
     },
+    /// Whether so many disks are full or hung that nothing can be committed.
+    DiskOutage {
+        is_active: bool,
+    },
     /// The clients start. The times of a plan count from here.
     TrafficBegan,
     /// The fault's sentence.
@@ -374,7 +378,7 @@ pub enum Event {
         name: String,
         was_removed: bool,
     },
-    /// Whether the simulated network lets a node reach a majority of the members. With `quorum_loss`, they must be able to write.
+    /// Whether the simulated network lets a node reach a majority of the members.
     Majority {
         host: HostNumber,
         reached: bool,

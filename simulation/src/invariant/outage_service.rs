@@ -42,6 +42,7 @@ pub struct OutageService {
     has_disk_faults: bool,
     /// Until then, nodes may not have noticed the last disk fault.
     undetected_until: TrueNs,
+    is_in_disk_outage: bool,
     /// Since when each process has reached no majority.
     alone_since: BTreeMap<HostNumber, TrueNs>,
     for_ms: u64,
@@ -78,6 +79,7 @@ impl OutageService {
             setup: setup.clone(),
             has_disk_faults: is_checked && plan.has_disk_faults(),
             undetected_until: 0,
+            is_in_disk_outage: false,
             alone_since: BTreeMap::new(),
             for_ms: plan.for_ms,
             restarted: BTreeMap::new(),
@@ -151,8 +153,8 @@ impl OutageService {
 
     /// Whether only the node's own bucket of the whole limit can have caused a 429.
     fn decides_alone(&self, node: HostNumber, at: TrueNs) -> bool {
-        self.setup.has_whole_limits()
-            && self.alone_since.get(&node).is_some_and(|since| since + LEASE_EXPIRED_NS < at)
+        let is_alone = self.alone_since.get(&node).is_some_and(|since| since + LEASE_EXPIRED_NS < at);
+        self.setup.has_whole_limits() && (is_alone || self.is_in_disk_outage)
     }
 }
 
@@ -173,19 +175,21 @@ impl Invariant for OutageService {
             Event::Majority { host, reached: true } => {
                 self.alone_since.remove(host);
             }
-            Event::FaultBegan(_) if self.has_disk_faults => self.undetected_until = at + DISK_DETECTED_NS,
+            Event::FaultBegan(_) if self.has_disk_faults => {
+                self.undetected_until = at + DISK_DETECTED_NS;
+                self.entitled.clear();
+            }
+            Event::DiskOutage { is_active } => self.is_in_disk_outage = *is_active,
             Event::ProcessEnded { host, why, .. } if self.has_disk_faults => {
                 return Err(format!("node {host} exited instead of serving without its disk: {why}"));
             }
             Event::RequestSent(request) => {
                 let Some(revision) = self.revision.clone() else { return Ok(()) };
-                if self.is_entitled(&revision, at, request) {
+                if self.is_entitled(&revision, at, request) && at >= self.undetected_until {
                     self.entitled.insert(request.number);
                 }
             }
-            Event::RequestEnded { number, node, end }
-                if self.entitled.contains(number) && at >= self.undetected_until =>
-            {
+            Event::RequestEnded { number, node, end } if self.entitled.contains(number) => {
                 if let RequestEnd::Responded { status, echo: None, why } = end
                     && (*status == 503 || (why == "over-quota" && self.decides_alone(*node, at)))
                 {

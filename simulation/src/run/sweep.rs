@@ -301,6 +301,8 @@ pub const COVERAGE: &[&str] = &[
     "requests served within their local shares",
     "requests after a grace period",
     "admissions from whole limits",
+    "suspensions of Raft after a disk fault",
+    "local shares of accounts checked while most disks failed",
     "local shares of accounts checked across a restart",
     "calendar advances",
     "calendars checked with a wrong clock",

@@ -1,25 +1,22 @@
-//! Which nodes can reach a majority of the members, according to the simulated network and disks. Invariants
-//! need this, and nodes may be wrong about it.
+//! Which nodes can reach a majority of the members, and whether a majority can write. Invariants need this,
+//! and nodes may be wrong about it.
 
 use std::collections::BTreeSet;
 
 use crate::history::event::Event;
 use crate::machine::addresses::{HostNumber, NODES_MAX};
-use crate::machine::clock::{MS_NS, TrueNs};
 use crate::simulated_cluster::SimulatedCluster;
 
-/// With `quorum_loss`, no view lease is renewed this long after a majority of the disks has failed.
-const DISKS_DETECTED_NS: TrueNs = 8_500 * MS_NS;
-
 impl SimulatedCluster {
-    /// Whether too few disks have been writable for so long that every node must act as if it were cut off.
-    fn is_in_disk_outage(&mut self) -> bool {
+    /// Records when too few disks work for a commit, and when that ends.
+    pub(super) fn record_disk_outage(&mut self) {
         let is_writable =
             |node: &HostNumber| self.hosts[node].processes() > 0 && self.disks[node].is_writable();
-        if (1..=NODES_MAX).filter(is_writable).count() >= self.majority {
-            self.majority_writable_at = self.now;
+        let is_active = (1..=NODES_MAX).filter(is_writable).count() < self.majority;
+        if is_active != self.is_in_disk_outage {
+            self.is_in_disk_outage = is_active;
+            self.recorder.record(Event::DiskOutage { is_active });
         }
-        self.now > self.majority_writable_at + DISKS_DETECTED_NS && self.plan.setup.always_fails_open()
     }
 
     /// Records every node that begins or ceases to reach a majority.
@@ -27,7 +24,6 @@ impl SimulatedCluster {
     /// A node reaches every running node to which messages pass both ways, and whatever that one reaches. The majority is
     /// that of the fewest members that the plan can leave, so that no node is wrongly counted as isolated.
     pub(super) fn record_majorities(&mut self) {
-        let is_in_disk_outage = self.is_in_disk_outage();
         let runs = |node: &HostNumber| self.hosts[node].runs();
         let running: Vec<HostNumber> = (1..=NODES_MAX).filter(runs).collect();
         let mut changed = Vec::new();
@@ -42,7 +38,7 @@ impl SimulatedCluster {
                 reached.extend(&more);
                 next.extend(more);
             }
-            let is_alone = is_in_disk_outage || reached.len() < self.majority;
+            let is_alone = reached.len() < self.majority;
             if is_alone != self.alone.contains(node) {
                 changed.push((*node, is_alone));
             }

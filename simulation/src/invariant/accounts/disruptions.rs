@@ -50,6 +50,8 @@ pub struct Disruptions {
     pub crashes: Vec<Crash>,
     /// When each node reached no majority.
     alone: BTreeMap<HostNumber, Vec<Interval>>,
+    /// When too few disks worked for a commit.
+    pub disk_outages: Vec<Interval>,
     /// When the operator began to remove a node that the fault names by its number.
     pub removals: Vec<(HostNumber, TrueNs)>,
     is_formed: bool,
@@ -122,6 +124,10 @@ impl Disruptions {
             Event::ProcessEnded { host, ref why, .. } if host <= NODES_MAX => {
                 self.process_ended(host, at, why == Event::GRACEFUL_EXIT);
             }
+            Event::DiskOutage { is_active: true } => {
+                self.disk_outages.push(Interval { from: at, until: NEVER })
+            }
+            Event::DiskOutage { is_active: false } => close(&mut self.disk_outages, at),
             Event::DiskFailed { .. } => {
                 self.disrupt(at, at + DISK_RECOVERY_NS + SETTLE_NS);
             }

@@ -2,7 +2,7 @@
 //!
 //! * `account-shares`: in one outage, a node admits at most 1/N of what was left, rounded up, however often it restarts. It uses at
 //!   most 1/N of the slots. With `rate_limits: whole`, N is 1 for slots, minutes and hours, except for money. In a plan with disk
-//!   faults, each process may spend the share again.
+//!   faults, each process may spend the share again. Full or hung disks on a majority are an outage too.
 //! * `hard-limit`: what exceeds the limit because of local shares is not billed.
 
 use std::collections::BTreeMap;
@@ -11,42 +11,78 @@ use config::quota::QuotaKind;
 
 use super::books::{Books, Entry};
 use super::concurrency::{counts, while_running};
-use super::disruptions::NEVER;
+use super::disruptions::{Interval, NEVER};
 use super::history::History;
 use super::{Coverage, Finding};
+use crate::invariant::grace_period::LEASE_EXPIRED_NS;
 use crate::machine::addresses::HostNumber;
-use crate::machine::clock::TrueNs;
+use crate::machine::clock::{MS_NS, TrueNs};
 
-/// The requests that only a local share can have paid, by node, start of its outage, and restarts that may have lost its journal.
+/// Commits that began before the disks failed have been applied after this time.
+const APPLIED_WITHIN_NS: TrueNs = 1_000 * MS_NS;
+
+/// One node's part of an outage, in which its share is not renewed.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct NodeOutage {
+    node: HostNumber,
+    from: TrueNs,
+    /// The restarts so far that may have lost the node's journal.
+    restarts: usize,
+}
+
+/// Groups the requests for which `outage_from` returns the start of an outage.
 fn by_outage<'b>(
     history: &History,
     entries: impl Iterator<Item = &'b Entry<'b>>,
-) -> BTreeMap<(HostNumber, TrueNs, usize), Vec<&'b Entry<'b>>> {
+    outage_from: impl Fn(&Entry<'_>) -> Option<TrueNs>,
+) -> BTreeMap<NodeOutage, Vec<&'b Entry<'b>>> {
     let mut outages = BTreeMap::<_, Vec<_>>::new();
     for entry in entries {
-        if let Some(from) = entry.outage_from {
-            let node = entry.trace.node();
-            let decided = history.decided(entry.trace);
-            let restarts = history.disruptions.downtimes(node).filter(|down| down.until <= decided);
-            let losses = if history.disruptions.has_disk_faults { restarts.count() } else { 0 };
-            outages.entry((node, from, losses)).or_default().push(entry);
-        }
+        let Some(from) = outage_from(entry) else { continue };
+        let node = entry.trace.node();
+        let decided = history.decided(entry.trace);
+        let downtimes = history.disruptions.downtimes(node).filter(|down| down.until <= decided);
+        let restarts = if history.disruptions.has_disk_faults { downtimes.count() } else { 0 };
+        outages.entry(NodeOutage { node, from, restarts }).or_default().push(entry);
     }
     outages
+}
+
+/// When most disks failed, if that was at least `after_ns` before a request that may have used a local share.
+fn disk_outage_from(history: &History, entry: &Entry<'_>, after_ns: TrueNs) -> Option<TrueNs> {
+    if !entry.may_be_local || history.exceeds_drift_bound {
+        return None;
+    }
+
+    let decided = history.decided(entry.trace);
+    let mut outages = history.disruptions.disk_outages.iter();
+    let outage =
+        outages.find(|outage| outage.from + after_ns <= entry.trace.sent && decided < outage.until)?;
+    Some(outage.from)
 }
 
 pub(super) fn check_shares(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     let history = books.history;
     for account in books.accounts().filter(|account| account.key.is_enforced()) {
         let share_count = history.setup.share_count(account.key.quota, history.members_min);
-        for ((node, from, _), entries) in by_outage(history, account.certain()) {
+        let without_majority = by_outage(history, account.certain(), |entry| entry.outage_from);
+        let without_disks = by_outage(history, account.certain(), |entry| {
+            disk_outage_from(history, entry, APPLIED_WITHIN_NS)
+        });
+        coverage.count("local shares of accounts checked while most disks failed", !without_disks.is_empty());
+
+        for (NodeOutage { node, from, .. }, entries) in without_majority.into_iter().chain(without_disks) {
             let used = if account.is_single() { account.used_before(from) } else { 0 };
             let left = account.capacity_max().saturating_sub(used);
             // Each period rounds up.
             let share = left.div_ceil(share_count.into()) + u128::from(!account.is_single());
+            // Until its view lease expires, a node can also spend what it holds.
+            let may_have_lease = entries.iter().any(|entry| entry.outage_from.is_none());
+            let held = if may_have_lease { account.held_max(Interval::at(from)) } else { 0 };
+
             let spent: u128 = entries.iter().map(|entry| entry.booking.counted).sum();
             let until = entries[entries.len() - 1].trace.sent;
-            if spent > share + account.overdraft_max() {
+            if spent > share + held + account.overdraft_max() {
                 let [spent, share] = [spent, share].map(|amount| account.key.show(amount));
                 return Err((
                     until,
@@ -67,7 +103,12 @@ pub(super) fn check_shares(books: &Books<'_>, coverage: &mut Coverage) -> Result
     {
         let share_count = history.setup.share_count(key.quota, history.members_min);
         let share = key.limit(0, NEVER).max.div_ceil(share_count.into());
-        for ((node, ..), entries) in by_outage(history, key.entries.iter().filter(|entry| entry.is_certain)) {
+        let entries = key.entries.iter().filter(|entry| entry.is_certain);
+        // Only a commit renews a slot, which lasts as long as a view lease.
+        let outages = by_outage(history, entries, |entry| {
+            entry.outage_from.or_else(|| disk_outage_from(history, entry, LEASE_EXPIRED_NS))
+        });
+        for (NodeOutage { node, .. }, entries) in outages {
             let exchanges = entries.iter().filter_map(|entry| entry.trace.exchanges.last());
             let counts = counts(exchanges.map(|exchange| while_running(history, exchange)));
             if let Some((at, count)) = counts.iter().find(|(_, count)| *count > share) {
