@@ -51,7 +51,7 @@ fn has_whole_limit(revision: &Revision, request: &Request) -> bool {
 
     let Some(route) = revision.takes(&request.route) else { return false };
     let mut quotas = route.charges.iter().filter_map(|charge| revision.quota(charge.quota.as_str()));
-    quotas.any(|quota| quota.on_quorum_loss == OnQuorumLoss::LocalShare)
+    quotas.any(|quota| quota.limit.rate().is_some() && quota.on_quorum_loss == OnQuorumLoss::LocalShare)
 }
 
 impl Invariant for LeaderRejection {
