@@ -66,7 +66,7 @@ impl Invariant for JwksRotation {
         match event {
             Event::FaultBegan(_) => (self.last_change, self.faults) = (at, self.faults + 1),
             Event::FaultEnded(_) => (self.last_change, self.faults) = (at, self.faults.saturating_sub(1)),
-            Event::ProcessEnded { .. } => self.last_change = at,
+            Event::ProcessEnded { .. } | Event::DiskFailed { .. } => self.last_change = at,
             Event::ProcessStarted { host, .. } => {
                 self.last_change = at;
                 self.fetched.retain(|(node, _), _| node != host);
