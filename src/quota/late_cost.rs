@@ -85,7 +85,7 @@ impl LateCost {
         self.cost = None;
         self.entry.cell.settle(self.id, cost);
         if self.is_prepaid {
-            self.entry.local_share.refund(reserved.saturating_sub(cost));
+            self.entry.local_share.settle(self.reserved, cost);
         }
         self.entry.must_wake_after_settling()
     }

@@ -1,6 +1,6 @@
 //! What requests and the lease client exchange about a key's local share, which the lease client owns.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use state::ids::Tokens;
@@ -13,7 +13,8 @@ const LEFT_TTL: Duration = Duration::from_secs(1);
 pub struct PublishedLocalShare {
     left: AtomicU64,
     valid_until_ns: AtomicU64,
-    refunds: AtomicU64,
+    /// Refunds minus overruns.
+    settled: AtomicI64,
 }
 
 impl PublishedLocalShare {
@@ -29,13 +30,13 @@ impl PublishedLocalShare {
         self.valid_until_ns.store(now.plus(LEFT_TTL).0, Relaxed);
     }
 
-    /// Request: a late cost has left this much of its reservation unused.
-    pub fn refund(&self, tokens: Tokens) {
-        self.refunds.fetch_add(tokens, Relaxed);
+    /// Request: a reservation that the share has paid is settled at `cost`.
+    pub fn settle(&self, reserved: u32, cost: Tokens) {
+        self.settled.fetch_add(i64::from(reserved).saturating_sub_unsigned(cost), Relaxed);
     }
 
-    /// Manager: takes the refunds since the last call.
-    pub fn take_refunds(&self) -> Tokens {
-        self.refunds.swap(0, Relaxed)
+    /// Manager: takes the refunds minus the overruns since the last call.
+    pub fn take_settled(&self) -> i64 {
+        self.settled.swap(0, Relaxed)
     }
 }

@@ -101,10 +101,10 @@ impl<'a> Attempt<'a> {
         let local_share =
             state.local_share.get_or_insert_with(|| local_shares.unused(charge.key, limit, divisor));
 
-        // The bound of a partial share counts each reservation in full.
-        let refunds = state.entry.local_share.take_refunds();
+        // The bound of a partial share counts reservations, whatever they cost later.
+        let settled = state.entry.local_share.take_settled();
         if local_shares.are_whole() {
-            local_share.put_back(refunds);
+            local_share.settle(settled, limit);
         }
 
         // The arrival time is tried first: requests that have waited for a leader arrived one by one, and

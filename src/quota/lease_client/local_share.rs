@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use config::quota::Limit;
+use state::draws::refill_ns;
 use state::ids::Key;
 use state::replica::LedgerReplica;
 use world::BootNs;
@@ -16,6 +17,7 @@ pub struct LocalShare {
     tokens: u64,
     /// Fraction of a token, in units of 1/(per_ns · N).
     rest: u128,
+    /// The refill continues from here. In the future while an overrun is being repaid.
     at: BootNs,
 }
 
@@ -71,6 +73,19 @@ impl LocalShare {
     /// level at the burst.
     pub fn put_back(&mut self, tokens: u64) {
         self.tokens = self.tokens.saturating_add(tokens);
+    }
+
+    /// Adds a refund to a whole bucket, or deducts an overrun if `tokens` is negative. The refill pauses until
+    /// it has repaid what the bucket lacks.
+    pub fn settle(&mut self, tokens: i64, limit: Limit) {
+        let debt = tokens.min(0).unsigned_abs().saturating_sub(self.tokens);
+        self.tokens = self.tokens.saturating_add_signed(tokens);
+        self.at = BootNs(self.at.0.saturating_add(refill_ns(&limit, debt)));
+    }
+
+    /// For how long an overrun still pauses the refill. [`LocalShare::wait`] does not include that time.
+    pub fn paused_for(&self, now: BootNs) -> Duration {
+        Duration::from_nanos(self.at.since(now))
     }
 
     /// Whether it is full, like one that was never used.

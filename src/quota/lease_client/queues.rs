@@ -91,7 +91,7 @@ impl LeaseClient {
                 && let Some(local_share) = state.local_share
                 && let Some(retry_after) = local_share.wait(charge.cost, state.entry.limit(), 1)
             {
-                rejected.push((index, retry_after));
+                rejected.push((index, local_share.paused_for(now) + retry_after));
             }
         }
 

@@ -313,17 +313,19 @@ fn a_whole_limit_continues_from_the_level_of_the_replica() {
 }
 
 #[test]
-fn a_whole_limit_gets_back_what_a_reservation_did_not_use() {
-    let mut bench = Bench::alone_with_whole_limits();
-    bench.admit(&[Charge { is_late: true, ..charge(1, 9, SLOW, SHARED) }]);
-    bench.pass(SECOND);
-    let Some(Verdict::Ready(reservation, _)) = bench.seen().pop() else { panic!("it was not admitted") };
+fn a_whole_limit_is_charged_the_actual_cost_of_a_reservation() {
+    for (cost, admitted, retry_after_s) in [(2, 8, 59), (12, 0, 179)] {
+        let mut bench = Bench::alone_with_whole_limits();
+        bench.admit(&[Charge { is_late: true, ..charge(1, 9, SLOW, SHARED) }]);
+        bench.pass(SECOND);
+        let Some(Verdict::Ready(reservation, _)) = bench.seen().pop() else { panic!("it was not admitted") };
 
-    for late in reservation.commit(bench.now, |_| {}).expect("a local share does not expire") {
-        late.settle(Some(2));
+        for late in reservation.commit(bench.now, |_| {}).expect("a local share does not expire") {
+            late.settle(Some(cost));
+        }
+
+        assert_eq!(bench.exceed(&charge(1, 1, SLOW, SHARED)), (admitted, retry_after_s));
     }
-
-    assert_eq!(bench.exceed(&charge(1, 1, SLOW, SHARED)).0, 8);
 }
 
 #[test]
