@@ -6,7 +6,7 @@
 //! It is also checked in plans whose faults only fill or hang disks, except for the first 10 s of each fault. No node may exit there.
 //!
 //! With `rate_limits: whole`, the share is the whole limit, less what the tenant has requested from other nodes. Within it, a node
-//! without a quorum returns no `over-quota` either.
+//! without a quorum returns no `over-quota` either, unless it has restarted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,7 +43,7 @@ pub struct OutageService {
     /// Until then, nodes may not have noticed the last disk fault.
     undetected_until: TrueNs,
     is_in_disk_outage: bool,
-    /// Since when each process has reached no majority.
+    /// Since when each node has reached no majority.
     alone_since: BTreeMap<HostNumber, TrueNs>,
     for_ms: u64,
     restarted: BTreeMap<HostNumber, TrueNs>,
@@ -153,6 +153,11 @@ impl OutageService {
 
     /// Whether only the node's own bucket of the whole limit can have caused a 429.
     fn decides_alone(&self, node: HostNumber, at: TrueNs) -> bool {
+        // The replica of a restarted node lacks the refill of its downtime.
+        if self.restarted.contains_key(&node) {
+            return false;
+        }
+
         let is_alone = self.alone_since.get(&node).is_some_and(|since| since + LEASE_EXPIRED_NS < at);
         self.setup.has_whole_limits() && (is_alone || self.is_in_disk_outage)
     }
@@ -167,7 +172,6 @@ impl Invariant for OutageService {
         match event {
             Event::ProcessStarted { host, process: 2.. } => {
                 self.restarted.insert(*host, at);
-                self.alone_since.entry(*host).and_modify(|since| *since = at);
             }
             Event::Majority { host, reached: false } => {
                 self.alone_since.insert(*host, at);
