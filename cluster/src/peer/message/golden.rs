@@ -49,5 +49,8 @@ fn batches_with_hints_keep_their_bytes() {
 
 #[test]
 fn visitors_keep_their_bytes() {
-    frozen!(world::testing::visitor("r", 9), world::capacity::Owner, "03 00 c0000209 0172");
+    use world::capacity::Owner;
+
+    let route = config::ids::RouteName::parse("r").expect("a valid name");
+    frozen!(Owner::Route(route).with_address([192, 0, 2, 9].into()), Owner, "03 00 c0000209 0172");
 }
