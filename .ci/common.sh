@@ -50,6 +50,12 @@ optimized_build() {
 # Builds all packages at once. Each alone would select other features and rebuild its dependencies.
 release_build() { cargo build --release --workspace --bins; }
 
+# Sets $gateway to BINARY, or else to a release build. The simulator and the controller are beside it.
+built_gateway() {
+    [ -n "${BINARY:-}" ] || release_build
+    gateway=$(realpath "${BINARY:-target/release/quorumgate}")
+}
+
 # third_party SCRIPT ARGUMENT...: runs a script of tests/third_party against $gateway, by default the release build.
 third_party() {
     local script=$1
