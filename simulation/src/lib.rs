@@ -45,6 +45,7 @@
 //! (see `network`). There is no TLS. Issuer keys are replaced with a secret on the simulated disk (see
 //! `revision`).
 
+#![cfg(target_os = "linux")]
 #![warn(missing_docs)]
 
 #[cfg(not(tokio_unstable))]

@@ -19,9 +19,16 @@ const SIMULATOR: &str = "quorumgate-simulation";
 pub enum SimulatorError {
     #[error(
         "This command needs the program {SIMULATOR}, beside quorumgate or on the PATH. The Debian package includes it. In a clone of \
-         the repository, run `cargo install --locked --path simulation`. It needs Linux on x86-64."
+         the repository, run `cargo install --locked --path simulation`."
     )]
     Missing,
+    #[error(
+        "The simulator needs Linux. Run it in the container image, with your files in the current \
+         directory:\n\n  docker run --rm --user \"$(id -u)\" --volume \"$PWD:/files\" --workdir /files \
+         quorumgate:{version} simulate gateway.yaml\n\ndocs/start/install.md says how to get the image.",
+        version = env!("CARGO_PKG_VERSION")
+    )]
+    NeedsLinux,
     #[error("Cannot start {SIMULATOR}: {0}")]
     Start(io::Error),
 }
@@ -30,6 +37,10 @@ impl CommandFailure for SimulatorError {}
 
 /// Replaces this process with the simulator. Returns only if that fails.
 pub fn exec() -> SimulatorError {
+    if !cfg!(target_os = "linux") {
+        return SimulatorError::NeedsLinux;
+    }
+
     let beside = std::env::current_exe().map(|program| program.with_file_name(SIMULATOR));
     let simulator = beside.ok().filter(|path| path.is_file()).unwrap_or_else(|| SIMULATOR.into());
 

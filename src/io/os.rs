@@ -13,6 +13,7 @@ mod disk;
 mod dns;
 mod domains;
 mod net;
+mod platform;
 pub mod process;
 pub mod signals;
 
@@ -27,7 +28,8 @@ pub fn real() -> World {
     }
 }
 
-struct Clocks;
+/// The machine's clocks. All of its processes read the same times.
+pub struct Clocks;
 
 /// Reads a clock that is never negative, in nanoseconds.
 fn read_ns(clock: ClockId) -> u64 {
@@ -39,11 +41,11 @@ fn read_ns(clock: ClockId) -> u64 {
 
 impl Clock for Clocks {
     fn mono(&self) -> MonoNs {
-        MonoNs(read_ns(ClockId::MonotonicRaw))
+        MonoNs(read_ns(platform::MONO_CLOCK))
     }
 
     fn boot(&self) -> BootNs {
-        BootNs(read_ns(ClockId::Boottime))
+        BootNs(read_ns(platform::BOOT_CLOCK))
     }
 
     fn boot_id(&self) -> Option<String> {
@@ -67,16 +69,7 @@ struct Kernel;
 
 impl Rng for Kernel {
     fn fill(&self, bytes: &mut [u8]) {
-        let mut filled = 0;
-        while filled < bytes.len() {
-            match rustix::rand::getrandom(&mut bytes[filled..], rustix::rand::GetRandomFlags::empty()) {
-                Ok(count) => filled += count,
-                Err(rustix::io::Errno::INTR) => {}
-                // Unreachable since Linux 3.17, which added this call. A fallback source might be
-                // predictable.
-                Err(error) => panic!("getrandom failed: {error}"),
-            }
-        }
+        platform::fill_random(bytes);
     }
 }
 

@@ -4,6 +4,7 @@ mod bootstrap;
 mod certificates;
 mod cluster_port;
 mod copied_machines;
+#[cfg(target_os = "linux")] // prlimit
 mod disk_failure;
 mod failover;
 mod graceful_shutdown;

@@ -15,5 +15,6 @@ mod metrics;
 mod panics;
 mod signals;
 mod simulate;
+#[cfg(target_os = "linux")] // mkfifoat
 mod stalled_log;
 mod traces;

@@ -345,8 +345,7 @@ async fn connect(address: SocketAddr) -> Result<SendRequest<Empty<Bytes>>, Excha
     Ok(sender)
 }
 
-/// CLOCK_BOOTTIME in ns: the clock that the nodes of this machine stamp admissions with.
+/// The time in ns of the clock that the nodes of this machine stamp admissions with.
 pub fn boot_ns() -> u64 {
-    let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    u64::try_from(now.tv_sec).unwrap_or(0) * 1_000_000_000 + u64::try_from(now.tv_nsec).unwrap_or(0)
+    world::Clock::boot(&gateway_io::os::Clocks).0
 }

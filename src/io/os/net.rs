@@ -20,7 +20,7 @@ use world::{BoxFuture, Listener, Net, Reserved, Service, Share, Stream};
 
 use self::coalescing::Coalescing;
 use self::connected::ConnectedSocket;
-use super::dns;
+use super::{dns, platform};
 
 /// Connections that the kernel queues until they are accepted.
 const BACKLOG: i32 = 1024;
@@ -112,10 +112,13 @@ impl Net for Sockets {
     }
 
     fn reserve(&self, address: SocketAddr) -> io::Result<Reserved> {
-        // Bind without listening. Linux lets other sockets bind the port if all set `SO_REUSEADDR`. This
-        // fails if a listener has the port, and prevents its use as an ephemeral port.
+        // Bind without listening. This fails if a listener has the port. While the socket is held, the
+        // port is not used as an ephemeral port.
         let reserved = socket(address, false).and_then(|socket| {
             let address = local(&socket)?;
+            if !platform::CAN_HOLD_PORT {
+                return Ok(Reserved { address, socket: None });
+            }
             Ok(Reserved { address, socket: Some(Box::new(socket)) })
         });
         reserved.map_err(|error| with_context(&format!("listening on {address}"), &error))

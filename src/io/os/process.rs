@@ -5,19 +5,22 @@ use std::fs;
 use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use super::platform::SOFT_DESCRIPTORS_MAX;
+
 /// The soft limit on open files. `None` means unlimited.
 pub fn descriptors_max() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
-/// Raises the soft limit on open files to the hard limit.
+/// Raises the soft limit on open files as far as the hard limit and the kernel allow.
 ///
 /// # Errors
 /// If the kernel or a sandbox does not permit it. The limit is then unchanged.
 pub fn raise_descriptor_limit() -> std::io::Result<()> {
     let limit = getrlimit(Resource::Nofile);
-    if limit.current != limit.maximum {
-        setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })?;
+    let highest = Ord::min(limit.maximum.unwrap_or(u64::MAX), SOFT_DESCRIPTORS_MAX);
+    if limit.current.is_some_and(|current| current < highest) {
+        setrlimit(Resource::Nofile, Rlimit { current: Some(highest), ..limit })?;
     }
     Ok(())
 }
@@ -58,6 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
     fn resource_usage_is_read_from_proc() {
         let usage = usage();
         // A process that has just started may not have used a whole tick.

@@ -212,6 +212,7 @@ fn end_after(mut tls: Tls, bytes: &[u8]) {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn abuse_of_the_cluster_port_is_logged_and_harmless() {
     support::retry_on_stall(|| {
         // given three nodes under light load, and their leader's baseline

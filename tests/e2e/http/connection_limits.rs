@@ -33,6 +33,7 @@ fn wait_until_served(cluster: &Cluster) {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs a finite hard limit")]
 fn a_node_raises_its_soft_limit_on_open_files() {
     let mut cluster = Cluster::start_with(1, GATEWAY, LIMITS);
     restart_with_ulimit(&mut cluster, "-Sn 256");
@@ -42,6 +43,7 @@ fn a_node_raises_its_soft_limit_on_open_files() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs a listen backlog above 128")]
 fn under_a_low_hard_limit_storage_and_peers_keep_their_descriptors() {
     // given a node that may open 512 files, and more connections than that on its ports
     let settings = format!("{LIMITS}debug: {{snapshot_after_entries: 8}}\n");

@@ -74,6 +74,11 @@ fn every_frame_sequence_has_its_expected_outcome_and_floods_leak_nothing(profile
         assert!(floods.len() >= 10 && others.len() >= 80, "{} and {}", floods.len(), others.len());
         // when all are sent, then each has its expected outcome
         let mut wrong = wrong_of(&mut bench, &others, A_FRAME);
+        if !cfg!(target_os = "linux") {
+            // The floods are measured through /proc.
+            assert_no_mismatch(&wrong);
+            return;
+        }
         let before = bench.held();
         wrong.extend(wrong_of(&mut bench, &floods, A_FRAME));
         assert_no_mismatch(&wrong);

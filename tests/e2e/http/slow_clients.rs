@@ -165,6 +165,7 @@ fn timed(cluster: &Cluster) -> Duration {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn slow_clients_are_closed_in_time_and_do_not_affect_others() {
     let gateway = format!(
         "upstreams: {{service: {{endpoints: [\"http://{}\"], connections_max: 2000, connect_timeout: 60s, response_timeout: 60s}}}}\n\
@@ -220,6 +221,7 @@ fn slow_clients_are_closed_in_time_and_do_not_affect_others() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn idle_connections_need_little_memory_and_give_it_back() {
     const CONNECTIONS: usize = 3000;
     // given a node that has served a request

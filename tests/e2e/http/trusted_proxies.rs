@@ -50,6 +50,7 @@ fn forwarded(answer: &str) -> &str {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs further loopback addresses")]
 fn only_trusted_proxies_can_set_the_client_address() {
     let of_http = ", trusted_proxies: [127.0.0.2/32], proxy_protocol: {from: [127.0.0.3/32]}";
     let cluster = Cluster::start_with_http(1, GATEWAY, of_http, "");
@@ -81,6 +82,7 @@ fn only_trusted_proxies_can_set_the_client_address() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs further loopback addresses")]
 fn dropping_the_script_name_of_a_proxy_logs_a_warning_until_the_route_sets_it() {
     let gateway = "
 upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"]}}

@@ -268,6 +268,7 @@ fn every_command_prints_one_json_value_with_output_json() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
 fn an_output_that_cannot_be_written_is_an_error() {
     // given a full disk
     let folder = tempfile::tempdir().expect("a temporary folder");

@@ -4,6 +4,7 @@ use std::os::unix::fs::symlink;
 use std::process::Command;
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs the simulator")]
 fn the_simulator_gets_the_arguments_or_the_error_says_how_to_install_it() {
     // given a gateway without a simulator beside it
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -25,4 +26,14 @@ fn the_simulator_gets_the_arguments_or_the_error_says_how_to_install_it() {
         "{output}"
     );
     assert!(output.contains("Install both from the same release"), "{output}");
+}
+
+#[test]
+#[cfg(not(target_os = "linux"))]
+fn without_linux_the_error_says_how_to_use_the_image() {
+    let ran =
+        Command::new(env!("CARGO_BIN_EXE_quorumgate")).args(["simulate", "gateway.yaml"]).output().unwrap();
+
+    assert_eq!(ran.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&ran.stderr).contains("docker run"), "{ran:?}");
 }

@@ -54,6 +54,7 @@ fn good(statuses: &[u16]) -> usize {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs further loopback addresses")]
 fn a_flood_of_new_keys_harms_no_tenant_and_leaves_no_state() {
     support::retry_on_stall(|| {
         // given a cluster, and a tenant that sends ten requests a second to each node

@@ -178,6 +178,7 @@ impl Cluster {
     }
 
     /// Starts a node with a file size limit, which acts like a full disk even for root.
+    #[cfg(target_os = "linux")]
     pub fn start_node_with_full_disk(&mut self, index: usize) {
         self.start_node_with_ulimit(index, "-f 128");
     }
@@ -194,6 +195,7 @@ impl Cluster {
     }
 
     /// Sets a file size limit on a running node.
+    #[cfg(target_os = "linux")]
     pub fn fill_disk(&self, index: usize) {
         let child = self.nodes[index].child.as_ref().expect("it is running");
         let pid = rustix::process::Pid::from_child(child);

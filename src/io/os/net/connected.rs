@@ -7,7 +7,6 @@
 //!
 //! [Corked](crate::stream::cork) writes are sent with `MSG_MORE`.
 
-use std::ffi::c_int;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -18,11 +17,8 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 
+use crate::os::platform::{MSG_MORE, MSG_NOSIGNAL};
 use crate::stream::cork::is_corked;
-
-// Flags of send(2). Linux has the same values on all architectures.
-const MSG_NOSIGNAL: c_int = 0x4000;
-const MSG_MORE: c_int = 0x8000;
 
 const IOV_MAX: usize = 1024;
 
@@ -149,6 +145,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs the socket buffers of Linux")]
     async fn a_blocked_write_completes_when_the_peer_has_read_a_small_part_of_the_send_buffer() {
         // given a full send buffer of 400 KiB, since the kernel doubles the requested size
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
