@@ -22,7 +22,7 @@ use crate::setup::Workload;
 /// ```
 ///
 /// Each run re-executes the current binary as a child process, so its history is the same as on the command
-/// line. The binary must be built with `--cfg tokio_unstable`, for Linux on x86-64.
+/// line. The binary must be built with `--cfg tokio_unstable`, for Linux on x86-64 or arm64.
 #[derive(Clone, Debug, Default)]
 pub struct Simulation {
     pub(crate) gateway: Vec<PathBuf>,

@@ -4,7 +4,7 @@
 //! keys of hash maps, thread-local generators, hyper's `Date` and log lines. The symbols below replace these functions
 //! in this binary. A thread that has not called [`activate`] still gets the real ones.
 //!
-//! Only for Linux on x86-64, and never linked into the product.
+//! Only for Linux on x86-64 and arm64, and never linked into the product.
 #![allow(unsafe_code)]
 
 use std::cell::Cell;
@@ -120,6 +120,7 @@ pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, out: *mut libc::t
 unsafe fn raw_syscall(number: libc::c_long, args: [i64; 6]) -> i64 {
     let result: i64;
     // SAFETY: Linux' x86-64 convention; the kernel clobbers rcx and r11 only.
+    #[cfg(target_arch = "x86_64")]
     unsafe {
         std::arch::asm!(
             "syscall",
@@ -132,6 +133,20 @@ unsafe fn raw_syscall(number: libc::c_long, args: [i64; 6]) -> i64 {
             in("r9") args[5],
             lateout("rcx") _,
             lateout("r11") _,
+        );
+    }
+    // SAFETY: Linux' arm64 convention; the kernel changes x0 only.
+    #[cfg(target_arch = "aarch64")]
+    unsafe {
+        std::arch::asm!(
+            "svc 0",
+            in("x8") number,
+            inlateout("x0") args[0] => result,
+            in("x1") args[1],
+            in("x2") args[2],
+            in("x3") args[3],
+            in("x4") args[4],
+            in("x5") args[5],
         );
     }
     result
