@@ -4,6 +4,9 @@
 //! Tokens are spent only from the first two. A cached [`LeaderRejection`], the replica and [`OverLimit`] can
 //! reject a request. All other values are hints: they determine when to contact the leader, or are shown to
 //! clients.
+//!
+//! A field that vouches for others, such as an expiry time, is written last with `Release` and read first with
+//! `Acquire`. x86-64 keeps that order anyway, but arm64 does not.
 
 mod count;
 mod local_share;
@@ -12,7 +15,7 @@ mod rate_share;
 mod replica_rejection;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::time::Duration;
 
@@ -164,7 +167,7 @@ impl Entry {
     /// Counts a request that found too few tokens at `now` as demand.
     pub fn missed(&self, cost: u32, now: BootNs) {
         self.missed_at_ns.store(now.0, Relaxed);
-        self.missed.fetch_add(u64::from(cost), Relaxed);
+        self.missed.fetch_add(u64::from(cost), Release);
     }
 
     /// Records a 429 that was decided without the manager. Returns whether it must wake the manager, which
@@ -182,7 +185,7 @@ impl Entry {
 
     /// The `Retry-After` of a request of this cost, if the cached rejection applies to it.
     pub fn cached_retry_after(&self, cost: u32, now: BootNs) -> Option<Duration> {
-        if now.0 >= self.rejected_until_ns.load(Relaxed) {
+        if now.0 >= self.rejected_until_ns.load(Acquire) {
             return None;
         }
         let [tokens, available, retry_at_ns] = [0, 1, 2].map(|i| self.rejection[i].load(Relaxed));
@@ -223,7 +226,7 @@ impl Entry {
     /// True for only one request between two polls of the manager.
     #[inline]
     fn claim_wake(&self) -> bool {
-        !self.woken.swap(true, Relaxed)
+        !self.woken.swap(true, AcqRel)
     }
 
     /// Manager: sets whether every settlement wakes it.
@@ -239,8 +242,9 @@ impl Entry {
     /// Manager: takes the cost missed since the last call, and the time of the last miss. Requests may then
     /// wake the manager again.
     pub fn poll_missed(&self) -> (u64, BootNs) {
-        self.woken.store(false, Relaxed);
-        (self.missed.swap(0, Relaxed), BootNs(self.missed_at_ns.load(Relaxed)))
+        // A swap, so that the manager sees the changes of every request that found the flag set.
+        self.woken.swap(false, AcqRel);
+        (self.missed.swap(0, Acquire), BootNs(self.missed_at_ns.load(Relaxed)))
     }
 
     /// Manager: sets the demand.
@@ -260,7 +264,7 @@ impl Entry {
         for (slot, value) in self.rejection.iter().zip(fields) {
             slot.store(value, Relaxed);
         }
-        self.rejected_until_ns.store(until.0, Relaxed);
+        self.rejected_until_ns.store(until.0, Release);
     }
 
     /// Manager: drops the cached rejection.

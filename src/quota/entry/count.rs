@@ -1,7 +1,8 @@
 //! A key's remaining count, cached so that a request which spends from a lease or a rate share need not read
 //! the replica.
 
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicI64, AtomicU64};
 
 use state::ids::{LeaseId, Tokens};
 use state::replica::OwnLease;
@@ -24,16 +25,16 @@ impl CachedCount {
     }
 
     pub fn is_valid(&self, now: BootNs) -> bool {
-        now.0 < self.valid_until_ns.load(Relaxed)
+        now.0 < self.valid_until_ns.load(Acquire)
     }
 
     pub fn set(&self, tokens: i64, valid_until: BootNs) {
         self.tokens.store(tokens, Relaxed);
-        self.valid_until_ns.store(valid_until.0, Relaxed);
+        self.valid_until_ns.store(valid_until.0, Release);
     }
 
     pub fn invalidate(&self) {
-        self.valid_until_ns.store(0, Relaxed);
+        self.valid_until_ns.store(0, Release);
     }
 
     pub fn lease(&self, has_late_costs: bool) -> OwnLease {

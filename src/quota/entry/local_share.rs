@@ -1,6 +1,7 @@
 //! What requests and the lease client exchange about a key's local share, which the lease client owns.
 
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::Duration;
 
 use state::ids::Tokens;
@@ -21,13 +22,13 @@ impl PublishedLocalShare {
     /// The tokens in the share. `None` unless it has paid recently.
     #[inline]
     pub fn left(&self, now: BootNs) -> Option<Tokens> {
-        (now.0 < self.valid_until_ns.load(Relaxed)).then(|| self.left.load(Relaxed))
+        (now.0 < self.valid_until_ns.load(Acquire)).then(|| self.left.load(Relaxed))
     }
 
     /// Manager: the share has paid a request.
     pub fn set_left(&self, left: Tokens, now: BootNs) {
         self.left.store(left, Relaxed);
-        self.valid_until_ns.store(now.plus(LEFT_TTL).0, Relaxed);
+        self.valid_until_ns.store(now.plus(LEFT_TTL).0, Release);
     }
 
     /// Request: a reservation that the share has paid is settled at `cost`.
