@@ -113,8 +113,11 @@ impl RaftNode {
     /// Also `None` until a leader has reached this process. Until then it may be a clone of the member, and would take over the
     /// member's leases.
     pub fn leader(&self) -> Option<Target> {
-        let leader = self.role.borrow().leader.filter(|_| self.is_reached.load(Ordering::Relaxed))?;
-        self.member(leader).filter(|_| !self.is_suspended())
+        if !self.is_reached.load(Ordering::Relaxed) || self.is_suspended() {
+            return None;
+        }
+        let leader = self.role.borrow().leader?;
+        self.member(leader)
     }
 
     pub fn is_leader(&self) -> bool {

@@ -144,7 +144,7 @@ fn build(context: &Context, raft_node: &RaftNode) -> View {
         tenants: state.tenants().clone(),
         audit_log: state.audit_trail().clone(),
         secret: state.secret(),
-        leader: role.leader.filter(|_| !is_suspended).map(RaftId),
+        leader: if is_suspended { None } else { role.leader.map(RaftId) },
         term: role.term,
         is_leader: role.leading.is_some() && !is_suspended,
         applied_index: replicated.applied_index(),
