@@ -14,7 +14,11 @@ env:
 
 jobs:
   checks:
-    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
     # .ci/run installs Debian packages as root.
     container:
       image: rust:1.95-bookworm
@@ -37,6 +41,16 @@ jobs:
           init-shell: none
       - run: .ci/run
 
+  macos:
+    runs-on: macos-15
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup default "$RUST_VERSION"
+      - run: cargo run -- demo --duration 30s --kill leader
+      - run: cargo test --workspace
+
   audit:
     runs-on: ubuntu-24.04
     steps:
@@ -46,12 +60,13 @@ jobs:
       - run: cargo install --locked cargo-audit
       - run: cargo audit
 
-  release:
+  release-files:
     if: github.ref_type == 'tag'
     needs: [checks, audit]
-    runs-on: ubuntu-24.04
-    permissions:
-      contents: write
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
     steps:
       - uses: actions/checkout@v5
         with:
@@ -67,6 +82,30 @@ jobs:
         run: |
           rustup default "$RUST_VERSION"
           sh config/deploy/release.sh --binaries target/shipped --out "$RUNNER_TEMP/release"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.runner }}
+          path: ${{ runner.temp }}/release
+
+  release:
+    needs: release-files
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v5
+        with:
+          path: ${{ runner.temp }}/architectures
+      - name: Merge the files of both architectures
+        run: |
+          mkdir "$RUNNER_TEMP/release"
+          cd "$RUNNER_TEMP/release"
+          # One at a time, because both have the chart.
+          for folder in ../architectures/*; do cp "$folder"/quorumgate* .; done
+          sha256sum quorumgate* >SHA256SUMS
       - name: Draft the release
         env:
           GH_TOKEN: ${{ github.token }}

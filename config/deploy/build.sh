@@ -2,7 +2,7 @@
 # Builds the binary that packages and images ship, and prints its path. It uses profile-guided optimization if the tools of
 # optimise.sh are installed, unless PGO=off. With PGO=on, it fails without them. The debug information is moved to PATH.debug.
 # With CONTROLLER=on, it also builds the Kubernetes controller, as PATH-controller.
-# With SIMULATOR=on, it also builds the simulator on x86-64, as PATH-simulation.
+# With SIMULATOR=on, it also builds the simulator, as PATH-simulation.
 set -eu
 cd "$(dirname "$0")/../.."
 profdata=${LLVM_PROFDATA:-$(rustc --print sysroot)/lib/rustlib/$(rustc --print host-tuple)/bin/llvm-profdata}
@@ -36,7 +36,7 @@ if [ "${CONTROLLER:-}" = on ]; then
 fi
 
 rm -f "$binary-simulation" "$binary-simulation.debug"
-if [ "${SIMULATOR:-}" = on ] && [ "$(uname -m)" = x86_64 ]; then
+if [ "${SIMULATOR:-}" = on ]; then
     RUSTFLAGS='--cfg tokio_unstable' cargo build --release --package quorumgate-simulation --target-dir target
     ship target/release/quorumgate-simulation "$binary-simulation"
 fi

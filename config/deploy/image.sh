@@ -3,11 +3,16 @@
 #
 #   sh config/deploy/image.sh [BINARY] [NAME:TAG]
 #
-# The image also gets `quorumgate-controller`, if that is in the directory of BINARY. Without BINARY, build.sh builds both first.
+# The image also gets `quorumgate-controller` and `quorumgate-simulation`, if they are in the directory of BINARY.
+# Without BINARY, build.sh builds all three first.
 # A folder `licenses` beside BINARY, as licenses.py writes it, is included too.
 set -eu
 root=$(cd "$(dirname "$0")/../.." && pwd)
-binary=${1:-$(CONTROLLER=${CONTROLLER:-on} sh "$root/config/deploy/build.sh")}
+if [ "$(uname -s)" != Linux ]; then
+    echo "error: the image needs Linux binaries. docs/start/install.md says how to build it on macOS." >&2
+    exit 1
+fi
+binary=${1:-$(CONTROLLER=${CONTROLLER:-on} SIMULATOR=${SIMULATOR:-on} sh "$root/config/deploy/build.sh")}
 context=$(mktemp -d)
 trap 'rm -rf "$context"' EXIT
 mkdir -p "$context/root/etc/ssl/certs" "$context/own/data" "$context/own/files"
@@ -18,13 +23,20 @@ pack() {
         cp -L "$library" "$context/root$library"
     done
 }
+# pack_companion PROGRAM on|off PURPOSE
+pack_companion() {
+    program=$(dirname "$binary")/$1
+    if [ -e "$program" ]; then
+        pack "$program" "$1"
+    elif [ "$2" != off ]; then
+        echo "$program does not exist, so this image cannot run $3." >&2
+    fi
+}
 pack "$binary" quorumgate
-controller=$(dirname "$binary")/quorumgate-controller
-if [ -e "$controller" ]; then
-    pack "$controller" quorumgate-controller
-elif [ "${CONTROLLER:-}" != off ]; then
-    echo "$controller does not exist, so this image cannot run the Kubernetes controller." >&2
-fi
+pack_companion quorumgate-controller "${CONTROLLER:-on}" "the Kubernetes controller"
+pack_companion quorumgate-simulation "${SIMULATOR:-on}" "the simulator"
+# The simulator copies an access log there when it comes from a pipe.
+mkdir -m 1777 "$context/root/tmp"
 # For identity providers and upstreams with public certificates.
 [ ! -e /etc/ssl/certs/ca-certificates.crt ] || cp -L /etc/ssl/certs/ca-certificates.crt "$context/root/etc/ssl/certs/"
 install -Dm644 "$root/LICENSE" "$context/root/usr/share/doc/quorumgate/copyright"

@@ -18,7 +18,7 @@ simulator=$(dirname "$binary")/quorumgate-simulation
 if [ -x "$simulator" ]; then
     install -Dm755 -s "$simulator" "$tree/usr/bin/quorumgate-simulation"
 else
-    echo "Warning: $simulator is missing, so \`quorumgate simulate\` will not work. On x86-64, SIMULATOR=on makes build.sh build it." >&2
+    echo "Warning: $simulator is missing, so \`quorumgate simulate\` will not work. SIMULATOR=on makes build.sh build it." >&2
 fi
 install -Dm644 "$here/quorumgate.service" "$tree/lib/systemd/system/quorumgate.service"
 install -Dm644 "$here/node.yaml" "$tree/etc/quorumgate/node.yaml"

@@ -1,5 +1,6 @@
 #!/bin/sh
 # Builds all files of a release into one folder, and prints its path. Needs cargo, Python, binutils, dpkg-deb, Docker and Helm.
+# The files are for this machine's architecture, x86-64 or arm64, because PGO has to run the binary.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
@@ -127,8 +128,7 @@ if [ -z "$binaries" ]; then
     built=$(PGO=${PGO:-on} CONTROLLER=on SIMULATOR=on sh "$here/build.sh")
     binaries=$(dirname "$built")
 fi
-programs="quorumgate quorumgate-controller"
-[ "$(uname -m)" != x86_64 ] || programs="$programs quorumgate-simulation"
+programs="quorumgate quorumgate-controller quorumgate-simulation"
 for program in $programs; do
     check_binary "$binaries/$program"
 done

@@ -7,7 +7,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 program=docker-compose
 if docker compose version >/dev/null 2>&1; then program="docker compose"; fi
 compose() { $program --file "$here/compose.yaml" --project-name quorumgate "$@"; }
-PGO=${PGO:-off} CONTROLLER=off sh "$here/image.sh" "$@"
+PGO=${PGO:-off} CONTROLLER=off SIMULATOR=off sh "$here/image.sh" "$@"
 compose up --detach
 for node in node-1 node-2 node-3; do
     compose exec -T "$node" /quorumgate cluster join
