@@ -1,0 +1,60 @@
+#!/usr/bin/env bash
+# Checks arm64 Linux and macOS from an x86-64 machine: .ci/platforms.sh [macos|arm64]
+set -euo pipefail
+cd "$(dirname "$0")/.."
+source .ci/common.sh
+
+# The version nearest to ours for which conda-forge has both standard libraries.
+RUST_VERSION=1.94.0
+ARM64=aarch64-unknown-linux-gnu
+MACOS=aarch64-apple-darwin
+toolchain=$PWD/target/conda/cross
+binaries=$PWD/target/cross/$ARM64/debug
+
+cross_cargo() {
+    [ -x "$toolchain/bin/cargo" ] ||
+        micromamba create --yes --quiet --prefix "$toolchain" --override-channels --channel conda-forge \
+            "rust=$RUST_VERSION" "rust-std-$ARM64" "rust-std-$MACOS"
+    RUSTC=$toolchain/bin/rustc "$toolchain/bin/cargo" "$@" --locked --ignore-rust-version --target-dir target/cross
+}
+
+# Linking would need Apple's SDK. Zig has the headers for the C parts.
+check_macos() {
+    step "macOS: all targets compile"
+    virtualenv zig ziglang==0.17.1
+    local zig=(target/zig/lib/*/site-packages/ziglang/zig)
+    CRATE_CC_NO_DEFAULTS=1 \
+        CC_aarch64_apple_darwin="$PWD/${zig[0]} cc -target aarch64-macos -g0 -fno-sanitize=undefined" \
+        AR_aarch64_apple_darwin="$PWD/${zig[0]} ar" \
+        cross_cargo check --target "$MACOS" --workspace --all-targets
+}
+
+# Runs a command that starts arm64 programs. The emulator is registered only in a new namespace (Linux 6.7).
+emulated() {
+    unshare --user --map-root-user --mount sh -ec '
+        mount -t binfmt_misc none /proc/sys/fs/binfmt_misc
+        cat /usr/lib/binfmt.d/qemu-aarch64.conf >/proc/sys/fs/binfmt_misc/register
+        exec "$@"' sh "$@"
+}
+
+check_arm64() {
+    need aarch64-linux-gnu-gcc gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+    [ -e /usr/lib/binfmt.d/qemu-aarch64.conf ] || debian_packages qemu-user qemu-user-binfmt
+    export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
+    export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER=qemu-aarch64
+    # ARMv8.0, the oldest arm64 processors.
+    export QEMU_CPU=cortex-a72 QEMU_LD_PREFIX=/usr/aarch64-linux-gnu
+
+    step "arm64: all targets build"
+    cross_cargo build --target "$ARM64" --workspace --all-targets
+    step "arm64: a limited route"
+    emulated python3 -B tests/third_party/limited_route.py --binary "$binaries/quorumgate"
+    step "arm64: one seed gives the same history twice"
+    emulated "$binaries/quorumgate-simulation" meta --seeds 1 --nodes 3 --for 5s
+    step "arm64: the unit tests of state and quota"
+    cross_cargo test --target "$ARM64" --lib --package quorumgate-state --package quorumgate-quota
+}
+
+for platform in ${1:-macos arm64}; do
+    "check_$platform"
+done
