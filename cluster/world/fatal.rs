@@ -6,6 +6,7 @@
 use std::any::Any;
 use std::future::Future;
 use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 
@@ -21,12 +22,28 @@ pub enum Fatal {
     /// The disk failed, is full, or holds corrupt data.
     #[error("{0}")]
     Storage(String),
-    /// The next process repairs the fault by itself.
+    /// The next process repairs the fault by itself, or the fault may pass.
     #[error("{0}")]
     Restart(String),
     /// A bug.
     #[error("{0}")]
     Internal(String),
+}
+
+impl Fatal {
+    /// Describes a failure to listen on `address`, which the key `setting` of the node file names.
+    pub fn listen(setting: &str, address: SocketAddr, error: &io::Error) -> Self {
+        // At boot, DHCP or a VPN can assign an address after the node has started.
+        if error.kind() == ErrorKind::AddrNotAvailable {
+            return Self::Restart(format!(
+                "{setting} {address}: {error}; this machine does not have that address. Start the node again \
+                 once it is assigned, or choose another address"
+            ));
+        }
+        Self::Setup(format!(
+            "{setting} {address}: {error}; choose another address, or stop the process that uses this one"
+        ))
+    }
 }
 
 /// Signals that the process must exit. Cheap to clone.
@@ -67,6 +84,12 @@ impl FatalSignal {
             return Fatal::Setup(format!(
                 "data directory {data}: {what}: {error}. Another version of quorumgate, probably a newer one, wrote this data. \
                  Keep the directory as it is, and start the node with that version or a later one"
+            ));
+        }
+        if error.kind() == ErrorKind::PermissionDenied {
+            return Fatal::Storage(format!(
+                "data directory {data}: {what}: {error}; the node's user must own the directory and its files. \
+                 For the systemd unit, run `sudo chown -R quorumgate: {data}`"
             ));
         }
         Fatal::Storage(format!("data directory {data}: {what}: {error}; {}", advice(error.kind())))
@@ -111,8 +134,9 @@ fn advice(kind: ErrorKind) -> &'static str {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge => {
             "free up disk space, then restart this node; it resumes from its stored state"
         }
-        ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
-            "make the directory writable for this process, then restart this node; it resumes from its stored state"
+        ErrorKind::ReadOnlyFilesystem => {
+            "make the directory writable for this process (under systemd, list it in `ReadWritePaths`), \
+             then restart this node; it resumes from its stored state"
         }
         ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
             "the data is damaged. If a majority of the other nodes is running, move the directory aside and start this \
@@ -150,6 +174,13 @@ mod tests {
         for part in ["/var/lib/gate", "writing the log", "no storage space", "free up disk space"] {
             assert!(why.to_string().contains(part), "{part} in {why}");
         }
+    }
+
+    #[test]
+    fn a_missing_address_is_worth_a_restart_and_a_taken_port_is_not() {
+        let fatal = |kind: ErrorKind| Fatal::listen("http.listen", ([192, 0, 2, 1], 80).into(), &kind.into());
+        assert!(matches!(fatal(ErrorKind::AddrNotAvailable), Fatal::Restart(_)));
+        assert!(matches!(fatal(ErrorKind::AddrInUse), Fatal::Setup(_)));
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! `quorumgate check`: validates configuration files offline, and reports all their errors at once.
 
+mod service_user;
+
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -11,6 +13,7 @@ use loader::suppression::{self, Suppressions};
 use loader::validation::{self, Secrets};
 use serde::Serialize;
 
+use self::service_user::ServiceUser;
 use super::input::OverlayArgs;
 use super::print::Format;
 use super::{print, run};
@@ -87,7 +90,7 @@ fn validate(path: &Path, overlays: &OverlayArgs, secrets: Secrets) -> Validation
         }
     };
     if loader::looks_like_a_node_file(&text) {
-        return validate_node(&folder, &name, &text);
+        return validate_node(path, &folder, &name, &text);
     }
     match validation::validate(&name, &folder, &text, secrets) {
         Ok((_, warnings)) => Validation::Valid { warnings: skipped + &warnings },
@@ -95,7 +98,7 @@ fn validate(path: &Path, overlays: &OverlayArgs, secrets: Secrets) -> Validation
     }
 }
 
-fn validate_node(folder: &Path, name: &str, text: &str) -> Validation {
+fn validate_node(file: &Path, folder: &Path, name: &str, text: &str) -> Validation {
     let folder = match std::path::absolute(folder.join(".")) {
         Ok(folder) => folder,
         Err(error) => return Validation::Invalid { errors: format!("{name}: {error}\n") },
@@ -144,6 +147,16 @@ fn validate_node(folder: &Path, name: &str, text: &str) -> Validation {
         let base = folder.join("").display().to_string();
         if let Some(message) = suppressions.label(path, error.strip_prefix(base.as_str()).unwrap_or(&error)) {
             warnings += &render_at(name, text, Severity::Warning, path, &message);
+        }
+    }
+
+    if let Some(user) = ServiceUser::of(&node.data) {
+        for (path, message) in user.problems(file, node) {
+            if user.is_certain() {
+                errors += &error_at(path, &message);
+            } else if let Some(message) = suppressions.label(path, &message) {
+                warnings += &render_at(name, text, Severity::Warning, path, &message);
+            }
         }
     }
     if errors.is_empty() { Validation::Valid { warnings } } else { Validation::Invalid { errors } }

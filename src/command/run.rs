@@ -2,6 +2,7 @@
 
 pub(super) mod signals;
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::str::FromStr;
@@ -12,9 +13,9 @@ use config::node::{LogFile, NodeFile};
 use gateway_io::log_queue::{self, QueuedStderr};
 use gateway_io::log_writer::EscapingWriter;
 use gateway_io::note;
-use gateway_io::os::cgroup;
+use gateway_io::os::{cgroup, owner, systemd};
 use loader::input::Input;
-use telemetry::access_log;
+use telemetry::access_log::{self, StartError};
 use tokio::sync::watch;
 use tracing::Level;
 use tracing_subscriber::EnvFilter;
@@ -75,11 +76,10 @@ pub async fn node(file: NodeFile, reloads: watch::Receiver<()>) -> ExitCode {
     if let Err(error) = gateway_io::os::process::raise_descriptor_limit() {
         tracing::warn!(%error, "cannot raise the limit on open files");
     }
-    if let Some(Err(error)) = file.access_log.as_ref().map(access_log::start) {
-        note!("quorumgate: {error}");
-        return ExitCode::from(2);
-    }
-    let result = node::run(gateway_io::os::real(), file, shutdowns, reloads).await;
+    let result = match file.access_log.as_ref().map(access_log::start) {
+        Some(Err(error)) => Err(access_log_failure(error)),
+        _ => node::run(gateway_io::os::real(), file, shutdowns, reloads, systemd::notify_started).await,
+    };
     access_log::flush();
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -95,6 +95,18 @@ pub async fn node(file: NodeFile, reloads: watch::Receiver<()>) -> ExitCode {
     }
 }
 
+fn access_log_failure(error: StartError) -> Fatal {
+    let (path, source) = match error {
+        StartError::Open { path, source } => (path, source),
+        StartError::Thread(_) => return Fatal::Internal(error.to_string()),
+    };
+
+    let is_disk_full = matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
+    let source = owner::with_remedy(source, &path);
+    let message = StartError::Open { path, source }.to_string();
+    if is_disk_full { Fatal::Storage(message) } else { Fatal::Setup(message) }
+}
+
 /// As in BSD's sysexits.h.
 const EX_SOFTWARE: u8 = 70;
 /// As in BSD's sysexits.h.
@@ -106,6 +118,7 @@ const EX_TEMPFAIL: u8 = 75;
 pub fn read_node_file(path: &Path, overlays: &OverlayArgs) -> Result<NodeFile, CommandError> {
     let name = path.display().to_string();
     let mut text = gateway_io::bounded_read::string(path)
+        .map_err(|error| owner::with_remedy(error, path))
         .map_err(CommandError::io(format!("read the node configuration {name} (--config)")))?;
     for path in &overlays.overlays {
         let overlay = Input::load(path)?;

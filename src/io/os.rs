@@ -13,9 +13,11 @@ mod disk;
 mod dns;
 mod domains;
 mod net;
+pub mod owner;
 mod platform;
 pub mod process;
 pub mod signals;
+pub mod systemd;
 
 /// The real operating system, for one node.
 pub fn real() -> World {

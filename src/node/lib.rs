@@ -64,6 +64,7 @@ const START_TIMEOUT_AFTER_STOP: Duration = Duration::from_secs(10);
 /// - `stop`: the number of stop signals received. After the first, the node reports that it is not ready and keeps serving
 ///   for `limits.drain_delay`. The second ends that delay.
 /// - `reloads`: changes when the certificate files must be reloaded immediately.
+/// - `on_started`: called once the node has bound its ports and opened its data, even without a quorum.
 ///
 /// # Errors
 /// If the node cannot start or continue. The process must then exit; it can be restarted with the same data directory.
@@ -72,8 +73,9 @@ pub fn run(
     file: NodeFile,
     stop: watch::Receiver<u32>,
     reloads: watch::Receiver<()>,
+    on_started: fn(),
 ) -> BoxFuture<'static, Result<(), Fatal>> {
-    Box::pin(run_with_rejoin(world, file, stop, reloads))
+    Box::pin(run_with_rejoin(world, file, stop, reloads, on_started))
 }
 
 async fn run_with_rejoin(
@@ -81,13 +83,15 @@ async fn run_with_rejoin(
     file: NodeFile,
     stop: watch::Receiver<u32>,
     reloads: watch::Receiver<()>,
+    on_started: fn(),
 ) -> Result<(), Fatal> {
     let file = Arc::new(file);
     if !file.is_non_voter() {
-        return run_once(world, file, stop, reloads).await.map(drop);
+        return Box::pin(run_as_member(world, file, stop, reloads, on_started)).await.map(drop);
     }
     loop {
-        let member = run_once(world.clone(), file.clone(), stop.clone(), reloads.clone());
+        let member =
+            Box::pin(run_as_member(world.clone(), file.clone(), stop.clone(), reloads.clone(), on_started));
         let (sender, exit) = oneshot::channel();
         // On a thread of its own, so that no task outlives it and keeps a port open.
         let thread = world.domains.spawn("node", Box::pin(async move { drop(sender.send(member.await)) }));
@@ -118,7 +122,7 @@ pub fn run_once(
     stop: watch::Receiver<u32>,
     reloads: watch::Receiver<()>,
 ) -> BoxFuture<'static, Result<Exit, Fatal>> {
-    Box::pin(run_as_member(world, file, stop, reloads))
+    Box::pin(run_as_member(world, file, stop, reloads, || {}))
 }
 
 async fn run_as_member(
@@ -126,6 +130,7 @@ async fn run_as_member(
     file: Arc<NodeFile>,
     stop: watch::Receiver<u32>,
     reloads: watch::Receiver<()>,
+    on_started: fn(),
 ) -> Result<Exit, Fatal> {
     log_memory_limit(&file);
     let descriptors = DescriptorBudget::of_node(&world, &file)?;
@@ -160,6 +165,7 @@ async fn run_as_member(
     children.extend(bootstrap::job(&services));
     let supervisor = Supervisor::start(services.world.clock.clone(), children).await;
     let supervisor = supervisor.map_err(|error| Fatal::Internal(error.to_string()))?;
+    on_started();
 
     let mut node = Node {
         leave_states: services.replica.leave_states(),

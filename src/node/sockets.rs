@@ -1,8 +1,6 @@
 //! The listening sockets of a node, and their TLS certificates.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -29,7 +27,7 @@ pub struct AdminSockets {
 impl AdminSockets {
     pub fn bind(world: &World, file: &NodeFile) -> Result<Self, Fatal> {
         let bind = |setting, address, share| {
-            world.net.bind(address, share).map_err(|error| bind_error(setting, address, &error))
+            world.net.bind(address, share).map_err(|error| Fatal::listen(setting, address, &error))
         };
         let health = file.health.as_ref();
         let https = file.admin_https.as_ref();
@@ -152,7 +150,7 @@ impl ClientPorts {
             let setting = format!("{section}.listen");
             let Some(address) = address else { continue };
             let reserved =
-                world.net.reserve(address).map_err(|error| bind_error(&setting, address, &error))?;
+                world.net.reserve(address).map_err(|error| Fatal::listen(&setting, address, &error))?;
             ports.push(Port { setting, reserved, entrance });
         }
         Ok(Self(ports))
@@ -168,16 +166,12 @@ impl ClientPorts {
         let share = if workers == 1 { Share::Exclusive } else { Share::ReusePort };
         let open = |port: &Port| {
             let address = port.reserved.address;
-            let socket =
-                world.net.bind(address, share).map_err(|error| bind_error(&port.setting, address, &error))?;
+            let socket = world
+                .net
+                .bind(address, share)
+                .map_err(|error| Fatal::listen(&port.setting, address, &error))?;
             Ok(ListenSocket::new(socket, port.entrance.clone()))
         };
         (0..workers).map(|_| self.0.iter().map(open).collect()).collect()
     }
-}
-
-fn bind_error(setting: &str, address: SocketAddr, error: &io::Error) -> Fatal {
-    Fatal::Setup(format!(
-        "{setting} {address}: {error}; choose another address, or stop the process that uses this one"
-    ))
 }

@@ -255,7 +255,7 @@ async fn start(
     duplicate::check_at_start(&context).await?;
     let service = Arc::new(PeerService(Arc::downgrade(&context)));
     let listener = PeerListener::open(&world, listen, tls, me, service, &signal)
-        .map_err(|e| Fatal::Setup(format!("cannot listen for peers on {listen}: {e}")))?;
+        .map_err(|error| Fatal::listen("cluster.listen", listen, &error))?;
     recover::peers::check_at_start(&context).await?;
     if let Some(credentials) = credentials {
         tokio::spawn(signal.guard("the certificate watcher", credentials.watch(context.lifecycle.clone())));

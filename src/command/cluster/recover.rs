@@ -9,7 +9,7 @@ use api::cluster::NodeIdentity;
 use cluster::journal_file::FILE as JOURNAL;
 use cluster::recover::{FOLDER, IDENTITY, Inspection, Recovered};
 use config::node::NodeFile;
-use gateway_io::os::real;
+use gateway_io::os::{owner, real};
 use serde::Serialize;
 
 use crate::command::error::{CommandError, CommandFailure};
@@ -204,7 +204,7 @@ fn create_staging_directory(data: &Path, staging: &Path) -> io::Result<()> {
         // Left by an incomplete attempt, which did not touch the old files.
         fs::remove_dir_all(staging)?;
     }
-    fs::create_dir(staging)?;
+    owner::create_dir_all(staging)?;
     sync(data)?;
     let entries = fs::read_dir(data)?.flatten();
     let backups =
@@ -217,7 +217,7 @@ fn create_staging_directory(data: &Path, staging: &Path) -> io::Result<()> {
 fn swap(data: &Path, staging: &Path) -> io::Result<PathBuf> {
     let backup = data.join(backup_name(&staging.join(BACKUP_NAME))?);
     if !staging.join(BACKUP_DONE).exists() {
-        fs::create_dir_all(&backup)?;
+        owner::create_dir_all(&backup)?;
         for name in files(data)? {
             fs::rename(data.join(&name), backup.join(&name))?;
         }
@@ -255,7 +255,7 @@ fn backup_name(path: &Path) -> io::Result<String> {
 
 /// Writes a new file; it is durable on return.
 fn write(path: &Path, text: &str) -> io::Result<()> {
-    let mut file = fs::File::create_new(path)?;
+    let mut file = owner::open(fs::OpenOptions::new().write(true).create_new(true), path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     sync(path.parent().unwrap_or(Path::new(".")))

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,11 +10,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use world::{Disk, ReadFile, TempFile};
 
+use super::owner;
+
 /// The file in a data directory that the node's process locks.
 const LOCK_FILE: &str = "lock";
 /// Only the node's user may read its data: it contains the cluster's secret.
 const MODE_FILE: u32 = 0o600;
-const MODE_DIR: u32 = 0o700;
 /// The maximum unsynced size of a draft. Syncing a large file at once would delay the Raft log's syncs.
 const UNSYNCED_BYTES_MAX: usize = 8 << 20;
 
@@ -106,13 +107,7 @@ impl Disk for Files {
         let dir = std::path::absolute(dir)?;
         make_dir(&dir)?;
         let path = dir.join(LOCK_FILE);
-        let mut file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(MODE_FILE)
-            .open(&path)?;
+        let mut file = open_or_create(&path)?;
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
@@ -140,13 +135,7 @@ impl Disk for Files {
         let path = self.at(path);
         let dir = parent(&path)?;
         make_dir(dir)?;
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(MODE_FILE)
-            .open(&path)?;
+        let file = open_or_create(&path)?;
         sync_dir(dir)?;
         let backend = redb::backends::FileBackend::new(file).map_err(io::Error::other)?;
         Ok(Box::new(backend))
@@ -156,6 +145,8 @@ impl Disk for Files {
         match crate::bounded_read::bytes(self.at(path)) {
             Ok(bytes) => Ok(Some(bytes)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            // A relative path is in the data directory, which has its own advice.
+            Err(error) if path.is_absolute() => Err(owner::with_remedy(error, path)),
             Err(error) => Err(error),
         }
     }
@@ -178,8 +169,10 @@ impl Disk for Files {
         let path = self.at(path);
         make_dir(parent(&path)?)?;
         let temporary = temporary(&path, self.drafts.fetch_add(1, Ordering::Relaxed))?;
-        let file =
-            OpenOptions::new().write(true).create(true).truncate(true).mode(MODE_FILE).open(&temporary)?;
+        let file = owner::open(
+            OpenOptions::new().write(true).create(true).truncate(true).mode(MODE_FILE),
+            &temporary,
+        )?;
         Ok(Box::new(DraftFile { file, temporary: Some(temporary), path, unsynced_bytes: 0 }))
     }
 
@@ -210,6 +203,10 @@ impl Disk for Files {
         names.sort();
         Ok(names)
     }
+}
+
+fn open_or_create(path: &Path) -> io::Result<File> {
+    owner::open(OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(MODE_FILE), path)
 }
 
 fn parent(path: &Path) -> io::Result<&Path> {
@@ -245,7 +242,7 @@ fn make_dir(dir: &Path) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());
     }
-    fs::DirBuilder::new().recursive(true).mode(MODE_DIR).create(dir)?;
+    owner::create_dir_all(dir)?;
     dir.parent().map_or(Ok(()), sync_dir)
 }
 
