@@ -417,7 +417,7 @@ impl Readiness {
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct InitQuery {
-    /// Proceed even if a peer does not report its state.
+    /// Proceed even if a peer does not report its state, or another cluster's data is beside the data directory.
     pub force: bool,
     /// Respond with 503 while a peer is not running.
     pub require_peers: bool,

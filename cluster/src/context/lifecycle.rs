@@ -1,5 +1,6 @@
 //! Join, leave and shutdown state, shared by the replica and the node that runs it.
 
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
@@ -29,6 +30,8 @@ pub(crate) struct Lifecycle {
     is_stopping: AtomicBool,
     /// This process started on a data directory that was retired as reverted.
     pub was_reverted: AtomicBool,
+    /// This process started on an empty data directory, directly above or below this one with data.
+    pub nearby_data: Mutex<Option<PathBuf>>,
     /// The result of the last join request. `None` once the membership is up to date.
     joining: Mutex<Option<String>>,
     /// Rejected RPCs of other nodes.

@@ -4,6 +4,7 @@
 //! that bootstrap concurrently, at least one sees the other. The node with the greater name then gives up, and the other one probes
 //! again.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use config::ids::NodeName;
@@ -25,7 +26,8 @@ const PEERS_JOIN_WITHIN: Duration = Duration::from_secs(30);
 /// Which peers prevent the creation of a cluster. One that belongs to a cluster, or is creating one, always does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BootstrapOptions {
-    /// Proceed although a peer may be running and does not report its state.
+    /// Proceed although a peer may be running and does not report its state, and despite
+    /// [`BootstrapError::NearbyData`].
     pub force: bool,
     /// Do not proceed while a peer is not running.
     pub require_peers: bool,
@@ -43,6 +45,14 @@ pub enum BootstrapError {
          have lost their majority, run `quorumgate cluster recover` on the node with the newest data"
     )]
     Reverted,
+    /// The node file probably names the wrong directory.
+    #[error(
+        "this node's data directory is empty, but {} holds the data of a cluster. To keep that cluster, set \
+         `data` to that directory and restart the node. To create an empty cluster beside it, run \
+         `quorumgate cluster init --force`",
+        dir.display()
+    )]
+    NearbyData { dir: PathBuf },
     /// A peer is a member.
     #[error(
         "peer {peer} already belongs to cluster {cluster_id:032x}. A node with an empty data directory joins the cluster of its \

@@ -40,6 +40,12 @@ pub(crate) async fn create_cluster(
     if context.lifecycle.was_reverted.load(Ordering::Relaxed) {
         return Err(BootstrapError::Reverted);
     }
+    let nearby_data = context.lifecycle.nearby_data.lock().clone();
+    if let Some(dir) = nearby_data
+        && !options.force
+    {
+        return Err(BootstrapError::NearbyData { dir });
+    }
     let unverified = bootstrap::check_peers(context, options).await?;
     if !unverified.is_empty() {
         let peers = unverified.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ");

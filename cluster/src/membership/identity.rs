@@ -1,7 +1,7 @@
 //! The identity file, which records the node and cluster that a data directory belongs to.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use state::codec::{self, Kind};
 use state::ids::RaftId;
@@ -20,7 +20,7 @@ pub const IDENTITY: &str = "identity";
 pub(crate) enum IdentityError {
     #[error(
         "the data directory belongs to node {stored:?}, but the node configuration names {configured:?}: use this \
-         node's own data directory"
+         node's own data directory, or set `name` to {stored:?} if the node was renamed"
     )]
     OtherNode { stored: String, configured: String },
     #[error(
@@ -46,6 +46,20 @@ impl From<IdentityError> for Fatal {
 fn stored(world: &World) -> io::Result<Option<IdentityV1>> {
     let Some(record) = world.disk.read(Path::new(IDENTITY))? else { return Ok(None) };
     Ok(Some(codec::decode_stored(codec::open(Kind::Identity, &record)?)?))
+}
+
+/// A data directory that the operator may have meant instead of `data`. The Debian package stores its data in
+/// `/var/lib/quorumgate/node`, and many node files name the parent. Blocks.
+pub(crate) fn find_nearby(world: &World, data: &Path) -> Option<PathBuf> {
+    let has_identity = |dir: &Path| {
+        let names = world.disk.list(dir).unwrap_or_default();
+        if !names.contains(&PathBuf::from(IDENTITY)) {
+            return false;
+        }
+        let Ok(Some(record)) = world.disk.read(&dir.join(IDENTITY)) else { return false };
+        codec::open(Kind::Identity, &record).is_ok()
+    };
+    [data.join("node"), data.parent()?.to_owned()].into_iter().find(|dir| has_identity(dir))
 }
 
 /// Deletes what an earlier run of a non-voter left in the data directory. The outer error is a disk failure. Blocks.

@@ -195,14 +195,18 @@ async fn start(
 
     let disk = world.clone();
     let files = file.clone();
-    let (tls, unfinished, member, is_retired) = blocking(&world, move || {
+    let (tls, unfinished, member, is_retired, nearby_data) = blocking(&world, move || {
         let tls = credentials::secure(&disk, &files, certificate);
         let unfinished = disk.disk.read(&Path::new(recover::FOLDER).join(recover::IDENTITY))?.is_some();
         let member = match files.is_non_voter() {
             true => identity::discard_non_voter(&disk)?.map(|()| None),
             false => identity::read(&disk, files.name.as_str())?,
         };
-        Ok((tls, unfinished, member, reverted::is_retired(&disk)?))
+        let nearby_data = match member {
+            Ok(None) => identity::find_nearby(&disk, &files.data),
+            _ => None,
+        };
+        Ok((tls, unfinished, member, reverted::is_retired(&disk)?, nearby_data))
     })
     .await
     .map_err(|error| signal.storage("reading the identity file", &error))?;
@@ -240,6 +244,10 @@ async fn start(
     let listen = file.cluster.listen;
     let context = Context::new(world.clone(), file, peers, identity, published, pushes, start_tasks);
     context.lifecycle.was_reverted.store(is_retired, Ordering::Relaxed);
+    if let Some(dir) = nearby_data {
+        tracing::warn!("{}", BootstrapError::NearbyData { dir: dir.clone() });
+        *context.lifecycle.nearby_data.lock() = Some(dir);
+    }
     if let Some(member) = &member {
         context.start_raft_node(member).await?;
     }

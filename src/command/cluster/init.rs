@@ -34,7 +34,8 @@ pub struct Init {
     /// How long to wait for the node and its peers to start, such as 30s.
     #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = crate::command::duration)]
     wait: Duration,
-    /// Create the cluster even if a peer does not report whether it belongs to one.
+    /// Create the cluster even if a peer does not report whether it belongs to one, or another cluster's data
+    /// is beside the data directory.
     #[arg(long)]
     force: bool,
 }
@@ -102,7 +103,7 @@ pub async fn bootstrap(node: impl Into<AdminAddress>) -> Result<ClusterCreated, 
 async fn create(
     node: AdminAddress,
     force: bool,
-    peers_deadline: Instant,
+    mut peers_deadline: Instant,
 ) -> Result<ClusterCreated, CommandError> {
     let created = loop {
         let is_waiting = Instant::now() < peers_deadline;
@@ -113,6 +114,8 @@ async fn create(
                 Some(StatusCode::SERVICE_UNAVAILABLE) if is_waiting => {
                     tokio::time::sleep(RETRY_INTERVAL).await
                 }
+                // Waiting does not resolve a conflict, but `force` may.
+                Some(StatusCode::CONFLICT) if is_waiting && force => peers_deadline = Instant::now(),
                 Some(_) => return Err(InitError::Rejected(error).into()),
                 None => return Err(error),
             },

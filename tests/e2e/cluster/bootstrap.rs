@@ -192,3 +192,21 @@ fn two_clusters_that_meet_raise_a_critical_alert_until_one_is_wiped() {
     wait_for_members(&cluster, 1, 2);
     cluster.wait(0, "/metrics", "whole", |metrics| metrics.body.contains("\nquorumgate_foreign_peers 0\n"));
 }
+
+#[test]
+fn init_warns_of_existing_data_above_or_below_the_data_directory() {
+    // given a cluster whose data is in `data/node`
+    let mut cluster = Cluster::start(1, GATEWAY);
+    cluster.kill(0);
+    let data = cluster.folder.path().join("data");
+    std::fs::rename(data.join("node-1"), data.join("node")).expect("the data directory exists");
+
+    // when the node file names another level, then only `--force` creates a second cluster
+    for (old, new) in [("data/node-1", "data"), ("data", "data/node/below")] {
+        cluster.kill(0);
+        cluster.edit_file(0, |text| text.replace(&format!("data: {old}"), &format!("data: {new}")));
+        start(&mut cluster, 0);
+        assert_fails(&cluster.cluster(0, &["init"]), "data/node holds the data of a cluster");
+    }
+    ok(&cluster.cluster(0, &["init", "--force", "--wait", "30s"]));
+}
