@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use cluster::replica::LeaveState;
 use control::monitor::health::DataPlane;
-use tokio::time::{sleep, timeout};
+use gateway_io::stream::connection_limit::ConnectionLimit;
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, info, warn};
 use world::fatal::Fatal;
 
@@ -19,6 +20,11 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
 const ADMIN_LINGER: Duration = Duration::from_secs(1);
 /// Upper bound of the drain timeout when the node has failed.
 const FAILED_DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The last part of the drain timeout, for which a cluster's only member closes its ports too, so that the
+/// requests that it accepted last can finish.
+const CLOSED_DRAIN_MIN: Duration = Duration::from_secs(3);
+/// A request that lasts for this long keeps the ports of a cluster's only member open.
+const LONG_REQUEST: Duration = Duration::from_millis(500);
 
 impl Node {
     /// - `served`: why the node stops.
@@ -32,8 +38,11 @@ impl Node {
         self.stopping.store(true, Ordering::Relaxed);
         self.services.replica.set_stopping();
         if served.is_ok() {
-            self.wait_for_drain_delay().await;
-            self.drain_workers(file.limits.drain_timeout).await;
+            let drain_start = Instant::now() + file.limits.drain_delay;
+            self.keep_accepting().await;
+            let drain_timeout = file.limits.drain_timeout;
+            let left = drain_timeout.saturating_sub(drain_start.elapsed());
+            self.drain_workers(left.max(CLOSED_DRAIN_MIN).min(drain_timeout)).await;
         } else {
             self.drain_workers(file.limits.drain_timeout.min(FAILED_DRAIN_TIMEOUT)).await;
         }
@@ -61,11 +70,24 @@ impl Node {
     }
 
     /// Keeps accepting connections for `limits.drain_delay`, so that load balancers can notice that the node is not ready.
-    async fn wait_for_drain_delay(&mut self) {
+    ///
+    /// The clients of a cluster's only member have no other node, so it also accepts while long requests finish.
+    async fn keep_accepting(&mut self) {
         if self.workers.is_empty() {
             return;
         }
-        let file = &self.services.file;
+        let services = &self.services;
+        let file = &services.file;
+        let accepting = async {
+            services.world.clock.sleep(file.limits.drain_delay).await;
+            let is_only_member = services.replica.view().members.len() == 1;
+            if is_only_member {
+                let limit = file.limits.drain_timeout.saturating_sub(CLOSED_DRAIN_MIN);
+                // The workers close the connections that remain.
+                let _ = timeout(limit, long_requests_finish(&services.connections)).await;
+            }
+        };
+
         // A node that is leaving the cluster has not received its first stop signal yet.
         let next_signal = 1 + u32::from(*self.stop.borrow() > 0);
         tokio::select! {
@@ -75,7 +97,7 @@ impl Node {
             }
             _ = replica_failure(&mut self.fatal) => {}
             _ = self.workers.join_next() => {}
-            () = self.services.world.clock.sleep(file.limits.drain_delay) => {}
+            () = accepting => {}
         }
     }
 
@@ -123,5 +145,50 @@ impl Node {
         info!("removed from the cluster");
         sleep(ADMIN_LINGER).await;
         Ok(())
+    }
+}
+
+/// Returns once no connection has been busy for a whole [`LONG_REQUEST`]. A stopping node closes each
+/// connection after its response, so a series of short requests does not count as a long one.
+async fn long_requests_finish(connections: &ConnectionLimit) {
+    let mut earlier = connections.busy_ids();
+    while !earlier.is_empty() {
+        sleep(LONG_REQUEST).await;
+        let current = connections.busy_ids();
+        if current.is_disjoint(&earlier) {
+            return;
+        }
+        earlier = current;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How long the ports stay open while one client is idle, and another sends 20 requests of this length.
+    async fn open_for(request_time: Duration) -> Duration {
+        let connections = ConnectionLimit::new(2);
+        let _idle = connections.admit().await;
+        let requests = async {
+            for _ in 0..20 {
+                let slot = connections.admit().await;
+                slot.activity().set_busy();
+                sleep(request_time).await;
+            }
+        };
+
+        let start = Instant::now();
+        let open = async {
+            long_requests_finish(&connections).await;
+            start.elapsed()
+        };
+        tokio::join!(biased; requests, open).1
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_long_requests_keep_the_ports_open() {
+        assert_eq!(open_for(Duration::from_millis(70)).await, LONG_REQUEST);
+        assert_eq!(open_for(Duration::from_millis(9_900)).await, Duration::from_secs(10));
     }
 }

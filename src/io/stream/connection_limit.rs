@@ -7,7 +7,7 @@
 //! holds more than half of the slots, a connection from another address evicts one of that address, even with a request in
 //! progress. Connections without an owner, such as those of trusted proxies, are never evicted during a request.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
@@ -99,6 +99,13 @@ impl ConnectionLimit {
     pub fn usage(&self) -> Usage {
         let used = self.connections_max - self.permits.available_permits();
         Usage::undivided(used as u64, self.connections_max as u64)
+    }
+
+    /// The IDs of the connections that have a request in progress. An ID is never reused.
+    pub fn busy_ids(&self) -> BTreeSet<u64> {
+        let open = self.open.lock();
+        let busy = open.by_id.iter().filter(|(_, (activity, _))| activity.waiting_since().is_none());
+        busy.map(|(id, _)| *id).collect()
     }
 
     /// Waits until a slot is released, or a connection can be evicted. The connection has no owner.

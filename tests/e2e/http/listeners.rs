@@ -183,10 +183,13 @@ fn a_canary_keeps_the_listeners_of_both_revisions_until_it_is_confirmed() {
 }
 
 #[test]
-fn a_stopping_node_closes_its_listeners_and_finishes_their_requests() {
+fn the_only_member_accepts_until_a_second_signal_and_finishes_the_requests_of_its_listeners() {
     let web = port();
     let mut cluster = Cluster::start(1, &gateway(&[("web", web, "")]));
     let mut busy = slow_request(&cluster, web);
+    cluster.signal(0, rustix::process::Signal::TERM);
+    cluster.wait(0, "/readyz", "draining", |response| response.body.contains("draining"));
+    assert_serves(web, "web");
     cluster.signal(0, rustix::process::Signal::TERM);
     cluster.wait(0, "/livez", "closing the port", |_| is_closed(web));
     cluster.upstream.release_slow_requests();
