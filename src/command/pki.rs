@@ -3,17 +3,20 @@
 //! Any holder of a certificate from this CA can act as the node that it names, so `ca.key` must not be stored
 //! on a node. Each certificate has a new key. All non-voters share one certificate, with a reserved DNS name.
 
+mod hosts;
 mod secret;
 
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::slice;
 use std::time::{Duration, SystemTime};
 
 use config::ids::NodeName;
+use gateway_io::note;
+use gateway_io::os::owner;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
@@ -27,6 +30,10 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 pub const CA_DAYS: u32 = 3652;
 /// How long a node's certificate is valid.
 pub const NODE_DAYS: u32 = 730;
+/// Each further node's certificate is valid this much longer, so that a missed renewal stops one node first.
+const STAGGER_DAYS: u32 = 7;
+/// The expiry dates repeat after as many nodes as a cluster can have voters.
+const STAGGER_NODES: usize = 5;
 /// Certificates are backdated by this much, for nodes whose clocks are behind.
 const BACKDATED: Duration = DAY;
 
@@ -53,8 +60,13 @@ pub(super) struct Pki {
     /// Print a Kubernetes Secret of this name, with one new certificate for all the nodes. Only the CA is kept in the directory.
     #[arg(long, value_name = "NAME", value_parser = secret::parse_name, conflicts_with_all = ["renew", "skip_existing"])]
     secret: Option<String>,
+    /// Write a folder for each of these DNS names or IP addresses, with the host's node file and certificate.
+    /// NODE=HOST also sets the name of its node.
+    #[arg(long, num_args = 1.., value_delimiter = ',', value_name = "HOST", value_parser = hosts::parse)]
+    #[arg(conflicts_with_all = ["nodes", "non_voter", "secret"])]
+    hosts: Vec<hosts::Host>,
     /// Node names, as in the node configurations.
-    #[arg(required_unless_present = "non_voter", value_name = "NODE", value_parser = super::node_name)]
+    #[arg(required_unless_present_any = ["non_voter", "hosts"], value_name = "NODE", value_parser = super::node_name)]
     nodes: Vec<NodeName>,
 }
 
@@ -72,7 +84,12 @@ impl Pki {
         if self.skip_existing {
             nodes.retain(|node| !has(&out, node));
         }
-        let written = if self.renew { renew(&out, &nodes) } else { write_pki(&out, &nodes) };
+        let written = match self.hosts.as_slice() {
+            [] if self.renew => renew(&out, &nodes),
+            [] => write_pki(&out, &nodes),
+            listed if self.renew => hosts::renew(&out, listed),
+            listed => hosts::create(&out, listed, self.skip_existing),
+        };
         let written = written.map_err(CommandError::io("issue certificates"))?;
         let files: Vec<String> = written.files.iter().map(|file| file.display().to_string()).collect();
         let text: String = files.iter().map(|file| format!("{file}\n")).collect();
@@ -105,12 +122,8 @@ pub fn write_pki(dir: &Path, nodes: &[NodeName]) -> io::Result<IssuedFiles> {
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, text));
     }
     let (ca, mut files) = open_ca(dir)?;
-    for node in nodes {
-        let (certificate, key) = make_certificate(slice::from_ref(node), &ca).map_err(generation_failed)?;
-        let [certificate_path, key_path] = paths(dir, node);
-        write_new(&key_path, key.as_bytes(), MODE_SECRET)?;
-        write_new(&certificate_path, certificate.as_bytes(), MODE_PUBLIC)?;
-        files.extend([certificate_path, key_path]);
+    for (position, node) in nodes.iter().enumerate() {
+        files.extend(issue(dir, node, position, &ca, write_new)?);
     }
     Ok(IssuedFiles { files })
 }
@@ -129,23 +142,36 @@ pub fn has(dir: &Path, node: &NodeName) -> bool {
 /// [`write_pki`].
 pub fn renew(dir: &Path, nodes: &[NodeName]) -> io::Result<IssuedFiles> {
     check(nodes)?;
-    let not_found = |text: String| io::Error::new(io::ErrorKind::NotFound, text);
-    let ca = read_ca(dir)?;
-    let ca =
-        ca.ok_or_else(|| not_found(format!("{} has no ca.pem and ca.key to sign with", dir.display())))?;
+    let ca = existing_ca(dir)?;
     if let Some(node) = nodes.iter().find(|node| !paths(dir, node)[0].exists()) {
-        let text = format!("{} has no {node}.pem to renew. Omit `--renew` to create it.", dir.display());
-        return Err(not_found(text));
+        let text = format!(
+            "{} has no {node}.pem to renew. Omit `--renew` to create it, or use `--hosts` for a host's folder.",
+            dir.display()
+        );
+        return Err(io::Error::new(io::ErrorKind::NotFound, text));
     }
     let mut files = Vec::new();
-    for node in nodes {
-        let (certificate, key) = make_certificate(slice::from_ref(node), &ca).map_err(generation_failed)?;
-        let [certificate_path, key_path] = paths(dir, node);
-        replace(&key_path, key.as_bytes(), MODE_SECRET)?;
-        replace(&certificate_path, certificate.as_bytes(), MODE_PUBLIC)?;
-        files.extend([certificate_path, key_path]);
+    for (position, node) in nodes.iter().enumerate() {
+        files.extend(issue(dir, node, position, &ca, replace)?);
     }
     Ok(IssuedFiles { files })
+}
+
+/// Makes a certificate and a key for the node at `position` in its cluster, and stores them with `write`.
+fn issue(
+    dir: &Path,
+    node: &NodeName,
+    position: usize,
+    ca: &Issuer<'_, KeyPair>,
+    write: fn(&Path, &[u8], u32) -> io::Result<()>,
+) -> io::Result<[PathBuf; 2]> {
+    let days = NODE_DAYS + STAGGER_DAYS * (position % STAGGER_NODES) as u32;
+    let (certificate, key) = make_certificate(slice::from_ref(node), days, ca).map_err(generation_failed)?;
+
+    let [certificate_path, key_path] = paths(dir, node);
+    write(&key_path, key.as_bytes(), MODE_SECRET)?;
+    write(&certificate_path, certificate.as_bytes(), MODE_PUBLIC)?;
+    Ok([certificate_path, key_path])
 }
 
 fn check(nodes: &[NodeName]) -> io::Result<()> {
@@ -157,21 +183,25 @@ fn check(nodes: &[NodeName]) -> io::Result<()> {
         if nodes[..at].contains(node) {
             return invalid(format!("node {node} is listed twice"));
         }
-        // The same rule that nodes apply: labels of letters, digits, '-' and '_', and the last label is not a
-        // number.
-        let last = node.as_str().rsplit('.').next().unwrap_or_default();
-        let labels_are_valid = node
-            .as_str()
-            .split('.')
-            .all(|label| (1..=63).contains(&label.len()) && !label.starts_with('-') && !label.ends_with('-'));
-        if !labels_are_valid || last.bytes().all(|b| b.is_ascii_digit()) {
+        if !is_dns_name(node.as_str()) {
             return invalid(format!(
                 "node name {node} is not a DNS name, so it cannot appear in a certificate. Labels must have 1 to 63 characters \
-                 and must not start or end with '-', and the last label must not be a number."
+                 and must not start or end with '-', and the last label must not be a number. For IP addresses, use `--hosts`."
             ));
         }
     }
     Ok(())
+}
+
+/// The rule that nodes apply: labels of letters, digits, '-' and '_', of which the last is not a number.
+fn is_dns_name(name: &str) -> bool {
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label.trim_matches('-') == label
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
+    };
+    let last = name.rsplit('.').next().unwrap_or_default();
+    name.split('.').all(is_label) && !last.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 fn paths(dir: &Path, node: &NodeName) -> [PathBuf; 2] {
@@ -180,7 +210,7 @@ fn paths(dir: &Path, node: &NodeName) -> [PathBuf; 2] {
 
 /// Reads the CA in `dir`, or creates one. Also returns the files that it has created.
 fn open_ca(dir: &Path) -> io::Result<(Issuer<'static, KeyPair>, Vec<PathBuf>)> {
-    let made_dir = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    let made_dir = owner::create_dir_all(dir);
     made_dir.map_err(|error| io::Error::new(error.kind(), format!("creating {}: {error}", dir.display())))?;
     if let Some(ca) = read_ca(dir)? {
         return Ok((ca, Vec::new()));
@@ -189,6 +219,13 @@ fn open_ca(dir: &Path) -> io::Result<(Issuer<'static, KeyPair>, Vec<PathBuf>)> {
     write_new(&dir.join("ca.key"), key.as_bytes(), MODE_SECRET)?;
     write_new(&dir.join("ca.pem"), certificate.as_bytes(), MODE_PUBLIC)?;
     Ok((issuer(&certificate, &key)?, vec![dir.join("ca.pem"), dir.join("ca.key")]))
+}
+
+fn existing_ca(dir: &Path) -> io::Result<Issuer<'static, KeyPair>> {
+    read_ca(dir)?.ok_or_else(|| {
+        let text = format!("{} has no ca.pem and ca.key to sign with", dir.display());
+        io::Error::new(io::ErrorKind::NotFound, text)
+    })
 }
 
 fn read_ca(dir: &Path) -> io::Result<Option<Issuer<'static, KeyPair>>> {
@@ -238,7 +275,11 @@ fn make_ca() -> Result<(String, String), rcgen::Error> {
 }
 
 /// A certificate that is valid for each of `nodes`, and its key, as PEM.
-fn make_certificate(nodes: &[NodeName], ca: &Issuer<'_, KeyPair>) -> Result<(String, String), rcgen::Error> {
+fn make_certificate(
+    nodes: &[NodeName],
+    days: u32,
+    ca: &Issuer<'_, KeyPair>,
+) -> Result<(String, String), rcgen::Error> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let dns_name = |node: &NodeName| match node.as_str() {
         NON_VOTER_FILES => NodeName::NON_VOTER_CERTIFICATE.to_owned(),
@@ -251,7 +292,7 @@ fn make_certificate(nodes: &[NodeName], ca: &Issuer<'_, KeyPair>) -> Result<(Str
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
-    set_validity(&mut params, NODE_DAYS);
+    set_validity(&mut params, days);
     Ok((params.signed_by(&key, ca)?.pem(), key.serialize_pem()))
 }
 
@@ -264,12 +305,19 @@ fn set_validity(params: &mut CertificateParams, days: u32) {
 
 /// Writes a file that must not exist, and makes it durable.
 fn write_new(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path).map_err(named)?;
-    file.write_all(bytes).and_then(|()| file.sync_all()).map_err(named)
+    create_file(path, bytes, mode).map(drop)
 }
 
-/// Replaces a file atomically, through a temporary file.
+fn create_file(path: &Path, bytes: &[u8], mode: u32) -> io::Result<File> {
+    let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+    let mut file =
+        owner::open(OpenOptions::new().write(true).create_new(true).mode(mode), path).map_err(named)?;
+    file.write_all(bytes).and_then(|()| file.sync_all()).map_err(named)?;
+    Ok(file)
+}
+
+/// Replaces a file atomically, through a temporary file. It keeps its owner, group and mode, so that the node
+/// can still read it.
 fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let temporary = path.with_added_extension("new");
     // Left by a renewal that was interrupted.
@@ -277,7 +325,17 @@ fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    write_new(&temporary, bytes, mode)?;
+    let file = create_file(&temporary, bytes, mode)?;
+
+    if let Ok(old) = fs::metadata(path) {
+        let uid = old.uid();
+        let gid = old.gid();
+        let kept = fchown(&file, Some(uid), Some(gid)).and_then(|()| file.set_permissions(old.permissions()));
+        if let Err(error) = kept {
+            let path = path.display();
+            note!("warning: cannot keep the owner of {path}: {error}. Run `sudo chown {uid}:{gid} {path}`.");
+        }
+    }
     fs::rename(&temporary, path)
 }
 
@@ -354,6 +412,20 @@ mod tests {
         let message = renew(dir, &names(&["node-2", "node-3"])).expect_err("no node-3").to_string();
         assert!(message.contains("has no node-3.pem to renew"), "{message}");
         assert_eq!(read("node-2.pem"), before[3], "checked before anything is written");
+    }
+
+    #[test]
+    fn a_renewal_keeps_the_mode_and_spreads_the_expiry_dates() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let dir = dir.path();
+        write_pki(dir, &names(&["a", "b"])).expect("written");
+        fs::set_permissions(dir.join("a.key"), fs::Permissions::from_mode(0o640)).expect("our file");
+
+        renew(dir, &names(&["a", "b"])).expect("renewed");
+
+        assert_eq!(fs::metadata(dir.join("a.key")).expect("written").mode() & 0o777, 0o640);
+        let [a, b] = ["a", "b"].map(|name| usable(dir, name).expect("usable").expires().expect("TLS").0);
+        assert!(Duration::from_millis(b - a) > DAY * 6);
     }
 
     #[test]

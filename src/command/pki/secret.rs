@@ -12,7 +12,7 @@ use config::ids::NodeName;
 use gateway_io::note;
 use serde_json::{Value, json};
 
-use super::{NON_VOTER_FILES, check, generation_failed, make_certificate, open_ca};
+use super::{NODE_DAYS, NON_VOTER_FILES, check, generation_failed, make_certificate, open_ca};
 
 /// Kubernetes requires a DNS subdomain name (RFC 1123).
 pub(super) fn parse_name(name: &str) -> Result<String, Expected> {
@@ -41,7 +41,7 @@ pub(super) fn issue(name: &str, dir: &Path, nodes: &[NodeName]) -> io::Result<Va
             dir.display()
         );
     }
-    let (certificate, key) = make_certificate(nodes, &ca).map_err(generation_failed)?;
+    let (certificate, key) = make_certificate(nodes, NODE_DAYS, &ca).map_err(generation_failed)?;
     Ok(json!({
         "apiVersion": "v1",
         "kind": "Secret",
