@@ -199,11 +199,13 @@ fn log_quorum(context: &Context, age_ns: u64, was_held: &mut Option<bool>) {
     }
     if !held && context.serving.contact.policy().fails_open {
         tracing::warn!(
-            "no quorum: routes and quotas that fail open are served from this node's last state; start the missing nodes"
+            "no quorum: routes and quotas that fail open are served from this node's last state; \
+             `quorumgate cluster status` shows what to do"
         );
     } else if !held {
         tracing::warn!(
-            "no quorum: tokens and quotas are served only until the leases expire; start the missing nodes"
+            "no quorum: tokens and quotas are served only until the leases expire; \
+             `quorumgate cluster status` shows what to do"
         );
     } else if *was_held == Some(false) {
         tracing::info!("quorum restored");

@@ -34,8 +34,9 @@ impl Status {
             return Ok(ExitCode::SUCCESS);
         }
         let mut status = reply.value;
+        let mut nodes = Vec::new();
         // With no leader, or a new one, only a query to every member shows which ones are down.
-        if status.members.iter().any(|member| member.silent_ms.is_none())
+        if (!status.quorum || status.members.iter().any(|member| member.silent_ms.is_none()))
             && let Ok(overview) = client::send(
                 self.admin.address,
                 &OVERVIEW.with_query(&OverviewQuery::default()),
@@ -43,9 +44,10 @@ impl Status {
             )
             .await
         {
-            mark_reachable(&mut status, &overview.value.nodes);
+            nodes = overview.value.nodes;
+            mark_reachable(&mut status, &nodes);
         }
-        print::result(format, &status, &render(&status))?;
+        print::result(format, &status, &render(&status, &nodes))?;
         Ok(if status.quorum { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 }
@@ -57,7 +59,8 @@ fn mark_reachable(status: &mut cluster::Status, nodes: &[NodeOverview]) {
     }
 }
 
-fn render(status: &cluster::Status) -> String {
+/// - `nodes`: what the members have reported, if they were queried.
+fn render(status: &cluster::Status, nodes: &[NodeOverview]) -> String {
     let as_of = match status.view_age_ms {
         _ if status.quorum => String::new(),
         Some(age_ms) => format!(", as of {} ago", age(age_ms)),
@@ -75,12 +78,15 @@ fn render(status: &cluster::Status) -> String {
         status.members.iter().any(|it| it.non_voter && status.node.raft_id == Some(it.raft_id));
     let role = if is_non_voter { "non-voter".to_owned() } else { status.role.to_string() };
     row("node", &format!("{} ({role}), term {}", status.node.name, status.term));
-    row("quorum", &quorum(status));
+    row("quorum", &quorum(status, nodes));
     if let Some(fault) = disk_fault(status) {
         row("disk", &format!("FAILED: {fault}"));
     }
     if let Some(warning) = margin_warning(status) {
         row("warning", &warning);
+    }
+    if let Some(problem) = certificate_problem(status) {
+        row("warning", problem);
     }
     if let Some(policy) = &status.quorum_loss {
         row("outage", &outage(policy));
@@ -108,16 +114,29 @@ fn disk_fault(status: &cluster::Status) -> Option<&str> {
     status.health.components.get(Readiness::DISK)?.detail.as_deref()
 }
 
-fn quorum(status: &cluster::Status) -> String {
+fn certificate_problem(status: &cluster::Status) -> Option<&str> {
+    status.health.components.get("certificate")?.detail.as_deref()
+}
+
+fn quorum(status: &cluster::Status, nodes: &[NodeOverview]) -> String {
+    let has_expired =
+        nodes.iter().any(|node| node.name == status.node.name && node.state.certificate_s == Some(0));
     match status.view_age_ms {
         Some(age_ms) if status.quorum => format!("yes, confirmed {} ago", age(age_ms)),
         _ if disk_fault(status).is_some() => "NO: this node cannot write to its disk".to_owned(),
+        _ if has_expired => {
+            "NO: the other nodes reject this node's expired certificate; run `quorumgate pki --renew`".to_owned()
+        }
         _ if status.role == RaftRole::None => match &status.membership.joining {
             Some(state) => format!("no: this node is joining a cluster: {state}"),
             None => "no: this node is not a member of a cluster; create one with `quorumgate cluster init`, or list its nodes \
                      as peers"
                 .to_owned(),
         },
+        // The certificates of a cluster are usually issued together.
+        _ if certificate_problem(status).is_some() => {
+            "NO: check that the other nodes are running, and that their certificates have not expired".to_owned()
+        }
         Some(age_ms) => format!("NO: no majority has confirmed a leader for {}; start the missing nodes", age(age_ms)),
         None => "NO: no majority has confirmed a leader since this node started".to_owned(),
     }
@@ -275,9 +294,11 @@ member    node-1           id 1      voter    a:1  0 entries behind, leader
 member    node-2           id 2      voter    a:2  last seen 12 s ago
 member    node-3           id 3      voter    a:3  0 entries behind
 ";
-        assert_eq!(render(&status(true, Some(300), Some(12_345))), expected);
-        assert!(!render(&status(true, Some(300), Some(100))).contains("warning"));
-        assert!(render(&status(true, Some(300), None)).contains("a:2  not seen since the last election\n"));
+        assert_eq!(render(&status(true, Some(300), Some(12_345)), &[]), expected);
+        assert!(!render(&status(true, Some(300), Some(100)), &[]).contains("warning"));
+        assert!(
+            render(&status(true, Some(300), None), &[]).contains("a:2  not seen since the last election\n")
+        );
     }
 
     #[test]
@@ -293,8 +314,8 @@ member    node-1           id 1      voter    a:1
 member    node-2           id 2      voter    a:2  last seen 10 s ago
 member    node-3           id 3      voter    a:3  last seen 10 s ago
 ";
-        assert_eq!(render(&status(false, Some(10_400), Some(10_100))), expected);
-        let never_confirmed = render(&status(false, None, None));
+        assert_eq!(render(&status(false, Some(10_400), Some(10_100)), &[]), expected);
+        let never_confirmed = render(&status(false, None, None), &[]);
         assert!(never_confirmed.contains("since this node started\n"), "{never_confirmed}");
         assert!(never_confirmed.contains("revision  4, as stored on disk\n"), "{never_confirmed}");
     }
@@ -306,8 +327,16 @@ member    node-3           id 3      voter    a:3  last seen 10 s ago
             [1, 2, 3].map(|id| NodeOverview { name: format!("node-{id}"), ..NodeOverview::default() });
         nodes[1].state.status = NodeStatus::Unreachable;
         mark_reachable(&mut status, &nodes);
-        let text = render(&status);
+        let text = render(&status, &nodes);
         assert!(text.contains("a:2  UNREACHABLE\n") && text.matches("UNREACHABLE").count() == 1, "{text}");
+    }
+
+    #[test]
+    fn an_expired_certificate_is_not_blamed_on_missing_nodes() {
+        let mut node = NodeOverview { name: "node-1".to_owned(), ..NodeOverview::default() };
+        node.state.certificate_s = Some(0);
+        let text = render(&status(false, Some(10_400), None), &[node]);
+        assert!(text.contains("pki --renew") && !text.contains("missing nodes"), "{text}");
     }
 
     #[test]

@@ -156,7 +156,10 @@ fn no_quorum(nodes: &[NodeOverview]) -> Vec<Alert> {
     let reporters = reporters.join(", ");
     let voters = nodes.iter().filter(|node| node.voter == Some(true));
     let unreachable = voters.clone().filter(|node| node.is_unreachable()).count();
-    let (subject, detail) = if unreachable > voters.count() / 2 {
+    let (subject, detail) = if nodes.iter().any(|node| node.state.certificate_s == Some(0)) {
+        let detail = "A cluster certificate has expired. Renew it with `quorumgate pki --renew`";
+        (format!("No quorum on {reporters}"), detail.to_owned())
+    } else if unreachable > voters.count() / 2 {
         let detail = "Either those voters are down, or they have a quorum on the other side of a partition";
         (format!("No quorum on {reporters}, which cannot reach a majority of the voters"), detail.to_owned())
     } else {

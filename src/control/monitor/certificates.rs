@@ -14,6 +14,8 @@ use super::Monitor;
 const DAY_S: u64 = 86_400;
 /// A certificate that expires sooner gets an alert.
 const REMAINING_S_MIN: u64 = 14 * DAY_S;
+/// A cluster certificate that expires sooner is critical. The time covers a weekend.
+const CRITICAL_S: u64 = 3 * DAY_S;
 
 /// A listener that terminates TLS.
 #[derive(Clone)]
@@ -50,7 +52,8 @@ pub fn alerts(node: &NodeOverview) -> Vec<Alert> {
     let mut alerts = Vec::new();
     if let Some(seconds) = node.state.certificate_s.filter(|seconds| *seconds < REMAINING_S_MIN) {
         let summary = format!("The certificate of {name} {}", expiry(seconds));
-        let alert = Alert::new(AlertRule::CertificateExpiry, name, Severity::Warning, &summary);
+        let severity = if seconds < CRITICAL_S { Severity::Critical } else { Severity::Warning };
+        let alert = Alert::new(AlertRule::CertificateExpiry, name, severity, &summary);
         alerts.push(alert.with_detail("Renew it with `quorumgate pki --renew`"));
     }
     let mut expiring = BTreeMap::<&str, Vec<&ListenerCertificate>>::new();
@@ -94,6 +97,17 @@ mod tests {
         };
         node.state.listener_certificates = days.iter().map(certificate).collect();
         alerts(&node)
+    }
+
+    #[test]
+    fn the_cluster_certificate_is_critical_before_it_expires() {
+        let severity = |days: u64| {
+            let mut node = NodeOverview::default();
+            node.state.certificate_s = Some(days * DAY_S);
+            alerts(&node).first().map(|alert| alert.severity)
+        };
+        assert_eq!([14, 3].map(severity), [None, Some(Severity::Warning)]);
+        assert_eq!([2, 0].map(severity), [Some(Severity::Critical); 2]);
     }
 
     #[test]

@@ -28,7 +28,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The cluster has lost its quorum
-          description: Nodes admit rate-limited requests from their remaining leases or local shares, then return 503. Start the missing nodes.
+          description: Nodes admit rate-limited requests from their remaining leases or local shares, then return 503. Start the missing nodes, or renew expired certificates.
 
       - alert: QuorumgateNodeOutOfSync
         expr: quorumgate_raft_has_leader == 0 and on (cluster) max by (cluster) (quorumgate_raft_has_leader) == 1
@@ -270,6 +270,13 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: Renew it with `quorumgate pki --renew`. The node reloads the new files automatically.
+
+      - alert: QuorumgateCertificateExpiryImminent
+        expr: quorumgate_certificate_expires_seconds < 3 * 86400
+        labels: {severity: critical}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: The other nodes reject a node with an expired certificate. Renew it with `quorumgate pki --renew`.
 
       - alert: QuorumgateStoredCertificateExpiring
         expr: max by (cluster) (quorumgate_stored_certificates_expiring) > 0
