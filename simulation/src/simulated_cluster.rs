@@ -503,6 +503,7 @@ impl SimulatedCluster {
                 recorder: self.recorder.clone(),
                 scripts: self.shared.scripts.clone(),
                 records_exchanges: !self.plan.setup.has_only_plain_quotas(),
+                seed: self.plan.seed,
                 turns: Arc::default(),
                 faults: faults.clone(),
                 clocks: clocks.clone(),

@@ -38,12 +38,16 @@ pub enum UpstreamFault {
     Hangs,
     /// Responds late.
     Crawls,
+    /// Responds this much later.
+    Slow { by_ms: u64 },
     /// Sends the body in small pieces, with pauses.
     Trickles,
     /// Responds with data that is not HTTP.
     Garbage,
     /// Responds with 503.
     Fails,
+    /// Responds with 503 to this share of the requests, at random.
+    FailsSome { percent: u8 },
     /// Responds to every other request with 503.
     Wavers,
     /// Closes the connection after each response, without `Connection: close`.

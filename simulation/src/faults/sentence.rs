@@ -88,7 +88,8 @@ pub(super) fn usage(name: &str) -> &'static str {
         "clock-rate" | "clock-runaway" => "NODE by +/-COUNTppm",
         "wall-jump" => "NODE by +/-TIME",
         "upstream" => {
-            "NAME refuses|resets|hangs|crawls|trickles|garbage|fails|wavers|closes|truncates|doubles|interim|switches"
+            "NAME refuses|resets|hangs|crawls|slow by TIME|trickles|garbage|fails|fails COUNT%|wavers|\
+             closes|truncates|doubles|interim|switches"
         }
         "hot-key" | "key-flood" | "hang-ups" | "long-bodies" | "slowloris" | "non-member" | "revoke" => {
             "every TIME"
@@ -211,7 +212,7 @@ impl fmt::Display for Fault {
             }
             FaultKind::Upstream { name, endpoint, fault } => {
                 let endpoint = endpoint.map(|number| format!("/{number}")).unwrap_or_default();
-                write!(f, " {name}{endpoint} {}", word(&UPSTREAM_FAULTS, *fault))?;
+                write!(f, " {name}{endpoint} {fault}")?;
             }
             FaultKind::CrashLoop { node, times, within_ms, unsynced } => {
                 let within = duration::show(*within_ms);
@@ -239,6 +240,16 @@ impl fmt::Display for WhichNode {
             Self::Leader => f.write_str("leader"),
             Self::Holder => f.write_str("holder"),
             Self::Follower => f.write_str("follower"),
+        }
+    }
+}
+
+impl fmt::Display for UpstreamFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Slow { by_ms } => write!(f, "slow by {}", duration::show(by_ms)),
+            Self::FailsSome { percent } => write!(f, "fails {percent}%"),
+            other => f.write_str(word(&UPSTREAM_FAULTS, other)),
         }
     }
 }
@@ -355,6 +366,19 @@ impl<'a> Words<'a> {
         })
     }
 
+    fn upstream_fault(&mut self) -> Option<UpstreamFault> {
+        if self.0.pop_if(|word| *word == "slow").is_some() {
+            let by_ms = self.after("by", Self::time)?;
+            return (by_ms > 0).then_some(UpstreamFault::Slow { by_ms });
+        }
+
+        let fault = self.one_of(&UPSTREAM_FAULTS)?;
+        let Some(share) = self.0.pop_if(|word| word.ends_with('%')) else { return Some(fault) };
+        let percent: u8 = share.strip_suffix('%')?.parse().ok()?;
+        let is_valid = fault == UpstreamFault::Fails && (1..=100).contains(&percent);
+        is_valid.then_some(UpstreamFault::FailsSome { percent })
+    }
+
     fn one_of<T: Copy>(&mut self, all: &[(&str, T)]) -> Option<T> {
         let found = self.next()?;
         all.iter().find(|(word, _)| *word == found).map(|(_, value)| *value)
@@ -438,7 +462,7 @@ impl<'a> Words<'a> {
                     Some((name, number)) => (name, Some(number.parse().ok().filter(|it| *it > 0)?)),
                     None => (name, None),
                 };
-                FaultKind::Upstream { name: name.to_owned(), endpoint, fault: self.one_of(&UPSTREAM_FAULTS)? }
+                FaultKind::Upstream { name: name.to_owned(), endpoint, fault: self.upstream_fault()? }
             }
             "provider" => FaultKind::Provider { fault: self.one_of(&PROVIDER_FAULTS)? },
             "ca" => FaultKind::Ca { fault: self.one_of(&CA_FAULTS)? },
@@ -533,6 +557,8 @@ mod tests {
             "at 5s clock-rate node-1 by -300ppm",
             "at 5s wall-jump leader by -3600.001s",
             "at 5s upstream orders-db hangs for 4s",
+            "at 5s upstream shop slow by 2.500s for 4s",
+            "at 5s upstream shop/2 fails 30% for 4s",
             "at 5s provider forgets for 4s",
             "at 5s new-key",
             "at 5s disk-hang node-2 for 20s",
@@ -584,6 +610,9 @@ mod tests {
             error("at 1s slow node-1 node-2 by 5 for 1s").0,
             "`at TIME slow node-N node-N by TIME for TIME`"
         );
+        for mode in ["fails 0%", "fails 101%", "hangs 5%", "slow", "slow by 0s"] {
+            assert!(error(&format!("at 1s upstream shop {mode} for 1s")).0.contains("fails COUNT%"));
+        }
         assert!(error("at 1s kill leader for 1s for 2s").1.contains("node-1 to node-7"));
     }
 }

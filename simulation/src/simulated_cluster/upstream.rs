@@ -32,6 +32,7 @@ use crate::machine::addresses::{HostNumber, NUMBER};
 use crate::machine::clock::{MachineClock, TrueNs};
 use crate::machine::host::Ended;
 use crate::machine::network::{Network, SimListener, SimStream};
+use crate::machine::random::Random;
 use crate::revision::renames::FirstNames;
 use crate::simulated_cluster::bodies::{self, content, has_body};
 use crate::simulated_cluster::metered;
@@ -64,7 +65,8 @@ pub struct Upstream {
     pub scripts: Scripts,
     /// Whether the end of each exchange is an event.
     pub records_exchanges: bool,
-    /// Counts requests during a `wavers` fault.
+    pub seed: u64,
+    /// Counts requests during the faults that affect only some of them.
     pub turns: Arc<AtomicU64>,
     /// The faults of this upstream; the last one counts.
     pub faults: Arc<Mutex<UpstreamFaults>>,
@@ -77,6 +79,13 @@ impl Upstream {
         let faults = self.faults.lock().expect("the lock is not poisoned");
         let mut own = faults.iter().filter(|(endpoint, _)| endpoint.is_none_or(|it| it == self.endpoint));
         own.next_back().map(|(_, fault)| *fault)
+    }
+
+    /// Whether the next request is among this share. The first one is, so that a small share is tested too.
+    fn is_next_among(&self, percent: u8) -> bool {
+        let turn = self.turns.fetch_add(1, Ordering::Relaxed);
+        let mut random = Random::new(self.seed, &format!("turn {turn} of {}", self.name));
+        turn == 0 || random.within(1..=100) <= u64::from(percent)
     }
 
     /// Records a request, and returns its number and its exchange.
@@ -200,6 +209,16 @@ async fn response(
             tokio::time::sleep(CRAWLS).await;
             whole
         }
+        Some(UpstreamFault::Slow { by_ms }) => {
+            tokio::time::sleep(Duration::from_millis(by_ms)).await;
+            whole
+        }
+        Some(UpstreamFault::FailsSome { percent }) => {
+            if upstream.is_next_among(percent) {
+                response = response.status(503);
+            }
+            whole
+        }
         Some(UpstreamFault::Wavers) => {
             if upstream.turns.fetch_add(1, Ordering::Relaxed).is_multiple_of(2) {
                 response = response.status(503);
@@ -261,6 +280,10 @@ async fn health(fault: Option<UpstreamFault>) -> Response<bodies::Body> {
         Some(UpstreamFault::Hangs) => std::future::pending().await,
         Some(UpstreamFault::Crawls) => {
             tokio::time::sleep(CRAWLS).await;
+            200
+        }
+        Some(UpstreamFault::Slow { by_ms }) => {
+            tokio::time::sleep(Duration::from_millis(by_ms)).await;
             200
         }
         Some(UpstreamFault::Fails | UpstreamFault::Resets) => 503,
