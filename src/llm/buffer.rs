@@ -51,6 +51,22 @@ impl BufferBudget {
         BodyBuffer { bytes: Vec::new(), expected_bytes, charged: 0, owner, budget: self.clone() }
     }
 
+    /// Moves a complete body into a buffer that can be edited. Its earlier charge is returned first.
+    ///
+    /// # Errors
+    /// If the body exceeds its owner's share.
+    pub fn adopt(&self, owner: Owner, body: Bytes) -> Result<BodyBuffer, BudgetExhausted> {
+        let capacity = body.len() + EDIT_BYTES;
+        let mut buffer = self.buffer(owner, body.len());
+        buffer.bytes.reserve_exact(capacity);
+        buffer.bytes.extend_from_slice(&body);
+        drop(body);
+
+        self.charge(&buffer.owner, 0, capacity as u64)?;
+        buffer.charged = capacity;
+        Ok(buffer)
+    }
+
     pub fn usage(&self) -> Usage {
         let ChargedBytes { holdings, visitors } = &*self.charged.lock();
         visitors.include_in(Usage::new(holdings.total(), self.bytes_max, holdings.largest()))
@@ -157,6 +173,17 @@ mod tests {
         assert_eq!(large.push(&[b' '; 1_000]), Err(BudgetExhausted));
         assert_eq!(budget.buffer(owner("a"), 1).push(b" "), Err(BudgetExhausted));
         assert_eq!(budget.buffer(owner("b"), 4_000).push(&[b' '; 4_000]), Ok(()));
+    }
+
+    #[test]
+    fn an_adopted_body_is_charged_once() {
+        let budget = BufferBudget { bytes_max: 10_000, charged: Arc::default() };
+        let mut read = budget.buffer(owner("a"), 4_000);
+        read.push(&[b'x'; 4_000]).expect("within half of the budget");
+
+        let adopted = budget.adopt(owner("a"), read.finish(Vec::new())).expect("it needs no more room");
+        assert_eq!(adopted.bytes, [b'x'; 4_000]);
+        assert_eq!(budget.usage().used, 4_000 + EDIT_BYTES as u64);
     }
 
     #[test]

@@ -374,6 +374,15 @@ impl ClientBody {
         self.streamed.as_ref().is_none_or(|streamed| matches!(streamed.source, Source::Memory(_)))
     }
 
+    /// The whole body, if it [is in memory](Self::is_in_memory).
+    pub fn in_memory(&self) -> Option<Bytes> {
+        let Some(streamed) = &self.streamed else { return Some(Bytes::new()) };
+        match &streamed.source {
+            Source::Memory(whole) => Some(whole.clone().unwrap_or_default()),
+            Source::Client(_) | Source::Resumed(..) => None,
+        }
+    }
+
     /// Applies the route's edits to the trailers.
     pub fn set_trailer_edits(&mut self, edits: &Arc<RouteEdits>) {
         if let Some(streamed) = &mut self.streamed {

@@ -1,5 +1,8 @@
 //! Reads a request body into memory, for the steps that need all of it, and inspects a large one off the
 //! worker thread.
+//!
+//! The first step that needs the body reads it. It stays in the request, where later steps and the upstream
+//! share it.
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderMap};
@@ -8,12 +11,18 @@ use http_body_util::BodyExt;
 use llm::buffer::{BodyBuffer, BufferBudget};
 use message::body::{BodyError, ClientBody};
 use message::grpc;
+use message::received::Received;
 use message::rejection::Rejection;
+use world::capacity::Owner;
 
 use super::{Authenticated, Routed, StepServices, owner_of};
 
 /// The largest body that `request_buffering` holds. A caller's share of the budget has room for three.
 const REQUEST_BYTES_MAX: u64 = 64 << 20;
+/// A body of this size that arrives in one piece needs no buffer.
+const UNBUFFERED_BYTES_MAX: u64 = 16 << 10;
+pub(super) const OVERLOADED: Rejection =
+    Rejection::Overloaded { what: "too many buffered bodies are in memory" };
 
 /// The result of reading a request body into memory.
 pub(super) enum Buffered<T> {
@@ -53,8 +62,7 @@ impl Authenticated {
         }
 
         let has_length = received.declared_bytes() > 0;
-        let overloaded = Rejection::Overloaded { what: "too many buffered bodies are in memory" };
-        let buffered = self.buffer_body(REQUEST_BYTES_MAX, buffers, overloaded).await?;
+        let buffered = self.buffer_body(REQUEST_BYTES_MAX, buffers, OVERLOADED).await?;
 
         let Routed { received, rule, .. } = &mut self.limited.routed;
         match buffered {
@@ -72,45 +80,107 @@ impl Authenticated {
         Ok(())
     }
 
-    /// Moves the request's body into a buffer. `overloaded` is the rejection for a caller that has used up
-    /// its share of `buffers`.
+    /// See [`read_whole`].
+    pub(super) async fn read_whole(
+        &mut self,
+        bytes_max: u64,
+        buffers: &BufferBudget,
+    ) -> Result<Buffered<Bytes>, BodyError> {
+        let owner = owner_of(self.identity.as_deref(), &self.limited.routed);
+        read_whole(&mut self.limited.routed.received, owner, bytes_max, buffers).await
+    }
+
+    /// Moves the request's body into a buffer that can be edited. `overloaded` is the rejection for a caller
+    /// that has used up its share of `buffers`.
     pub(super) async fn buffer_body(
         &mut self,
         bytes_max: u64,
         buffers: &BufferBudget,
         overloaded: Rejection,
-    ) -> Result<Buffered<BodyBuffer>, BodyError> {
+    ) -> Result<Buffered<BodyBuffer>, Rejection> {
         let owner = owner_of(self.identity.as_deref(), &self.limited.routed);
         let received = &mut self.limited.routed.received;
-        if received.declared_bytes() > bytes_max {
-            return Ok(Buffered::OverLimit(Rejection::BodyTooLarge { bytes_max }));
+        if let Some(body) = received.body_mut().in_memory()
+            && body.len() as u64 <= bytes_max
+        {
+            drop(received.take_body());
+            return buffers.adopt(owner, body).map(Buffered::Whole).map_err(|_| overloaded);
         }
-
-        let mut body = received.take_body();
-        let expected_bytes = body.size_hint().exact().unwrap_or(bytes_max);
-        let mut buffer = buffers.buffer(owner, expected_bytes as usize);
-
-        while let Some(data) = next_data(&mut body).await? {
-            let is_too_large = (buffer.as_ref().len() + data.len()) as u64 > bytes_max;
-            if is_too_large || buffer.push(&data).is_err() {
-                // Put back what has been read.
-                *received.body_mut() = body.preceded_by(vec![buffer.finish(Vec::new()), data]);
-                let rejection = if is_too_large { Rejection::BodyTooLarge { bytes_max } } else { overloaded };
-                return Ok(Buffered::OverLimit(rejection));
-            }
-        }
-        Ok(Buffered::Whole(buffer))
+        Ok(fill_buffer(received, owner, bytes_max, buffers, overloaded).await?)
     }
 }
 
+/// Reads the body unless it is too large. Either way, the request can still be forwarded with all of it.
+pub(super) async fn read_whole(
+    received: &mut Received,
+    owner: Owner,
+    bytes_max: u64,
+    buffers: &BufferBudget,
+) -> Result<Buffered<Bytes>, BodyError> {
+    if let Some(body) = received.body_mut().in_memory() {
+        if body.len() as u64 > bytes_max {
+            return Ok(Buffered::OverLimit(Rejection::BodyTooLarge { bytes_max }));
+        }
+        return Ok(Buffered::Whole(body));
+    }
+
+    // A small body that arrives in one piece needs no buffer.
+    let declared_bytes = received.declared_bytes();
+    if (1..=UNBUFFERED_BYTES_MAX.min(bytes_max)).contains(&declared_bytes) {
+        let mut body = received.take_body();
+        let first = next_data(&mut body).await?.unwrap_or_default();
+        if first.len() as u64 == declared_bytes && body.is_empty() {
+            *received.body_mut() = ClientBody::from_bytes(first.clone());
+            return Ok(Buffered::Whole(first));
+        }
+        *received.body_mut() = body.preceded_by(vec![first]);
+    }
+
+    match fill_buffer(received, owner, bytes_max, buffers, OVERLOADED).await? {
+        Buffered::Whole(buffer) => {
+            let body = buffer.finish(Vec::new());
+            received.replace_body(body.clone());
+            Ok(Buffered::Whole(body))
+        }
+        Buffered::OverLimit(rejection) => Ok(Buffered::OverLimit(rejection)),
+    }
+}
+
+async fn fill_buffer(
+    received: &mut Received,
+    owner: Owner,
+    bytes_max: u64,
+    buffers: &BufferBudget,
+    overloaded: Rejection,
+) -> Result<Buffered<BodyBuffer>, BodyError> {
+    if received.declared_bytes() > bytes_max {
+        return Ok(Buffered::OverLimit(Rejection::BodyTooLarge { bytes_max }));
+    }
+
+    let mut body = received.take_body();
+    let expected_bytes = body.size_hint().exact().unwrap_or(bytes_max);
+    let mut buffer = buffers.buffer(owner, expected_bytes as usize);
+
+    while let Some(data) = next_data(&mut body).await? {
+        let is_too_large = (buffer.as_ref().len() + data.len()) as u64 > bytes_max;
+        if is_too_large || buffer.push(&data).is_err() {
+            // Put back what has been read.
+            *received.body_mut() = body.preceded_by(vec![buffer.finish(Vec::new()), data]);
+            let rejection = if is_too_large { Rejection::BodyTooLarge { bytes_max } } else { overloaded };
+            return Ok(Buffered::OverLimit(rejection));
+        }
+    }
+    Ok(Buffered::Whole(buffer))
+}
+
 /// Whether a request is a gRPC call, or a streaming call of the Connect protocol.
-fn is_rpc_stream(headers: &HeaderMap) -> bool {
+pub(super) fn is_rpc_stream(headers: &HeaderMap) -> bool {
     grpc::content_type(headers).is_some()
         || headers.get(CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(b"application/connect+"))
 }
 
 /// The next piece of `body`, or `None` at its end. Trailers are discarded.
-pub(super) async fn next_data(body: &mut ClientBody) -> Result<Option<Bytes>, BodyError> {
+async fn next_data(body: &mut ClientBody) -> Result<Option<Bytes>, BodyError> {
     while let Some(frame) = body.frame().await {
         if let Ok(data) = frame?.into_data() {
             return Ok(Some(data));

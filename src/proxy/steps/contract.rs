@@ -7,24 +7,21 @@ use bytes::Bytes;
 use config::contract::Mode;
 use http::{HeaderValue, Method, Response, header};
 use llm::buffer::BufferBudget;
-use message::body::{BodyError, ClientBody};
+use message::body::BodyError;
 use message::rejection::{Fault, Rejection};
 use openapi::contract::Call;
 use router::policy::contract_rule::ContractRule;
 use telemetry::operations::{Validation, Violation};
 use world::capacity::Owner;
 
-use super::buffering::{Buffered, next_data};
+use super::buffering::{Buffered, OVERLOADED};
 use super::{Authenticated, PreAuthLimited, Routed, StepServices};
 
-/// A body of this size that arrives in one piece needs no buffer.
-const UNBUFFERED_BYTES_MAX: u64 = 16 << 10;
 /// Larger bodies are validated off the worker thread. A schema with hundreds of branches takes some
 /// milliseconds for this size.
 const INLINE_BYTES_MAX: usize = 16 << 10;
 /// A parsed value takes more memory than its text, so the body limit also bounds the number of values.
 const BYTES_PER_VALUE: u64 = 8;
-const OVERLOADED: Rejection = Rejection::Overloaded { what: "too many buffered bodies are in memory" };
 
 /// Whether a request conforms to its contract.
 type Conformance = Result<(), Rejection>;
@@ -195,36 +192,6 @@ impl Authenticated {
         match self.off_worker(services, validate).await {
             Ok(conformance) => Ok(conformance),
             Err(overloaded) => Ok(Err(overloaded)),
-        }
-    }
-
-    /// Reads the body unless it is too large. Either way, the request can still be forwarded with all of it.
-    async fn read_whole(
-        &mut self,
-        bytes_max: u64,
-        buffers: &BufferBudget,
-    ) -> Result<Buffered<Bytes>, BodyError> {
-        let received = &mut self.limited.routed.received;
-        let declared_bytes = received.declared_bytes();
-
-        // A small body that arrives in one piece needs no buffer.
-        if (1..=UNBUFFERED_BYTES_MAX.min(bytes_max)).contains(&declared_bytes) {
-            let mut body = received.take_body();
-            let first = next_data(&mut body).await?.unwrap_or_default();
-            if first.len() as u64 == declared_bytes && body.is_empty() {
-                *received.body_mut() = ClientBody::from_bytes(first.clone());
-                return Ok(Buffered::Whole(first));
-            }
-            *received.body_mut() = body.preceded_by(vec![first]);
-        }
-
-        match self.buffer_body(bytes_max, buffers, OVERLOADED).await? {
-            Buffered::Whole(buffer) => {
-                let body = buffer.finish(Vec::new());
-                self.limited.routed.received.replace_body(body.clone());
-                Ok(Buffered::Whole(body))
-            }
-            Buffered::OverLimit(rejection) => Ok(Buffered::OverLimit(rejection)),
         }
     }
 }
