@@ -2,6 +2,7 @@
 //! configurations received from other nodes.
 
 mod actions;
+mod auth_services;
 mod charges;
 mod contracts;
 mod costs;
@@ -40,6 +41,7 @@ pub(crate) fn check(configuration: &PartialConfiguration, findings: &mut Finding
     descriptors::check(configuration, &names, findings);
     costs::check(configuration, findings);
     routes::check(configuration, &names, findings);
+    auth_services::check(configuration, &names, findings);
     ordered_routes::check(configuration, &names, findings);
     templates::check(configuration, findings);
     contracts::check(configuration, findings);
@@ -62,6 +64,11 @@ fn check_issuers(configuration: &PartialConfiguration, findings: &mut Findings<'
     for issuer in &configuration.issuers {
         let Some(name) = &issuer.name else { continue };
         let path = issuers.key(name.as_str());
+        let is_incomplete = issuer.issuer.is_none() || issuer.audiences.as_ref().is_none_or(Vec::is_empty);
+        // The YAML reader reports the missing key itself.
+        if is_incomplete && !matches!(issuer.service, Some(Some(_))) && !findings.has_file() {
+            findings.error(&path, "an incomplete issuer", "`issuer` and `audiences`, or `service`");
+        }
         if issuer.keys.as_ref().is_none_or(Vec::is_empty) {
             check_provider(issuer, &path, findings);
         }

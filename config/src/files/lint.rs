@@ -2,6 +2,7 @@
 //!
 //! Their meaning is released, so it stays. These checks run only on files, and never when a node reads a stored revision.
 
+mod authentication;
 mod budgets;
 mod combinations;
 mod literals;
@@ -21,6 +22,7 @@ pub(crate) fn gateway(tree: &Node, configuration: &GatewayConfiguration) -> Vec<
     let mut findings = Findings::in_file(tree, BTreeSet::new());
     literals::check(tree, literals::GATEWAY, &mut findings);
     combinations::check_gateway(configuration, &mut findings);
+    authentication::check(configuration, &mut findings);
     model_routing::check(configuration, &mut findings);
     budgets::check(configuration, &mut findings);
     pricing::check(configuration, &mut findings);

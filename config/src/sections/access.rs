@@ -1,6 +1,7 @@
 //! Authentication and authorization of a route: `access` and `forward_auth`.
 
 mod basic_auth;
+mod forward_auth;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,18 +9,15 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub use self::basic_auth::{BasicAccess, HashScheme, HtpasswdEntry};
+pub use self::forward_auth::{AuthProtocol, ForwardAuth};
 use crate::declare::{choice, section};
 use crate::diagnostic::Expected;
 use crate::findings::{Findings, ValuePath};
-use crate::headers::{parse_removed, parse_set};
-use crate::host::parse_host_header;
-use crate::http::{
-    parse_cookie_name, parse_header_name, parse_header_value, parse_method, parse_parameter_name,
-    parse_subprotocol,
-};
-use crate::identity::{parse_claim_name, parse_client_name};
-use crate::ids::{IssuerName, UpstreamName};
-use crate::kind::{Boolean, DurationIn, Kind, Words, map, name, plain_text, short_or, text, texts, timeout};
+use crate::headers::parse_set;
+use crate::http::{parse_cookie_name, parse_header_name, parse_parameter_name, parse_subprotocol};
+use crate::identity::{Issuer, parse_claim_name, parse_client_name};
+use crate::ids::IssuerName;
+use crate::kind::{Boolean, DurationIn, Kind, Words, map, name, plain_text, short_or, text, texts};
 use crate::matching::claims;
 use crate::quorum_loss::QuorumLoss;
 use crate::reader::{ConfigValue, Diagnostics, Fields};
@@ -44,6 +42,31 @@ impl Access {
         }
     }
 
+    /// The credential requirements, or `None` if a request without a credential is served too.
+    pub fn required(&self) -> Option<&TokenAccess> {
+        self.token().filter(|access| !access.optional)
+    }
+
+    /// Whether the route serves both authenticated and anonymous callers.
+    pub fn is_optional(&self) -> bool {
+        self.token().is_some_and(|access| access.optional)
+    }
+
+    /// The one of `issuers` that is accepted here and has a `service`, with that service.
+    pub fn issuer_service<'i>(&self, issuers: &'i [Issuer]) -> Option<(&'i Issuer, &'i ForwardAuth)> {
+        let accepted = &self.token()?.issuers;
+        let mut services = issuers.iter().filter_map(|issuer| Some((issuer, issuer.service.as_deref()?)));
+        services.find(|(issuer, _)| accepted.contains(&issuer.name))
+    }
+
+    /// The `copy_headers` of [that service](Self::issuer_service).
+    pub fn headers_from_service<'i>(&self, issuers: &'i [Issuer]) -> &'i [String] {
+        match self.issuer_service(issuers) {
+            Some((_, service)) => &service.copy_headers,
+            None => &[],
+        }
+    }
+
     /// How long tokens are accepted without contact to the cluster.
     pub fn serve_stale_for(&self) -> Duration {
         self.token().map_or(Duration::ZERO, |access| access.serve_stale_for)
@@ -54,7 +77,7 @@ section! {
     /// Which credentials are accepted, where they are read from, and what the upstream learns about the
     /// caller.
     stored pub struct TokenAccess checked by check_access {
-        /// The issuers whose tokens (JWT or opaque) are accepted.
+        /// The issuers whose tokens (JWT or opaque) are accepted. At most one of them may have a `service`.
         issuers: Vec<IssuerName> = texts(name(IssuerName::parse), 64).or_empty("no tokens").always_stored(),
         /// Whether to accept API keys from `quorumgate key create`.
         api_keys: bool = Boolean.or("false"),
@@ -67,6 +90,9 @@ section! {
         login: bool = Boolean.or("false"),
         /// The client to log in with: one of that issuer's `login.clients`.
         login_client: Option<String> = name(parse_client_name).optional("the client of `login` itself").since(4),
+        /// Whether a request without a credential is served anonymously. It skips the quotas by tenant, client
+        /// or claim. An invalid credential still gets 401.
+        optional: bool = Boolean.or("false").since(10),
         /// Where to look for the credential. The first location that has a value is used.
         credential_from: Vec<CredentialLocation> = texts(place(), 8)
             .or_empty("`authorization`, and with `api_keys` also the header `x-api-key`, which comes first on a route without `issuers`"),
@@ -171,69 +197,6 @@ impl TokenAccess {
         }
         locations
     }
-}
-
-section! {
-    /// Forward auth: a service that allows or denies each request, before tenant and client quotas are
-    /// charged. It receives a GET with the client's headers, and the method and target in
-    /// `x-forwarded-method` and `x-forwarded-uri`. A 2xx allows the request. A 5xx becomes 503, and any other
-    /// response is returned to the client.
-    stored pub struct ForwardAuth {
-        /// The upstream that runs the authorization service.
-        upstream: UpstreamName = name(UpstreamName::parse).required(),
-        /// The path to request, with an optional query.
-        path: String = text(parse_target).required(),
-        /// Whether the service receives the client's method instead of GET. oauth2-proxy needs this, because it
-        /// ignores `x-forwarded-method`. The body is never sent.
-        preserve_method: bool = Boolean.or("false").since(4),
-        /// The method of the request to the service, unless `preserve_method` is set.
-        method: String = text(parse_method).or("GET").since(9),
-        /// The `Host` header for the service.
-        host: Option<String> = text(parse_host_header).optional("the endpoint's").since(9),
-        /// Further headers for the service, which replace the client's. Those that the gateway sets take precedence.
-        headers: BTreeMap<String, String> = map(parse_set, text(parse_header_value), 32).or_empty("none").since(9),
-        /// Whether the service also gets the headers of ingress-nginx: `x-original-url`, `x-original-uri`,
-        /// `x-original-method` and `x-auth-request-redirect`.
-        original_request_headers: bool = Boolean.or("false").since(9),
-        /// Where to redirect a browser navigation if the service returns 401. `{path}` stands for the requested
-        /// path and query, and `{url}` for the whole URL, both percent-encoded.
-        login_url: Option<String> = text(parse_login_url).optional("the client gets the 401").since(4),
-        /// Headers to copy from the service's response to the upstream request. Client-supplied headers with
-        /// these names are removed.
-        copy_headers: Vec<String> = texts(text(parse_removed), 32).or_empty("none"),
-        /// Timeout for the service's response. On expiry the client gets 503.
-        timeout: Duration = timeout().or("2s"),
-        /// How long an approval is cached for requests with the same method, host, target and `cache_by`
-        /// headers.
-        cache_for: Duration = DurationIn(Duration::ZERO..=Duration::from_secs(3_600)).or("0s"),
-        /// The request headers that the decision depends on, in addition to the credential. They are part of
-        /// the cache key.
-        cache_by: Vec<String> = texts(text(parse_header_name), 16).or_empty("`authorization`, `cookie` and `x-real-ip`"),
-    }
-}
-
-impl ForwardAuth {
-    /// Whether the service gets the client's value of this header even if the route replaces it for the upstream.
-    pub fn is_credential_header(name: &str) -> bool {
-        let suffixes = ["authorization", "cookie", "api-key", "apikey", "token", "secret", "password"];
-        suffixes.iter().any(|suffix| name.ends_with(suffix))
-    }
-}
-
-fn parse_login_url(text: &str) -> Result<String, Expected> {
-    let host = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
-    let has_start = match host {
-        Some(host) => host.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '['),
-        None => text.starts_with('/') && !text.starts_with("//"),
-    };
-    // A placeholder before the query could let a client choose the host.
-    let (base, query) = text.split_once('?').unwrap_or((text, ""));
-    let query = query.replace("{path}", "").replace("{url}", "");
-    let is_plain = |part: &str| part.bytes().all(|byte| byte.is_ascii_graphic() && !b"{}\\$".contains(&byte));
-    if has_start && is_plain(base) && is_plain(&query) && text.len() <= 1_024 {
-        return Ok(text.to_owned());
-    }
-    Err("a path or URL such as /oauth2/start?rd={path}, with `{path}` or `{url}` only in the query".into())
 }
 
 pub(crate) fn parse_target(text: &str) -> Result<String, Expected> {

@@ -218,6 +218,18 @@ impl GatewayConfiguration {
         self.quotas.iter().find(|quota| quota.name.as_str() == name)
     }
 
+    /// Whether the quota of this name counts by tenant, client or claim, so that anonymous callers skip it.
+    pub fn needs_identity(&self, quota: &str) -> bool {
+        self.quota(quota).is_some_and(|quota| quota.key.iter().any(|part| part.is_authenticated()))
+    }
+
+    /// `route` with only the quotas that apply to anonymous callers.
+    pub fn anonymous_variant(&self, route: &Route) -> Route {
+        let mut variant = route.clone();
+        variant.charges.retain(|charge| !self.needs_identity(charge.quota.as_str()));
+        variant
+    }
+
     pub fn listener(&self, name: &str) -> Option<&Listener> {
         let index = self.listeners.binary_search_by(|listener| listener.name.as_str().cmp(name)).ok()?;
         Some(&self.listeners[index])

@@ -1,6 +1,7 @@
-//! Token issuers (identity providers): JWT validation, JWKS, OIDC login and token introspection.
+//! Token issuers (identity providers): JWT validation, JWKS, OIDC login, token introspection and auth services.
 
 mod login;
+mod service;
 
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::login::parse_client_name;
 pub use self::login::{ClientAuthMethod, Login, LoginClient, LoginEndpoints};
+use crate::access::ForwardAuth;
 use crate::credentials::{Credentials, credentials};
 use crate::declare::{choice, section};
 use crate::findings::{Findings, ValuePath};
@@ -27,11 +29,17 @@ section! {
         name: IssuerName = OwnName(IssuerName::parse),
         /// The exact `iss` claim. Without `keys`, it is also the base URL for OIDC discovery. For a
         /// multi-tenant application of Entra ID, it contains `{tenantid}`.
-        issuer: String = any_text().required(),
+        issuer: String = any_text().or_empty("required, except with `service`"),
+        /// An auth service that verifies credentials, with the keys of `forward_auth`. The headers of its
+        /// approval are the claims. Only `tenant_claim`, `client_claim` and `scope_claim` can be combined with it.
+        service: Option<Box<ForwardAuth>> = section::<ForwardAuth>().boxed().optional("none").since(10),
         /// The tenant IDs that may replace `{tenantid}` in `issuer`, or `*` for every tenant of the provider.
         allowed_tenants: Vec<String> = texts(text(parse_allowed_tenant), 10_000).or_empty("none").since(4),
         /// Accepted audiences. The `audience_claim` must contain one of them.
-        audiences: Vec<String> = texts(any_text(), 64).at_least(1, "at least one audience").required(),
+        audiences: Vec<String> = texts(any_text(), 64)
+            .at_least(1, "at least one audience")
+            .or_empty("required, except with `service`")
+            .always_stored(),
         /// Accepted `typ` headers, ignoring case and the `application/` prefix.
         types: Vec<String> = texts(any_text(), 16).or_empty("no `typ`, `JWT`, `at+jwt` or `JOSE`").always_stored(),
         /// Static verification keys: either all shared secrets or all public keys.
@@ -57,7 +65,7 @@ section! {
             DurationIn(Duration::from_secs(1)..=Duration::from_secs(366 * 86_400)).optional("any").always_stored(),
         /// The claim that holds the audiences, as a string or a list.
         audience_claim: String = any_text().or("aud"),
-        /// The claim that names the tenant.
+        /// The claim that names the tenant. If it is set for a `service`, an approval without it gives 503.
         tenant_claim: String = any_text().or("tenant").always_stored(),
         /// The claim that names the client.
         client_claim: String = any_text().or("sub").always_stored(),
@@ -150,7 +158,7 @@ impl Issuer {
     pub fn has_published_keys(&self) -> bool {
         let verifies_locally =
             self.introspection.is_none() || self.jwks_url.is_some() || self.login.is_some();
-        self.keys.is_empty() && verifies_locally
+        self.keys.is_empty() && self.service.is_none() && verifies_locally
     }
 
     /// The URL at which OAuth clients discover the provider with this `issuer`. `None`: it is not a URL.
@@ -208,6 +216,13 @@ impl Issuer {
 }
 
 fn check_issuer(issuer: &mut Partial<Issuer>, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
+    if fields.get("service").is_some() {
+        return service::check(issuer, fields, diagnostics);
+    }
+    for key in ["issuer", "audiences"] {
+        fields.get_required(diagnostics, key);
+    }
+
     check_allowed_tenants(issuer, fields, diagnostics);
     let login = issuer.login.as_ref().and_then(Option::as_ref);
     let discovers_login = fields.get("login").filter(|_| login.is_some_and(Login::needs_discovery));

@@ -1,7 +1,6 @@
 //! Validates a route's action against the rest of the route.
 
 use super::names::{Names, texts};
-use crate::access::ForwardAuth;
 use crate::action::{Action, NewPath, Partition, PartitionBy, SplitBy};
 use crate::findings::{Findings, ValuePath};
 use crate::path::Path;
@@ -61,25 +60,6 @@ pub(super) fn check(
             findings.unknown(&flags.index(index), flag.as_str(), "a flag", texts(&names.flags));
         }
     }
-    if let Some(Some(permission)) = &route.forward_auth {
-        let path = path.key("forward_auth");
-        check_upstream(names, permission.upstream.as_str(), &path.key("upstream"), findings);
-        if permission.path.starts_with("/oauth2/auth") && !permission.preserve_method {
-            let sentence = "oauth2-proxy evaluates every request as a GET, so a `--skip-auth-route` for GET opens all \
-                            methods. Set `preserve_method: true`.";
-            findings.key_warning(&path.key("path"), sentence.to_owned());
-        }
-        for (name, value) in route.headers.iter().flat_map(|headers| &headers.request.set) {
-            let is_withheld = value.template().is_none() && !ForwardAuth::is_credential_header(name);
-            if is_withheld && permission.cache_by.contains(name) {
-                let sentence = format!(
-                    "The route sets `{name}` to a literal value, which the forward auth service does not receive. Pass a constant \
-                     in the query of `forward_auth.path`, or move an upstream's secret to that upstream's `credential`."
-                );
-                findings.key_warning(&path.key("cache_by"), sentence);
-            }
-        }
-    }
     if let Some(Some(mirror)) = &route.mirror {
         let path = path.key("mirror");
         let path = path.key("upstream");
@@ -101,7 +81,12 @@ pub(super) fn check(
     }
 }
 
-fn check_upstream(names: &Names<'_>, name: &str, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
+pub(super) fn check_upstream(
+    names: &Names<'_>,
+    name: &str,
+    path: &ValuePath<'_>,
+    findings: &mut Findings<'_>,
+) {
     if !names.upstreams.contains(name) {
         findings.unknown(path, name, "an upstream", texts(&names.upstreams));
     }

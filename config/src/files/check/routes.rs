@@ -300,6 +300,8 @@ fn check_unused(configuration: &PartialConfiguration, names: &Names<'_>, finding
     });
     let mut upstreams: BTreeSet<&str> =
         upstreams.chain(of_models).chain(mirrors).chain(forward_auth).map(|name| name.as_str()).collect();
+    let services = configuration.issuers.iter().flat_map(|issuer| issuer.service.iter().flatten());
+    upstreams.extend(services.map(|service| service.upstream.as_str()));
     let quotas = routes().flat_map(|route| route.charges.iter().flatten());
     let credits = configuration.quotas.iter().filter_map(overflow::credit_of);
     let matched =

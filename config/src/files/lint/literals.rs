@@ -32,6 +32,7 @@ pub(super) const GATEWAY: &[Rule] = &[
     ("routes.partition.upstreams.KEY", catch_all_partition),
     ("routes.ip_restriction.allow|deny", unspecified_address),
     ("ip_restriction.allow|deny", unspecified_address),
+    ("issuers.*.service.copy_headers|cache_by", header_wildcard),
     ("issuers.*.issuer", discovery_url),
     ("issuers.*.audiences|types", wildcard),
     ("issuers.*.audiences", comma_list),

@@ -1,6 +1,5 @@
 //! Fallbacks that are never tried, and models that are reachable in a way that the operator may not intend.
 
-use crate::access::Access;
 use crate::action::Action;
 use crate::configuration::GatewayConfiguration;
 use crate::findings::{Findings, ValuePath};
@@ -123,7 +122,7 @@ fn unauthenticated_fallback(
 }
 
 fn is_open(route: &Route) -> bool {
-    route.access == Access::Public && route.forward_auth.is_none()
+    route.access.required().is_none() && route.forward_auth.is_none()
 }
 
 fn has_credential(configuration: &GatewayConfiguration, upstream: &UpstreamName) -> bool {

@@ -163,6 +163,7 @@ impl TokenAccess {
             scopes,
             any_scope,
             claims,
+            optional,
             // This is read through `users`.
             basic_auth: _,
             // These decide how a credential is obtained, verified and passed on, not whose credential is accepted.
@@ -184,6 +185,7 @@ impl TokenAccess {
         };
         MissingAccess {
             credentials: (other.api_keys && !api_keys)
+                || (other.optional && !optional)
                 || (other.client_certificates && !client_certificates)
                 || !is_subset(users(other), users(self))
                 || !is_subset(&other.issuers, issuers),
@@ -201,6 +203,9 @@ impl ForwardAuth {
             path,
             host,
             headers,
+            protocol,
+            context,
+            body_bytes_max,
             // These describe the client's request, or handle the decision.
             preserve_method: _,
             method: _,
@@ -211,7 +216,13 @@ impl ForwardAuth {
             cache_for: _,
             cache_by: _,
         } = self;
-        *upstream == other.upstream && *path == other.path && *host == other.host && *headers == other.headers
+        *upstream == other.upstream
+            && *path == other.path
+            && *host == other.host
+            && *headers == other.headers
+            && *protocol == other.protocol
+            && *context == other.context
+            && body_bytes_max.is_some() == other.body_bytes_max.is_some()
     }
 }
 

@@ -1,0 +1,140 @@
+//! How the gateway calls an auth service: a route's `forward_auth`, or an issuer's `service`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::parse_target;
+use crate::declare::section;
+use crate::diagnostic::Expected;
+use crate::headers::{parse_removed, parse_set};
+use crate::host::parse_host_header;
+use crate::http::{parse_header_name, parse_header_value, parse_method};
+use crate::ids::UpstreamName;
+use crate::kind::{
+    Boolean, DurationIn, Kind, Size, Words, any_text, map, name, plain_text, text, texts, timeout,
+};
+use crate::reader::{Diagnostics, Fields};
+use crate::section::Partial;
+
+const BODY_BYTES_MAX: u64 = 8 << 20;
+
+section! {
+    /// Forward auth: a service that allows or denies each request, before tenant and client quotas are
+    /// charged. It receives a GET with the client's headers, and the method and target in
+    /// `x-forwarded-method` and `x-forwarded-uri`. A 2xx allows the request. A 5xx becomes 503, and any other
+    /// response is returned to the client.
+    stored pub struct ForwardAuth checked by check_forward_auth {
+        /// The upstream that runs the authorization service.
+        upstream: UpstreamName = name(UpstreamName::parse).required(),
+        /// `grpc` calls Envoy's `envoy.service.auth.v3.Authorization/Check` (ext_authz). Its upstream needs
+        /// `protocol: http2`.
+        protocol: AuthProtocol = Words(&AuthProtocol::ALL).or("http").since(10),
+        /// The path to request, with an optional query.
+        path: String = text(parse_target).or_empty("required, except with `protocol: grpc`"),
+        /// With `protocol: grpc`: constants that the service receives as `context_extensions`.
+        context: BTreeMap<String, String> = map(plain_text, any_text(), 32).or_empty("none").since(10),
+        /// Sends the whole request body to the service. A larger body gets 413, and upgrades and gRPC calls
+        /// get 501.
+        body_bytes_max: Option<u64> = Size(1..=BODY_BYTES_MAX).optional("no body is sent").since(10),
+        /// Whether the service receives the client's method instead of GET. oauth2-proxy needs this, because it
+        /// ignores `x-forwarded-method`.
+        preserve_method: bool = Boolean.or("false").since(4),
+        /// The method of the request to the service, unless `preserve_method` is set. With `body_bytes_max`, the
+        /// default is POST.
+        method: String = text(parse_method).or("GET").since(9),
+        /// The `Host` header for the service.
+        host: Option<String> = text(parse_host_header).optional("the endpoint's").since(9),
+        /// Further headers for the service, which replace the client's. Those that the gateway sets take precedence.
+        headers: BTreeMap<String, String> = map(parse_set, text(parse_header_value), 32).or_empty("none").since(9),
+        /// Whether the service also gets the headers of ingress-nginx: `x-original-url`, `x-original-uri`,
+        /// `x-original-method` and `x-auth-request-redirect`.
+        original_request_headers: bool = Boolean.or("false").since(9),
+        /// Where to redirect a browser navigation if the service returns 401. `{path}` stands for the requested
+        /// path and query, and `{url}` for the whole URL, both percent-encoded.
+        login_url: Option<String> = text(parse_login_url).optional("the client gets the 401").since(4),
+        /// Headers to copy from the service's response to the upstream request. Client-supplied headers with
+        /// these names are removed.
+        copy_headers: Vec<String> = texts(text(parse_removed), 32).or_empty("none"),
+        /// Timeout for the service's response, from the end of any body that it needs. On expiry the
+        /// client gets 503.
+        timeout: Duration = timeout().or("2s"),
+        /// How long an approval is cached for requests with the same method, host, target and `cache_by`
+        /// headers.
+        cache_for: Duration = DurationIn(Duration::ZERO..=Duration::from_secs(3_600)).or("0s"),
+        /// The request headers that the decision depends on, in addition to the credential. They are part of
+        /// the cache key.
+        cache_by: Vec<String> = texts(text(parse_header_name), 16).or_empty("`authorization`, `cookie` and `x-real-ip`"),
+    }
+}
+
+/// The protocol of an auth service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum AuthProtocol {
+    /// The HTTP status is the decision.
+    Http,
+    /// Envoy's ext_authz.
+    Grpc,
+}
+
+impl AuthProtocol {
+    const ALL: [(&'static str, Self); 2] = [("http", Self::Http), ("grpc", Self::Grpc)];
+}
+
+fn check_forward_auth(
+    service: &mut Partial<ForwardAuth>,
+    fields: &Fields<'_>,
+    diagnostics: &mut Diagnostics,
+) {
+    if service.protocol == Some(AuthProtocol::Grpc) {
+        for key in ["path", "method", "preserve_method", "original_request_headers"] {
+            if let Some(field) = fields.get(key) {
+                field.report_key(diagnostics, format!("`{key}`"), "it only with `protocol: http`");
+            }
+        }
+        return;
+    }
+
+    fields.get_required(diagnostics, "path");
+    if let Some(field) = fields.get("context") {
+        field.report_key(diagnostics, "`context`", "it only with `protocol: grpc`").help =
+            Some("pass constants in `headers`, or in the query of `path`".into());
+    }
+    if let Some(field) = fields.get("method")
+        && fields.get("body_bytes_max").is_some()
+        && matches!(service.method.as_deref(), Some("GET" | "HEAD"))
+    {
+        field.report(diagnostics, "a method with a body, because `body_bytes_max` is set");
+    }
+}
+
+impl ForwardAuth {
+    /// The method of an HTTP request to the service, unless `preserve_method` is set.
+    pub fn effective_method(&self) -> &str {
+        if self.body_bytes_max.is_some() && self.method == "GET" { "POST" } else { &self.method }
+    }
+
+    /// Whether the service gets the client's value of this header even if the route replaces it for the upstream.
+    pub fn is_credential_header(name: &str) -> bool {
+        let suffixes = ["authorization", "cookie", "api-key", "apikey", "token", "secret", "password"];
+        suffixes.iter().any(|suffix| name.ends_with(suffix))
+    }
+}
+
+fn parse_login_url(text: &str) -> Result<String, Expected> {
+    let host = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
+    let has_start = match host {
+        Some(host) => host.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '['),
+        None => text.starts_with('/') && !text.starts_with("//"),
+    };
+    // A placeholder before the query could let a client choose the host.
+    let (base, query) = text.split_once('?').unwrap_or((text, ""));
+    let query = query.replace("{path}", "").replace("{url}", "");
+    let is_plain = |part: &str| part.bytes().all(|byte| byte.is_ascii_graphic() && !b"{}\\$".contains(&byte));
+    if has_start && is_plain(base) && is_plain(&query) && text.len() <= 1_024 {
+        return Ok(text.to_owned());
+    }
+    Err("a path or URL such as /oauth2/start?rd={path}, with `{path}` or `{url}` only in the query".into())
+}
