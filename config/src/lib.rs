@@ -30,9 +30,9 @@ pub use request_parts::{host, path, path_normalization, pattern, template, web_u
 
 mod sections;
 pub use sections::{
-    access, acme, action, contract, cors, cost, credentials, descriptor, flag, headers, identity,
-    ip_restriction, lifecycle, listener, meter, model_routing, profile, quorum_loss, quota, response, route,
-    route_defaults, slo, team, upstream,
+    access, acme, action, contract, cors, cost, credentials, descriptor, expressions, flag, headers,
+    identity, ip_restriction, lifecycle, listener, meter, model_routing, profile, quorum_loss, quota,
+    response, route, route_defaults, slo, team, upstream,
 };
 use sections::{configuration, limit, matching};
 

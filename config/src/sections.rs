@@ -9,6 +9,7 @@ pub mod cors;
 pub mod cost;
 pub mod credentials;
 pub mod descriptor;
+pub mod expressions;
 pub mod flag;
 pub mod headers;
 pub mod identity;

@@ -151,7 +151,9 @@ impl PageRequest {
         let mut warnings = completeness::warnings(&self.selection, view, accounts, is_first_page);
 
         if let Some(name) = &self.fixed_window {
-            warnings.push(format!("Quota {name} counts by an address or a header, so it records no usage."));
+            warnings.push(format!(
+                "Quota {name} counts by a value, an address or a header, so it records no usage."
+            ));
         }
         if !quorum {
             warnings.push("The node has no quorum, so rows may be missing or out of date.".to_owned());

@@ -37,7 +37,8 @@ pub enum KeyError {
     #[error("The key has more than one value for {0}.")]
     Repeated(String),
     #[error(
-        "The quota counts by an address or a header, so it has no grants or resets. To start over, give it a new name."
+        "The quota counts by a value, an address or a header, so it has no grants or resets. To start over, \
+         give it a new name."
     )]
     Unsupported,
     #[error(transparent)]
@@ -57,7 +58,7 @@ pub enum KeyError {
 }
 
 /// The name and the value of one part of a key. The names are `tenant`, `client`, `route`, `address`,
-/// `model`, `claim:NAME`, `header:NAME` and `origin`.
+/// `model`, `claim:NAME`, `header:NAME`, `value:NAME` and `origin`.
 pub type KeyEntry<'a> = (&'a str, &'a str);
 
 /// A resolved key.
@@ -124,7 +125,9 @@ impl KeyResolver {
                 KeyPart::Client => client = Some(value),
                 KeyPart::Route => values.route = Some(value),
                 KeyPart::Address => values.address = Some(parse_address(value)?),
-                KeyPart::Claim(_) | KeyPart::Header(_) | KeyPart::Model => others.push(Some(value.into())),
+                KeyPart::Claim(_) | KeyPart::Header(_) | KeyPart::Model | KeyPart::Value(_) => {
+                    others.push(Some(value.into()))
+                }
             }
         }
         let values = KeyValues { client, others: &others, ..values };
@@ -269,13 +272,14 @@ pub fn name_of(part: &KeyPart) -> Cow<'static, str> {
         KeyPart::Model => "model".into(),
         KeyPart::Claim(name) => format!("{CLAIM}{name}").into(),
         KeyPart::Header(name) => format!("{HEADER}{name}").into(),
+        KeyPart::Value(name) => format!("value:{name}").into(),
     }
 }
 
 /// An entry's name in a message.
 fn describe(name: &str) -> String {
     match name.split_once(':') {
-        Some((kind @ ("claim" | "header"), name)) => format!("the {kind} {name:?}"),
+        Some((kind @ ("claim" | "header" | "value"), name)) => format!("the {kind} {name:?}"),
         _ => name.escape_debug().to_string(),
     }
 }

@@ -113,7 +113,7 @@ pub fn limit_id(quota: &Quota) -> LimitId {
     parts.text(Some(quota.original_name().as_str()));
     for part in &quota.key {
         parts.0.write_u8(part_tag(part));
-        if let KeyPart::Claim(name) | KeyPart::Header(name) = part {
+        if let KeyPart::Claim(name) | KeyPart::Header(name) | KeyPart::Value(name) = part {
             parts.text(Some(name));
         }
     }
@@ -234,8 +234,8 @@ pub fn key_in(
         return key;
     }
 
-    let has_header = quota.key.iter().any(|part| matches!(part, KeyPart::Header(_)));
-    if has_header && scheme >= KeyScheme::HeaderValues && quota.kind() == QuotaKind::Rate {
+    let has_string = quota.key.iter().any(|part| matches!(part, KeyPart::Header(_) | KeyPart::Value(_)));
+    if has_string && scheme >= KeyScheme::HeaderValues && quota.kind() == QuotaKind::Rate {
         return value_key(key);
     }
     Key { value: key.value % Key::SHARED_SLOTS, ..key }
@@ -264,7 +264,7 @@ pub fn unshared_key_in(limit: LimitId, secret: &[u8; 16], quota: &Quota, values:
             KeyPart::Client => parts.text(values.client),
             KeyPart::Route => parts.text(values.route),
             KeyPart::Address => parts.address(values.address),
-            KeyPart::Claim(_) | KeyPart::Header(_) | KeyPart::Model => {
+            KeyPart::Claim(_) | KeyPart::Header(_) | KeyPart::Model | KeyPart::Value(_) => {
                 parts.text(others.next().and_then(|value| value.as_deref()));
             }
         }
@@ -282,6 +282,7 @@ fn part_tag(part: &KeyPart) -> u8 {
         KeyPart::Claim(_) => 5,
         KeyPart::Header(_) => 6,
         KeyPart::Model => 7,
+        KeyPart::Value(_) => 8,
     }
 }
 

@@ -7,6 +7,7 @@ mod charges;
 mod contracts;
 mod costs;
 mod descriptors;
+mod expressions;
 mod fall_through;
 mod fallbacks;
 mod listeners;
@@ -44,6 +45,7 @@ pub(crate) fn check(configuration: &PartialConfiguration, findings: &mut Finding
     auth_services::check(configuration, &names, findings);
     ordered_routes::check(configuration, &names, findings);
     templates::check(configuration, findings);
+    expressions::check(configuration, &names, findings);
     contracts::check(configuration, findings);
     meters::check(configuration, &names, findings);
     fallbacks::check(configuration, &names, findings);

@@ -1,5 +1,6 @@
 //! Parsing and validation of the gateway configuration, which is the same on every node.
 
+mod expression_syntax;
 mod inheritance;
 mod pattern_count;
 mod profile_overrides;
@@ -31,6 +32,7 @@ pub fn parse(text: &str) -> Parsed<GatewayConfiguration> {
     route_syntax::normalize(&mut tree, &mut diagnostics.list);
     let mut partial = PartialConfiguration::read(&ConfigValue::root(&tree), &mut diagnostics);
     partial.fill_in_costs();
+    expression_syntax::check(text, &tree, &mut diagnostics.list);
     misplaced_keys::add_help(FileKind::Gateway, &mut diagnostics);
     let Diagnostics { list: mut diagnostics, left_out, .. } = diagnostics;
     let mut findings = Findings::in_file(&tree, left_out);

@@ -86,6 +86,9 @@ impl GatewayConfiguration {
             findings.versioned_keys.insert(("accept with encoded dots, backslashes or controls", 9));
         }
         let mut ignored = self.routes.iter().flat_map(|route| &route.ignore_defaults);
+        if ignored.clone().any(|key| matches!(key, DefaultKey::Require | DefaultKey::Values)) {
+            findings.versioned_keys.insert(("ignore_defaults with require or values", 10));
+        }
         if ignored.any(|key| matches!(key, DefaultKey::Profile | DefaultKey::RequestBuffering)) {
             findings.versioned_keys.insert(("ignore_defaults with profile or request_buffering", 9));
         }
@@ -123,6 +126,11 @@ impl GatewayConfiguration {
         }
         if self.quotas.iter().any(Quota::is_fixed_window) {
             findings.versioned_keys.insert(("period with an address or a header in the key", 9));
+        }
+        let counted = self.quotas.iter().flat_map(|quota| &quota.key);
+        let entries = self.descriptors.iter().flat_map(|rule| &rule.entries);
+        if counted.chain(entries.flat_map(|entry| &entry.counts_as)).any(|part| part.value_name().is_some()) {
+            findings.versioned_keys.insert(("key with a value", 10));
         }
         if self.quotas.iter().any(Quota::is_per_model) {
             findings.versioned_keys.insert(("key: model", 7));

@@ -268,6 +268,36 @@ pub(crate) struct Found {
 
 /// Finds the value at `path`, or its closest existing ancestor.
 pub(crate) fn find(tree: &Node, path: &str) -> Found {
+    find_node(tree, path).1
+}
+
+/// The position in `text` of the byte at `offset` of the trimmed string at `path`. If the source spells the
+/// string with numeric escapes, that may be only the position of the whole value.
+pub fn position_in_string(text: &str, tree: &Node, path: &str, offset: usize) -> Position {
+    let text = text.trim_start_matches('\u{feff}');
+    let (node, found) = find_node(tree, path);
+    let start = node.span.start as usize;
+    let (Value::Text(string), Some(written)) = (&node.value, text.get(start..node.span.end as usize)) else {
+        return found.value;
+    };
+
+    // The source has the same characters in the same order, between quotes, escapes and other whitespace.
+    let mut written = written.char_indices().skip(usize::from(written.starts_with(['"', '\''])));
+    let mut end = start;
+    for (index, character) in string.trim().char_indices().filter(|(_, it)| !it.is_whitespace()) {
+        let Some((at, _)) = written.find(|(_, it)| *it == character) else { return found.value };
+        end = start + at;
+        if index >= offset {
+            break;
+        }
+    }
+
+    let before = &text[..end];
+    let column = before.chars().rev().take_while(|character| *character != '\n').count() + 1;
+    Position { line: before.matches('\n').count() as u64 + 1, column: column as u64 }
+}
+
+fn find_node<'t>(tree: &'t Node, path: &str) -> (&'t Node, Found) {
     let mut node = tree;
     let mut rest = path;
     let mut found = Found { key: tree.position, value: tree.position };
@@ -303,7 +333,7 @@ pub(crate) fn find(tree: &Node, path: &str) -> Found {
         found = Found { key, value: value.position };
         (node, rest) = (value, after);
     }
-    found
+    (node, found)
 }
 
 fn options(documents_max: usize) -> serde_saphyr::Options {

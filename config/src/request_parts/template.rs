@@ -20,6 +20,16 @@ pub enum Part {
     },
 }
 
+impl Part {
+    /// `None` for a literal.
+    pub fn name(&self) -> Option<&str> {
+        match self {
+            Self::Literal(_) => None,
+            Self::Placeholder { name, .. } => Some(name),
+        }
+    }
+}
+
 /// Splits a template, in which `{{` and `}}` stand for braces. An error is the help for the diagnostic.
 fn parts(text: &str) -> Result<Vec<Part>, &'static str> {
     let mut parts = Vec::new();
@@ -114,9 +124,25 @@ impl TargetTemplate {
     pub fn query(&self) -> &[Part] {
         &self.query
     }
+
+    /// The names of its placeholders.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.path.iter().chain(&self.query).filter_map(Part::name)
+    }
+
+    /// Replaces each placeholder for which `encoded` returns a percent-encoded string.
+    pub fn with_literals(&self, encoded: impl Fn(&str) -> Option<String>) -> Self {
+        let replace =
+            |part: &Part| part.name().and_then(&encoded).map_or_else(|| part.clone(), Part::Literal);
+        Self {
+            text: self.text.clone(),
+            path: self.path.iter().map(replace).collect(),
+            query: self.query.iter().map(replace).collect(),
+        }
+    }
 }
 
-/// A header value such as `{scheme}://{host}`. Its placeholders are [`Variable`]s and captures.
+/// A header value such as `{scheme}://{host}`. Its placeholders are [`Variable`]s, captures and values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct HeaderTemplate {
@@ -148,10 +174,7 @@ impl HeaderTemplate {
 
     /// The names of its placeholders.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.parts.iter().filter_map(|part| match part {
-            Part::Literal(_) => None,
-            Part::Placeholder { name, .. } => Some(name.as_str()),
-        })
+        self.parts.iter().filter_map(Part::name)
     }
 }
 

@@ -7,12 +7,14 @@ use serde::{Deserialize, Serialize};
 use crate::amount::{Decimal, DecimalNumber, serialized_as_string};
 use crate::declare::{choice, section};
 use crate::diagnostic::Expected;
+use crate::expressions::parse_expression_name;
 use crate::findings::{Findings, ValuePath};
 use crate::http::parse_header_name;
-use crate::kind::{Kind, short_or, text};
+use crate::kind::{Kind, text};
 use crate::reader::{ConfigValue, Diagnostics};
-use crate::section::{one_key, section};
-use crate::shape::Shape;
+use crate::section::{Section, one_key, section};
+use crate::shape::{Key, Presence, Shape};
+use crate::yaml::Value;
 
 /// The cost of one request, in the unit of its quota.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +23,8 @@ pub enum Cost {
     Fixed(Decimal),
     /// Reserved before the request, and settled from the response.
     Late(LateCost),
+    /// Computed from the request, and then charged like a fixed cost.
+    Computed(ComputedCost),
     /// Measured by the route's `meter`. This is the default for quotas of tokens and money; for quotas of requests,
     /// [`crate::gateway::parse`] fills in [`Cost::ONE`].
     #[default]
@@ -34,11 +38,12 @@ impl Cost {
         Self::Fixed(Decimal::whole(cost))
     }
 
-    /// What is reserved before the request. `None` if the meter decides.
+    /// The most that is reserved before the request. `None` if the meter decides.
     pub fn reservation(&self) -> Option<Decimal> {
         match self {
             Self::Fixed(cost) => Some(*cost),
             Self::Late(late) => Some(late.reserve),
+            Self::Computed(computed) => Some(computed.max),
             Self::Metered => None,
         }
     }
@@ -47,7 +52,7 @@ impl Cost {
     pub fn to_whole(&self) -> Option<u64> {
         match self {
             Self::Fixed(cost) => cost.to_whole(),
-            Self::Late(_) | Self::Metered => None,
+            Self::Late(_) | Self::Computed(_) | Self::Metered => None,
         }
     }
 }
@@ -59,6 +64,7 @@ enum Stored {
     Whole(u64),
     Fraction(Decimal),
     Late(LateCost),
+    Computed(ComputedCost),
     Metered,
 }
 
@@ -68,6 +74,7 @@ impl From<Stored> for Cost {
             Stored::Whole(cost) => Self::whole(cost),
             Stored::Fraction(cost) => Self::Fixed(cost),
             Stored::Late(late) => Self::Late(late),
+            Stored::Computed(computed) => Self::Computed(computed),
             Stored::Metered => Self::Metered,
         }
     }
@@ -78,6 +85,7 @@ impl From<Cost> for Stored {
         match cost {
             Cost::Fixed(cost) => cost.to_whole().map_or(Self::Fraction(cost), Self::Whole),
             Cost::Late(late) => Self::Late(late),
+            Cost::Computed(computed) => Self::Computed(computed),
             Cost::Metered => Self::Metered,
         }
     }
@@ -93,6 +101,16 @@ section! {
     }
 }
 
+section! {
+    /// A cost that depends on the request.
+    stored pub struct ComputedCost {
+        /// The entry of the route's `values` that has the cost. A cost of 0 skips the quota.
+        value: String = text(parse_expression_name).required(),
+        /// The highest cost. A request that would cost more gets 400.
+        max: Decimal = DecimalNumber.required(),
+    }
+}
+
 choice! {
     /// The source of a late cost.
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,30 +121,40 @@ choice! {
     }
 }
 
-/// `2`, `0.05` or `{reserve: 100, settle: {header: x-cost}}`.
+/// `2`, `0.05`, `{reserve: 100, settle: {header: x-cost}}` or `{value: pages, max: 100}`.
 pub(crate) struct CostKind;
-
-impl CostKind {
-    fn forms() -> impl Kind<Value = Cost> {
-        short_or(DecimalNumber.then(Cost::Fixed), section::<LateCost>().then(Cost::Late))
-    }
-}
 
 impl Kind for CostKind {
     type Value = Cost;
 
     fn read(&self, value: &ConfigValue<'_>, diagnostics: &mut Diagnostics) -> Option<Cost> {
+        let cost = match value.value() {
+            Value::Map(keys) if keys.iter().any(|(key, _)| matches!(key.text.as_str(), "value" | "max")) => {
+                section::<ComputedCost>().read(value, diagnostics).map(Cost::Computed)
+            }
+            Value::Map(_) => section::<LateCost>().read(value, diagnostics).map(Cost::Late),
+            _ => DecimalNumber.read(value, diagnostics).map(Cost::Fixed),
+        };
         // The placeholder for an invalid cost avoids a second error about a missing one.
-        Some(Self::forms().read(value, diagnostics).unwrap_or(Cost::ONE))
+        Some(cost.unwrap_or(Cost::ONE))
     }
 
     fn shape(&self) -> Shape {
-        Self::forms().shape()
+        // One section for both forms, because the export and the CRD cannot choose between two.
+        let form = |keys: Vec<Key>, presence: &'static str| {
+            keys.into_iter().map(move |key| Key { presence: Presence::Optional(presence), ..key })
+        };
+        let late = form(LateCost::keys(), "required for a late cost");
+        let computed = form(ComputedCost::keys(), "required for a computed cost");
+        Shape::Either(vec![DecimalNumber.shape(), Shape::Section(late.chain(computed).collect())])
     }
 
     fn check(&self, cost: &Cost, _: &ValuePath<'_>, findings: &mut Findings<'_>) {
         if matches!(cost, Cost::Late(_)) {
             findings.versioned_keys.insert(("cost.reserve", 4));
+        }
+        if matches!(cost, Cost::Computed(_)) {
+            findings.versioned_keys.insert(("cost.value", 10));
         }
     }
 }

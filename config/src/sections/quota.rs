@@ -13,6 +13,7 @@ use self::limit_value::{OwnLimit, RateOrAmount};
 use crate::amount::{Amount, Unit};
 use crate::declare::{choice, section};
 use crate::diagnostic::Expected;
+use crate::expressions::parse_expression_name;
 use crate::http::parse_header_name;
 use crate::identity::parse_claim_name;
 use crate::ids::{ModelName, PlanName, QuotaName, TenantId};
@@ -48,6 +49,8 @@ pub enum KeyPart {
     Header(String) = "header": text(parse_header_name),
     /// The entry of `models` that serves the request. All names that match one pattern count together.
     Model,
+    /// This entry of the route's `values`. It counts like a header that the client controls.
+    Value(String) = "value": text(parse_expression_name),
 }
 }
 
@@ -62,7 +65,8 @@ impl KeyPart {
             "address" => Self::Address,
             "model" => Self::Model,
             _ => {
-                let wanted = "`tenant`, `client`, `route`, `address`, `model`, `{claim: …}` or `{header: …}`";
+                let wanted = "`tenant`, `client`, `route`, `address`, `model`, `{claim: …}`, `{header: …}` or \
+                              `{value: …}`";
                 return Err(Expected { expected: wanted.to_owned(), help: nearest(text, Self::WORDS) });
             }
         })
@@ -83,7 +87,12 @@ impl KeyPart {
 
     /// Whether the client can choose the value freely.
     pub fn is_client_controlled(&self) -> bool {
-        matches!(self, Self::Address | Self::Header(_))
+        matches!(self, Self::Address | Self::Header(_) | Self::Value(_))
+    }
+
+    /// `None` unless the part is one of the route's `values`.
+    pub fn value_name(&self) -> Option<&str> {
+        if let Self::Value(name) = self { Some(name) } else { None }
     }
 }
 
@@ -166,9 +175,9 @@ section! {
     stored pub struct Quota checked by check_quota {
         /// The quota's name in error responses, headers and metrics.
         name: QuotaName = OwnName(QuotaName::parse),
-        /// What to count by. Each tenant, client, route, address, model, claim or header value is counted separately;
-        /// with a list, each combination is. `all` counts everything together. With a `period`, an address or a header
-        /// makes it a fixed window, which records no usage.
+        /// What to count by. Each tenant, client, route, address, model, claim, header or value is counted
+        /// separately; with a list, each combination is. `all` counts everything together. With a `period`,
+        /// an address, a header or a value makes it a fixed window, which records no usage.
         key: Vec<KeyPart> = QuotaKey.required(),
         /// The default limit, used unless the tenant or its plan overrides it: a rate, or with `period` an
         /// amount, `unlimited` or a soft limit.
@@ -408,7 +417,7 @@ impl Kind for QuotaKey {
 
 const PARTS_MAX: usize = 6;
 
-/// A word, `{claim: …}` or `{header: …}`.
+/// A word, `{claim: …}`, `{header: …}` or `{value: …}`.
 pub(crate) fn part() -> impl Kind<Value = KeyPart> {
     short_or(text(KeyPart::parse).like("^(tenant|client|route|address|model)$"), one_key())
 }

@@ -12,6 +12,7 @@ use crate::contract::{RouteContract, route_contract};
 use crate::cors::Cors;
 use crate::cost::{Cost, CostKind, OnDisconnect, StatusOrClass, StatusPattern};
 use crate::declare::section;
+use crate::expressions::{ExpressionSource, NamedExpressions, named_expressions};
 use crate::flag::FlagName;
 use crate::headers::{Headers, RewriteCookies};
 use crate::http::parse_protocol;
@@ -29,7 +30,7 @@ use crate::route_defaults::DefaultKey;
 use crate::section::{exactly_one, section};
 use crate::slo::Objectives;
 
-pub use self::protections::{MissingAccess, Protections, Upgrades};
+pub use self::protections::{MissingAccess, Protections, Upgrades, has_rules_of};
 pub use crate::access::Access;
 pub use crate::matching::{Condition, Match};
 
@@ -68,6 +69,12 @@ section! {
         forward_auth alias "permission": Option<Box<ForwardAuth>> = section().boxed().optional("none"),
         /// Validates requests against an OpenAPI contract, after authentication.
         contract: Option<Box<RouteContract>> = route_contract().boxed().optional("none").since(4),
+        /// Access rules by name, as CEL expressions about the request and its caller. Unless all are `true`,
+        /// the response is 403.
+        require: NamedExpressions = named_expressions().or_empty("none").since(10),
+        /// Strings and numbers by name, as CEL expressions. They are for the `key` or `cost` of a quota, and
+        /// for header and rewrite templates. If one cannot be computed, the response is 400.
+        values: NamedExpressions = named_expressions().or_empty("none").since(10),
         /// The quotas that each request is charged to. Charging has two phases, before and after
         /// authentication. Each phase charges all of its quotas, or none if one is exhausted.
         charges as "quotas": Vec<Charge> = list(charge(), 8).or_empty("none").always_stored(),
@@ -275,16 +282,18 @@ section! {
     stored pub struct Charge {
         /// The quota's name.
         quota: QuotaName = name(QuotaName::parse).required(),
-        /// The cost of a request in the quota's unit: a number, or a reservation that the response settles. For a rate
-        /// limit, at most its smallest burst.
+        /// The cost of a request in the quota's unit: a number, a reservation that the response settles, or
+        /// one of the route's `values`. For a rate limit, at most its smallest burst.
         cost: Cost = CostKind.or_empty("`1`; for tokens and money, what the route's `meter` measures"),
+        /// A CEL expression. If it is `false`, the request skips this quota.
+        when: Option<ExpressionSource> = text(ExpressionSource::parse).optional("always").since(10),
     }
 }
 
 /// `per-tenant`, or `{quota: per-tenant, cost: 2}`.
 pub(crate) fn charge() -> impl Kind<Value = Charge> {
     short_or(
-        name(|name| QuotaName::parse(name).map(|quota| Charge { quota, cost: Cost::default() })),
+        name(|name| QuotaName::parse(name).map(|quota| Charge { quota, cost: Cost::default(), when: None })),
         section(),
     )
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::declare::section;
+use crate::expressions::{NamedExpressions, named_expressions};
 use crate::headers::{HeaderValues, Headers};
 use crate::http::parse_protocol;
 use crate::kind::{Boolean, DurationIn, Kind, Size, Words, list, text, texts, timeout};
@@ -27,6 +28,10 @@ section! {
         body_bytes_max: Option<u64> = Size(0..=1 << 40).optional("none"),
         /// Whether to read the whole request body before contacting the upstream.
         request_buffering: bool = Boolean.or("false").since(9),
+        /// Access rules, in addition to those of each route. A route's rule replaces one of the same name.
+        require: NamedExpressions = named_expressions().or_empty("none").since(10),
+        /// Values, in addition to those of each route. A route's value replaces one of the same name.
+        values: NamedExpressions = named_expressions().or_empty("none").since(10),
         /// The quotas of routes that list none.
         charges as "quotas": Vec<Charge> = list(charge(), 8).or_empty("none"),
         /// Timeout from the request headers to the response headers.
@@ -47,7 +52,8 @@ section! {
     }
 }
 
-/// Declares the keys whose default a route's own value replaces as a whole: all but `headers`.
+/// Declares the keys whose default a route's own value replaces as a whole: all but `headers`, `require`
+/// and `values`.
 macro_rules! replaced_keys {
     ($($variant:ident = $key:literal: $field:ident,)+) => {
         /// A key of [`RouteDefaults`].
@@ -56,10 +62,17 @@ macro_rules! replaced_keys {
         pub enum DefaultKey {
             $($variant,)+
             Headers,
+            Require,
+            Values,
         }
 
         impl DefaultKey {
-            pub(crate) const WORDS: [(&str, Self); 12] = [$(($key, Self::$variant),)+ ("headers", Self::Headers)];
+            pub(crate) const WORDS: [(&str, Self); 14] = [
+                $(($key, Self::$variant),)+
+                ("headers", Self::Headers),
+                ("require", Self::Require),
+                ("values", Self::Values),
+            ];
         }
 
         impl RouteDefaults {
@@ -83,6 +96,12 @@ macro_rules! replaced_keys {
                 if DefaultKey::Headers.applies(forwards, ignored) {
                     combine(route.headers.get_or_insert_default(), &self.headers, forwards);
                 }
+                if DefaultKey::Require.applies(forwards, ignored) {
+                    add_expressions(route.require.get_or_insert_default(), &self.require);
+                }
+                if DefaultKey::Values.applies(forwards, ignored) {
+                    add_expressions(route.values.get_or_insert_default(), &self.values);
+                }
                 inherited
             }
 
@@ -95,6 +114,12 @@ macro_rules! replaced_keys {
                 })+
                 if DefaultKey::Headers.applies(forwards, &route.ignore_defaults) {
                     route.headers = own_edits(&route.headers, &self.headers, forwards);
+                }
+                if DefaultKey::Require.applies(forwards, &route.ignore_defaults) {
+                    route.require.retain(|name, source| self.require.get(name) != Some(&*source));
+                }
+                if DefaultKey::Values.applies(forwards, &route.ignore_defaults) {
+                    route.values.retain(|name, source| self.values.get(name) != Some(&*source));
                 }
             }
         }
@@ -127,6 +152,12 @@ impl DefaultKey {
                 | Self::RequestBuffering
         );
         (forwards || !needs_upstream) && !ignored.contains(&self)
+    }
+}
+
+fn add_expressions(own: &mut NamedExpressions, defaults: &NamedExpressions) {
+    for (name, source) in defaults {
+        own.entry(name.clone()).or_insert_with(|| source.clone());
     }
 }
 

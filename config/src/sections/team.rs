@@ -5,6 +5,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 use crate::declare::section;
+use crate::expressions::parse_expression_name;
 use crate::flag::FlagName;
 use crate::host::{parse_host, parse_network};
 use crate::http::parse_header_name;
@@ -32,6 +33,10 @@ section! {
         contracts: Vec<ContractName> = texts(name(ContractName::parse), 256).or_empty("only its own"),
         /// Headers whose edits in `route_defaults` its routes may ignore or override.
         headers: Vec<String> = texts(text(parse_header_name), 256).or_empty("none").since(9),
+        /// Rules of `route_defaults.require` that its routes may ignore or replace.
+        require: Vec<String> = texts(text(parse_expression_name), 256).or_empty("none").since(10),
+        /// Values of `route_defaults` and of its quotas that the team's routes may define themselves.
+        values: Vec<String> = texts(text(parse_expression_name), 256).or_empty("none").since(10),
         /// Hosts on which the team may take over the paths below `/TEAM` from a broader route that names the
         /// host.
         hosts: Vec<String> = texts(text(parse_host), 256).or_empty("none"),

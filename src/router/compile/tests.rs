@@ -29,7 +29,7 @@ fn quota(name: &str, key: &[KeyPart]) -> Quota {
 }
 
 fn charge(name: &str) -> Charge {
-    Charge { quota: QuotaName::parse(name).expect("a name"), cost: Cost::ONE }
+    Charge { quota: QuotaName::parse(name).expect("a name"), cost: Cost::ONE, when: None }
 }
 
 /// One route `/api` with tokens of one issuer, counted by address and by tenant.

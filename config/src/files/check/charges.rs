@@ -75,6 +75,7 @@ fn check_cost(
             );
         }
         Cost::Fixed(cost) => check_reservation(*cost, kind, unit, &cost_path, findings),
+        Cost::Computed(cost) => check_reservation(cost.max, kind, unit, &cost_path.key("max"), findings),
         Cost::Late(late) => {
             check_reservation(late.reserve, kind, unit, &cost_path.key("reserve"), findings);
             if let Some(action) = route.action.as_ref().filter(|action| action.upstreams().next().is_none()) {

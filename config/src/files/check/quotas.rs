@@ -101,7 +101,7 @@ fn is_fixed_window(quota: &Partial<Quota>) -> bool {
     quota.period.flatten().is_some() && quota.key.iter().flatten().any(KeyPart::is_client_controlled)
 }
 
-const FIXED_WINDOW: &str = "a quota that counts by an address or a header";
+const FIXED_WINDOW: &str = "a quota that counts by a value, an address or a header";
 
 /// Rejects the settings that need recorded usage.
 fn check_fixed_window(

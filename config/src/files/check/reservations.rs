@@ -9,6 +9,7 @@ use super::names::Names;
 use super::overflow::credit_of;
 use crate::amount::{Amount, Decimal, Unit};
 use crate::configuration::PartialConfiguration;
+use crate::cost::Cost;
 use crate::findings::{Findings, ValuePath};
 use crate::meter::{Api, Meter, Model};
 use crate::quota::{Limit, LimitValue, Overdraft};
@@ -39,6 +40,9 @@ pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, fin
             let (subject, reserved) =
                 match (charge.cost.reservation().or(meter.and_then(|it| it.reserve)), meter) {
                     (Some(_), _) if own.rate().is_some() => continue,
+                    (Some(reserved), _) if matches!(charge.cost, Cost::Computed(_)) => {
+                        ("A request with the highest cost".to_owned(), reserved)
+                    }
                     (Some(reserved), _) => ("Each request".to_owned(), reserved),
                     (None, Some(meter)) => {
                         let Some((reserved, model)) = largest_output(&configuration.models, meter, unit)

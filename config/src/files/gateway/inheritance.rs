@@ -24,7 +24,7 @@ pub(super) fn apply(configuration: &mut PartialConfiguration, findings: &mut Fin
     remove_unknown_quotas(&mut defaults, configuration, findings);
     configuration.route_defaults = Some(defaults.partial());
     let routes = ValuePath::section("routes");
-    let mut header_bytes = 0;
+    let mut copied_bytes = 0;
     for (index, route) in configuration.routes.iter_mut().enumerate() {
         let path = routes.index(index);
         check_provider_headers(route, &defaults.headers.request, &configuration.upstreams, &path, findings);
@@ -38,16 +38,20 @@ pub(super) fn apply(configuration: &mut PartialConfiguration, findings: &mut Fin
             check_timeout(route, &configuration.upstreams, &path.key("timeout"), findings);
         }
         inherited.extend(keys.into_iter().map(|key| (path.key(key).show(), key)));
-        let Some(headers) = &route.headers else { continue };
-        headers.check(&path.key("headers"), findings);
+        if let Some(headers) = &route.headers {
+            headers.check(&path.key("headers"), findings);
+        }
+
         // Stops before the copies take up much memory.
-        header_bytes += serde_json::to_vec(headers).map_or(0, |json| json.len());
-        if header_bytes > GatewayConfiguration::JSON_BYTES_MAX {
-            let found = format!("{header_bytes} bytes of header edits in the first {} routes", index + 1);
+        let copied = (&route.headers, &route.require, &route.values, &route.charges);
+        copied_bytes += serde_json::to_vec(&copied).map_or(0, |json| json.len());
+        if copied_bytes > GatewayConfiguration::JSON_BYTES_MAX {
+            let found =
+                format!("{copied_bytes} bytes of headers and expressions in the first {} routes", index + 1);
             let expected =
                 format!("a configuration of at most {} bytes", GatewayConfiguration::JSON_BYTES_MAX);
             findings.key_error(&ValuePath::section("route_defaults"), found, expected).help =
-                Some("every route stores a copy; move long headers to the routes that need them".to_owned());
+                Some("every route stores a copy; move long ones to the routes that need them".to_owned());
             break;
         }
     }

@@ -10,6 +10,7 @@ use crate::access::{Access, ForwardAuth, HtpasswdEntry, TokenAccess};
 use crate::action::{Action, Mirror, Rewrite};
 use crate::contract::RouteContract;
 use crate::cost::{OnDisconnect, StatusPattern};
+use crate::expressions::NamedExpressions;
 use crate::headers::{Edits, Headers};
 use crate::ip_restriction::IpRestriction;
 use crate::meter::Meter;
@@ -22,6 +23,7 @@ pub struct Protections<'a> {
     pub access: &'a Access,
     pub ip_restriction: Option<&'a IpRestriction>,
     pub forward_auth: Option<&'a ForwardAuth>,
+    pub require: &'a NamedExpressions,
 
     // Which requests reach the upstream.
     pub matches: &'a Match,
@@ -41,6 +43,8 @@ pub struct Protections<'a> {
     pub on_disconnect: OnDisconnect,
     /// A header can be the key of a quota.
     pub request_headers: &'a Edits,
+    /// A value can be a key, a cost, or a part of the forwarded request.
+    pub values: &'a NamedExpressions,
 
     // These send further requests, which no quota counts.
     pub mirror: Option<&'a Mirror>,
@@ -65,6 +69,11 @@ impl Upgrades<'_> {
     }
 }
 
+/// Whether `other` has every rule of `rules`, under any name.
+pub fn has_rules_of(other: &NamedExpressions, rules: &NamedExpressions) -> bool {
+    rules.values().all(|rule| other.values().any(|own| own == rule))
+}
+
 impl Route {
     #[inline]
     pub fn protections(&self) -> Protections<'_> {
@@ -74,6 +83,8 @@ impl Route {
             ip_restriction,
             forward_auth,
             contract,
+            require,
+            values,
             upgrades,
             rewrite,
             strip_prefix,
@@ -120,6 +131,7 @@ impl Route {
             access,
             ip_restriction: ip_restriction.as_ref(),
             forward_auth: forward_auth.as_deref(),
+            require,
             matches,
             contract: contract.as_deref(),
             body_limit: self.body_limit(),
@@ -132,6 +144,7 @@ impl Route {
             refunded_statuses: self.refunded_statuses(),
             on_disconnect: *on_disconnect,
             request_headers,
+            values,
             mirror: mirror.as_ref(),
             hedge_after: *hedge_after,
             idempotent: *idempotent,

@@ -1,0 +1,83 @@
+//! Finds the expressions of `route_defaults` that a route undoes. The admin API and the Kubernetes controller
+//! both require a grant of the route's team for that.
+
+use super::{ExpressionKey, ExpressionSource};
+use crate::configuration::GatewayConfiguration;
+use crate::route::Route;
+use crate::team::Team;
+
+/// A rule, value or quota of `route_defaults` that a team's route undoes. It names the grant that is missing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MissingGrant {
+    /// `require`, `values` or `quotas`: a key of both `route_defaults` and a team.
+    pub section: &'static str,
+    pub name: String,
+}
+
+impl GatewayConfiguration {
+    /// The first default rule or value that `route` drops or redefines without a grant. It may keep the
+    /// definitions of its `predecessor`.
+    pub fn redefined_default(
+        &self,
+        route: &Route,
+        predecessor: Option<&Route>,
+        team: Option<&Team>,
+    ) -> Option<MissingGrant> {
+        let defaults = self.route_defaults.as_ref()?;
+
+        for (name, source) in &defaults.require {
+            let own = route.require.get(name);
+            let is_allowed = own == Some(source)
+                || predecessor.is_some_and(|old| old.require.get(name) == own)
+                || team.is_some_and(|team| team.require.contains(name));
+            if !is_allowed {
+                return Some(MissingGrant { section: "require", name: name.clone() });
+            }
+        }
+
+        // Even if the defaults leave a value to each route, it decides the key or the cost of their quota.
+        let charged = defaults.charges.iter().flat_map(|charge| self.values_of(charge));
+        for name in defaults.values.keys().map(String::as_str).chain(charged) {
+            let own = route.values.get(name);
+            let is_allowed = own == defaults.values.get(name)
+                || predecessor.is_some_and(|old| old.values.get(name) == own)
+                || team.is_some_and(|team| team.values.iter().any(|granted| granted == name));
+            if !is_allowed {
+                return Some(MissingGrant { section: "values", name: name.to_owned() });
+            }
+        }
+        None
+    }
+
+    /// The first default expression that reads `header`, and for which `team` has no grant. A route that
+    /// supplies the header from its own authentication would decide the result.
+    pub fn default_reading(&self, header: &str, team: Option<&Team>) -> Option<MissingGrant> {
+        let defaults = self.route_defaults.as_ref()?;
+        for (key, _) in defaults.expressions().filter(|(_, source)| source.names_header(header)) {
+            let (section, name) = match key {
+                ExpressionKey::Rule(name) => ("require", name),
+                ExpressionKey::Value(name) => ("values", name),
+                ExpressionKey::When(index) => ("quotas", defaults.charges[index].quota.as_str()),
+            };
+            let is_granted = team.is_some_and(|team| match key {
+                ExpressionKey::Rule(_) => team.require.iter().any(|granted| granted == name),
+                ExpressionKey::Value(_) => team.values.iter().any(|granted| granted == name),
+                ExpressionKey::When(_) => team.quotas.iter().any(|granted| granted.as_str() == name),
+            });
+            if !is_granted {
+                return Some(MissingGrant { section, name: name.to_owned() });
+            }
+        }
+        None
+    }
+}
+
+impl ExpressionSource {
+    /// Whether the expression names this header, in any spelling. Header names are always literals.
+    fn names_header(&self, name: &str) -> bool {
+        let plain = |name: &str| name.replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+        let quoted = self.0.split(['\'', '"']);
+        let identifiers = self.0.split(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '_' | '-'));
+        self.0.contains("headers") && quoted.chain(identifiers).any(|word| plain(word) == plain(name))
+    }
+}
