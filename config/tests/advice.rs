@@ -59,7 +59,6 @@ fn route_settings_that_miss_their_purpose_are_warnings() {
         ["match: {path: /, headers: {@: a}}", "X-Request-Id", "removes", "x-id"],
         ["match: {path: /, headers: {upgrade: websocket}}@", "", "`upgrades", ", upgrades: websocket"],
         ["access: {api_keys: true, scopes: @}", "'a,b'", "as a list", "[a, b]"],
-        ["access: {api_keys: true, claims: {a: @}}", "'*'", "not a wildcard", "b"],
         ["headers: {request: {remove: x-@}}", "*", "each header", "a"],
         ["headers: {response: {@}}", "set: {server: ''}", "`remove`", "remove: server"],
         ["headers: {request: {set: {x-a: @}}}", "$remote_addr", "{client_address}", "~/a"],
@@ -175,4 +174,27 @@ fn a_misplaced_key_gets_its_section() {
         assert!(report.contains(help), "{report}");
     }
     assert!(!of_route("colour: red").contains("belongs"));
+}
+
+#[test]
+fn a_condition_on_claims_that_never_matches_shows_the_rule_that_was_meant() {
+    let of_access = |keys: &str| {
+        of_gateway(&format!(
+            "upstreams: {{}}\nissuers: {{i: {{issuer: 'https://i', audiences: a}}}}\nroutes: [{{name: r, \
+             match: {{path: /}}, respond: {{status: 200}}, access: {{issuers: i, {keys}}}}}]"
+        ))
+    };
+    let cases = [
+        ["claims: {a: '@'}", "*", "not a wildcard", "b"],
+        ["claims: {org: '@'}", "{org}", "caller.claims.org == request.params.org", "acme"],
+        ["claims: {email: '@'}", "*@example.com", "caller.claims.email.endsWith('@example.com')", "a"],
+        ["claims: {sub: '@'}", "repo:*:main", "caller.claims.sub.matches('^repo:.*:main$')", "a"],
+        ["claims: {a.roles: '@'}", "ops-*", "['a.roles'].exists(item, item.startsWith('ops-'))", "ops"],
+        ["claims: {plan: pro}, api_keys: @", "true", "{plan: \"caller.plan == 'pro'\"}", "false"],
+        ["claims: {tier: a}, api_keys: @", "true", "!has(caller.issuer) || caller.claims.tier", "false"],
+    ];
+    assert_advice("warning", of_access, &cases);
+
+    let header = ["access: {api_keys: true, identity_headers: {x-a: @}}", "{claim: plan}", "?plan", "tenant"];
+    assert_advice("warning", of_route, &[header]);
 }

@@ -4,6 +4,7 @@
 
 mod authentication;
 mod budgets;
+mod claims;
 mod combinations;
 mod literals;
 mod model_routing;
@@ -22,6 +23,7 @@ pub(crate) fn gateway(tree: &Node, configuration: &GatewayConfiguration) -> Vec<
     let mut findings = Findings::in_file(tree, BTreeSet::new());
     literals::check(tree, literals::GATEWAY, &mut findings);
     combinations::check_gateway(configuration, &mut findings);
+    claims::check(configuration, &mut findings);
     authentication::check(configuration, &mut findings);
     model_routing::check(configuration, &mut findings);
     budgets::check(configuration, &mut findings);
