@@ -13,9 +13,12 @@ use crate::budget::LimitExceeded;
 use crate::hosts::InvalidHostname;
 use crate::object::ObjectKey;
 use crate::policy::PolicyError;
-use crate::validation::{InvalidRoute, UpstreamBinding, upstream_placeholder};
+use crate::validation::{InvalidRoute, UpstreamBinding, json_bytes, upstream_placeholder};
 
 const WEIGHT_MAX: u64 = 1_000_000;
+/// The request headers that every Ingress sets, as in ingress-nginx, with their templates.
+pub(crate) const INGRESS_HEADERS: [(&str, &str); 3] =
+    [("x-real-ip", "{client_address}"), ("x-scheme", "{scheme}"), ("x-forwarded-scheme", "{scheme}")];
 
 /// Host patterns by listener.
 pub(crate) type ListenerHosts = BTreeMap<ListenerName, BTreeSet<String>>;
@@ -84,10 +87,6 @@ pub(crate) enum RuleError {
     #[error("Host {0} is reserved for another namespace by `teams`.")]
     ReservedHost(String),
     #[error(
-        "`route_defaults` controls the header {header}. Remove the edit, or let an operator add the header to `teams.{namespace}.headers`."
-    )]
-    DefaultHeader { namespace: String, header: String },
-    #[error(
         "The default quota {quota} counts by the header {header}. Do not set it, or let an operator add the quota to `teams.{namespace}.quotas`."
     )]
     DefaultQuotaKey { namespace: String, quota: String, header: String },
@@ -106,7 +105,7 @@ impl RuleError {
         match self {
             Self::Policy(_, error) => error.reason(),
             Self::ReservedHost(_) => "HostnameReserved",
-            Self::DefaultHeader { .. } | Self::DefaultQuotaKey { .. } => "HeaderNotPermitted",
+            Self::DefaultQuotaKey { .. } => "HeaderNotPermitted",
             Self::Limit(_) => "LimitExceeded",
             Self::Shadowed(_) => "Shadowed",
             _ => "UnsupportedValue",
@@ -192,6 +191,19 @@ impl Rule {
 
     pub(crate) fn responds_itself(&self) -> bool {
         self.settings.contains_key("redirect") || self.settings.contains_key("respond")
+    }
+
+    /// The size of `settings` without the [`INGRESS_HEADERS`], which compress well.
+    pub(crate) fn chosen_bytes(&self) -> usize {
+        let mut bytes = json_bytes(&self.settings);
+        let Some(headers) = self.settings.get("headers") else { return bytes };
+        for (name, template) in INGRESS_HEADERS {
+            let value = &headers["request"]["set"][name];
+            if value["template"] == template {
+                bytes -= json_bytes(&name) + json_bytes(value);
+            }
+        }
+        bytes
     }
 
     /// The valid backends that get traffic.

@@ -8,7 +8,7 @@ use crate::names;
 use crate::object::{Kind, ObjectKey};
 use crate::policy::{Policy, PolicyError};
 use crate::rule::{Handling, Precedence, Rule, RuleError, RuleMatch};
-use crate::validation::{self, RouteTemplate, json_bytes};
+use crate::validation::{self, RouteTemplate};
 
 /// What compiling a regular expression counts as.
 const REGEX_VALIDATION_BYTES: usize = 16 << 10;
@@ -59,11 +59,11 @@ impl Builder<'_> {
         let Some(handling) = handling else { return Ok(None) };
         let upstream_names = handling.bindings.iter().map(|binding| &binding.upstream);
         let string_bytes =
-            json_bytes(&rule.settings) + policy.bytes + upstream_names.map(String::len).sum::<usize>();
+            rule.chosen_bytes() + policy.bytes + upstream_names.map(String::len).sum::<usize>();
         let mut drafts = Vec::new();
         for conditions in &rule.matches {
             let mut draft = self.draft(namespace, Portion::Half, conditions, &handling, Some(&policy))?;
-            self.check_default_headers(namespace, rule, &draft.template.route)?;
+            self.check_default_quota_keys(namespace, &draft.template.route)?;
             draft.string_bytes += string_bytes;
             drafts.push(draft);
         }

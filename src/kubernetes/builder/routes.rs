@@ -87,6 +87,8 @@ impl Builder<'_> {
         for name in rules.iter().filter_map(|rule| rule.policy.as_ref()) {
             self.named_policies.insert(ObjectKey::new(Kind::RoutePolicy, &object.key.namespace, name));
         }
+        let rules: &[Rule] = &self.yield_to_default_headers(object, rules);
+
         let error = match self.try_rules(&object.key, rules, Attempt::Serve) {
             Ok(problems) => return problems,
             Err(error) => error,

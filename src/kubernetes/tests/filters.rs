@@ -39,19 +39,46 @@ route_defaults:
     let request = "type: RequestHeaderModifier, requestHeaderModifier";
     let response = "type: ResponseHeaderModifier, responseHeaderModifier";
 
-    for (filter, edit, expected) in [
-        (request, "set: [{name: X-Edge, value: b}]", "500"),
-        (request, "add: [{name: x_internal, value: b}]", "500"),
-        (request, "set: [{name: x-org, value: b}]", "500"),
-        (response, "remove: [x-frame-options]", "500"),
-        (response, "set: [{name: x-frame-options, value: b}]", "500"),
-        (request, "remove: [x-edge]", "shop.r.0"),
-        (request, "set: [{name: x-other, value: b}]", "shop.r.0"),
+    let edits_of = |translation: &Translation| find(translation, "h/").expect("a route").headers.clone();
+    let defaults = edits_of(&with_filter(base, &format!("{request}: {{}}")));
+
+    for (filter, edit, needs_grant) in [
+        (request, "set: [{name: X-Edge, value: b}]", true),
+        (request, "remove: [x-edge], add: [{name: x-edge, value: b}]", true),
+        (request, "add: [{name: x_internal, value: b}]", true),
+        (response, "remove: [x-frame-options]", true),
+        (response, "set: [{name: x-frame-options, value: b}]", true),
+        (request, "remove: [x-edge]", false),
+        (request, "set: [{name: x-other, value: b}]", false),
     ] {
         let filter = format!("{filter}: {{{edit}}}");
         let translation = with_filter(base, &filter);
-        assert_eq!(outcome(&translation, "h/"), expected, "{edit}");
-        assert!(translation.events.iter().all(|event| event.message.contains("`teams.shop.")), "{edit}");
-        assert_eq!(outcome(&with_filter(&granted, &filter), "h/"), "shop.r.0", "{edit}");
+        assert_eq!(outcome(&translation, "h/"), "shop.r.0", "{edit}");
+        assert_eq!(edits_of(&translation) == defaults, needs_grant, "{edit}");
+        assert_eq!(reasons(&translation) == ["HeaderNotPermitted"], needs_grant, "{edit}");
+        assert!(translation.events.iter().all(|event| !event.is_error), "{edit}");
+
+        let translation = with_filter(&granted, &filter);
+        assert_eq!(translation.events, []);
+        assert_ne!(edits_of(&translation), defaults, "{edit}");
     }
+
+    let same_value = format!("{response}: {{set: [{{name: x-frame-options, value: DENY}}]}}");
+    assert_eq!(with_filter(base, &same_value).events, []);
+
+    let quota_key = format!("{request}: {{set: [{{name: x-org, value: b}}]}}");
+    assert_eq!(outcome(&with_filter(base, &quota_key), "h/"), "500");
+    assert_eq!(outcome(&with_filter(&granted, &quota_key), "h/"), "shop.r.0");
+}
+
+#[test]
+fn an_ignored_edit_still_keeps_out_the_value_of_the_client() {
+    let translation = with_filter(
+        "{routes: [], route_defaults: {headers: {request: {add: {x-role: guest}}}}}",
+        "type: RequestHeaderModifier, requestHeaderModifier: {set: [{name: x-role, value: user}]}",
+    );
+
+    let edits = &find(&translation, "h/").expect("a route").headers.request;
+    assert_eq!(json!(edits.set), json!({"x-role": "guest"}));
+    assert!(edits.add.is_empty());
 }
