@@ -6,15 +6,30 @@ use std::net::SocketAddr;
 use serde_json::{Map, Value, json};
 
 use crate::builder::Builder;
+use crate::external_host::origin;
 use crate::names;
 use crate::object::{Kind, ObjectKey};
 use crate::spec::Spec;
-use crate::spec::builtin::ServiceSpec;
+use crate::spec::builtin::{Port, ServiceSpec};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PortRef {
     Number(u16),
     Name(String),
+}
+
+impl PortRef {
+    fn find_in(&self, service: &ServiceSpec) -> Option<Port> {
+        let listed = service.ports.iter().filter(|port| port.is_tcp()).find(|port| match self {
+            Self::Number(number) => port.port == *number,
+            Self::Name(name) => port.name == *name,
+        });
+        match (listed, self) {
+            // An ExternalName need not list its ports.
+            (None, Self::Number(number)) if service.external_name().is_some() => Some(Port::tcp(*number)),
+            _ => listed.cloned(),
+        }
+    }
 }
 
 impl fmt::Display for PortRef {
@@ -33,9 +48,11 @@ pub(crate) enum BackendError {
     #[error("{0} has no TCP port {1}. Name the Service's `port`, not its `targetPort`.")]
     NoPort(ObjectKey, PortRef),
     #[error(
-        "{0} has the type ExternalName, which is not supported because it can point into other namespaces."
+        "{service} is an ExternalName for {host}, which needs a grant. An operator can list that name in \
+         `teams.{namespace}.endpoint_hosts`, and must then list the pod network in `endpoint_networks`.",
+        namespace = service.namespace
     )]
-    ExternalName(ObjectKey),
+    ExternalName { service: ObjectKey, host: String },
     #[error(
         "{0} requires TLS by its `appProtocol`. Add a BackendTLSPolicy, or to an Ingress `backend-protocol: HTTPS`."
     )]
@@ -50,7 +67,7 @@ impl BackendError {
     pub(crate) fn reason(&self) -> &'static str {
         match self {
             Self::NotFound(_) | Self::NoPort(..) => "BackendNotFound",
-            Self::ExternalName(_) => "InvalidKind",
+            Self::ExternalName { .. } => "InvalidKind",
             Self::Tls(_) | Self::TlsPolicy(..) | Self::Protocol(..) => "UnsupportedProtocol",
         }
     }
@@ -207,16 +224,22 @@ impl Builder<'_> {
             }
             _ => return Err(BackendError::NotFound(service)),
         };
-        if spec.r#type.as_deref() == Some("ExternalName") {
-            return Err(BackendError::ExternalName(service));
+        let external_name = spec.external_name();
+        if let Some(host) = &external_name
+            && !self.is_granted_host(namespace, host)
+        {
+            return Err(BackendError::ExternalName { service, host: host.clone() });
         }
-        let port = spec.ports.iter().filter(|port| port.is_tcp()).find(|port| match wanted {
-            PortRef::Number(number) => port.port == *number,
-            PortRef::Name(name) => port.name == *name,
-        });
-        let Some(port) = port else { return Err(BackendError::NoPort(service, wanted.clone())) };
+        let Some(port) = wanted.find_in(spec) else {
+            return Err(BackendError::NoPort(service, wanted.clone()));
+        };
 
-        let settings = self.tls_settings(&service, &port.name, tls)?;
+        let mut settings = self.tls_settings(&service, &port.name, tls)?;
+        if let Some(host) = &external_name {
+            let url = origin(settings.contains_key("tls"), host, port.target_number().unwrap_or(port.port));
+            settings.insert("endpoints".to_owned(), url.into());
+        }
+
         let protocol = port.app_protocol.as_deref().unwrap_or("http").to_ascii_lowercase();
         let is_http2 = match protocol.strip_prefix("kubernetes.io/").unwrap_or(&protocol) {
             "https" | "wss" | "grpcs" | "tls" | "h2" if !settings.contains_key("tls") => {

@@ -156,7 +156,8 @@ impl Builder<'_> {
             let message = format!("The CA {name} must be a ConfigMap or a Secret in the policy's namespace.");
             return Err(Cause::new("InvalidKind", message));
         };
-        self.ca_pem(kind, namespace, name).map_err(|error| Cause::new("InvalidCACertificateRef", error))
+        self.ca_pem(namespace, ObjectKey::new(kind, namespace, name))
+            .map_err(|error| Cause::new("InvalidCACertificateRef", error))
     }
 
     /// Call it after all rules have been added.

@@ -57,6 +57,8 @@ pub(crate) struct Builder<'a> {
     pub certificates: BTreeMap<String, Option<Arc<Certificate>>>,
     /// The Secrets and ConfigMaps that were looked up, by namespace.
     pub references: BTreeMap<String, BTreeSet<ObjectKey>>,
+    /// Those that annotations name through a ReferenceGrant, by the namespace of the Ingress.
+    pub granted_references: BTreeMap<String, BTreeSet<ObjectKey>>,
     pub services: Vec<DesiredService>,
     /// For each Service, the target port of each public port.
     pub service_ports: BTreeMap<String, BTreeMap<u16, u16>>,
@@ -101,6 +103,7 @@ impl<'a> Builder<'a> {
             policies: BTreeMap::new(),
             certificates: BTreeMap::new(),
             references: BTreeMap::new(),
+            granted_references: BTreeMap::new(),
             services: Vec::new(),
             service_ports: BTreeMap::new(),
             retained_services: BTreeSet::new(),

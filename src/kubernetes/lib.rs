@@ -24,6 +24,7 @@ mod cert_manager;
 mod certificate;
 mod condition;
 mod endpoints;
+mod external_host;
 mod hosts;
 mod installation;
 mod memo;

@@ -14,6 +14,8 @@ use crate::spec::{Malformed, Spec};
 
 /// Per namespace. Bounds the requests to the API server that one namespace can cause.
 const REFERENCES_MAX: usize = 4_000;
+/// How many objects of other namespaces one namespace may name. They count against their owners' bounds.
+const GRANTED_REFERENCES_MAX: usize = 100;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReferenceError {
@@ -25,24 +27,45 @@ pub(crate) enum ReferenceError {
     InvalidCa(ObjectKey),
     #[error("{0} cannot be read. {1}")]
     Malformed(ObjectKey, Malformed),
-    #[error("{0} is in another namespace. Copy it to the namespace of the Ingress.")]
-    OtherNamespace(String),
+    #[error(
+        "{target} is in another namespace. Its owner can create a ReferenceGrant with `from: [{{group: \
+         networking.k8s.io, kind: Ingress, namespace: {from}}}]` and `to: [{{group: \"\", kind: {kind}, \
+         name: {name}}}]`.",
+        kind = target.kind,
+        name = target.name
+    )]
+    NoGrant { target: ObjectKey, from: String },
     #[error(
         "{0} is not read, because the namespace has used its share of Secrets and ConfigMaps. Name fewer or smaller ones."
     )]
     Limit(ObjectKey),
 }
 
-/// The name in an annotation of the form `NAME` or `NAMESPACE/NAME`.
-pub(crate) fn local_name<'v>(namespace: &str, value: &'v str) -> Result<&'v str, ReferenceError> {
-    match value.split_once('/') {
-        None => Ok(value),
-        Some((named, name)) if named == namespace => Ok(name),
-        Some(_) => Err(ReferenceError::OtherNamespace(value.to_owned())),
-    }
-}
-
 impl<'a> Builder<'a> {
+    /// The object that an annotation names as `NAME` or `NAMESPACE/NAME`, if the Ingress may use it.
+    pub(crate) fn named_by(
+        &mut self,
+        ingress: &ObjectKey,
+        kind: Kind,
+        value: &str,
+    ) -> Result<ObjectKey, ReferenceError> {
+        let (namespace, name) = value.split_once('/').unwrap_or((ingress.namespace.as_str(), value));
+        let target = ObjectKey::new(kind, namespace, name);
+        if namespace == ingress.namespace {
+            return Ok(target);
+        }
+        if self.grants.check(ingress, kind, namespace, name).is_err() {
+            return Err(ReferenceError::NoGrant { target, from: ingress.namespace.clone() });
+        }
+
+        let named = self.granted_references.entry(ingress.namespace.clone()).or_default();
+        if named.len() >= GRANTED_REFERENCES_MAX && !named.contains(&target) {
+            return Err(ReferenceError::Limit(target));
+        }
+        named.insert(target.clone());
+        Ok(target)
+    }
+
     /// The caller checks that the reference is permitted. `None` if a missing Secret is assumed to exist.
     pub(crate) fn secret(
         &mut self,
@@ -66,14 +89,13 @@ impl<'a> Builder<'a> {
     }
 
     /// The CA certificates in the entry `ca.crt`. `None` if a missing object is assumed to exist.
+    /// They count against the budget of `namespace`, which uses them.
     pub(crate) fn ca_pem(
         &mut self,
-        kind: Kind,
         namespace: &str,
-        name: &str,
+        key: ObjectKey,
     ) -> Result<Option<String>, ReferenceError> {
-        let Some(pem) = self.entry(kind, namespace, name, "ca.crt")? else { return Ok(None) };
-        let key = ObjectKey::new(kind, namespace, name);
+        let Some(pem) = self.entry(key.kind, &key.namespace, &key.name, "ca.crt")? else { return Ok(None) };
         if pem.len() > UpstreamTls::CA_PEM_BYTES_MAX {
             return Err(ReferenceError::InvalidCa(key));
         }

@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 use crate::builder::Builder;
 use crate::certificate::CertificateError;
 use crate::object::{Kind, Object};
-use crate::references;
 
 /// Without their prefix.
 pub(super) const ANNOTATIONS: [&str; 4] =
@@ -58,13 +57,13 @@ pub(super) fn upstream_tls(
     }
 
     let Some(secret) = secret else { return Ok(Some(tls)) };
-    let secret = references::local_name(namespace, secret)?;
-    if verifies && let Some(pem) = builder.ca_pem(Kind::Secret, namespace, secret)? {
+    let secret = builder.named_by(&ingress.key, Kind::Secret, secret)?;
+    if verifies && let Some(pem) = builder.ca_pem(namespace, secret.clone())? {
         tls["ca_pem"] = pem.into();
     }
-    let key = builder.secret(namespace, secret)?.and_then(|entries| entries.get("tls.key"));
+    let key = builder.entries(secret.clone())?.and_then(|entries| entries.get("tls.key"));
     if key.is_some_and(|key| !key.is_empty()) {
-        tls["stored_certificate"] = builder.certificate(ingress, namespace, secret)?.into();
+        tls["stored_certificate"] = builder.certificate(ingress, &secret.namespace, &secret.name)?.into();
     }
     Ok(Some(tls))
 }

@@ -10,7 +10,6 @@ use super::protections::ProtectionError;
 use crate::budget::{Portion, Resource};
 use crate::builder::Builder;
 use crate::object::{Kind, Object};
-use crate::references::local_name;
 
 /// Stands in for a Secret that is assumed to exist. No password has this hash.
 const ASSUMED_USER: &str = "assumed:{SHA}AAAAAAAAAAAAAAAAAAAAAAAAAAA=";
@@ -42,7 +41,7 @@ impl BasicAuth {
     /// An entry that cannot be used locks out only its own user.
     pub fn access(&self, object: &Object, builder: &mut Builder<'_>) -> Result<Value, ProtectionError> {
         let namespace = &object.key.namespace;
-        let file = self.htpasswd(namespace, builder)?.unwrap_or_else(|| ASSUMED_USER.to_owned());
+        let file = self.htpasswd(object, builder)?.unwrap_or_else(|| ASSUMED_USER.to_owned());
         builder.budget.take(namespace, Portion::Half, &[(Resource::ValidationBytes, file.len())])?;
 
         let mut users = Vec::new();
@@ -75,14 +74,16 @@ impl BasicAuth {
     /// `None` if the Secret is assumed to exist.
     fn htpasswd(
         &self,
-        namespace: &str,
+        ingress: &Object,
         builder: &mut Builder<'_>,
     ) -> Result<Option<String>, ProtectionError> {
-        let name = local_name(namespace, &self.secret)?;
+        let secret = builder.named_by(&ingress.key, Kind::Secret, &self.secret)?;
         if !self.is_map {
-            return Ok(builder.entry(Kind::Secret, namespace, name, "auth")?.map(str::to_owned));
+            return Ok(builder
+                .entry(Kind::Secret, &secret.namespace, &secret.name, "auth")?
+                .map(str::to_owned));
         }
         let line = |(user, hash): (&str, &str)| [user, ":", hash, "\n"].concat();
-        Ok(builder.secret(namespace, name)?.map(|entries| entries.iter().map(line).collect()))
+        Ok(builder.entries(secret)?.map(|entries| entries.iter().map(line).collect()))
     }
 }

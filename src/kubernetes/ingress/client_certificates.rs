@@ -12,7 +12,7 @@ use super::catalog::Handling;
 use super::protections::ProtectionError;
 use crate::budget::{Portion, Resource};
 use crate::builder::Builder;
-use crate::references::local_name;
+use crate::object::{Kind, ObjectKey};
 use crate::rule::Rule;
 use crate::validation::json_bytes;
 
@@ -62,7 +62,7 @@ impl ClientAuth {
 
     fn read_secret(
         &mut self,
-        namespace: &str,
+        ingress: &ObjectKey,
         hosts: usize,
         builder: &mut Builder<'_>,
     ) -> Result<(), ProtectionError> {
@@ -70,7 +70,8 @@ impl ClientAuth {
             return Err(ProtectionError::OlderNodes);
         }
 
-        let Some(entries) = builder.secret(namespace, local_name(namespace, &self.secret)?)? else {
+        let secret = builder.named_by(ingress, Kind::Secret, &self.secret)?;
+        let Some(entries) = builder.entries(secret)? else {
             return Ok(());
         };
         let invalid = || ProtectionError::ClientCa(self.secret.clone());
@@ -83,7 +84,7 @@ impl ClientAuth {
         let regexes = usize::from(self.settings.subject.is_some());
         let amounts =
             [(Resource::Bytes, bytes), (Resource::StringBytes, bytes), (Resource::Regexes, regexes)];
-        builder.budget.take(namespace, Portion::Half, &amounts)?;
+        builder.budget.take(&ingress.namespace, Portion::Half, &amounts)?;
         verifier(&self.settings).map(drop).map_err(|_| invalid())
     }
 
@@ -104,10 +105,11 @@ impl ClientAuth {
 /// Reads the CA of an Ingress, or else closes its hosts. Call it before they are claimed.
 pub(super) fn read_ca(ingress: &mut Ingress, builder: &mut Builder<'_>) {
     let Some(client_auth) = &mut ingress.annotations.client_auth else { return };
-    if let Err(error) = client_auth.read_secret(&ingress.object.key.namespace, ingress.paths.len(), builder) {
+    if let Err(error) = client_auth.read_secret(&ingress.object.key, ingress.paths.len(), builder) {
         builder.error(&ingress.object, "InvalidCACertificateRef", error);
         ingress.annotations.client_auth = None;
-        let handling = Handling::CloseHosts("Name a Secret of this namespace with a valid `ca.crt`.");
+        let handling =
+            Handling::CloseHosts("Name a Secret with a valid `ca.crt` that this namespace may use.");
         ingress.annotations.untranslated.insert("its `auth-tls-secret`".to_owned(), handling);
     }
 }

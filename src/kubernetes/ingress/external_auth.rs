@@ -15,7 +15,6 @@ use super::catalog::Handling;
 use super::protections::ProtectionError;
 use crate::builder::Builder;
 use crate::object::{Kind, ObjectKey};
-use crate::references::local_name;
 use crate::rule::AuthService;
 
 /// Replaces `$host` in `auth-url`, so that the URL can be parsed.
@@ -106,8 +105,7 @@ impl ExternalAuth {
         }
 
         let Some(reference) = &self.headers_from else { return Ok((service, settings)) };
-        let key =
-            ObjectKey::new(Kind::ConfigMap, &ingress.namespace, local_name(&ingress.namespace, reference)?);
+        let key = builder.named_by(ingress, Kind::ConfigMap, reference)?;
         for (name, value) in builder.entries(key)?.into_iter().flat_map(|entries| entries.iter()) {
             let name = name.to_ascii_lowercase();
             if !value.contains('$') {

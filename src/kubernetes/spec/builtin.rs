@@ -22,6 +22,17 @@ pub(crate) struct ServiceSpec {
     pub others: BTreeMap<String, Value>,
 }
 
+impl ServiceSpec {
+    /// The host of a Service of the type ExternalName, in lower case and without a trailing dot.
+    pub(crate) fn external_name(&self) -> Option<String> {
+        if self.r#type.as_deref() != Some("ExternalName") {
+            return None;
+        }
+        let name = self.others.get("externalName").and_then(Value::as_str).unwrap_or_default();
+        Some(name.trim_end_matches('.').to_ascii_lowercase())
+    }
+}
+
 /// A port of a Service or of an EndpointSlice.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -35,6 +46,10 @@ pub(crate) struct Port {
 }
 
 impl Port {
+    pub(crate) fn tcp(port: u16) -> Self {
+        Self { port, ..Self::default() }
+    }
+
     pub(crate) fn is_tcp(&self) -> bool {
         self.protocol.as_ref().is_none_or(|protocol| protocol == "TCP")
     }

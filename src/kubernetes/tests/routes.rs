@@ -222,3 +222,28 @@ fn a_solver_of_cert_manager_shares_its_host_with_a_grpc_route() {
     assert_eq!(translation.events, []);
     assert_eq!(outcome(&translation, "h/.well-known/acme-challenge/b"), "shop.cm-acme-http-solver-b.0");
 }
+
+#[test]
+fn an_external_name_is_a_backend_only_if_the_team_lists_its_host() {
+    let team = "{endpoint_hosts: ['*.files.test', localhost], endpoint_networks: [0.0.0.0/0]}";
+    for (namespace, name, ports, expected) in [
+        ("shop", "eu.files.test.", "", Some("eu.files.test:80")),
+        ("shop", "eu.files.test", "{port: 80, targetPort: 9000}", Some("eu.files.test:9000")),
+        ("shop", "192.0.2.7", "{port: 80}", Some("192.0.2.7:80")),
+        ("blog", "eu.files.test", "", None),
+        ("shop", "cart.blog.svc.cluster.local", "", None),
+        ("shop", "other.test/.files.test", "", None),
+        ("shop", "localhost", "", None),
+        ("shop", "127.0.0.1", "", None),
+    ] {
+        let mut cluster = TestCluster::new(&format!("{{routes: [], teams: {{shop: {team}}}}}"));
+        let spec = format!("type: ExternalName, externalName: '{name}', ports: [{ports}]");
+        cluster.put(Kind::Service, &format!("{namespace}/cart"), &spec);
+        cluster.route(&format!("{namespace}/r"), "", &rule("/", ""));
+        let translation = cluster.translate();
+
+        let endpoint = translation.configuration.upstreams.first().map(|upstream| &upstream.endpoints[0]);
+        assert_eq!(endpoint.map(|it| format!("{}:{}", it.host, it.port)).as_deref(), expected, "{name}");
+        assert_eq!(translation.events.is_empty(), expected.is_some(), "{name}");
+    }
+}

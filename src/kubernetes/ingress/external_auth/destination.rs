@@ -4,22 +4,20 @@
 //! name can point to such an address. An external URL therefore needs HTTPS, where the certificate proves that the server has that
 //! name, or a grant in `teams`.
 
-use std::net::IpAddr;
-
 use config::web_url::WebUrl;
 use serde_json::json;
 
 use super::local_url::{claimants, reaches_catch_all, resembles_site, serving_path};
 use crate::backend::{BackendError, PortRef};
 use crate::builder::Builder;
-use crate::endpoints::is_remote;
+use crate::external_host::{is_remote_name, origin};
 use crate::ingress::regex_path::has_operators;
 use crate::ingress::spec::IngressPath;
 use crate::ingress::{AdmittedIngresses, Ingress, backends};
 use crate::input::HostSharing;
+use crate::names;
 use crate::object::{Kind, ObjectKey};
 use crate::rule::AuthService;
-use crate::{hosts, names};
 
 const NAMED_NAMESPACES_MAX: usize = 4;
 
@@ -124,8 +122,7 @@ pub(super) fn find(
     if !may_call(url, &from.namespace, builder) {
         return Err(AuthUrlError::NotGranted { host: url.host.clone(), namespace: from.namespace.clone() });
     }
-    let host = if url.host.contains(':') { format!("[{}]", url.host) } else { url.host.clone() };
-    let origin = format!("{}://{host}:{}", url.scheme(), url.port);
+    let origin = origin(url.is_secure, &url.host, url.port);
     Ok(AuthService::External {
         name: names::generate(&[&from.namespace, &url.host], &[&origin]),
         upstream: json!({"endpoints": origin, "connect_timeout": "5s", "response_timeout": "60s"}),
@@ -164,17 +161,8 @@ fn only_forwards(ingress: &Ingress, path: &IngressPath) -> bool {
 }
 
 fn may_call(url: &WebUrl, namespace: &str, builder: &Builder<'_>) -> bool {
-    let grants = builder.endpoint_grants(namespace);
-    if let Ok(address) = url.host.parse::<IpAddr>().map(|address| address.to_canonical()) {
-        return is_remote(address)
-            && grants.is_some_and(|team| team.endpoint_networks.iter().any(|it| it.contains(&address)));
+    if builder.endpoint_grants(namespace).is_some() {
+        return builder.is_granted_host(namespace, &url.host);
     }
-    if url.host.starts_with(['*', '_']) || url.host.rsplit('.').next() == Some("localhost") {
-        return false;
-    }
-
-    match grants {
-        Some(team) => team.endpoint_hosts.iter().any(|pattern| hosts::covers(pattern, &url.host)),
-        None => url.is_secure && url.host.contains('.'),
-    }
+    url.is_secure && url.host.contains('.') && is_remote_name(&url.host)
 }

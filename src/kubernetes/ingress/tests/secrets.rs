@@ -54,3 +54,31 @@ fn a_secret_of_the_same_namespace_provides_the_ca_and_the_client_certificate() {
         assert!(served.0.references.is_empty(), "{secret}");
     }
 }
+
+#[test]
+fn a_reference_grant_shares_one_secret_with_one_namespace() {
+    let with_user = r#"stringData: {"auth":"ann:{SHA}zNktil/Z2OZYj1TuhevHHchq4k8=","#;
+    let secret = tls_secret("blog", "tls", "a.test").replace("stringData: {", with_user);
+    for user in [
+        https().annotate("auth-type", "basic").annotate("auth-secret", "blog/tls"),
+        https().annotate("auth-tls-secret", "blog/tls"),
+        https().annotate("proxy-ssl-verify", "on").annotate("proxy-ssl-secret", "blog/tls"),
+    ] {
+        for (from, name, expected) in [("shop", "tls", "shop.web"), ("shop", "x", "500"), ("x", "tls", "500")]
+        {
+            let grant = json!({
+                "apiVersion": "gateway.networking.k8s.io/v1beta1",
+                "kind": "ReferenceGrant",
+                "metadata": {"namespace": "blog", "name": "g"},
+                "spec": {
+                    "from": [{"group": "networking.k8s.io", "kind": "Ingress", "namespace": from}],
+                    "to": [{"group": "", "kind": "Secret", "name": name}],
+                },
+            });
+            let served = serve_with("", &format!("{secret}\n---\n{grant}\n"), std::slice::from_ref(&user));
+
+            served.assert_routes(&[("https://a.test/", expected)]);
+            assert_eq!(served.0.references.is_empty(), expected == "500");
+        }
+    }
+}
