@@ -83,6 +83,9 @@ pub struct Options {
     /// The `loadBalancerIP`, `externalIPs`, `nodePort`, `httpsNodePort` and `annotations` of the Service of Ingresses.
     #[arg(long, value_name = "JSON", default_value = "{}", value_parser = parse_exposure)]
     ingress_service: IngressExposure,
+    /// A proxy reports each client's address to the nodes, so do not warn that the Services hide it.
+    #[arg(long, env = "QUORUMGATE_BEHIND_PROXY")]
+    behind_proxy: bool,
     /// Watch only these namespaces, separated by commas. The controller then needs no ClusterRole, and serves only --class-name.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     watch_namespaces: Vec<String>,
@@ -157,6 +160,7 @@ impl Options {
             service_labels: metadata.labels.unwrap_or_default(),
             service_annotations: metadata.annotations.unwrap_or_default(),
             service_spec: spec.rest,
+            uses_peer_address: !self.behind_proxy,
             ingress_service: self.ingress_service.clone(),
             ingress_classes: [self.class_name.clone()].into(),
             is_namespaced: !self.watch_namespaces.is_empty(),

@@ -1,6 +1,7 @@
 //! The state of one translation. The modules for backends, certificates, policies and Services add their own methods.
 
 mod bypass;
+mod client_address;
 mod default_headers;
 mod drafts;
 mod placement;

@@ -57,6 +57,8 @@ pub struct Settings {
     pub service_annotations: BTreeMap<String, String>,
     /// Further fields of each Service's `spec`.
     pub service_spec: Map<String, Value>,
+    /// Whether the nodes take a connection's source for the client, because no proxy reports its address.
+    pub uses_peer_address: bool,
     pub ingress_service: IngressExposure,
     /// The IngressClasses that are meant to have the address of that Service.
     pub ingress_classes: BTreeSet<String>,
@@ -83,6 +85,7 @@ impl Default for Settings {
             service_labels: BTreeMap::new(),
             service_annotations: BTreeMap::new(),
             service_spec: Map::new(),
+            uses_peer_address: false,
             ingress_service: IngressExposure::default(),
             ingress_classes: BTreeSet::from(["quorumgate".to_owned()]),
             host_sharing: HostSharing::default(),

@@ -67,6 +67,7 @@ controller:
     type: LoadBalancer
     annotations: {}
     labels: {}
+    # `Local` preserves the client address, which IP lists and limits by address need.
     externalTrafficPolicy: ""
     loadBalancerClass: ""
     loadBalancerSourceRanges: []

@@ -153,6 +153,7 @@ impl Builder<'_> {
         self.charge(&object.namespace, attempt.portion(), &groups)?;
         problems.extend(self.routes.insert(object, &groups)?);
         self.routes.guarded.extend(wildcards);
+        self.warn_of_hidden_address(object, groups.iter().flat_map(|group| &group.drafts));
         Ok(problems)
     }
 

@@ -90,6 +90,15 @@ quota_service:
 {{- end }}
 {{- end }}
 
+{{/*
+Not empty if a proxy reports the client's address even through kube-proxy. That needs trust in the nodes' private network, so the public
+ranges of a CDN alone do not count.
+*/}}
+{{- define "quorumgate.isBehindProxy" -}}
+{{- $trusted := list (.Values.node.http).trusted_proxies ((.Values.node.http).proxy_protocol).from | toJson | lower -}}
+{{- if regexMatch `"(10\.|100\.|172\.(1[6-9]|2[0-9]|3[01])\.|192\.168\.|f[cd]|\$)|/0"` $trusted }}true{{ end -}}
+{{- end }}
+
 {{/* The files of the gateway configuration, as the data of a ConfigMap. The placeholder is hidden, so it is not one of them. */}}
 {{- define "quorumgate.gatewayFiles" -}}
 {{- $files := deepCopy .Values.gateway.files -}}

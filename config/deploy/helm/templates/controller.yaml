@@ -127,6 +127,9 @@ spec:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: QUORUMGATE_CA, value: /tls/cluster/ca.crt}
+            {{- if include "quorumgate.isBehindProxy" . }}
+            - {name: QUORUMGATE_BEHIND_PROXY, value: "true"}
+            {{- end }}
             {{- range $controller.extraEnv }}
             - {{ toJson . }}
             {{- end }}

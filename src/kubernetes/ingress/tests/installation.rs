@@ -78,3 +78,35 @@ fn the_client_address_header_yields_to_the_defaults_and_may_key_a_default_quota(
             .assert_routes(&[("a.test/", "shop.web")]);
     }
 }
+
+#[test]
+fn a_decision_by_address_gets_a_warning_only_if_the_service_hides_the_address() {
+    let hiding = Settings { uses_peer_address: true, ..Settings::default() };
+    let internal = Settings { service_type: "ClusterIP".to_owned(), ..hiding.clone() };
+    let mut with_external_ip = internal.clone();
+    with_external_ip.ingress_service.external_ips.push([192, 0, 2, 7].into());
+    let mut local = hiding.clone();
+    local.service_spec.insert("externalTrafficPolicy".to_owned(), json!("Local"));
+    let behind_proxy = Settings { uses_peer_address: false, ..hiding.clone() };
+
+    let site = || ingress("shop").prefix("a.test/", "web");
+    let listed = || site().annotate("whitelist-source-range", "10.0.0.0/8");
+    let default_quota =
+        "{routes: [], quotas: {q: {key: address, limit: 9/s}}, route_defaults: {quotas: [q]}}";
+    for (settings, base, ingress, warns) in [
+        (&hiding, "", listed(), true),
+        (&hiding, "", listed().annotate("satisfy", "any").annotate("auth-url", "http://api.shop/"), true),
+        (&hiding, "", site().annotate("limit-rps", "5"), true),
+        (&hiding, "", site().annotate("upstream-hash-by", "$remote_addr"), true),
+        (&hiding, default_quota, site(), true),
+        (&hiding, "{routes: [], ip_restriction: {deny: [192.0.2.0/24]}}", site(), true),
+        (&with_external_ip, "", listed(), true),
+        (&hiding, "", site(), false),
+        (&internal, "", listed(), false),
+        (&local, "", listed(), false),
+        (&behind_proxy, "", listed(), false),
+    ] {
+        let served = Served(translate_with(settings.clone(), base, &manifests(&[ingress])));
+        served.assert_events(warns.then_some("i0 warning ClientAddressHidden").as_slice());
+    }
+}
