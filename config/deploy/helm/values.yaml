@@ -1,7 +1,7 @@
 # docs/operate/kubernetes.md explains these values.
 
 # The prefix of all resource names. Default: the release name, followed by `-quorumgate` unless it contains that word.
-# A release name of more than 40 characters needs it.
+# The default is cut after 40 characters, so set this if two releases of a namespace differ only after those.
 fullnameOverride: ""
 
 image:

@@ -4,16 +4,13 @@
 {{- .Values.fullnameOverride | default $name | trunc 40 | trimSuffix "-" -}}
 {{- end }}
 
-{{/*
-Two release names that differ only after the cut would share their resources. A hash would rename the claims of an existing release, so
-such a name is rejected, unless that release is already installed.
-*/}}
+{{/* Two release names that differ only after the cut would share their resources. A hash would rename the claims of an existing release. */}}
 {{- define "quorumgate.checkName" -}}
 {{- if and (gt (len .Release.Name) 40) (not .Values.fullnameOverride) -}}
 {{- $name := include "quorumgate.fullname" . -}}
-{{- $owner := dig "metadata" "labels" "app.kubernetes.io/instance" "" (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) -}}
+{{- $owner := dig "metadata" "labels" "app.kubernetes.io/instance" .Release.Name (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) -}}
 {{- if ne $owner .Release.Name -}}
-{{- fail (printf "The release name is longer than 40 characters, so its resources could get the names of another release's. Set fullnameOverride to a unique name. An existing release keeps its data only with fullnameOverride=%s." $name) -}}
+{{- fail (printf "Resource names keep 40 characters of the release name, and %s belongs to the release %s. Set fullnameOverride to a unique name." $name $owner) -}}
 {{- end -}}
 {{- end -}}
 {{- end }}
