@@ -11,18 +11,22 @@ mod basic_auth;
 mod canary;
 mod catalog;
 mod client_certificates;
+mod direct_response;
 mod external_auth;
+mod headers;
 mod host_paths;
 mod protections;
 mod rate_limits;
 mod regex_path;
 mod rules;
 mod server_alias;
+mod snippet;
 mod spec;
 #[cfg(test)]
 mod tests;
 mod tls;
 mod upstream_host;
+mod variables;
 mod virtual_hosts;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -185,7 +189,12 @@ impl Ingress {
                 Handling::ClosePaths("Remove them. All classes of a release share one load balancer.");
             annotations.untranslated.insert("the `parameters` of its class".to_owned(), handling);
         }
-        Some(Self { object: Arc::clone(object), paths: host_paths::of_rules(&spec), spec, annotations })
+        Some(Self {
+            object: Arc::clone(object),
+            paths: host_paths::of_rules(&spec, &annotations),
+            spec,
+            annotations,
+        })
     }
 }
 

@@ -12,7 +12,7 @@ use crate::policy::Policy;
 use crate::rule::{Handling, RuleError};
 use crate::validation::RouteTemplate;
 
-/// The protocol that introduced `profile`.
+/// The protocol that introduced `profile` and `request_buffering`.
 const PROFILE_SINCE: u16 = 9;
 
 impl Builder<'_> {
@@ -21,6 +21,12 @@ impl Builder<'_> {
         let mut route = handling.route.clone();
         let mut upstreams = handling.upstreams.clone();
         let forwards = route.get("upstream").or(route.get("split")).is_some();
+
+        // An Ingress with `proxy-request-buffering` must stay served during an upgrade.
+        let has_older_nodes = self.observed.protocol.is_some_and(|protocol| protocol < PROFILE_SINCE);
+        if has_older_nodes && let Some(keys) = route.as_object_mut() {
+            keys.remove("request_buffering");
+        }
 
         route["profile"] = json!(self.settings.profile);
         for (key, value) in policy.iter().flat_map(|policy| &policy.traffic) {
@@ -44,7 +50,7 @@ impl Builder<'_> {
         if route["profile"] != json!(Profile::Transparent) {
             return (route, upstreams);
         }
-        if self.observed.protocol.is_some_and(|protocol| protocol < PROFILE_SINCE) {
+        if has_older_nodes {
             replace_transparent(&mut route, &mut upstreams, forwards, handling.drops_underscores);
         } else if handling.drops_underscores {
             let defaults = self.base.route_defaults.as_ref().map(|it| it.accept.as_slice());

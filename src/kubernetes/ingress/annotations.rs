@@ -1,6 +1,7 @@
 //! Turns the annotations of an Ingress into settings of its routes and upstreams.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
@@ -9,9 +10,12 @@ use super::backend_tls;
 use super::canary::CanaryPolicy;
 use super::catalog::{BACKEND_TLS, Handling, classify, classify_foreign};
 use super::client_certificates::ClientAuth;
+use super::direct_response::{DirectResponse, is_url};
 use super::protections::Protections;
 use super::server_alias;
+use super::snippet::Snippet;
 use super::upstream_host::UpstreamHost;
+use super::variables::NginxString;
 use crate::policy::{POLICY_ANNOTATION, resembles_annotation};
 
 const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
@@ -52,8 +56,10 @@ pub(super) struct Annotations {
     pub upstream_host: Option<UpstreamHost>,
     pub app_root: Option<String>,
     pub is_grpc: bool,
-    /// The keys of a route that redirects instead of forwarding.
-    pub redirect: Option<Map<String, Value>>,
+    redirect: Option<DirectResponse>,
+    /// `configuration-snippet`.
+    pub snippet: Snippet,
+    pub server_snippet: Option<Arc<Snippet>>,
     /// Further keys of a route that forwards.
     pub route: Map<String, Value>,
     pub upstream: Map<String, Value>,
@@ -82,8 +88,11 @@ impl Annotations {
         parser.result.canary = CanaryPolicy::parse(&mut parser);
         parser.result.affinity = Affinity::parse(&mut parser);
         parser.result.aliases = server_alias::parse(&mut parser);
+        parser.result.snippet = Snippet::of_paths(&mut parser);
+        parser.result.server_snippet = Snippet::of_hosts(&mut parser).map(Arc::new);
         parser.redirects();
         parser.forwarding();
+        parser.request_buffering();
         parser.timeouts();
         parser.load_balancing();
         parser.cors();
@@ -106,6 +115,16 @@ impl Annotations {
         self.uses_regex || self.rewrite_target(path).is_some()
     }
 
+    /// A snippet's `return` wins over a redirect annotation, as in ingress-nginx.
+    pub fn direct_response(&self) -> Option<&DirectResponse> {
+        self.snippet.response.as_ref().or(self.redirect.as_ref())
+    }
+
+    /// Whether its paths need no backend.
+    pub fn responds_itself(&self) -> bool {
+        self.direct_response().is_some() || self.rewrite_target.as_deref().is_some_and(is_url)
+    }
+
     pub fn closes_hosts(&self) -> bool {
         self.untranslated.values().any(|it| matches!(it, Handling::CloseHosts(_)))
     }
@@ -117,7 +136,10 @@ impl Annotations {
 
     /// Whether the requests for its paths must not reach another Ingress.
     pub fn is_restricted(&self) -> bool {
-        self.policy.is_some() || !self.protections.is_empty() || self.is_closed()
+        self.policy.is_some()
+            || !self.protections.is_empty()
+            || self.is_closed()
+            || self.direct_response().is_some_and(DirectResponse::is_rejection)
     }
 }
 
@@ -133,14 +155,6 @@ fn classify_other(key: &str, value: &str) -> Option<Handling> {
         return Some(Handling::ClosePaths("The only annotation of quorumgate is `quorumgate.dev/policy`."));
     }
     OTHER_CONTROLLERS.iter().any(|part| prefix.contains(part)).then(|| classify_foreign(prefix, name, value))
-}
-
-/// The keys of a route that redirects to exactly `location`. A `redirect` would append the request's query.
-pub(super) fn redirect_to(status: u16, location: &Value) -> Map<String, Value> {
-    Map::from_iter([
-        ("respond".to_owned(), json!({"status": status})),
-        ("headers".to_owned(), json!({"response": {"set": {"location": location}}})),
-    ])
 }
 
 pub(super) struct AnnotationParser<'a> {
@@ -219,10 +233,12 @@ impl<'a> AnnotationParser<'a> {
             let status = self.value(&format!("{name}-code"), if_invalid, |value| {
                 value.parse().ok().filter(|status: &u16| matches!(status, 301..=303 | 307 | 308))
             });
-            let if_invalid =
-                Handling::ClosePaths("Write a URL with no variables but $scheme, $host and $request_uri.");
-            if let Some(location) = self.value(name, if_invalid, parse_location) {
-                self.result.redirect = Some(redirect_to(status.unwrap_or(default), &location));
+            let if_invalid = Handling::ClosePaths(
+                "Write a URL with variables such as $scheme, $host, $request_uri or $1.",
+            );
+            if let Some(location) = self.value(name, if_invalid, |url| NginxString::parse(url).ok()) {
+                self.result.redirect =
+                    Some(DirectResponse::Redirect { status: status.unwrap_or(default), location });
             }
         }
         let if_invalid = Handling::Ignore("Write a path such as /app.");
@@ -241,7 +257,8 @@ impl<'a> AnnotationParser<'a> {
         });
         let if_invalid =
             Handling::ClosePaths("Use no variables but $service_name, $namespace and $service_port.");
-        self.result.upstream_host = self.value("upstream-vhost", if_invalid, UpstreamHost::parse);
+        let host = self.value("upstream-vhost", if_invalid, UpstreamHost::parse);
+        self.result.upstream_host = host.or_else(|| self.result.snippet.upstream_host.clone());
 
         let has_variables = Handling::ClosePaths("Write a value without nginx variables.");
         let literal = |value: &str| (!value.contains('$')).then(|| value.to_owned());
@@ -268,6 +285,18 @@ impl<'a> AnnotationParser<'a> {
         let if_invalid = Handling::Ignore("Write a size such as 8m, or \"0\" for no limit.");
         if let Some(bytes) = self.value("proxy-body-size", if_invalid, parse_size) {
             self.result.route.insert("body_bytes_max".into(), bytes.into());
+        }
+    }
+
+    fn request_buffering(&mut self) {
+        let if_invalid = Handling::Ignore("Write \"on\" or \"off\".");
+        let buffers = self.value("proxy-request-buffering", if_invalid, |value| match value {
+            "on" | "true" => Some(true),
+            "off" | "false" => Some(false),
+            _ => None,
+        });
+        if let Some(buffers) = buffers {
+            self.result.route.insert("request_buffering".into(), buffers.into());
         }
     }
 
@@ -358,17 +387,6 @@ fn parse_size(value: &str) -> Option<u64> {
     };
     let bytes = unit.saturating_mul(digits.parse().ok()?);
     Some(if bytes == 0 { BODY_BYTES_MAX } else { bytes.min(BODY_BYTES_MAX) })
-}
-
-fn parse_location(url: &str) -> Option<Value> {
-    let template = url
-        .replace("$request_uri", "{request_uri}")
-        .replace("$scheme", "{scheme}")
-        .replace("$host", "{host}");
-    if template.contains('$') || url.contains(['{', '}']) || url.contains("$hostname") {
-        return None;
-    }
-    Some(if template == url { json!(url) } else { json!({"template": template}) })
 }
 
 fn parse_hash(value: &str) -> Option<Value> {

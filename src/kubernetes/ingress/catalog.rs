@@ -30,8 +30,9 @@ const UNKNOWN_PROTECTION: &str = "It looks like a protection, but ingress-nginx 
     prefix `nginx.ingress.kubernetes.io/`, or remove it.";
 pub(super) const BACKEND_TLS: &str =
     "Write `backend-protocol` with HTTP, HTTPS, GRPC or GRPCS, and use a port with that protocol.";
-const SNIPPET: &str = "Write headers, redirects and rewrites as filters of an HTTPRoute, and access rules as a RoutePolicy. An HTTPRoute \
-     does not inherit the protections of this Ingress.";
+pub(super) const SNIPPET: &str = "Only the snippets of ingress-nginx that consist of `more_set_headers`, \
+    `add_header`, `proxy_set_header` and `return` are translated. Write other rules as annotations, or as \
+    an HTTPRoute with a RoutePolicy. An HTTPRoute does not inherit the protections of this Ingress.";
 
 /// `name` has no prefix. A `*` in the lists stands for any suffix.
 pub(super) fn classify(name: &str, value: &str) -> Handling {
@@ -112,13 +113,7 @@ const CATALOG: &[(&str, Handling)] = &[
     ),
     ("configuration-snippet stream-snippet location-snippets", Handling::ClosePaths(SNIPPET)),
     (
-        "auth-snippet",
-        Handling::ClosePaths(
-            "The service already gets X-Forwarded-Host, X-Forwarded-Method and X-Forwarded-Uri. Put other headers in `auth-proxy-set-headers`.",
-        ),
-    ),
-    (
-        "auth-signin enable-global-auth",
+        "auth-signin auth-snippet enable-global-auth",
         Handling::ClosePaths("It needs a valid `auth-url`. The ConfigMap of ingress-nginx is not read."),
     ),
     (
@@ -181,9 +176,8 @@ const CATALOG: &[(&str, Handling)] = &[
         ),
     ),
     (
-        "client-body-buffer-size proxy-buffer* proxy-busy-buffers-size proxy-max-temp-file-size \
-         proxy-request-buffering",
-        Handling::Ignore("Bodies are streamed."),
+        "client-body-buffer-size proxy-buffer* proxy-busy-buffers-size proxy-max-temp-file-size",
+        Handling::Ignore("Bodies are streamed, except for requests with `proxy-request-buffering: on`."),
     ),
     ("proxy-next-upstream*", Handling::Ignore("Safe requests are retried at up to two other endpoints.")),
     (

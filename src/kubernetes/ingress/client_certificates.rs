@@ -6,10 +6,10 @@ use config::pattern::Pattern;
 use config::protocol::Feature;
 use serde_json::json;
 
-use super::Ingress;
 use super::annotations::AnnotationParser;
 use super::catalog::Handling;
 use super::protections::ProtectionError;
+use super::{Ingress, headers};
 use crate::budget::{Portion, Resource};
 use crate::builder::Builder;
 use crate::object::{Kind, ObjectKey};
@@ -90,14 +90,14 @@ impl ClientAuth {
 
     /// Sets the headers of ingress-nginx, so that no client can send its own.
     pub fn set_headers(&self, rule: &mut Rule) {
-        let edits = &mut rule.settings.entry("headers").or_insert_with(|| json!({}))["request"];
+        let edits = headers::edits(rule, "request");
         edits["set"]["ssl-client-verify"] = json!({"template": "{client_certificate_verify}"});
         edits["set"]["ssl-client-subject-dn"] = json!({"template": "{client_certificate_subject}"});
         edits["set"]["ssl-client-issuer-dn"] = json!({"template": "{client_certificate_issuer}"});
         if self.passes_certificate {
             edits["set"]["ssl-client-cert"] = json!({"template": "{client_certificate}"});
         } else {
-            edits["remove"] = json!(["ssl-client-cert"]);
+            headers::remove(edits, "ssl-client-cert");
         }
     }
 }

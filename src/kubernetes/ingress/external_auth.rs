@@ -1,5 +1,6 @@
 //! `auth-url` and its companions: turns them into `forward_auth`.
 
+mod auth_snippet;
 mod destination;
 mod local_url;
 
@@ -8,6 +9,7 @@ use std::collections::BTreeSet;
 use config::web_url::WebUrl;
 use serde_json::{Value, json};
 
+use self::auth_snippet::AuthHeaders;
 pub(super) use self::destination::AuthUrlError;
 use super::AdmittedIngresses;
 use super::annotations::AnnotationParser;
@@ -48,6 +50,7 @@ pub(super) struct ExternalAuth {
     signin: Option<String>,
     /// The ConfigMap with further headers for the service.
     headers_from: Option<String>,
+    snippet_headers: AuthHeaders,
     /// The keys of `forward_auth` that depend on no host and no other object.
     settings: Value,
 }
@@ -77,7 +80,7 @@ impl ExternalAuth {
         let parameter = parser.string("auth-signin-redirect-param").unwrap_or("rd");
         let signin = parser.string("auth-signin").map(|url| with_return_parameter(normalize(url), parameter));
         let headers_from = parser.string("auth-proxy-set-headers").map(str::to_owned);
-        Some(Self { url, signin, headers_from, settings })
+        Some(Self { url, signin, headers_from, snippet_headers: auth_snippet::parse(parser), settings })
     }
 
     /// The service, and the other keys of `forward_auth`, for one host pattern of the Ingress.
@@ -102,6 +105,14 @@ impl ExternalAuth {
         }
         if let Some(signin) = &self.signin {
             settings["login_url"] = login_url(signin, host).ok_or(AuthUrlError::SigninVariable)?.into();
+        }
+
+        for (name, value) in &self.snippet_headers {
+            if value.is_none() && host.starts_with('*') {
+                return Err(AuthUrlError::WildcardHost(name.clone()).into());
+            }
+            let target = if name == "host" { &mut settings["host"] } else { &mut settings["headers"][name] };
+            *target = value.as_deref().unwrap_or(host).into();
         }
 
         let Some(reference) = &self.headers_from else { return Ok((service, settings)) };

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Ingress;
+use super::annotations::Annotations;
 use super::catalog::Handling;
 use super::spec::{IngressPath, IngressSpec};
 use crate::hosts::{ANY, wildcard_of};
@@ -19,13 +20,23 @@ const TOO_LARGE: &str =
 /// A host has no paths if the Ingress has only a default backend or a certificate for it.
 pub(super) type HostPaths = BTreeMap<String, Vec<IngressPath>>;
 
-pub(super) fn of_rules(spec: &IngressSpec) -> HostPaths {
+pub(super) fn of_rules(spec: &IngressSpec, annotations: &Annotations) -> HostPaths {
     let mut hosts = HostPaths::new();
     for rule in spec.rules.iter().flatten() {
         let host = rule.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(ANY);
         let paths = rule.http.iter().flat_map(|http| http.paths.iter().cloned());
         hosts.entry(host.to_owned()).or_default().extend(paths);
     }
+
+    // The redirect of an old domain needs no paths.
+    let responds_for_hosts = annotations.server_snippet.as_ref().is_some_and(|it| it.response.is_some());
+    for (host, paths) in &mut hosts {
+        let has_only_host = host != ANY && paths.iter().all(IngressPath::is_acme_solver);
+        if responds_for_hosts || (has_only_host && annotations.responds_itself()) {
+            paths.push(IngressPath::implicit());
+        }
+    }
+
     if hosts.is_empty() {
         hosts.insert(ANY.to_owned(), Vec::new());
     }

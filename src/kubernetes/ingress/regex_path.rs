@@ -9,7 +9,7 @@ const SPECIAL: &str = r"\.+*?()|[]{}^$";
 pub(super) enum RegexPathError {
     #[error("it has a `|` outside parentheses; write /(a|b), or one path for each alternative")]
     Alternation,
-    #[error("`rewrite-target` must begin with `/`, and can use no variables but $1 to $9")]
+    #[error("`rewrite-target` must be a path or a URL, with no variables but $1 to $9 after the first `/`")]
     Target,
 }
 
@@ -37,7 +37,7 @@ pub(super) fn string_prefix(path: &str) -> String {
 pub(super) struct RegexPath {
     /// In the syntax of a route. Group 1 is named `g1`.
     pub expression: String,
-    group_count: u32,
+    pub group_count: u32,
 }
 
 impl RegexPath {

@@ -7,12 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, json};
 
-use super::annotations::{HttpsRedirect, redirect_to};
+use super::annotations::HttpsRedirect;
+use super::direct_response::{is_url, redirect_to, rewrite_to_url};
 use super::protections::{ProtectionError, ResolvedProtections};
 use super::regex_path::{RegexPath, RegexPathError, has_operators, is_prefix_like, string_prefix};
 use super::spec::{IngressBackend, IngressPath, PathType};
+use super::variables::PathVariables;
 use super::virtual_hosts::{IngressHost, IngressHosts};
-use super::{AdmittedIngresses, Ingress, backend_tls, backends};
+use super::{AdmittedIngresses, Ingress, backend_tls, backends, headers};
 use crate::builder::Builder;
 use crate::rule::{PathMatch, Rule, RuleMatch};
 
@@ -22,6 +24,9 @@ const CLOSED_HOST_TIER: i32 = i32::MIN + 1;
 const APP_ROOT_TIER: i32 = i32::MIN + 2;
 const EXACT_TIER: i32 = i32::MIN + 3;
 const DEFAULT_BACKEND_TIER: i32 = 1;
+
+/// Ends the id of a rule that only leads to the rule for HTTPS.
+const TO_HTTPS: &str = " (redirect to HTTPS)";
 
 /// Returns whether any path of the Ingress is served.
 pub(super) fn add(
@@ -40,7 +45,7 @@ pub(super) fn add(
     let mut ids = BTreeSet::new();
     rules.retain(|rule| ids.insert(rule.id.clone()));
 
-    let is_checked = |rule: &Rule| rule.failure.is_none() && !rule.settings.contains_key("redirect");
+    let is_checked = |rule: &Rule| rule.failure.is_none() && !rule.id.ends_with(TO_HTTPS);
     let mut working: BTreeSet<usize> = (0..rules.len()).filter(|index| is_checked(&rules[*index])).collect();
     for problem in builder.add_rules(&ingress.object, &rules) {
         let rule = &rules[problem.rule];
@@ -84,7 +89,9 @@ impl HostTranslator<'_, '_> {
             }
             return;
         }
-        if let Some(root) = ingress.annotations.app_root.as_ref().filter(|_| !ingress.annotations.is_closed())
+        if let Some(root) = &ingress.annotations.app_root
+            && !ingress.annotations.is_closed()
+            && self.host.direct_response().is_none()
         {
             let rule = self.rule(" (app-root)", PathMatch::Exact("/".to_owned()), APP_ROOT_TIER);
             self.rules.push(Rule { settings: redirect_to(302, &json!(root)), ..rule });
@@ -100,13 +107,33 @@ impl HostTranslator<'_, '_> {
                 );
             })
             .ok();
-        for path in paths.iter().filter(|path| !path.is_acme_solver()) {
-            let rule = self.path_rule(path);
-            self.serve(rule, &path.backend, protections.as_ref(), !path.is_acme_challenge());
+        // The Ingress may have an implicit path for a `server-snippet` that does not apply.
+        let needs_backend = !ingress.annotations.responds_itself() && self.host.direct_response().is_none();
+        for path in paths {
+            if path.is_acme_solver() || (path.is_implicit && needs_backend) {
+                continue;
+            }
+            let mut variables = self.variables(&path.backend);
+            let mut rule = self.path_rule(path, &mut variables);
+            if path.is_implicit {
+                rule.tier = DEFAULT_BACKEND_TIER;
+            }
+            self.serve(rule, &path.backend, &variables, protections.as_ref(), !path.is_acme_challenge());
         }
         if let Some(backend) = &ingress.spec.default_backend {
             let rule = self.rule(" (defaultBackend)", everything(), DEFAULT_BACKEND_TIER);
-            self.serve(rule, backend, protections.as_ref(), true);
+            let variables = self.variables(backend);
+            self.serve(rule, backend, &variables, protections.as_ref(), true);
+        }
+    }
+
+    fn variables(&self, backend: &IngressBackend) -> PathVariables {
+        let service = backend.service.as_ref();
+        PathVariables {
+            namespace: self.ingress.object.key.namespace.clone(),
+            service_name: service.map(|it| it.name.clone()).unwrap_or_default(),
+            service_port: service.map(|it| it.port().to_string()).unwrap_or_default(),
+            group_count: 0,
         }
     }
 
@@ -126,7 +153,8 @@ impl HostTranslator<'_, '_> {
         }
     }
 
-    fn path_rule(&mut self, path: &IngressPath) -> Rule {
+    /// Adds the captures of an expression to `variables`.
+    fn path_rule(&mut self, path: &IngressPath, variables: &mut PathVariables) -> Rule {
         let ingress = self.ingress;
         let text = path.text();
         let is_exact = path.path_type == PathType::Exact;
@@ -137,7 +165,7 @@ impl HostTranslator<'_, '_> {
         if ingress.annotations.makes_regex(text)
             || (self.host.has_regex && (is_restricted || has_operators(text)))
         {
-            return self.regex_rule(&id, text, is_exact);
+            return self.regex_rule(&id, text, is_exact, variables);
         }
         if has_operators(text) {
             let message =
@@ -155,7 +183,7 @@ impl HostTranslator<'_, '_> {
         }
     }
 
-    fn regex_rule(&mut self, id: &str, text: &str, is_exact: bool) -> Rule {
+    fn regex_rule(&mut self, id: &str, text: &str, is_exact: bool, variables: &mut PathVariables) -> Rule {
         let ingress = self.ingress;
         // `/app(/|$)(.*)` is longer than a restricted `/app/admin`, but must not take its requests. A restricted `/.*/admin` keeps
         // its rank, or it would also fall behind a public `/shop`.
@@ -171,14 +199,20 @@ impl HostTranslator<'_, '_> {
                 return self.fail(rule, &error);
             }
         };
-        let mut rule = self.rule(id, PathMatch::Regex(regex.expression.clone()), tier);
-        match ingress.annotations.rewrite_target(text).map(|target| regex.rewrite(target)) {
-            Some(Ok((key, value))) => {
-                rule.settings.insert("rewrite".into(), json!({key: value}));
-                rule
-            }
-            Some(Err(error)) => self.fail(rule, &error),
-            None => rule,
+        variables.group_count = regex.group_count;
+        let rule = self.rule(id, PathMatch::Regex(regex.expression.clone()), tier);
+
+        let Some(target) = ingress.annotations.rewrite_target(text) else { return rule };
+        let settings = if is_url(target) {
+            rewrite_to_url(target, &regex, variables)
+        } else {
+            regex
+                .rewrite(target)
+                .map(|(key, value)| Map::from_iter([("rewrite".to_owned(), json!({key: value}))]))
+        };
+        match settings {
+            Ok(settings) => Rule { settings, ..rule },
+            Err(error) => self.fail(rule, &error),
         }
     }
 
@@ -193,6 +227,7 @@ impl HostTranslator<'_, '_> {
         &mut self,
         mut rule: Rule,
         backend: &IngressBackend,
+        variables: &PathVariables,
         protections: Option<&ResolvedProtections>,
         may_redirect: bool,
     ) {
@@ -223,21 +258,33 @@ impl HostTranslator<'_, '_> {
         }
 
         rule.policy.clone_from(&annotations.policy);
-        if let Some(redirect) = &annotations.redirect {
-            // nginx redirects before it checks access.
-            rule.settings.clone_from(redirect);
-            self.rules.push(rule);
-            return;
+        if let Some(response) = self.host.direct_response().or(annotations.direct_response()) {
+            rule.settings = response.settings(variables);
         }
+        if !rule.responds_itself() {
+            rule.settings.extend(annotations.route.clone());
+        }
+        headers::edit_response(&mut rule, self.host.snippet.as_deref(), &annotations.snippet, variables);
 
-        rule.settings.extend(annotations.route.clone());
-        // Applications may rely on nginx to drop these headers.
-        rule.drops_underscores = !annotations.is_grpc;
-        // ingress-nginx sets it by default.
-        if !self.builder.has_default_request_edit("x-real-ip") {
-            rule.settings.entry("headers").or_insert_with(|| json!({}))["request"]["set"]["x-real-ip"] =
-                json!({"template": "{client_address}"});
+        if rule.responds_itself() {
+            // nginx responds before it checks access.
+            self.rules.push(rule);
+        } else {
+            self.forward(rule, backend, variables, protections);
         }
+    }
+
+    fn forward(
+        &mut self,
+        mut rule: Rule,
+        backend: &IngressBackend,
+        variables: &PathVariables,
+        protections: &ResolvedProtections,
+    ) {
+        let ingress = self.ingress;
+        // Applications may rely on nginx to drop these headers.
+        rule.drops_underscores = !ingress.annotations.is_grpc;
+        headers::edit_request(&mut rule, &ingress.annotations.snippet, variables, self.builder);
         if let Some(client_auth) = &self.host.client_auth {
             client_auth.set_headers(&mut rule);
         }
@@ -277,7 +324,7 @@ impl HostTranslator<'_, '_> {
     /// Matches by scheme, because a load balancer that terminates TLS sends HTTPS requests to port 80.
     fn https_redirect(&self, rule: &Rule) -> Rule {
         let mut redirect = rule.clone();
-        redirect.id.push_str(" (redirect to HTTPS)");
+        redirect.id.push_str(TO_HTTPS);
         redirect.hosts.remove(&self.hosts.https);
         redirect.settings =
             Map::from_iter([("redirect".to_owned(), json!({"status": 308, "scheme": "https"}))]);

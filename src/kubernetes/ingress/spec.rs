@@ -45,6 +45,8 @@ pub(super) struct IngressPath {
     path: Option<String>,
     pub path_type: PathType,
     pub backend: IngressBackend,
+    #[serde(skip)]
+    pub is_implicit: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -81,6 +83,12 @@ impl IngressSpec {
 }
 
 impl IngressPath {
+    /// Gets the requests that match no other path of its host. It has no backend.
+    pub fn implicit() -> Self {
+        let backend = IngressBackend { service: None, canary: None };
+        Self { path: None, path_type: PathType::Prefix, backend, is_implicit: true }
+    }
+
     pub fn text(&self) -> &str {
         self.path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/")
     }

@@ -3,8 +3,10 @@
 mod annotations;
 mod installation;
 mod protections;
+mod redirects;
 mod routing;
 mod secrets;
+mod snippets;
 mod traffic;
 
 use config::action::{Action, Scheme};

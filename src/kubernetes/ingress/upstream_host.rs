@@ -2,6 +2,7 @@
 
 use crate::backend::ServicePort;
 
+#[derive(Clone, PartialEq)]
 pub(super) struct UpstreamHost(String);
 
 impl UpstreamHost {

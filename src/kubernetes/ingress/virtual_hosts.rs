@@ -10,7 +10,9 @@ use config::ids::ListenerName;
 
 use super::Ingress;
 use super::client_certificates::ClientAuth;
+use super::direct_response::DirectResponse;
 use super::regex_path::literal_prefix;
+use super::snippet::Snippet;
 use super::spec::{IngressPath, IngressTls};
 use super::tls::tls_entries;
 use crate::budget::LimitExceeded;
@@ -23,6 +25,8 @@ pub(super) struct IngressHost {
     /// The oldest Ingress of the namespace that owns the host.
     pub owner: Arc<Object>,
     pub client_auth: Option<ClientAuth>,
+    /// `server-snippet`.
+    pub snippet: Option<Arc<Snippet>>,
     certificate: Option<String>,
     /// An Ingress that relies on the certificate of another.
     without_secret: Option<Arc<Object>>,
@@ -74,6 +78,7 @@ impl IngressHosts {
             if self.is_available(host, &object.key.namespace, builder) {
                 let shared = self.hosts.entry(host.clone()).or_insert_with(|| IngressHost::new(object));
                 shared.add_paths(ingress, paths);
+                shared.add_snippet(ingress, builder);
                 if let Some(tls) = entries.get(host) {
                     shared.add_tls(object, host, tls, builder);
                 }
@@ -184,6 +189,7 @@ impl IngressHost {
         Self {
             owner: Arc::clone(owner),
             client_auth: None,
+            snippet: None,
             certificate: None,
             without_secret: None,
             has_tls: false,
@@ -206,6 +212,35 @@ impl IngressHost {
         if annotations.closes_hosts() {
             self.closed_by.get_or_insert_with(|| ingress.object.key.clone());
         }
+    }
+
+    /// The oldest `server-snippet` applies, as in ingress-nginx. Only the namespace that owns the host may
+    /// redirect all of its paths, or set their headers.
+    fn add_snippet(&mut self, ingress: &Ingress, builder: &mut Builder<'_>) {
+        let Some(snippet) = &ingress.annotations.server_snippet else { return };
+        let object = &ingress.object;
+        match &self.snippet {
+            Some(older) if older == snippet => {}
+            Some(_) => {
+                let message = "`server-snippet` is ignored on a host that has one from an older Ingress.";
+                builder.warn(object, "IgnoredAnnotation", message);
+            }
+            None if object.key.namespace == self.owner.key.namespace => self.snippet = Some(snippet.clone()),
+            None => {
+                let message = format!(
+                    "`server-snippet` would affect a host of another namespace. Write \
+                     `configuration-snippet`, or move the annotation to {}.",
+                    self.owner.key
+                );
+                builder.error(object, "UnsupportedAnnotation", message);
+                self.closed_by.get_or_insert_with(|| object.key.clone());
+            }
+        }
+    }
+
+    /// What its `server-snippet` returns for every path.
+    pub fn direct_response(&self) -> Option<&DirectResponse> {
+        self.snippet.as_ref()?.response.as_ref()
     }
 
     /// The oldest Ingress with a valid Secret provides the certificate.

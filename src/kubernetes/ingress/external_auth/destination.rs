@@ -58,6 +58,8 @@ pub(in crate::ingress) enum AuthUrlError {
     SigninVariable,
     #[error("The header {0} of `auth-proxy-set-headers` has an nginx variable. Write a literal value.")]
     HeaderVariable(String),
+    #[error("`auth-snippet` cannot set {0} to $host for a wildcard. The service gets X-Forwarded-Host.")]
+    WildcardHost(String),
 }
 
 /// The host of `url` is in lower case, and may be a pattern of the Ingress.
@@ -155,7 +157,8 @@ fn only_forwards(ingress: &Ingress, path: &IngressPath) -> bool {
         || annotations.policy.is_some()
         || annotations.is_closed();
     let changes_request = annotations.rewrite_target(path.text()).is_some()
-        || annotations.redirect.is_some()
+        || annotations.responds_itself()
+        || annotations.snippet.changes_request()
         || annotations.upstream_host.is_some();
     !decides_itself && !changes_request && !has_operators(path.text())
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::ingress::regex_path::{RegexPath, RegexPathError};
+use crate::tests::translate_at_protocol;
 
 pub(super) const BASE: &str = "
 routes: []
@@ -243,5 +244,18 @@ fn auto_http_uses_tls_if_the_client_does() {
         let upstream =
             served.0.configuration.upstreams.iter().find(|it| it.name == *name).expect("an upstream");
         assert_eq!(upstream.tls.is_some(), has_tls, "{url}");
+    }
+}
+
+#[test]
+fn request_buffering_overrides_the_default_once_all_nodes_support_it() {
+    let site = |value| [ingress("shop").prefix("a.test/", "web").annotate("proxy-request-buffering", value)];
+    for (served, expected) in [
+        (serve(&site("on")), true),
+        (serve_with("{routes: [], route_defaults: {request_buffering: true}}", "", &site("off")), false),
+        (Served(translate_at_protocol(8, &manifests(&site("on")))), false),
+    ] {
+        served.assert_events(&[]);
+        assert_eq!(served.route("a.test/").expect("a route").request_buffering, expected);
     }
 }
