@@ -141,7 +141,7 @@ enum Command {
     Audit(operator::Audit),
     /// Create a cluster, change its membership, or show its status.
     Cluster(cluster::Cluster),
-    /// Issue and renew the mTLS certificates of nodes.
+    /// Issue and renew the mTLS certificates of nodes, and write their node files.
     Pki(pki::Pki),
     /// Mint a JWT for development (HS256).
     Token(token::Token),

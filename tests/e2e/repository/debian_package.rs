@@ -8,6 +8,7 @@ use super::tidy::root;
 /// Stand-ins for the programs that the scripts call. `is-enabled` prints the state, and fails unless it is `enabled`.
 const STUBS: &str = r#"
 getent() { :; }
+install() { :; }
 systemctl() {
     case $1 in
     is-enabled) echo "$state"; [ "$state" = enabled ] ;;
