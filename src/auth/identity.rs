@@ -36,8 +36,10 @@ pub struct Identity {
     pub client: Option<Arc<str>>,
     /// Sorted, without duplicates.
     pub scopes: Box<[Box<str>]>,
-    /// The values of the claims that routes match on. Other claims are not kept.
+    /// The values of the claims that routes name, as strings. Other claims are not kept.
     pub claims: BTreeMap<Box<str>, Box<[Box<str>]>>,
+    /// The same claims with their JSON types, for expressions.
+    pub typed_claims: BTreeMap<Box<str>, serde_json::Value>,
     pub quota_keys: QuotaKeyCache,
 }
 

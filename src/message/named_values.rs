@@ -14,6 +14,14 @@ pub fn parameters<'a>(query: Option<&'a str>, name: &'a str) -> impl Iterator<It
         .map(|part| decode(part.split_once('=').map_or("", |it| it.1)))
 }
 
+/// All query parameters, as for [`parameters`]. A name that cannot be decoded stays as it was sent.
+pub fn all_parameters(query: Option<&str>) -> impl Iterator<Item = (Cow<'_, str>, Option<Cow<'_, str>>)> {
+    parts(query).map(|part| {
+        let (name, value) = part.split_once('=').unwrap_or((part, ""));
+        (decode(name).unwrap_or(Cow::Borrowed(name)), decode(value))
+    })
+}
+
 /// The query without the parameters of this name. `None`: it has none.
 pub fn without_parameter(query: &str, name: &str) -> Option<String> {
     let kept: Vec<&str> = query.split('&').filter(|part| !has_name(part, name)).collect();
@@ -30,13 +38,23 @@ fn has_name(part: &str, name: &str) -> bool {
 
 /// The values of a cookie, as they were sent (RFC 6265 section 4.2.1).
 pub fn cookies<'a>(headers: &'a HeaderMap, name: &'a str) -> impl Iterator<Item = Option<Cow<'a, str>>> {
+    let named = cookie_pairs(headers).filter(move |(key, _)| *key == name.as_bytes());
+    named.map(|(_, value)| std::str::from_utf8(value).ok().map(Cow::Borrowed))
+}
+
+/// All cookies, as for [`cookies`].
+pub fn all_cookies(headers: &HeaderMap) -> impl Iterator<Item = (Cow<'_, str>, Option<Cow<'_, str>>)> {
+    cookie_pairs(headers).map(|(name, value)| {
+        (String::from_utf8_lossy(name), std::str::from_utf8(value).ok().map(Cow::Borrowed))
+    })
+}
+
+fn cookie_pairs(headers: &HeaderMap) -> impl Iterator<Item = (&[u8], &[u8])> {
     let fields = headers.get_all(header::COOKIE).into_iter();
     let parts = fields.flat_map(|field| field.as_bytes().split(|byte| *byte == b';'));
-    parts.filter_map(move |part| {
+    parts.filter_map(|part| {
         let at = part.iter().position(|byte| *byte == b'=')?;
-        let key = part[..at].trim_ascii();
-        let value = part[at + 1..].trim_ascii();
-        (key == name.as_bytes()).then(|| std::str::from_utf8(value).ok().map(Cow::Borrowed))
+        Some((part[..at].trim_ascii(), part[at + 1..].trim_ascii()))
     })
 }
 

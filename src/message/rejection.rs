@@ -4,6 +4,7 @@
 
 mod account;
 mod contract;
+mod expression;
 mod problem_type;
 mod quota_service;
 #[cfg(test)]
@@ -25,6 +26,7 @@ use quota::{QuotaError, QuotaRule, Violation};
 
 pub use self::account::{AccountRejection, AccountViolation};
 pub use self::contract::{ContractViolation, InputError};
+pub use self::expression::ExpressionRejection;
 pub use self::problem_type::{GrpcCode, ProblemType};
 pub use self::quota_service::CallError;
 pub use self::setting::{AddressList, MismatchedSetting, RouteMismatch, UpstreamLimit};
@@ -135,6 +137,8 @@ pub enum Rejection {
 
     #[error(transparent)]
     Contract(Box<ContractViolation>),
+    #[error("{0}")]
+    Expression(Box<ExpressionRejection>),
     /// The route's meter cannot bound the cost of the request, or the caller may not use its model.
     #[error(transparent)]
     Meter(Box<MeterError>),
@@ -262,6 +266,7 @@ impl Rejection {
             | Self::LoginRequired { .. }
             | Self::Idempotency(_)
             | Self::Contract(_)
+            | Self::Expression(_)
             | Self::Meter(_)
             | Self::OverQuota { .. }
             | Self::ReservationTooLarge { .. }
@@ -332,6 +337,7 @@ impl Rejection {
             }
             Self::LoginFailed(_) => ProblemType::LoginFailed,
             Self::Contract(violation) => violation.problem_type(),
+            Self::Expression(rejection) => rejection.problem_type(),
             Self::Meter(error) => match **error {
                 MeterError::UnmeteredEndpoint { .. } => ProblemType::UnmeteredEndpoint,
                 MeterError::UnknownModel { .. } | MeterError::WrongApi { .. } => ProblemType::UnknownModel,
@@ -406,6 +412,7 @@ impl Rejection {
         Some(match self {
             Self::RouteMismatch(mismatch) => mismatch.why.into(),
             Self::Contract(violation) => violation.client_detail().into(),
+            Self::Expression(rejection) => rejection.client_detail().into(),
             Self::Malformed { why } | Self::ClientCertificate { why, .. } => (*why).into(),
             Self::NotSupported { what } => (*what).into(),
             Self::TooManyHeaders { fields_max } => format!("the limit is {fields_max} headers").into(),

@@ -1,23 +1,30 @@
-//! The values that one request supplies to its route's header edits. Pure.
+//! The values that one request supplies to its route's header and rewrite templates. Pure.
 //!
-//! They are computed once, when the route is found, because the response needs them after the request is gone. Whatever the client
-//! controls is validated or percent-encoded, so a value is always visible ASCII.
+//! They are computed once, when the route is found, because the response needs them after the request is
+//! gone. The route's own `values` are added after authentication. Whatever the client controls is validated
+//! or percent-encoded, so it cannot end a header or leave its path segment.
 
+use config::action::NewPath;
 use config::route::Route;
 use config::template::{CertificateField, HeaderTemplate, Part, Variable};
 use http::HeaderValue;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode_byte, utf8_percent_encode};
 
 use super::captures::{self, Captures, IN_VALUE};
 use super::paths;
 use super::received::Received;
 
-#[derive(Debug)]
+/// Each entry of a route's `values` that a template uses, with its result. Empty optionals are left out.
+pub type TemplateValues = Vec<(String, String)>;
+
+#[derive(Clone, Debug, Default)]
 pub struct Variables {
     /// The names that the route's templates use, and their values.
     values: Vec<(String, String)>,
     /// The `X-Request-Id` of a trusted proxy, if the route keeps it.
     pub kept_request_id: Option<HeaderValue>,
+    /// The route's rewrite with its `values` filled in. `None` if it uses none.
+    pub new_path: Option<NewPath>,
 }
 
 impl Variables {
@@ -48,14 +55,33 @@ impl Variables {
 
         let mut values: Vec<(String, String)> = Vec::new();
         for name in route.headers.templates().flat_map(HeaderTemplate::names) {
-            if values.iter().all(|(known, _)| known != name) {
+            if !route.values.contains_key(name) && values.iter().all(|(known, _)| known != name) {
                 values.push((name.to_owned(), value(name)));
             }
         }
-        Self { values, kept_request_id: kept_request_id.and_then(|id| id.parse().ok()) }
+        Self { values, kept_request_id: kept_request_id.and_then(|id| id.parse().ok()), new_path: None }
     }
 
-    /// `None` if the template is not one of the route's.
+    /// Adds the route's own `values`.
+    pub fn with_values(mut self, route: &Route, values: TemplateValues) -> Self {
+        const IN_SEGMENT: &AsciiSet = &IN_VALUE.add(b'/');
+
+        if let Some(template) = route.rewrite_template()
+            && template.names().any(|name| route.values.contains_key(name))
+        {
+            let encoded = |name: &str| match values.iter().find(|(known, _)| known == name) {
+                Some((_, value)) => Some(utf8_percent_encode(value, IN_SEGMENT).to_string()),
+                None if route.values.contains_key(name) => Some(String::new()),
+                None => None,
+            };
+            self.new_path = Some(NewPath::Template(template.with_literals(encoded)));
+        }
+
+        self.values.extend(values.into_iter().map(|(name, value)| (name, for_header(&value))));
+        self
+    }
+
+    /// `None` if the template is not one of the route's, or has a value that is empty or not yet computed.
     pub fn fill(&self, template: &HeaderTemplate) -> Option<HeaderValue> {
         let mut text = String::new();
         for part in template.parts() {
@@ -65,8 +91,23 @@ impl Variables {
             });
         }
         // An empty capture can leave whitespace at an end, which HTTP/2 forbids.
-        HeaderValue::from_bytes(text.trim().as_bytes()).ok()
+        HeaderValue::from_bytes(text.trim_ascii().as_bytes()).ok()
     }
+}
+
+/// Percent-encodes only what a header cannot carry: control characters, and a space at either end. Everything
+/// else is kept, so that a cookie or a header is copied unchanged.
+fn for_header(value: &str) -> String {
+    let mut encoded = String::with_capacity(value.len());
+    for (index, character) in value.char_indices() {
+        let is_at_an_end = index == 0 || index + 1 == value.len();
+        if character.is_ascii_control() || (character == ' ' && is_at_an_end) {
+            encoded.push_str(percent_encode_byte(character as u8));
+        } else {
+            encoded.push(character);
+        }
+    }
+    encoded
 }
 
 /// The values of nginx's `$ssl_client_escaped_cert`, `$ssl_client_s_dn`, `$ssl_client_i_dn` and `$ssl_client_verify`.

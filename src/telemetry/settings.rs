@@ -116,6 +116,7 @@ impl Context<'_> {
             Rejection::ForwardAuthGrpc => self.forward_auth(
                 "This service responded in gRPC. Forward auth needs a service that decides by HTTP status.",
             ),
+            Rejection::Expression(rejection) => self.expression(rejection),
             Rejection::Meter(error) => self.meter(error),
             Rejection::VersionGone { .. } => self.policy("lifecycle", "The sunset date has passed."),
             Rejection::NoPartition => {

@@ -215,6 +215,10 @@ impl Policy {
                 .iter()
                 .filter_map(|name| Some((name.clone(), values(find(claims, name)?))))
                 .collect(),
+            typed_claims: kept
+                .iter()
+                .filter_map(|name| Some((name.clone(), find(claims, name)?.clone())))
+                .collect(),
             quota_keys: Default::default(),
         })
     }

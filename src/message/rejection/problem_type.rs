@@ -213,6 +213,18 @@ problem_types! {
             value for it.",
         remedy: "Have the identity provider add the claim, or use an API key that has a tenant.",
     }
+    RuleNotMet("rule-not-met", FORBIDDEN, PermissionDenied) {
+        title: "Access rule not met",
+        cause: "A rule in the route's `require` is false for this request, or could not be evaluated. \
+            `detail` names the rule.",
+        remedy: "Send a request that the rule allows. An operator sees the reason with `quorumgate explain`.",
+    }
+    InvalidValue("invalid-value", BAD_REQUEST, InvalidArgument) {
+        title: "Invalid request value",
+        cause: "The route computes a quota key, a cost, a header or a path from the request. A part that it \
+            needs is missing, repeated or out of range, or the body is not plain JSON.",
+        remedy: "Correct the part of the request that `detail` names.",
+    }
     TenantSuspended("tenant-suspended", FORBIDDEN, PermissionDenied) {
         title: "Account suspended",
         cause: "The credential is valid, but an operator has suspended its tenant. `detail` is the operator's reason, if \

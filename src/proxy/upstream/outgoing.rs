@@ -138,7 +138,8 @@ impl Outgoing {
         replace_credentials(&rule, forwarded_sources, session_token, &mut parts);
         let new_path = rule.route.rewrite.as_ref().and_then(|rewrite| rewrite.path.as_ref());
         if let Some(new_path) = new_path {
-            head::rewrite_target(&mut parts.uri, new_path, &rule.route.matches.path)?;
+            let with_values = variables.as_ref().and_then(|variables| variables.new_path.as_ref());
+            head::rewrite_target(&mut parts.uri, with_values.unwrap_or(new_path), &rule.route.matches.path)?;
         }
         rule.edits.request.apply(&mut parts.headers, variables.as_deref());
         rule.identity_headers.apply(&mut parts.headers, identity.as_deref());

@@ -85,6 +85,16 @@ impl Context<'_> {
             }
         }
 
+        if let Some(rule) = &self.exchange.rule
+            && rule.expressions.as_ref().is_some_and(|it| it.json_bytes_max() == Some(bytes_max))
+        {
+            let value = format!("reads request.json, up to {value}");
+            let cause = Setting::new(format!("routes.{}", rule.route.name), value).cause(effect);
+            return Some(
+                cause.with_remedy("Send large bodies to a route that does not read `request.json`."),
+            );
+        }
+
         if bytes_max != self.node.limits.body_bytes_max {
             return None;
         }

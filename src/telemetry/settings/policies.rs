@@ -8,7 +8,9 @@ use config::export::route_setting;
 use config::quota::OnQuorumLoss;
 use config::units::show_duration;
 use llm::MeterError;
-use message::rejection::{AccountRejection, AccountViolation, AddressList, MismatchedSetting, RouteMismatch};
+use message::rejection::{
+    AccountRejection, AccountViolation, AddressList, ExpressionRejection, MismatchedSetting, RouteMismatch,
+};
 use quota::Violation;
 use quota::accounts::RejectionReason;
 
@@ -43,6 +45,22 @@ impl Context<'_> {
         let setting =
             Setting::of_route(route, "forward_auth.upstream", &route.forward_auth.as_ref()?.upstream);
         Some(setting.cause(effect))
+    }
+
+    /// Leaves out the expression, which may compare a header with a secret.
+    pub(super) fn expression(&self, rejection: &ExpressionRejection) -> Option<SettingEffect> {
+        let (key, error) = match rejection {
+            ExpressionRejection::Rule { name, error } => (format!("require.{name}"), error.as_ref()),
+            ExpressionRejection::Value { name, error } => (format!("values.{name}"), Some(error)),
+            ExpressionRejection::Condition { quota, error } => (format!("quotas.{quota}.when"), Some(error)),
+            ExpressionRejection::Body { .. } => return None,
+        };
+        let effect = match error {
+            Some(error) => format!("Its evaluation failed: {error}."),
+            None => "It is false for this request.".to_owned(),
+        };
+        let cause = Setting::of_route(self.route?, &key, "(an expression)").cause(effect);
+        Some(cause.with_remedy("Try the expression on a sample request with `quorumgate route explain`."))
     }
 
     pub(super) fn meter(&self, error: &MeterError) -> Option<SettingEffect> {

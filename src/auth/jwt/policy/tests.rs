@@ -81,6 +81,9 @@ fn only_the_claims_that_routes_use_are_kept() {
     );
     assert!(!identity.has("plan", "Gold") && !identity.has("level", "3.0") && !identity.has("absent", ""));
     assert!(!identity.claims.contains_key("other"));
+    // and expressions get them with their types
+    assert!(identity.typed_claims.keys().eq(identity.claims.keys()));
+    assert_eq!(identity.typed_claims["level"], claims["level"]);
 }
 
 #[test]
