@@ -3,6 +3,7 @@
 //! A team owns the names `TEAM` and `TEAM-…`, unless a team with a longer name does, and the paths below `/TEAM`. The section `teams` of
 //! the active configuration grants it more. Only what a change adds, modifies or removes is checked, so whatever an owner has set up stays valid.
 
+mod default_expressions;
 mod default_headers;
 mod overlap;
 mod protections;
@@ -12,6 +13,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use config::expressions::ExpressionSource;
 use config::gateway::GatewayConfiguration;
 use config::ids::{EndpointSetName, QuotaName, RouteName, TeamName, UpstreamName};
 use config::route::{Charge, Route};
@@ -92,17 +94,34 @@ pub enum Violation {
          with teams.{team}.headers."
     )]
     OverridesDefaultHeader { team: TeamName, route: RouteName, header: String },
+    #[error(
+        "Route \"{route}\" cannot drop or redefine {name:?} in `{section}`, because `route_defaults` relies on \
+         it. An owner can allow that with teams.{team}.{section}."
+    )]
+    RedefinesDefault { team: TeamName, route: RouteName, section: &'static str, name: String },
+    #[error(
+        "Route \"{route}\" cannot supply the header {header:?}, because {name:?} in \
+         `route_defaults.{section}` reads it. An owner can allow that with teams.{team}.{section}."
+    )]
+    SuppliesDefaultInput {
+        team: TeamName,
+        route: RouteName,
+        header: String,
+        section: &'static str,
+        name: String,
+    },
     #[error("Team \"{team}\" would have {used} {what}. The limit for one team is {max}.")]
     ShareExceeded { team: TeamName, what: &'static str, used: usize, max: usize },
 }
 
 /// A quarter of each limit that all teams share, in a cluster of any protocol.
-const SHARES: [(&str, usize); 5] = [
+const SHARES: [(&str, usize); 6] = [
     ("routes", GatewayConfiguration::ROUTES_MAX / 4),
     ("upstreams", 250),
     ("regular expressions", 250),
     ("claims that select a route or upstream", 8),
     ("bytes of configuration", state::stored_json::PLAIN_BYTES_MAX / 4),
+    ("distinct CEL expressions", ExpressionSource::ALL_MAX / 4),
 ];
 
 /// What one team owns and was granted.
@@ -188,6 +207,7 @@ impl Scope {
         }
         protections::check_default_quotas(self, &before.routes, &routes)?;
         default_headers::check(self, &before, &routes)?;
+        default_expressions::check(self, &before, &routes)?;
         protections::check_credentials(self, &before, &after)?;
         overlap::check(self, &before, &routes)
     }
@@ -227,11 +247,20 @@ impl Scope {
 
 impl Split {
     /// In the order of [`SHARES`].
-    fn usage(&self) -> [usize; 5] {
+    fn usage(&self) -> [usize; 6] {
         let patterns = self.routes.iter().flat_map(|route| route.matches.patterns());
         let claims: BTreeSet<&str> = self.routes.iter().flat_map(Route::deciding_claims).collect();
         let json = serde_json::to_vec(&(&self.upstreams, &self.routes)).unwrap_or_default();
-        [self.routes.len(), self.upstreams.len(), patterns.count(), claims.len(), json.len()]
+        let expressions: BTreeSet<&ExpressionSource> =
+            self.routes.iter().flat_map(|route| route.expressions()).map(|(_, source)| source).collect();
+        [
+            self.routes.len(),
+            self.upstreams.len(),
+            patterns.count(),
+            claims.len(),
+            json.len(),
+            expressions.len(),
+        ]
     }
 }
 

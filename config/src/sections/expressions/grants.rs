@@ -1,7 +1,7 @@
 //! Finds the expressions of `route_defaults` that a route undoes. The admin API and the Kubernetes controller
 //! both require a grant of the route's team for that.
 
-use super::{ExpressionKey, ExpressionSource};
+use super::{ExpressionKey, ExpressionSource, NamedExpressions};
 use crate::configuration::GatewayConfiguration;
 use crate::route::Route;
 use crate::team::Team;
@@ -15,18 +15,19 @@ pub struct MissingGrant {
 }
 
 impl GatewayConfiguration {
-    /// The first default rule or value that `route` drops or redefines without a grant. It may keep the
-    /// definitions of its `predecessor`.
+    /// The first default rule or value that a route's effective `require` and `values` drop or redefine
+    /// without a grant. The route may keep the definitions of its `predecessor`.
     pub fn redefined_default(
         &self,
-        route: &Route,
+        require: &NamedExpressions,
+        values: &NamedExpressions,
         predecessor: Option<&Route>,
         team: Option<&Team>,
     ) -> Option<MissingGrant> {
         let defaults = self.route_defaults.as_ref()?;
 
         for (name, source) in &defaults.require {
-            let own = route.require.get(name);
+            let own = require.get(name);
             let is_allowed = own == Some(source)
                 || predecessor.is_some_and(|old| old.require.get(name) == own)
                 || team.is_some_and(|team| team.require.contains(name));
@@ -38,7 +39,7 @@ impl GatewayConfiguration {
         // Even if the defaults leave a value to each route, it decides the key or the cost of their quota.
         let charged = defaults.charges.iter().flat_map(|charge| self.values_of(charge));
         for name in defaults.values.keys().map(String::as_str).chain(charged) {
-            let own = route.values.get(name);
+            let own = values.get(name);
             let is_allowed = own == defaults.values.get(name)
                 || predecessor.is_some_and(|old| old.values.get(name) == own)
                 || team.is_some_and(|team| team.values.iter().any(|granted| granted == name));

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use config::access::Access;
 use config::ids::{RouteName, UpstreamName};
-use config::route::{Match, Protections, Route};
+use config::route::{Match, Protections, Route, has_rules_of};
 
 use super::references::{credential, destinations};
 use super::{Scope, Split, Violation};
@@ -137,6 +137,7 @@ fn weakened_key(old: &Route, new: &Route) -> Option<&'static str> {
         access,
         ip_restriction,
         forward_auth,
+        require,
         matches,
         contract,
         body_limit,
@@ -149,6 +150,7 @@ fn weakened_key(old: &Route, new: &Route) -> Option<&'static str> {
         refunded_statuses,
         on_disconnect,
         request_headers,
+        values,
         mirror,
         hedge_after,
         idempotent,
@@ -168,6 +170,8 @@ fn weakened_key(old: &Route, new: &Route) -> Option<&'static str> {
         ("on_disconnect", on_disconnect == new.on_disconnect),
         ("ip_restriction", ip_restriction.is_none() || ip_restriction == new.ip_restriction),
         ("forward_auth", forward_auth == new.forward_auth),
+        ("require", has_rules_of(new.require, require)),
+        ("values", values.iter().all(|(name, source)| new.values.get(name) == Some(source))),
         ("contract", contract == new.contract),
         ("body_bytes_max", body_limit == Some(u64::MAX) || body_limit == new.body_limit),
         ("upgrades", upgrades.includes(new.upgrades)),

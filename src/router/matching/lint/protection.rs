@@ -4,7 +4,7 @@ use std::fmt;
 
 use config::access::TokenAccess;
 use config::action::Action;
-use config::route::{Match, MissingAccess, Protections, Route};
+use config::route::{Match, MissingAccess, Protections, Route, has_rules_of};
 
 use super::subject::Subject;
 use crate::policy::ip_restriction::admits_excluded;
@@ -16,6 +16,7 @@ pub(super) struct Missing {
     reachability: Option<&'static str>,
     forward_auth: Option<&'static str>,
     access: [Option<&'static str>; 3],
+    rules: Option<&'static str>,
 }
 
 impl Missing {
@@ -24,7 +25,7 @@ impl Missing {
     }
 
     fn predicates(self) -> impl Iterator<Item = &'static str> {
-        [self.reachability, self.forward_auth].into_iter().chain(self.access).flatten()
+        [self.reachability, self.forward_auth].into_iter().chain(self.access).chain([self.rules]).flatten()
     }
 }
 
@@ -45,6 +46,7 @@ pub(super) fn missing(route: &Route, other: &Route) -> Option<Missing> {
         access,
         ip_restriction,
         forward_auth,
+        require,
         // The warning is about who is admitted. Routes often differ on purpose in what they forward and charge.
         matches: _,
         contract: _,
@@ -58,6 +60,7 @@ pub(super) fn missing(route: &Route, other: &Route) -> Option<Missing> {
         refunded_statuses: _,
         on_disconnect: _,
         request_headers: _,
+        values: _,
         mirror: _,
         hedge_after: _,
         idempotent: _,
@@ -88,6 +91,7 @@ pub(super) fn missing(route: &Route, other: &Route) -> Option<Missing> {
             (Some(_), None) => [Some("requires no credential"), None, None],
             (Some(own), Some(theirs)) => missing_access(own, theirs),
         },
+        rules: (!has_rules_of(other.require, require)).then_some("does not have the same `require` rules"),
     };
     missing.predicates().next().is_some().then_some(missing)
 }

@@ -5,9 +5,10 @@ use std::net::IpAddr;
 use config::access::{ForwardAuth, TokenAccess};
 use config::contract::RouteContract;
 use config::cost::Cost;
+use config::expressions::NamedExpressions;
 use config::ip_restriction::IpRestriction;
 use config::meter::Meter;
-use config::route::{Charge, MissingAccess, Protections, Route};
+use config::route::{Charge, MissingAccess, Protections, Route, has_rules_of};
 use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use ipnet::IpNet;
 
@@ -20,6 +21,7 @@ pub(super) struct Guards<'a> {
     access: Option<&'a TokenAccess>,
     ip_restriction: Option<&'a IpRestriction>,
     forward_auth: Option<&'a ForwardAuth>,
+    require: &'a NamedExpressions,
     contract: Option<&'a RouteContract>,
     body_limit: Option<u64>,
     charges: &'a [Charge],
@@ -33,6 +35,7 @@ impl<'a> Guards<'a> {
             access,
             ip_restriction,
             forward_auth,
+            require,
             contract,
             body_limit,
             charges,
@@ -46,6 +49,7 @@ impl<'a> Guards<'a> {
             refunded_statuses: _,
             on_disconnect: _,
             request_headers: _,
+            values: _,
             mirror: _,
             hedge_after: _,
             idempotent: _,
@@ -55,6 +59,7 @@ impl<'a> Guards<'a> {
             access: access.token(),
             ip_restriction,
             forward_auth,
+            require,
             contract,
             body_limit,
             charges,
@@ -69,14 +74,24 @@ impl<'a> Guards<'a> {
 
     /// Whether `other` could reject or charge this request where these guards do not.
     pub(super) fn lack_any_of(&self, other: &Self, request: &MatchInput<'_>) -> bool {
-        let Self { is_blocking, access, ip_restriction, forward_auth, contract, body_limit, charges, meter } =
-            *other;
+        let Self {
+            is_blocking,
+            access,
+            ip_restriction,
+            forward_auth,
+            require,
+            contract,
+            body_limit,
+            charges,
+            meter,
+        } = *other;
 
         is_blocking
             || access.is_some_and(|it| {
                 self.access.is_none_or(|own| it.missing_in(own) != MissingAccess::default())
             })
             || forward_auth.is_some_and(|it| self.forward_auth.is_none_or(|own| !own.has_same_policy(it)))
+            || !has_rules_of(self.require, require)
             || !charges.iter().all(|it| self.charges.iter().any(|own| covers(own, it)))
             || (meter.is_some() && meter != self.meter)
             || (contract.is_some() && contract != self.contract)
@@ -89,7 +104,9 @@ impl<'a> Guards<'a> {
 /// Whether `own` charges at least as much as `other`, to the same quota.
 fn covers(own: &Charge, other: &Charge) -> bool {
     match (&own.cost, &other.cost) {
-        (Cost::Fixed(cost), Cost::Fixed(other_cost)) => own.quota == other.quota && cost >= other_cost,
+        (Cost::Fixed(cost), Cost::Fixed(other_cost)) => {
+            own.quota == other.quota && cost >= other_cost && (own.when.is_none() || own.when == other.when)
+        }
         _ => own == other,
     }
 }
