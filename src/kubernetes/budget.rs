@@ -4,9 +4,10 @@
 //! namespace already uses stays reserved for it. Otherwise an older object could grow, and evict the routes of that namespace.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use config::expressions::ExpressionSource;
 use config::gateway::GatewayConfiguration;
 use config::listener::Listener;
 use config::pattern::Pattern;
@@ -31,6 +32,8 @@ pub(crate) enum Resource {
     Certificates,
     CertificateBytes,
     Quotas,
+    /// Distinct CEL expressions.
+    Expressions,
 }
 
 impl fmt::Display for Resource {
@@ -40,6 +43,7 @@ impl fmt::Display for Resource {
             Self::Upstreams => "upstreams",
             Self::Quotas => "quotas",
             Self::Regexes => "regular expressions",
+            Self::Expressions => "CEL expressions",
             Self::Bytes | Self::StringBytes | Self::ValidationBytes => "configuration size",
             Self::Ports => "listener ports",
             Self::VirtualHosts => "listener hosts",
@@ -94,11 +98,13 @@ impl Budget {
         let packed = stored_json::pack(&json, Feature::CompressedConfigurations.since())
             .map_or(usize::MAX, |packed| packed.len());
         let regexes = base.routes.iter().flat_map(|route| route.matches.patterns()).count();
+        let expressions = BTreeSet::from_iter(base.expressions().map(|(_, source)| source));
         let bounds = [
             (Resource::Routes, GatewayConfiguration::ROUTES_MAX, base.routes.len()),
             (Resource::Upstreams, GatewayConfiguration::UPSTREAMS_MAX, base.upstreams.len()),
             (Resource::Quotas, GatewayConfiguration::QUOTAS_MAX, base.quotas.len()),
             (Resource::Regexes, Pattern::ALL_MAX, regexes),
+            (Resource::Expressions, ExpressionSource::ALL_MAX, expressions.len()),
             (Resource::Bytes, GatewayConfiguration::JSON_BYTES_MAX, json.len() + SPARE_BYTES),
             (Resource::StringBytes, STRING_BYTES_MAX, packed),
             (Resource::ValidationBytes, 64 << 20, 0),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use config::access::{Access, ForwardAuth};
+use config::expressions::{ExpressionSource, MissingGrant, NamedExpressions};
 use config::gateway::GatewayConfiguration;
 use config::ids::QuotaName;
 use config::ip_restriction::IpRestriction;
@@ -11,6 +12,7 @@ use config::quota::KeyPart;
 use config::reader::nearest;
 use config::route::{Charge, Route};
 use config::team::Team;
+use router::policy::expressions::{InvalidExpression, Programs};
 use serde_json::{Map, Value};
 
 use crate::budget::{LimitExceeded, Portion, Resource};
@@ -24,11 +26,13 @@ use crate::validation::{self, InvalidRoute, RouteValidator};
 /// Names the policy of an Ingress, or the default for the rules of a route.
 pub(crate) const POLICY_ANNOTATION: &str = "quorumgate.dev/policy";
 /// The keys that `spec` may have. The last is a key of an upstream, and the others are those of a route.
-pub(crate) const KEYS: [&str; 12] = [
+pub(crate) const KEYS: [&str; 14] = [
     "access",
     "quotas",
     "ip_restriction",
     "forward_auth",
+    "require",
+    "values",
     "profile",
     "accept",
     "body_bytes_max",
@@ -39,10 +43,12 @@ pub(crate) const KEYS: [&str; 12] = [
     "connections_max",
 ];
 /// Those that follow the protections.
-const TRAFFIC_KEYS: &[&str] = KEYS.split_at(4).1;
+const TRAFFIC_KEYS: &[&str] = KEYS.split_at(6).1;
 const CONNECTIONS_MAX: u64 = 65_536;
 /// Distinct claims and identity headers per namespace. Nodes keep the claims with every cached token.
 const IDENTITY_NAMES_MAX: usize = 64;
+/// What compiling an expression counts as.
+const EXPRESSION_VALIDATION_BYTES: usize = 4 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PolicyError {
@@ -58,11 +64,13 @@ pub(crate) enum PolicyError {
     ConnectionsMax,
     #[error(transparent)]
     Invalid(#[from] InvalidRoute),
+    #[error(transparent)]
+    Expression(#[from] InvalidExpression),
     #[error(
         "{name} is not granted to this namespace. An operator can add it to `teams.{namespace}.{section}`."
     )]
     NotGranted { namespace: String, section: &'static str, name: String },
-    #[error("Quota {0} is in `route_defaults`, so a policy cannot change its cost.")]
+    #[error("Quota {0} is in `route_defaults`, so a policy cannot change its cost or its `when`.")]
     DefaultCost(QuotaName),
     #[error(
         "`identity_headers` cannot be combined with `forward_auth`, because other routes to that service would lose these headers."
@@ -100,11 +108,17 @@ pub(crate) struct Policy {
     charges: Vec<Charge>,
     ip_restriction: Option<IpRestriction>,
     forward_auth: Option<Box<ForwardAuth>>,
+    /// These two include those of `route_defaults`.
+    require: NamedExpressions,
+    values: NamedExpressions,
+    /// Keeps its expressions compiled for the validation of each route.
+    programs: Programs,
 }
 
 impl Policy {
     /// The policy of rules that name none.
     pub(crate) fn public(validator: &RouteValidator) -> Self {
+        let defaults = validator.base.route_defaults.as_ref();
         Self {
             digest: "public".to_owned(),
             bytes: 0,
@@ -115,6 +129,9 @@ impl Policy {
             charges: validator.default_charges().to_vec(),
             ip_restriction: None,
             forward_auth: None,
+            require: defaults.map(|defaults| defaults.require.clone()).unwrap_or_default(),
+            values: defaults.map(|defaults| defaults.values.clone()).unwrap_or_default(),
+            programs: Programs::compile(defaults.into_iter().flat_map(|defaults| defaults.expressions())),
         }
     }
 
@@ -140,8 +157,17 @@ impl Policy {
         traffic.retain(|key, _| TRAFFIC_KEYS.contains(&key.as_str()));
 
         let context = validator.context(strings(spec).into_iter().collect());
-        let Route { access, charges: own, ip_restriction, forward_auth, .. } =
-            validation::parse_keys(&context, &keys)?;
+        if let Some(defaults) = &validator.base.route_defaults {
+            inherit(&mut keys, "require", &defaults.require);
+            inherit(&mut keys, "values", &defaults.values);
+        }
+        let route = validation::parse_keys(&context, &keys)?;
+        let programs = Programs::compile(route.expressions());
+        for (key, source) in route.expressions() {
+            programs.get(key, source)?;
+        }
+
+        let Route { access, charges: own, ip_restriction, forward_auth, require, values, .. } = route;
         if forward_auth.is_some() && access.token().is_some_and(|access| !access.identity_headers.is_empty())
         {
             return Err(PolicyError::SharedIdentityHeaders);
@@ -166,6 +192,9 @@ impl Policy {
             charges,
             ip_restriction,
             forward_auth,
+            require,
+            values,
+            programs,
         })
     }
 
@@ -177,6 +206,8 @@ impl Policy {
         route.charges.splice(..0, self.charges.iter().cloned());
         route.ip_restriction = self.ip_restriction.clone().or(route.ip_restriction.take());
         route.forward_auth = self.forward_auth.clone().or(route.forward_auth.take());
+        route.require.extend(self.require.clone());
+        route.values.extend(self.values.clone());
     }
 
     /// The keys whose value it would replace in a route.
@@ -204,8 +235,24 @@ impl Policy {
         let own = access.flat_map(|access| {
             access.claims().map(str::to_owned).chain(access.identity_headers.keys().cloned())
         });
+        let own = own.chain(self.programs.claims().map(str::to_owned));
         own.chain(self.forward_auth.iter().flat_map(|forward_auth| forward_auth.copy_headers.clone()))
     }
+}
+
+/// Adds the default rules or values that `keys` does not redefine.
+fn inherit(keys: &mut Map<String, Value>, section: &str, defaults: &NamedExpressions) {
+    for (name, source) in defaults {
+        if let Value::Object(own) = keys.entry(section).or_insert_with(|| Value::Object(Map::new())) {
+            own.entry(name.as_str()).or_insert_with(|| source.as_str().into());
+        }
+    }
+}
+
+fn count_expressions(spec: &Value) -> usize {
+    let named = |section: &str| spec[section].as_object().map_or(0, Map::len);
+    let conditions = condition::items(&spec["quotas"]).iter().filter(|charge| charge.get("when").is_some());
+    named("require") + named("values") + conditions.count()
 }
 
 /// Whether `key` is [`POLICY_ANNOTATION`] or a misspelling of it. Ignoring either would leave routes public.
@@ -256,8 +303,10 @@ impl Builder<'_> {
             other => format!("{}/{ACCEPTED}", names::dns_label(&[other])),
         };
         let mut identity_names = BTreeMap::new();
+        let mut expressions = BTreeSet::from_iter(self.base.expressions().map(|(_, source)| source.clone()));
         for object in self.objects.oldest_first(&[Kind::RoutePolicy]) {
-            let policy = self.accept_policy(object, identity_names.entry(&object.key.namespace).or_default());
+            let own_names = identity_names.entry(&object.key.namespace).or_default();
+            let policy = self.accept_policy(object, own_names, &mut expressions);
             let problem = policy.as_ref().err().map(|error| Cause::new(error.reason(), error));
             self.report(object, &problem);
             let accepted =
@@ -272,10 +321,12 @@ impl Builder<'_> {
         &mut self,
         object: &Object,
         identity_names: &mut BTreeSet<String>,
+        expressions: &mut BTreeSet<ExpressionSource>,
     ) -> Result<Arc<Policy>, PolicyError> {
         let spec = &self.with_current_quota_names(object);
         let text = spec.to_string();
-        self.budget.take(&object.key.namespace, Portion::Half, &[(Resource::ValidationBytes, text.len())])?;
+        let bytes = text.len() + count_expressions(spec) * EXPRESSION_VALIDATION_BYTES;
+        self.budget.take(&object.key.namespace, Portion::Half, &[(Resource::ValidationBytes, bytes)])?;
         let policy = self
             .memos
             .policies
@@ -286,6 +337,13 @@ impl Builder<'_> {
         if identity_names.len() + added.len() > IDENTITY_NAMES_MAX {
             return Err(PolicyError::TooManyNames);
         }
+
+        // Nodes compile equal expressions once, so only the first policy that has one pays for it.
+        let new = Vec::from_iter(policy.programs.sources().filter(|it| !expressions.contains(*it)).cloned());
+        if !new.is_empty() {
+            self.budget.take(&object.key.namespace, Portion::Half, &[(Resource::Expressions, new.len())])?;
+        }
+        expressions.extend(new);
         identity_names.extend(added);
         Ok(policy)
     }
@@ -339,6 +397,11 @@ impl Builder<'_> {
         }
         if let Some(ForwardAuth { upstream, .. }) = policy.forward_auth.as_deref() {
             check("upstreams", upstream.as_str(), &|team| team.upstreams.contains(upstream))?;
+        }
+        if let Some(MissingGrant { section, name }) =
+            self.base.redefined_default(&policy.require, &policy.values, None, team)
+        {
+            return Err(PolicyError::NotGranted { namespace: namespace.to_owned(), section, name });
         }
         Ok(())
     }

@@ -90,6 +90,11 @@ pub(crate) enum RuleError {
         "The default quota {quota} counts by the header {header}. Do not set it, or let an operator add the quota to `teams.{namespace}.quotas`."
     )]
     DefaultQuotaKey { namespace: String, quota: String, header: String },
+    #[error(
+        "{name} in `route_defaults.{section}` reads the header {header}. Do not supply it, or let an operator \
+         add {name} to `teams.{namespace}.{section}`."
+    )]
+    DefaultInput { namespace: String, section: &'static str, name: String, header: String },
     #[error("The rule needs the setting `{0}`, which is available once all gateway nodes are upgraded.")]
     NewerKey(&'static str),
     #[error("The generated route name {0} is already in use. Give each rule a unique name.")]
@@ -105,7 +110,7 @@ impl RuleError {
         match self {
             Self::Policy(_, error) => error.reason(),
             Self::ReservedHost(_) => "HostnameReserved",
-            Self::DefaultQuotaKey { .. } => "HeaderNotPermitted",
+            Self::DefaultQuotaKey { .. } | Self::DefaultInput { .. } => "HeaderNotPermitted",
             Self::Limit(_) => "LimitExceeded",
             Self::Shadowed(_) => "Shadowed",
             _ => "UnsupportedValue",

@@ -191,7 +191,13 @@ impl RouteValidator {
         let mut route = parsed.routes.remove(0);
         match policy {
             Some(policy) => policy.apply(&mut route),
-            None => route.ignore_defaults.push(DefaultKey::Quotas),
+            None => {
+                route.ignore_defaults.push(DefaultKey::Quotas);
+                // A default rule may be the very reason for which the route responds with an error.
+                if !std::mem::take(&mut route.require).is_empty() {
+                    route.ignore_defaults.push(DefaultKey::Require);
+                }
+            }
         }
         let mut document = policy.map(|policy| policy.context.clone()).unwrap_or_default();
         document.listeners = parsed.listeners;

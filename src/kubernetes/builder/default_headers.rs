@@ -5,6 +5,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use config::expressions::MissingGrant;
 use config::headers::{EditValue, Headers};
 use config::quota::KeyPart;
 use config::route::Route;
@@ -159,14 +160,19 @@ impl OwnEdits {
     }
 }
 
+/// The headers that the route's own authentication sets.
+fn authenticated_headers(route: &Route) -> impl Iterator<Item = &String> {
+    let from_credential = route.access.token().into_iter().flat_map(|access| access.identity_headers.keys());
+    let from_forward_auth = route.forward_auth.iter().flat_map(|forward_auth| &forward_auth.copy_headers);
+    from_credential.chain(from_forward_auth)
+}
+
 fn chooses_value(route: &Route, defaults: &Headers, name: &str) -> bool {
     if route.upstreams().next().is_none() {
         return false;
     }
 
-    let from_credential = route.access.token().into_iter().flat_map(|access| access.identity_headers.keys());
-    let from_forward_auth = route.forward_auth.iter().flat_map(|forward_auth| &forward_auth.copy_headers);
-    if from_credential.chain(from_forward_auth).any(|other| is_same_header(other, name)) {
+    if authenticated_headers(route).any(|other| is_same_header(other, name)) {
         return true;
     }
 
