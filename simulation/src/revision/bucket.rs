@@ -103,7 +103,7 @@ pub fn charged_keys<'e>(
         KeyPart::Address => requester.address.to_string(),
         // Simulated clients have no claims and headers of their own.
         KeyPart::Header(name) => identity_header(name).unwrap_or_default(),
-        KeyPart::Claim(_) | KeyPart::Model => String::new(),
+        KeyPart::Claim(_) | KeyPart::Value(_) | KeyPart::Model => String::new(),
     };
     let charge = |charge: &'e config::route::Charge| {
         let quota = revision.quota(charge.quota.as_str())?;

@@ -1,7 +1,7 @@
 //! Late and metered costs: the scripts that a route's clients draw, and the amounts that follow from a script.
 
 use config::amount::{Decimal, Unit};
-use config::cost::{Cost, Settle};
+use config::cost::{ComputedCost, Cost, Settle};
 use config::ids::UpstreamName;
 use config::meter::{Api, Meter, Model};
 use config::model_routing::ModelMatch;
@@ -205,7 +205,7 @@ impl Revision {
     ) -> Price {
         let reported = script.filter(|script| script.failure != Some(Failure::NoUsage));
         match (cost, script.and_then(|script| script.usage.as_ref())) {
-            (Cost::Fixed(cost), _) => {
+            (Cost::Fixed(cost) | Cost::Computed(ComputedCost { max: cost, .. }), _) => {
                 Price { reservation: scaled(unit, *cost), cost: Some(scaled(unit, *cost)) }
             }
             (Cost::Late(late), _) => {

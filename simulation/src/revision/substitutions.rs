@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use config::access::{IdentityPart, SessionToken};
 use config::action::Action;
+use config::cost::Cost;
+use config::expressions::ExpressionSource;
 use config::gateway::GatewayConfiguration;
 use config::ids::UpstreamName;
 use config::quota::{KeyPart, Quota};
@@ -56,6 +58,7 @@ impl Substitutions {
             list.access(route);
             list.action(route);
             list.policies(route);
+            list.expressions(route);
         }
         for quota in &mut configuration.quotas {
             list.quota_key(quota, &configuration.routes);
@@ -174,6 +177,26 @@ impl Substitutions {
         }
     }
 
+    /// The simulator cannot invent a request that meets a rule.
+    fn expressions(&mut self, route: &mut Route) {
+        let name = route.name.as_str();
+        self.note(!route.require.is_empty(), name, "Rules of `require` allow every request");
+        route.require.clear();
+
+        for charge in &mut route.charges {
+            self.note(charge.when.take().is_some(), name, "Quotas with `when` apply to every request");
+            if let Cost::Computed(cost) = &charge.cost {
+                self.note(true, name, "Computed costs are their `max`");
+                charge.cost = Cost::Fixed(cost.max);
+            }
+        }
+
+        self.note(!route.template_values().is_empty(), name, "Values in templates are constants");
+        for source in route.values.values_mut() {
+            *source = ExpressionSource::parse("'simulated'").expect("a valid length");
+        }
+    }
+
     /// Clients have no headers and claims of their own, so they would all share one bucket.
     fn quota_key(&mut self, quota: &mut Quota, routes: &[Route]) {
         let names_the_caller = |header: &String| {
@@ -183,6 +206,9 @@ impl Substitutions {
         };
 
         let name = quota.name.as_str();
+        let has_anonymous_callers = routes.iter().any(|route| {
+            route.access.required().is_none() && route.charges.iter().any(|it| it.quota.as_str() == name)
+        });
         for part in std::mem::take(&mut quota.key) {
             let part = match part {
                 KeyPart::Header(header) if !names_the_caller(&header) => {
@@ -191,6 +217,14 @@ impl Substitutions {
                 }
                 KeyPart::Claim(_) => {
                     self.note(true, name, "Quotas by claim count by client");
+                    KeyPart::Client
+                }
+                KeyPart::Value(_) if has_anonymous_callers => {
+                    self.note(true, name, "Quotas by value count by address");
+                    KeyPart::Address
+                }
+                KeyPart::Value(_) => {
+                    self.note(true, name, "Quotas by value count by client");
                     KeyPart::Client
                 }
                 other => other,

@@ -207,7 +207,11 @@ impl<'h> Books<'h> {
                 format!("{} ({})", text(&row.key.client), text(&row.key.origin).trim_start_matches("issuer:"))
             }
             KeyPart::Route => text(&row.key.route),
-            KeyPart::Address | KeyPart::Claim(_) | KeyPart::Header(_) | KeyPart::Model => String::new(),
+            KeyPart::Address
+            | KeyPart::Claim(_)
+            | KeyPart::Header(_)
+            | KeyPart::Value(_)
+            | KeyPart::Model => String::new(),
         };
         Some(Bucket {
             quota: row.quota.clone(),
