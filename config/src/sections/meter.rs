@@ -193,7 +193,7 @@ section! {
         timeout: Option<Duration> = attempt_timeout().optional("the route's `timeout`").since(9),
         /// Takes the place of `timeout` for a streamed request.
         stream_timeout: Option<Duration> = attempt_timeout().optional("`timeout`; without that, at most `4m` while a fallback is left").since(9),
-        /// How long a node tries the model last after a failure. A provider's `Retry-After` takes precedence.
+        /// How long a node tries the model last after consecutive failures. A provider's `Retry-After` takes precedence.
         cooldown: Duration = DurationIn(Duration::ZERO..=Duration::from_secs(3_600)).or("30s").since(9),
         /// The model's context window. A prompt that clearly exceeds it is rejected.
         max_input_tokens: u64 = Number(1..=Self::TOKENS_MAX).required(),

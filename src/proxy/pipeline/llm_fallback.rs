@@ -2,6 +2,7 @@
 
 mod attempt;
 mod failure;
+mod health_report;
 mod response_reader;
 
 use std::sync::Arc;
@@ -54,6 +55,7 @@ pub(super) async fn dispatch(
         has_provider_id,
         rule: Arc::clone(bound.admitted().rule()),
         owner: bound.admitted().owner(),
+        client,
         begun: Instant::now(),
         template: Outgoing::new(&gateway.services.world, gateway.stamp_admissions, bound, None)?,
     };
@@ -103,7 +105,7 @@ pub(super) async fn dispatch(
 
         let failure;
         (outcome, failure) = caller.attempt(step, body, has_fallback, exchange).await?;
-        if client.has_left() || caller.time_left().is_zero() {
+        if caller.client.has_left() || caller.time_left().is_zero() {
             break;
         }
         match failure {

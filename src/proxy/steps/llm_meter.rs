@@ -2,7 +2,6 @@
 //! reserves.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
@@ -15,6 +14,7 @@ use message::rejection::Rejection;
 use percent_encoding::percent_decode_str;
 use quota::cost::Metered;
 use state::tenants::EffectiveTenant;
+use tokio::sync::watch;
 
 use super::buffering::Buffered;
 use super::{Admitted, Authenticated, Routed, StepServices, Validated};
@@ -87,16 +87,22 @@ pub enum LlmRequest {
 /// Shows a request that outlives its client whether the client has disconnected.
 #[derive(Clone, Debug, Default)]
 pub struct ClientPresence {
-    has_left: Arc<AtomicBool>,
+    has_left: watch::Sender<bool>,
 }
 
 impl ClientPresence {
     pub fn leave(&self) {
-        self.has_left.store(true, Ordering::Relaxed);
+        self.has_left.send_replace(true);
     }
 
     pub fn has_left(&self) -> bool {
-        self.has_left.load(Ordering::Relaxed)
+        *self.has_left.borrow()
+    }
+
+    /// Completes when the client has disconnected.
+    pub async fn left(&self) {
+        // It cannot fail, because `self` is a sender.
+        let _ = self.has_left.subscribe().wait_for(|has_left| *has_left).await;
     }
 }
 

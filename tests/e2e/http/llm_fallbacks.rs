@@ -138,10 +138,10 @@ impl Setup {
 }
 
 #[test]
-fn a_result_without_content_falls_back_and_starts_the_cooldown() {
+fn a_result_without_content_falls_back_and_counts_towards_the_cooldown() {
     let setup = Setup::start();
-    for model in ["bad-key", "silent", "no-credit", "stalls", "html"] {
-        for _ in 0..2 {
+    for (model, failures) in [("bad-key", 1), ("silent", 3), ("no-credit", 1), ("stalls", 3), ("html", 3)] {
+        for _ in 0..=failures {
             let response = setup.post("/v1", &json!({"model": model, "stream": model == "stalls"}));
             assert_eq!(
                 (response.status, response.header("quorumgate-model")),
@@ -149,7 +149,9 @@ fn a_result_without_content_falls_back_and_starts_the_cooldown() {
                 "{model}"
             );
         }
-        wait_until(&format!("{model} was tried once"), || setup.main.count(&format!("\"{model}\"")) == 1);
+        wait_until(&format!("{model} was tried {failures} times"), || {
+            setup.main.count(&format!("\"{model}\"")) == failures
+        });
     }
 }
 
@@ -181,10 +183,10 @@ fn a_cooldown_does_not_take_an_invalid_client_key_to_the_operators_fallback() {
 fn a_429_for_one_client_falls_back_without_a_cooldown() {
     let setup = Setup::start();
     for (prefix, model) in [("/v1", "other-too-large"), ("/own-key", "other-limited")] {
-        for _ in 0..2 {
+        for _ in 0..4 {
             assert_eq!(setup.post(prefix, &json!({"model": model})).body, OUTPUT);
         }
-        wait_until(&format!("{model} was tried twice"), || setup.main.count(model) == 2);
+        wait_until(&format!("{model} was tried each time"), || setup.main.count(model) == 4);
     }
 }
 

@@ -1,5 +1,6 @@
-//! Sends a request to one model within that model's timeout, and starts its cooldown if it fails.
+//! Sends a request to one model within that model's timeout, and reports the result to its cooldown.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,10 +19,12 @@ use world::capacity::Owner;
 
 use super::Step;
 use super::failure::AttemptFailure;
+use super::health_report::HealthReport;
 use super::response_reader::{ResponseReader, with_model_headers};
 use crate::pipeline::{Dispatched, Gateway};
 use crate::response;
-use crate::upstream::endpoints::CooldownCause;
+use crate::steps::ClientPresence;
+use crate::upstream::endpoints::{CooldownCause, SentCall};
 use crate::upstream::pool::Traffic;
 use crate::upstream::{self, Outgoing, provider_headers};
 
@@ -40,6 +43,7 @@ pub(super) struct ModelCaller<'g> {
     pub has_provider_id: bool,
     pub rule: Arc<RouteRule>,
     pub owner: Owner,
+    pub client: ClientPresence,
     /// When the request left the queue of its budget.
     pub begun: Instant,
     pub template: Box<Outgoing>,
@@ -78,14 +82,11 @@ impl ModelCaller<'_> {
 
         let outgoing = self.template.for_model(api, upstream_index, hash_key, path, body, timeout)?;
         let upstream = &self.rule.upstreams[upstream_index];
-        if let Some(model) = &model {
-            gateway.pool.endpoints(upstream, Traffic::Requests).cooldowns.on_attempt(
-                model,
-                &self.owner,
-                gateway.pool.now(),
-                timeout,
-            );
-        }
+        let mut health = model.clone().map(|model| {
+            let pool = &gateway.pool;
+            let call = SentCall { model, owner: self.owner.clone(), is_stream, sent_at: pool.now() };
+            HealthReport::begin(pool, pool.endpoints(upstream, Traffic::Requests), call, cooldown)
+        });
 
         let sent_at = Instant::now();
         let reader = ResponseReader {
@@ -97,7 +98,7 @@ impl ModelCaller<'_> {
             has_own_timeout: own_timeout.is_some(),
             uses_client_key: self.template.uses_client_key_at(upstream_index),
         };
-        let (outcome, failure) =
+        let send = async {
             match upstream::forward(&gateway.pool, outgoing, &mut exchange.attempts).await {
                 Ok(reply) => {
                     record.provider_request_id = provider_headers::request_id(reply.response.headers());
@@ -118,13 +119,21 @@ impl ModelCaller<'_> {
                     let failure = AttemptFailure::of_rejection(&rejection);
                     (Err(rejection), Some(failure))
                 }
-            };
+            }
+        };
+        let (outcome, failure) = {
+            let send = pin!(send);
+            match &mut health {
+                Some(health) => health.watch(&self.client, send).await,
+                None => send.await,
+            }
+        };
 
         record.error = failure.map(AttemptFailure::label);
         record.duration = sent_at.elapsed();
         exchange.attempts.waited = Some(self.begun.elapsed());
-        if let Some(model) = &model {
-            self.update_cooldown(upstream_index, model, cooldown, &outcome, failure);
+        if let (Some(health), Some(model)) = (&mut health, &model) {
+            self.update_cooldown(health, model, &outcome, failure);
         }
         Ok((outcome, failure))
     }
@@ -138,30 +147,28 @@ impl ModelCaller<'_> {
 
     fn update_cooldown(
         &self,
-        upstream_index: usize,
-        model: &Arc<str>,
-        default: Duration,
+        health: &mut HealthReport<'_>,
+        model: &str,
         outcome: &Outcome,
         failure: Option<AttemptFailure>,
     ) {
-        let Gateway { pool, services, .. } = self.gateway;
-        let endpoints = pool.endpoints(&self.rule.upstreams[upstream_index], Traffic::Requests);
-        if !matches!(failure, Some(AttemptFailure::Timeout(_) | AttemptFailure::Local(_))) {
-            endpoints.cooldowns.on_timely_result(model);
-        }
-
-        let Some(failure) = failure else { return };
+        let Some(failure) = failure else {
+            health.succeed();
+            return;
+        };
         let Some(mut cause) = failure.cooldown_cause(self.has_provider_id || model.contains('*')) else {
             return;
         };
+
+        let clock = &self.gateway.services.world.clock;
         let requested = match outcome {
-            Ok(Dispatched::Metered(response)) => retry_after(response.headers(), services.world.clock.wall()),
+            Ok(Dispatched::Metered(response)) => retry_after(response.headers(), clock.wall()),
             _ => None,
         };
         if requested.is_some() && failure == AttemptFailure::Status(ProviderError::RateLimited) {
             cause = CooldownCause::RateLimit;
         }
-        endpoints.cooldowns.start(model, &self.owner, pool.now(), requested.unwrap_or(default), cause);
+        health.fail(cause, requested);
     }
 }
 

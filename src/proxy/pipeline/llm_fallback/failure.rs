@@ -75,6 +75,9 @@ impl AttemptFailure {
                 ProviderError::ForeignContent | ProviderError::NotFound | ProviderError::RequestLimited,
             ) => None,
             Self::Status(ProviderError::Forbidden | ProviderError::UnknownModel) if names_resource => None,
+            Self::Status(ProviderError::Account | ProviderError::UnknownModel) => {
+                Some(CooldownCause::Account)
+            }
             Self::Timeout(_) => Some(CooldownCause::Timeout),
             _ => Some(CooldownCause::Error),
         }
