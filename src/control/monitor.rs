@@ -9,6 +9,7 @@ mod billing_backlog;
 pub mod calendar;
 mod capacity;
 mod certificates;
+mod cooldowns;
 pub mod drift;
 mod evaluator;
 mod fan_out;

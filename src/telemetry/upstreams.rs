@@ -1,5 +1,6 @@
 //! What monitoring reads from the upstream side of the proxy. It is a trait, so that neither crate depends on the other.
 
+use api::monitoring::ModelCooldown;
 use config::ids::UpstreamName;
 use config::upstream::Upstream;
 use world::BootNs;
@@ -13,6 +14,8 @@ pub trait UpstreamReports: Send + Sync {
     fn endpoints(&self, count_max: usize, now: BootNs) -> Vec<ReportedEndpoint>;
     /// The upstreams with recent requests or health checks, sorted by name.
     fn in_use(&self, now: BootNs) -> Vec<UpstreamInUse>;
+    /// The models that have not recovered from a cooldown.
+    fn cooldowns(&self, now: BootNs) -> Vec<ModelCooldown>;
     fn usage(&self, resource: UpstreamResource) -> Usage;
 }
 

@@ -112,6 +112,7 @@ pub enum AlertRule {
     DiskSlow,
     DiskSpace,
     UnpricedTool,
+    ModelCooldown,
     StoredCertificate,
     Acme,
 }

@@ -70,6 +70,9 @@ pub struct NodeState {
     /// The providers' tools that were called in the last hour without a price.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unpriced_tools: Vec<UnpricedTool>,
+    /// Up to 20 models that have not recovered from a cooldown, the longest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub cooldowns: Vec<ModelCooldown>,
     /// Peers that belong to a different cluster.
     pub foreign_peers: Vec<String>,
     /// Seconds until the node's cluster certificate expires.
@@ -85,6 +88,16 @@ pub struct UnpricedTool {
     pub model: Option<String>,
     /// The key that the model lacks in `per_tool_call`.
     pub tool: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ModelCooldown {
+    /// The name in `models`.
+    pub model: String,
+    /// The upstream at which the model fails.
+    pub upstream: String,
+    /// For how many seconds its cooldowns have followed each other without a success.
+    pub duration_s: u64,
 }
 
 /// A node's clock and disk. A value is null while it is unknown.

@@ -83,6 +83,7 @@ pub fn evaluate(snapshot: &ClusterSnapshot) -> Vec<Alert> {
     alerts.extend(super::drift::alert(nodes));
     alerts.extend(error_rate(nodes));
     alerts.extend(super::unpriced_tools::alerts(nodes));
+    alerts.extend(super::cooldowns::alerts(nodes));
     alerts.extend(unhealthy_upstreams(nodes));
     alerts.extend(snapshot.slos.iter().flatten().filter_map(slo_burn_rate));
     alerts.extend(nodes.iter().flat_map(|node| node_health(node).chain(certificates::alerts(node))));

@@ -14,7 +14,7 @@ use telemetry::tenant_counts::TenantCounts;
 use telemetry::top_tenants::Window;
 
 use super::unpriced_tools::still_unpriced;
-use super::{Monitor, legacy};
+use super::{Monitor, cooldowns, legacy};
 use crate::metrics;
 
 const TOP_TENANTS_MAX: usize = 20;
@@ -123,6 +123,7 @@ impl Monitor {
                 node.telemetry.recent_unpriced_tools(),
                 view.configuration.as_deref(),
             ),
+            cooldowns: cooldowns::longest(node.upstreams.cooldowns(node.world.clock.boot())),
             foreign_peers: foreign_nodes.iter().map(|peer| peer.name.as_str().to_owned()).collect(),
             certificate_s: node
                 .replica

@@ -1,5 +1,6 @@
 //! Reports the endpoints and the shared limits of the upstream side to monitoring.
 
+use api::monitoring::ModelCooldown;
 use config::upstream::Upstream;
 use telemetry::upstreams::{ReportedEndpoint, UpstreamInUse, UpstreamReports, UpstreamResource};
 use world::BootNs;
@@ -35,6 +36,20 @@ impl UpstreamReports for Reports {
             }
         });
         summaries.collect()
+    }
+
+    fn cooldowns(&self, now: BootNs) -> Vec<ModelCooldown> {
+        let mut cooldowns = Vec::new();
+        for endpoints in self.endpoints.all() {
+            for (model, duration) in endpoints.cooldowns.durations(now) {
+                cooldowns.push(ModelCooldown {
+                    model: model.to_string(),
+                    upstream: endpoints.upstream().name.to_string(),
+                    duration_s: duration.as_secs(),
+                });
+            }
+        }
+        cooldowns
     }
 
     fn usage(&self, resource: UpstreamResource) -> Usage {
