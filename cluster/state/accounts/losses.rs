@@ -80,7 +80,7 @@ impl ReportItem {
 
 impl Accounts {
     /// Whether reports can have [`ReportItem::waived`].
-    pub(crate) fn has_waivers(&self) -> bool {
+    pub fn has_waivers(&self) -> bool {
         self.has_waivers
     }
 

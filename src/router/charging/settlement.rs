@@ -5,6 +5,7 @@
 //! body. Concurrency slots last until the settlement is dropped with its exchange.
 
 mod billing;
+mod failed_attempts;
 mod reported_costs;
 mod waiver;
 
@@ -28,6 +29,7 @@ use world::BoxFuture;
 
 pub use self::billing::{Bill, Delivery, SettlementOutcome};
 use self::billing::{Evidence, Stage, is_cost_optional};
+use self::failed_attempts::FailedAttempts;
 pub use self::waiver::Transfer;
 use crate::charging::charges::{ChargePhase, ChargeRule, CostRule, CostSource};
 
@@ -74,6 +76,7 @@ struct AccountLine {
     status: AccountStatus,
     /// `None`: settled.
     hold: Option<AccountHold>,
+    failed_attempts: FailedAttempts,
 }
 
 /// Token buckets that share a guard, which settles all of them at once.
@@ -149,6 +152,7 @@ impl Settlement {
             credit: hold.take_credit(),
             status: hold.status(),
             hold: Some(hold),
+            failed_attempts: FailedAttempts::default(),
         });
     }
 
@@ -178,9 +182,9 @@ impl Settlement {
             if !phase.has(&account.line.cost.quota) {
                 return true;
             }
-            if let Some(hold) = account.hold.take() {
-                hold.settle(holder::Settlement::default());
-            }
+            account.failed_attempts.on_fallback();
+            account.line.bill = Some(Bill::REFUND);
+            account.settle(None);
             false
         });
 
@@ -193,6 +197,9 @@ impl Settlement {
 
     /// Selects the model that is billed. The caller attaches that model's meter to the response.
     pub fn set_model(&mut self, model: Option<Arc<str>>, worst_case: Cost) {
+        for account in &mut self.accounts {
+            account.failed_attempts.on_fallback();
+        }
         if let Some(metered) = &mut self.metered {
             metered.model = model;
             metered.worst_case = worst_case;
@@ -393,6 +400,7 @@ impl AccountLine {
     fn settle(&mut self, model: Option<&str>) {
         let Some(bill) = &mut self.line.bill else { return };
         let Some(hold) = self.hold.take() else { return };
+        self.failed_attempts.add_to(bill);
         if hold.is_overage() {
             // A shadow quota that would have rejected the request has reserved nothing, so nothing is lost.
             bill.lost = 0;

@@ -121,7 +121,7 @@ impl Setup {
     fn expect_bill(&self, tenant: &str, models: &Value) {
         self.cluster.wait(0, &format!("/v1/usage?tenant={tenant}"), "billed", |usage| {
             let row = usage.json()["usage"][0].clone();
-            row["lost"] == "0" && row["models"] == *models
+            row["lost"] == row["waived"].as_str().unwrap_or("0") && row["models"] == *models
         });
     }
 }

@@ -113,6 +113,27 @@ impl Booking {
         }
     }
 
+    /// Adds the attempts that a fallback has replaced. Each may be lost and waived, unless its provider has
+    /// responded with an error.
+    pub fn with_failed_attempts(mut self, history: &History, trace: &Trace, cost: &Cost) -> Self {
+        let Some(call) = trace.call() else { return self };
+        if matches!(cost, Cost::Fixed(_)) {
+            return self;
+        }
+
+        let count = if history.disruptions.records_every_attempt(trace.sent, history.finished(trace)) {
+            let replaced = trace.exchanges.iter().rev().skip(1);
+            replaced.filter(|exchange| exchange.status.is_none_or(|status| status < 400)).count()
+        } else {
+            call.candidates.len().saturating_sub(1)
+        };
+        let amount = self.reserved * count as u128;
+        self.lost_max += amount;
+        self.waived_max += amount;
+        self.spent.max += amount;
+        self
+    }
+
     /// Covers both bookings. The default stands for a revision that does not charge the quota.
     pub fn or(self, other: Self) -> Self {
         let either =

@@ -147,7 +147,8 @@ impl<'h> Books<'h> {
             for (bucket, quota, cost) in charged_keys(revision, route, &requester) {
                 let price =
                     revision.price(route, cost, quota.unit, trace.script.as_deref(), trace.served_by());
-                let booking = Booking::new(history, trace, route, quota, cost, price);
+                let booking = Booking::new(history, trace, route, quota, cost, price)
+                    .with_failed_attempts(history, trace, cost);
                 credits.entry(bucket.clone()).or_default().insert(overflow::credit_of(quota, &bucket));
                 bookings.entry(bucket).or_insert((quota, Vec::new())).1.push(booking);
             }

@@ -135,6 +135,12 @@ impl ModelCaller<'_> {
         if let (Some(health), Some(model)) = (&mut health, &model) {
             self.update_cooldown(health, model, &outcome, failure);
         }
+        if failure.is_some_and(AttemptFailure::may_have_cost)
+            && exchange.was_sent()
+            && let Some(settlement) = &mut exchange.settlement
+        {
+            settlement.on_unreported_attempt();
+        }
         Ok((outcome, failure))
     }
 

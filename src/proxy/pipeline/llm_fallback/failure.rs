@@ -50,6 +50,11 @@ impl AttemptFailure {
         }
     }
 
+    /// Whether a provider that has received the request may charge for it. Providers do not charge for errors.
+    pub(super) fn may_have_cost(self) -> bool {
+        matches!(self, Self::Timeout(_) | Self::Connection(_) | Self::Incomplete)
+    }
+
     /// For the access log and the metrics.
     pub(super) fn label(self) -> &'static str {
         match self {
