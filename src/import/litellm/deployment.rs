@@ -166,6 +166,9 @@ impl<'a> EntryConverter<'a, '_> {
                 .into_iter()
                 .map(|note| note.about(group)),
         );
+        if !is_embedding {
+            limit_output(deployment, &mut model, &mut notes);
+        }
         for (key, assumed) in
             [("max_input_tokens", 128_000), ("max_output_tokens", if is_embedding { 0 } else { 16_384 })]
         {
@@ -249,8 +252,11 @@ impl<'a> EntryConverter<'a, '_> {
 
         let others = [
             item.others("model_name litellm_params model_info")?,
-            info.others("id base_model")?,
-            params.others("model custom_llm_provider api_base base_url api_key base_model timeout stream_timeout cooldown_time")?,
+            info.others("id base_model max_tokens")?,
+            params.others(
+                "model custom_llm_provider api_base base_url api_key base_model timeout stream_timeout \
+                 cooldown_time max_tokens max_completion_tokens",
+            )?,
         ];
         for (key, value) in others.into_iter().flatten().filter(|(_, value)| !value.is_null()) {
             if prices::is_price(key)
@@ -263,6 +269,26 @@ impl<'a> EntryConverter<'a, '_> {
             }
         }
         Ok(fields)
+    }
+}
+
+/// Lowers `max_output_tokens` to the deployment's own maximum.
+fn limit_output(deployment: &Deployment<'_>, model: &mut Value, notes: &mut Vec<Note>) {
+    let params = deployment.item.get("litellm_params");
+    let info = deployment.item.get("model_info");
+    let of_model = info.get("max_output_tokens").or(info.get("max_tokens"));
+    let item = params.get("max_completion_tokens").or(params.get("max_tokens")).or(of_model);
+
+    match item.count() {
+        Ok(None) => {}
+        Ok(Some(maximum @ 1..)) => {
+            if model["max_output_tokens"].as_i64().is_none_or(|known| maximum < known) {
+                model["max_output_tokens"] = json!(maximum);
+                let message = "`max_tokens` becomes `max_output_tokens`, so a client cannot request more.";
+                notes.push(deployment.warning(WarningKind::Assumed, message));
+            }
+        }
+        _ => notes.push(item.expected("a positive number of tokens").of_kind(WarningKind::NotLimited)),
     }
 }
 

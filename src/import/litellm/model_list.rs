@@ -39,10 +39,10 @@ pub(super) fn import<'a>(
         return without_models(root, environment, warnings);
     }
 
+    let unit = complete_prices(&mut deployments, &mut warnings);
     add_aliases(root, &mut deployments, &mut warnings)?;
     let mut deployments = with_distinct_names(deployments, &mut warnings);
     fallbacks::add(root, &mut deployments, &mut warnings)?;
-    let unit = complete_prices(&mut deployments, &mut warnings);
     warnings.extend(general_warnings(root)?);
 
     // The nodes would need the key of an upstream whose models are all left out.
@@ -143,8 +143,9 @@ fn with_distinct_names<'a>(mut all: Vec<Deployment<'a>>, warnings: &mut Vec<Note
     kept
 }
 
-/// Returns the unit of the budget. If any model costs money, those without a price get a price of 0.
-fn complete_prices(deployments: &mut [Deployment<'_>], warnings: &mut Vec<Note>) -> &'static str {
+/// Returns the unit of the budget. If any model costs money, a self-hosted model without a price is free, and
+/// any other is left out, because no budget would limit what its provider charges.
+fn complete_prices(deployments: &mut Vec<Deployment<'_>>, warnings: &mut Vec<Note>) -> &'static str {
     let costs_money = |it: &Deployment<'_>| {
         ["input", "output"].iter().any(|key| it.model["per_million"][*key].as_f64() > Some(0.0))
     };
@@ -154,16 +155,23 @@ fn complete_prices(deployments: &mut [Deployment<'_>], warnings: &mut Vec<Note>)
         return "tokens";
     }
 
-    for deployment in deployments.iter_mut().filter(|it| it.model["per_million"].is_null()) {
+    deployments.retain_mut(|deployment| {
+        if !deployment.model["per_million"].is_null() {
+            return true;
+        }
+        if !deployment.is_self_hosted {
+            let message = "The price is unknown. Use a newer price file, or set `input_cost_per_token` and \
+                           `output_cost_per_token` in `litellm_params`, to 0 if the server is your own.";
+            warnings.push(left_out(deployment.item.note(message)).about(&deployment.group));
+            return false;
+        }
+
         deployment.model["per_million"] =
             json!({"input": 0, "output": 0, "audio_input": 0, "audio_output": 0});
-        warnings.push(if deployment.is_self_hosted {
-            deployment.warning(WarningKind::Assumed, "A self-hosted model is free. To charge for it, set `per_million`.")
-        } else {
-            let message = "The model's price is unknown, so its calls do not count against the budget. Set `per_million`.";
-            deployment.warning(WarningKind::NotLimited, message)
-        });
-    }
+        let message = "A self-hosted model is free. To charge for it, set `per_million`.";
+        warnings.push(deployment.warning(WarningKind::Assumed, message));
+        true
+    });
     "USD"
 }
 

@@ -103,3 +103,30 @@ fn a_fine_tuned_model_has_the_price_of_its_family() {
     let text = import(&list, Some(&prices), &[], |_| None).expect("it converts").text;
     assert!(text.contains("input: 3.0, output: 4.0"), "{text}");
 }
+
+#[test]
+fn a_hosted_model_without_a_price_is_neither_served_nor_a_fallback() {
+    let settings = "router_settings: {model_group_alias: {best: b}, fallbacks: [{a: [b]}]}";
+    let imported = imported(&[("a", "large"), ("b", "anthropic/unlisted"), ("groq/*", "groq/*")], settings);
+    let models = models(&imported);
+
+    assert_eq!(Vec::from_iter(models.keys()), ["a"]);
+    assert!(models["a"].fallbacks.is_empty());
+    assert!(imported.warning_lines().concat().contains("The price is unknown"));
+}
+
+#[test]
+fn max_tokens_lowers_the_output_and_keeps_the_context_window() {
+    let [list, prices] = [
+        "model_list:
+- {model_name: a, litellm_params: {model: large, max_tokens: 50}}
+- {model_name: b, litellm_params: {model: large, max_completion_tokens: 5000}}
+- {model_name: c, litellm_params: {model: large}, model_info: {max_tokens: 70}}",
+        "large: {litellm_provider: openai, max_tokens: 1000}",
+    ]
+    .map(|text| SourceFile::parse_like_python("in.yaml", text).expect("valid YAML"));
+
+    let models = models(&import(&list, Some(&prices), &[], |_| None).expect("it converts"));
+    let limits = models.values().map(|model| (model.max_input_tokens, model.max_output_tokens));
+    assert_eq!(Vec::from_iter(limits), [(1_000, 50), (1_000, 1_000), (1_000, 70)]);
+}
