@@ -37,7 +37,7 @@ use super::records::certificates::CertificatesPartV1;
 use super::records::contracts::ContractChunk;
 use super::records::endpoint_sets::EndpointSetsPartV1;
 use super::records::idempotency::{IdempotencyKey, IdempotencyRecord, Origin};
-use super::records::keyring::operators::Operator;
+use super::records::keyring::operators::{Operator, OperatorName};
 use super::records::keyring::{ApiKey, RevocationTarget};
 use super::records::tenants::{TenantRecord, TenantStatus};
 use super::revisions::{RevisionHistory, RevisionNote, StoredRevision, Trial};
@@ -138,6 +138,8 @@ pub enum PartV1 {
     EndpointSets(EndpointSetsPartV1),
     /// From protocol 9: permits to draw, and constraints and losses of the preceding buckets.
     Draws(DrawPartV1),
+    /// From protocol 10: the scopes that a few of the preceding operators may give to API keys.
+    OperatorScopes(Vec<(OperatorName, Vec<String>)>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -120,6 +120,8 @@ features! {
     OverLimitKeys: 10,
     /// The idempotency records of anonymous callers count against their address.
     VisitorShares: 10,
+    /// The role `provisioner`, and the scopes that such an operator may give to API keys.
+    Provisioners: 10,
 }
 
 /// A version of the cluster protocol, which is stored and sent as a plain number.

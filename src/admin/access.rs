@@ -10,6 +10,7 @@ pub mod authorization;
 pub mod controller;
 pub mod credentials;
 mod dry_run;
+pub mod provisioner;
 mod team;
 
 use std::convert::Infallible;
@@ -21,13 +22,15 @@ use config::ids::TeamName;
 use api::operators::Role;
 
 /// The authenticated sender of a request.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Principal {
     /// The name in the audit trail and the revision history.
     pub name: String,
     /// The team to whose upstreams and routes the operator is restricted.
     pub team: Option<TeamName>,
     pub role: Role,
+    /// The scopes that a provisioner may give to API keys.
+    pub scopes: Vec<String>,
 }
 
 impl<S: Sync> FromRequestParts<S> for Principal {
@@ -35,8 +38,7 @@ impl<S: Sync> FromRequestParts<S> for Principal {
 
     /// A request that did not pass authentication has the lowest role.
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
-        let anonymous = || Self { name: String::new(), team: None, role: Role::Viewer };
-        Ok(parts.extensions.get::<Self>().cloned().unwrap_or_else(anonymous))
+        Ok(parts.extensions.get::<Self>().cloned().unwrap_or_default())
     }
 }
 
@@ -49,12 +51,13 @@ mod tests {
     /// The cells of an operation's row in `permissions.txt`, after its method and path.
     fn permissions(operation: &Description) -> String {
         let permits = |role, team| {
-            authentication::is_permitted(&Principal { name: String::new(), team, role }, operation)
+            authentication::is_permitted(&Principal { team, role, ..Principal::default() }, operation)
         };
         let team = TeamName::parse("shop").expect("a valid name");
         let columns = [
             ("viewer", permits(Role::Viewer, None)),
             ("billing", permits(Role::Billing, None)),
+            ("provisioner", permits(Role::Provisioner, None)),
             ("operator", permits(Role::Operator, None)),
             ("owner", permits(Role::Owner, None)),
             ("team", permits(Role::Operator, Some(team))),

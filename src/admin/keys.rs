@@ -18,6 +18,7 @@ use world::UnixMs;
 
 pub use self::rotation::rotate;
 use self::settings::InvalidSetting;
+use super::access::{Principal, provisioner};
 use super::extract::{JsonBody, later, optional_duration};
 use super::rejection::AdminRejection;
 use super::{AdminState, time};
@@ -31,7 +32,7 @@ const SCOPES_MAX: usize = 64;
 const SCOPES_BYTES_MAX: usize = 4 << 10;
 
 #[derive(Debug, thiserror::Error)]
-enum InvalidKey {
+pub(crate) enum InvalidKey {
     #[error(transparent)]
     Name(#[from] BadName),
     #[error("The name {0:?} is reserved: the name of an API key must not begin with {prefix:?}.", prefix = ApiKey::OPERATOR_PREFIX)]
@@ -58,6 +59,7 @@ impl From<InvalidKey> for AdminRejection {
 
 pub async fn create(
     State(admin): State<Arc<AdminState>>,
+    principal: Principal,
     JsonBody(request): JsonBody<CreateKeyRequest>,
 ) -> Result<Json<KeySecret>, AdminRejection> {
     let secret = match request.key {
@@ -75,6 +77,8 @@ pub async fn create(
         replaced: None,
         last_used: None,
     };
+    provisioner::check_key(&principal, &key)?;
+
     let view = admin.replica.view();
     if let Some(stored) = view.keyring.key(&key.name).filter(|_| request.migrate)
         && (stored.hash, &stored.tenant, &stored.scopes) == (key.hash, &key.tenant, &key.scopes)
@@ -96,6 +100,7 @@ pub async fn create(
 pub async fn update(
     State(admin): State<Arc<AdminState>>,
     Path(name): Path<String>,
+    principal: Principal,
     JsonBody(patch): JsonBody<KeyPatch>,
 ) -> Result<Json<KeyChanged>, AdminRejection> {
     if patch == KeyPatch::default() {
@@ -106,6 +111,8 @@ pub async fn update(
     let Some(key) = view.keyring.key(&key_name) else {
         return Err(AdminRejection::not_found(KeyringError::Unknown(key_name).to_string()));
     };
+    provisioner::check_key(&principal, key)?;
+
     let current = view.keyring.settings(&key_name).map(|it| KeySettings::clone(it)).unwrap_or_default();
     let update = settings::read(&view, &patch, &current).map_err(AdminRejection::invalid)?;
     let settings = update.applied_to(current).map_err(AdminRejection::invalid)?;
@@ -123,7 +130,7 @@ fn validate_imported(secret: String, allows_short: bool) -> Result<String, Inval
 }
 
 /// Validates, sorts and deduplicates.
-fn normalize_scopes(mut scopes: Vec<String>) -> Result<Vec<String>, InvalidKey> {
+pub(crate) fn normalize_scopes(mut scopes: Vec<String>) -> Result<Vec<String>, InvalidKey> {
     let bytes: usize = scopes.iter().map(String::len).sum();
     if scopes.len() > SCOPES_MAX || bytes > SCOPES_BYTES_MAX {
         return Err(InvalidKey::TooManyScopes { count: scopes.len(), bytes });
@@ -142,8 +149,11 @@ fn normalize_scopes(mut scopes: Vec<String>) -> Result<Vec<String>, InvalidKey> 
 pub async fn delete(
     State(admin): State<Arc<AdminState>>,
     Path(name): Path<String>,
+    principal: Principal,
 ) -> Result<Json<KeyChanged>, AdminRejection> {
     let key_name = parse_name(&name)?;
+    provisioner::check_stored_key(&principal, &admin.replica.view().keyring, &key_name)?;
+
     // The deletion is proposed regardless, because this node's view may lag.
     let known = admin.replica.view().keyring.key(&key_name).map(|key| key.tenant.clone());
     let unconfirmed = commit(&admin, KeyringChange::Delete(key_name)).await?;

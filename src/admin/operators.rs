@@ -10,13 +10,14 @@ use axum::Json;
 use axum::extract::{Path, State};
 use config::ids::{IssuerName, TeamName};
 use config::protocol::{Feature, ProtocolVersion};
+use state::keyring::KeyringChange;
 use state::keyring::operators::{ExternalCredential, Operator, OperatorChange, OperatorName};
 use state::view::{UPGRADE_ALL, View};
 
 use super::access::{Principal, authentication, credentials};
 use super::extract::{JsonBody, later, optional_duration};
 use super::rejection::AdminRejection;
-use super::{AdminState, routes, time};
+use super::{AdminState, keys, routes, time};
 
 const IF_UNKNOWN: &str = "Check the result with `quorumgate operator list`.";
 
@@ -24,6 +25,8 @@ const IF_UNKNOWN: &str = "Check the result with `quorumgate operator list`.";
 enum OperatorError {
     #[error("A team can only be combined with the role operator.")]
     TeamWithOtherRole,
+    #[error("Scopes can only be combined with the role provisioner.")]
+    ScopesWithOtherRole,
     #[error(
         "A configuration is on trial, and its rollback could restore other keys for the issuer. Confirm it or roll it back first."
     )]
@@ -53,6 +56,11 @@ pub async fn add(
     if team.is_some() && request.role != Role::Operator {
         return Err(AdminRejection::invalid(OperatorError::TeamWithOtherRole));
     }
+    let scopes = keys::normalize_scopes(request.scopes)?;
+    if !scopes.is_empty() && request.role != Role::Provisioner {
+        return Err(AdminRejection::invalid(OperatorError::ScopesWithOtherRole));
+    }
+
     let valid_for = optional_duration(request.valid_for.as_deref())?;
     let issuer = request.issuer.as_deref().map(IssuerName::parse).transpose()?;
     if let Some(issuer) = &issuer {
@@ -74,7 +82,12 @@ pub async fn add(
     let expires = valid_for.map(|valid_for| later(created, valid_for));
     let operator = Operator { name, role: request.role, team, external, hash, created, expires };
     check_conflicts(&admin.replica.view(), &operator).map_err(AdminRejection::conflict)?;
-    let unconfirmed = commit(&admin, OperatorChange::Add(operator)).await?;
+
+    let change = match operator.role {
+        Role::Provisioner => KeyringChange::AddProvisioner(Box::new(operator), scopes),
+        _ => OperatorChange::Add(operator).for_protocol(admin.replica.view().protocol),
+    };
+    let unconfirmed = commit(&admin, change).await?;
     Ok(Json(OperatorAdded { name: request.name, token, with, unconfirmed }))
 }
 
@@ -107,7 +120,8 @@ pub async fn remove(
     let operator = OperatorName::parse(&name).map_err(AdminRejection::invalid)?;
     // The removal is proposed regardless, because this node's view may lag.
     let existed = admin.replica.view().keyring.operator(&operator).is_some();
-    let unconfirmed = commit(&admin, OperatorChange::Remove(operator)).await?;
+    let change = OperatorChange::Remove(operator).for_protocol(admin.replica.view().protocol);
+    let unconfirmed = commit(&admin, change).await?;
     if !existed {
         return Err(AdminRejection::not_found(OperatorError::NotFound(name)));
     }
@@ -115,8 +129,7 @@ pub async fn remove(
 }
 
 /// Returns the nodes that did not acknowledge the change.
-async fn commit(admin: &AdminState, change: OperatorChange) -> Result<Vec<String>, AdminRejection> {
-    let change = change.for_protocol(admin.replica.view().protocol);
+async fn commit(admin: &AdminState, change: KeyringChange) -> Result<Vec<String>, AdminRejection> {
     let applied = admin.replica.change_keyring(change).await;
     Ok(applied.map_err(|error| AdminRejection::proposal(&error, IF_UNKNOWN))?.unconfirmed)
 }
@@ -131,18 +144,20 @@ pub async fn whoami(State(admin): State<Arc<AdminState>>, principal: Principal) 
         .filter(|it| admin.controller.is_none() || !it.is_overwritten_by_controller)
         .map(|it| it.id.to_owned())
         .collect();
-    let Principal { name, team, role } = principal;
+    let Principal { name, team, role, .. } = principal;
     Json(CurrentOperator { name, role, team: team.map(|team| team.to_string()), non_voter, operations })
 }
 
 pub async fn list(State(admin): State<Arc<AdminState>>) -> Json<OperatorList> {
+    let keyring = admin.replica.view().keyring.clone();
     let info = |operator: Arc<Operator>| OperatorInfo {
         name: operator.name.as_str().to_owned(),
         role: operator.role,
         team: operator.team.as_ref().map(ToString::to_string),
         with: operator.external.as_ref().map(ToString::to_string),
+        scopes: keyring.allowed_scopes(&operator.name).to_vec(),
         made_ms: operator.created.0,
         ends_ms: operator.expires.map(|time| time.0),
     };
-    Json(OperatorList { operators: admin.replica.view().keyring.operators().into_iter().map(info).collect() })
+    Json(OperatorList { operators: keyring.operators().into_iter().map(info).collect() })
 }

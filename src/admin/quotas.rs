@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::operators::Role;
 use api::usage::{Grant, GrantRequest, GrantVoided, QuotaAdjusted, ResetRequest, UsageKey, VoidRequest};
 use axum::Json;
 use axum::extract::{Path, State};
@@ -25,6 +26,7 @@ use state::view::{UPGRADE_ALL, View};
 
 pub use self::list::list;
 use super::AdminState;
+use super::access::{Principal, provisioner};
 use super::extract::JsonBody;
 use super::known_tenants::has_requests;
 use super::offload::Lane;
@@ -82,16 +84,18 @@ impl From<QuotaError> for AdminRejection {
 pub async fn grant(
     State(admin): State<Arc<AdminState>>,
     Path(quota): Path<String>,
+    principal: Principal,
     JsonBody(request): JsonBody<GrantRequest>,
 ) -> Result<Json<QuotaAdjusted>, AdminRejection> {
     let quota = QuotaName::parse(&quota)?;
     let adjustment = prepare(&admin, quota, &request.id, &request.key, Some(&request.amount))?;
-    commit(&admin, adjustment).await
+    commit(&admin, &principal, adjustment).await
 }
 
 pub async fn reset(
     State(admin): State<Arc<AdminState>>,
     Path(quota): Path<String>,
+    principal: Principal,
     JsonBody(request): JsonBody<ResetRequest>,
 ) -> Result<Json<QuotaAdjusted>, AdminRejection> {
     let quota = QuotaName::parse(&quota)?;
@@ -101,17 +105,22 @@ pub async fn reset(
         format!("reset-{:032x}", u128::from_le_bytes(random))
     });
     let adjustment = prepare(&admin, quota, &id, &request.key, None)?;
-    commit(&admin, adjustment).await
+    commit(&admin, &principal, adjustment).await
 }
 
 pub async fn void(
     State(admin): State<Arc<AdminState>>,
     Path(quota): Path<String>,
+    principal: Principal,
     JsonBody(VoidRequest { id }): JsonBody<VoidRequest>,
 ) -> Result<Json<GrantVoided>, AdminRejection> {
     const IF_UNKNOWN: &str = "It is safe to repeat the request.";
     let (accounts, _) = latest_accounts(&admin).await;
     let quota = prepare_void(&admin.replica.view(), &accounts, &QuotaName::parse(&quota)?, &id)?;
+    if principal.role == Role::Provisioner {
+        let grant = accounts.grant(quota, &id).ok_or(QuotaError::Rejected(AdjustError::UnknownGrant))?;
+        provisioner::check_account(&principal, &admin.replica.view().keyring, &grant.label)?;
+    }
 
     wait_for_leases(&admin, quota, &id).await;
     let response = admin.replica.void_grant(quota, id.as_str().into()).await;
@@ -259,8 +268,13 @@ async fn check_recipient(
 }
 
 /// Proposes a grant or a reset, and responds with the key's new usage.
-async fn commit(admin: &AdminState, adjustment: Adjustment) -> Result<Json<QuotaAdjusted>, AdminRejection> {
+async fn commit(
+    admin: &AdminState,
+    principal: &Principal,
+    adjustment: Adjustment,
+) -> Result<Json<QuotaAdjusted>, AdminRejection> {
     let Adjustment { id, key, label, .. } = adjustment.clone();
+    provisioner::check_account(principal, &admin.replica.view().keyring, &label)?;
     let mut warnings = Vec::from_iter(check_recipient(admin, &adjustment).await?);
 
     let if_unknown = format!("It is safe to repeat the request with the ID {id}.");

@@ -19,25 +19,25 @@ pub const CREATE_KEY: Operation<NoQuery, CreateKeyRequest, KeySecret> = Operatio
     "createKey",
     "/v1/keys",
     "Create or import an API key. Its secret is returned only this once.",
-    Role::Operator,
+    Role::Provisioner,
 );
 
 pub const UPDATE_KEY: Operation<NoQuery, KeyPatch, KeyChanged> = Operation::patch(
     "updateKey",
     "/v1/keys/{name}",
     "Change the limits or models of an API key. `null` removes a setting.",
-    Role::Operator,
+    Role::Provisioner,
 )
 .audit_errors(AuditedErrors::AllWithDetail);
 
 pub const DELETE_KEY: Operation<NoQuery, EmptyBody, KeyChanged> =
-    Operation::delete("deleteKey", "/v1/keys/{name}", "Delete an API key.", Role::Operator);
+    Operation::delete("deleteKey", "/v1/keys/{name}", "Delete an API key.", Role::Provisioner);
 
 pub const ROTATE_KEY: Operation<NoQuery, RotateKeyRequest, KeySecret> = Operation::post(
     "rotateKey",
     "/v1/keys/{name}/rotate",
     "Replace the secret of an API key. The new secret is returned only this once.",
-    Role::Operator,
+    Role::Provisioner,
 );
 
 pub const ROTATE_COOKIE_KEY: Operation<NoQuery, RotateCookieKeyRequest, CookieKeyRotated> = Operation::post(

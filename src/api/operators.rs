@@ -42,7 +42,7 @@ pub const LIST_AUDIT_ENTRIES: Operation<NoQuery, EmptyBody, AuditTrail> = Operat
 );
 
 fn role_schema(_: &mut SchemaGenerator) -> Schema {
-    json_schema!({"type": "string", "enum": ["viewer", "billing", "operator", "owner"]})
+    json_schema!({"type": "string", "enum": Role::ALL.map(Role::as_str)})
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -51,8 +51,9 @@ pub struct AddOperatorRequest {
     /// A unique name, which identifies the operator in the audit trail.
     #[schemars(with = "schema::Name")]
     pub name: String,
-    /// A `viewer` reads, `billing` also changes tenant records and grants quota, an `operator` also makes other changes, and an
-    /// `owner` also manages members and operators.
+    /// A `viewer` reads, `billing` also changes tenant records and grants quota, a `provisioner` manages
+    /// tenants with their credit and API keys, an `operator` also makes other changes, and an `owner` also
+    /// manages members and operators.
     #[schemars(schema_with = "role_schema")]
     pub role: Role,
     /// The time until access expires, such as `90d`. Default: it never expires.
@@ -70,6 +71,10 @@ pub struct AddOperatorRequest {
     /// The claim that these tokens must have, such as `groups=platform-team`. Default: `sub` equals `name`.
     #[schemars(pattern("^[^=]+=.+$"), length(max = 200))]
     pub claim: Option<String>,
+    /// The scopes that a `provisioner` may give to API keys. Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Vec<schema::Scope>", length(max = 64))]
+    pub scopes: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -131,6 +136,9 @@ pub struct OperatorInfo {
     pub team: Option<String>,
     /// The certificate name, or the issuer and claim, that the operator authenticates with. Null for a token.
     pub with: Option<String>,
+    /// The scopes that a `provisioner` may give to API keys.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub scopes: Vec<String>,
     /// When the operator was added.
     pub made_ms: u64,
     /// When access expires. Null if it never does.

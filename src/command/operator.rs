@@ -24,8 +24,9 @@ enum OperatorCommand {
     Add {
         /// The name of the operator.
         name: String,
-        /// A viewer reads, billing also changes tenant records and grants quota, an operator also makes other changes, and an owner
-        /// also manages members and operators.
+        /// A viewer reads, billing also changes tenant records and grants quota, a provisioner manages tenants
+        /// with their credit and API keys, an operator also makes other changes, and an owner also
+        /// manages members and operators.
         #[arg(long, default_value = "operator", value_parser = role_parser())]
         role: Role,
         /// The time until access expires, such as 90d. By default it never expires.
@@ -44,6 +45,9 @@ enum OperatorCommand {
         /// The claim that these tokens must have, such as groups=platform-team. By default, `sub` must equal NAME.
         #[arg(long, requires = "issuer")]
         claim: Option<String>,
+        /// A scope that a provisioner may give to API keys. Can be repeated.
+        #[arg(long = "scope", value_name = "SCOPE")]
+        scopes: Vec<String>,
         #[command(flatten)]
         admin: AdminArgs,
     },
@@ -78,8 +82,19 @@ const IF_UNCONFIRMED: &str = "It may still use the previous list of operators.";
 impl Operator {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
         match self.command {
-            OperatorCommand::Add { name, role, valid_for, team, certificate, issuer, claim, admin } => {
-                let request = AddOperatorRequest { name, role, valid_for, team, certificate, issuer, claim };
+            OperatorCommand::Add {
+                name,
+                role,
+                valid_for,
+                team,
+                certificate,
+                issuer,
+                claim,
+                scopes,
+                admin,
+            } => {
+                let request =
+                    AddOperatorRequest { name, role, valid_for, team, certificate, issuer, claim, scopes };
                 let reply = admin.change(&ADD_OPERATOR.with_body(&request)).await?;
                 print_reply(format, &reply, |added| match &added.with {
                     Some(credential) => format!("{} logs in with {credential}\n", request.name),
@@ -108,7 +123,11 @@ fn operator_line(operator: &OperatorInfo) -> String {
         operator.ends_ms.map_or("never expires".to_owned(), |ms| format!("expires {}", print::date(ms)));
     let team = operator.team.as_ref().map(|team| format!("  team {team}")).unwrap_or_default();
     let with = operator.with.as_ref().map(|with| format!("  with {with}")).unwrap_or_default();
-    format!("{:<20}  {:<8}  {expiry}{team}{with}\n", operator.name, operator.role.as_str())
+    let scopes = match operator.scopes.as_slice() {
+        [] => String::new(),
+        scopes => format!("  scopes {}", scopes.join(",")),
+    };
+    format!("{:<20}  {:<11}  {expiry}{team}{scopes}{with}\n", operator.name, operator.role.as_str())
 }
 
 impl Audit {
@@ -132,14 +151,13 @@ mod tests {
     #[test]
     fn operators_and_audit_entries_are_printed_on_one_line_each() {
         let anna = OperatorInfo { name: "anna".to_owned(), role: Role::Owner, ..OperatorInfo::default() };
-        assert_eq!(operator_line(&anna), "anna                  owner     never expires\n");
+        assert_eq!(operator_line(&anna), "anna                  owner        never expires\n");
         let anna = OperatorInfo {
             team: Some("shop".to_owned()),
             with: Some("certificate anna@example.com".to_owned()),
             ..anna
         };
-        let line =
-            "anna                  owner     never expires  team shop  with certificate anna@example.com\n";
+        let line = "anna                  owner        never expires  team shop  with certificate anna@example.com\n";
         assert_eq!(operator_line(&anna), line);
         let rejected = AuditRecord {
             at_ms: 0,

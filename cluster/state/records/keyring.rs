@@ -30,7 +30,7 @@ use crate::secret::SecretKey;
 use crate::snapshot::{PART_MAX, PartV1, in_parts};
 
 const PAGES: usize = 1 << 10;
-/// The settings of one key can have several kilobytes.
+/// The settings of one key, and the scopes of one operator, can have several kilobytes.
 const SETTINGS_PER_PART: usize = 64;
 
 /// A change to the keyring. Applying it twice has the same effect as applying it once.
@@ -72,6 +72,8 @@ pub enum KeyringChange {
     CreateWith(Box<ApiKey>, KeySettings),
     /// Changes the limits or models of an API key.
     Update(KeyName, KeyUpdate),
+    /// Adds an operator with the role `provisioner`, and the scopes that it may give to API keys.
+    AddProvisioner(Box<Operator>, Vec<String>),
 }
 
 impl KeyringChange {
@@ -89,6 +91,7 @@ impl KeyringChange {
             | Self::Used(_)
             | Self::RotateCookieKey(_)
             | Self::Update(..)
+            | Self::AddProvisioner(..)
             | Self::Operator(_) => None,
         }
     }
@@ -105,6 +108,7 @@ impl KeyringChange {
             Self::RotateCookieKey(_) => Feature::CookieKeyRotation.since(),
             Self::Operator(_) => Feature::OperatorRecords.since(),
             Self::CreateWith(..) | Self::Update(..) => Feature::ApiKeySettings.since(),
+            Self::AddProvisioner(..) => Feature::Provisioners.since(),
         }
     }
 }
@@ -230,6 +234,10 @@ impl Record for Keyring {
                 self.settings.set(&key.name, settings.clone());
             }
             KeyringChange::Update(name, update) => self.update_key(name, update)?,
+            KeyringChange::AddProvisioner(operator, scopes) => {
+                self.add_operator(operator)?;
+                self.operators.set_scopes(&operator.name, scopes.clone());
+            }
         }
         self.changed_at = entry.index;
         Ok(entry.index)
@@ -263,6 +271,7 @@ impl Record for Keyring {
             .chain(in_parts(keys, PART_MAX).map(move |keys| PartV1::ApiKeys(at, keys)))
             .chain(in_parts(revocations, PART_MAX).map(move |part| PartV1::Revocations(at, part)))
             .chain(in_parts(operators, PART_MAX).map(PartV1::Operators))
+            .chain(in_parts(self.operators.scopes(), SETTINGS_PER_PART).map(PartV1::OperatorScopes))
             .chain(in_parts(settings, SETTINGS_PER_PART).map(PartV1::KeySettings))
             .chain(self.cookie_key().map(PartV1::CookieKey));
         Box::new(parts)
@@ -279,6 +288,9 @@ impl Record for Keyring {
                 self.revocations.restore(revocations);
             }
             PartV1::Operators(all) => all.into_iter().for_each(|operator| self.operators.insert(operator)),
+            PartV1::OperatorScopes(all) => {
+                all.into_iter().for_each(|(name, scopes)| self.operators.set_scopes(&name, scopes));
+            }
             PartV1::CookieKey(key) => self.cookie_key = CookieKey(Some(key)),
             PartV1::KeySettings(all) => all.into_iter().for_each(|(name, it)| self.settings.set(&name, it)),
             other => return Some(other),

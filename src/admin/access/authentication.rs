@@ -89,7 +89,7 @@ pub async fn local(State(admin): State<Arc<AdminState>>, request: Request, next:
         return AdminRejection::forbidden(error).into_response();
     }
     let name = header_text(request.headers(), HeaderName::from_static(CALLER_HEADER)).unwrap_or_default();
-    let principal = Principal { name: printable_name(&name), team: None, role: Role::Owner };
+    let principal = Principal { name: printable_name(&name), role: Role::Owner, ..Principal::default() };
     let operation = routes::matched(&request);
     let denied = controller::reject_other_writer(&admin, operation, request.uri());
     audit::handle(&admin, operation, principal, denied, request, next).await
@@ -158,7 +158,8 @@ async fn authenticate(
         }
         _ => operator.name.as_str().to_owned(),
     };
-    Ok(Principal { name, team: operator.team.clone(), role: operator.role })
+    let scopes = keyring.allowed_scopes(&operator.name).to_vec();
+    Ok(Principal { name, team: operator.team.clone(), role: operator.role, scopes })
 }
 
 /// Whether the role and the team of `principal` permit a request. Its handler may still reject the body.

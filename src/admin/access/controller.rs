@@ -108,7 +108,7 @@ pub async fn authenticate(State(admin): State<Arc<AdminState>>, request: Request
         )
     });
     // As the only writer, it must also be able to change the issuers that operators log in with.
-    let principal = Principal { name: NAME.to_owned(), team: None, role: Role::Owner };
+    let principal = Principal { name: NAME.to_owned(), role: Role::Owner, ..Principal::default() };
     audit::handle(&admin, operation, principal, denied, request, next).await
 }
 

@@ -13,6 +13,7 @@ use state::keyring::KeyringChange;
 use world::UnixMs;
 
 use super::{commit, parse_name};
+use crate::access::{Principal, provisioner};
 use crate::extract::{JsonBody, later, optional_duration};
 use crate::rejection::AdminRejection;
 use crate::{AdminState, stale_nodes, time};
@@ -26,9 +27,11 @@ struct Overlap {
 pub async fn rotate(
     State(admin): State<Arc<AdminState>>,
     Path(name): Path<String>,
+    principal: Principal,
     JsonBody(request): JsonBody<RotateKeyRequest>,
 ) -> Result<Json<KeySecret>, AdminRejection> {
     let key_name = parse_name(&name)?;
+    provisioner::check_stored_key(&principal, &admin.replica.view().keyring, &key_name)?;
     let requested = optional_duration(request.overlap.as_deref())?;
     let duration = requested.unwrap_or_default();
     let now = time::of_issue(&admin, !duration.is_zero()).await?;
@@ -50,6 +53,8 @@ pub async fn rotate(
         again: request.again,
     };
     let unconfirmed = commit(&admin, change).await?;
+    // An operator may have replaced the key meanwhile, with other scopes.
+    provisioner::check_stored_key(&principal, &admin.replica.view().keyring, &key_name)?;
 
     let warnings = if let Some(overlap) = running_overlap(&admin, &key_name, now) {
         vec![overlap.warning(&key_name)]

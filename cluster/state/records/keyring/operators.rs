@@ -20,7 +20,8 @@ use super::{ApiKey, KeyHash, Keyring, KeyringChange, KeyringError, PAGES};
 use crate::digest::Digester;
 use crate::paged::Paged;
 
-/// What an operator may do. Each role includes the lower ones, in the order of [`Role::ALL`].
+/// What an operator may do. Each role has the operations of the lower ones, in the order of [`Role::ALL`].
+/// Variants are stored by position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
@@ -31,17 +32,23 @@ pub enum Role {
     Operator,
     /// May also change cluster membership and operators.
     Owner,
-    /// May read, change tenant records, and grant and reset quota. Declared last, because positions are stored.
+    /// May read, change tenant records, and grant and reset quota.
     Billing,
+    /// May change tenants, their credit, and their API keys within [`Keyring::allowed_scopes`].
+    Provisioner,
 }
 
 impl Role {
     /// Lowest first.
-    pub const ALL: [Self; 4] = [Self::Viewer, Self::Billing, Self::Operator, Self::Owner];
+    pub const ALL: [Self; 5] = [Self::Viewer, Self::Billing, Self::Provisioner, Self::Operator, Self::Owner];
 
     /// Whether the nodes of a cluster with this protocol know the role.
     pub fn exists_in(self, protocol: u16) -> bool {
-        self != Self::Billing || protocol.supports(Feature::OperatorRecords)
+        match self {
+            Self::Viewer | Self::Operator | Self::Owner => true,
+            Self::Billing => protocol.supports(Feature::OperatorRecords),
+            Self::Provisioner => protocol.supports(Feature::Provisioners),
+        }
     }
 
     fn rank(self) -> Option<usize> {
@@ -54,6 +61,7 @@ impl Role {
             Self::Operator => "operator",
             Self::Owner => "owner",
             Self::Billing => "billing",
+            Self::Provisioner => "provisioner",
         }
     }
 }
@@ -192,6 +200,8 @@ impl OperatorChange {
 pub(super) struct Operators {
     by_name: Paged<KeyName, Arc<Operator>>,
     by_hash: Paged<KeyHash, Arc<Operator>>,
+    /// Those of provisioners. They are not part of [`Operator`], because its layout is released.
+    scopes: Paged<KeyName, Vec<String>>,
     count: usize,
     /// Wrapping sum of the operators' digests.
     digest: u64,
@@ -199,7 +209,13 @@ pub(super) struct Operators {
 
 impl Default for Operators {
     fn default() -> Self {
-        Self { by_name: Paged::new(PAGES), by_hash: Paged::new(PAGES), count: 0, digest: 0 }
+        Self {
+            by_name: Paged::new(PAGES),
+            by_hash: Paged::new(PAGES),
+            scopes: Paged::new(PAGES),
+            count: 0,
+            digest: 0,
+        }
     }
 }
 
@@ -226,6 +242,24 @@ impl Operators {
         self.by_hash.remove(&operator.hash);
         self.digest = self.digest.wrapping_sub(operator.digest());
         self.count -= 1;
+        self.remove_scopes(key_name);
+    }
+
+    /// The operators that have allowed scopes.
+    pub fn scopes(&self) -> impl Iterator<Item = (OperatorName, Vec<String>)> {
+        self.scopes.iter().map(|(key_name, scopes)| (OperatorName(key_name.clone()), scopes.clone()))
+    }
+
+    pub fn set_scopes(&mut self, name: &OperatorName, scopes: Vec<String>) {
+        self.remove_scopes(&name.0);
+        self.digest = self.digest.wrapping_add(scopes_digest(&name.0, &scopes));
+        self.scopes.set(name.0.clone(), scopes);
+    }
+
+    fn remove_scopes(&mut self, key_name: &KeyName) {
+        if let Some(scopes) = self.scopes.remove(key_name) {
+            self.digest = self.digest.wrapping_sub(scopes_digest(key_name, &scopes));
+        }
     }
 
     pub fn digest(&self, into: &mut Digester) {
@@ -233,6 +267,10 @@ impl Operators {
             into.number(self.digest);
         }
     }
+}
+
+fn scopes_digest(key_name: &KeyName, scopes: &[String]) -> u64 {
+    Digester::new().bytes(key_name.as_str().as_bytes()).bytes(scopes.join(" ").as_bytes()).finish()
 }
 
 impl Keyring {
@@ -256,6 +294,11 @@ impl Keyring {
     pub fn find_operator(&self, hash: &KeyHash) -> Option<Arc<Operator>> {
         let legacy = || legacy::decode(self.find(hash)?.0).map(Arc::new);
         self.operators.find(hash).cloned().or_else(legacy)
+    }
+
+    /// The scopes that a provisioner may give to API keys. Empty for other roles.
+    pub fn allowed_scopes(&self, name: &OperatorName) -> &[String] {
+        self.operators.scopes.get(&name.0).map(Vec::as_slice).unwrap_or_default()
     }
 
     pub(super) fn change_operators(&mut self, change: &OperatorChange) -> Result<(), KeyringError> {

@@ -105,7 +105,7 @@ fn a_billing_system_reads_usage_grants_credit_and_gets_webhooks() {
         ("quota grant credit 0.5 --tenant acme --id a", "not a whole number"),
         ("quota grant credit 99999999999999999999 --tenant acme --id a", "larger than"),
         ("quota void credit --id a", "no grant with this ID"),
-        ("key create ci", "requires the role operator"),
+        ("key create ci", "requires the role provisioner"),
     ] {
         assert_fails(&run(&billing, line), error);
     }

@@ -189,3 +189,19 @@ fn operator_entries_and_parts_keep_their_bytes() {
     assert_eq!(encode(OperatorChange::Add(operator.clone())), [&[7, 0][..], &bytes].concat());
     assert_eq!(codec::encode(&PartV1::Operators(vec![operator])), [&[19, 1][..], &bytes].concat());
 }
+
+#[test]
+fn the_scopes_of_a_provisioner_survive_a_snapshot_but_not_its_removal() {
+    let mut state = Cluster::with_protocol(Feature::Provisioners.since()).state;
+    let shop = operator("shop", 1, Role::Provisioner);
+    let add = KeyringChange::AddProvisioner(Box::new(shop.clone()), vec!["read".to_owned()]);
+    for _ in 0..2 {
+        assert_eq!(apply(&mut state, add.clone()), Ok(()));
+    }
+    assert_eq!(through_snapshot(&state).keyring().allowed_scopes(&shop.name), ["read"]);
+
+    let remove = KeyringChange::Operator(OperatorChange::Remove(shop.name.clone()));
+    assert_eq!(apply(&mut state, remove), Ok(()));
+    assert!(through_snapshot(&state).keyring().allowed_scopes(&shop.name).is_empty());
+    assert!(!Role::Provisioner.exists_in(Feature::Provisioners.since() - 1));
+}
