@@ -122,6 +122,8 @@ features! {
     VisitorShares: 10,
     /// The role `provisioner`, and the scopes that such an operator may give to API keys.
     Provisioners: 10,
+    /// Many API keys in one log entry.
+    KeyImports: 10,
 }
 
 /// A version of the cluster protocol, which is stored and sent as a plain number.

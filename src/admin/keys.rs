@@ -1,5 +1,6 @@
 //! `/v1/keys`: creates, imports, changes, rotates, lists and deletes API keys. A secret is returned only once.
 
+mod import;
 mod rotation;
 mod settings;
 mod unspent_credit;
@@ -7,15 +8,16 @@ mod unspent_credit;
 use std::sync::Arc;
 
 use api::keys::{CreateKeyRequest, KeyChanged, KeyInfo, KeyList, KeyPatch, KeyQuery, KeySecret};
-use auth::api_key;
+use auth::api_key::{self, InvalidKeyHash};
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use config::access::parse_scope;
 use config::ids::{BadName, KeyName, PlanName, TenantId};
-use state::keyring::{ApiKey, KeySettings, KeyringChange, KeyringError};
+use state::keyring::{ApiKey, KeyHash, KeySettings, Keyring, KeyringChange, KeyringError};
 use state::view::View;
 use world::UnixMs;
 
+pub use self::import::import;
 pub use self::rotation::rotate;
 use self::settings::InvalidSetting;
 use super::access::{Principal, provisioner};
@@ -43,6 +45,14 @@ pub(crate) enum InvalidKey {
          This one has {len} bytes."
     )]
     Secret { len: usize },
+    #[error(transparent)]
+    Hash(#[from] InvalidKeyHash),
+    #[error("Specify either `key` or `sha256`, not both.")]
+    SecretAndHash,
+    #[error(
+        "`expires_at` must be a time after 1970 with an offset, such as 2030-01-31T00:00:00Z, not {0:?}."
+    )]
+    Expiry(String),
     #[error(
         "A key may have at most {SCOPES_MAX} scopes with {SCOPES_BYTES_MAX} bytes in total. This one has {count} with {bytes} bytes."
     )]
@@ -62,39 +72,66 @@ pub async fn create(
     principal: Principal,
     JsonBody(request): JsonBody<CreateKeyRequest>,
 ) -> Result<Json<KeySecret>, AdminRejection> {
-    let secret = match request.key {
-        Some(imported) => validate_imported(imported, request.migrate)?,
-        None => api_key::generate(admin.world.rng.as_ref()),
-    };
+    let (secret, hash) = secret_of(&admin, &request)?;
     let now = time::of_issue(&admin, request.valid_for.is_some()).await?;
-    let key = ApiKey {
+    let mut key = ApiKey {
         scopes: normalize_scopes(request.scopes)?,
         name: parse_name(&request.name)?,
         tenant: request.tenant.as_deref().map(TenantId::parse).transpose()?,
         created: now,
         expires: optional_duration(request.valid_for.as_deref())?.map(|valid_for| later(now, valid_for)),
-        hash: api_key::hash(&secret),
+        hash,
         replaced: None,
         last_used: None,
     };
     provisioner::check_key(&principal, &key)?;
 
     let view = admin.replica.view();
-    if let Some(stored) = view.keyring.key(&key.name).filter(|_| request.migrate)
-        && (stored.hash, &stored.tenant, &stored.scopes) == (key.hash, &key.tenant, &key.scopes)
-    {
+    if request.migrate && view.keyring.key(&key.name).is_some_and(|stored| stored.has_same_access(&key)) {
         return Ok(Json(KeySecret { name: request.name, key: secret, ..KeySecret::default() }));
     }
     let patch = KeyPatch { limits: request.limits, models: Some(request.models) };
     let update = settings::read(&view, &patch, &KeySettings::default()).map_err(AdminRejection::invalid)?;
     let settings = update.applied_to(KeySettings::default()).map_err(AdminRejection::invalid)?;
     let warnings = settings::warnings(&view, key.tenant.as_ref(), &settings);
+
+    // A repetition is proposed too, because the first request may not have reached every node yet.
+    if request.sha256.is_some()
+        && let Some(original) = repeated_key(&view.keyring, &key, &settings)
+    {
+        key = original;
+    }
     let change = match settings == KeySettings::default() {
         true => KeyringChange::Create(key),
         false => KeyringChange::CreateWith(Box::new(key), settings),
     };
     let unconfirmed = commit(&admin, change).await?;
     Ok(Json(KeySecret { name: request.name, key: secret, warnings, unconfirmed }))
+}
+
+/// The secret and its hash. The secret is empty if the request has only the hash.
+fn secret_of(admin: &AdminState, request: &CreateKeyRequest) -> Result<(String, KeyHash), InvalidKey> {
+    let secret = match (&request.key, &request.sha256) {
+        (Some(_), Some(_)) => return Err(InvalidKey::SecretAndHash),
+        (None, Some(hash)) => return Ok((String::new(), api_key::parse_hash(hash)?)),
+        (Some(imported), None) => validate_imported(imported.clone(), request.migrate)?,
+        (None, None) => api_key::generate(admin.world.rng.as_ref()),
+    };
+    let hash = api_key::hash(&secret);
+    Ok((secret, hash))
+}
+
+/// The key that the same request has created earlier, if it is still valid.
+fn repeated_key(keyring: &Keyring, key: &ApiKey, settings: &KeySettings) -> Option<ApiKey> {
+    let stored = keyring.key(&key.name)?;
+    let stored_settings = keyring.settings(&key.name).cloned().unwrap_or_default();
+    let lifetime_ms = |key: &ApiKey| key.expires.map(|expires| expires.0.saturating_sub(key.created.0));
+
+    let is_same = stored.has_same_access(key)
+        && *stored_settings == *settings
+        && lifetime_ms(stored) == lifetime_ms(key);
+    let is_valid = stored.expires.is_none_or(|expires| expires > key.created);
+    if is_same && is_valid { Some(ApiKey::clone(stored)) } else { None }
 }
 
 pub async fn update(

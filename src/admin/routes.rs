@@ -55,6 +55,7 @@ pub fn all() -> Vec<Route> {
         route(&api::usage::LIST_GRANTS, quotas::list),
         route(&api::keys::LIST_KEYS, keys::list),
         route(&api::keys::CREATE_KEY, keys::create),
+        route(&api::keys::IMPORT_KEYS, keys::import),
         route(&api::keys::UPDATE_KEY, keys::update),
         route(&api::keys::DELETE_KEY, keys::delete),
         route(&api::keys::ROTATE_KEY, keys::rotate),

@@ -9,8 +9,8 @@ use serde_json::Value;
 
 use super::monitoring::QuotaLimit;
 use super::operators::Role;
-use super::tenants::present;
-use super::{AuditedErrors, EmptyBody, NoQuery, Operation, PageSize, schema};
+use super::tenants::{DryRunQuery, present};
+use super::{AuditedErrors, BodyContent, EmptyBody, NoQuery, Operation, PageSize, schema};
 
 pub const LIST_KEYS: Operation<KeyQuery, EmptyBody, KeyList> =
     Operation::get("listKeys", "/v1/keys", "List API keys by name, without their secrets.", Role::Viewer);
@@ -21,6 +21,17 @@ pub const CREATE_KEY: Operation<NoQuery, CreateKeyRequest, KeySecret> = Operatio
     "Create or import an API key. Its secret is returned only this once.",
     Role::Provisioner,
 );
+
+pub const IMPORT_KEYS: Operation<DryRunQuery, KeyImport, KeysImported> = Operation::patch(
+    "importKeys",
+    "/v1/keys",
+    "Add existing API keys by their hashes, either all or none. It is safe to repeat.",
+    Role::Provisioner,
+)
+.with_dry_run()
+.body_limit(KeyImport::BYTES_MAX)
+.body_content(BodyContent::Keys)
+.audit_errors(AuditedErrors::All);
 
 pub const UPDATE_KEY: Operation<NoQuery, KeyPatch, KeyChanged> = Operation::patch(
     "updateKey",
@@ -116,6 +127,11 @@ pub struct CreateKeyRequest {
     /// An existing secret to import from another gateway. Default: a new one is generated.
     #[schemars(pattern("^[A-Za-z0-9_-]{20,1024}$"))]
     pub key: Option<String>,
+    /// Instead of `key`, the SHA-256 of an existing secret, in hexadecimal or base64. Such a request is safe
+    /// to repeat.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<schema::Sha256>")]
+    pub sha256: Option<String>,
     /// Accepts a `key` of fewer than 20 bytes, and changes nothing if the key exists with the same secret, tenant and scopes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub migrate: bool,
@@ -125,6 +141,52 @@ pub struct CreateKeyRequest {
     /// The models that the key may call. Default: all that its tenant may call.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub models: Option<Vec<String>>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct KeyImport {
+    /// Up to 500 API keys.
+    #[schemars(length(max = KeyImport::KEYS_MAX))]
+    pub keys: Vec<HashedKey>,
+}
+
+/// These limits keep the Raft log entry small.
+impl KeyImport {
+    pub const KEYS_MAX: usize = 500;
+    pub const BYTES_MAX: usize = 256 << 10;
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct HashedKey {
+    /// Identifies the key in logs, and is the client that quotas charge.
+    #[schemars(with = "schema::Name")]
+    pub name: String,
+    /// The SHA-256 of the secret, in hexadecimal or base64.
+    #[schemars(with = "schema::Sha256")]
+    pub sha256: String,
+    /// The tenant that quotas charge.
+    #[schemars(with = "Option<schema::Tenant>")]
+    pub tenant: Option<String>,
+    /// The scopes that the key grants.
+    #[serde(default)]
+    #[schemars(with = "Vec<schema::Scope>", length(max = 64))]
+    pub scopes: Vec<String>,
+    /// When the key expires, in RFC 3339. Default: it never expires.
+    #[schemars(with = "Option<schema::Time>")]
+    pub expires_at: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct KeysImported {
+    /// The number of keys that were created, or that a dry run would create.
+    pub created: usize,
+    /// The number of keys that already existed with the same secret, tenant, scopes and expiry.
+    pub unchanged: usize,
+    /// Nodes that did not acknowledge the change.
+    pub unconfirmed: Vec<String>,
 }
 
 /// The settings to change.
@@ -157,7 +219,7 @@ pub struct RotateKeyRequest {
 pub struct KeySecret {
     /// The name of the API key.
     pub name: String,
-    /// The secret. The cluster stores only its hash.
+    /// The secret. The cluster stores only its hash. Empty if the request had `sha256`.
     pub key: String,
     /// Limits and models that do not have their full effect, or how long the previous secret is still accepted.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -97,6 +97,8 @@ pub enum BodyContent {
     Revocation,
     /// Tenant records as YAML or JSON. Their IDs are recorded.
     Tenants,
+    /// A list of API keys. Their names are recorded.
+    Keys,
     /// A gateway configuration. Only the revision history records it.
     Configuration,
 }

@@ -42,6 +42,10 @@ patterns! {
     ChangeTime = "^(period-end|2[0-9]{3}-[01][0-9]-[0-3][0-9]T[0-2][0-9](:[0-5][0-9]){1,2}(Z|[+-][01][0-9]:[0-5][0-9]))$";
     /// An OAuth scope.
     Scope = "^[!#-\\[\\]-~]{1,64}$";
+    /// A SHA-256 in hexadecimal or base64.
+    Sha256 = "^([0-9A-Fa-f]{64}|[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=)$";
+    /// A time such as `2026-01-31T14:30:00Z`.
+    Time = "^2[0-9]{3}-[01][0-9]-[0-3][0-9]T[0-2][0-9](:[0-5][0-9]){2}(Z|[+-][01][0-9]:[0-5][0-9])$";
     /// A request ID.
     RequestId = "^[0-9a-f]{32}$";
     /// A selector or the name of a quota period.

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use state::keyring::{KeyHash, Keyring};
 use world::Rng;
 
@@ -27,6 +29,32 @@ pub fn hash(key: &str) -> KeyHash {
     let mut hash = [0; 32];
     hash.copy_from_slice(digest(&SHA256, key.as_bytes()).as_ref());
     KeyHash(hash)
+}
+
+/// Omits the text, which may be a secret that was sent by mistake.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidKeyHash {
+    #[error("`sha256` must be 64 hexadecimal digits, or 44 characters of base64.")]
+    Syntax,
+    #[error("`sha256` is the hash of an empty secret.")]
+    EmptySecret,
+}
+
+/// Reads a SHA-256 in hexadecimal or base64. The `\x` with which PostgreSQL prints bytes is optional.
+///
+/// # Errors
+/// See [`InvalidKeyHash`].
+pub fn parse_hash(text: &str) -> Result<KeyHash, InvalidKeyHash> {
+    let digits = text.strip_prefix("\\x").unwrap_or(text);
+    let bytes: Option<Vec<u8>> = if digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
+    {
+        (0..64).step_by(2).map(|start| u8::from_str_radix(&digits[start..start + 2], 16).ok()).collect()
+    } else {
+        STANDARD.decode(text).ok()
+    };
+
+    let parsed = KeyHash(bytes.and_then(|bytes| bytes.try_into().ok()).ok_or(InvalidKeyHash::Syntax)?);
+    if parsed == hash("") { Err(InvalidKeyHash::EmptySecret) } else { Ok(parsed) }
 }
 
 /// Whether a string has the prefix of generated keys. The key need not exist.
@@ -62,6 +90,19 @@ pub fn find(keyring: &Keyring, key: &str) -> Option<Verified> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_hash_is_read_as_databases_print_it() {
+        let hex = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+        for text in [hex.to_owned(), hex.to_uppercase(), format!("\\x{hex}"), STANDARD.encode(hash("abc").0)]
+        {
+            assert_eq!(parse_hash(&text), Ok(hash("abc")), "{text}");
+        }
+        for text in [String::new(), hex[..40].to_owned(), hex.replace('b', "+"), "é".repeat(32)] {
+            assert_eq!(parse_hash(&text), Err(InvalidKeyHash::Syntax), "{text}");
+        }
+        assert_eq!(parse_hash(&STANDARD.encode(hash("").0)), Err(InvalidKeyHash::EmptySecret));
+    }
 
     #[test]
     fn generated_keys_have_the_prefix_and_are_unique() {

@@ -1,5 +1,9 @@
-//! `quorumgate key`: creates, changes, lists, rotates and deletes API keys.
+//! `quorumgate key`: creates, imports, changes, lists, rotates and deletes API keys.
 
+mod import;
+mod key_file;
+
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use api::keys::{
@@ -8,6 +12,7 @@ use api::keys::{
 };
 use clap::Subcommand;
 use config::ids::{KeyName, TenantId};
+use loader::input::Input;
 use serde::{Deserialize, Serialize};
 
 use super::client::{
@@ -43,8 +48,22 @@ enum KeyCommand {
         /// Import an existing key from another gateway, reading its secret from standard input.
         #[arg(long)]
         from_stdin: bool,
+        /// Import an existing key by the SHA-256 of its secret, in hexadecimal or base64.
+        #[arg(long, value_name = "HASH", conflicts_with = "from_stdin")]
+        sha256: Option<String>,
         #[command(flatten)]
         settings: SettingArgs,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+    /// Import existing API keys by the SHA-256 of their secrets. It is safe to repeat.
+    Import {
+        /// CSV with the columns name, tenant and sha256, and optionally scopes and expires_at. `-` is standard
+        /// input.
+        file: PathBuf,
+        /// Validate the file against the cluster, without changing anything.
+        #[arg(long)]
+        dry_run: bool,
         #[command(flatten)]
         admin: AdminArgs,
     },
@@ -113,7 +132,7 @@ struct AllKeys {
 impl Key {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
         match self.command {
-            KeyCommand::Create { name, tenant, scopes, valid_for, from_stdin, settings, admin } => {
+            KeyCommand::Create { name, tenant, scopes, valid_for, from_stdin, sha256, settings, admin } => {
                 let limits = limit_changes(&settings.limits, &[])?;
                 let models = settings.models;
                 let key = from_stdin.then(read_secret).transpose()?;
@@ -125,6 +144,7 @@ impl Key {
                         scopes,
                         valid_for,
                         key,
+                        sha256,
                         migrate: false,
                         limits,
                         models,
@@ -132,6 +152,9 @@ impl Key {
                     format,
                 )
                 .await
+            }
+            KeyCommand::Import { file, dry_run, admin } => {
+                import::run(admin, &Input::load(&file)?, dry_run, format).await
             }
             KeyCommand::Set { name, settings, cleared_limits, clear_models, admin } => {
                 let patch = KeyPatch {
@@ -179,7 +202,7 @@ async fn create(
     let reply = admin.change(&CREATE_KEY.with_body(request)).await?;
     let KeySecret { name, warnings, unconfirmed, .. } = reply.value.clone();
     print_warnings(&warnings);
-    if request.key.is_some() {
+    if request.key.is_some() || request.sha256.is_some() {
         // An imported secret is never echoed.
         print_value(format, &KeyChanged { name, warnings, unconfirmed }, |_| {
             format!("Imported API key {}.\n", request.name)

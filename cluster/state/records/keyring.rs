@@ -74,10 +74,12 @@ pub enum KeyringChange {
     Update(KeyName, KeyUpdate),
     /// Adds an operator with the role `provisioner`, and the scopes that it may give to API keys.
     AddProvisioner(Box<Operator>, Vec<String>),
+    /// Creates all of these API keys or none. It skips those that exist with the same access.
+    Import(Vec<ApiKey>),
 }
 
 impl KeyringChange {
-    /// The tenant that this change names.
+    /// The tenant that this change names. `None` for an import, which can name many.
     pub fn tenant(&self) -> Option<&TenantId> {
         match self {
             Self::Create(key) => key.tenant.as_ref(),
@@ -92,6 +94,7 @@ impl KeyringChange {
             | Self::RotateCookieKey(_)
             | Self::Update(..)
             | Self::AddProvisioner(..)
+            | Self::Import(_)
             | Self::Operator(_) => None,
         }
     }
@@ -109,6 +112,7 @@ impl KeyringChange {
             Self::Operator(_) => Feature::OperatorRecords.since(),
             Self::CreateWith(..) | Self::Update(..) => Feature::ApiKeySettings.since(),
             Self::AddProvisioner(..) => Feature::Provisioners.since(),
+            Self::Import(_) => Feature::KeyImports.since(),
         }
     }
 }
@@ -234,6 +238,7 @@ impl Record for Keyring {
                 self.settings.set(&key.name, settings.clone());
             }
             KeyringChange::Update(name, update) => self.update_key(name, update)?,
+            KeyringChange::Import(keys) => *self = self.with_imported(keys, entry.protocol)?,
             KeyringChange::AddProvisioner(operator, scopes) => {
                 self.add_operator(operator)?;
                 self.operators.set_scopes(&operator.name, scopes.clone());

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::config::YAML_BYTES_MAX;
+use api::keys::KeyImport;
 use api::operators::Role;
 use api::usage::UsageKey;
 use api::{AuditRule, AuditedErrors, BodyContent, Description};
@@ -84,6 +85,7 @@ const PART_CHARS_MAX: usize = 400;
 const PARAMETERS_MAX: usize = 8;
 const PARAMETER_CHARS_MAX: usize = 80;
 const TENANTS_NAMED_MAX: usize = 20;
+const KEYS_NAMED_MAX: usize = 20;
 
 /// Statuses with which a handler rejects a request before it proposes anything.
 const REJECTED: [StatusCode; 3] =
@@ -149,6 +151,9 @@ async fn try_handle(
         let body = body.clone();
         what += &admin.offload.run(Lane::Configuration, move || Ok(describe_tenants(&body))).await?;
     }
+    if operation.body_content == BodyContent::Keys && rejection.is_none() {
+        what += &describe_keys(&body);
+    }
     // The handler rejects a body that does not parse.
     if operation.body_content == BodyContent::Revocation
         && principal.role < Role::Owner
@@ -208,6 +213,7 @@ fn reject_undeclared(operation: &Description, request: &Request) -> Option<Admin
 fn body_limit(operation: &Description, headers: &HeaderMap, is_rejected: bool) -> usize {
     match operation.body_content {
         BodyContent::Configuration | BodyContent::Tenants if is_rejected => REJECTED_BYTES_MAX,
+        BodyContent::Keys => operation.body_bytes_max,
         _ if is_rejected => Description::DEFAULT_BODY_BYTES_MAX,
         BodyContent::Configuration if !configuration::is_parsed(headers) => YAML_BYTES_MAX,
         _ => operation.body_bytes_max,
@@ -216,7 +222,7 @@ fn body_limit(operation: &Description, headers: &HeaderMap, is_rejected: bool) -
 
 /// The `key` of a grant or a reset is an object whose parts are recorded. Elsewhere, `key` is a secret.
 fn recorded_fields(content: BodyContent, body: &[u8]) -> Fields {
-    if matches!(content, BodyContent::Configuration | BodyContent::Tenants) {
+    if matches!(content, BodyContent::Configuration | BodyContent::Tenants | BodyContent::Keys) {
         return Fields::new();
     }
 
@@ -349,6 +355,16 @@ fn describe_tenants(body: &[u8]) -> String {
         0 => ids,
         more => format!("{ids} and {more} more"),
     }
+}
+
+/// The number of API keys in an import, and the first names.
+fn describe_keys(body: &[u8]) -> String {
+    let KeyImport { keys } = config::json::from_utf8(body).unwrap_or_default();
+    let mut what = format!(" keys={}", keys.len());
+    for key in keys.iter().take(KEYS_NAMED_MAX) {
+        what += &format!(" name={}", shortened(&key.name, config::ids::NAME_LEN_BYTES_MAX));
+    }
+    what
 }
 
 /// One printable line. A longer text keeps its beginning and its end.

@@ -95,6 +95,7 @@ fn every_command(check: impl Fn(&Path, &[&str]) -> Option<String>) {
     write("gateway.yaml", GATEWAY);
     write("api.yaml", "{openapi: 3.1.0, paths: {/a: {get: {}}}}");
     write("bad.yaml", "routes: 1");
+    write("keys.csv", "name,tenant,sha256");
     write("tenants.yaml", "tenants: {}");
     write(
         "kong.yaml",
@@ -154,6 +155,7 @@ fn every_command(check: impl Fn(&Path, &[&str]) -> Option<String>) {
         &["cluster", "calendar", "--admin", &node],
         &["key", "create", "a", "--admin", &node],
         &["key", "set", "a", "--clear-models", "--admin", &node],
+        &["key", "import", "keys.csv", "--admin", &node],
         &["key", "list", "--admin", &node],
         &["key", "rotate", "a", "--admin", &node],
         &["key", "delete", "a", "--admin", &node],

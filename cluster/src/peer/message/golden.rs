@@ -54,3 +54,15 @@ fn visitors_keep_their_bytes() {
     let route = config::ids::RouteName::parse("r").expect("a valid name");
     frozen!(Owner::Route(route).with_address([192, 0, 2, 9].into()), Owner, "03 00 c0000209 0172");
 }
+
+#[test]
+fn provisioners_and_key_imports_keep_their_bytes() {
+    use state::keyring::KeyringChange;
+    use state::keyring::operators::{OperatorName, Role};
+    use state::snapshot::PartV1;
+
+    let name = OperatorName::parse("a").expect("a valid name");
+    frozen!(Role::Provisioner, Role, "04");
+    frozen!(PartV1::OperatorScopes(vec![(name, vec!["r".to_owned()])]), PartV1, "1e 01 0161 01 0172");
+    frozen!(KeyringChange::Import(Vec::new()), KeyringChange, "0b 00");
+}

@@ -63,6 +63,11 @@ impl ApiKey {
         self.name.as_str().strip_prefix(Self::OPERATOR_PREFIX)
     }
 
+    /// Whether both have the same secret, tenant and scopes.
+    pub fn has_same_access(&self, other: &Self) -> bool {
+        self.hash == other.hash && self.tenant == other.tenant && self.scopes == other.scopes
+    }
+
     /// The hashes that identify this key: the current one and, after a rotation, the previous one.
     fn hashes(&self) -> impl Iterator<Item = KeyHash> {
         std::iter::once(self.hash).chain(self.replaced.map(|(hash, _)| hash))
@@ -191,6 +196,22 @@ impl Keyring {
     pub fn find(&self, hash: &KeyHash) -> Option<(&Arc<ApiKey>, Option<UnixMs>)> {
         let key = self.key(self.api_keys.names.get(hash)?)?;
         Some((key, key.expiry_of(hash)))
+    }
+
+    /// A copy that also has `keys`. One that exists with the same access and expiry stays as it is.
+    ///
+    /// # Errors
+    /// That of the first key that cannot be created.
+    pub fn with_imported(&self, keys: &[ApiKey], protocol: u16) -> Result<Self, KeyringError> {
+        let mut keyring = self.clone();
+        for key in keys {
+            match keyring.key(&key.name) {
+                None => keyring.create_key(key, protocol)?,
+                Some(stored) if stored.has_same_access(key) && stored.expires == key.expires => {}
+                Some(_) => return Err(KeyringError::NameTaken(key.name.clone())),
+            }
+        }
+        Ok(keyring)
     }
 
     pub(super) fn create_key(&mut self, key: &ApiKey, protocol: u16) -> Result<(), KeyringError> {

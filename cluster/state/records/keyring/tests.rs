@@ -258,3 +258,20 @@ fn certificates_are_revoked_by_tenant_or_name_unless_an_issuer_is_named() {
         assert_eq!(revokes, [is_revoked, false], "{issuer:?} {whose:?}");
     }
 }
+
+#[test]
+fn an_import_creates_all_keys_or_none_and_can_be_repeated() {
+    let mut keyring = with(&[key("ci", 1)]);
+    for (conflicting, error) in [
+        (key("ci", 3), KeyringError::NameTaken(name("ci"))),
+        (ApiKey { tenant: None, ..key("ci", 1) }, KeyringError::NameTaken(name("ci"))),
+        (key("copy", 2), KeyringError::KeyTaken(name("app"))),
+    ] {
+        assert_eq!(keyring.change(2, &KeyringChange::Import(vec![key("app", 2), conflicting])), Err(error));
+        assert_eq!(keyring.keys().count(), 1);
+    }
+
+    let again = ApiKey { created: UnixMs(2 * DAY), ..key("ci", 1) };
+    assert_eq!(keyring.change(2, &KeyringChange::Import(vec![again, key("app", 2)])), Ok(2));
+    assert_eq!(keyring, with(&[key("ci", 1), key("app", 2)]));
+}

@@ -1,0 +1,129 @@
+//! `PATCH /v1/keys`: adds many existing API keys by their hashes, in one log entry.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api::keys::{HashedKey, KeyImport, KeysImported};
+use api::tenants::DryRunQuery;
+use auth::api_key;
+use axum::Json;
+use axum::extract::{Query, State};
+use config::ids::TenantId;
+use config::protocol::{Feature, ProtocolVersion};
+use state::keyring::{ApiKey, KeyringChange};
+use state::view::{UPGRADE_ALL, View};
+use world::UnixMs;
+
+use super::{InvalidKey, commit, normalize_scopes, parse_name};
+use crate::access::{Principal, provisioner};
+use crate::extract::JsonBody;
+use crate::offload::Lane;
+use crate::rejection::AdminRejection;
+use crate::{AdminState, time};
+
+#[derive(Debug, thiserror::Error)]
+enum KeyImportError {
+    #[error("One request can import at most {} API keys.", KeyImport::KEYS_MAX)]
+    TooMany,
+    #[error("Nodes of an older version cannot import many API keys at once: {UPGRADE_ALL}")]
+    OldProtocol,
+    #[error("API key {name:?} is not valid: {cause}")]
+    Key { name: String, cause: InvalidKey },
+}
+
+pub async fn import(
+    State(admin): State<Arc<AdminState>>,
+    Query(query): Query<DryRunQuery>,
+    principal: Principal,
+    JsonBody(request): JsonBody<KeyImport>,
+) -> Result<Json<KeysImported>, AdminRejection> {
+    admin.require_cluster()?;
+
+    let now = time::of_issue(&admin, false).await?;
+    let view = admin.replica.view();
+    let validate = move || prepare(&principal, &view, request, now);
+    let (keys, mut response) = admin.offload.run(Lane::Configuration, validate).await?;
+
+    if !query.dry_run {
+        response.unconfirmed = commit(&admin, KeyringChange::Import(keys)).await?;
+    }
+    Ok(Json(response))
+}
+
+fn prepare(
+    principal: &Principal,
+    view: &View,
+    request: KeyImport,
+    now: UnixMs,
+) -> Result<(Vec<ApiKey>, KeysImported), AdminRejection> {
+    if !view.protocol.supports(Feature::KeyImports) {
+        return Err(AdminRejection::conflict(KeyImportError::OldProtocol));
+    }
+    if request.keys.len() > KeyImport::KEYS_MAX {
+        return Err(AdminRejection::invalid(KeyImportError::TooMany));
+    }
+
+    let mut keys = Vec::new();
+    for entry in request.keys {
+        let name = entry.name.clone();
+        let key = parse(entry, now)
+            .map_err(|cause| AdminRejection::invalid(KeyImportError::Key { name, cause }))?;
+        provisioner::check_key(principal, &key)?;
+        keys.push(key);
+    }
+    // Finds the conflicts that the leader would find, so that a dry run reports them too.
+    view.keyring.with_imported(&keys, view.protocol).map_err(AdminRejection::conflict)?;
+
+    let new_names = keys.iter().map(|key| &key.name).filter(|name| view.keyring.key(name).is_none());
+    let created = BTreeSet::from_iter(new_names).len();
+    let response = KeysImported { created, unchanged: keys.len() - created, unconfirmed: Vec::new() };
+    Ok((keys, response))
+}
+
+fn parse(entry: HashedKey, now: UnixMs) -> Result<ApiKey, InvalidKey> {
+    Ok(ApiKey {
+        name: parse_name(&entry.name)?,
+        tenant: entry.tenant.as_deref().map(TenantId::parse).transpose()?,
+        scopes: normalize_scopes(entry.scopes)?,
+        created: now,
+        expires: entry.expires_at.map(parse_expiry).transpose()?,
+        hash: api_key::parse_hash(&entry.sha256)?,
+        replaced: None,
+        last_used: None,
+    })
+}
+
+fn parse_expiry(text: String) -> Result<UnixMs, InvalidKey> {
+    // Some databases use the epoch for "never", while an expiry of 0 means "revoked" here.
+    match text.parse::<jiff::Timestamp>().map(|time| time.as_millisecond()) {
+        Ok(ms @ 1..) => Ok(UnixMs(ms.unsigned_abs())),
+        _ => Err(InvalidKey::Expiry(text)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_expiry_needs_an_offset_and_may_come_from_postgresql() {
+        for (text, expected) in [
+            ("1970-01-01T00:00:01Z", Some(UnixMs(1_000))),
+            ("1970-01-01 01:00:01.5+01", Some(UnixMs(1_500))),
+            ("1970-01-01T00:00:00Z", None),
+            ("2030-01-31", None),
+        ] {
+            assert_eq!(parse_expiry(text.to_owned()).ok(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn an_import_waits_for_the_protocol_switch() {
+        let since = Feature::KeyImports.since();
+        let is_accepted = |protocol| {
+            let view = View { protocol, ..View::default() };
+            prepare(&Principal::default(), &view, KeyImport::default(), UnixMs(1)).is_ok()
+        };
+        assert_eq!([since - 1, since].map(is_accepted), [false, true]);
+    }
+}

@@ -1,0 +1,137 @@
+//! `quorumgate key import`: validates a whole file against the cluster, and then sends it in batches.
+
+use std::process::ExitCode;
+
+use api::keys::{HashedKey, IMPORT_KEYS, KeyImport, KeysImported};
+use api::tenants::DryRunQuery;
+use http::StatusCode;
+use loader::input::Input;
+use serde_json::json;
+use state::view::UPGRADE_ALL;
+
+use super::key_file::{self, KeyFileError};
+use crate::command::client::{self, AdminArgs, CHANGE_TIMEOUT, print_value, report_unconfirmed};
+use crate::command::error::{CommandError, CommandFailure};
+use crate::command::print::Format;
+use crate::command::usage::print_warnings;
+
+/// Leaves room for the JSON around the keys.
+const BATCH_BYTES_MAX: usize = KeyImport::BYTES_MAX / 2;
+
+#[derive(Debug, thiserror::Error)]
+enum ImportFailure {
+    #[error("No API keys were imported. {name}: {source}")]
+    File { name: String, source: KeyFileError },
+    #[error("No API keys were imported, because the node runs an older version: {UPGRADE_ALL}")]
+    OlderNode,
+    #[error("No API keys were imported. {0}")]
+    Rejected(CommandError),
+    #[error("The import failed after {stored} of {total} API keys, and is safe to repeat: {source}")]
+    Interrupted { stored: usize, total: usize, source: CommandError },
+}
+
+impl CommandFailure for ImportFailure {}
+
+pub(super) async fn run(
+    admin: AdminArgs,
+    input: &Input,
+    dry_run: bool,
+    format: Format,
+) -> Result<ExitCode, CommandError> {
+    let keys = key_file::parse(&input.text)
+        .map_err(|source| ImportFailure::File { name: input.name.clone(), source })?;
+    print_warnings(keys_without_tenant(&keys).as_slice());
+
+    let batches = batches(keys);
+    let validated = validate(admin, &batches).await?;
+    let result = if dry_run { validated } else { store(admin, &batches).await? };
+
+    let label = if dry_run { "Dry run. API keys to import" } else { "API keys imported" };
+    print_value(format, &result, |result| {
+        format!("{label}: {}. Already present: {}.\n", result.created, result.unchanged)
+    })?;
+    Ok(report_unconfirmed(&result.unconfirmed, "It does not know all keys yet."))
+}
+
+fn keys_without_tenant(keys: &[HashedKey]) -> Option<String> {
+    let mut found = keys.iter().filter(|key| key.tenant.is_none());
+    let first = &found.next()?.name;
+    let count = 1 + found.count();
+    Some(format!(
+        "{count} API key(s), such as {first}, have no tenant, so no plan or suspension applies to them."
+    ))
+}
+
+fn batches(keys: Vec<HashedKey>) -> Vec<KeyImport> {
+    let mut batches: Vec<KeyImport> = Vec::new();
+    let mut batch_bytes = 0;
+    for key in keys {
+        let bytes = json!(key).to_string().len();
+        match batches.last_mut() {
+            Some(batch)
+                if batch.keys.len() < KeyImport::KEYS_MAX && batch_bytes + bytes <= BATCH_BYTES_MAX =>
+            {
+                batch.keys.push(key);
+                batch_bytes += bytes;
+            }
+            _ => {
+                batches.push(KeyImport { keys: vec![key] });
+                batch_bytes = bytes;
+            }
+        }
+    }
+    batches
+}
+
+async fn validate(admin: AdminArgs, batches: &[KeyImport]) -> Result<KeysImported, CommandError> {
+    let mut result = KeysImported::default();
+    for batch in batches {
+        let call = IMPORT_KEYS.with(&DryRunQuery { dry_run: true }, batch);
+        match client::send(admin.address, &call, CHANGE_TIMEOUT).await {
+            Ok(reply) => add(&mut result, reply.value),
+            Err(error) if error.status() == Some(StatusCode::METHOD_NOT_ALLOWED) => {
+                return Err(ImportFailure::OlderNode.into());
+            }
+            Err(error) => return Err(ImportFailure::Rejected(error).into()),
+        }
+    }
+    Ok(result)
+}
+
+async fn store(admin: AdminArgs, batches: &[KeyImport]) -> Result<KeysImported, CommandError> {
+    let total = batches.iter().map(|batch| batch.keys.len()).sum();
+    let mut result = KeysImported::default();
+    for batch in batches {
+        let stored = result.created + result.unchanged;
+        let reply = admin.change(&IMPORT_KEYS.with(&DryRunQuery::default(), batch)).await;
+        let reply = reply.map_err(|source| ImportFailure::Interrupted { stored, total, source })?;
+        add(&mut result, reply.value);
+    }
+    Ok(result)
+}
+
+fn add(total: &mut KeysImported, batch: KeysImported) {
+    total.created += batch.created;
+    total.unchanged += batch.unchanged;
+    // A node that has confirmed this batch also has the earlier ones.
+    total.unconfirmed = batch.unconfirmed;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_stay_within_the_limits_of_a_request() {
+        for scope_bytes in [1, 1_000] {
+            let key = HashedKey { scopes: vec!["s".repeat(scope_bytes)], ..HashedKey::default() };
+            let batches = batches(vec![key; 501]);
+
+            assert_eq!(batches.iter().map(|batch| batch.keys.len()).sum::<usize>(), 501);
+            for batch in batches {
+                assert!(batch.keys.len() <= KeyImport::KEYS_MAX);
+                assert!(json!(batch).to_string().len() <= KeyImport::BYTES_MAX);
+            }
+        }
+    }
+}
