@@ -97,7 +97,8 @@ pub async fn delete(
 ) -> Result<Json<TenantDeleted>, AdminRejection> {
     let id = TenantId::parse(&tenant)?;
     let write = TenantWrite::Change(TenantsChange::Remove(vec![id.clone()]));
-    let report = offload(&admin, move |context| Ok(prepare::remove(context, &id))).await?;
+    let now = admin.world.clock.wall();
+    let report = offload(&admin, move |context| Ok(prepare::remove(context, &id, now))).await?;
 
     // The deletion is proposed regardless, because this node's view may lag.
     let unconfirmed = if query.dry_run { Vec::new() } else { commit(&admin, write).await? };

@@ -22,7 +22,10 @@ pub(super) enum TenantError {
     OldProtocol(&'static str),
     #[error(transparent)]
     Rejected(#[from] TenantsError),
-    #[error("Tenant \"{0}\" has no record. `quorumgate tenant list` shows all records.")]
+    #[error(
+        "Tenant \"{0}\" has no record. `quorumgate tenant list` shows all records. API keys and tokens work \
+         without one; to stop them, use `quorumgate tenant suspend`."
+    )]
     NotFound(TenantId),
     #[error(
         "Tenant \"{0}\" has no scheduled change. Check with `quorumgate tenant show` whether it was already applied."

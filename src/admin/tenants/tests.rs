@@ -165,7 +165,7 @@ fn changes_report_what_happens_to_a_schedule_and_a_suspension() {
     );
     fixture.commit(TenantsChange::Suspend(acme(), Suspension { reason: Some("unpaid".into()) }));
     assert_impacts(
-        &prepare::remove(&fixture.context(), &acme()).unwrap(),
+        &prepare::remove(&fixture.context(), &acme(), world::UnixMs(0)).unwrap(),
         &[
             (Kind::PlanRemoved, "acme (was gold)"),
             (Kind::ScheduleCancelled, "acme (monthly=3 at 2027-02-01T00:00:00Z)"),

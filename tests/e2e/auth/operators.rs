@@ -5,6 +5,7 @@ mod audit;
 mod billing;
 mod controller;
 mod dry_run;
+mod provisioner;
 mod stored_yaml;
 mod teams;
 
