@@ -257,7 +257,11 @@ impl Payload for ConfigSource {
     }
 
     fn content(_: &mut SchemaGenerator) -> Vec<(&'static str, Schema)> {
-        vec![(YAML, yaml_schema())]
+        // JSON is valid YAML, and client generators skip an operation that accepts only YAML.
+        vec![
+            (YAML, yaml_schema()),
+            (JSON, json_schema!({"type": "object", "description": "A gateway configuration as JSON."})),
+        ]
     }
 }
 

@@ -1,5 +1,7 @@
 //! Derives the OpenAPI document from the types of the operations.
 
+mod tagged_unions;
+
 use std::collections::BTreeMap;
 
 use schemars::generate::SchemaSettings;
@@ -187,7 +189,7 @@ impl OpenApi {
                     "token",
                     SecurityScheme { r#type: "http", scheme: "bearer" },
                 )]),
-                schemas: responses.take_definitions(true),
+                schemas: tagged_unions::merge_all(responses.take_definitions(true)),
             },
         }
     }

@@ -19,7 +19,7 @@ pub use self::change_time::{BadChangeTime, ChangeTime};
 pub use self::close_period::{CLOSE_PERIOD, ClosePeriod, ClosedQuotaPeriod, PeriodsClosed};
 pub use self::impact::{TenantImpact, TenantImpactKind};
 use super::monitoring::QuotaLimit;
-use super::operation::YAML;
+use super::operation::{JSON, YAML};
 use super::operators::Role;
 use super::{AuditedErrors, BodyContent, EmptyBody, NoQuery, Operation, PageSize, Payload, schema};
 
@@ -337,7 +337,9 @@ impl Payload for TenantsYaml {
         let description = "Tenants by ID, as in the `tenants` section of the gateway configuration.";
         let object =
             config::schema::object(&["tenants"], [("tenants", config::schema::tenants(), description)]);
-        vec![(YAML, Schema::try_from(object).expect("the schema is an object"))]
+        let schema = Schema::try_from(object).expect("the schema is an object");
+        // JSON is valid YAML, and client generators skip an operation that accepts only YAML.
+        vec![(YAML, schema.clone()), (JSON, schema)]
     }
 }
 

@@ -29,17 +29,6 @@ fn child_path(parent: &str, name: &str) -> String {
     if parent.is_empty() { name.to_owned() } else { format!("{parent}.{name}") }
 }
 
-/// An enum's tag cannot have a doc comment, so the description of each alternative explains its value.
-fn tag_description(alternative: &Value, property: &Value) -> Option<String> {
-    if property.get("description").is_some() {
-        return None;
-    }
-
-    let value = property.get("const")?;
-    let description = cell(alternative.get("description")?);
-    Some(format!("`{value}`: {description}"))
-}
-
 fn join_types(types: &[String]) -> String {
     let mut distinct: Vec<&str> = Vec::new();
     for name in types {
@@ -140,22 +129,17 @@ impl<'a> Schemas<'a> {
         for (key, property) in entries(&schema["properties"]) {
             let name = child_path(path, key);
             let types = self.types(property);
-            let tag = tag_description(schema, property);
             if let Some(index) = fields.iter().position(|field| field.name == name) {
                 fields[index].types.extend(types);
-                if let Some(tag) = tag {
-                    fields[index].description += &format!(" {tag}");
-                }
             } else {
                 let is_required = marks_required
                     && elements(&schema["required"]).any(|it| it.as_str() == Some(key.as_str()));
-                let description = tag.unwrap_or_else(|| self.description(property));
+                let description = self.description(property);
                 fields.push(Field { name: name.clone(), types, is_required, description });
             }
             self.collect(property, &name, marks_required, fields);
         }
 
-        // A reference can stand beside properties, such as the tag of an alternative.
         if schema.get("$ref").is_some() {
             self.collect(self.resolve(schema), path, marks_required, fields);
         }
@@ -187,18 +171,4 @@ fn a_table_follows_references_and_merges_alternatives() {
 
     assert!(table.contains("| `events` (required) | array of object or null |"), "{table}");
     assert!(table.contains("| `events[].kind` | `\"up\"` or `\"down\"` |"), "{table}");
-}
-
-#[test]
-fn a_tag_is_described_by_its_alternatives_including_those_with_a_reference() {
-    let named = serde_json::json!({"Alert": {"properties": {"key": {"type": "string"}}}});
-    let body = serde_json::json!({"oneOf": [
-        {"description": "Started.", "properties": {"kind": {"const": "up"}}},
-        {"description": "Fired.", "properties": {"kind": {"const": "alert"}}, "$ref": "#/components/schemas/Alert"}
-    ]});
-
-    let table = Schemas(&named).body(&body, false);
-
-    assert!(table.contains(r#"| `"up"`: Started. `"alert"`: Fired. |"#), "{table}");
-    assert!(table.contains("| `key` | string |"), "{table}");
 }

@@ -97,7 +97,9 @@ fn tables<'a>(schemas: &Schemas<'a>, operation: &'a Value, status: &str) -> Stri
     let optional = if request["required"] == true { "" } else { ", optional" };
     for (media_type, content) in entries(&request["content"]) {
         text += &format!("\n**Request body** (`{media_type}`{optional})\n");
-        text += &schemas.body(&content["schema"], true);
+        let body = schemas.body(&content["schema"], true);
+        let is_repeated = !body.is_empty() && text.contains(&body);
+        text += if is_repeated { "\nThe same fields as above.\n" } else { &body };
     }
 
     for (media_type, content) in entries(&operation["responses"][status]["content"]) {
