@@ -213,10 +213,12 @@ async fn commit(admin: &AdminState, change: KeyringChange) -> Result<Vec<String>
 
 pub async fn list(State(admin): State<Arc<AdminState>>, Query(query): Query<KeyQuery>) -> Json<KeyList> {
     let view = admin.replica.view();
+    let prefix = query.prefix.as_deref().unwrap_or_default().to_ascii_lowercase();
     let matches = |key: &&Arc<ApiKey>| {
         // Below protocol 4, operators are stored as keys.
         key.operator().is_none()
             && query.tenant.as_ref().is_none_or(|tenant| key.tenant.as_ref() == Some(tenant))
+            && key.name.as_str().starts_with(&prefix)
             && query.after.as_ref().is_none_or(|after| key.name > *after)
     };
     let mut keys: Vec<&Arc<ApiKey>> = view.keyring.keys().filter(matches).collect();

@@ -63,6 +63,8 @@ pub struct KeyQuery {
     /// Return only the keys of this tenant.
     #[schemars(with = "Option<schema::Tenant>")]
     pub tenant: Option<TenantId>,
+    /// Return only names that start with this text, in either case.
+    pub prefix: Option<String>,
     /// Return only names that sort after this one.
     #[schemars(with = "Option<schema::Name>")]
     pub after: Option<KeyName>,

@@ -1,12 +1,17 @@
-// A tenant's API keys, and the dialogs that create, rotate and delete them.
+// A tenant's API keys, the search for keys, and the dialogs that create, rotate and delete them.
 
 import { action } from "./access.js";
 import { call, url } from "./api.js";
 import { field, openDialog, outcome, warning } from "./dialog.js";
-import { actions, button, hint, make, mark, table } from "./dom.js";
+import { actions, button, hint, make, mark, table, tenantLink } from "./dom.js";
 import { time } from "./format.js";
 
-/** @typedef {{name: string, scopes: string[], ends_ms: number | null, used_ms: number | null, replaced_until_ms: number | null}} ApiKey */
+/**
+ * @typedef {{name: string, tenant: string | null, scopes: string[]}
+ *   & Record<"ends_ms" | "used_ms" | "replaced_until_ms", number | null>} ApiKey
+ */
+
+const SEARCH_RESULTS = 50;
 
 /** @param {ApiKey} key */
 const isValid = ({ ends_ms }) => ends_ms === null || ends_ms > Date.now();
@@ -66,6 +71,33 @@ const remove = ({ name, used_ms }) => openDialog(`Delete API key ${name}`, {
   submit: async () => outcome(await call(url`v1/keys/${name}`, "DELETE"), "The key is deleted."),
 });
 
+/** @param {ApiKey} key */
+const buttons = (key) => actions(
+  isValid(key) ? action("rotateKey", "Rotate", () => rotate(key), key.name) : null,
+  action("deleteKey", "Delete", () => remove(key), key.name));
+
+/**
+ * The keys whose name starts with `prefix`, including those without a tenant.
+ * @param {string} prefix
+ */
+export async function matchingKeys(prefix) {
+  /** @type {{keys: ApiKey[], is_more: boolean}} */
+  const { keys, is_more } = await call(url`v1/keys?limit=${SEARCH_RESULTS}&prefix=${prefix}`);
+  if (!keys.length) return [];
+
+  return [
+    hint(`API keys whose name starts with "${prefix}":`),
+    table("Matching API keys", [
+      ["API key", (it) => it.name, "name"],
+      ["Tenant", (it) => (it.tenant ? tenantLink(it.tenant) : "(none)"), "name"],
+      ["State", stateOf, "text"],
+      ["Last used", (it) => time(it.used_ms) || "not yet"],
+      ["Actions", buttons, "buttons optional"],
+    ], keys, ""),
+    is_more ? hint(`These are the first ${SEARCH_RESULTS}. Type more of the name to see others.`) : null,
+  ];
+}
+
 /** @param {string} tenant */
 export async function keysSection(tenant) {
   /** @type {{keys: ApiKey[], is_more: boolean}} */
@@ -76,11 +108,22 @@ export async function keysSection(tenant) {
       ["State", stateOf, "text"],
       ["Scopes", (it) => it.scopes.join(" "), "name optional"],
       ["Last used", (it) => time(it.used_ms) || "not yet"],
-      ["Actions", (it) => actions(
-        isValid(it) ? action("rotateKey", "Rotate", () => rotate(it), it.name) : null,
-        action("deleteKey", "Delete", () => remove(it), it.name)), "buttons optional"],
+      ["Actions", buttons, "buttons optional"],
     ], keys, "The tenant has no API keys."),
     is_more ? hint(`These are the first ${keys.length}. "quorumgate key list" shows all keys.`) : null,
     actions(action("createKey", "Create key", () => create(tenant))),
   ];
+}
+
+/**
+ * Where a search for `text` leads: to that tenant, unless only an API key has this name.
+ * @param {string} text
+ * @returns {Promise<string>} Empty for a key without a tenant.
+ */
+export async function tenantOfSearch(text) {
+  const [{ tenants }, { keys }] = await Promise.all([
+    call(url`v1/search/tenants?limit=1&prefix=${text}`),
+    call(url`v1/keys?limit=1&prefix=${text}`),
+  ]);
+  return tenants[0]?.tenant !== text && keys[0]?.name === text ? keys[0].tenant ?? "" : text;
 }

@@ -4,6 +4,7 @@ import { loadOperator } from "./access.js";
 import { messageOf, url } from "./api.js";
 import { auditPage } from "./audit.js";
 import { at, input, make, show } from "./dom.js";
+import { tenantOfSearch } from "./keys.js";
 import { requestsPage } from "./requests.js";
 import { routePage, routesPage } from "./routes.js";
 import { tenantPage } from "./tenant.js";
@@ -82,9 +83,11 @@ document.querySelectorAll(".filters").forEach((form) => {
   form.addEventListener("change", applyFilters);
 });
 at("search").addEventListener("input", () => (location.hash === "#/tenants" ? refresh() : (location.hash = "#/tenants")));
-at("search-form").addEventListener("submit", (event) => {
+at("search-form").addEventListener("submit", async (event) => {
   event.preventDefault();
-  location.hash = url`#/tenants/${input("search").value.trim()}`.replace(/\/$/, "");
+  const text = input("search").value.trim();
+  const tenant = await tenantOfSearch(text).catch(() => text);
+  location.hash = url`#/tenants/${tenant}`.replace(/\/$/, "");
 });
 addEventListener("hashchange", navigate);
 document.addEventListener("visibilitychange", refresh);

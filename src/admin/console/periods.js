@@ -96,6 +96,7 @@ export async function periodsSection(tenant) {
       ["Granted", (it) => nonZero(it.granted), "number optional"],
       ["Used", (it) => `${amount(it.used)} ${it.unit}`, "number"],
       ["Overage", (it) => `${amount(it.overage)}${it.shadow ? " (shadow)" : ""}`, "number"],
+      ["Paid by credit", (it) => nonZero(it.paid_by_credit ?? "0"), "number optional"],
       ["Lost", (it) => nonZero(it.lost), "number optional"],
       ["State", stateOf],
       ["Download", ({ quota, period }) => button("CSV", () => openDialog(title, exportUsage({ tenant, quota, period })), `${quota} ${period}`), "buttons"],

@@ -4,6 +4,7 @@ import { call, url } from "./api.js";
 import { warningsOf } from "./dialog.js";
 import { hint, input, make, table, tenantLink } from "./dom.js";
 import { amount, keyParts, nonZero, termsLimit } from "./format.js";
+import { matchingKeys } from "./keys.js";
 
 const RESULTS = 50;
 
@@ -31,6 +32,7 @@ async function byId() {
     table("Tenants", [["Tenant", (it) => tenantLink(it.tenant), "name"], ["Plan", (it) => it.plan ?? "default limits"]],
       found.tenants, prefix ? `No tenant ID starts with "${prefix}".` : "No tenants are known yet."),
     found.is_more ? hint(`These are the first ${RESULTS}. Search to see others.`) : null,
+    ...(prefix ? await matchingKeys(prefix) : []),
   ];
 }
 
@@ -47,6 +49,7 @@ async function byUsage(quota) {
       ["Limit", termsLimit, "name"],
       ["Used", (it) => `${amount(it.used)} ${it.unit}`, "number"],
       ["Overage", (it) => nonZero(it.overage), "number optional"],
+      ["Paid by credit", (it) => nonZero(it.paid_by_credit ?? "0"), "number optional"],
       ["Remaining", (it) => amount(it.remaining), "number"],
     ], list.usage, `No tenant has used ${quota} in this period.`),
     hint(`The top ${RESULTS} of all tenants in the current period, by used plus overage.`),

@@ -52,6 +52,7 @@ function usageCard(series) {
     make("div", { class: "head" }, figures([
       ["Used", amount(usage.used)],
       ["Overage", usage.included ? amount(usage.overage) : nonZero(usage.overage)],
+      ["Paid by credit", nonZero(usage.paid_by_credit ?? "0")],
       ["Included", usage.included && amount(usage.included)],
       ["Limit", usage.period_end ? amount(usage.limit) : nonZero(usage.limit)],
       ["Granted", nonZero(usage.granted)],
