@@ -11,18 +11,19 @@
 //! | `overrides`, `anchors`, `closed_periods` | each tenant's limits; its periods; ending one early |
 //! | `account`, `label`, `models`, `store`, `shares` | what is stored, and its bounds |
 //! | `fixed_windows` | the separate table for keys with an address or a header |
-//! | `holders` | the gateway processes that hold leases |
+//! | `holders`, `absences` | the gateway processes that hold leases; those that have stopped reporting |
 //! | `balance`, `draws`, `slots` | what is free, and for which holder |
 //! | `reports`, `constraint` | booking and leasing; when an account is nearly used up |
 //! | `overdraft`, `losses` | the request that may exceed a limit; which losses count against it |
 //! | `local_usage` | booking what was admitted without a quorum |
 //! | `billing_terms`, `overage` | the plan and limit of a bill; the part of it that is overage |
-//! | `credit` | prepaid credit that pays before overage |
+//! | `credit`, `pledges` | what prepaid credit pays for another quota; what it sets aside for that |
 //! | `billing_finality`, `gaps` | when a bill is final; whether it may lack usage |
 //! | `adjustments`, `receipts`, `grants` | grants, resets and voids; their table; what is left of them |
 //! | `usage`, `notices` | queries for the admin API and for webhooks |
 //! | `sweep` | expiry |
 
+mod absences;
 mod account;
 mod adjustments;
 mod anchors;
@@ -51,6 +52,7 @@ mod notices;
 mod overage;
 mod overdraft;
 mod overrides;
+mod pledges;
 mod quotas;
 mod receipts;
 mod reports;
@@ -67,6 +69,7 @@ use std::sync::Arc;
 
 use config::protocol::{Feature, ProtocolVersion};
 
+use self::absences::Absences;
 use self::account::{Account, Lease};
 pub(crate) use self::balance::Position;
 pub use self::billing_terms::{EarlierTerms, Terms};
@@ -89,6 +92,7 @@ pub use self::local_usage::LocalReport;
 pub(crate) use self::losses::SettledLosses;
 pub use self::models::ModelUsage;
 pub use self::notices::{Delivered, Notice, UsageEvent};
+use self::pledges::Pledges;
 use self::quotas::{AccountQuota, Quotas};
 pub use self::receipts::AdjustmentId;
 use self::receipts::Receipts;
@@ -100,6 +104,7 @@ use super::State;
 use super::digest::Digester;
 use super::ids::{ClusterTime, Key, LimitId, RaftId};
 use super::records::{EntryContext, Parts, Record};
+use super::secret::SecretKey;
 use super::snapshot::PartV1;
 
 /// The limit of a key that is counted, but never rejected.
@@ -130,6 +135,11 @@ pub struct Accounts {
     /// `Feature::LargeDraws`.
     large_draws_from: Option<Minute>,
     journals: BookedJournals,
+    /// The cluster's secret, by which the ledger and the holders find the credit of a key. `None` before
+    /// `Feature::CreditPledges`.
+    secret: Option<SecretKey>,
+    pledges: Pledges,
+    absences: Absences,
 }
 
 impl Accounts {
@@ -145,6 +155,11 @@ impl Accounts {
 
     pub(crate) fn has_billing(&self) -> bool {
         self.has_billing
+    }
+
+    /// Whether the rules of `Feature::CreditPledges` apply.
+    pub(crate) fn has_pledges(&self) -> bool {
+        self.secret.is_some()
     }
 
     /// Whether the rules of `Feature::Subscriptions` apply.
@@ -263,6 +278,7 @@ impl Accounts {
     pub(super) fn check_all(&self) {
         self.store.check();
         self.fixed_windows.store.check();
+        self.check_pledges();
 
         assert!(self.calendar.final_until <= self.calendar.minute, "only ended periods are final");
         for holder in self.holders.live() {
@@ -294,6 +310,7 @@ impl Record for Accounts {
             AccountCommand::Register(registration) => {
                 if let Some(minute) = self.calendar() {
                     self.holders.register(registration, self.version, minute, entry.now);
+                    self.book_crashes_in_credit();
                 }
             }
             AccountCommand::Report(report) => self.apply_report(report, entry),
@@ -324,6 +341,8 @@ impl Record for Accounts {
         into.unless_default(&self.large_draws_from).unless_default(&self.journals);
         into.unless_default(&self.has_waivers);
         self.fixed_windows.digest(into);
+        into.unless_default(&self.has_pledges()).unless_default(&self.absences);
+        self.pledges.digest(into);
     }
 
     fn parts(&self) -> Parts<'_> {
@@ -356,6 +375,8 @@ impl State {
         let has_billing = self.protocol().supports(Feature::Billing);
         let has_large_draws = self.protocol().supports(Feature::LargeDraws);
         let has_waivers = self.protocol().supports(Feature::Waivers);
+        let has_pledges = self.protocol().supports(Feature::CreditPledges);
+        let secret = self.secret();
 
         let accounts = Arc::make_mut(&mut self.records.accounts);
         accounts.version += 1;
@@ -367,6 +388,10 @@ impl State {
         }
         if has_large_draws {
             accounts.large_draws_from.get_or_insert(accounts.calendar.minute.saturating_add(1));
+        }
+        if has_pledges && !accounts.has_pledges() {
+            accounts.secret = secret;
+            accounts.absences = Absences::starting_at(accounts.now);
         }
         accounts
     }
@@ -438,6 +463,7 @@ impl State {
         if self.accounts().holders.live().any(|holder| is_gone(holder.node)) {
             let accounts = self.accounts_mut();
             accounts.holders.mark_crashed(is_gone);
+            accounts.book_crashes_in_credit();
             accounts.settle_periods();
         }
     }

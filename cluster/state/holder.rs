@@ -232,7 +232,13 @@ impl Holder {
         let id = self.accounts.position_at(key, self.minute())?.id;
         let unbooked = self.cells.get(id).into_iter().flat_map(|cell| cell.unbooked());
         let local = self.cells.journal.get(id).map(|usage| usage.unreported.clone());
-        self.accounts.usage_after(id, unbooked.map(|usage| usage.to_item(id)).chain(local))
+        let mut row = self.accounts.usage_after(id, unbooked.map(|usage| usage.to_item(id)).chain(local))?;
+
+        // This node's lease still includes what the row already shows as used.
+        if let Some(cell) = self.cells.get(id) {
+            row.reserved = row.reserved.saturating_sub(cell.leased).saturating_add(cell.reserved);
+        }
+        Some(row)
     }
 
     /// Counters since the process started.

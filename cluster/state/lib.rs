@@ -215,6 +215,10 @@ impl State {
             // Records the tenants' plans.
             self.configure_accounts(None, &[]);
         }
+        if self.protocol().supports(Feature::CreditPledges) && !self.accounts().has_pledges() {
+            // Applies the default of `on_crash` to prepaid credit.
+            self.configure_accounts(self.configuration().cloned().as_deref(), &[]);
+        }
         self.derive_client_keys();
     }
 

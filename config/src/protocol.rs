@@ -120,6 +120,9 @@ features! {
     OverLimitKeys: 10,
     /// The idempotency records of anonymous callers count against their address.
     VisitorShares: 10,
+    /// Prepaid credit backs the reservations of its quota, and forgives crashes by default. A forgiving quota
+    /// releases what an absent node holds.
+    CreditPledges: 10,
     /// The role `provisioner`, and the scopes that such an operator may give to API keys.
     Provisioners: 10,
     /// Many API keys in one log entry.

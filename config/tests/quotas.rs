@@ -214,11 +214,6 @@ fn settings_without_effect_and_reservations_that_never_fit_are_warnings() {
             "four times its budget",
         ),
         ("openai-chat}", "openai-chat, estimate: tight}", "2000 of the 500 USD in `spend`"),
-        (
-            "100%]}",
-            "100%], overflow: paid}\n  paid: {key: tenant, unit: USD, limit: 0, period: never}",
-            "`paid` pays before `spend` is spent",
-        ),
         ("200000/min", "500/min", "a request for small that sets no maximum reserves 512 tokens"),
     ] {
         let text = VALID.replacen(from, to, 1);
@@ -241,5 +236,23 @@ fn only_a_configuration_for_the_quota_service_may_omit_its_routes() {
     for text in ["{}", &format!("{quotas}\nupstreams: {{a: {{endpoints: 'http://a'}}}}")] {
         let errors = gateway::parse(text).expect_err(text);
         assert!(render("f", text, &errors).contains("expected a value for `routes`"), "{errors:?}");
+    }
+}
+
+#[test]
+fn only_credit_forgives_crashes_by_default_and_a_written_exception_is_stored() {
+    for (settings, forgives, is_stored) in [
+        ("never", [false, true], false),
+        ("never, on_crash: deduct", [false, false], true),
+        ("month", [false, false], false),
+        ("month, on_crash: deduct", [false, false], false),
+        ("month, on_crash: forgive", [true, true], true),
+    ] {
+        let text = format!("routes: []\nquotas: {{q: {{key: tenant, limit: 0, period: {settings}}}}}");
+        let parsed = gateway::parse(&text).expect("valid").value;
+
+        assert_eq!([9, 10].map(|protocol| parsed.quotas[0].forgives_crashes(protocol)), forgives);
+        assert_eq!(parsed.to_canonical_json().contains("on_crash"), is_stored, "{settings}");
+        assert_eq!(gateway::parse(&export::to_yaml(&parsed)).expect("valid").value, parsed);
     }
 }

@@ -46,7 +46,7 @@ pub struct Billing {
     /// Whether `excess` and `overage_before_reset` were booked in shadow mode.
     pub(super) is_dry_run: bool,
     pub(super) events: Events,
-    /// What was billed to the key's credit instead of becoming overage. Snapshots store it separately.
+    /// What was billed to the key's credit instead of this account. Snapshots store it separately.
     #[serde(skip)]
     pub(super) paid_by_credit: u64,
 }
@@ -77,6 +77,9 @@ pub(super) struct Details {
     pub restored: u64,
     /// Sorted by holder.
     pub leases: Vec<Lease>,
+    /// In prepaid credit: the sum of its pledges to other accounts. It is derived from their table.
+    #[serde(skip)]
+    pub pledged: u64,
     pub constraint: Option<Constraint>,
     pub models: ModelUsage,
     /// The highest share of `notify_at` that the usage has reached, in millionths.
@@ -93,6 +96,7 @@ static NO_DETAILS: Details = Details {
     granted: 0,
     restored: 0,
     leases: Vec::new(),
+    pledged: 0,
     constraint: None,
     models: ModelUsage::EMPTY,
     reached: 0,

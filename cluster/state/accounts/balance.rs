@@ -1,13 +1,14 @@
 //! How much of an account is free. The ledger leases by these figures, and each node admits and rejects by
 //! them.
 
-use config::quota::{Mode, OnCrash, Quota};
+use config::quota::{Mode, Quota};
 
 use super::Accounts;
 use super::account::{Account, Details, details_of};
 use super::draws::Draws;
 use super::holders::HolderRecord;
 use super::ids::{AccountId, HolderId, Minute, PeriodId};
+use super::losses::is_forgiving;
 use super::quotas::AccountQuota;
 use crate::ids::{ClusterTime, Key, LimitId};
 use crate::times::{TTL, ns};
@@ -25,7 +26,7 @@ pub(crate) struct Balance {
     pub remaining: i128,
     /// Reported as lost, and the leases and draws of crashed holders.
     pub lost: u64,
-    /// The leases of live holders.
+    /// The leases of live holders, and what prepaid credit has pledged.
     pub leased: u64,
     pub draws: Draws,
     /// The crashed holders whose draw is lost.
@@ -44,6 +45,8 @@ pub(crate) struct Position<'a> {
     draw_period: PeriodId,
     pub quota: &'a Quota,
     pub balance: Balance,
+    /// The part of `balance.free` that is credit without a pledge; see [`Accounts::with_credit`].
+    pub unpledged_credit: u64,
     /// The included amount of a soft limit, without grants.
     pub included: Option<u64>,
     pub is_slots: bool,
@@ -97,6 +100,7 @@ impl Accounts {
             draw_period,
             quota: &quota.definition,
             balance: self.balance_in(quota, draw_period, limit, account),
+            unpledged_credit: 0,
             included,
             is_slots: quota.is_concurrency(),
             exists: account.is_some(),
@@ -122,25 +126,24 @@ impl Accounts {
         }
 
         // A crashed holder may have spent its lease, so that lease is lost.
-        let mut leased = 0_u64;
+        let mut leased = details.pledged;
         let mut lost = details.lost;
         for lease in &details.leases {
-            if self.holders.is_live(lease.holder) {
-                leased = leased.saturating_add(lease.amount);
-            } else {
+            if !self.holders.is_live(lease.holder) {
                 lost = lost.saturating_add(lease.amount);
+            } else if !self.is_released(&quota.definition, lease.holder) {
+                leased = leased.saturating_add(lease.amount);
             }
         }
 
         // Crashed holders are eventually forgotten, so a settled account keeps its own count of them.
-        let drawing = self.drawing_holders(details, draw_period);
+        let drawing = self.drawing_holders(&quota.definition, details, draw_period);
         let crashes = drawing.crashed.max(account.map_or(0, |account| account.crashes));
         let draws = Draws::new(limit, self.allows_large_draws(quota, draw_period));
 
         // With `on_crash: forgive`, what crashes have lost is shown, but does not count against the limit.
-        let is_forgiving = quota.definition.on_crash == OnCrash::Forgive;
-        let counted_crashes = if is_forgiving { 0 } else { crashes };
-        let counted_loss = details.settled_losses.counted(lost, quota.definition.on_crash);
+        let counted_crashes = if is_forgiving(&quota.definition) { 0 } else { crashes };
+        let counted_loss = details.settled_losses.counted(lost, &quota.definition);
         let counted_holders = counted_crashes.saturating_add(drawing.live);
 
         let used = account.map_or(0, |account| account.used);
@@ -168,15 +171,21 @@ impl Accounts {
         }
     }
 
+    /// Whether other holders may have the lease and the draw of this live one.
     #[inline]
-    fn drawing_holders(&self, details: &Details, draw_period: PeriodId) -> DrawingHolders {
+    fn is_released(&self, quota: &Quota, holder: HolderId) -> bool {
+        is_forgiving(quota) && self.absences.contains(holder)
+    }
+
+    #[inline]
+    fn drawing_holders(&self, quota: &Quota, details: &Details, draw_period: PeriodId) -> DrawingHolders {
         let constrained_in = details.constraint.map(|constraint| constraint.version);
 
         let mut drawing = DrawingHolders { live: 0, crashed: 0 };
         for holder in self.holders.all().filter(|holder| holder.may_have_drawn(draw_period, constrained_in)) {
             if holder.has_crashed {
                 drawing.crashed += 1;
-            } else {
+            } else if !self.is_released(quota, holder.id) {
                 drawing.live += 1;
             }
         }
@@ -227,23 +236,46 @@ impl Accounts {
         // A running holder reports at once when an account becomes constrained, and in every minute.
         let constrained_for_ns = self.time_after(elapsed_ns).0.saturating_sub(constraint.since.0);
         let is_sync_overdue = constrained_for_ns >= ns(TTL);
-        let is_silent = |holder: &&HolderRecord| {
+        self.held_by(position.quota, details, position.draw_period, &position.balance, |holder| {
             let has_missed_constraint = is_sync_overdue && holder.synced_version < constraint.version;
             has_missed_constraint || holder.last_minute + 1 < self.calendar.minute
-        };
+        })
+    }
+
+    /// The leases and draws of absent holders that still count in the account with this `balance`.
+    pub(super) fn held_by_absent_holders(&self, id: AccountId, balance: &Balance) -> u64 {
+        let Some(quota) = self.quotas.get(id.key.limit) else { return 0 };
+        let details = details_of(self.stored(id));
+        let period = draw_period(quota, id, quota.bounds(id));
+        self.held_by(&quota.definition, details, period, balance, |holder| self.absences.contains(holder.id))
+    }
+
+    /// What the selected live holders keep from being free.
+    fn held_by(
+        &self,
+        quota: &Quota,
+        details: &Details,
+        draw_period: PeriodId,
+        balance: &Balance,
+        is_selected: impl Fn(&HolderRecord) -> bool,
+    ) -> u64 {
+        let constrained_in = details.constraint.map(|constraint| constraint.version);
 
         let mut leased = 0_u64;
         let mut drawing = 0_u32;
-        for holder in self.holders.live().filter(is_silent) {
+        for holder in self.holders.live() {
+            if !is_selected(holder) || self.is_released(quota, holder.id) {
+                continue;
+            }
             leased = leased.saturating_add(details.leased_to(holder.id));
-            if holder.may_have_drawn(position.draw_period, Some(constraint.version)) {
+            if holder.may_have_drawn(draw_period, constrained_in) {
                 drawing += 1;
             }
         }
 
         // The set-aside is not proportional to the holders, and `remaining` lacks that of the crashed ones.
-        let draws = position.balance.draws;
-        let crashes = if position.quota.on_crash == OnCrash::Forgive { 0 } else { position.balance.crashes };
+        let draws = balance.draws;
+        let crashes = if is_forgiving(quota) { 0 } else { balance.crashes };
         leased.saturating_add(draws.set_aside(crashes.saturating_add(drawing)) - draws.set_aside(crashes))
     }
 

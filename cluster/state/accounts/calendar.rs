@@ -83,6 +83,9 @@ impl Accounts {
             self.calendar.last_jump = Some(CalendarJump { from, to, at: self.now });
         }
 
+        if self.has_pledges() {
+            self.absences.on_minute_end(&self.holders, from, self.now);
+        }
         self.quotas.advance(to);
         self.close_gaps(from);
     }

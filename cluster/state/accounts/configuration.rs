@@ -7,7 +7,7 @@ use std::sync::Arc;
 use config::gateway::GatewayConfiguration;
 use config::ids::TenantId;
 use config::period::Cycle;
-use config::quota::{KeyPart, LimitValue, Quota, QuotaKind};
+use config::quota::{KeyPart, LimitValue, OnCrash, Quota, QuotaKind};
 
 use super::Accounts;
 use super::billing_terms::Terms;
@@ -42,7 +42,8 @@ impl State {
         // No node has admitted a request by a quota that the accounts do not have yet.
         let unused_quotas: Vec<LimitId> =
             quotas.keys().copied().filter(|id| !self.accounts().has_quota(*id)).collect();
-        let has_new_quota = self.accounts_mut().set_quotas(&quotas);
+        let protocol = self.protocol();
+        let has_new_quota = self.accounts_mut().set_quotas(&quotas, protocol);
 
         // A new or restored quota needs the overrides of all tenants, and not only of those that changed.
         let tenants = match previous {
@@ -119,10 +120,14 @@ impl State {
 
 impl Accounts {
     /// Makes `active` the set of active quotas. Returns whether a quota was added or restored.
-    fn set_quotas(&mut self, active: &BTreeMap<LimitId, &Quota>) -> bool {
+    fn set_quotas(&mut self, active: &BTreeMap<LimitId, &Quota>, protocol: u16) -> bool {
         let minute = self.calendar.minute;
         let mut has_new_quota = false;
-        for (id, definition) in active {
+        for (id, configured) in active {
+            // Older releases store only `forgive`, and every replica must have the same definition.
+            let on_crash = configured.forgives_crashes(protocol).then_some(OnCrash::Forgive);
+            let definition = Quota { on_crash, ..Quota::clone(configured) };
+
             match self.quotas.get_mut(*id) {
                 Some(quota) if quota.is_removed() => {
                     has_new_quota = true;
@@ -130,16 +135,16 @@ impl Accounts {
                     if !self.has_billing {
                         quota.overrides = Overrides::default();
                     }
-                    quota.redefine(definition, minute);
+                    quota.redefine(&definition, minute);
                 }
                 Some(quota) => {
-                    if *quota.definition != **definition {
-                        quota.redefine(definition, minute);
+                    if *quota.definition != definition {
+                        quota.redefine(&definition, minute);
                     }
                 }
                 None => {
                     has_new_quota = true;
-                    let mut quota = AccountQuota::new(Quota::clone(definition), Schedule::default());
+                    let mut quota = AccountQuota::new(definition, Schedule::default());
                     quota.advance(minute);
                     self.quotas.insert(*id, quota);
                 }

@@ -73,13 +73,13 @@ impl Accounts {
         let used = if has_ceiling { item.used.min(free) } else { item.used };
         let lost = item.lost.saturating_add(item.used - used);
         let billed = ReportItem { account: id, lost, ..item.with_cost(used) };
-        let payment = self.book_with_credit(quota, &mut account, &billed, secret);
+        let credit = self.book_with_credit(quota, &mut account, &billed, secret);
 
         if !self.has_ended(id) {
             self.update_constraint(quota, id, &mut account, Demand::Met);
         }
         self.save(id, account);
-        self.save_payment(payment);
+        self.save_credit(id, credit);
     }
 
     /// The account in which to book usage that a node has `reported`. `None` if the usage no longer counts.

@@ -4,12 +4,18 @@
 //! the real cost is unknown: 4 are deducted, and 96 are waived. Nothing is known about what a crash has lost,
 //! so `on_crash` decides about that.
 
-use config::quota::OnCrash;
+use config::quota::{OnCrash, Quota};
 use serde::{Deserialize, Serialize};
 
 use super::Accounts;
 use super::change::ReportItem;
 use super::ids::AccountId;
+use crate::ids::LimitId;
+
+/// Whether a quota of the ledger has `on_crash: forgive`. Its definition already has the default applied.
+pub(super) fn is_forgiving(definition: &Quota) -> bool {
+    definition.on_crash == Some(OnCrash::Forgive)
+}
 
 /// The losses of requests that were settled from protocol 9. This is also the layout in snapshots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,11 +34,13 @@ impl SettledLosses {
     }
 
     /// What counts against the limit, if `lost` is the total of these and all other losses.
-    pub(crate) fn counted(self, lost: u64, on_crash: OnCrash) -> u64 {
-        match on_crash {
-            OnCrash::Deduct => lost.saturating_sub(self.waived),
-            OnCrash::Forgive => self.deducted,
-        }
+    pub(crate) fn counted(self, lost: u64, definition: &Quota) -> u64 {
+        if is_forgiving(definition) { self.deducted } else { lost.saturating_sub(self.waived) }
+    }
+
+    /// Removes a deducted loss that prepaid credit bears instead.
+    pub(super) fn remove_deducted(&mut self, amount: u64) {
+        self.deducted -= amount;
     }
 
     pub(crate) fn report_in(self, item: &mut ReportItem) {
@@ -84,8 +92,19 @@ impl Accounts {
         self.has_waivers
     }
 
-    pub(crate) fn forgives_crashes(&self, id: AccountId) -> bool {
-        self.quotas.get(id.key.limit).is_some_and(|quota| quota.definition.on_crash == OnCrash::Forgive)
+    pub(super) fn forgives_crashes(&self, quota: LimitId) -> bool {
+        self.quotas.get(quota).is_some_and(|quota| is_forgiving(&quota.definition))
+    }
+
+    /// How much would be waived if a crash lost `reserved` of an account, by its quota or by its credit.
+    pub(crate) fn waived_in_crash(&self, id: AccountId, reserved: u64) -> u64 {
+        if self.forgives_crashes(id.key.limit) {
+            return reserved;
+        }
+        match self.pledges.get(id) {
+            Some(pledge) if self.forgives_crashes(pledge.credit.limit) => reserved.min(pledge.amount),
+            _ => 0,
+        }
     }
 
     /// The accounts that have settled losses. Snapshots store these after the accounts.

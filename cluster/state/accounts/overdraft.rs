@@ -13,8 +13,9 @@ impl Position<'_> {
     }
 
     /// Whether all that a holder has `available` of its lease lies beyond the limit, so that it must not be
-    /// spent.
+    /// spent. Credit counts only if it is pledged, because another request may take the rest.
     pub(crate) fn is_overdrawn(&self, available: u64) -> bool {
-        self.quota.has_overdraft() && self.balance.free + i128::from(available) <= 0
+        self.quota.has_overdraft()
+            && self.balance.free + i128::from(available) <= i128::from(self.unpledged_credit)
     }
 }

@@ -7,6 +7,7 @@ use super::account::{Account, Lease};
 use super::balance::clamp_to_u64;
 use super::change::{Report, ReportItem};
 use super::constraint::Demand;
+use super::credit::Credit;
 use super::ids::HolderId;
 use super::quotas::AccountQuota;
 use crate::records::EntryContext;
@@ -28,6 +29,7 @@ impl Accounts {
         holder.seq = report.seq;
         holder.last_minute = minute;
         holder.reported_at = self.now;
+        self.absences.on_report(holder.id);
 
         // The holder cannot have seen a constraint that begins in the version that is being built.
         let synced_version = report.synced_version.min(self.version - 1);
@@ -59,7 +61,10 @@ impl Accounts {
         }
 
         let mut account = self.open(quota, id, item.label.as_ref());
-        let payment = self.book_with_credit(quota, &mut account, item, secret);
+        let mut credit = self.book_with_credit(quota, &mut account, item, secret);
+        if let Some(credit) = &mut credit {
+            self.divide_loss(quota, &mut account, item, credit);
+        }
 
         // The holder returns what it does not retain. Its place in the queue for slots is kept by the ledger,
         // whereas its place in the queue of a budget comes with each report.
@@ -72,7 +77,8 @@ impl Accounts {
 
         // A full table rejects a new account only if there is nothing to record. Admitted usage is always
         // booked, even beyond the table's capacity.
-        if account.is_blank() && payment.is_none() && self.stored(id).is_none() && !self.has_room(id.key) {
+        let is_credit_charged = credit.as_ref().is_some_and(Credit::is_charged);
+        if account.is_blank() && !is_credit_charged && self.stored(id).is_none() && !self.has_room(id.key) {
             return;
         }
 
@@ -86,13 +92,13 @@ impl Accounts {
                 self.record_rejection(quota, id, &mut account, amount);
                 Demand::Met
             } else {
-                self.lease_budget(quota, &mut account, holder, item)
+                self.lease_budget(quota, &mut account, credit.as_mut(), holder, item)
             };
             self.update_constraint(quota, id, &mut account, demand);
         }
 
         self.save(id, account);
-        self.save_payment(payment);
+        self.save_credit(id, credit);
     }
 
     /// Adds the item's usage, overage and losses to the account.
@@ -122,22 +128,32 @@ impl Accounts {
     }
 
     /// Increases the holder's lease by what its waiting requests need and by a prefetch, as far as both are
-    /// free. With an overdraft, one request gets its whole amount if anything is free.
+    /// free. With an overdraft, one request gets its whole amount if anything is free. The key's `credit`
+    /// backs what requests need beyond that, but no prefetch.
     fn lease_budget(
         &self,
         quota: &AccountQuota,
         account: &mut Account,
+        credit: Option<&mut Credit>,
         holder: HolderId,
         item: &ReportItem,
     ) -> Demand {
         let balance = self.balance(quota, item.account, account);
-        let free = clamp_to_u64(balance.free);
+        let credit = credit.filter(|credit| self.backs_leases(item.account, &balance, credit));
+        let backing = credit.as_deref().map_or(0, Credit::available);
+        let free = clamp_to_u64(balance.free + i128::from(backing));
+
         // A lease that admits not even the smallest waiting request would only be withheld from other
         // holders.
         if free < quota.definition.required_for(item.needed_min) {
             return Demand::Unmet;
         }
         let for_requests = item.needed.min(free.max(item.needed_min));
+        if for_requests > 0
+            && let Some(credit) = credit
+        {
+            credit.pledge_all();
+        }
 
         let waiting_since = item.queued_since();
         let prefetch = if balance.is_constrained || waiting_since.is_some() {
@@ -145,7 +161,7 @@ impl Accounts {
         } else {
             // Half of an equal share leaves enough for the other holders to prefetch too.
             let holders = self.holders.live().count().max(1) as u64;
-            item.prefetch.min(free.saturating_sub(for_requests) / (2 * holders))
+            item.prefetch.min(clamp_to_u64(balance.free).saturating_sub(for_requests) / (2 * holders))
         };
 
         let amount = item.retained.saturating_add(for_requests + prefetch);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::Accounts;
+use super::absences::Absences;
 use super::account::{Account, Billing};
 use super::calendar::Calendar;
 use super::closed_periods::ClosedPeriod;
@@ -14,10 +15,12 @@ use super::ids::{AccountId, Minute};
 use super::local_usage::BookedJournals;
 use super::losses::SettledLosses;
 use super::overrides::{TenantBilling, TenantOverride};
+use super::pledges::Pledge;
 use super::quotas::{AccountQuota, QuotaHistory, Schedule};
 use super::receipts::{AdjustmentId, GrantEntry, Receipt};
 use super::sweep::Sweep;
 use crate::ids::{ClusterTime, LimitId};
+use crate::secret::SecretKey;
 use crate::snapshot::{PART_MAX, in_parts};
 
 /// An account can have several kilobytes of label and model names.
@@ -39,7 +42,7 @@ pub enum AccountsPartV1 {
     OverridesV2(LimitId, Vec<(u64, TenantOverride, TenantBilling)>),
     AccountsV2(Vec<(AccountId, Account, Option<Arc<Billing>>)>),
     ReceiptsV2(Vec<(AdjustmentId, Receipt, GrantEntry)>),
-    /// Protocol 9 introduced this variant and those below.
+    /// Protocol 9 introduced this variant and the next seven.
     LargeDrawsFrom(Minute),
     FixedWindows(Vec<(AccountId, Account, Option<Arc<Billing>>)>),
     FixedWindowCursor(AccountId),
@@ -52,6 +55,11 @@ pub enum AccountsPartV1 {
     ClosedPeriods(LimitId, u64, Vec<ClosedPeriod>),
     /// What credit has paid for preceding accounts.
     PaidByCredit(Vec<(AccountId, u64)>),
+    /// The accounts follow the rules of protocol 10, which introduced this variant and those below.
+    CreditPledges(SecretKey, Absences),
+    /// To and from preceding accounts.
+    Pledges(Vec<(AccountId, Pledge)>),
+    PledgeCursor(AccountId),
 }
 
 /// Puts each value's `#[serde(skip)]` field beside it, which is how the layouts from protocol 6 store it.
@@ -117,6 +125,9 @@ impl Accounts {
             .chain(journals)
             .chain(self.has_waivers.then_some(AccountsPartV1::Waivers))
             .chain(in_parts(self.settled_losses(), PART_MAX).map(AccountsPartV1::SettledLosses))
+            .chain(self.secret.map(|secret| AccountsPartV1::CreditPledges(secret, self.absences.clone())))
+            .chain(in_parts(self.pledges.after(None), PART_MAX).map(AccountsPartV1::Pledges))
+            .chain(self.pledges.cursor.map(AccountsPartV1::PledgeCursor))
     }
 
     /// `None` until a quota needs accounts.
@@ -256,6 +267,18 @@ impl Accounts {
             }
             AccountsPartV1::Journals(journals) => self.journals = journals,
             AccountsPartV1::FixedWindowCursor(id) => self.fixed_windows.cursor = Some(id),
+
+            // The parts of protocol 10.
+            AccountsPartV1::CreditPledges(secret, absences) => {
+                self.secret = Some(secret);
+                self.absences = absences;
+            }
+            AccountsPartV1::Pledges(pledges) => {
+                for (id, pledge) in pledges {
+                    self.restore_pledge(id, pledge);
+                }
+            }
+            AccountsPartV1::PledgeCursor(id) => self.pledges.cursor = Some(id),
         }
     }
 }

@@ -42,6 +42,7 @@ impl Accounts {
     /// Visits the next `budget` accounts. After the last account, the next call starts a new pass.
     pub(super) fn sweep(&mut self, budget: usize) {
         self.sweep_fixed_windows(budget);
+        self.sweep_pledges(budget);
 
         let visited: Vec<_> = self.store.after(self.sweep.after).take(budget).cloned().collect();
         let is_end_of_pass = visited.len() < budget;
@@ -106,8 +107,8 @@ impl Accounts {
                 let overage_age = self.calendar.minute.saturating_sub(details.overage_at);
                 details.leases.is_empty() && (overage_age > SLOT_OVERAGE_RETENTION || self.is_retired(quota))
             }
-            // Prepaid credit lasts as long as its quota.
-            None => self.is_retired(quota),
+            // Prepaid credit lasts as long as its quota or its pledges.
+            None => self.is_retired(quota) && account.details().pledged == 0,
         }
     }
 

@@ -37,7 +37,7 @@ pub struct UsageRow {
     pub used: u64,
     /// For a concurrency limit: the number of requests that it would have rejected.
     pub overage: u64,
-    /// What was billed to the key's credit instead of becoming overage. It is not part of this bill.
+    /// What was billed to the key's credit instead of this account. It is not part of this bill.
     pub paid_by_credit: u64,
     /// Whether `overage` was booked in shadow mode.
     pub is_dry_run: bool,
@@ -46,7 +46,8 @@ pub struct UsageRow {
     pub waived: u64,
     /// `waived` without the draws of crashed nodes, which even an idle key loses.
     pub waived_reservations: u64,
-    /// Leased to nodes: open reservations, prefetched amounts and concurrency slots.
+    /// Leased to nodes: open reservations, prefetched amounts and concurrency slots. In prepaid credit, it
+    /// includes the pledges.
     pub reserved: u64,
     /// `None` if unlimited. For a calendar quota, it includes `reserved`.
     pub remaining: Option<u64>,
@@ -167,7 +168,7 @@ impl Accounts {
         // The items are booked in a copy that is never saved.
         let mut account = self.open(quota, id, None);
         for item in items {
-            drop(self.book_with_credit(quota, &mut account, &item, None));
+            drop(self.book_with_credit(quota, &mut account, &item, self.secret));
         }
 
         let balance = self.balance(quota, id, &account);
@@ -182,7 +183,7 @@ impl Accounts {
 
         let details = account.details();
         let waived_of =
-            |lost: u64| lost.saturating_sub(details.settled_losses.counted(lost, quota.definition.on_crash));
+            |lost: u64| lost.saturating_sub(details.settled_losses.counted(lost, &quota.definition));
         let lost_draws = balance.draws.set_aside(balance.crashes);
 
         let bounds = quota.bounds(id);

@@ -117,7 +117,10 @@ impl<'a> Context<'a> {
             Some(position) if !position.exists && cell.is_none() && !self.accounts.has_room(charge.key) => {
                 Check::Rejected(RejectionReason::KeysFull)
             }
-            Some(position) if self.is_ready => self.check_balance(position, cell, charge, arrival),
+            Some(position) if self.is_ready => {
+                let backed = self.with_credit(position, cell, request, charge);
+                self.check_balance(backed.as_ref().unwrap_or(position), cell, charge, arrival)
+            }
             // The node may not admit yet, or its replica lacks the quota or the calendar.
             _ => self.wait_until_ready(charge, arrival),
         };

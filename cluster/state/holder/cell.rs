@@ -166,7 +166,7 @@ impl Cell {
 
     /// What counts against the limit, and is not in the replica yet.
     pub fn consumed(&self, quota: &Quota) -> u64 {
-        let lost = |usage: &Unbooked| usage.settled_losses.counted(usage.lost, quota.on_crash);
+        let lost = |usage: &Unbooked| usage.settled_losses.counted(usage.lost, quota);
         self.unbooked().fold(0, |sum, usage| sum.saturating_add(usage.used).saturating_add(lost(usage)))
     }
 

@@ -81,8 +81,8 @@ fn last_item(accounts: &Accounts, id: AccountId, cell: &Cell) -> ReportItem {
     };
 
     // The ledger does not apply `on_crash` to an item that states what is waived.
-    if item.waived().is_some() && accounts.forgives_crashes(id) {
-        item.add_waived(open);
+    if item.waived().is_some() {
+        item.add_waived(accounts.waived_in_crash(id, open));
     }
     item
 }

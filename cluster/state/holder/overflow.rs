@@ -1,15 +1,53 @@
 //! Charges that do not fit their quota: prepaid credit pays for them, and the ledger learns of them for its
 //! webhooks.
+//!
+//! While the quota has anything left, a charge stays in the quota's account, and the credit only backs its
+//! lease. The ledger then divides the real cost. A charge of which the quota can pay nothing goes to the
+//! credit's account.
 
 use super::assessment::{Assessment, Assessments, Check};
-use super::cell::Urgency;
+use super::cell::{Cell, Urgency};
 use super::cells::Cells;
 use super::queue::Arrival;
 use super::remaining::remaining;
 use super::request::{Charge, RejectionReason, Request};
 use super::review::Context;
+use crate::accounts::{Label, Position};
 
 impl<'a> Context<'a> {
+    /// The position of a charge's account together with the credit that backs it. `None` if the account alone
+    /// decides about the charge.
+    #[inline]
+    pub(super) fn with_credit<'p>(
+        &self,
+        position: &Position<'p>,
+        cell: Option<&Cell>,
+        request: &Request<'_>,
+        charge: &Charge,
+    ) -> Option<Position<'p>> {
+        if position.quota.overflow.is_none() || charge.is_shadow {
+            return None;
+        }
+
+        let left = remaining(position, cell);
+        let has_plenty = !position.balance.is_constrained && left >= i128::from(charge.amount);
+        if has_plenty || left <= 0 {
+            return None;
+        }
+
+        let index = request.charges.iter().position(|other| other.key == charge.key)?;
+        self.accounts.with_credit(position, || (request.label)(index))
+    }
+
+    /// A constrained position together with the credit that backs it, or else `position`.
+    pub(super) fn with_credit_if_constrained<'p>(&self, position: Position<'p>) -> Position<'p> {
+        if position.quota.overflow.is_none() || !position.balance.is_constrained {
+            return position;
+        }
+        // A constrained account exists, so it has its label.
+        self.accounts.with_credit(&position, Label::default).unwrap_or(position)
+    }
+
     /// Lets prepaid credit pay for the charge that was assessed last, if the charge's own quota cannot. The
     /// assessment of the credit then replaces the last one in `assessments`.
     pub(super) fn overflow_to_credit(
@@ -58,7 +96,7 @@ impl<'a> Context<'a> {
             return false;
         }
 
-        self.is_stranded(position, cells.get(position.id), charge.amount)
+        self.is_stranded(&self.with_credit_if_constrained(*position), cells.get(position.id), charge.amount)
             || self.exceeds_local_shares(position, charge.amount)
     }
 

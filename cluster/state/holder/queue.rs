@@ -96,7 +96,9 @@ impl Context<'_> {
         let claimed: i128 = earlier.take(WAITERS_EXAMINED_MAX).map(|(_, amount)| i128::from(*amount)).sum();
         let available = cell.map_or(0, |cell| cell.available);
         let free = position.balance.free.max(0) + i128::from(available);
-        position.is_overdrawn(available) || free - claimed < position.required(amount)
+        // The request's own lease would pledge the credit that is still free.
+        let is_overdrawn = position.is_overdrawn(available.saturating_add(position.unpledged_credit));
+        is_overdrawn || free - claimed < position.required(amount)
     }
 
     /// What to report about a cell's queue: the second in which its oldest request arrived.

@@ -48,12 +48,13 @@ pub(super) struct Context<'a> {
 }
 
 impl<'a> Context<'a> {
-    /// The position of an account, if requests are still admitted to it.
+    /// The position of an account with its credit, if requests are still admitted to it.
     pub fn current_position(&self, id: AccountId) -> Option<Position<'a>> {
         if self.is_draining {
             return None;
         }
-        self.accounts.position(id.key).filter(|position| position.id == id)
+        let position = self.accounts.position(id.key).filter(|position| position.id == id)?;
+        Some(self.with_credit_if_constrained(position))
     }
 
     /// Whether a report would make progress for a request of `amount`: it gets a lease, or makes the account

@@ -19,6 +19,7 @@ use crate::identity::parse_claim_name;
 use crate::ids::{ModelName, PlanName, QuotaName, TenantId};
 use crate::kind::{Boolean, DurationIn, Kind, Number, Words, map, name, short_or, text, texts};
 use crate::period::{BillingAnchor, Period, PeriodKind, TimeZone};
+use crate::protocol::{Feature, ProtocolVersion};
 use crate::reader::{ConfigValue, Diagnostics, Fields, nearest};
 use crate::section::{OwnName, Partial, Section, one_key};
 use crate::shape::Shape;
@@ -128,11 +129,10 @@ pub enum Mode {
 }
 
 /// How a calendar quota treats the amount that a crashed node may have spent without reporting it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OnCrash {
     /// It counts against the limit, which is therefore never exceeded. It is not billed.
-    #[default]
     Deduct,
     /// It can be spent again.
     Forgive,
@@ -194,8 +194,11 @@ section! {
         /// `shadow` rejects nothing, and reports the requests that `enforce` would have rejected.
         mode: Mode = Words(&[("enforce", Mode::Enforce), ("shadow", Mode::Shadow)]).or("enforce").since(4),
         /// Whether the amount that a crashed node may have spent counts against the limit (`deduct`), or can be spent
-        /// again (`forgive`). It is never billed. Requires a `period`.
-        on_crash: OnCrash = Words(&[("deduct", OnCrash::Deduct), ("forgive", OnCrash::Forgive)]).or("deduct").since(4),
+        /// again (`forgive`). It is never billed. `forgive` also releases the reservations of a node that
+        /// has been unreachable for one to two minutes. Requires a `period`.
+        on_crash: Option<OnCrash> = Words(&[("deduct", OnCrash::Deduct), ("forgive", OnCrash::Forgive)])
+            .optional("`forgive` with `period: never`, otherwise `deduct`")
+            .since(4),
         /// `one-request` admits a request while any part of the limit is unreserved. The whole limit can then be used, and
         /// the cluster exceeds it by at most one request. With `none`, the whole reservation must fit. Requires a `period`.
         overdraft: Overdraft = Words(&[("none", Overdraft::None), ("one-request", Overdraft::OneRequest)]).or("none").since(9),
@@ -205,7 +208,7 @@ section! {
         notify_at: Vec<Threshold> = texts(text(Threshold::parse), 8).or_empty("none").since(4),
         /// Sends a webhook for each usage row that becomes final. Requires a `period`.
         notify_final: bool = Boolean.or("false").since(6),
-        /// A quota with `period: never` and the same key and unit, which pays for a request when this one is exhausted.
+        /// A quota with `period: never` and the same key and unit, which pays for what exceeds this one.
         /// Requires a `period`.
         overflow: Option<QuotaName> = name(QuotaName::parse).optional("requests are rejected").since(6),
         /// When the `overflow` credit pays under a soft limit. With `included`, a key spends its included amount, then its
@@ -255,6 +258,12 @@ fn check_quota(quota: &mut Partial<Quota>, fields: &Fields<'_>, diagnostics: &mu
     }
     if !is_valid {
         quota.limit = None;
+    }
+
+    // Like other defaults, this one is not stored.
+    let deducts_by_default = quota.period.flatten().is_some_and(|period| period != PeriodKind::Never);
+    if deducts_by_default && quota.on_crash == Some(Some(OnCrash::Deduct)) {
+        quota.on_crash = None;
     }
 }
 
@@ -308,6 +317,14 @@ impl Quota {
     /// Whether it is a calendar quota whose keys a client can invent. It only counts in the current period.
     pub fn is_fixed_window(&self) -> bool {
         self.period.is_some() && self.key.iter().any(KeyPart::is_client_controlled)
+    }
+
+    /// Whether `on_crash`, or its default under this cluster protocol, is `forgive`.
+    pub fn forgives_crashes(&self, protocol: u16) -> bool {
+        match self.on_crash {
+            Some(on_crash) => on_crash == OnCrash::Forgive,
+            None => self.period == Some(PeriodKind::Never) && protocol.supports(Feature::CreditPledges),
+        }
     }
 
     pub fn has_overdraft(&self) -> bool {

@@ -175,7 +175,7 @@ impl Setup {
                 .iter_mut()
                 .filter(|quota| quota.period.is_some() && quota.records_usage())
             {
-                quota.on_crash = on_crash;
+                quota.on_crash = Some(on_crash);
                 quota.notify_at = thresholds.to_vec();
                 if quota.period != Some(PeriodKind::Never) {
                     quota.keep_periods = keep_periods;

@@ -39,10 +39,11 @@ impl VerifiedSource {
             let ConfigSource { document, text, contracts } =
                 serde_json::from_str(&body).map_err(AdminRejection::invalid)?;
             drop(body);
-            let document = without_published(validated(document)?);
+            let mut document = without_published(validated(document)?);
             let Some(text) = text else { return Ok(Self { contracts, ..Self::without_text(document) }) };
             let mismatch = "`text` does not describe the configuration in `document`. Nothing was changed.";
-            let key_files = verify(&text, &document).ok_or_else(|| AdminRejection::invalid(mismatch))?;
+            let key_files =
+                verify_submitted(&text, &mut document).ok_or_else(|| AdminRejection::invalid(mismatch))?;
             return Ok(Self { contracts, ..Self::verified(document, text, key_files) });
         }
         match config::gateway::parse(&body) {
@@ -151,6 +152,16 @@ impl VerifiedSource {
 /// The key files of `text`, if it describes `document`.
 pub fn verify(text: &str, document: &GatewayConfiguration) -> Option<KeyFiles> {
     compare(config::gateway::parse(text).ok()?.value, document)
+}
+
+/// As [`verify`], for a request. The CLI of 0.4.0 and earlier omits `on_crash: deduct` from `document`, so
+/// that value is taken from `text`.
+fn verify_submitted(text: &str, document: &mut GatewayConfiguration) -> Option<KeyFiles> {
+    let parsed = config::gateway::parse(text).ok()?.value;
+    for (quota, written) in document.quotas.iter_mut().zip(&parsed.quotas) {
+        quota.on_crash = quota.on_crash.or(written.on_crash);
+    }
+    compare(parsed, document)
 }
 
 /// As [`verify`], for a stored revision, in which a node has resolved each `renamed_from`.
@@ -263,6 +274,16 @@ routes: [{name: open, match: {path: /open}, upstream: a, access: public}]
             assert_eq!(source.text(), None);
             assert_eq!(config::gateway::parse(&source.into_yaml()).expect("valid").value, document());
         }
+    }
+
+    #[test]
+    fn an_older_cli_can_apply_credit_that_deducts_crashes() {
+        let text = format!("{TEXT}quotas: {{q: {{key: tenant, limit: 0, period: never, on_crash: deduct}}}}");
+        let written = config::gateway::parse(&text).expect("valid").value;
+        let mut sent = written.clone();
+        sent.quotas[0].on_crash = None;
+
+        assert_eq!(*submit(sent, &text).expect("they agree").document(), written);
     }
 
     #[test]

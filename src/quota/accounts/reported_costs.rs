@@ -17,6 +17,11 @@ impl AccountManager {
         self.shared.ledger.protocol().supports(Feature::Billing)
     }
 
+    /// Whether the ledger bills the part of a cost that exceeds a quota to that quota's credit.
+    pub fn divides_costs(&self) -> bool {
+        self.shared.ledger.protocol().supports(Feature::CreditPledges)
+    }
+
     /// Opens an empty reservation in a charge's own account, even if it is exhausted. Also returns what the
     /// account has left. Never waits.
     ///

@@ -409,6 +409,10 @@ impl AccountLine {
 
         let bill = *bill;
         self.status = self.status_after(bill, &hold);
+        if let Some(credit) = &mut self.credit {
+            let beyond_quota = bill.spent().saturating_sub(hold.amount() - hold.overdraft());
+            credit.remaining = credit.remaining.saturating_sub(beyond_quota);
+        }
         hold.settle(holder::Settlement { used: bill.used, lost: bill.lost, waived: bill.waived, model });
     }
 

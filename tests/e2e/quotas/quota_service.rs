@@ -271,13 +271,15 @@ fn a_cost_of_zero_charges_nothing_and_a_report_is_billed_in_full() {
         assert_eq!(check(quota, 0.0).json()["quotas"][0]["remaining"], limit, "{quota}");
     }
 
-    // when the costs fit the budget, then only the credit, and then neither
+    // when the costs fit the budget, then both together, then the credit, and then neither
     assert_eq!(report("budget", 0.1 + 0.2).json()["quotas"][0]["remaining"], 0.7);
-    assert_eq!(check("budget", 0.75).json()["quotas"][0]["billed_to"], "credit");
+    assert_eq!(report("budget", 1.2).status, 200);
+    service.wait_for_usage("credit", "0.5");
+    assert_eq!(check("budget", 0.25).json()["quotas"][0]["billed_to"], "credit");
     assert_eq!(report("budget", 0.75).json()["quotas"][0]["billed_to"], "credit");
-    assert_eq!(report("budget", 5.0).status, 200);
     assert_eq!(check("budget", 0.0).json()["quotas"][0]["remaining"], 0.5);
     assert_eq!(report("budget", 1.0).status, 200);
+    service.wait_for_usage("credit", "2.5");
     assert_eq!(check("budget", 0.0).status, 429);
     assert_eq!(report("rate", 3.0).status, 200);
     service.cluster.wait(0, "/livez", "the debt", |_| check("rate", 0.0).status == 429);
@@ -289,8 +291,8 @@ fn a_cost_of_zero_charges_nothing_and_a_report_is_billed_in_full() {
     assert_eq!(envoy(&[("quota", "calls"), ("tenant", "acme")]), OVER_LIMIT);
     assert_eq!(envoy(&[("quota", "budget"), ("tenant", "acme"), ("mode", "report"), ("cost", "0.25")]), OK);
 
-    // then each cost is billed to one of the two
-    service.wait_for_usage("budget", "5.55");
+    // then each cost is billed once
+    service.wait_for_usage("budget", "1.25");
     service.wait_for_usage("credit", "2.5");
 }
 
@@ -337,6 +339,10 @@ fn the_figures_of_a_credit_carry_its_name() {
     });
 
     assert_eq!(json!(responses), json!([[null, null, 0.75], [null, "credit", 2], ["credit", "credit", 1.5]]));
+
+    let divided = service.check(json!([entry("budget", "globex", 1.25)])).json();
+    let figures = ["billed_to", "balance_of", "remaining"].map(|name| &divided["quotas"][0][name]);
+    assert_eq!(json!(figures), json!([null, "credit", 1.75]));
 }
 
 #[test]

@@ -25,16 +25,6 @@ pub(super) fn check(configuration: &GatewayConfiguration, findings: &mut Finding
                 );
             }
         }
-
-        for quota in budgets(configuration, route).filter(|quota| !quota.has_overdraft()) {
-            let Some(credit) = &quota.overflow else { continue };
-            let name = &quota.name;
-            findings.warning(
-                &path,
-                format!("`{credit}` pays before `{name}` is spent, as soon as a request's reservation exceeds the rest of `{name}`."),
-                "set `overdraft: one-request` on both quotas",
-            );
-        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use config::amount::Decimal;
 use config::period::PeriodKind;
-use config::quota::{KeyPart, OnCrash};
+use config::quota::KeyPart;
 
 use super::books::{Entry, Key};
 use super::calendar::VIEW_LAG_NS;
@@ -198,12 +198,10 @@ impl<'b> Account<'b> {
 
     /// The most that `on_crash: forgive` lets it spend again.
     pub fn forgiven_max(&self) -> u128 {
-        match self.key.quota.on_crash {
-            OnCrash::Deduct => 0,
-            OnCrash::Forgive => {
-                self.possible().map(|it| it.booking.lost_max).sum::<u128>() + self.crash_loss_max(NEVER)
-            }
+        if !self.key.may_forgive_crashes() {
+            return 0;
         }
+        self.possible().map(|it| it.booking.lost_max).sum::<u128>() + self.crash_loss_max(NEVER)
     }
 
     /// The grants and resets that may belong to it.

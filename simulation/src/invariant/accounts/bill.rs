@@ -7,8 +7,6 @@
 //! * `waivers`: nothing is waived of a delivered response, or of one that its client has cut.
 //! * `grants`: each grant and each reset is applied once, although it is sent again. A void takes back what it reports.
 
-use config::quota::OnCrash;
-
 use super::account::Account;
 use super::books::{Books, Entry};
 use super::disruptions::NEVER;
@@ -143,7 +141,7 @@ pub(super) fn check_loss(books: &Books<'_>, coverage: &mut Coverage) -> Result<(
 
 pub(super) fn check_waivers(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     for (account, reading) in readings(books) {
-        if account.key.quota.on_crash == OnCrash::Forgive {
+        if account.key.may_forgive_crashes() {
             continue;
         }
         let waived_max = account.possible().map(|entry| entry.booking.waived_max).sum();

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 
 use api::usage::UsageRow;
 use config::amount::Decimal;
+use config::protocol::Feature;
 use config::quota::{KeyPart, Mode, OnQuorumLoss, Quota};
 
 use super::account::Account;
@@ -295,6 +296,11 @@ impl<'h> Key<'h> {
 
     pub fn is_enforced(&self) -> bool {
         self.quota.mode == Mode::Enforce
+    }
+
+    /// Prepaid credit without `on_crash` forgives only once the cluster has the protocol for that.
+    pub fn may_forgive_crashes(&self) -> bool {
+        self.quota.forgives_crashes(Feature::CreditPledges.since())
     }
 
     /// The lowest and the highest limit that may have been effective between these instants.

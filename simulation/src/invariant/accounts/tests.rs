@@ -20,8 +20,8 @@ upstreams: {a: {endpoints: [\"http://a.example\"]}}
 issuers: {dev: {issuer: i, audiences: [q], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}}
 quotas:
   calls: {key: tenant, limit: 3, period: day, time_zone: Europe/Berlin}
-  credits: {key: tenant, limit: 250, period: never}
-  soft: {key: tenant, limit: 1, period: never, mode: shadow}
+  credits: {key: tenant, limit: 250, period: never, on_crash: deduct}
+  soft: {key: tenant, limit: 1, period: never, mode: shadow, on_crash: deduct}
   parallel: {key: tenant, concurrent: 1}
   rate: {key: tenant, limit: {rate: 10/s, burst: 100}}
 routes:

@@ -78,7 +78,8 @@ fn book_buckets(services: &StepServices, check: &Check, source: &KeySource<'_>, 
     }
 }
 
-/// Opens the first account that the cost fits, or else the first that has anything left, or else the first.
+/// Opens the first account that has anything left, or else the first. If the ledger cannot divide costs yet,
+/// an account that the whole cost fits has precedence.
 fn open_payer<'r>(
     services: &StepServices,
     rules: &'r [ChargeRule<AccountRule>],
@@ -99,7 +100,7 @@ fn open_payer<'r>(
             .open(rule.key.named_tenant(), &charge, &|_| rule.key.label(source))
             .map_err(rejection)?;
 
-        if left >= charge.amount {
+        if left >= charge.amount || (left > 0 && services.accounts.divides_costs()) {
             return Ok(Some((rule, reservation)));
         }
         too_small.push((left, (rule, reservation)));
