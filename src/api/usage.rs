@@ -118,7 +118,8 @@ pub struct UsageRow {
     pub used: String,
     /// The cost above `included` and the grants or, in shadow mode, above `limit` and the grants.
     pub overage: String,
-    /// With `overflow_after: included`: the cost that was billed to the credit instead of becoming `overage`. Omitted if 0.
+    /// What the quota's `overflow` credit has paid for this row's requests. Requests that arrive after the
+    /// quota is used up are only in the credit's row. Omitted if 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub paid_by_credit: Option<String>,
     /// Reservations whose real cost is unknown. They are not billed, and count against the limit unless they are waived.
@@ -126,6 +127,10 @@ pub struct UsageRow {
     /// The part of `lost` that does not count against the limit, because the upstream or the gateway failed. Absent if 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waived: Option<String>,
+    /// What nodes hold for requests in progress, and for the next requests of a busy key. It is not deducted
+    /// from `remaining`. Omitted if 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reserved: Option<String>,
     /// An amount, or `unlimited`.
     pub remaining: String,
     /// Whether the period is over and all nodes have reported the key's requests. Its amounts no longer change.

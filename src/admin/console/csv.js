@@ -63,6 +63,7 @@ export function toCsv(rows) {
   if (rows.some((row) => row.key.model)) columns.key_model = (row) => asText(row.key.model);
   columns.paid_by_credit = (row) => row.paid_by_credit ?? "0";
   columns.waived = (row) => row.waived ?? "0";
+  columns.reserved = (row) => row.reserved ?? "0";
   const lines = rows.map((row) => Object.values(columns).map((cell) => quoted(`${cell(row) ?? ""}`)).join(","));
   return [Object.keys(columns).join(","), ...lines.sort(), ""].join("\n");
 }

@@ -12,7 +12,7 @@ import { adjustButtons } from "./grants.js";
  *   & Record<"id" | "quota" | "unit" | "period" | "granted" | "used" | "overage" | "lost" | "remaining", string>
  *   & Record<"period_start" | "period_end", string | null> & Record<"shadow" | "final" | "incomplete", boolean>
  *   & {key: import("./format.js").Key, earlier_terms: import("./format.js").ReplacedTerms[], models?: Record<string, string>}
- *   & {paid_by_credit?: string, waived?: string}} Usage
+ *   & {paid_by_credit?: string, waived?: string, reserved?: string}} Usage
  * @typedef {{usage: Usage, points: {at_ms: number, billed: string}[]}} Series
  */
 
@@ -58,6 +58,7 @@ function usageCard(series) {
       ["Granted", nonZero(usage.granted)],
       ["Lost", nonZero(usage.lost)],
       ["Of which waived", nonZero(usage.waived ?? "0")],
+      ["Reserved", nonZero(usage.reserved ?? "0")],
       [usage.period_end ? "Remaining" : "Credit left", amount(usage.remaining)],
     ]), adjustButtons(usage)),
     ...usage.earlier_terms.map((terms) => usage.period_end && hint(replacedTerms(terms))),

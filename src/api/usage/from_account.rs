@@ -53,6 +53,7 @@ impl From<&accounts::UsageRow> for UsageRow {
             paid_by_credit: (row.paid_by_credit > 0).then(|| amount(row.paid_by_credit)),
             lost: amount(row.lost),
             waived: (row.waived > 0).then(|| amount(row.waived)),
+            reserved: (row.reserved > 0).then(|| amount(row.reserved)),
             remaining: bound(row.remaining),
             is_final: row.is_final,
             incomplete: row.has_gap,

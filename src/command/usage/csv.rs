@@ -27,7 +27,7 @@ const MODEL_COLUMNS: [&str; 2] = ["model", "billed"];
 /// Programs may read columns by position, so new ones are appended.
 const LAST_COLUMNS: [&str; 7] = ["final", "id", "plan", "included", "incomplete", "earlier_terms", "shadow"];
 /// These follow the optional `key_model`, which keeps its position. They are not known by model.
-const APPENDED_AMOUNT_COLUMNS: [&str; 2] = ["paid_by_credit", "waived"];
+const APPENDED_AMOUNT_COLUMNS: [&str; 3] = ["paid_by_credit", "waived", "reserved"];
 
 /// With their full-width forms.
 const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
@@ -79,7 +79,8 @@ pub fn render(rows: &[UsageRow], layout: Layout) -> Result<String, csv::Error> {
             }
         } else {
             last.extend(
-                [&row.paid_by_credit, &row.waived].map(|amount| amount.as_deref().unwrap_or("0").to_owned()),
+                [&row.paid_by_credit, &row.waived, &row.reserved]
+                    .map(|amount| amount.as_deref().unwrap_or("0").to_owned()),
             );
             let UsageRow { limit, granted, used, overage, lost, remaining, .. } = row;
             writer.write_record(
@@ -223,10 +224,11 @@ mod tests {
         row.key.model = Some("small".to_owned());
         row.paid_by_credit = Some("30".to_owned());
         row.waived = Some("2".to_owned());
+        row.reserved = Some("7".to_owned());
 
         let text = render(&[row], Layout::default()).expect("CSV");
-        assert!(text.contains(",shadow,key_model,paid_by_credit,waived\n"), "{text}");
-        assert!(text.ends_with(",small,30,2\n"), "{text}");
+        assert!(text.contains(",shadow,key_model,paid_by_credit,waived,reserved\n"), "{text}");
+        assert!(text.ends_with(",small,30,2,7\n"), "{text}");
     }
 
     #[test]
@@ -245,9 +247,11 @@ mod tests {
         assert_eq!(
             lines(Layout::default()),
             [
-                format!("{key},limit,granted,used,overage,lost,remaining,{last},paid_by_credit,waived"),
                 format!(
-                    r#"monthly,"'=a,""b",,,,,{period},100,5,70,0,3,32,false,5f0c,pro,80,false,,false,0,0"#
+                    "{key},limit,granted,used,overage,lost,remaining,{last},paid_by_credit,waived,reserved"
+                ),
+                format!(
+                    r#"monthly,"'=a,""b",,,,,{period},100,5,70,0,3,32,false,5f0c,pro,80,false,,false,0,0,0"#
                 ),
             ]
         );

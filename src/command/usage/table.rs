@@ -8,7 +8,7 @@ use config::printable;
 
 use crate::command::top::shadow_rejections;
 
-const HEADINGS: [&str; 15] = [
+const HEADINGS: [&str; 16] = [
     "quota",
     "key",
     "period",
@@ -22,16 +22,17 @@ const HEADINGS: [&str; 15] = [
     "paid_by_credit",
     "lost",
     "waived",
+    "reserved",
     "remaining",
     "state",
 ];
-const AMOUNTS: Range<usize> = 5..14;
+const AMOUNTS: Range<usize> = 5..15;
 const KEY: usize = 1;
 const PLAN: usize = 3;
 const INCLUDED: usize = 5;
 const LIMIT: usize = 6;
 const USED: usize = 8;
-const STATE: usize = 14;
+const STATE: usize = 15;
 
 type Line = [String; HEADINGS.len()];
 
@@ -102,6 +103,7 @@ fn cells(row: &UsageRow) -> Line {
     let included = row.included.clone().unwrap_or_default();
     let paid_by_credit = row.paid_by_credit.clone().unwrap_or_default();
     let waived = row.waived.clone().unwrap_or_default();
+    let reserved = row.reserved.clone().unwrap_or_default();
     let UsageRow { quota, period, unit, limit, granted, used, overage, lost, remaining, .. } = row;
     [
         quota,
@@ -117,6 +119,7 @@ fn cells(row: &UsageRow) -> Line {
         &paid_by_credit,
         lost,
         &waived,
+        &reserved,
         remaining,
         &state(row),
     ]
@@ -172,6 +175,13 @@ monthly  acme  2026-01-01  pro   requests        80    100        5    70       
         let text = table(&[UsageRow { paid_by_credit: Some("30".to_owned()), ..example_row("acme") }]);
         assert!(text.contains("overage  paid_by_credit  lost"), "{text}");
         assert!(text.contains(" 30     3 "), "{text}");
+    }
+
+    #[test]
+    fn open_reservations_are_shown() {
+        let text = table(&[UsageRow { reserved: Some("7".to_owned()), ..example_row("acme") }]);
+        assert!(text.contains("lost  reserved  remaining"), "{text}");
+        assert!(text.contains(" 7         32 "), "{text}");
     }
 
     #[test]
