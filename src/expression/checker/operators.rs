@@ -1,0 +1,110 @@
+//! Checks operators, which the parser represents as calls.
+
+use cel::IdedExpr;
+use cel::common::ast::{CallExpr, operators};
+
+use super::attributes::{Key, Selection};
+use super::{Checked, Checker};
+use crate::functions::Function;
+use crate::operators::{Arithmetic, OPERATORS, Operator};
+use crate::tree::{Access, Attribute, Node};
+use crate::types::Type;
+use crate::value::Value;
+use crate::{CompileError, Field};
+
+impl Checker<'_> {
+    pub(super) fn operator_or_call(&mut self, syntax: &IdedExpr, call: &CallExpr) -> Checked {
+        let name = call.func_name.as_str();
+        let binary = OPERATORS.iter().find(|(symbol, _)| operators::find_operator(symbol) == Some(name));
+        match (name, call.args.as_slice(), binary) {
+            (operators::LOGICAL_NOT, [operand], _) => {
+                Ok((Node::Not(self.expect(operand, &Type::Bool)?.into()), Type::Bool))
+            }
+            (operators::LOGICAL_AND | operators::LOGICAL_OR, [left, right], _) => {
+                let left = self.expect(left, &Type::Bool)?.into();
+                let right = self.expect(right, &Type::Bool)?.into();
+                Ok((Node::Logical { decisive: name == operators::LOGICAL_OR, left, right }, Type::Bool))
+            }
+            (operators::CONDITIONAL, [condition, then, otherwise], _) => {
+                let condition = self.expect(condition, &Type::Bool)?.into();
+                let (then, left) = self.check(then)?;
+                let (otherwise, right) = self.check(otherwise)?;
+                let result =
+                    left.common(&right).ok_or_else(|| self.mismatch(syntax, "? :", &left, &right))?;
+                Ok((Node::Conditional { condition, then: then.into(), otherwise: otherwise.into() }, result))
+            }
+            (operators::NEGATE, [operand], _) => match self.required(operand)? {
+                (node, found @ (Type::Int | Type::Double | Type::Dyn)) => {
+                    Ok((self.apply(syntax, Function::Negate, "-", vec![node])?, found))
+                }
+                (_, found) => Err(self.error(syntax, format!("found {found}, expected int or double"))),
+            },
+            (operators::IN, [key, container], _) if self.namespace(container).is_some() => self
+                .selection(Selection { syntax: key, container, key: Key::of(key), access: Access::Presence }),
+            (_, [left, right], Some(&(symbol, operator))) => {
+                let (left, left_type) = self.required(left)?;
+                let (right, right_type) = self.required(right)?;
+                let Some(result) = result_type(operator, &left_type, &right_type) else {
+                    return Err(self.mismatch(syntax, symbol, &left_type, &right_type));
+                };
+                if matches!(operator, Operator::Equal | Operator::NotEqual | Operator::In) {
+                    self.record_plans(&left, &right);
+                    self.record_plans(&right, &left);
+                }
+                Ok((Node::Binary { operator, symbol, left: left.into(), right: right.into() }, result))
+            }
+            _ => self.call(syntax, call),
+        }
+    }
+
+    fn record_plans(&mut self, operand: &Node, other: &Node) {
+        let names = match (operand, other) {
+            (Node::Fallback { optional, .. }, _) => return self.record_plans(optional, other),
+            (Node::Attribute { attribute: Attribute::Text(Field::Plan), .. }, Node::Constant(names)) => names,
+            _ => return,
+        };
+        let names = if let Value::List(names) = names { names } else { std::slice::from_ref(names) };
+        for name in names {
+            if let Value::String(name) = name
+                && !name.is_empty()
+            {
+                self.reads.plans.insert(name.to_string());
+            }
+        }
+    }
+
+    pub(super) fn mismatch(&self, syntax: &IdedExpr, name: &str, left: &Type, right: &Type) -> CompileError {
+        let help = match (left, right) {
+            (_, Type::String) if name == "in" => "search a string with `.contains(...)`",
+            (Type::Null, _) | (_, Type::Null) => {
+                "a missing value is not `null`; test for it with `has(...)`, or return `optional.none()`"
+            }
+            _ if left.is_optional() != right.is_optional() => "use `optional.of(...)` or `.orValue(...)`",
+            _ => "convert one side with `int(...)`, `double(...)` or `string(...)`",
+        };
+        self.error(syntax, format!("`{name}` cannot be applied to {left} and {right}")).with_help(help)
+    }
+}
+
+/// `None`: the operator would always fail, or always have the same result.
+fn result_type(operator: Operator, left: &Type, right: &Type) -> Option<Type> {
+    let known = if *left == Type::Dyn { right } else { left };
+    match operator {
+        Operator::Equal | Operator::NotEqual => left.may_equal(right).then_some(Type::Bool),
+        Operator::In => left.may_equal(right.element()?).then_some(Type::Bool),
+        Operator::Order(_) => {
+            let is_ordered =
+                known.may_be_number() || matches!(known, Type::String | Type::Bytes | Type::Bool);
+            (is_ordered && left.may_equal(right)).then_some(Type::Bool)
+        }
+        Operator::Arithmetic(operation) => {
+            let common = left.common(right)?;
+            match (operation, known) {
+                (Arithmetic::Add, Type::List(_)) => Some(common),
+                (Arithmetic::Add, Type::String | Type::Bytes) => Some(known.clone()),
+                (Arithmetic::Remainder, Type::Double) => None,
+                _ => known.may_be_number().then(|| known.clone()),
+            }
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! Evaluates checked expressions for one request.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use crate::budget::{Budget, CALL, ITERATIONS_MAX, STEP};
+use crate::error::{EvaluationError, Failure, Reason};
+use crate::tree::{Access, Attribute, LoopKind, Node};
+use crate::value::{Value, whole_number};
+use crate::{Expression, Inputs, Json};
+
+pub(crate) const VALUE_BYTES_MAX: usize = 4 << 10;
+
+/// The result of an expression with [`Purpose::Value`](crate::Purpose::Value).
+#[derive(Clone, Debug, PartialEq)]
+pub enum Scalar {
+    /// At most 4 KiB, of any characters.
+    String(String),
+    Int(i64),
+    /// Finite. A whole number up to 2^53 is an `Int` instead.
+    Double(f64),
+}
+
+impl fmt::Display for Scalar {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::String(text) => text.fmt(f),
+            Self::Int(number) => number.fmt(f),
+            Self::Double(number) => number.fmt(f),
+        }
+    }
+}
+
+/// All expressions that one evaluator evaluates share one work limit.
+pub struct Evaluator<'a> {
+    inputs: &'a dyn Inputs,
+    budget: Budget,
+    iterations: usize,
+    variables: Vec<Value<'a>>,
+    query: Option<Value<'a>>,
+    cookies: Option<Value<'a>>,
+}
+
+impl<'a> Evaluator<'a> {
+    pub fn new(inputs: &'a dyn Inputs) -> Self {
+        let budget = Budget::new(inputs.json().map_or(0, |json| json.body_bytes));
+        Self { inputs, budget, iterations: 0, variables: Vec::new(), query: None, cookies: None }
+    }
+
+    /// # Errors
+    /// If an input is missing, ambiguous or of the wrong type, or if a limit is exceeded.
+    pub fn condition(&mut self, expression: &'a Expression) -> Result<bool, EvaluationError> {
+        self.iterations = 0;
+        Ok(self.test(&expression.root)?)
+    }
+
+    /// `None`: the result is an optional that is empty or `null`.
+    ///
+    /// # Errors
+    /// As [`Evaluator::condition`], or if the result is not a [`Scalar`].
+    pub fn value(&mut self, expression: &'a Expression) -> Result<Option<Scalar>, EvaluationError> {
+        self.iterations = 0;
+        let scalar = match self.evaluate(&expression.root)? {
+            Value::Absent | Value::Null if expression.is_optional() => return Ok(None),
+            Value::String(text) if text.len() > VALUE_BYTES_MAX => Err(Reason::TooLong),
+            Value::String(text) => Ok(Scalar::String(String::from(&*text))),
+            Value::Int(number) => Ok(Scalar::Int(number)),
+            // A double would merge neighbouring 64-bit IDs into one quota key.
+            Value::Uint(number) => {
+                Ok(i64::try_from(number).map_or_else(|_| Scalar::String(number.to_string()), Scalar::Int))
+            }
+            Value::Double(number) if number.is_finite() => {
+                Ok(whole_number(number).map_or(Scalar::Double(number), Scalar::Int))
+            }
+            _ => Err(Reason::NotScalar),
+        };
+        Ok(Some(scalar.map_err(Failure::from)?))
+    }
+
+    pub(crate) fn evaluate(&mut self, node: &'a Node) -> Result<Value<'a>, Failure<'a>> {
+        self.budget.charge(STEP)?;
+        match node {
+            // Borrowed, so that the workers do not contend for a reference count.
+            Node::Constant(Value::String(text)) => Ok(Value::from(&**text)),
+            Node::Constant(value) => Ok(value.clone()),
+            Node::Variable(index) => Ok(self.variables[*index].clone()),
+            Node::Attribute { attribute, access, label } => accessed(self.read(attribute), *access, label),
+            Node::Element { container, key, access, label } => {
+                let element = match self.evaluate(container)? {
+                    Value::Absent => Ok(Value::Absent),
+                    container => container.get(&self.evaluate(key)?, &mut self.budget),
+                };
+                accessed(element, *access, label)
+            }
+            Node::Unwrap { optional, access, label } => {
+                accessed(Ok(self.evaluate(optional)?), *access, label)
+            }
+            Node::Fallback { optional, fallback } => match self.evaluate(optional)? {
+                Value::Absent => self.evaluate(fallback),
+                value => Ok(value),
+            },
+            Node::MapOptional { optional, body } => match self.evaluate(optional)? {
+                Value::Absent => Ok(Value::Absent),
+                value => self.with_variable(value, |this| this.evaluate(body)),
+            },
+            Node::Not(operand) => Ok(Value::Bool(!self.test(operand)?)),
+            Node::Logical { decisive, left, right } => {
+                decide(*decisive, [left, right].into_iter().map(|operand| self.test(operand)))
+            }
+            Node::Conditional { condition, then, otherwise } => {
+                let branch = if self.test(condition)? { then } else { otherwise };
+                self.evaluate(branch)
+            }
+            Node::Binary { operator, symbol, left, right } => {
+                let left = self.evaluate(left)?;
+                let right = self.evaluate(right)?;
+                operator.apply(&left, &right, &mut self.budget).map_err(|reason| reason.of(symbol))
+            }
+            Node::Call { function, name, arguments } => {
+                let arguments =
+                    arguments.iter().map(|it| self.evaluate(it)).collect::<Result<Vec<_>, _>>()?;
+                function.call(name, &arguments, &mut self.budget).map_err(|reason| reason.of(name))
+            }
+            Node::Loop { kind, range, condition, label } => self.run_loop(*kind, range, condition, label),
+        }
+    }
+
+    fn test(&mut self, node: &'a Node) -> Result<bool, Failure<'a>> {
+        match self.evaluate(node)? {
+            Value::Bool(result) => Ok(result),
+            _ => Err(Reason::NotBoolean.into()),
+        }
+    }
+
+    fn with_variable<T>(&mut self, value: Value<'a>, evaluate: impl FnOnce(&mut Self) -> T) -> T {
+        self.variables.push(value);
+        let result = evaluate(self);
+        self.variables.pop();
+        result
+    }
+
+    fn run_loop(
+        &mut self,
+        kind: LoopKind,
+        range: &'a Node,
+        condition: &'a Node,
+        label: &'a str,
+    ) -> Result<Value<'a>, Failure<'a>> {
+        let range = self.evaluate(range)?;
+        let elements = range.elements(&mut self.budget).map_err(|reason| reason.of(label))?;
+        if matches!(kind, LoopKind::All | LoopKind::Exists) {
+            return decide(
+                kind == LoopKind::Exists,
+                elements.map(|element| self.iterate(element, condition)),
+            );
+        }
+
+        self.budget.charge(CALL)?;
+        let mut matching = Vec::new();
+        for element in elements {
+            if self.iterate(element.clone(), condition)? {
+                matching.push(element);
+            }
+        }
+        Ok(if kind == LoopKind::Filter {
+            Value::List(matching.into())
+        } else {
+            Value::Bool(matching.len() == 1)
+        })
+    }
+
+    fn iterate(&mut self, element: Value<'a>, condition: &'a Node) -> Result<bool, Failure<'a>> {
+        self.iterations += 1;
+        if self.iterations > ITERATIONS_MAX {
+            return Err(Reason::TooManyIterations.into());
+        }
+        self.budget.charge(STEP)?;
+        self.with_variable(element, |this| this.test(condition))
+    }
+
+    fn read(&mut self, attribute: &Attribute) -> Result<Value<'a>, Reason> {
+        let inputs = self.inputs;
+        let budget = &mut self.budget;
+        match attribute {
+            Attribute::Text(field) => text(inputs.text(*field), budget),
+            Attribute::Param(name) => text(inputs.param(name), budget),
+            Attribute::Header(name) => header(inputs.header(name), budget),
+            // `ip(...)` rejects the IPv4-mapped addresses of a dual-stack listener.
+            Attribute::Address => {
+                text(inputs.address().map(|it| it.to_canonical().to_string().into()), budget)
+            }
+            Attribute::Query => cached(&mut self.query, || Value::from_pairs(inputs.query(), budget)),
+            Attribute::Cookies => cached(&mut self.cookies, || Value::from_pairs(inputs.cookies(), budget)),
+            Attribute::Json => Ok(inputs.json().map_or(Value::Absent, Json::root)),
+            Attribute::Authenticated => Ok(Value::Bool(inputs.is_authenticated())),
+            Attribute::Scopes => {
+                budget.charge(CALL + STEP * inputs.scopes().len())?;
+                Ok(Value::List(inputs.scopes().iter().map(|scope| Value::from(&**scope)).collect()))
+            }
+            Attribute::Claim(name) => {
+                budget.charge(STEP)?;
+                inputs.claim(name).map_or(Ok(Value::Absent), |claim| Value::from_claim(claim, budget))
+            }
+        }
+    }
+}
+
+fn accessed<'a>(
+    found: Result<Value<'a>, Reason>,
+    access: Access,
+    label: &'a str,
+) -> Result<Value<'a>, Failure<'a>> {
+    match (found, access) {
+        (Err(reason), _) => Err(reason.of(label)),
+        (Ok(Value::Absent), Access::Required) => Err(Reason::Missing.of(label)),
+        (Ok(value), Access::Presence) => Ok(Value::Bool(!value.is_absent())),
+        (Ok(value), _) => Ok(value),
+    }
+}
+
+/// One decisive operand decides the result, even if another fails: no value of that one would change it.
+fn decide<'a>(
+    decisive: bool,
+    operands: impl Iterator<Item = Result<bool, Failure<'a>>>,
+) -> Result<Value<'a>, Failure<'a>> {
+    let mut first_failure = None;
+    for operand in operands {
+        match operand {
+            Ok(result) if result == decisive => return Ok(Value::Bool(decisive)),
+            Ok(_) => {}
+            Err(failure) if failure.reason.is_fatal() => return Err(failure),
+            Err(failure) => first_failure = first_failure.or(Some(failure)),
+        }
+    }
+    first_failure.map_or(Ok(Value::Bool(!decisive)), Err)
+}
+
+/// Charges for the text, because the inputs may have decoded or copied it.
+fn text<'a>(text: Option<Cow<'a, str>>, budget: &mut Budget) -> Result<Value<'a>, Reason> {
+    budget.charge(CALL + 4 * text.as_deref().map_or(0, str::len))?;
+    Ok(text.map_or(Value::Absent, Value::from))
+}
+
+fn header<'a>(bytes: Option<Cow<'a, [u8]>>, budget: &mut Budget) -> Result<Value<'a>, Reason> {
+    budget.charge(CALL + 8 * bytes.as_deref().map_or(0, <[u8]>::len))?;
+    let value = match bytes {
+        None => Ok(Value::Absent),
+        Some(Cow::Borrowed(bytes)) => str::from_utf8(bytes).map(Value::from),
+        Some(Cow::Owned(bytes)) => str::from_utf8(&bytes).map(Value::copy_of),
+    };
+    value.map_err(|_| Reason::Unreadable)
+}
+
+fn cached<'a>(
+    cache: &mut Option<Value<'a>>,
+    read: impl FnOnce() -> Result<Value<'a>, Reason>,
+) -> Result<Value<'a>, Reason> {
+    match cache {
+        Some(value) => Ok(value.clone()),
+        None => Ok(cache.insert(read()?).clone()),
+    }
+}
