@@ -40,6 +40,10 @@ impl BasicAuthRule {
         let users = entries.rev().map(|entry| (Arc::clone(&entry.user), Arc::new(User::new(entry))));
         Self { users: users.collect(), turns: FairSemaphore::new(TURNS, WAITING_MAX) }
     }
+
+    pub(crate) fn has_user(&self, name: &str) -> bool {
+        self.users.contains_key(name)
+    }
 }
 
 struct User {

@@ -16,6 +16,7 @@
 //! api_key_usage  when API keys were last used
 //! quota_keys     the cached quota keys of an identity
 //! secrets        reads the secrets and keys that a gateway configuration names
+//! service_issuer the identity in the approval of an issuer's auth service
 //! service_tokens the tokens of the quota service's callers
 //! ```
 pub mod actor;
@@ -33,6 +34,7 @@ pub mod jwt;
 pub mod login;
 mod quota_keys;
 pub mod secrets;
+mod service_issuer;
 pub mod service_tokens;
 pub mod testing;
 pub mod tls;
@@ -63,6 +65,7 @@ pub use error::AuthError;
 pub use identity::{Identity, Verified};
 pub use jwt::verifiers::Verifiers;
 pub use login::TokenEndpoint;
+pub use service_issuer::InvalidClaims;
 
 /// The compiled access rule of a route. It holds the keys of the route's own revision, so that no request
 /// mixes two revisions.

@@ -61,6 +61,8 @@ pub struct Caller {
     /// The socket's peer address, or the one from a PROXY header.
     pub peer: SocketAddr,
     pub scheme: Scheme,
+    /// The IP address that its listener is bound to, which may be `0.0.0.0`.
+    pub listen_address: Option<IpAddr>,
     /// Set if it connected to one of the `listeners` of the node file or the gateway configuration.
     pub named_listener: Option<ListenerName>,
     /// The port that clients connect to. Set only on a listener of the gateway configuration.
@@ -91,6 +93,7 @@ impl Caller {
         Self {
             peer,
             scheme,
+            listen_address: None,
             named_listener: None,
             public_port: None,
             configured: None,

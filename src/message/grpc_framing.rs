@@ -1,7 +1,29 @@
-//! Follows the message boundaries of a gRPC stream, so that a size limit can apply to each message. Pure.
+//! The length-prefixed messages of gRPC: frames a single one, and follows the boundaries of a stream, so that a
+//! size limit can apply to each message. Pure.
+
+use bytes::{Buf, Bytes};
+use prost::Message;
 
 /// A flag byte, and the length of the message in four bytes.
-const PREFIX_BYTES: usize = 5;
+pub const PREFIX_BYTES: usize = 5;
+
+/// The body of a unary call or of its response.
+pub fn frame(message: &impl Message) -> Vec<u8> {
+    let length = message.encoded_len();
+    let mut body = Vec::with_capacity(PREFIX_BYTES + length);
+    body.push(0);
+    body.extend_from_slice(&(length as u32).to_be_bytes());
+    message.encode(&mut body).expect("a vector grows as needed");
+    body
+}
+
+/// The message in the body of a unary call or of its response. `None`: the body is not exactly one
+/// uncompressed message.
+pub fn only_message(mut body: Bytes) -> Option<Bytes> {
+    let compression_flag = body.try_get_u8().ok()?;
+    let length = body.try_get_u32().ok()?;
+    (compression_flag == 0 && length as usize == body.len()).then_some(body)
+}
 
 /// The position within a stream of length-prefixed messages.
 #[derive(Debug, Default)]

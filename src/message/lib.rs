@@ -1,14 +1,16 @@
 //! HTTP messages: validation, header rewriting, body streaming and rejections, independent of routing and upstreams.
 
+pub mod auth_decision;
 pub mod body;
 pub mod caller;
 mod captures;
 pub mod content_coding;
 pub mod credential;
 pub mod edits;
+pub mod ext_authz;
 pub mod forwarded;
 pub mod grpc;
-mod grpc_framing;
+pub mod grpc_framing;
 pub mod head;
 pub mod header_effect;
 pub mod header_names;

@@ -13,9 +13,9 @@ use auth::login::{HOST_PREFIX, RequestedUrl};
 use bytes::Bytes;
 use config::action::Scheme;
 use config::path_normalization::{self, NormalizedPath};
-use http::Method;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
+use http::{Method, Version};
 use hyper::ext::Protocol;
 use tokio::time::Instant;
 
@@ -201,6 +201,10 @@ impl Received {
     /// The method as it was sent. For an extended CONNECT (RFC 8441): GET.
     pub fn method(&self) -> &Method {
         &self.0.parts.method
+    }
+
+    pub fn version(&self) -> Version {
+        self.0.parts.version
     }
 
     /// The `Access-Control-Request-Method`, if the request is a CORS preflight.

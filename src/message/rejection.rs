@@ -3,6 +3,7 @@
 //! The `Display` text is for logs. Clients see the [`ProblemType`] and [`Rejection::detail`].
 
 mod account;
+mod auth_service;
 mod contract;
 mod expression;
 mod problem_type;
@@ -25,6 +26,7 @@ use llm::MeterError;
 use quota::{QuotaError, QuotaRule, Violation};
 
 pub use self::account::{AccountRejection, AccountViolation};
+pub use self::auth_service::{AuthService, InvalidDecision};
 pub use self::contract::{ContractViolation, InputError};
 pub use self::expression::ExpressionRejection;
 pub use self::problem_type::{GrpcCode, ProblemType};
@@ -122,15 +124,15 @@ pub enum Rejection {
     TenantSuspended { reason: Option<Arc<str>> },
     /// The client gets the forward-auth service's response.
     #[error("denied by forward auth with status {}", answer.status())]
-    ForwardAuthDenied { answer: Box<Response<Bytes>> },
+    ForwardAuthDenied { service: AuthService, answer: Box<Response<Bytes>> },
     #[error("redirected to login")]
     LoginRequired { answer: Box<Response<Bytes>> },
     #[error("the identity provider or forward-auth service is unavailable")]
     ProviderDown,
     #[error("the forward-auth service did not respond in time")]
-    ForwardAuthTimeout,
-    #[error("the forward-auth service responded in gRPC instead of with an HTTP status")]
-    ForwardAuthGrpc,
+    ForwardAuthTimeout { service: AuthService },
+    #[error("the forward-auth service {why}")]
+    ForwardAuthInvalid { service: AuthService, why: InvalidDecision },
     /// The provider and the gateway's login settings do not match.
     #[error(transparent)]
     LoginFailed(LoginError),
@@ -278,8 +280,8 @@ impl Rejection {
             | Self::UpstreamSlow { .. }
             | Self::NoBackend
             | Self::ProviderDown
-            | Self::ForwardAuthTimeout
-            | Self::ForwardAuthGrpc
+            | Self::ForwardAuthTimeout { .. }
+            | Self::ForwardAuthInvalid { .. }
             | Self::LoginFailed(_)
             | Self::QuotaService(_)
             | Self::Fallback { .. } => Fault::Upstream,
@@ -332,7 +334,7 @@ impl Rejection {
             Self::TenantSuspended { .. } => ProblemType::TenantSuspended,
             Self::ForwardAuthDenied { .. } => ProblemType::NotPermitted,
             Self::LoginRequired { .. } => ProblemType::LogIn,
-            Self::ProviderDown | Self::ForwardAuthTimeout | Self::ForwardAuthGrpc => {
+            Self::ProviderDown | Self::ForwardAuthTimeout { .. } | Self::ForwardAuthInvalid { .. } => {
                 ProblemType::ProviderDown
             }
             Self::LoginFailed(_) => ProblemType::LoginFailed,
@@ -393,7 +395,7 @@ impl Rejection {
     /// The response that an HTTP client gets instead of a problem document.
     pub fn prepared_response(&self) -> Option<&Response<Bytes>> {
         match self {
-            Self::ForwardAuthDenied { answer }
+            Self::ForwardAuthDenied { answer, .. }
             | Self::LoginRequired { answer }
             | Self::Fallback { answer, .. } => Some(answer),
             _ => None,

@@ -29,6 +29,7 @@ use quota::QuotaManager;
 use quota::accounts::AccountManager;
 use router::charging::tenant_cache::TenantCache;
 use router::freshness::Freshness;
+use router::policy::approved_edits::ApprovedEdits;
 use router::policy::decision_headers::AuthResult;
 use router::policy::forward_auth::ForwardAuthClient;
 use router::{FindRoute, Found, MatchInput, PreRoutingAuth, RouteRule};
@@ -272,10 +273,10 @@ impl PreAuthLimited {
 #[derive(Debug)]
 pub struct Authenticated {
     limited: PreAuthLimited,
-    /// `None`: the route is public.
+    /// `None`: the caller is anonymous.
     identity: Option<Arc<Identity>>,
-    /// The headers of the forward-auth response. `None`: the route has no forward auth.
-    forward_auth_headers: Option<Box<HeaderMap>>,
+    /// `None`: no auth service has approved the request.
+    approved_edits: Option<Box<ApprovedEdits>>,
 }
 
 impl Authenticated {
@@ -283,18 +284,16 @@ impl Authenticated {
         &self.limited.routed
     }
 
-    /// `None`: the route is public.
+    /// `None`: the caller is anonymous.
     pub fn identity(&self) -> Option<&Arc<Identity>> {
         self.identity.as_ref()
     }
 
-    /// The headers of the forward-auth response. `None`: the route has no forward auth.
-    pub fn forward_auth_headers(&self) -> Option<&HeaderMap> {
-        self.forward_auth_headers.as_deref()
-    }
-
     fn result(&self) -> AuthResult<'_> {
-        AuthResult { identity: self.identity.as_deref(), forward_auth: self.forward_auth_headers() }
+        AuthResult {
+            identity: self.identity.as_deref(),
+            forward_auth: self.approved_edits.as_deref().map(ApprovedEdits::copied),
+        }
     }
 }
 
@@ -359,14 +358,14 @@ impl Admitted {
         self.rule().headers_for_decisions(self.received(), self.authenticated.result())
     }
 
-    /// `None`: the route is public.
+    /// `None`: the caller is anonymous.
     pub fn identity(&self) -> Option<&Arc<Identity>> {
         self.authenticated.identity()
     }
 
-    /// The headers of the forward-auth response. `None`: the route has no forward auth.
-    pub fn forward_auth_headers(&self) -> Option<&HeaderMap> {
-        self.authenticated.forward_auth_headers()
+    /// `None`: no auth service has approved the request.
+    pub fn approved_edits(&self) -> Option<&ApprovedEdits> {
+        self.authenticated.approved_edits.as_deref()
     }
 
     /// Whose share of shared resources the request counts against.
@@ -380,8 +379,8 @@ impl Admitted {
 
     /// Identifies the caller in cache and idempotency keys.
     pub fn caller(&self) -> CallerId {
-        let result = match (&self.rule().forward_auth, self.forward_auth_headers()) {
-            (Some(forward_auth), Some(headers)) => forward_auth.result(headers),
+        let result = match (&self.rule().forward_auth, self.approved_edits()) {
+            (Some(forward_auth), Some(edits)) => forward_auth.result(edits.copied()),
             _ => Default::default(),
         };
         CallerId::new(self.authenticated.identity.as_deref(), result, self.received().host())

@@ -176,7 +176,8 @@ fn reply(
     head.normalize_length().map_err(|why| broken(outgoing, why))?;
 
     // A forward-auth service redirects to its own login page.
-    if head.present.has(HeaderSet::LOCATION) && rule.route.rewrite_location && !outgoing.is_forward_auth {
+    if head.present.has(HeaderSet::LOCATION) && rule.route.rewrite_location && outgoing.auth_service.is_none()
+    {
         rewrite_location(outgoing, connection.address(), &mut head.parts.headers);
     }
     connection.allow_large_reads(&outgoing.owner);

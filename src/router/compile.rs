@@ -11,6 +11,7 @@
 //! that are now locked out. That part fails closed: tokens for an unusable key, and requests for a route that
 //! does not compile, get 503.
 
+mod authentication;
 mod lookalikes;
 mod reuse;
 
@@ -19,15 +20,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
+use auth::Verifiers;
 use auth::login::CookieCipher;
 use auth::secrets::{self, Secret, SecretError};
-use auth::{AccessRule, BasicAuthRule, LoginRule, TokenRule, Verifiers};
 use config::access::{CredentialLocation, TokenAccess};
 use config::action::{Action, SplitBy};
 use config::flag::{Flag, FlagName};
 use config::gateway::GatewayConfiguration;
 use config::identity::{Issuer, SecretSource};
-use config::ids::{ContractName, IssuerName, QuotaName, UpstreamName};
+use config::ids::{ContractName, QuotaName, UpstreamName};
 use config::quota::{KeyPart, Quota};
 use config::route::{Accept, Access, Route};
 use config::upstream::Upstream;
@@ -58,7 +59,6 @@ use crate::policy::cors::CorsRule;
 use crate::policy::decision_headers::{DecisionHeaders, headers_read};
 use crate::policy::direct::{Direct, Fallback};
 use crate::policy::flags::FlagsRule;
-use crate::policy::forward_auth::ForwardAuthRule;
 use crate::policy::ip_restriction::IpRule;
 use crate::policy::lifecycle::LifecycleRule;
 use crate::policy::mirror::MirrorRule;
@@ -179,7 +179,7 @@ pub fn compile(
             rules.push(rule);
             continue;
         }
-        let rule = compiler.route_with_contract(&llm::with_defaults(route)).unwrap_or_else(|error| {
+        let rule = compiler.route_with_variants(&llm::with_defaults(route)).unwrap_or_else(|error| {
             problems.push(Unusable { path: format!("routes[{index}]"), why: error.to_string() });
             RouteRule {
                 responses: responses.clone(),
@@ -358,13 +358,6 @@ impl Compiler<'_> {
             Action::Redirect(redirect) => (None, Some(Direct::redirect(redirect)?)),
             Action::Respond(respond) => (None, Some(Direct::respond(respond)?)),
         };
-        let forward_auth = match &route.forward_auth {
-            Some(forward_auth) => {
-                let rule = ForwardAuthRule::compile(forward_auth, upstream(&forward_auth.upstream)?)?;
-                Some(rule.with_edits_of(route)?.removing(self.trusted.by(&forward_auth.upstream))?)
-            }
-            None => None,
-        };
         // A copy would cost what no quota has reserved.
         let mirror = match route.mirror.as_ref().filter(|_| route.meter.is_none()) {
             Some(mirror) => {
@@ -374,6 +367,7 @@ impl Compiler<'_> {
                 let is_set = |name: &String| {
                     route.headers.request.set.contains_key(name)
                         || identity_headers(route).any(|own| own == name)
+                        || route.access.headers_from_service(&self.source.document.issuers).contains(name)
                 };
                 let untrusted = self.trusted.by(&mirror.upstream).filter(|name| !is_set(name));
                 rule.untrusted = HeaderEdits::default().removing(untrusted)?;
@@ -420,7 +414,9 @@ impl Compiler<'_> {
             contract: None,
             meter: self.meter(route)?,
             flags: FlagsRule::new(flags, self.source.secret),
-            forward_auth: forward_auth.map(Box::new),
+            forward_auth: self.forward_auth(route)?,
+            issuer_service: self.issuer_service(route)?,
+            anonymous: None,
             resource_metadata: self.resource_metadata(route),
             cors: self.cors(route)?,
             ip_restrictions: self.ip_restrictions(route),
@@ -481,7 +477,8 @@ impl Compiler<'_> {
             .filter_map(|name| self.upstreams.get(name));
         let read =
             headers_read(route, quotas.map(Arc::as_ref), flags.map(Arc::as_ref), upstreams.map(Arc::as_ref));
-        DecisionHeaders::compile(route, read, |name| edits.removes(name))
+        let from_service = route.access.headers_from_service(&self.source.document.issuers);
+        DecisionHeaders::compile(route, from_service, read, |name| edits.removes(name))
     }
 
     /// The route's quotas before and after authentication.
@@ -528,42 +525,6 @@ impl Compiler<'_> {
             }
         }
         Ok((pre_auth, post_auth))
-    }
-
-    fn access(&self, access: &Access, parts: &[KeyPart]) -> AccessRule {
-        match access {
-            Access::Public => AccessRule::Public,
-            Access::Token(access) => {
-                let sorted = |texts: &[String]| {
-                    let texts: BTreeSet<&str> = texts.iter().map(String::as_str).collect();
-                    texts.into_iter().map(Box::from).collect::<Arc<[Box<str>]>>()
-                };
-                let claims = access.claims.iter();
-                let logins = access.issuers.iter().filter(|_| access.login);
-                let has_login = |name: &&IssuerName| {
-                    let mut issuers = self.source.document.issuers.iter();
-                    issuers.any(|issuer| issuer.name == **name && issuer.login.is_some())
-                };
-                let login = logins.into_iter().find(has_login).map(|issuer| LoginRule {
-                    issuer: issuer.clone(),
-                    cookie_cipher: CookieCipher::new(self.source.secret),
-                });
-                AccessRule::Token(TokenRule {
-                    verifiers: Arc::clone(self.verifiers),
-                    issuers: access.issuers.clone().into(),
-                    api_keys: access.api_keys,
-                    client_certificates: access.client_certificates,
-                    basic_auth: access.basic_auth.as_deref().map(BasicAuthRule::new).map(Arc::new),
-                    login,
-                    locations: access.credential_locations().into(),
-                    scopes: sorted(&access.scopes),
-                    any_scope: sorted(&access.any_scope),
-                    claims: claims.map(|(claim, texts)| (claim.as_str().into(), sorted(texts))).collect(),
-                    needs_tenant: parts.contains(&KeyPart::Tenant),
-                    needs_client: parts.contains(&KeyPart::Client),
-                })
-            }
-        }
     }
 }
 

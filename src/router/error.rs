@@ -25,8 +25,8 @@ pub enum RouteError {
     UnknownPathParameter { id: String, name: String },
     #[error("`contract.schemes` names {name:?}, which no operation of the contract requires")]
     UnknownScheme { name: String },
-    #[error("`contract.allow_anonymous` cannot be combined with {feature}")]
-    Anonymous { feature: &'static str },
+    #[error("`{key}` cannot be combined with {feature}")]
+    Anonymous { key: &'static str, feature: &'static str },
     #[error("quota {quota} is charged twice")]
     DuplicateQuota { quota: QuotaName },
     #[error(

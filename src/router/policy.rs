@@ -10,6 +10,7 @@
 //! cors              CORS preflights and response headers
 //! responses         compression, rate limit headers and custom error bodies
 //! forward_auth      forward auth requests and their cache keys
+//! approved_edits    what the approvals of auth services change in a request
 //! challenge         what a 401 offers in `WWW-Authenticate`
 //! resource_metadata the OAuth metadata of a route
 //! lifecycle         deprecation and sunset of API versions
@@ -20,6 +21,7 @@
 //! contract_lint     warns of routes that do not apply their contract as it is meant
 //! ```
 
+pub mod approved_edits;
 pub mod challenge;
 pub mod contract_lint;
 pub mod contract_rule;

@@ -15,7 +15,7 @@ use message::header_names::Lookalikes;
 use message::identity_headers::IdentityHeaders;
 use message::named_values::without_parameter;
 use message::received::Received;
-use message::rejection::Rejection;
+use message::rejection::{AuthService, Rejection};
 use quota::QuotaRule;
 use state::ids::Revision;
 
@@ -54,6 +54,10 @@ pub struct RouteRule {
     pub flags: Option<FlagsRule>,
     /// Forward auth.
     pub forward_auth: Option<Box<ForwardAuthRule>>,
+    /// The `service` of one of its issuers.
+    pub issuer_service: Option<Box<ForwardAuthRule>>,
+    /// Replaces this rule for a caller without a credential. `None`: the route is public, or rejects them.
+    pub anonymous: Option<Arc<RouteRule>>,
     pub resource_metadata: Option<Box<ResourceMetadata>>,
     pub cors: Option<Box<CorsRule>>,
     /// The top-level IP lists and the route's own. A client must pass all of them.
@@ -101,6 +105,8 @@ impl RouteRule {
             meter: None,
             flags: None,
             forward_auth: None,
+            issuer_service: None,
+            anonymous: None,
             resource_metadata: None,
             cors: None,
             ip_restrictions: Box::default(),
@@ -129,6 +135,21 @@ impl RouteRule {
 
     pub(crate) fn activate_in(&self, revision: Revision) {
         self.reused_in.store(revision.0, Relaxed);
+        if let Some(anonymous) = &self.anonymous {
+            anonymous.activate_in(revision);
+        }
+    }
+
+    pub fn auth_service(&self, service: AuthService) -> Option<&ForwardAuthRule> {
+        match service {
+            AuthService::Issuer => self.issuer_service.as_deref(),
+            AuthService::ForwardAuth => self.forward_auth.as_deref(),
+        }
+    }
+
+    /// In the order in which they are called.
+    pub fn auth_services(&self) -> impl Iterator<Item = &ForwardAuthRule> {
+        self.issuer_service.as_deref().into_iter().chain(self.forward_auth.as_deref())
     }
 
     /// The unit of one of the route's enforced token buckets.

@@ -17,6 +17,8 @@ use config::upstream::Upstream;
 use message::rejection::Rejection;
 
 pub use self::drops::Dropped;
+use router::policy::forward_auth::ForwardAuthRule;
+
 pub use self::limits::Stall;
 use crate::exchange::Exchange;
 
@@ -92,7 +94,7 @@ impl Context<'_> {
             Rejection::UpstreamUnreachable { limit, .. } | Rejection::UpstreamBroken { limit, .. } => {
                 limit.and_then(|limit| self.upstream_limit(limit))
             }
-            Rejection::ForwardAuthTimeout => self.forward_auth_timeout(),
+            Rejection::ForwardAuthTimeout { service } => self.forward_auth_timeout(*service),
             Rejection::QuotasFull => return self.quota_capacity(),
 
             Rejection::RouteMismatch(mismatch) => Some(policies::route_mismatch(mismatch)),
@@ -112,11 +114,12 @@ impl Context<'_> {
                 self.policy("contract", "The request violates this contract.")
             }
             Rejection::Auth(_) => self.access(),
-            Rejection::ForwardAuthDenied { .. } => self.forward_auth("This service denied the request."),
-            Rejection::ForwardAuthGrpc => self.forward_auth(
-                "This service responded in gRPC. Forward auth needs a service that decides by HTTP status.",
-            ),
-            Rejection::Expression(rejection) => self.expression(rejection),
+            Rejection::ForwardAuthDenied { service, .. } => {
+                self.forward_auth(*service, "This service denied the request.")
+            }
+            Rejection::ForwardAuthInvalid { service, why } => {
+                self.forward_auth(*service, &format!("This service {why}."))
+            }
             Rejection::Meter(error) => self.meter(error),
             Rejection::VersionGone { .. } => self.policy("lifecycle", "The sunset date has passed."),
             Rejection::NoPartition => {
@@ -185,6 +188,13 @@ impl Setting {
 
     fn of_route(route: &Route, key: &str, value: impl Display) -> Self {
         Self::new(format!("routes.{}.{key}", route.name), value)
+    }
+
+    fn of_auth_service(route: &Route, service: &ForwardAuthRule, key: &str, value: impl Display) -> Self {
+        match &service.issuer {
+            Some(issuer) => Self::new(format!("issuers.{}.service.{key}", issuer.name), value),
+            None => Self::of_route(route, &format!("forward_auth.{key}"), value),
+        }
     }
 
     fn of_upstream(upstream: &Upstream, key: &str, value: impl Display) -> Self {

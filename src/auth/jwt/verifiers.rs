@@ -13,7 +13,7 @@ use world::UnixMs;
 use super::claims::Claims;
 use super::key_set::KeySet;
 use super::policy::{IntrospectionEndpoint, Policy};
-use super::token::{MalformedToken, Unverified, unsupported_feature};
+use super::token::{MalformedToken, Unverified, unsupported_feature, unverified_iss};
 use super::{iss, json};
 use crate::api_key;
 use crate::error::AuthError;
@@ -30,8 +30,10 @@ pub struct Verifiers {
     since: Revision,
     /// By `iss`, which is unique in a gateway configuration.
     by_iss: BTreeMap<Box<str>, Policy>,
+    /// The issuers with a `service`, which have no `iss`.
+    services: Vec<Policy>,
     /// Claims whose values an identity keeps.
-    kept: Box<[Box<str>]>,
+    pub(crate) kept: Box<[Box<str>]>,
 }
 
 impl Verifiers {
@@ -43,6 +45,7 @@ impl Verifiers {
         mut secret: impl FnMut(&SecretSource) -> Result<Secret, SecretError>,
     ) -> (Self, Vec<Unusable>) {
         let mut by_iss: BTreeMap<Box<str>, Policy> = BTreeMap::new();
+        let mut services = Vec::new();
         let mut problems = Vec::new();
         for issuer in issuers {
             let keys = KeySet::load(issuer, &mut secret, &mut problems);
@@ -71,7 +74,9 @@ impl Verifiers {
                 client_claim: issuer.client_claim.as_str().into(),
                 issuer: issuer.clone(),
             };
-            if let Some(duplicate) = by_iss.get_mut(issuer.issuer.as_str()) {
+            if issuer.service.is_some() {
+                services.push(policy);
+            } else if let Some(duplicate) = by_iss.get_mut(issuer.issuer.as_str()) {
                 let why = format!("another issuer also has the `iss` {:?}", issuer.issuer);
                 problems.push(Unusable { path: format!("issuers.{}.issuer", issuer.name), why });
                 // It is ambiguous which policy applies to its tokens, so the keys of both are disabled.
@@ -80,7 +85,7 @@ impl Verifiers {
                 by_iss.insert(Box::from(issuer.issuer.as_str()), policy);
             }
         }
-        (Self { since, by_iss, kept: Box::new([]) }, problems)
+        (Self { since, by_iss, services, kept: Box::new([]) }, problems)
     }
 
     /// Whether this node can use every key and secret.
@@ -177,8 +182,16 @@ impl Verifiers {
 
     /// The claims by which an issuer names tenant and client.
     pub(crate) fn claims_of(&self, name: &IssuerName) -> Option<(&Arc<str>, &Arc<str>)> {
-        let policy = self.by_iss.values().find(|policy| policy.issuer.name == *name)?;
+        let policy = self.by_iss.values().chain(&self.services).find(|policy| policy.issuer.name == *name)?;
         Some((&policy.tenant_claim, &policy.client_claim))
+    }
+
+    /// Whether a token's unverified `iss` is that of one of these issuers.
+    pub(crate) fn claims_to_be_from(&self, token: &str, issuers: &[IssuerName]) -> bool {
+        let Some(iss) = unverified_iss(token) else { return false };
+        self.by_iss
+            .values()
+            .any(|policy| issuers.contains(&policy.issuer.name) && iss::fits(&policy.issuer, &iss))
     }
 
     /// Checks everything about a token but the requirements of its route.

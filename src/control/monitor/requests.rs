@@ -135,7 +135,8 @@ fn issuer_settings(record: &RequestRecord, view: &View) -> Vec<SettingEffect> {
     let Some(access) = route.and_then(|route| route.access.token()) else { return Vec::new() };
 
     let mut settings = Vec::new();
-    for issuer in config.issuers.iter().filter(|issuer| access.issuers.contains(&issuer.name)) {
+    for issuer in config.issuers.iter().filter(|it| it.service.is_none() && access.issuers.contains(&it.name))
+    {
         let leeway = show_duration(issuer.leeway);
         let mut value =
             format!("issuer: {:?}, audiences: {:?}, leeway: {leeway}", issuer.issuer, issuer.audiences);

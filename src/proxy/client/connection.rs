@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::ControlFlow;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -74,6 +74,8 @@ pub struct PortSettings {
     pub tls: Option<TlsAcceptor>,
     /// Trusted proxies and PROXY protocol sources.
     pub proxies: Arc<Proxies>,
+    /// `None` until the socket is bound.
+    pub address: Option<IpAddr>,
     pub port: u16,
     /// The node is about to stop: each connection closes after its next response, so that clients move to other nodes.
     pub stopping: Arc<AtomicBool>,
@@ -227,6 +229,7 @@ async fn open(
     }
     let scheme = if entrance.tls.is_some() { Scheme::Https } else { Scheme::Http };
     let mut caller = Caller::new(peer, scheme, entrance.port, entrance.proxies);
+    caller.listen_address = entrance.address;
     caller.named_listener = entrance.name;
     if entrance.quota_service.is_some() {
         // The quota service authenticates each call before it uses the forwarding headers.

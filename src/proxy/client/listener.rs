@@ -46,6 +46,7 @@ impl ListenSocket {
     /// - `entrance`: settings for the connections of this socket.
     pub fn new(socket: Box<dyn Socket>, mut entrance: PortSettings) -> Self {
         let address = socket.local_addr();
+        entrance.address = Some(address.ip());
         entrance.port = address.port();
         Self { socket: Arc::new(Mutex::new(Some(socket))), address, entrance }
     }

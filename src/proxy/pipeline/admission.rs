@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use auth::Identity;
 use config::ids::TenantId;
-use http::header;
 use message::rejection::Rejection;
 use quota::QuotaStatuses;
 use router::policy::challenge::Challenge;
@@ -58,7 +57,9 @@ async fn complete_authentication(
 
     // The identity of a known credential is recorded even if the request is rejected.
     let mut holder = None;
-    let result = pending.complete(&gateway.services, &mut exchange.cookies, &mut holder).await;
+    let result = pending
+        .complete(&gateway.services, &gateway.metered_bodies, &mut exchange.cookies, &mut holder)
+        .await;
     exchange.is_identity_rejected = result.is_err();
     exchange.identity = holder.map(|identity| for_monitoring(gateway, identity));
 
@@ -71,9 +72,6 @@ async fn complete_authentication(
     };
 
     exchange.step("authenticate");
-    if let Some(forward_auth) = authenticated.forward_auth_headers() {
-        exchange.cookies.extend(forward_auth.get_all(header::SET_COOKIE).iter().cloned());
-    }
     Ok(authenticated)
 }
 

@@ -132,10 +132,10 @@ pub struct LoginRedirect {
 }
 
 impl LoginRedirect {
-    /// `None`: the route has no login, or the request is not a navigation.
+    /// `None`: the route requires no login, or the request is not a navigation.
     pub fn of(routed: &Routed) -> Option<Box<Self>> {
         let route = routed.login()?;
-        if !routed.received().is_navigation() {
+        if routed.rule().route.access.is_optional() || !routed.received().is_navigation() {
             return None;
         }
 

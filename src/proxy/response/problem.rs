@@ -120,7 +120,7 @@ fn grpc_code(rejection: &Rejection) -> GrpcCode {
     match rejection {
         // A gRPC client cannot use a fallback response, and is told to retry whatever the cause.
         Rejection::Fallback { .. } => GrpcCode::Unavailable,
-        Rejection::ForwardAuthDenied { answer } => match answer.status() {
+        Rejection::ForwardAuthDenied { answer, .. } => match answer.status() {
             // A redirect leads to a login.
             status if status == StatusCode::UNAUTHORIZED || status.is_redirection() => {
                 GrpcCode::Unauthenticated
@@ -163,8 +163,8 @@ fn add_status_headers(headers: &mut HeaderMap, rejection: &Rejection) {
         | Rejection::UpstreamCredential { .. }
         | Rejection::StaleView
         | Rejection::ProviderDown
-        | Rejection::ForwardAuthTimeout
-        | Rejection::ForwardAuthGrpc
+        | Rejection::ForwardAuthTimeout { .. }
+        | Rejection::ForwardAuthInvalid { .. }
         | Rejection::QuotasFull
         | Rejection::UpstreamFull { .. }
         | Rejection::Idempotency(IdempotencyConflict::InProgress | IdempotencyConflict::Undecided)
@@ -255,7 +255,8 @@ mod tests {
     fn a_forward_auth_denial_keeps_its_meaning_in_grpc() {
         for (status, code) in [(401, 16), (302, 16), (429, 8), (403, 7), (404, 7)] {
             let answer = Response::builder().status(status).body(Bytes::new()).expect("a response");
-            let rejection = Rejection::ForwardAuthDenied { answer: Box::new(answer) };
+            let service = message::rejection::AuthService::ForwardAuth;
+            let rejection = Rejection::ForwardAuthDenied { service, answer: Box::new(answer) };
             assert_eq!(grpc_code(&rejection) as u16, code, "{status}");
         }
     }

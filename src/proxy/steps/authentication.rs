@@ -1,6 +1,9 @@
-//! The authentication step: tokens, API keys, passwords, client certificates, browser login sessions and forward auth.
+//! The authentication step: tokens, API keys, passwords, client certificates, browser login sessions and auth
+//! services.
 
+mod anonymous;
 mod password;
+mod service;
 mod session;
 
 use std::sync::Arc;
@@ -8,14 +11,16 @@ use std::sync::Arc;
 use auth::{AccessRule, AuthError, Credential, Identity, PeerCertificate, TokenRule};
 use config::access::CredentialLocation;
 use http::HeaderValue;
+use llm::buffer::BufferBudget;
 use message::credential;
 use message::rejection::Rejection;
 
+use self::service::ServiceCalls;
 pub use self::session::RouteLogin;
-use super::{Authenticated, PreAuthLimited, Routed, StepServices, UNACCEPTED_CREDENTIAL, owner_of};
+use super::{Authenticated, PreAuthLimited, Routed, StepServices, UNACCEPTED_CREDENTIAL};
 
 /// The caller's identity, or the reason why its credential was not accepted. `Ok(None)`: the route is public,
-/// or its contract allows this call without a credential.
+/// or allows this request without a credential.
 type Identified = Result<Option<Arc<Identity>>, Rejection>;
 
 /// A request whose credential was not accepted, whose tenant is suspended, or whose route has forward auth.
@@ -41,7 +46,7 @@ impl Authenticated {
                 if limited.routed.rule.forward_auth.is_none()
                     && limited.routed.reject_suspended(services, identity.as_deref()).is_ok() =>
             {
-                Ok(Self { limited, identity, forward_auth_headers: None })
+                Ok(Self { limited, identity, approved_edits: None })
             }
             identified => Err(Box::new(PendingAuthentication { limited, identified })),
         }
@@ -50,6 +55,14 @@ impl Authenticated {
     /// Checks the credential again, after a request may have queued for minutes. A token that has only
     /// expired meanwhile is accepted.
     pub(super) fn reject_if_revoked(&mut self, services: &StepServices) -> Result<(), Rejection> {
+        // Only the issuer's service could verify its credential again.
+        if self.limited.routed.rule.issuer_service.is_some()
+            && let Some(identity) = &self.identity
+            && !services.tokens.is_still_valid(identity, services.world.clock.wall())
+        {
+            return Err(AuthError::Revoked.into());
+        }
+
         let is_api_key = self.identity.as_ref().is_some_and(|identity| identity.key.is_some());
         match self.limited.routed.identify(services) {
             Err(Rejection::Auth(error)) if is_api_key || error == AuthError::Revoked => Err(error.into()),
@@ -63,18 +76,19 @@ impl PendingAuthentication {
         &self.limited.routed
     }
 
-    /// Tries each remedy for a failed authentication: a renewed view lease, the login session, introspection,
-    /// new signing keys and anonymous access. Then calls the route's forward-auth service.
+    /// Tries each remedy for a failed authentication: a renewed view lease, the login session, the issuer's
+    /// service, introspection, new signing keys and anonymous access. Then calls the route's forward auth.
     ///
-    /// The cookies of a renewed session are added to `cookies`, even if the request is then rejected.
-    /// Likewise, `holder` is set to the identity of a known credential.
+    /// The cookies of a renewed session and of approvals are added to `cookies`, even if the request is then
+    /// rejected. Likewise, `holder` is set to the identity of a known credential.
     ///
     /// # Errors
-    /// The view is stale, the credential is rejected, its tenant is suspended, or forward auth denies the
+    /// The view is stale, the credential is rejected, its tenant is suspended, or an auth service denies the
     /// request.
     pub async fn complete(
         self,
         services: &StepServices,
+        buffers: &BufferBudget,
         cookies: &mut Vec<HeaderValue>,
         holder: &mut Option<Arc<Identity>>,
     ) -> Result<Authenticated, Rejection> {
@@ -99,11 +113,21 @@ impl PendingAuthentication {
         }
         if matches!(identified, Err(Rejection::Auth(AuthError::Expired))) && limited.routed.session.is_some()
         {
-            Box::pin(limited.routed.renew_session(services, cookies)).await?;
-            identified = limited.routed.identify(services);
+            let renewed = Box::pin(limited.routed.renew_session(services, cookies)).await;
+            identified = renewed.and_then(|()| limited.routed.identify(services));
         }
 
+        let mut calls = ServiceCalls { services, buffers, cookies, edits: None };
+        let needs_service = limited.routed.needs_issuer_service(services, &identified);
         match identified {
+            _ if needs_service => match Box::pin(calls.identify(&mut limited.routed)).await {
+                Ok(identity) => {
+                    *holder = Some(Arc::clone(&identity));
+                    identified =
+                        Box::pin(limited.routed.authorize_service_identity(services, identity)).await;
+                }
+                Err(rejection) => identified = Err(rejection),
+            },
             Err(Rejection::Auth(AuthError::NeedsIntrospection)) => {
                 Box::pin(limited.routed.introspect(services)).await?;
                 identified = limited.routed.identify(services);
@@ -120,26 +144,22 @@ impl PendingAuthentication {
         }
 
         if let Err(rejection) = identified {
+            // The upstream must not learn of an identity that the gateway has rejected.
+            calls.edits = None;
             identified = limited.routed.continue_anonymously(rejection).map(|()| None);
         }
 
         *holder = match &identified {
             Ok(identity) => identity.clone(),
-            Err(rejection) => limited.routed.holder_of_rejected(services, rejection),
+            Err(rejection) => {
+                holder.take().or_else(|| limited.routed.holder_of_rejected(services, rejection))
+            }
         };
         let identity = identified.map_err(|rejection| limited.routed.name_credentials(rejection))?;
         limited.routed.reject_suspended(services, identity.as_deref())?;
 
-        let Routed { rule, received, .. } = &limited.routed;
-        let Some(forward_auth) = &rule.forward_auth else {
-            return Ok(Authenticated { limited, identity, forward_auth_headers: None });
-        };
-        let source = limited.routed.verified_source();
-        let mut request = forward_auth.request(rule, received, identity.as_deref(), source);
-        request.extensions.insert(owner_of(identity.as_deref(), &limited.routed));
-        let arrival = received.arrival().clone();
-        let headers = services.forward_auth.authorize(Arc::clone(rule), request, arrival).await?;
-        Ok(Authenticated { limited, identity, forward_auth_headers: Some(Box::new(headers)) })
+        calls.forward_auth(&mut limited.routed, identity.as_deref()).await?;
+        Ok(Authenticated { limited, identity, approved_edits: calls.edits })
     }
 }
 

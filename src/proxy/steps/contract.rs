@@ -134,8 +134,8 @@ impl Authenticated {
             }
         }
 
-        // An operation with its own cost, or an anonymous caller, uses a variant of the route.
-        if let Some(rule) = contract.variant(&operation.id, self.identity.is_none()) {
+        // An operation with its own cost uses a variant of the route.
+        if let Some(rule) = contract.variant(&operation.id) {
             self.limited.routed.rule = Arc::clone(rule);
         }
         apply_mode(mode, conformance, validation)

@@ -1,10 +1,9 @@
-//! Applies the security requirements of a contract: operations without a credential, and those that need
-//! another one or several.
+//! Applies the security requirements of a contract to operations that need another credential, or several.
 
 use std::sync::Arc;
 
 use auth::{AccessRule, AuthError, Identity, TokenRule};
-use message::credential::{self, Sources};
+use message::credential;
 use message::rejection::Rejection;
 use openapi::contract::Operation;
 use openapi::contract::security::{Presented, SecurityPolicy};
@@ -13,34 +12,6 @@ use super::authentication::allows_introspection;
 use super::{Authenticated, Routed, StepServices};
 
 impl Routed {
-    /// Lets a request that failed authentication call an operation that needs no credential.
-    ///
-    /// # Errors
-    /// `rejection`, for any other operation. Also if the credential is optional, because a client must learn
-    /// that its own is invalid.
-    pub(super) fn continue_anonymously(&mut self, rejection: Rejection) -> Result<(), Rejection> {
-        let Some(contract) = &self.rule.contract else { return Err(rejection) };
-        if !contract.settings.allow_anonymous {
-            return Err(rejection);
-        }
-        let Ok(Some(call)) = contract.find(&self.received) else { return Err(rejection) };
-
-        let is_allowed = match &rejection {
-            Rejection::Auth(AuthError::Missing) => call.operation.allows_anonymous(),
-            // An invalid credential is ignored only if the operation takes none at all.
-            Rejection::Auth(_) => call.operation.security.iter().all(|it| it.schemes.is_empty()),
-            _ => false,
-        };
-        if !is_allowed {
-            return Err(rejection);
-        }
-
-        self.session = None;
-        // No credential was accepted, so none is forwarded to the upstream.
-        self.selected_sources = Some(Sources::default());
-        Ok(())
-    }
-
     /// Verifies the credential at one of the route's sources, or with `None` the client certificate.
     async fn verify_at(
         &mut self,
@@ -132,9 +103,9 @@ impl Authenticated {
         if let Some(index) = used.iter().min()
             && *index > 0
         {
-            // Forward auth and routing by claims have decided for the first credential, so no other one may
+            // Auth services and routing by claims have decided for the first credential, so no other one may
             // replace it.
-            if route.forward_auth.is_some() || !route.route.matches.claims.is_empty() {
+            if self.approved_edits.is_some() || !route.route.matches.claims.is_empty() {
                 return policy.check(&operation.security, &presented[..1]).map(drop);
             }
             self.identity = Some(Arc::clone(&presented[*index].identity));

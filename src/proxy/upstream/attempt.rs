@@ -89,8 +89,8 @@ impl<'t> AttemptContext<'t> {
     #[inline]
     pub(super) fn new(pool: &'t Pool, outgoing: &'t Outgoing, end: &'t RequestEnd, is_hedged: bool) -> Self {
         // The route's `rewrite.host` is meant for its own upstreams only.
-        let host = if outgoing.is_forward_auth {
-            outgoing.rule.forward_auth.as_ref().and_then(|forward_auth| forward_auth.host.as_ref())
+        let host = if let Some(service) = outgoing.auth_service {
+            outgoing.rule.auth_service(service).and_then(|service| service.host.as_ref())
         } else if outgoing.is_other_provider {
             None
         } else {

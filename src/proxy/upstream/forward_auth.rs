@@ -1,21 +1,21 @@
-//! The forward-auth client: calls a route's authorization service over the shared connection pool, and caches
-//! its approvals.
+//! The forward-auth client: calls a route's auth services over the shared connection pool, and caches
+//! their approvals.
 
 mod cache;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use http::request::Parts;
-use http::{HeaderMap, Request, Response};
+use config::access::AuthProtocol;
+use http::{HeaderMap, Response};
 use http_body_util::{BodyExt, Limited};
+use message::auth_decision::{Approval, AuthDecision};
 use message::body::{BodyError, ClientBody};
-use message::grpc;
-use message::received::Arrival;
-use message::rejection::Rejection;
+use message::rejection::{InvalidDecision, Rejection};
+use message::{ext_authz, grpc};
 use parking_lot::Mutex;
-use router::RouteRule;
-use router::policy::forward_auth::{ForwardAuthClient, denial};
+use router::policy::forward_auth::{AuthCall, ForwardAuthClient};
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 use world::BoxFuture;
@@ -45,68 +45,57 @@ impl CachingForwardAuth {
 }
 
 impl ForwardAuthClient for CachingForwardAuth {
-    /// The request counts against the [`Owner`] in its extensions, or else against its route.
-    fn authorize(
-        &self,
-        rule: Arc<RouteRule>,
-        mut head: Parts,
-        arrival: Arrival,
-    ) -> BoxFuture<'static, Result<HeaderMap, Rejection>> {
+    fn call(&self, call: AuthCall) -> BoxFuture<'static, Result<AuthDecision, Rejection>> {
         let pool = Arc::clone(&self.pool);
-        let cache = Arc::clone(&self.cache);
         Box::pin(async move {
-            let Some(forward_auth) = &rule.forward_auth else { return Ok(HeaderMap::new()) };
-
-            let key = forward_auth.cache_key(&rule, &head);
-            if let Some(headers) = key.and_then(|key| cache.lock().get(&key, Instant::now())) {
-                return Ok(headers);
-            }
-
-            let owner = head.extensions.remove().unwrap_or_else(|| Owner::Route(rule.route.name.clone()));
-            let login = head.extensions.remove();
-            let outgoing = Outgoing::subrequest(
-                Arc::clone(&rule),
-                Arc::clone(&forward_auth.upstream),
-                Traffic::Requests,
-                owner.clone(),
-                arrival,
-                Request::from_parts(head, ClientBody::empty()),
-            );
-            let result = timeout(forward_auth.settings.timeout, call(&pool, outgoing)).await;
-
-            let response = match result.unwrap_or(Err(SubrequestError::Timeout)) {
-                Ok(response) => response,
-                Err(why) => {
-                    let upstream = &forward_auth.upstream.name;
-                    debug!(route = %rule.route.name, %upstream, %why, "forward auth failed");
-                    return Err(match why {
-                        SubrequestError::Timeout => Rejection::ForwardAuthTimeout,
-                        SubrequestError::Grpc => Rejection::ForwardAuthGrpc,
-                        _ => Rejection::ProviderDown,
-                    });
-                }
+            let AuthCall { rule, service, request, owner, arrival } = call;
+            let Some(target) = rule.auth_service(service) else {
+                return Err(Rejection::Internal { why: "the route lacks its auth service" });
             };
-            if !response.status().is_success() {
-                return Err(denial(response, login));
-            }
 
-            let headers = response.into_parts().0.headers;
-            if let Some(key) = key {
-                cache.lock().insert(key, owner, &headers, forward_auth.settings.cache_for, Instant::now());
-            }
-            Ok(headers)
+            let mut outgoing = Outgoing::subrequest(
+                Arc::clone(&rule),
+                Arc::clone(&target.upstream),
+                Traffic::Requests,
+                owner,
+                arrival,
+                request.map(ClientBody::from_bytes),
+            );
+            outgoing.auth_service = Some(service);
+            let result =
+                timeout(target.settings.timeout, decide(&pool, outgoing, target.settings.protocol)).await;
+
+            result.unwrap_or(Err(SubrequestError::Timeout)).map_err(|why| {
+                debug!(route = %rule.route.name, upstream = %target.upstream.name, %why, "forward auth failed");
+                match why {
+                    SubrequestError::Timeout => Rejection::ForwardAuthTimeout { service },
+                    SubrequestError::Decision(why) => Rejection::ForwardAuthInvalid { service, why },
+                    _ => Rejection::ProviderDown,
+                }
+            })
         })
+    }
+
+    fn cached(&self, key: &[u8; 32]) -> Option<Approval> {
+        self.cache.lock().get(key, Instant::now())
+    }
+
+    fn store(&self, key: [u8; 32], owner: Owner, approval: &Approval, lifetime: Duration) {
+        self.cache.lock().insert(key, owner, approval, lifetime, Instant::now());
     }
 }
 
 /// Returns the service's decision. A 5xx response is an error, not a denial.
-///
-/// So is a gRPC response: its HTTP status is 200 even for a denial, which may be in the headers, the message or the trailers.
-async fn call(pool: &Pool, outgoing: Box<Outgoing>) -> Result<Response<Bytes>, SubrequestError> {
+async fn decide(
+    pool: &Pool,
+    outgoing: Box<Outgoing>,
+    protocol: AuthProtocol,
+) -> Result<AuthDecision, SubrequestError> {
     let (mut parts, body) = subrequest::send(pool, outgoing).await?.into_parts();
+    // A gRPC response has the HTTP status 200 even for a denial.
     let is_http_denial = matches!(parts.status.as_u16(), 401 | 403 | 429);
-    if grpc::content_type(&parts.headers).is_some() && !is_http_denial {
-        return Err(SubrequestError::Grpc);
+    if protocol == AuthProtocol::Http && grpc::content_type(&parts.headers).is_some() && !is_http_denial {
+        return Err(InvalidDecision::UnexpectedGrpc.into());
     }
     if parts.status.is_server_error() {
         return Err(SubrequestError::Status(parts.status));
@@ -118,15 +107,27 @@ async fn call(pool: &Pool, outgoing: Box<Outgoing>) -> Result<Response<Bytes>, S
         // The only error that `Limited` adds.
         Err(_) => BodyError::TooLarge { bytes_max: BODY_BYTES_MAX as u64 },
     })?;
-
-    if parts.status.is_success()
-        && (has_grpc_error(&parts.headers) || body.trailers().is_some_and(has_grpc_error))
-    {
-        return Err(SubrequestError::Grpc);
-    }
-
+    let trailers = body.trailers().cloned();
     parts.headers.remove(http::header::CONTENT_LENGTH);
-    Ok(Response::from_parts(parts, body.to_bytes()))
+    let response = Response::from_parts(parts, body.to_bytes());
+
+    Ok(match protocol {
+        AuthProtocol::Http => http_decision(response, trailers.as_ref())?,
+        AuthProtocol::Grpc => ext_authz::decision(response, trailers.as_ref())?,
+    })
+}
+
+fn http_decision(
+    response: Response<Bytes>,
+    trailers: Option<&HeaderMap>,
+) -> Result<AuthDecision, InvalidDecision> {
+    if !response.status().is_success() {
+        return Ok(AuthDecision::Denied(Box::new(response)));
+    }
+    if has_grpc_error(response.headers()) || trailers.is_some_and(has_grpc_error) {
+        return Err(InvalidDecision::UnexpectedGrpc);
+    }
+    Ok(AuthDecision::Approved(Approval { headers: response.into_parts().0.headers, removed: Vec::new() }))
 }
 
 fn has_grpc_error(headers: &HeaderMap) -> bool {

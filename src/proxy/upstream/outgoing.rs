@@ -20,7 +20,7 @@ use message::interim::Interim;
 use message::named_values::cookies;
 use message::proxy_headers::ProxyHeaders;
 use message::received::Arrival;
-use message::rejection::Rejection;
+use message::rejection::{AuthService, Rejection};
 use message::request_id::X_REQUEST_ID;
 use message::upgrade::{self, Upgrade};
 use message::{credential, forwarded, grpc, head};
@@ -58,8 +58,8 @@ pub struct Outgoing {
     pub(super) takes_trailers: bool,
     /// Receives the upstream's 1xx responses.
     pub(super) interim: Option<Arc<Interim>>,
-    /// A forward-auth request, to which the route's host rewrite does not apply.
-    pub(super) is_forward_auth: bool,
+    /// Set for a request to an auth service, to which the route's host rewrite does not apply.
+    pub(super) auth_service: Option<AuthService>,
     /// The key for consistent hashing, or the id of the address that a sticky cookie names.
     pub(super) key: Option<u64>,
     /// The sender, for outlier detection. `None`: no upstream of the request has session affinity.
@@ -92,7 +92,7 @@ impl Outgoing {
         let identity = admitted.identity().cloned();
         let owner = admitted.owner();
         let client_scheme = admitted.received().scheme();
-        let forward_auth_headers = admitted.forward_auth_headers().cloned();
+        let approved_edits = admitted.approved_edits().cloned().map(Box::new);
         let session_token = admitted.session_token().map(str::to_owned);
         let forwards_credential = rule.route.access.token().is_some_and(|access| access.forward_credential);
         let forwarded_sources =
@@ -136,6 +136,9 @@ impl Outgoing {
 
         // Apply the route's policies. The identity headers follow its edits, which thus cannot override them.
         replace_credentials(&rule, forwarded_sources, session_token, &mut parts);
+        if let Some(edits) = &approved_edits {
+            edits.remove_from(&mut parts.headers);
+        }
         let new_path = rule.route.rewrite.as_ref().and_then(|rewrite| rewrite.path.as_ref());
         if let Some(new_path) = new_path {
             let with_values = variables.as_ref().and_then(|variables| variables.new_path.as_ref());
@@ -143,10 +146,8 @@ impl Outgoing {
         }
         rule.edits.request.apply(&mut parts.headers, variables.as_deref());
         rule.identity_headers.apply(&mut parts.headers, identity.as_deref());
-        if let Some(forward_auth) = &rule.forward_auth
-            && let Some(headers) = forward_auth_headers
-        {
-            forward_auth.apply(&mut parts.headers, &headers);
+        if let Some(edits) = approved_edits {
+            edits.copy_to(&mut parts.headers);
         }
 
         // Add the gateway's own headers for this hop.
@@ -193,7 +194,7 @@ impl Outgoing {
             upgrade,
             takes_trailers,
             interim,
-            is_forward_auth: false,
+            auth_service: None,
             api: None,
             is_other_provider: false,
             key,
@@ -256,7 +257,7 @@ impl Outgoing {
             return false;
         }
 
-        self.is_forward_auth || self.rule.route.idempotent || head::is_safe(self.request.method())
+        self.auth_service.is_some() || self.rule.route.idempotent || head::is_safe(self.request.method())
     }
 
     /// Whether sending the request twice has the same effect and cost as sending it once.
@@ -267,7 +268,7 @@ impl Outgoing {
 
     #[inline]
     pub(super) fn is_subrequest(&self) -> bool {
-        self.is_forward_auth || self.traffic == Traffic::Mirrored
+        self.auth_service.is_some() || self.traffic == Traffic::Mirrored
     }
 
     /// Whether the client, and not the gateway, provides the key for the LLM provider at this upstream.
@@ -329,8 +330,7 @@ impl Outgoing {
             upgrade: None,
             takes_trailers: false,
             interim: None,
-            // The only other subrequest is a mirror's, which has `Traffic::Mirrored`.
-            is_forward_auth: traffic == Traffic::Requests,
+            auth_service: None,
             key: None,
             visitor,
             is_at_most_once: false,
@@ -450,6 +450,7 @@ fn may_use_proxy_headers(rule: &RouteRule) -> bool {
     rule.mirror.is_some()
         || rule.meter.is_some()
         || rule.forward_auth.is_some()
+        || rule.issuer_service.is_some()
         || rule.route.keep_request_id
         || rule.route.stale_if_error.is_some()
         || rule.edits.request.names().chain(rule.identity_headers.names()).any(ProxyHeaders::may_include)

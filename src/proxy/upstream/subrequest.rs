@@ -2,7 +2,7 @@
 
 use http::{Response, StatusCode};
 use message::body::BodyError;
-use message::rejection::Rejection;
+use message::rejection::{InvalidDecision, Rejection};
 use telemetry::exchange::Attempts;
 
 use super::pool::Pool;
@@ -18,8 +18,8 @@ pub(super) enum SubrequestError {
     SwitchedProtocols,
     #[error("the upstream responded with status {0}")]
     Status(StatusCode),
-    #[error("the upstream responded in gRPC")]
-    Grpc,
+    #[error("the auth service {0}")]
+    Decision(#[from] InvalidDecision),
     #[error("response body: {0}")]
     Body(#[from] BodyError),
     #[error("timed out")]

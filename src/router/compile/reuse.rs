@@ -51,11 +51,11 @@ impl<'a> Reusable<'a> {
         let reads_whole_configuration =
             rule.contract.is_some() || rule.usage.is_some() || rule.meter.is_some();
         let mirror = route.mirror.iter().map(|mirror| &mirror.upstream);
-        let forward_auth = route.forward_auth.iter().map(|forward_auth| &forward_auth.upstream);
+        let services = rule.auth_services().map(|service| &service.upstream.name);
         let is_unchanged = has_same_keys
             && !reads_whole_configuration
             && before == route
-            && route.upstreams().chain(mirror).chain(forward_auth).all(|name| self.has_same_upstream(name))
+            && route.upstreams().chain(mirror).chain(services).all(|name| self.has_same_upstream(name))
             && route.matches.listeners.iter().all(|name| self.has_same_kind_of_listener(name));
         is_unchanged.then(|| Arc::clone(rule))
     }

@@ -1,6 +1,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use auth::AccessRule;
 use config::access::TokenAccess;
 use config::action::{Branch, BranchTarget, Partition, PartitionBy, Respond, Split};
 use config::cost::Cost;

@@ -14,7 +14,7 @@ use openapi::contract::{CompiledContract, Operation};
 use openapi::{Requirement, Scheme};
 
 use crate::matching::table::Table;
-use crate::policy::contract_rule::{anonymous_variant, base};
+use crate::policy::contract_rule::base;
 
 pub fn warnings(configuration: &GatewayConfiguration, contracts: &ContractSet) -> Vec<Unusable> {
     let mut warnings = Vec::new();
@@ -32,7 +32,7 @@ pub fn warnings(configuration: &GatewayConfiguration, contracts: &ContractSet) -
         };
         if settings.allow_anonymous
             && !route.charges.is_empty()
-            && anonymous_variant(configuration, route).charges.is_empty()
+            && configuration.anonymous_variant(route).charges.is_empty()
             && let Some(operation) = operations.iter().find(|it| it.allows_anonymous())
         {
             messages.push(format!(

@@ -9,7 +9,7 @@ use config::cost::Cost;
 use config::gateway::GatewayConfiguration;
 use config::headers::EditValue;
 use config::ids::ContractName;
-use config::route::{Access, Route};
+use config::route::Route;
 use config::template::{HeaderTemplate, Variable};
 use config::units::UnixS;
 use gateway_io::unusable::Unusable;
@@ -133,8 +133,8 @@ pub struct ContractRule {
     pub settings: RouteContract,
     pub served: Arc<Served>,
     pub security: SecurityPolicy,
-    /// The route as it is compiled with the cost of an operation, and for anonymous requests.
-    variants: BTreeMap<(Option<u64>, bool), Arc<RouteRule>>,
+    /// The route as it is compiled with the cost of an operation.
+    variants: BTreeMap<u64, Arc<RouteRule>>,
     /// Replaces the paths of the contract, if the route declares multi-segment parameters.
     paths: Option<PathTree>,
     /// The request headers that the route sets.
@@ -157,23 +157,8 @@ impl ContractRule {
         check_names(settings, &served.compiled)?;
         let costs: BTreeSet<u64> = settings.costs.values().copied().collect();
         let mut variants = BTreeMap::new();
-        for cost in &costs {
-            variants.insert((Some(*cost), false), Arc::new(compile(&variant(configuration, route, *cost))?));
-        }
-        if settings.allow_anonymous && route.access != Access::Public {
-            let anonymous = anonymous_variant(configuration, route);
-            if let Err(RouteError::NeedsAuthentication { feature }) =
-                compile(&Route { access: Access::Public, ..anonymous.clone() })
-            {
-                return Err(RouteError::Anonymous { feature });
-            }
-            variants.insert((None, true), Arc::new(compile(&anonymous)?));
-            for cost in costs {
-                variants.insert(
-                    (Some(cost), true),
-                    Arc::new(compile(&variant(configuration, &anonymous, cost))?),
-                );
-            }
+        for cost in costs {
+            variants.insert(cost, Arc::new(compile(&variant(configuration, route, cost))?));
         }
         let paths = settings.operations.values().any(|it| it.multi_segment.is_some()).then(|| {
             contract::path_tree(served.compiled.operations(), |operation| {
@@ -187,6 +172,7 @@ impl ContractRule {
         let (mut supplied_headers, appended_headers): (Vec<String>, Vec<String>) =
             edits.add.keys().cloned().partition(|name| edits.remove.contains(name));
         supplied_headers.extend(edits.set.keys().chain(identity_headers(route)).cloned());
+        supplied_headers.extend_from_slice(route.access.headers_from_service(&configuration.issuers));
         Ok(Self {
             settings: settings.clone(),
             served,
@@ -213,10 +199,9 @@ impl ContractRule {
         self.settings.operations.get(operation).and_then(|it| it.mode).unwrap_or(self.settings.mode)
     }
 
-    /// The rule that replaces the route's own for this operation and caller.
-    pub fn variant(&self, operation: &str, is_anonymous: bool) -> Option<&Arc<RouteRule>> {
-        let cost = self.settings.costs.get(operation).copied();
-        self.variants.get(&(cost, is_anonymous)).or_else(|| self.variants.get(&(cost, false)))
+    /// The rule that replaces the route's own for this operation.
+    pub fn variant(&self, operation: &str) -> Option<&Arc<RouteRule>> {
+        self.variants.get(self.settings.costs.get(operation)?)
     }
 
     /// Validates the parameters as the upstream gets them, except for values that the client cannot influence.
@@ -282,15 +267,6 @@ fn check_names(settings: &RouteContract, contract: &CompiledContract) -> Result<
         Some(name) => Err(RouteError::UnknownScheme { name: name.clone() }),
         None => Ok(()),
     }
-}
-
-/// `route` without the quotas whose key needs a credential.
-pub(crate) fn anonymous_variant(configuration: &GatewayConfiguration, route: &Route) -> Route {
-    let mut variant = route.clone();
-    variant
-        .charges
-        .retain(|charge| configuration.quota(charge.quota.as_str()).is_none_or(|it| it.is_pre_auth()));
-    variant
 }
 
 /// `route` with `cost` in place of its fixed costs in requests.

@@ -23,7 +23,7 @@ use message::{forwarded, header_values};
 /// Where the gateway takes a header's value from.
 #[derive(Debug)]
 enum Source {
-    /// This header of the forward auth response.
+    /// This header of an auth service's `copy_headers`.
     ForwardAuth(String),
     /// This header of `identity_headers`.
     Identity(String),
@@ -46,7 +46,7 @@ enum Source {
 pub struct AuthResult<'a> {
     /// None: the route is public.
     pub identity: Option<&'a Identity>,
-    /// The headers of the forward auth response. None: the route has no forward auth.
+    /// The `copy_headers` of the route's auth services. None: no service has approved the request.
     pub forward_auth: Option<&'a HeaderMap>,
 }
 
@@ -55,11 +55,17 @@ pub struct AuthResult<'a> {
 pub struct DecisionHeaders(Box<[(HeaderName, Source)]>);
 
 impl DecisionHeaders {
+    /// - `from_service`: the `copy_headers` of its issuer's service.
     /// - `read`: see [`headers_read`].
     /// - `is_removed`: whether the route removes the header of this name before it forwards a request.
-    pub fn compile(route: &Route, read: BTreeSet<&str>, is_removed: impl Fn(&str) -> bool) -> Self {
+    pub fn compile(
+        route: &Route,
+        from_service: &[String],
+        read: BTreeSet<&str>,
+        is_removed: impl Fn(&str) -> bool,
+    ) -> Self {
         let replaced = read.into_iter().filter_map(|name| {
-            let source = source(route, name, is_removed(name))?;
+            let source = source(route, from_service, name, is_removed(name))?;
             Some((name.parse().ok()?, source))
         });
         Self(replaced.collect())
@@ -134,11 +140,11 @@ impl Source {
 
 /// The last stage that sets a header before the request is forwarded. `None`: decisions read the client's
 /// value.
-fn source(route: &Route, name: &str, is_removed: bool) -> Option<Source> {
+fn source(route: &Route, from_service: &[String], name: &str, is_removed: bool) -> Option<Source> {
     let plain = |name: &str| lookalike_of(name).unwrap_or_else(|| name.to_owned());
     let is_same = |other: &str| plain(other) == plain(name);
-    let mut copied = route.forward_auth.iter().flat_map(|forward_auth| &forward_auth.copy_headers);
-    if let Some(copied) = copied.find(|it| is_same(it)) {
+    let copied = route.forward_auth.iter().flat_map(|forward_auth| &forward_auth.copy_headers);
+    if let Some(copied) = copied.chain(from_service).find(|it| is_same(it)) {
         return Some(Source::ForwardAuth(copied.clone()));
     }
     let mut identity = route.access.token().into_iter().flat_map(|access| access.identity_headers.keys());

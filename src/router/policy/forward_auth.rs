@@ -1,24 +1,30 @@
-//! Forward auth: builds the request to the authorization service, its cache key, and the headers that its
-//! response adds. Pure.
+//! Builds the request to an auth service: a route's `forward_auth`, or the `service` of one of its issuers. Pure.
+
+mod cache_key;
+mod denial;
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use auth::{AccessRule, CallerId, Identity, caller_id};
+use auth::{AccessRule, CallerId, Identity};
 use bytes::Bytes;
-use config::access::{CredentialLocation, ForwardAuth};
+use config::access::{AuthProtocol, ForwardAuth};
+use config::identity::Issuer;
 use config::route::Route;
 use config::upstream::Upstream;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
-use http::{Method, Request, Response, StatusCode, Uri};
+use http::{Method, Request, Uri};
+use message::auth_decision::{Approval, AuthDecision};
 use message::edits::HeaderEdits;
+use message::ext_authz::CheckCall;
 use message::header_names::{PROXY, REWRITE_URL, lookalike_of};
 use message::received::{Arrival, Received};
-use message::rejection::Rejection;
+use message::rejection::{AuthService, Rejection};
 use message::request_id::X_REQUEST_ID;
-use message::{credential, forwarded, head, paths};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use world::BoxFuture;
+use message::{credential, forwarded, head};
+use world::capacity::Owner;
+use world::{BoxFuture, UnixMs};
 
 use super::forward_auth_edits::ForwardAuthEdits;
 use crate::RouteRule;
@@ -32,70 +38,33 @@ const REDIRECT: &str = "x-auth-request-redirect";
 const REAL_IP_NAME: &str = "x-real-ip";
 const REAL_IP: HeaderName = HeaderName::from_static(REAL_IP_NAME);
 
-/// The characters that are escaped in the value of a query parameter.
-const PARAMETER_ESCAPES: &AsciiSet =
-    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
-
-/// Where a browser goes if the service returns 401. An extension of the forward-auth request.
-#[derive(Clone, Debug)]
-pub struct LoginLocation(HeaderValue);
-
-impl LoginLocation {
-    /// Fills in the route's `login_url`. `None`: the request is not a navigation.
-    fn of(login_url: &str, rule: &RouteRule, received: &Received) -> Option<Self> {
-        if !received.is_navigation() {
-            return None;
-        }
-        let mut path = paths::rooted(received.sent_path());
-        if let Some(query) = rule.query_to_show(received.query()) {
-            path.push('?');
-            paths::encode(&query, &mut path);
-        }
-        let host = received.requested_host()?;
-        let url = format!("{}://{}{path}", received.scheme().as_str(), host.to_str().ok()?);
-        let escaped = |text: &str| utf8_percent_encode(text, PARAMETER_ESCAPES).to_string();
-        let location = login_url.replace("{path}", &escaped(&path)).replace("{url}", &escaped(&url));
-        HeaderValue::try_from(location).ok().map(Self)
-    }
+/// One call of an auth service.
+pub struct AuthCall {
+    pub rule: Arc<RouteRule>,
+    pub service: AuthService,
+    pub request: Request<Bytes>,
+    /// Whose share of the service's connections it counts against.
+    pub owner: Owner,
+    pub arrival: Arrival,
 }
 
-/// The rejection of a request that the service has denied with `response`.
-pub fn denial(response: Response<Bytes>, login: Option<LoginLocation>) -> Rejection {
-    let Some(LoginLocation(location)) = login.filter(|_| response.status() == StatusCode::UNAUTHORIZED)
-    else {
-        return Rejection::ForwardAuthDenied { answer: Box::new(response) };
-    };
-    let mut redirect = Response::new(Bytes::new());
-    *redirect.status_mut() = StatusCode::FOUND;
-    let headers = redirect.headers_mut();
-    headers.insert(header::LOCATION, location);
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    // The service may delete an expired session.
-    for cookie in response.headers().get_all(header::SET_COOKIE) {
-        headers.append(header::SET_COOKIE, cookie.clone());
-    }
-    Rejection::LoginRequired { answer: Box::new(redirect) }
-}
-
-/// Calls a route's forward auth service. Yields the response headers if the service allows the request.
+/// Calls auth services, and holds their approvals by [cache key](ForwardAuthRule::cache_key).
 pub trait ForwardAuthClient: Send + Sync {
-    /// - `question`: see [`ForwardAuthRule::request`].
-    ///
     /// # Errors
-    /// [`Rejection::ForwardAuthDenied`] with the service's response, [`Rejection::LoginRequired`], or
-    /// [`Rejection::ProviderDown`].
-    fn authorize(
-        &self,
-        rule: Arc<RouteRule>,
-        question: Parts,
-        arrival: Arrival,
-    ) -> BoxFuture<'static, Result<HeaderMap, Rejection>>;
+    /// The service is unavailable, or its response is no decision.
+    fn call(&self, call: AuthCall) -> BoxFuture<'static, Result<AuthDecision, Rejection>>;
+
+    fn cached(&self, key: &[u8; 32]) -> Option<Approval>;
+
+    fn store(&self, key: [u8; 32], owner: Owner, approval: &Approval, lifetime: Duration);
 }
 
-/// A route's compiled `forward_auth`.
+/// An auth service, compiled for one route.
 #[derive(Debug)]
 pub struct ForwardAuthRule {
     pub settings: ForwardAuth,
+    /// The issuer whose `service` this is. `None`: it is the route's `forward_auth`.
+    pub issuer: Option<Box<Issuer>>,
     /// The upstream that runs the service.
     pub upstream: Arc<Upstream>,
     path: Uri,
@@ -103,7 +72,8 @@ pub struct ForwardAuthRule {
     /// Replaces the endpoint's `Host`.
     pub host: Option<HeaderValue>,
     headers: HeaderMap,
-    copied: Box<[HeaderName]>,
+    /// The names in `copy_headers`.
+    pub copied: Box<[HeaderName]>,
     /// Removes the client's headers that the service would trust as the gateway's.
     untrusted: HeaderEdits,
     edits: ForwardAuthEdits,
@@ -119,9 +89,14 @@ impl ForwardAuthRule {
     pub fn compile(forward_auth: &ForwardAuth, upstream: Arc<Upstream>) -> Result<Self, RouteError> {
         let name = |name: &String| name.parse().map_err(|_| RouteError::invalid("header name", name));
         let copied = forward_auth.copy_headers.iter().map(name).collect::<Result<_, RouteError>>()?;
-        let path = forward_auth.path.parse().map_err(|_| RouteError::invalid("path", &forward_auth.path))?;
-        let method =
-            forward_auth.method.parse().map_err(|_| RouteError::invalid("method", &forward_auth.method))?;
+        let path = match forward_auth.protocol {
+            AuthProtocol::Http => {
+                forward_auth.path.parse().map_err(|_| RouteError::invalid("path", &forward_auth.path))?
+            }
+            AuthProtocol::Grpc => Uri::default(),
+        };
+        let method = forward_auth.effective_method();
+        let method = method.parse().map_err(|_| RouteError::invalid("method", method))?;
         let value = |value: &String| {
             HeaderValue::try_from(value).map_err(|_| RouteError::invalid("header value", value))
         };
@@ -136,11 +111,12 @@ impl ForwardAuthRule {
             || forward_auth.cache_by.iter().any(|name| {
                 forward_auth.copy_headers.contains(name)
                     || forward_auth.headers.contains_key(name)
-                    || is_withheld(name)
+                    || is_withheld(name, forward_auth)
             });
         let untrusted = HeaderEdits::default();
         Ok(Self {
             settings: forward_auth.clone(),
+            issuer: None,
             upstream,
             path,
             method,
@@ -151,6 +127,10 @@ impl ForwardAuthRule {
             edits: ForwardAuthEdits::default(),
             needs_default_cache_by,
         })
+    }
+
+    pub fn role(&self) -> AuthService {
+        if self.issuer.is_some() { AuthService::Issuer } else { AuthService::ForwardAuth }
     }
 
     /// Keeps the service from deciding on a client's value that `route` replaces.
@@ -202,7 +182,8 @@ impl ForwardAuthRule {
         headers.extend(self.headers.clone());
         let caller = &received.arrival().caller;
         head::remove(headers, |name| {
-            is_withheld(name.as_str()) || (forwarded::is_forwarding_header(name) && !caller.is_trusted)
+            is_withheld(name.as_str(), &self.settings)
+                || (forwarded::is_forwarding_header(name) && !caller.is_trusted)
         });
         self.untrusted.remove(headers);
         // The service must evaluate the host by which the request was routed. Many proxies pass on a client's
@@ -228,16 +209,40 @@ impl ForwardAuthRule {
         headers.insert(X_REQUEST_ID, received.request_id());
         rule.identity_headers.apply(headers, identity);
         parts.method = if self.settings.preserve_method { method } else { &self.method }.clone();
-        // Some servers reject these methods without a length.
-        if matches!(parts.method, Method::POST | Method::PUT | Method::PATCH) {
-            parts.headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
-        }
-        if let Some(login) =
-            self.settings.login_url.as_ref().and_then(|url| LoginLocation::of(url, rule, received))
-        {
-            parts.extensions.insert(login);
-        }
         parts
+    }
+
+    /// Completes the head from [`Self::request`] for `protocol: http`.
+    pub fn http_request(mut head: Parts, body: Bytes) -> Request<Bytes> {
+        // Some servers reject these methods without a length.
+        if !body.is_empty() || matches!(head.method, Method::POST | Method::PUT | Method::PATCH) {
+            head.headers.insert(header::CONTENT_LENGTH, body.len().into());
+        }
+        Request::from_parts(head, body)
+    }
+
+    /// Turns the head from [`Self::request`] into the call for `protocol: grpc`.
+    pub fn grpc_request(
+        &self,
+        received: &Received,
+        mut head: Parts,
+        body: Bytes,
+        now: UnixMs,
+    ) -> Request<Bytes> {
+        // The message has fields for these two.
+        head.headers.remove(METHOD);
+        let target = head.headers.remove(TARGET);
+        let target = target.as_ref().map(HeaderValue::as_bytes).unwrap_or_default();
+
+        let call = CheckCall {
+            received,
+            headers: &head.headers,
+            target,
+            body,
+            context: &self.settings.context,
+            now,
+        };
+        Request::from_parts(call.head(), call.encode().into())
     }
 
     /// Repeats the `X-Forwarded-*` headers under the names that services for nginx read.
@@ -259,39 +264,6 @@ impl ForwardAuthRule {
         }
     }
 
-    /// The cache key of a forward auth request, or `None` if caching is disabled.
-    pub fn cache_key(&self, rule: &RouteRule, question: &Parts) -> Option<[u8; 32]> {
-        if self.settings.cache_for.is_zero() {
-            return None;
-        }
-        let caller: &CallerId = question.extensions.get()?;
-        let revision = rule.revision.0.to_le_bytes();
-        let mut parts = vec![rule.route.name.as_str().as_bytes(), &revision, caller.as_bytes()];
-        let places =
-            rule.route.access.token().map(|access| access.credential_locations()).unwrap_or_default();
-        let credentials = places.iter().map(|place| match place {
-            CredentialLocation::Header(name) => name.as_str(),
-            CredentialLocation::Cookie(_) => "cookie",
-            CredentialLocation::WebsocketProtocol(_) => "sec-websocket-protocol",
-            CredentialLocation::Authorization | CredentialLocation::Query(_) => "authorization",
-        });
-        let request_line = [METHOD, TARGET, HOST, PROTO];
-        let set_by_gateway = request_line
-            .iter()
-            .chain(rule.identity_headers.names())
-            .chain(self.edits.keyed_names())
-            .map(HeaderName::as_str);
-        let by = self.settings.cache_by.iter().map(String::as_str);
-        let default =
-            ["authorization", "cookie", REAL_IP_NAME].into_iter().filter(|_| self.needs_default_cache_by);
-        for name in set_by_gateway.chain(by).chain(default).chain(credentials) {
-            for value in question.headers.get_all(name) {
-                parts.extend([name.as_bytes(), value.as_bytes()]);
-            }
-        }
-        Some(caller_id::hash(&parts))
-    }
-
     /// The headers of the service's response that the upstream gets, sorted by name.
     pub fn result<'a>(&'a self, response: &'a HeaderMap) -> Vec<(&'a HeaderName, &'a HeaderValue)> {
         let values = |name: &'a HeaderName| response.get_all(name).iter().map(move |value| (name, value));
@@ -299,23 +271,14 @@ impl ForwardAuthRule {
         result.sort_by_key(|&(name, _)| name.as_str());
         result
     }
-
-    /// Copies the configured headers from the service's response to the upstream request, replacing the
-    /// client's.
-    pub fn apply(&self, headers: &mut HeaderMap, response: &HeaderMap) {
-        for name in &self.copied {
-            headers.remove(name);
-            lookalike_of(name.as_str()).map(|other| headers.remove(other));
-            for value in response.get_all(name) {
-                headers.append(name, value.clone());
-            }
-        }
-    }
 }
 
-/// Whether the service never gets this header from a client: it describes the body, or claims what only the gateway knows.
-fn is_withheld(name: &str) -> bool {
-    ["content-", "x-original-", "quorumgate-"].iter().any(|prefix| name.starts_with(prefix))
+/// Whether the service never gets this header from a client: it describes a body that the request to the
+/// service lacks, or claims what only the gateway knows.
+fn is_withheld(name: &str, service: &ForwardAuth) -> bool {
+    let lacks_body = service.protocol == AuthProtocol::Http && service.body_bytes_max.is_none();
+    (lacks_body && name.starts_with("content-"))
+        || ["x-original-", "quorumgate-"].iter().any(|prefix| name.starts_with(prefix))
         || matches!(name, "trailer" | "expect" | PROXY | REWRITE_URL)
         || lookalike_of(name).is_some()
 }

@@ -1,7 +1,7 @@
 //! Which request headers each service trusts as the gateway's, so that no route passes it a client's own. Pure.
 //!
 //! A service trusts the headers that any route sets for it with `identity_headers` or
-//! `forward_auth.copy_headers`, whether it is that route's upstream, mirror or forward auth service. Services
+//! an auth service's `copy_headers`, whether it is that route's upstream, mirror or forward auth service. Services
 //! are compared by endpoint or endpoint set, because several upstreams may name the same one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,11 +20,12 @@ impl<'c> TrustedHeaders<'c> {
     pub(crate) fn of(configuration: &'c GatewayConfiguration) -> Self {
         let mut by_upstream: BTreeMap<&UpstreamName, Names<'_>> = BTreeMap::new();
         for route in &configuration.routes {
+            let from_service = route.access.headers_from_service(&configuration.issuers);
             for upstream in route
                 .upstreams_with_models(&configuration.models)
                 .chain(route.mirror.iter().map(|mirror| &mirror.upstream))
             {
-                by_upstream.entry(upstream).or_default().extend(identity_headers(route));
+                by_upstream.entry(upstream).or_default().extend(identity_headers(route).chain(from_service));
             }
             if let Some(forward_auth) = &route.forward_auth {
                 by_upstream.entry(&forward_auth.upstream).or_default().extend(access_headers(route));

@@ -10,7 +10,7 @@ use config::upstream::Protocol;
 use gateway_io::stream::rate::GRACE;
 use message::body::BodyError;
 use message::header_set::HeaderSet;
-use message::rejection::UpstreamLimit;
+use message::rejection::{AuthService, UpstreamLimit};
 
 use super::{Context, Setting};
 use crate::exchange::ResponseEnd;
@@ -92,6 +92,15 @@ impl Context<'_> {
             let cause = Setting::new(format!("routes.{}", rule.route.name), value).cause(effect);
             return Some(
                 cause.with_remedy("Send large bodies to a route that does not read `request.json`."),
+            );
+        }
+
+        if let Some(rule) = &self.exchange.rule
+            && let Some(service) =
+                rule.auth_services().find(|it| it.settings.body_bytes_max == Some(bytes_max))
+        {
+            return Some(
+                Setting::of_auth_service(&rule.route, service, "body_bytes_max", value).exceeded(effect),
             );
         }
 
@@ -248,10 +257,10 @@ impl Context<'_> {
         })
     }
 
-    pub(super) fn forward_auth_timeout(&self) -> Option<SettingEffect> {
-        let route = self.route?;
-        let timeout = show_duration(route.forward_auth.as_ref()?.timeout);
-        let setting = Setting::of_route(route, "forward_auth.timeout", timeout);
+    pub(super) fn forward_auth_timeout(&self, service: AuthService) -> Option<SettingEffect> {
+        let service = self.exchange.rule.as_ref()?.auth_service(service)?;
+        let timeout = show_duration(service.settings.timeout);
+        let setting = Setting::of_auth_service(self.route?, service, "timeout", timeout);
         Some(setting.exceeded("The gateway stopped waiting for the forward-auth service."))
     }
 

@@ -9,7 +9,8 @@ use config::quota::OnQuorumLoss;
 use config::units::show_duration;
 use llm::MeterError;
 use message::rejection::{
-    AccountRejection, AccountViolation, AddressList, ExpressionRejection, MismatchedSetting, RouteMismatch,
+    AccountRejection, AccountViolation, AddressList, AuthService, ExpressionRejection, MismatchedSetting,
+    RouteMismatch,
 };
 use quota::Violation;
 use quota::accounts::RejectionReason;
@@ -40,10 +41,9 @@ impl Context<'_> {
     }
 
     /// Only the upstream, because the section's path and headers may hold a secret.
-    pub(super) fn forward_auth(&self, effect: &str) -> Option<SettingEffect> {
-        let route = self.route?;
-        let setting =
-            Setting::of_route(route, "forward_auth.upstream", &route.forward_auth.as_ref()?.upstream);
+    pub(super) fn forward_auth(&self, service: AuthService, effect: &str) -> Option<SettingEffect> {
+        let service = self.exchange.rule.as_ref()?.auth_service(service)?;
+        let setting = Setting::of_auth_service(self.route?, service, "upstream", &service.upstream.name);
         Some(setting.cause(effect))
     }
 

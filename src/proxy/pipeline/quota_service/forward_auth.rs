@@ -212,6 +212,9 @@ fn check_route(rule: &RouteRule) -> Result<(), CallError> {
     if rule.contract.is_some() {
         return Err(CallError::NeedsProxying("a `contract`"));
     }
+    if rule.auth_services().any(|service| service.settings.body_bytes_max.is_some()) {
+        return Err(CallError::NeedsProxying("an auth service that reads the body"));
+    }
     if rule.usage.is_some() {
         return Err(CallError::NeedsProxying("`usage`"));
     }
@@ -227,10 +230,8 @@ fn approval(admitted: &Admitted) -> Response<Bytes> {
     let mut response = Response::new(Bytes::new());
     let headers = response.headers_mut();
     rule.identity_headers.apply(headers, admitted.identity().map(AsRef::as_ref));
-    if let Some(forward_auth) = &rule.forward_auth
-        && let Some(result) = admitted.forward_auth_headers()
-    {
-        forward_auth.apply(headers, result);
+    if let Some(edits) = admitted.approved_edits() {
+        edits.copy_to(headers);
     }
     head::add_flags(headers, admitted.flags());
     response

@@ -6,12 +6,13 @@ use std::sync::LazyLock;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use h2::RecvStream;
 use h2::server::SendResponse;
 use http::Response;
 use http::header::{self, HeaderMap, HeaderValue};
 use message::grpc;
+use message::grpc_framing::{self, PREFIX_BYTES};
 use message::rejection::{CallError, Rejection};
 use prost::Message;
 use tokio::time::timeout;
@@ -19,12 +20,9 @@ use tokio::time::timeout;
 use super::invalid;
 
 pub(super) const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
-/// The compression flag and the length of a gRPC message.
-const PREFIX_BYTES: usize = 5;
 /// Descriptors can repeat the 60 KiB of headers that Envoy accepts. An error would let such a request pass
 /// without a limit.
 const MESSAGE_BYTES_MAX: usize = 512 << 10;
-const USUAL_RESPONSE_BYTES: usize = 512;
 
 static HEADERS: LazyLock<HeaderMap> = LazyLock::new(|| HeaderMap::from_iter([(header::CONTENT_TYPE, GRPC)]));
 static TRAILERS: LazyLock<HeaderMap> =
@@ -66,25 +64,17 @@ fn poll_read(stream: &mut RecvStream, body: &mut Bytes, cx: &mut Context<'_>) ->
     Poll::Ready(Ok(()))
 }
 
-pub(super) fn decode<M: Message + Default>(mut body: Bytes) -> Result<M, Rejection> {
-    let compression_flag = body.try_get_u8();
-    let length = body.try_get_u32();
-    match (compression_flag, length) {
-        (Ok(0), Ok(length)) if length as usize == body.len() => {
-            Ok(M::decode(body).map_err(CallError::Protobuf)?)
-        }
-        _ => Err(invalid("The request body must be exactly one uncompressed gRPC message.")),
-    }
+pub(super) fn decode<M: Message + Default>(body: Bytes) -> Result<M, Rejection> {
+    let Some(message) = grpc_framing::only_message(body) else {
+        return Err(invalid("The request body must be exactly one uncompressed gRPC message."));
+    };
+    Ok(M::decode(message).map_err(CallError::Protobuf)?)
 }
 
 /// Sends a response, and returns the length of its body. If the caller's flow-control window is closed, h2
 /// buffers the body. The limit on streams bounds that memory.
 pub(super) fn send(stream: &mut SendResponse<Bytes>, response: &impl Message) -> Result<u64, h2::Error> {
-    let mut body = Vec::with_capacity(USUAL_RESPONSE_BYTES);
-    body.resize(PREFIX_BYTES, 0);
-    response.encode(&mut body).expect("a vector grows as needed");
-    let length = (body.len() - PREFIX_BYTES) as u32;
-    body[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
+    let body = grpc_framing::frame(response);
     let body_bytes = body.len() as u64;
 
     let mut head = Response::new(());

@@ -1,6 +1,6 @@
 //! Forward auth.
 
-use config::access::ForwardAuth;
+use config::access::{AuthProtocol, ForwardAuth};
 use router::policy::forward_auth::ForwardAuthRule;
 
 use super::*;
@@ -15,6 +15,9 @@ fn with_forward_auth() -> Arc<RouteRule> {
     };
     let forward_auth = ForwardAuth {
         upstream: upstream.name.clone(),
+        protocol: AuthProtocol::Http,
+        context: Default::default(),
+        body_bytes_max: None,
         path: "/verify?a=b".into(),
         preserve_method: false,
         login_url: None,

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use http::{HeaderMap, header};
+use http::header;
+use message::auth_decision::Approval;
 use message::header_values;
 use tokio::time::Instant;
 use world::capacity::{Holdings, Owner, Usage};
@@ -25,7 +26,7 @@ pub struct ApprovalCache {
 struct Entry {
     owner: Owner,
     expires: Instant,
-    headers: HeaderMap,
+    approval: Approval,
 }
 
 impl ApprovalCache {
@@ -39,23 +40,24 @@ impl ApprovalCache {
         }
     }
 
-    /// The response headers of an approval that has not expired.
-    pub fn get(&self, key: &Key, now: Instant) -> Option<HeaderMap> {
-        self.entries.get(key).filter(|entry| now < entry.expires).map(|entry| entry.headers.clone())
+    /// An approval that has not expired.
+    pub fn get(&self, key: &Key, now: Instant) -> Option<Approval> {
+        self.entries.get(key).filter(|entry| now < entry.expires).map(|entry| entry.approval.clone())
     }
 
-    pub fn insert(&mut self, key: Key, owner: Owner, headers: &HeaderMap, lifetime: Duration, now: Instant) {
+    pub fn insert(&mut self, key: Key, owner: Owner, approval: &Approval, lifetime: Duration, now: Instant) {
         self.remove(&key);
-        let mut headers = header_values::stored(headers);
+        let mut headers = header_values::stored(&approval.headers);
         // Cookies are only for the browser whose request the service saw.
         headers.remove(header::SET_COOKIE);
+        let approval = Approval { headers, removed: approval.removed.clone() };
 
         let owner = owner.without_address();
         let expires = now + lifetime;
         self.holdings.add(&owner, 1);
         self.by_expiry.insert((expires, key));
         self.by_owner.insert((owner.clone(), expires, key));
-        self.entries.insert(key, Entry { owner, expires, headers });
+        self.entries.insert(key, Entry { owner, expires, approval });
 
         if self.entries.len() > self.entries_max
             && let Some(evicted) = self.next_to_evict(now)
@@ -99,7 +101,7 @@ mod tests {
         for (number, (client, lifetime_s)) in (0..).zip(approvals) {
             let now = start + Duration::from_secs(u64::from(number));
             let owner = Owner::Client((*client).into());
-            cache.insert([number; 32], owner, &HeaderMap::new(), Duration::from_secs(*lifetime_s), now);
+            cache.insert([number; 32], owner, &Approval::default(), Duration::from_secs(*lifetime_s), now);
         }
         assert_eq!(cache.usage(), Usage::undivided(3, 3));
         assert_eq!([cache.by_expiry.len(), cache.by_owner.len()], [3, 3]);

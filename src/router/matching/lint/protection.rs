@@ -84,7 +84,7 @@ pub(super) fn missing(route: &Route, other: &Route) -> Option<Missing> {
                 (!own.has_same_policy(theirs)).then_some("has another `forward_auth`")
             }
         },
-        access: match (access.token(), other.access.token()) {
+        access: match (access.required(), other.access.required()) {
             (None, _) => [None; 3],
             // The other route leaves authentication to its service.
             (Some(_), None) if forward_auth.is_none() && other.forward_auth.is_some() => [None; 3],
@@ -111,7 +111,7 @@ pub(super) fn comparison_steps(one: &Route, other: &Route) -> usize {
 
 /// Like [`missing`], for a route that only its listeners protect.
 pub(super) fn missing_listeners(route: &Route, other: &Route) -> Option<Missing> {
-    let is_open = other.access.token().is_none()
+    let is_open = other.access.required().is_none()
         && other.forward_auth.is_none()
         && other.ip_restriction.as_ref().is_none_or(|lists| lists.allow.is_empty())
         && other.matches.sources.is_empty();
