@@ -48,6 +48,8 @@ pub(crate) struct Rule {
     pub failure: Option<String>,
     /// Whether it may restrict access by other means than `policy`.
     pub is_restricted: bool,
+    /// Whether it only leads to another rule, so that it does not make its object count as served.
+    pub is_auxiliary: bool,
     /// Whether headers with `_` in their names are dropped although the profile accepts them.
     pub drops_underscores: bool,
     /// Among the rules of a host, a lower tier comes first whatever the match.

@@ -134,12 +134,12 @@ impl Annotations {
         self.untranslated.values().any(|it| matches!(it, Handling::ClosePaths(_) | Handling::CloseHosts(_)))
     }
 
-    /// Whether the requests for its paths must not reach another Ingress.
+    /// Whether the requests for its paths must not reach another Ingress. A `return` often hides a path.
     pub fn is_restricted(&self) -> bool {
         self.policy.is_some()
             || !self.protections.is_empty()
             || self.is_closed()
-            || self.direct_response().is_some_and(DirectResponse::is_rejection)
+            || self.snippet.response.is_some()
     }
 }
 

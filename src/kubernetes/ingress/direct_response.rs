@@ -14,11 +14,6 @@ pub(super) enum DirectResponse {
 }
 
 impl DirectResponse {
-    /// `return 403` is a usual way to protect a path.
-    pub fn is_rejection(&self) -> bool {
-        matches!(self, Self::Fixed { status: 400.., .. })
-    }
-
     /// The keys of a route.
     pub fn settings(&self, path: &PathVariables) -> Map<String, Value> {
         let respond = match self {

@@ -189,7 +189,7 @@ impl ResolvedProtections {
             return Ok(Self::default());
         }
 
-        let resolved = Self {
+        let mut resolved = Self {
             ip_restriction: protections.ip_restriction(),
             access: protections.basic_auth.as_ref().map(|it| it.access(object, builder)).transpose()?,
             forward_auth: protections
@@ -200,6 +200,11 @@ impl ResolvedProtections {
             quotas: protections.limits.quotas(&object.key),
             exemptions: protections.exemptions(),
         };
+        if ingress.annotations.snippet.forwards_credential
+            && let Some(access) = &mut resolved.access
+        {
+            access["forward_credential"] = true.into();
+        }
 
         // Every rule gets a copy, so they count before they are made.
         let own = resolved.protect(Rule::default(), &Exemption::default()).settings;

@@ -25,9 +25,6 @@ const APP_ROOT_TIER: i32 = i32::MIN + 2;
 const EXACT_TIER: i32 = i32::MIN + 3;
 const DEFAULT_BACKEND_TIER: i32 = 1;
 
-/// Ends the id of a rule that only leads to the rule for HTTPS.
-const TO_HTTPS: &str = " (redirect to HTTPS)";
-
 /// Returns whether any path of the Ingress is served.
 pub(super) fn add(
     ingress: &Ingress,
@@ -45,7 +42,7 @@ pub(super) fn add(
     let mut ids = BTreeSet::new();
     rules.retain(|rule| ids.insert(rule.id.clone()));
 
-    let is_checked = |rule: &Rule| rule.failure.is_none() && !rule.id.ends_with(TO_HTTPS);
+    let is_checked = |rule: &Rule| rule.failure.is_none() && !rule.is_auxiliary;
     let mut working: BTreeSet<usize> = (0..rules.len()).filter(|index| is_checked(&rules[*index])).collect();
     for problem in builder.add_rules(&ingress.object, &rules) {
         let rule = &rules[problem.rule];
@@ -324,7 +321,8 @@ impl HostTranslator<'_, '_> {
     /// Matches by scheme, because a load balancer that terminates TLS sends HTTPS requests to port 80.
     fn https_redirect(&self, rule: &Rule) -> Rule {
         let mut redirect = rule.clone();
-        redirect.id.push_str(TO_HTTPS);
+        redirect.id.push_str(" (redirect to HTTPS)");
+        redirect.is_auxiliary = true;
         redirect.hosts.remove(&self.hosts.https);
         redirect.settings =
             Map::from_iter([("redirect".to_owned(), json!({"status": 308, "scheme": "https"}))]);

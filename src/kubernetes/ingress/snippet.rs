@@ -66,6 +66,10 @@ pub(super) struct Snippet {
     pub response: Option<DirectResponse>,
     /// Whether it allows caching with a header that nginx would leave out of error responses.
     caches_errors: bool,
+    /// Whether the Service also gets the password that `auth-secret` has verified.
+    pub forwards_credential: bool,
+    /// Whether it passes on a header that the gateway does not accept from every client.
+    trusts_client: bool,
 }
 
 impl Snippet {
@@ -90,6 +94,11 @@ impl Snippet {
         let snippet = Self::parse(parser.long_string(name)?)
             .inspect_err(|error| parser.report(&format!("{name} ({error})"), if_invalid))
             .ok()?;
+        if snippet.trusts_client {
+            let advice = "Forwarding headers pass only from `node.http.trusted_proxies`, and names with `_` \
+                          only with `accept: [underscores]` in a RoutePolicy.";
+            parser.report(&format!("{name} (a header with the client's value)"), Handling::Ignore(advice));
+        }
         if snippet.caches_errors && snippet.response.is_none() {
             let advice = "The Service's errors also get the header, so clients may cache them. Let the \
                           Service send the header, or accept that by adding `always`.";
@@ -143,7 +152,12 @@ impl Snippet {
     }
 
     fn set_request_header(&mut self, header: SnippetHeader) -> Result<(), SnippetError> {
+        self.forwards_credential |= header.name == "authorization" && header.repeats_client();
         if header.is_sent_anyway() {
+            return Ok(());
+        }
+        if header.repeats_client() {
+            self.trusts_client = true;
             return Ok(());
         }
         if header.name != "host" {

@@ -114,8 +114,19 @@ impl SnippetHeader {
             | ("x-forwarded-port", "$server_port" | "$pass_port")
             | ("x-forwarded-proto", "$scheme" | "$pass_access_scheme") => true,
             ("x-forwarded-host", _) if self.has_client_host() => true,
-            // `$http_upgrade` is the client's own `Upgrade`.
-            (name, value) => self.is_request_id() || value == format!("$http_{}", name.replace('-', "_")),
+            _ => self.is_request_id() || (self.repeats_client() && !self.is_withheld()),
         }
+    }
+
+    /// As in `Upgrade $http_upgrade`.
+    pub fn repeats_client(&self) -> bool {
+        self.value.eq_ignore_ascii_case(&format!("$http_{}", self.name.replace('-', "_")))
+    }
+
+    /// Whether the gateway may drop or replace the client's value.
+    fn is_withheld(&self) -> bool {
+        self.name.contains('_')
+            || self.name.starts_with("x-forwarded-")
+            || matches!(self.name.as_str(), "forwarded" | "x-real-ip" | "x-request-id" | "x-scheme")
     }
 }

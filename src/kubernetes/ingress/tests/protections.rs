@@ -270,3 +270,14 @@ fn a_public_site_on_another_host_that_answers_auth_url_causes_a_warning() {
         assert_eq!(has_warning, warns, "{host}{path} {service}");
     }
 }
+
+#[test]
+fn a_snippet_can_pass_on_the_password_but_not_a_forged_scheme() {
+    let snippet = "proxy_set_header Authorization $http_authorization;
+        proxy_set_header X-Forwarded-Proto $http_x_forwarded_proto;";
+    let served =
+        serve_with("", &htpasswd("shop"), &[with_password("s").annotate("configuration-snippet", snippet)]);
+
+    served.assert_events(&["i0 warning IgnoredAnnotation"]);
+    assert!(served.root().access.token().is_some_and(|access| access.forward_credential));
+}
