@@ -52,6 +52,9 @@ impl Builder<'_> {
         if self.base.ip_restriction.is_some() {
             return Some("the gateway's top-level `ip_restriction` cannot tell clients apart");
         }
+        if route.expressions().any(|(_, source)| source.as_str().contains("request.address")) {
+            return Some("`request.address` cannot tell clients apart");
+        }
 
         let shared = route.charges.iter().filter_map(|charge| self.base.quota(charge.quota.as_str()));
         if shared.chain(&template.quotas).flat_map(|quota| &quota.key).any(counts_by_address) {

@@ -96,7 +96,7 @@ ranges of a CDN alone do not count.
 */}}
 {{- define "quorumgate.isBehindProxy" -}}
 {{- $trusted := list (.Values.node.http).trusted_proxies ((.Values.node.http).proxy_protocol).from | toJson | lower -}}
-{{- if regexMatch `"(10\.|100\.|172\.(1[6-9]|2[0-9]|3[01])\.|192\.168\.|f[cd]|\$)|/0"` $trusted }}true{{ end -}}
+{{- if regexMatch `"(10\.|100\.(6[4-9]|[7-9][0-9]|1[01][0-9]|12[0-7])\.|172\.(1[6-9]|2[0-9]|3[01])\.|192\.168\.|f[cd]|\$)|/0"` $trusted }}true{{ end -}}
 {{- end }}
 
 {{/* The files of the gateway configuration, as the data of a ConfigMap. The placeholder is hidden, so it is not one of them. */}}

@@ -91,6 +91,7 @@ fn a_decision_by_address_gets_a_warning_only_if_the_service_hides_the_address() 
 
     let site = || ingress("shop").prefix("a.test/", "web");
     let listed = || site().annotate("whitelist-source-range", "10.0.0.0/8");
+    let default_rule = r#"{routes: [], route_defaults: {require: {r: "request.address != '192.0.2.1'"}}}"#;
     let default_quota =
         "{routes: [], quotas: {q: {key: address, limit: 9/s}}, route_defaults: {quotas: [q]}}";
     for (settings, base, ingress, warns) in [
@@ -98,6 +99,7 @@ fn a_decision_by_address_gets_a_warning_only_if_the_service_hides_the_address() 
         (&hiding, "", listed().annotate("satisfy", "any").annotate("auth-url", "http://api.shop/"), true),
         (&hiding, "", site().annotate("limit-rps", "5"), true),
         (&hiding, "", site().annotate("upstream-hash-by", "$remote_addr"), true),
+        (&hiding, default_rule, site(), true),
         (&hiding, default_quota, site(), true),
         (&hiding, "{routes: [], ip_restriction: {deny: [192.0.2.0/24]}}", site(), true),
         (&with_external_ip, "", listed(), true),
