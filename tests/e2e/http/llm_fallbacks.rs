@@ -153,6 +153,16 @@ fn a_result_without_content_falls_back_and_counts_towards_the_cooldown() {
             setup.main.count(&format!("\"{model}\"")) == failures
         });
     }
+
+    // The provider may charge for an attempt that has timed out, but not for one that it has rejected.
+    setup.cluster.wait(0, "/v1/usage?tenant=acme", "waived", |usage| {
+        let rows = usage.json()["usage"].as_array().cloned().unwrap_or_default();
+        let is_waived = |model: &str| {
+            rows.iter()
+                .any(|row| row["key"]["model"] == model && row["lost"] != "0" && row["lost"] == row["waived"])
+        };
+        ["silent", "stalls", "bad-key", "spare"].map(is_waived) == [true, true, false, false]
+    });
 }
 
 #[test]

@@ -40,6 +40,9 @@ fn body_for(id: &str) -> &'static str {
         "setTenants" | "updateTenants" => r#"{"tenants": {"acme": {"limits": {"acme": "7"}}}}"#,
         "updateTenant" => r#"{"limits": {"acme": "7"}}"#,
         "createKey" => r#"{"name": "new"}"#,
+        "importKeys" => {
+            r#"{"keys": [{"name": "new", "sha256": "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="}]}"#
+        }
         "addOperator" => r#"{"name": "new", "role": "viewer"}"#,
         "grantQuota" => r#"{"id": "new", "key": {"tenant": "acme"}, "amount": "5"}"#,
         "revoke" => r#"{"tenant": "acme"}"#,
