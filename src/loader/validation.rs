@@ -11,6 +11,7 @@ use gateway_io::bounded_read;
 use gateway_io::unusable::Unusable;
 use router::compile::prepare;
 use router::matching::lint;
+use router::policy::expressions::{self, Programs};
 
 use super::contract_files::ContractFiles;
 use super::suppression::Suppressions;
@@ -68,11 +69,20 @@ pub fn validate_without(
         ValidationError::Invalid { diagnostics: render(name, text, &errors) }
     })?;
     let mut document = checked.value;
+
+    let programs = Programs::compile(document.expressions());
+    let errors = expressions::lint::errors(&document, &programs, text);
+    if !errors.is_empty() {
+        return Err(ValidationError::Invalid { diagnostics: render(name, text, &errors) });
+    }
+
     let suppressions = Suppressions::read(text, &document.routes);
     let is_suppressed = |warning: &Diagnostic| suppressions.contains(warning);
     let conflicts =
         locate(text, lint::warnings_except(&document.listeners, &document.routes, &is_suppressed));
-    let mut warnings = render(name, text, &suppressions.apply([conflicts, checked.warnings].concat()));
+    let of_expressions = locate(text, expressions::lint::warnings(&document, &programs));
+    let mut warnings =
+        render(name, text, &suppressions.apply([conflicts, checked.warnings, of_expressions].concat()));
     let report = |severity, problems: &[Unusable]| {
         render_all_at(name, text, severity, problems.iter().map(|it| (it.path.as_str(), it.why.as_str())))
     };

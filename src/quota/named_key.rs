@@ -141,7 +141,8 @@ impl KeyResolver {
         // `key_in` protects the ledger from a flood of made-up addresses or header values, by making their
         // keys shared or evictable. A client cannot make up a header that authentication sets, so its key
         // needs no such protection.
-        let mut key = if self.has_authenticated_header {
+        let has_value = quota.key.iter().any(|part| part.value_name().is_some());
+        let mut key = if self.has_authenticated_header && !has_value {
             unshared_key_in(self.limit, &self.secret, quota, &values)
         } else {
             key_in(self.limit, &self.secret, quota, &values, scheme)

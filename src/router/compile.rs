@@ -58,6 +58,7 @@ use crate::policy::contract_rule::{self, ContractRule, Served};
 use crate::policy::cors::CorsRule;
 use crate::policy::decision_headers::{DecisionHeaders, headers_read};
 use crate::policy::direct::{Direct, Fallback};
+use crate::policy::expressions::{Programs, RouteExpressions};
 use crate::policy::flags::FlagsRule;
 use crate::policy::ip_restriction::IpRule;
 use crate::policy::lifecycle::LifecycleRule;
@@ -127,12 +128,22 @@ pub fn compile(
 ) -> Published {
     let document = &source.document;
     let mut problems = Vec::new();
+    let programs = Programs::compile(document.expressions());
+    for invalid in programs.errors_in_defaults(document) {
+        problems.push(Unusable { path: "route_defaults".to_owned(), why: invalid.to_string() });
+    }
     let counted = document.quotas.iter().flat_map(|quota| &quota.key).filter_map(|part| match part {
         KeyPart::Claim(name) => Some(name.as_str()),
         _ => None,
     });
-    let claims: BTreeSet<String> =
-        document.routes.iter().flat_map(Route::claims).chain(counted).map(str::to_owned).collect();
+    let claims: BTreeSet<String> = document
+        .routes
+        .iter()
+        .flat_map(Route::claims)
+        .chain(counted)
+        .chain(programs.claims())
+        .map(str::to_owned)
+        .collect();
     let verifiers = match last {
         Some(last)
             if last.issuers == document.issuers
@@ -162,6 +173,7 @@ pub fn compile(
         source,
         responses: &responses,
         verifiers: &verifiers,
+        programs: &programs,
         upstreams: upstreams.clone(),
         quotas: document.quotas.iter().map(|quota| (quota.name.clone(), Arc::new(quota.clone()))).collect(),
         rules: &quotas,
@@ -303,6 +315,7 @@ struct Compiler<'a> {
     /// The top-level ones.
     responses: &'a ResponseRules,
     verifiers: &'a Arc<Verifiers>,
+    programs: &'a Programs,
     upstreams: BTreeMap<UpstreamName, Arc<Upstream>>,
     quotas: BTreeMap<QuotaName, Arc<Quota>>,
     rules: &'a BTreeMap<LimitId, Arc<QuotaRule>>,
@@ -383,7 +396,9 @@ impl Compiler<'_> {
             route.upstreams_with_models(&self.source.document.models).flat_map(|name| self.trusted.by(name)),
         )?;
         let decision_headers = self.decision_headers(route, &request_edits);
-        let (pre_auth_charges, charges) = self.charges(route, &decision_headers)?;
+        let expressions =
+            RouteExpressions::compile(&self.source.document, route, self.programs, &self.trusted)?;
+        let (pre_auth_charges, charges) = self.charges(route, &decision_headers, expressions.as_ref())?;
         let quotas = route.charges.iter().filter_map(|charge| self.quotas.get(&charge.quota));
         let mut parts: Vec<KeyPart> = quotas.flat_map(|quota| quota.key.iter().cloned()).collect();
         let is_usage = matches!(route.action, Action::Usage(_));
@@ -428,8 +443,9 @@ impl Compiler<'_> {
             host: host_of(route)?,
             lookalikes: Lookalikes {
                 keeps_underscores: route.accepts(Accept::Underscores),
-                known: self.known_header_names(route),
+                known: self.known_header_names(route, expressions.as_ref()),
             },
+            expressions: expressions.map(Box::new),
             edits: Arc::new(RouteEdits::compile(route, request_edits)?),
             identity_headers: match route.access.token() {
                 Some(access) => IdentityHeaders::compile(&access.identity_headers)?,
@@ -486,6 +502,7 @@ impl Compiler<'_> {
         &self,
         route: &Route,
         headers: &DecisionHeaders,
+        expressions: Option<&RouteExpressions>,
     ) -> Result<(ChargePhase, ChargePhase), RouteError> {
         let mut pre_auth = ChargePhase::default();
         let mut post_auth = ChargePhase::default();
@@ -507,7 +524,8 @@ impl Compiler<'_> {
             );
             match self.rules.get(&limit_id(quota)) {
                 Some(bucket) => {
-                    let phase = if key.is_pre_auth() && !cost.is_late() && !validates_first {
+                    let is_delayed = validates_first || expressions.is_some_and(|it| it.delays(&quota.name));
+                    let phase = if key.is_pre_auth() && !cost.is_late() && !is_delayed {
                         &mut pre_auth
                     } else {
                         &mut post_auth

@@ -10,6 +10,8 @@ use gateway_io::unusable::{self, Unusable};
 use message::edits::HeaderError;
 use state::ids::Revision;
 
+use crate::policy::expressions::InvalidExpression;
+
 /// Why a route cannot be compiled. Validation rules these out, unless a node of another version accepted the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum RouteError {
@@ -44,6 +46,8 @@ pub enum RouteError {
     NoWeight,
     #[error(transparent)]
     Headers(#[from] HeaderError),
+    #[error(transparent)]
+    Expression(#[from] InvalidExpression),
 }
 
 impl RouteError {

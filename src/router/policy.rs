@@ -15,6 +15,7 @@
 //! resource_metadata the OAuth metadata of a route
 //! lifecycle         deprecation and sunset of API versions
 //! contract_rule     the OpenAPI contract of a route, and its published document
+//! expressions       access rules, computed values and quota conditions in CEL
 //! flags             feature flags
 //! trusted_headers   identity headers that an upstream must never get from a client
 //! decision_headers  headers that routing decisions read, with the gateway's own values
@@ -28,6 +29,7 @@ pub mod contract_rule;
 pub mod cors;
 pub mod decision_headers;
 pub mod direct;
+pub mod expressions;
 pub mod flags;
 pub mod forward_auth;
 mod forward_auth_edits;

@@ -26,6 +26,7 @@ use crate::policy::contract_rule::ContractRule;
 use crate::policy::cors::CorsRule;
 use crate::policy::decision_headers::{AuthResult, DecisionHeaders};
 use crate::policy::direct::{Direct, Fallback};
+use crate::policy::expressions::RouteExpressions;
 use crate::policy::flags::FlagsRule;
 use crate::policy::forward_auth::ForwardAuthRule;
 use crate::policy::ip_restriction::IpRule;
@@ -48,6 +49,8 @@ pub struct RouteRule {
     pub mirror: Option<Box<MirrorRule>>,
     /// Validates each request.
     pub contract: Option<Box<ContractRule>>,
+    /// `require`, `values` and the conditions of its quotas.
+    pub expressions: Option<Box<RouteExpressions>>,
     /// Measures the cost of each request.
     pub meter: Option<Box<MeterRule>>,
     /// The feature flags that are sent upstream.
@@ -102,6 +105,7 @@ impl RouteRule {
             choice: None,
             mirror: None,
             contract: None,
+            expressions: None,
             meter: None,
             flags: None,
             forward_auth: None,

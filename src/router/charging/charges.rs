@@ -34,6 +34,24 @@ pub struct ChargeRule<Q> {
     pub key: QuotaKey,
 }
 
+/// What the route's expressions have decided about one request's charge.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct ChargeTerms {
+    /// One for each value in the quota's key. `None` is a missing part.
+    pub key_values: Vec<Option<String>>,
+    /// Scaled, and above 0. `None`: the cost is not computed.
+    pub cost: Option<u64>,
+}
+
+impl<Q> ChargeRule<Q> {
+    fn set_terms(&mut self, terms: ChargeTerms) {
+        self.key.set_values(terms.key_values);
+        if let Some(cost) = terms.cost {
+            Arc::make_mut(&mut self.cost).source = CostSource::Fixed(cost);
+        }
+    }
+}
+
 impl ChargePhase {
     pub fn is_empty(&self) -> bool {
         self.buckets.is_empty() && self.shadow_buckets.is_empty() && self.accounts.is_empty()
@@ -75,6 +93,16 @@ impl ChargePhase {
         }
     }
 
+    /// Completes the charge of `quota` in one request's copy of the phase.
+    pub(crate) fn set_terms(&mut self, quota: &QuotaName, terms: ChargeTerms) {
+        let mut buckets = self.buckets.iter_mut().chain(&mut self.shadow_buckets);
+        if let Some(rule) = buckets.find(|rule| rule.quota.name == *quota) {
+            rule.set_terms(terms);
+        } else if let Some(rule) = self.accounts.iter_mut().find(|rule| rule.quota.name == *quota) {
+            rule.set_terms(terms);
+        }
+    }
+
     /// Whether the phase charges this quota.
     pub fn has(&self, quota: &QuotaName) -> bool {
         self.buckets.iter().chain(&self.shadow_buckets).any(|rule| rule.quota.name == *quota)
@@ -103,7 +131,7 @@ impl ChargePhase {
 }
 
 /// What a request costs in one quota.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct CostRule {
     pub quota: QuotaName,
     pub unit: Unit,
@@ -113,7 +141,7 @@ pub struct CostRule {
 }
 
 /// Amounts are scaled as by [`Unit::scale`].
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum CostSource {
     Fixed(u64),
     /// A response header or trailer has the cost.
@@ -137,6 +165,8 @@ impl CostRule {
         let source = match cost {
             _ if quota.kind() == QuotaKind::Concurrency => CostSource::Slot,
             Cost::Fixed(cost) => CostSource::Fixed(scale(*cost)?),
+            // Each request replaces it with its own cost; see `ChargeTerms`.
+            Cost::Computed(cost) => CostSource::Fixed(scale(cost.max)?),
             Cost::Late(late) => {
                 let Settle::Header(name) = &late.settle;
                 let name = name.parse().map_err(|_| RouteError::invalid("header name", name))?;

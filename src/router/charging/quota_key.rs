@@ -31,6 +31,8 @@ pub struct QuotaKey {
     tenant: Option<TenantId>,
     /// The same key in the quota's `overflow`.
     overflow: Option<Box<QuotaKey>>,
+    /// See [`QuotaKey::set_values`].
+    values: Vec<Option<String>>,
 }
 
 /// What a key depends on, besides the route.
@@ -41,7 +43,7 @@ enum KeyInputs {
     Identity {
         expression: u64,
     },
-    /// The address, a header or the model.
+    /// The address, a header, a value or the model.
     Request,
 }
 
@@ -78,6 +80,7 @@ impl QuotaKey {
             label: None,
             tenant: None,
             overflow: None,
+            values: Vec::new(),
         }
     }
 
@@ -104,6 +107,11 @@ impl QuotaKey {
     pub fn with_constant_overflow(self, key: Option<Key>) -> Self {
         let overflow = self.overflow.zip(key).map(|(credit, key)| Box::new(credit.with_constant(key, None)));
         Self { overflow, ..self }
+    }
+
+    /// Binds one request's copy of the key to the results of the route's `values`, in the order of the key.
+    pub(super) fn set_values(&mut self, values: Vec<Option<String>>) {
+        self.values = values;
     }
 
     /// Sets the tenant that a caller has named. The keys of one call may name different ones.
@@ -156,11 +164,13 @@ impl QuotaKey {
             KeyPart::Tenant => identity.is_some_and(|identity| identity.tenant.is_some()),
             KeyPart::Client => identity.is_some_and(|identity| identity.client.is_some()),
             KeyPart::Claim(name) => identity.is_some_and(|identity| identity.only(name).is_some()),
-            KeyPart::Route | KeyPart::Address | KeyPart::Header(_) | KeyPart::Model => true,
+            KeyPart::Route | KeyPart::Address | KeyPart::Header(_) | KeyPart::Model | KeyPart::Value(_) => {
+                true
+            }
         })
     }
 
-    /// The readable name of a request's account. Header values are left out, because they may be secrets.
+    /// The readable name of a request's account. Headers and values are left out: they may be secrets.
     pub fn label(&self, request: &KeySource<'_>) -> Label {
         if let Some(label) = &self.label {
             return label.clone();
@@ -176,7 +186,7 @@ impl QuotaKey {
             match part {
                 KeyPart::Address => others.push(Some(address.as_str())),
                 KeyPart::Claim(name) => others.push(identity.and_then(|identity| identity.only(name))),
-                KeyPart::Header(_) => others.push(None),
+                KeyPart::Header(_) | KeyPart::Value(_) => others.push(None),
                 KeyPart::Model => others.push(request.model),
                 KeyPart::Tenant | KeyPart::Client | KeyPart::Route => {}
             }
@@ -206,11 +216,13 @@ impl QuotaKey {
         // Claims, headers and the model go by their position in the key. A claim or header with several
         // values counts as missing.
         let mut others = SmallVec::<[Option<Cow<'_, str>>; 2]>::new();
+        let mut computed = self.values.iter();
         for part in &self.quota.key {
             let value = match part {
                 KeyPart::Claim(name) => identity.and_then(|identity| identity.only(name)).map(Cow::Borrowed),
                 KeyPart::Header(name) => single_header_value(request.headers, name.as_str()),
                 KeyPart::Model => request.model.map(Cow::Borrowed),
+                KeyPart::Value(_) => computed.next().and_then(Option::as_deref).map(Cow::Borrowed),
                 KeyPart::Tenant | KeyPart::Client | KeyPart::Route | KeyPart::Address => continue,
             };
             others.push(value);
@@ -226,7 +238,7 @@ impl QuotaKey {
         // `key_in` protects the ledger from a flood of made-up addresses or header values, by making their
         // keys shared or evictable. A client cannot make up a header that authentication sets, so its key
         // needs no such protection.
-        let key = if self.has_authenticated_header {
+        let key = if self.has_authenticated_header && self.values.is_empty() {
             unshared_key_in(self.limit, &self.secret, &self.quota, &values)
         } else {
             key_in(self.limit, &self.secret, &self.quota, &values, request.scheme)

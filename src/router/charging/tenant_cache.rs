@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use auth::Identity;
 use config::gateway::GatewayConfiguration;
-use config::ids::TenantId;
+use config::ids::{PlanName, TenantId};
 use message::rejection::Rejection;
 use parking_lot::{Mutex, MutexGuard};
 use state::ids::Key;
@@ -60,6 +60,13 @@ impl TenantCache {
             Some(Suspension { reason }) => Err(Rejection::TenantSuspended { reason }),
             None => Ok(()),
         }
+    }
+
+    /// The plan in the tenant's record, or else in its entry of the configuration.
+    pub fn plan(&self, tenant: &TenantId) -> Option<PlanName> {
+        let cached = self.current();
+        let plan = cached.records.effective(cached.configuration.as_ref()?, tenant).plan()?;
+        Some(plan.name.clone())
     }
 
     pub fn has_scheduled_change(&self, tenant: &TenantId) -> bool {

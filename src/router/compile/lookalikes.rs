@@ -15,6 +15,7 @@ use config::upstream::Upstream;
 use message::header_names::lookalike_of;
 
 use super::Compiler;
+use crate::policy::expressions::RouteExpressions;
 use crate::policy::trusted_headers::identity_headers;
 
 pub(super) fn shared_names(document: &GatewayConfiguration) -> BTreeSet<String> {
@@ -24,7 +25,11 @@ pub(super) fn shared_names(document: &GatewayConfiguration) -> BTreeSet<String> 
 }
 
 impl Compiler<'_> {
-    pub(super) fn known_header_names(&self, route: &Route) -> Arc<BTreeSet<String>> {
+    pub(super) fn known_header_names(
+        &self,
+        route: &Route,
+        expressions: Option<&RouteExpressions>,
+    ) -> Arc<BTreeSet<String>> {
         let document = &self.source.document;
         let mirror = route.mirror.iter().map(|mirror| &mirror.upstream);
         let forward_auth = route.forward_auth.iter().map(|forward_auth| &forward_auth.upstream);
@@ -33,7 +38,9 @@ impl Compiler<'_> {
             let own = self.upstreams.get(name).into_iter().flat_map(|upstream| names_set_for(upstream));
             self.trusted.by(name).chain(own).cloned()
         });
-        let trusted = trusted.chain(self.validated_names(route));
+        let evaluated = expressions.into_iter().flat_map(RouteExpressions::headers_read);
+        let evaluated = evaluated.filter(|name| lookalike_of(name).is_none()).cloned();
+        let trusted = trusted.chain(self.validated_names(route)).chain(evaluated);
         if is_ordered(document, route) {
             let flags = route.flags.iter().filter_map(|name| self.flags.get(name));
             let quotas = route.charges.iter().filter_map(|charge| self.quotas.get(&charge.quota));

@@ -73,12 +73,14 @@ impl DecisionHeaders {
 
     /// Whether a quota counts by a header that is known only after authentication.
     pub fn needs_authentication(&self, quota: &Quota) -> bool {
-        let is_authenticated = |counted: &str| {
-            self.0.iter().any(|(name, source)| {
-                name == counted && matches!(source, Source::ForwardAuth(_) | Source::Identity(_))
-            })
-        };
-        counted_headers(quota).any(is_authenticated)
+        counted_headers(quota).any(|header| self.is_authenticated(header))
+    }
+
+    /// Whether the route's authentication sets this header.
+    pub(crate) fn is_authenticated(&self, header: &str) -> bool {
+        self.0.iter().any(|(name, source)| {
+            name == header && matches!(source, Source::ForwardAuth(_) | Source::Identity(_))
+        })
     }
 
     /// The request's headers, with the gateway's values in place of the client's.

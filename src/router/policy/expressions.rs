@@ -1,0 +1,249 @@
+//! The `require` rules, the `values` and the quota conditions of a route, compiled. Pure.
+//!
+//! ```text
+//! programs    compiles each distinct expression once
+//! attributes  what expressions see as `request` and `caller`
+//! json_body   decides whether a body can be `request.json`
+//! evaluation  checks the rules of one request, and computes its charges and template values
+//! lint        the errors and warnings of `quorumgate check`
+//! ```
+//!
+//! An evaluation results in ordinary charges with fixed costs and hashed keys. Neither the quotas nor the
+//! replicated state know about expressions.
+
+mod attributes;
+mod evaluation;
+pub mod json_body;
+pub mod lint;
+mod programs;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use config::amount::{Decimal, Unit};
+use config::cost::Cost;
+use config::expressions::ExpressionKey;
+use config::gateway::GatewayConfiguration;
+use config::ids::QuotaName;
+use config::quota::{KeyPart, Quota};
+use config::route::{Charge, Route};
+use config::template::Part;
+use expression::Expression;
+use message::header_effect::is_same_header;
+
+use self::attributes::AttributeSources;
+pub use self::attributes::Attributes;
+pub use self::evaluation::{ComputedValues, Evaluation};
+pub use self::programs::{InvalidExpression, Programs};
+use super::trusted_headers::TrustedHeaders;
+use crate::error::RouteError;
+
+/// The limit of `request.json` on a route without a contract or a meter.
+const JSON_BYTES_MAX: u64 = 1 << 20;
+
+#[derive(Debug)]
+pub struct RouteExpressions {
+    /// In the order of their names.
+    rules: Vec<NamedProgram>,
+    /// Only the quotas that depend on an expression.
+    quotas: Vec<QuotaExpressions>,
+    template_values: Vec<TemplateValue>,
+    sources: AttributeSources,
+    /// `None`: no expression reads the body.
+    json_bytes_max: Option<u64>,
+    reads_plan: bool,
+}
+
+#[derive(Debug)]
+struct NamedProgram {
+    name: Arc<str>,
+    program: Arc<Expression>,
+}
+
+#[derive(Debug)]
+struct TemplateValue {
+    value: NamedProgram,
+    /// Whether the route's rewrite puts it into the path.
+    is_in_path: bool,
+}
+
+#[derive(Debug)]
+struct QuotaExpressions {
+    quota: QuotaName,
+    when: Option<Arc<Expression>>,
+    /// In the order of the quota's key.
+    key: Vec<NamedProgram>,
+    cost: Option<CostExpression>,
+    /// Whether the quota counts by a header that the route fills from a value.
+    counts_templated_header: bool,
+}
+
+#[derive(Debug)]
+struct CostExpression {
+    value: NamedProgram,
+    unit: Unit,
+    max: Decimal,
+}
+
+impl RouteExpressions {
+    /// Compiles the expressions of one route alone. `None` if its requests need none.
+    ///
+    /// # Errors
+    /// An expression is invalid.
+    pub fn of_route(document: &GatewayConfiguration, route: &Route) -> Result<Option<Self>, RouteError> {
+        Self::compile(document, route, &Programs::compile(route.expressions()), &TrustedHeaders::of(document))
+    }
+
+    pub(crate) fn compile(
+        document: &GatewayConfiguration,
+        route: &Route,
+        programs: &Programs,
+        trusted: &TrustedHeaders<'_>,
+    ) -> Result<Option<Self>, RouteError> {
+        if route.expressions().next().is_none() {
+            return Ok(None);
+        }
+        if let Some(invalid) = programs.errors_in(document, route).into_iter().next() {
+            return Err(invalid.into());
+        }
+
+        let mut rules = Vec::new();
+        for (name, source) in &route.require {
+            let program = programs.get(ExpressionKey::Rule(name), source)?;
+            rules.push(NamedProgram { name: name.as_str().into(), program });
+        }
+
+        let mut quotas = Vec::new();
+        for (index, charge) in route.charges.iter().enumerate() {
+            let Some(quota) = document.quota(charge.quota.as_str()) else { continue };
+            let compiled = QuotaExpressions::compile(route, index, quota, programs)?;
+            if compiled.counts_templated_header || compiled.programs().next().is_some() {
+                quotas.push(compiled);
+            }
+        }
+
+        let new_path = route.rewrite_template().map(|template| template.path()).unwrap_or_default();
+        let mut template_values = Vec::new();
+        for name in route.template_values() {
+            let is_in_path = new_path.iter().filter_map(Part::name).any(|it| it == name);
+            template_values.push(TemplateValue { value: value_of(route, name, programs)?, is_in_path });
+        }
+
+        let named = rules.iter().chain(template_values.iter().map(|it| &it.value)).map(|it| &*it.program);
+        let used: Vec<&Expression> =
+            named.chain(quotas.iter().flat_map(QuotaExpressions::programs)).collect();
+        if used.is_empty() {
+            return Ok(None);
+        }
+        let headers: BTreeSet<String> = used.iter().flat_map(|it| &it.reads().headers).cloned().collect();
+        let reads_json = used.iter().any(|it| it.reads().json);
+        let reads_plan = used.iter().any(|it| it.reads().plan);
+
+        Ok(Some(Self {
+            rules,
+            quotas,
+            template_values,
+            sources: AttributeSources::compile(document, route, headers, trusted)?,
+            json_bytes_max: if reads_json { Some(json_bytes_max(route)) } else { None },
+            reads_plan,
+        }))
+    }
+
+    /// The largest body that is accepted. `None` if no expression reads `request.json`.
+    #[inline]
+    pub fn json_bytes_max(&self) -> Option<u64> {
+        self.json_bytes_max
+    }
+
+    #[inline]
+    pub fn reads_plan(&self) -> bool {
+        self.reads_plan
+    }
+
+    /// Whether the route has rules, and nothing else to evaluate.
+    #[inline]
+    pub fn has_only_rules(&self) -> bool {
+        self.quotas.is_empty() && self.template_values.is_empty()
+    }
+
+    pub fn has_template_values(&self) -> bool {
+        !self.template_values.is_empty()
+    }
+
+    pub(crate) fn headers_read(&self) -> &BTreeSet<String> {
+        &self.sources.headers
+    }
+
+    /// Whether a quota must wait until the caller and the body are known.
+    pub(crate) fn delays(&self, quota: &QuotaName) -> bool {
+        let Some(expressions) = self.of_quota(quota) else { return false };
+        let is_late = |program: &Expression| {
+            let reads = program.reads();
+            reads.caller
+                || reads.json
+                || reads.headers.iter().any(|name| self.sources.is_authenticated(name))
+                || (reads.cookies && self.sources.is_authenticated("cookie"))
+        };
+        expressions.counts_templated_header || expressions.programs().any(is_late)
+    }
+
+    fn of_quota(&self, quota: &QuotaName) -> Option<&QuotaExpressions> {
+        self.quotas.iter().find(|expressions| expressions.quota == *quota)
+    }
+}
+
+impl QuotaExpressions {
+    /// For the charge at `index` of the route's `quotas`.
+    fn compile(route: &Route, index: usize, quota: &Quota, programs: &Programs) -> Result<Self, RouteError> {
+        let Charge { cost, when, .. } = &route.charges[index];
+        let when =
+            when.as_ref().map(|source| programs.get(ExpressionKey::When(index), source)).transpose()?;
+        let key =
+            quota.key.iter().filter_map(KeyPart::value_name).map(|name| value_of(route, name, programs));
+        let cost = match cost {
+            Cost::Computed(cost) => {
+                let value = value_of(route, &cost.value, programs)?;
+                Some(CostExpression { value, unit: quota.unit, max: cost.max })
+            }
+            _ => None,
+        };
+        let is_templated =
+            |part: &KeyPart| matches!(part, KeyPart::Header(name) if fills_from_value(route, name));
+
+        Ok(Self {
+            quota: quota.name.clone(),
+            when,
+            key: key.collect::<Result<_, _>>()?,
+            cost,
+            counts_templated_header: quota.key.iter().any(is_templated),
+        })
+    }
+
+    fn programs(&self) -> impl Iterator<Item = &Expression> {
+        let values = self.key.iter().chain(self.cost.iter().map(|cost| &cost.value));
+        values.map(|value| &*value.program).chain(self.when.as_deref())
+    }
+}
+
+fn value_of(route: &Route, name: &str, programs: &Programs) -> Result<NamedProgram, RouteError> {
+    let source = route.values.get(name).ok_or_else(|| RouteError::undefined("value", name))?;
+    Ok(NamedProgram { name: name.into(), program: programs.get(ExpressionKey::Value(name), source)? })
+}
+
+fn fills_from_value(route: &Route, header: &str) -> bool {
+    let edits = &route.headers.request;
+    let edited = edits.set.iter().chain(&edits.add).filter(|(name, _)| is_same_header(name, header));
+    let mut names = edited.filter_map(|(_, value)| value.template()).flat_map(|template| template.names());
+    names.any(|name| route.values.contains_key(name))
+}
+
+fn json_bytes_max(route: &Route) -> u64 {
+    match (&route.meter, &route.contract) {
+        (Some(meter), _) if meter.is_llm() => meter.body_bytes_max,
+        (_, Some(contract)) => contract.body_bytes_max,
+        _ => JSON_BYTES_MAX,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,240 @@
+//! What expressions see as `request` and `caller`. Nothing is copied until an expression reads it.
+//!
+//! Headers that the gateway sets have the gateway's value. Credentials and session cookies are left out, so
+//! that no value can pass them on.
+
+use std::borrow::Cow;
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use config::access::CredentialLocation;
+use config::gateway::GatewayConfiguration;
+use config::headers::Headers;
+use config::ids::PlanName;
+use config::path::{Path, Segment};
+use config::route::Route;
+use expression::{Field, Inputs, Json, Pair};
+use http::Request;
+use http::header::{COOKIE, HOST, HeaderMap};
+use message::header_effect::is_same_header;
+use message::identity_headers::IdentityHeaders;
+use message::named_values::{all_cookies, all_parameters};
+use message::received::Received;
+use message::{credential, head};
+
+use super::RouteExpressions;
+use crate::error::RouteError;
+use crate::policy::decision_headers::{AuthResult, DecisionHeaders};
+use crate::policy::trusted_headers::TrustedHeaders;
+
+/// Where the attributes of one route's requests come from.
+#[derive(Debug)]
+pub(super) struct AttributeSources {
+    path: Path,
+    /// Empty unless `path` is a template.
+    segments: Vec<CapturedSegment>,
+    /// The headers that expressions name.
+    pub(super) headers: BTreeSet<String>,
+    decision_headers: DecisionHeaders,
+    identity_headers: IdentityHeaders,
+    credentials: Vec<CredentialLocation>,
+}
+
+#[derive(Debug)]
+struct CapturedSegment {
+    name: String,
+    index: usize,
+    /// Whether it includes all following segments.
+    is_rest: bool,
+}
+
+impl AttributeSources {
+    pub(super) fn compile(
+        document: &GatewayConfiguration,
+        route: &Route,
+        headers: BTreeSet<String>,
+        trusted: &TrustedHeaders<'_>,
+    ) -> Result<Self, RouteError> {
+        let segments =
+            route.matches.path.segments().enumerate().filter_map(|(index, segment)| match segment {
+                Segment::Literal(_) => None,
+                Segment::Capture(name) => {
+                    Some(CapturedSegment { name: name.to_owned(), index, is_rest: false })
+                }
+                Segment::Rest(name) => Some(CapturedSegment { name: name.to_owned(), index, is_rest: true }),
+            });
+
+        // The route's own edits come after its expressions.
+        let unedited = Route { headers: Headers::default(), ..route.clone() };
+        let read = headers.iter().map(String::as_str).chain(["cookie"]).collect();
+        let is_removed = |name: &str| {
+            let upstreams = route.upstreams_with_models(&document.models);
+            upstreams.flat_map(|upstream| trusted.by(upstream)).any(|other| is_same_header(other, name))
+        };
+        let decision_headers = DecisionHeaders::compile(&unedited, read, is_removed);
+
+        let (identity_headers, credentials) = match route.access.token() {
+            Some(access) => {
+                (IdentityHeaders::compile(&access.identity_headers)?, access.credential_locations())
+            }
+            None => (IdentityHeaders::default(), Vec::new()),
+        };
+        Ok(Self {
+            path: route.matches.path.clone(),
+            segments: segments.collect(),
+            headers,
+            decision_headers,
+            identity_headers,
+            credentials,
+        })
+    }
+
+    /// Whether the value of a header is known only after authentication.
+    pub(super) fn is_authenticated(&self, header: &str) -> bool {
+        self.decision_headers.is_authenticated(header)
+    }
+}
+
+impl CapturedSegment {
+    fn of<'p>(&self, path: &'p str) -> Option<&'p str> {
+        let next_slash = |text: &str| text.bytes().position(|byte| byte == b'/');
+
+        let mut rest = path;
+        for _ in 0..=self.index {
+            // `/files/{rest*}` captures an empty string from `/files`.
+            let start = next_slash(rest).map_or(rest.len(), |slash| slash + 1);
+            rest = rest.get(start..)?;
+        }
+        if self.is_rest { Some(rest) } else { rest.get(..next_slash(rest).unwrap_or(rest.len())) }
+    }
+}
+
+/// One request and its caller.
+pub struct Attributes<'r> {
+    sources: &'r AttributeSources,
+    received: &'r Received,
+    auth: AuthResult<'r>,
+    plan: Option<&'r PlanName>,
+    json: Option<&'r Json>,
+    headers: OnceCell<HeaderMap>,
+    /// The groups of a path that is a regular expression.
+    groups: OnceCell<Vec<(&'r str, &'r str)>>,
+}
+
+impl<'r> Attributes<'r> {
+    /// `plan` and `json` are needed only if the expressions read them.
+    #[inline]
+    pub fn new(
+        expressions: &'r RouteExpressions,
+        received: &'r Received,
+        auth: AuthResult<'r>,
+        plan: Option<&'r PlanName>,
+        json: Option<&'r Json>,
+    ) -> Self {
+        let sources = &expressions.sources;
+        Self { sources, received, auth, plan, json, headers: OnceCell::new(), groups: OnceCell::new() }
+    }
+
+    /// The headers that expressions name, and the cookies.
+    fn visible_headers(&self) -> &HeaderMap {
+        self.headers.get_or_init(|| {
+            let AttributeSources { headers: named, decision_headers, identity_headers, .. } = self.sources;
+            let all = decision_headers.of(self.received, identity_headers, self.auth);
+
+            let (mut visible, ()) = Request::new(()).into_parts();
+            for (name, value) in all.iter() {
+                if *name == COOKIE || named.contains(name.as_str()) {
+                    visible.headers.append(name, value.clone());
+                }
+            }
+            // HTTP/2 has the host in its target instead.
+            if named.contains("host")
+                && let Some(host) = self.received.requested_host()
+            {
+                visible.headers.insert(HOST, host);
+            }
+
+            credential::remove(&self.sources.credentials, credential::Sources::default(), &mut visible);
+            head::remove_sessions(&mut visible.headers);
+            visible.headers
+        })
+    }
+}
+
+impl Inputs for Attributes<'_> {
+    fn text(&self, field: Field) -> Option<Cow<'_, str>> {
+        let identity = self.auth.identity;
+        let text = match field {
+            Field::Method => self.received.method().as_str(),
+            Field::Scheme => self.received.scheme().as_str(),
+            Field::Host => self.received.host(),
+            Field::Path => self.received.path(),
+            Field::Tenant => identity?.tenant.as_ref()?.as_str(),
+            Field::Client => identity?.client.as_deref()?,
+            Field::Plan => self.plan?.as_str(),
+            Field::Issuer => identity?.token.as_ref()?.issuer.as_str(),
+        };
+        Some(Cow::Borrowed(text))
+    }
+
+    fn address(&self) -> Option<IpAddr> {
+        Some(self.received.address())
+    }
+
+    fn param(&self, name: &str) -> Option<Cow<'_, str>> {
+        let sources = self.sources;
+        let path = self.received.path();
+        if let Path::Regex(regex) = &sources.path {
+            let groups = self.groups.get_or_init(|| regex.pattern().captures(path));
+            return groups.iter().find(|(group, _)| *group == name).map(|(_, text)| Cow::Borrowed(*text));
+        }
+        sources.segments.iter().find(|segment| segment.name == name)?.of(path).map(Cow::Borrowed)
+    }
+
+    fn header(&self, name: &str) -> Option<Cow<'_, [u8]>> {
+        // HTTP/2 clients split one `Cookie` header into several.
+        let separator = if name == "cookie" { "; " } else { "," };
+
+        let mut values = self.visible_headers().get_all(name).iter();
+        let mut joined = Cow::Borrowed(values.next()?.as_bytes());
+        for value in values {
+            joined.to_mut().extend_from_slice(separator.as_bytes());
+            joined.to_mut().extend_from_slice(value.as_bytes());
+        }
+        Some(joined)
+    }
+
+    fn query(&self) -> Vec<Pair<'_>> {
+        let is_credential = |name: &str| {
+            self.sources
+                .credentials
+                .iter()
+                .any(|it| matches!(it, CredentialLocation::Query(own) if own == name))
+        };
+        all_parameters(self.received.query()).filter(|(name, _)| !is_credential(name)).collect()
+    }
+
+    fn cookies(&self) -> Vec<Pair<'_>> {
+        all_cookies(self.visible_headers()).collect()
+    }
+
+    fn json(&self) -> Option<&Json> {
+        self.json
+    }
+
+    fn is_authenticated(&self) -> bool {
+        self.auth.identity.is_some()
+    }
+
+    fn scopes(&self) -> &[Box<str>] {
+        match self.auth.identity {
+            Some(identity) => &identity.scopes,
+            None => &[],
+        }
+    }
+
+    fn claim(&self, name: &str) -> Option<&serde_json::Value> {
+        self.auth.identity?.typed_claims.get(name)
+    }
+}

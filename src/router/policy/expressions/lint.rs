@@ -1,0 +1,187 @@
+//! What `quorumgate check` reports about expressions: errors with their line and column, and warnings about
+//! valid expressions that cannot do what they are meant to.
+
+use std::collections::BTreeMap;
+
+use config::diagnostic::{DIAGNOSTICS_MAX, Diagnostic, Position};
+use config::expressions::{ExpressionKey, ExpressionSource};
+use config::gateway::GatewayConfiguration;
+use config::ids::UpstreamName;
+use config::reader::nearest;
+use config::route::Route;
+use config::yaml;
+use expression::{CompileError, Reads};
+
+use super::{InvalidExpression, Programs};
+use crate::policy::trusted_headers::identity_headers;
+
+/// The invalid expressions of `document`, at their positions in its source `text`.
+pub fn errors(document: &GatewayConfiguration, programs: &Programs, text: &str) -> Vec<Diagnostic> {
+    let in_defaults = programs.errors_in_defaults(document);
+    let mut found: Vec<(String, CompileError)> =
+        in_defaults.iter().map(|it| (format!("route_defaults.{}", it.key), it.error.clone())).collect();
+
+    for (index, route) in document.routes.iter().enumerate() {
+        let own = programs.errors_in(document, route).into_iter().filter(|it| !in_defaults.contains(it));
+        for InvalidExpression { key, mut error } in own {
+            let mut expressions = route.expressions();
+            if expressions.any(|(own, source)| own.to_string() == key && is_default(document, own, source)) {
+                let section = key.split(['.', '[']).next().unwrap_or_default();
+                error.help = Some(format!(
+                    "this comes from `route_defaults`, so give the route its own, or \
+                     `ignore_defaults: [{section}]`"
+                ));
+            }
+            found.push((format!("routes[{index}].{key}"), error));
+        }
+        if found.len() > DIAGNOSTICS_MAX {
+            break;
+        }
+    }
+    if found.is_empty() {
+        return Vec::new();
+    }
+
+    let tree = yaml::read_all(text).ok();
+    let mut errors = Vec::new();
+    for (path, CompileError { offset, message, help }) in found {
+        let position = match &tree {
+            Some(tree) => yaml::position_in_string(text, tree, &path, offset),
+            None => Position::START,
+        };
+        errors.push(Diagnostic { help, ..Diagnostic::error(position, path, message, "") });
+    }
+    errors.sort_by_key(|error| (error.line, error.column));
+    errors
+}
+
+/// Without positions; see [`config::diagnostic::locate`].
+pub fn warnings(document: &GatewayConfiguration, programs: &Programs) -> Vec<Diagnostic> {
+    let mut warnings = Vec::new();
+    for (key, source) in document.route_defaults.iter().flat_map(|defaults| defaults.expressions()) {
+        let Ok(program) = programs.get(key, source) else { continue };
+        warnings.extend(unknown_plan(document, program.reads(), &format!("route_defaults.{key}")));
+    }
+
+    for (index, route) in document.routes.iter().enumerate() {
+        for (key, source) in route.expressions() {
+            let Ok(program) = programs.get(key, source) else { continue };
+            let path = format!("routes[{index}].{key}");
+            let is_own = !is_default(document, key, source);
+
+            if let ExpressionKey::Value(name) = key
+                && !document.values_used_by(route).contains(name)
+            {
+                if is_own {
+                    let help =
+                        format!("use it as {{value: {name}}} in a quota, or as {{template: \"{{{name}}}\"}}");
+                    warnings.push(Diagnostic::warning_at(
+                        path,
+                        "No quota or template uses this value.",
+                        help,
+                    ));
+                }
+                continue;
+            }
+
+            if is_own {
+                warnings.extend(unknown_plan(document, program.reads(), &path));
+            }
+            warnings.extend(missing_caller(route, key, source, program.reads(), &path));
+        }
+        if warnings.len() > DIAGNOSTICS_MAX {
+            return warnings;
+        }
+    }
+
+    warnings.extend(forgeable_headers(document, programs));
+    warnings
+}
+
+fn is_default(document: &GatewayConfiguration, key: ExpressionKey<'_>, source: &ExpressionSource) -> bool {
+    let mut defaults = document.route_defaults.iter().flat_map(|defaults| defaults.expressions());
+    defaults.any(|default| default == (key, source))
+}
+
+fn unknown_plan(document: &GatewayConfiguration, reads: &Reads, path: &str) -> Option<Diagnostic> {
+    let plans = || document.plans.iter().map(|plan| plan.name.as_str());
+    let name =
+        reads.plans.iter().find(|name| !name.is_empty() && plans().all(|plan| plan != name.as_str()))?;
+    let help = nearest(name, plans()).unwrap_or_else(|| "define it under `plans`".to_owned());
+    Some(Diagnostic::warning_at(path, format!("No tenant can have the plan {name:?}."), help))
+}
+
+/// Warns of an expression that fails for a whole kind of the route's callers.
+fn missing_caller(
+    route: &Route,
+    key: ExpressionKey<'_>,
+    source: &ExpressionSource,
+    reads: &Reads,
+    path: &str,
+) -> Option<Diagnostic> {
+    // With any of these, the author has probably allowed for a missing attribute.
+    const GUARDS: [&str; 4] = ["authenticated", "has(", "?", "||"];
+    if !reads.caller || GUARDS.into_iter().any(|guard| source.as_str().contains(guard)) {
+        return None;
+    }
+    // A quota's `when` can keep its values from being computed.
+    if matches!(key, ExpressionKey::Value(_)) && route.charges.iter().any(|charge| charge.when.is_some()) {
+        return None;
+    }
+
+    let (sentence, help) = match route.access.required() {
+        None => (
+            "This expression needs a caller, but the route serves requests without a credential.",
+            "require a credential in `access`, test `caller.authenticated` first, or use `ignore_defaults`",
+        ),
+        Some(access) if !reads.claims.is_empty() && (access.api_keys || access.issuers.is_empty()) => (
+            "This expression reads a claim, so it rejects API keys, passwords and client certificates.",
+            "read `caller.tenant`, `caller.plan` or `caller.scopes`, or test the claim with `has(…)`",
+        ),
+        Some(_) => return None,
+    };
+    Some(Diagnostic::warning_at(path, sentence, help))
+}
+
+/// Warns if an upstream gets a fact about the caller in a header that a client can send through another route.
+fn forgeable_headers(document: &GatewayConfiguration, programs: &Programs) -> Vec<Diagnostic> {
+    let mut trusted = BTreeMap::<&UpstreamName, BTreeMap<&String, &Route>>::new();
+    for route in document.routes.iter().filter(|route| !route.values.is_empty()) {
+        let reads_caller = |name: &str| {
+            let Some(source) = route.values.get(name) else { return false };
+            programs.get(ExpressionKey::Value(name), source).is_ok_and(|program| program.reads().caller)
+        };
+        for (header, value) in &route.headers.request.set {
+            if value.template().is_some_and(|template| template.names().any(reads_caller)) {
+                for upstream in route.upstreams() {
+                    trusted.entry(upstream).or_default().entry(header).or_insert(route);
+                }
+            }
+        }
+    }
+
+    let mut warnings = Vec::new();
+    for (index, route) in document.routes.iter().enumerate() {
+        let edits = &route.headers.request;
+        for upstream in route.upstreams() {
+            let Some(headers) = trusted.get_mut(upstream) else { continue };
+            // One warning for each header is enough.
+            headers.retain(|&header, setter| {
+                let mut replaced = edits.set.keys().chain(&edits.remove).chain(identity_headers(route));
+                if replaced.any(|name| name == header) {
+                    return true;
+                }
+
+                let sentence = format!(
+                    "A client can send its own {header} to upstream \"{upstream}\", which gets that header \
+                     from route \"{}\" as a fact about the caller.",
+                    setter.name
+                );
+                let help = format!("add `headers: {{request: {{remove: [{header}]}}}}` to `route_defaults`");
+                warnings.push(Diagnostic::warning_at(format!("routes[{index}]"), sentence, help));
+                false
+            });
+        }
+    }
+    warnings
+}
