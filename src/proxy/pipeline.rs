@@ -1,8 +1,8 @@
 //! The request pipeline: every step between a received request and its response, in order.
 //!
 //! ```text
-//! Received -> Routed -> PreAuthLimited -> Authenticated -> Validated -> Estimated -> Admitted -> response
-//!        route     limit       authenticate        validate       meter        admit      dispatch
+//! Received -> Routed -> PreAuthLimited -> Authenticated -> Validated -> Evaluated -> Estimated -> Admitted
+//!        route     limit       authenticate        validate     evaluate       meter        admit
 //! ```
 //!
 //! Each step consumes the typed result of the previous one (see [`crate::steps`]) or rejects the request. A
@@ -122,7 +122,7 @@ async fn pipeline(
     }
 
     let authenticated = authenticate(gateway, limited, exchange).await?;
-    // `Err` is no rejection: it hands the request back if its route may need the whole body.
+    // `Err` is no rejection: it hands the request back if its route has anything to inspect.
     let estimated = match Estimated::without_inspection(authenticated) {
         Ok(estimated) => estimated,
         Err(authenticated) => Box::pin(inspect(gateway, authenticated, exchange)).await?,

@@ -1,5 +1,5 @@
 //! The typed results of the pipeline's steps: [`Routed`], [`PreAuthLimited`], [`Authenticated`],
-//! [`Validated`], [`Estimated`] and [`Admitted`].
+//! [`Validated`], [`Evaluated`], [`Estimated`] and [`Admitted`].
 //!
 //! Their fields are private, and each can only be built from the previous one. A request therefore reaches an
 //! upstream through every step in order, or not at all.
@@ -9,6 +9,7 @@ mod buffering;
 mod charging;
 mod contract;
 mod contract_security;
+mod expressions;
 mod llm_meter;
 
 use std::borrow::Cow;
@@ -44,6 +45,8 @@ pub use self::authentication::{PendingAuthentication, RouteLogin};
 use self::charging::Charging;
 pub use self::charging::{Charges, ModelCharges, PaidCharges, Receipt};
 pub use self::contract::Validated;
+pub use self::expressions::Evaluated;
+use self::expressions::ExpressionResults;
 pub use self::llm_meter::{ClientPresence, Estimated, LlmRequest};
 
 /// The services that the steps consult.
@@ -100,6 +103,8 @@ pub struct Routed {
     session: Option<Box<login::Session>>,
     /// Set by the meter of an LLM API.
     llm: Option<Box<LlmRequest>>,
+    /// Set if the route's quotas or templates have expressions.
+    results: Option<Box<ExpressionResults>>,
     /// The sources of the verified credentials, if the route's contract has selected others than the first.
     selected_sources: Option<credential::Sources>,
 }
@@ -183,6 +188,7 @@ impl Routed {
             received,
             session: None,
             llm: None,
+            results: None,
             selected_sources: None,
         })
     }
@@ -250,18 +256,21 @@ impl PreAuthLimited {
         }
         routed.received.limit_body(routed.rule.route.body_limit().unwrap_or(body_bytes_max))?;
 
-        let rule = &routed.rule;
-        let received = &routed.received;
-        if let Some(lifecycle) = &rule.lifecycle
+        if let Some(lifecycle) = &routed.rule.lifecycle
             && lifecycle.is_past_sunset(services.world.clock.wall())
         {
             return Err(Rejection::VersionGone { version: lifecycle.version.clone() });
         }
 
-        let phase = &rule.pre_auth_charges;
-        if phase.is_empty() {
+        if routed.rule.pre_auth_charges.is_empty() {
             return Ok(Self { routed, charged: None });
         }
+        if routed.rule.expressions.is_some() {
+            routed.evaluate_pre_auth_charges()?;
+        }
+
+        let Routed { received, rule, .. } = &routed;
+        let phase = routed.pre_auth_charges();
         let charging =
             Charging { services, rule, phase, received, auth: AuthResult::default(), metered: None };
         let charged = charging.charge(receipt).await?;
@@ -333,8 +342,8 @@ impl Admitted {
             Some(metered) => Box::pin(authenticated.charge_metered(services, metered, receipt)).await?,
             None if rule.charges.is_empty() => None,
             None => {
-                let charging =
-                    Charging { services, rule, phase: &rule.charges, received, auth, metered: None };
+                let phase = authenticated.limited.routed.charges();
+                let charging = Charging { services, rule, phase, received, auth, metered: None };
                 charging.charge(receipt).await?
             }
         };

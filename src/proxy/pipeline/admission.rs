@@ -12,7 +12,8 @@ use telemetry::exchange::Exchange;
 
 use super::{Gateway, login};
 use crate::steps::{
-    Admitted, Authenticated, Estimated, PendingAuthentication, PreAuthLimited, Receipt, Routed, Validated,
+    Admitted, Authenticated, Estimated, Evaluated, PendingAuthentication, PreAuthLimited, Receipt, Routed,
+    Validated,
 };
 
 /// Applies the IP lists and the body limit, and charges the quotas that need no identity.
@@ -86,8 +87,8 @@ pub(super) fn for_monitoring(gateway: &Gateway, identity: Arc<Identity>) -> Arc<
     identity
 }
 
-/// Applies the route's contract, its meter, which computes the worst-case cost, and its `request_buffering`. Each may
-/// read the body.
+/// Applies the route's contract, its expressions, its meter, which computes the worst-case cost, and its
+/// `request_buffering`. Each may read the body.
 pub(super) async fn inspect(
     gateway: &Gateway,
     authenticated: Authenticated,
@@ -108,7 +109,13 @@ pub(super) async fn inspect(
         exchange.step("validate");
     }
 
-    let estimated = Estimated::meter(&gateway.services, validated, &gateway.metered_bodies).await?;
+    let evaluated = Evaluated::check(&gateway.services, validated, &gateway.metered_bodies).await?;
+    if evaluated.has_expressions() {
+        exchange.variables = evaluated.variables().cloned();
+        exchange.step("evaluate");
+    }
+
+    let estimated = Estimated::meter(&gateway.services, evaluated, &gateway.metered_bodies).await?;
     if estimated.is_metered() {
         exchange.step("meter");
     }

@@ -33,20 +33,14 @@ pub(super) enum Buffered<T> {
 }
 
 impl Authenticated {
-    /// Runs `work` within the caller's share of the CPU pool. Boxed, so that it does not enlarge the future
-    /// of every request.
+    /// See [`off_worker`].
     pub(super) fn off_worker<'s, T: Send + 'static>(
         &self,
         services: &'s StepServices,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> world::BoxFuture<'s, Result<T, Rejection>> {
         let owner = owner_of(self.identity.as_deref(), &self.limited.routed);
-        Box::pin(async move {
-            let result = services.cpu.run(&services.world, &owner, work).await;
-            result.map_err(|_| Rejection::Overloaded {
-                what: "too many large bodies are waiting for inspection",
-            })
-        })
+        off_worker(services, owner, work)
     }
 
     /// With `request_buffering`, reads the whole body, so that a slow client does not occupy the upstream, and gives it a
@@ -108,6 +102,19 @@ impl Authenticated {
         }
         Ok(fill_buffer(received, owner, bytes_max, buffers, overloaded).await?)
     }
+}
+
+/// Runs `work` within the owner's share of the CPU pool. Boxed, so that it does not enlarge the future
+/// of every request.
+pub(super) fn off_worker<T: Send + 'static>(
+    services: &StepServices,
+    owner: Owner,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> world::BoxFuture<'_, Result<T, Rejection>> {
+    Box::pin(async move {
+        let result = services.cpu.run(&services.world, &owner, work).await;
+        result.map_err(|_| Rejection::Overloaded { what: "too many large bodies are waiting for inspection" })
+    })
 }
 
 /// Reads the body unless it is too large. Either way, the request can still be forwarded with all of it.

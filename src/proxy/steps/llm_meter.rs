@@ -17,7 +17,7 @@ use state::tenants::EffectiveTenant;
 use tokio::sync::watch;
 
 use super::buffering::Buffered;
-use super::{Admitted, Authenticated, Routed, StepServices, Validated};
+use super::{Admitted, Authenticated, Evaluated, Routed, StepServices};
 
 /// Larger requests are inspected off the worker thread. The time is linear in their size.
 const INLINE_BYTES_MAX: usize = 128 << 10;
@@ -32,13 +32,17 @@ pub struct Estimated {
 }
 
 impl Estimated {
-    /// Skips validation and metering.
+    /// Skips validation, expressions and metering.
     ///
     /// # Errors
-    /// The request, if its route has a contract, a meter or `request_buffering`.
+    /// The request, if its route has a contract, expressions, a meter or `request_buffering`.
     pub fn without_inspection(request: Authenticated) -> Result<Self, Authenticated> {
         let rule = &request.limited.routed.rule;
-        if rule.contract.is_none() && rule.meter.is_none() && !rule.route.request_buffering {
+        if rule.contract.is_none()
+            && rule.expressions.is_none()
+            && rule.meter.is_none()
+            && !rule.route.request_buffering
+        {
             Ok(Self { request, metered: None })
         } else {
             Err(request)
@@ -51,10 +55,10 @@ impl Estimated {
     /// The meter rejects the request, its body cannot be read, or the caller's share of `buffers` is used up.
     pub async fn meter(
         services: &StepServices,
-        validated: Validated,
+        evaluated: Evaluated,
         buffers: &BufferBudget,
     ) -> Result<Self, Rejection> {
-        let mut request = validated.into_inner();
+        let mut request = evaluated.into_inner();
         let metered = request.meter(services, buffers).await?;
         Ok(Self { request, metered })
     }

@@ -215,6 +215,9 @@ fn check_route(rule: &RouteRule) -> Result<(), CallError> {
     if rule.auth_services().any(|service| service.settings.body_bytes_max.is_some()) {
         return Err(CallError::NeedsProxying("an auth service that reads the body"));
     }
+    if rule.expressions.as_ref().is_some_and(|expressions| expressions.json_bytes_max().is_some()) {
+        return Err(CallError::NeedsProxying("an expression that reads `request.json`"));
+    }
     if rule.usage.is_some() {
         return Err(CallError::NeedsProxying("`usage`"));
     }

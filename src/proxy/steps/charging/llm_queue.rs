@@ -37,7 +37,7 @@ impl Authenticated {
         let charging = Charging {
             services,
             rule,
-            phase: &rule.charges,
+            phase: self.limited.routed.charges(),
             received,
             auth: self.result(),
             metered: Some(&estimate),
@@ -153,7 +153,8 @@ impl ModelCharges {
     /// `None` if no quota counts by model.
     pub fn of(services: &StepServices, admitted: &Admitted, model: &str, cost: Cost) -> Option<Self> {
         let rule = admitted.rule();
-        let replaced = rule.charges.filtered(|quota, _| quota.is_per_model());
+        let charges = admitted.authenticated.limited.routed.charges();
+        let replaced = charges.filtered(|quota, _| quota.is_per_model());
         if replaced.is_empty() {
             return None;
         }
@@ -162,13 +163,13 @@ impl ModelCharges {
         let mut phase = if cost.money == Some(0) {
             without_metered_money(&replaced)
         } else {
-            rule.charges.filtered(|quota, _| quota.is_per_model())
+            charges.filtered(|quota, _| quota.is_per_model())
         };
 
         let all = Charging {
             services,
             rule,
-            phase: &rule.charges,
+            phase: charges,
             received: admitted.received(),
             auth: admitted.authenticated.result(),
             metered: Some(&Estimate { cost, model: Some(model) }),
