@@ -1,5 +1,6 @@
 //! `quorumgate route explain`: which route matches a request, and why the others do not.
 
+mod expressions;
 mod models;
 
 use std::collections::BTreeMap;
@@ -10,9 +11,9 @@ use std::sync::Arc;
 
 use config::action::{NewPath, Scheme};
 use config::amount::Unit;
-use config::cost::{Cost, LateCost, Settle};
+use config::cost::{ComputedCost, Cost, LateCost, Settle};
 use config::gateway::GatewayConfiguration;
-use config::ids::ListenerName;
+use config::ids::{ListenerName, PlanName};
 use config::period::PeriodKind;
 use config::printable;
 use config::quota::{Mode, Quota, QuotaKind};
@@ -27,11 +28,13 @@ use message::rejection::Rejection;
 use message::request_id::RequestId;
 use router::matching::ambiguous_paths::Ambiguity;
 use router::matching::explain::Why;
+use router::policy::expressions::{Programs, lint};
 use router::policy::ip_restriction::IpRule;
 use router::{MatchInput, Table};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use self::expressions::Sample;
 use super::input::OverlayArgs;
 use super::print::{self, Format};
 use super::run::ConfigError;
@@ -48,7 +51,8 @@ enum Action {
     /// Show which route matches a request, and why the others do not.
     ///
     /// For every other route with a matching path or host, prints the first condition that fails, or the
-    /// precedence rule by which it lost. Exits with 1 if no route matches.
+    /// precedence rule by which it lost. Evaluates the `require`, `values` and `when` of the matching route.
+    /// Exits with 1 if no route matches.
     Explain(Explain),
 }
 
@@ -61,6 +65,12 @@ struct Explain {
     overlays: OverlayArgs,
     #[command(flatten)]
     request: Request,
+    /// The request body, for expressions that read `request.json`. `@FILE` reads it from a file.
+    #[arg(long)]
+    body: Option<String>,
+    /// The value of `caller.plan`. By default it is the plan that the file gives the tenant in `--claim`.
+    #[arg(long, value_name = "NAME", value_parser = PlanName::parse)]
+    plan: Option<PlanName>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -81,7 +91,7 @@ struct Request {
     #[arg(long)]
     query: Option<String>,
     /// A token claim, as `name=value`. Repeat it for more claims, or for more values of one claim. The token
-    /// is assumed to be valid.
+    /// is assumed to be valid. Expressions read a value as JSON if it is valid JSON, as in `level=3`.
     #[arg(long = "claim", value_name = "CLAIM", value_parser = super::claim)]
     claims: Vec<(String, String)>,
     /// The client's IP address.
@@ -104,6 +114,8 @@ enum RequestError {
     Target { target: String, source: http::uri::InvalidUri },
     #[error("Invalid header {header:?}: expected `name: value`")]
     Header { header: String },
+    #[error("Cannot read the body from {file}: {source}")]
+    Body { file: String, source: std::io::Error },
     #[error("Invalid request: {0}")]
     Malformed(#[from] http::Error),
     #[error("A node would reject this request: {0}")]
@@ -118,6 +130,17 @@ struct Explanation {
     route: Option<String>,
     #[serde(rename = "answer")]
     summary: String,
+    #[serde(skip)]
+    is_rejected: bool,
+    /// The names of the matching route's rules, if the request meets them all.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    rules: Vec<String>,
+    /// The results of its `values`. `None` is an empty optional.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    values: BTreeMap<String, Option<String>>,
+    /// The quotas that its expressions skip for this request.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    skipped: Vec<String>,
     /// What the matching route charges, one description per quota.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     charges: Vec<String>,
@@ -133,6 +156,14 @@ struct Explanation {
     others: Vec<OtherRoute>,
 }
 
+impl Explanation {
+    fn reject(&mut self, rejection: &Rejection) {
+        self.summary +=
+            &format!(", but rejects the request with {}: {rejection}", rejection.status().as_u16());
+        self.is_rejected = true;
+    }
+}
+
 #[derive(Debug, Serialize)]
 struct OtherRoute {
     route: String,
@@ -142,20 +173,37 @@ struct OtherRoute {
 
 impl Route {
     pub fn run(self, format: Format) -> Result<ExitCode, CommandError> {
-        let Action::Explain(Explain { file, overlays, mut request }) = self.action;
+        let Action::Explain(Explain { file, overlays, mut request, body, plan }) = self.action;
         let Input { name, text, warnings, .. } = Input::load_with(&file, &overlays.overlays)?;
         print::notice(&warnings);
         let checked = config::gateway::parse(&text)
             .map_err(|diagnostics| ConfigError::invalid(&name, &text, &diagnostics))?;
+        let programs = Programs::compile(checked.value.expressions());
+        let errors = lint::errors(&checked.value, &programs, &text);
+        if !errors.is_empty() {
+            return Err(ConfigError::invalid(&name, &text, &errors).into());
+        }
+
         let listener = request.listener.as_ref().and_then(|name| checked.value.listener(name.as_str()));
         if listener.is_some_and(|listener| listener.tls) {
             request.scheme = "https".to_owned();
         }
         let received = request.received()?;
-        let explanation = explain(&checked.value, &received, &super::by_name(request.claims));
+        let claims = super::by_name(request.claims);
+        let body = read_body(body.as_deref().unwrap_or_default())?;
+
+        let mut explanation = explain(&checked.value, &received, &claims);
+        let sample = Sample { received: &received, claims: &claims, plan: plan.as_ref(), body: &body };
+        sample.explain(&checked.value, &mut explanation);
         print::result(format, &explanation, &render(&explanation))?;
         Ok(if explanation.route.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
+}
+
+fn read_body(argument: &str) -> Result<Vec<u8>, RequestError> {
+    let Some(file) = argument.strip_prefix('@') else { return Ok(argument.into()) };
+    gateway_io::bounded_read::bytes(file)
+        .map_err(|source| RequestError::Body { file: file.to_owned(), source })
 }
 
 impl Request {
@@ -233,12 +281,6 @@ fn explain(
             if protected.is_some() {
                 summary += " (ignoring letter case and a trailing slash)";
             }
-            if let Err(rejection) =
-                check_limits(document, entry.value(), received).and(new_target(entry.value(), received))
-            {
-                summary +=
-                    &format!(", but rejects the request with {}: {rejection}", rejection.status().as_u16());
-            }
             (Some(name), summary)
         }
         Err(none) => {
@@ -268,8 +310,8 @@ fn explain(
         })
         .map(config::export::inheritable_settings)
         .unwrap_or_default();
-    settings.remove("quotas");
-    Explanation {
+    settings.retain(|key, _| !matches!(*key, "quotas" | "require" | "values"));
+    let mut explanation = Explanation {
         target: route.and_then(|route| new_target(route, received).ok()?),
         settings,
         route: winner.map(str::to_owned),
@@ -281,7 +323,15 @@ fn explain(
             .flat_map(|entry| models::describe(document, entry.value(), received))
             .collect(),
         others: others.collect(),
+        ..Explanation::default()
+    };
+
+    if let Some(route) = route
+        && let Err(rejection) = check_limits(document, route, received).and(new_target(route, received))
+    {
+        explanation.reject(&rejection);
     }
+    explanation
 }
 
 /// Such as `monthly: cost 1, default limit 10000 requests per month (Europe/Berlin)`.
@@ -292,6 +342,7 @@ fn describe_charge(cost: &Cost, quota: &Quota) -> String {
         Cost::Late(LateCost { reserve, settle: Settle::Header(header) }) => {
             format!("cost from {header} ({reserve} reserved)")
         }
+        Cost::Computed(ComputedCost { value, max }) => format!("cost from the value {value} (at most {max})"),
         Cost::Metered => "metered cost".to_owned(),
     };
     let limit = match quota.kind() {
@@ -315,8 +366,12 @@ fn describe_charge(cost: &Cost, quota: &Quota) -> String {
     format!("{name}: {cost}, default limit {limit}{overflow}{mode}")
 }
 
-/// `None` if the route does not change the path.
+/// `None` if the route does not change the path, or needs its `values` for that.
 fn new_target(route: &config::route::Route, received: &Received) -> Result<Option<String>, Rejection> {
+    if route.rewrite_template().is_some_and(|it| it.names().any(|name| route.values.contains_key(name))) {
+        return Ok(None);
+    }
+
     let stripped = route.strip_prefix.then(|| NewPath::Prefix("/".to_owned()));
     let new = route.rewrite.as_ref().and_then(|rewrite| rewrite.path.as_ref()).or(stripped.as_ref());
     new.map(|new| paths::rewrite_target(new, &route.matches.path, received.sent_path(), received.query()))
@@ -344,6 +399,15 @@ fn render(explanation: &Explanation) -> String {
     }
     for (key, value) in &explanation.settings {
         text += &format!("  {key}: {value}\n");
+    }
+    for rule in &explanation.rules {
+        text += &format!("  meets the rule {rule}\n");
+    }
+    for (name, value) in &explanation.values {
+        text += &format!("  value {name}: {}\n", printable::line(value.as_deref().unwrap_or("(none)")));
+    }
+    for quota in &explanation.skipped {
+        text += &format!("  skips {quota}\n");
     }
     for charge in &explanation.charges {
         text += &format!("  charges {charge}\n");

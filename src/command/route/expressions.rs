@@ -1,0 +1,155 @@
+//! Evaluates the rules, values and quota conditions of the matching route offline, with the code of a node.
+
+use std::collections::BTreeMap;
+
+use auth::Identity;
+use config::gateway::GatewayConfiguration;
+use config::ids::{PlanName, TenantId};
+use config::route::Route;
+use message::paths;
+use message::received::Received;
+use message::rejection::Rejection;
+use message::variables::Variables;
+use router::policy::decision_headers::AuthResult;
+use router::policy::expressions::{Attributes, ComputedValues, Evaluation, RouteExpressions, json_body};
+use serde_json::{Map, Value};
+use state::keyring::TokenFacts;
+
+use super::Explanation;
+
+/// The arguments that expressions can read.
+pub(super) struct Sample<'a> {
+    pub received: &'a Received,
+    pub claims: &'a BTreeMap<String, Vec<String>>,
+    pub plan: Option<&'a PlanName>,
+    pub body: &'a [u8],
+}
+
+impl Sample<'_> {
+    /// Adds the results to the explanation of the match.
+    pub(super) fn explain(&self, document: &GatewayConfiguration, explanation: &mut Explanation) {
+        let is_matched = |route: &&Route| explanation.route.as_deref() == Some(route.name.as_str());
+        let Some(route) = document.routes.iter().find(is_matched) else { return };
+        let Ok(Some(expressions)) = RouteExpressions::of_route(document, route) else { return };
+        if explanation.is_rejected {
+            return;
+        }
+
+        if let Err(rejection) = self.evaluate(document, route, &expressions, explanation) {
+            explanation.reject(&rejection);
+            explanation.target = None;
+        }
+    }
+
+    fn evaluate(
+        &self,
+        document: &GatewayConfiguration,
+        route: &Route,
+        expressions: &RouteExpressions,
+        explanation: &mut Explanation,
+    ) -> Result<(), Rejection> {
+        let received = self.received;
+        let json = match expressions.json_bytes_max() {
+            Some(bytes_max) if self.body.len() as u64 > bytes_max => {
+                return Err(Rejection::BodyTooLarge { bytes_max });
+            }
+            Some(_) => json_body::parse(received.headers(), self.body)?,
+            None => None,
+        };
+        let identity = self.identity(document, route);
+        let tenant = identity.as_ref().and_then(|identity| document.tenant(identity.tenant.as_ref()?));
+        let plan = self.plan.or_else(|| tenant?.plan.as_ref());
+        // No auth service is called, so `--header` stands for its response too.
+        let auth = AuthResult { identity: identity.as_ref(), forward_auth: Some(received.headers()) };
+        let attributes = Attributes::new(expressions, received, auth, plan, json.as_ref());
+        let mut evaluation = Evaluation::new(expressions, &attributes);
+
+        evaluation.check_rules()?;
+        explanation.rules = route.require.keys().cloned().collect();
+
+        let mut values = ComputedValues::default();
+        let mut charged = Vec::new();
+        for (charge, description) in route.charges.iter().zip(&explanation.charges) {
+            let needs_caller = document
+                .quota(charge.quota.as_str())
+                .is_some_and(|quota| quota.key.iter().any(|part| part.is_authenticated()));
+            if (needs_caller && identity.is_none()) || evaluation.terms(&charge.quota, &mut values)?.is_none()
+            {
+                explanation.skipped.push(charge.quota.to_string());
+            } else {
+                charged.push(description.clone());
+            }
+        }
+        explanation.charges = charged;
+
+        let variables = Variables::default().with_values(route, evaluation.template_values(&mut values)?);
+        explanation.values = values.iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        if let Some(new) = &variables.new_path {
+            let target =
+                paths::rewrite_target(new, &route.matches.path, received.sent_path(), received.query());
+            explanation.target = Some(target?);
+        }
+        Ok(())
+    }
+
+    /// The holder of a token of the route's first issuer, or else of an API key. `None` if it is anonymous.
+    fn identity(&self, document: &GatewayConfiguration, route: &Route) -> Option<Identity> {
+        let access = route.access.token()?;
+        if access.optional && self.claims.is_empty() && self.plan.is_none() {
+            return None;
+        }
+
+        let issuer = document.issuers.iter().find(|issuer| access.issuers.first() == Some(&issuer.name));
+        let [tenant, client, scope] = match issuer {
+            Some(issuer) => {
+                [&issuer.tenant_claim, &issuer.client_claim, &issuer.scope_claim].map(String::as_str)
+            }
+            None => ["tenant", "sub", "scope"],
+        };
+        let first = |claim: &str| self.claims.get(claim)?.first();
+        let scopes = self.claims.get(scope).into_iter().flatten().flat_map(|list| list.split_whitespace());
+        let mut identity = Identity {
+            tenant: first(tenant).and_then(|tenant| TenantId::parse(tenant).ok()),
+            client: first(client).map(|client| client.as_str().into()),
+            scopes: scopes.map(Box::from).collect(),
+            ..Identity::default()
+        };
+
+        if let Some(issuer) = issuer {
+            let issuer = issuer.name.clone();
+            let facts = TokenFacts { issuer, tenant: None, subject: None, id: None, issued: None };
+            identity.token = Some(Box::new(facts));
+            for (name, values) in self.claims {
+                let values = values.iter().map(|value| Box::from(value.as_str())).collect();
+                identity.claims.insert(name.as_str().into(), values);
+            }
+            identity.typed_claims =
+                typed(self.claims).into_iter().map(|(name, it)| (name.into(), it)).collect();
+        }
+        Some(identity)
+    }
+}
+
+/// A value is JSON if it parses as JSON, and a repeated claim is a list. `a.b` is also the member `b` of `a`.
+fn typed(claims: &BTreeMap<String, Vec<String>>) -> Map<String, Value> {
+    let parse = |text: &String| serde_json::from_str(text).unwrap_or_else(|_| Value::from(text.as_str()));
+
+    let mut all = Map::new();
+    for (name, texts) in claims {
+        let value = match texts.as_slice() {
+            [text] => parse(text),
+            _ => Value::Array(texts.iter().map(parse).collect()),
+        };
+        insert_nested(&mut all, name, value);
+    }
+    all
+}
+
+fn insert_nested(members: &mut Map<String, Value>, name: &str, value: Value) {
+    if let Some((outer, inner)) = name.split_once('.')
+        && let Value::Object(nested) = members.entry(outer).or_insert_with(|| Value::Object(Map::new()))
+    {
+        insert_nested(nested, inner, value.clone());
+    }
+    members.insert(name.to_owned(), value);
+}
