@@ -3,6 +3,7 @@
 pub mod certificates;
 pub mod endpoint_sets;
 pub mod event;
+pub mod observations;
 pub mod outcomes;
 pub mod recorder;
 pub mod request;

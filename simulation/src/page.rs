@@ -19,6 +19,8 @@ use crate::run::report::Report;
 const STYLE: &str = include_str!("page/page.css");
 /// Only the buckets that came closest to their bound are shown.
 const LIMITS_MAX: usize = 8;
+/// A bucket that always had this part of its burst left is not shown: its chart would be a flat line.
+const UNUSED_LEVEL: f64 = 0.9;
 const NODES_KEY: &str = "<span class=\"key up\"></span>running <span class=\"key paused\"></span>paused \
     <span class=\"key leads\"></span>leader <span class=\"key share\"></span>admissions per second \
     <span class=\"key leases\"></span>leased tokens <span class=\"key fault\"></span>fault";
@@ -221,11 +223,14 @@ fn marks(run: &Timeline, span: Span, broken_at: Option<TrueNs>, bottom: f64) -> 
 /// One chart for each limit.
 fn limits(run: &Timeline, span: Span, broken_at: Option<TrueNs>) -> String {
     let mut bucket_levels = run.bucket_levels();
+    let count = bucket_levels.len();
+    let left =
+        |series: &BucketLevels| series.levels.iter().map(|(_, level)| *level).fold(f64::INFINITY, f64::min);
+    bucket_levels.retain(|series| left(series) < UNUSED_LEVEL * series.burst as f64);
     if bucket_levels.is_empty() {
         return String::new();
     }
-    let left =
-        |series: &BucketLevels| series.levels.iter().map(|(_, level)| *level).fold(f64::INFINITY, f64::min);
+
     bucket_levels.sort_by(|a, b| left(a).total_cmp(&left(b)).then(b.admitted.cmp(&a.admitted)));
     let shown: String = bucket_levels
         .iter()
@@ -242,9 +247,8 @@ fn limits(run: &Timeline, span: Span, broken_at: Option<TrueNs>) -> String {
         .collect();
     let about = format!(
         "The tokens left in an ideal token bucket that is charged for every admission in the cluster, in true time. A level \
-         below zero violates the limit. Showing the {} of {} buckets that came closest.",
-        bucket_levels.len().min(LIMITS_MAX),
-        bucket_levels.len()
+         below zero violates the limit. Showing the {} of {count} buckets that came closest.",
+        bucket_levels.len().min(LIMITS_MAX)
     );
     section("Admissions against the bound", &about, &shown)
 }

@@ -234,6 +234,25 @@ fn range((low, high): (u64, u64)) -> String {
     format!("{} to {}", duration::show(low), duration::show(high))
 }
 
+fn replay_fields(replay: &Replay) -> String {
+    let Replay { every_ms, at_ms, response_times, model, rejection } = replay;
+    let at_ms = Vec::from_iter(at_ms.iter().map(u64::to_string)).join(" ");
+    let mut text = format!("every: {}, at_ms: \"{at_ms}\"", duration::show(*every_ms));
+
+    if !response_times.is_empty() {
+        let times = response_times.iter().map(|time| format!("{}/{}", time.headers_ms, time.total_ms));
+        text += &format!(", response_ms: \"{}\"", Vec::from_iter(times).join(" "));
+    }
+    if let Some(model) = model {
+        text += &format!(", model: {}, api: {}", word(&model.name), model.api.as_str());
+    }
+    if let Some(rejection) = rejection {
+        let response = format!("{} {}", rejection.status, rejection.problem);
+        text += &format!(", rejected: {}", word(response.trim_end()));
+    }
+    text
+}
+
 fn client(client: &ClientPlan) -> String {
     let ClientPlan {
         route,
@@ -252,10 +271,7 @@ fn client(client: &ClientPlan) -> String {
         replay,
     } = client;
     let times = match replay {
-        Some(Replay { every_ms, at_ms }) => {
-            let at_ms = Vec::from_iter(at_ms.iter().map(u64::to_string)).join(" ");
-            format!("replay: {{every: {}, at_ms: \"{at_ms}\"}}", duration::show(*every_ms))
-        }
+        Some(requests) => format!("replay: {{{}}}", replay_fields(requests)),
         None => format!("rate: {rate}"),
     };
 

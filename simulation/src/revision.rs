@@ -7,8 +7,8 @@ pub mod costs;
 pub mod listeners;
 pub mod renames;
 pub mod runnable;
-mod substitutions;
-mod targets;
+pub mod substitutions;
+pub mod targets;
 #[cfg(test)]
 mod tests;
 
@@ -41,6 +41,8 @@ pub struct Revision {
     pub document: GatewayConfiguration,
     /// The configuration with its substitutions, and with the quotas' names as they were written.
     pub(crate) source: Arc<GatewayConfiguration>,
+    /// The configuration without its substitutions.
+    pub written: Arc<GatewayConfiguration>,
     pub renames: renames::FirstNames,
     pub substitutions: Arc<Substitutions>,
     /// Maps a request to the index of its route.
@@ -73,12 +75,14 @@ impl Revision {
             config::gateway::parse(&text).map_err(|errors| InvalidFile::new(name, &text, errors))?;
         let warnings = render(name, &text, &checked.warnings);
 
+        let written = Arc::new(checked.value.clone());
         let mut document = checked.value;
         let substitutions = Arc::new(Substitutions::apply(&mut document));
         let routes = document.routes.iter().enumerate().map(|(index, route)| (route, index));
         let revision = Self {
             text,
             source: Arc::new(document.clone()),
+            written,
             renames: BTreeMap::new(),
             substitutions,
             table: Arc::new(Table::with_listeners(&document.listeners, routes)),

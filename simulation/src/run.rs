@@ -93,7 +93,7 @@ pub fn run(plan: &Plan, files: &Files) -> Result<Run, FileError> {
         broken,
     };
 
-    let tally = Tally::of(&checker.expected.requests, plan);
+    let tally = Tally::of(&checker.expected.requests, recorder.take_observations(), plan);
     let charts = timeline.as_ref().map(|timeline| page::charts(timeline, &report)).unwrap_or_default();
     if let (Some(file), Some(timeline)) = (&files.report, &timeline) {
         std::fs::write(file, page::page(timeline, &report, &charts)).map_err(FileError::at(file))?;

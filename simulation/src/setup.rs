@@ -223,8 +223,12 @@ impl Setup {
 
     /// Into how many local shares a quota is divided at least, in a cluster of `nodes`.
     pub fn share_count(&self, quota: &Quota, nodes: u64) -> u64 {
-        let is_short = matches!(quota.period, None | Some(PeriodKind::Minute | PeriodKind::Hour));
-        if self.has_whole_limits() && is_short && !quota.unit.is_money() { 1 } else { nodes }
+        if self.has_whole_limits() && Self::can_be_whole(quota) { 1 } else { nodes }
+    }
+
+    /// Whether `rate_limits: whole` applies to a quota.
+    pub fn can_be_whole(quota: &Quota) -> bool {
+        matches!(quota.period, None | Some(PeriodKind::Minute | PeriodKind::Hour)) && !quota.unit.is_money()
     }
 
     /// Whether any issuer uses the identity provider's JWKS.

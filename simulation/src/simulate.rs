@@ -2,11 +2,13 @@
 //!
 //! ```text
 //! access_log     the busiest minute of a log
-//! traffic        the clients of that minute, or generated ones
+//! routing        what each configuration does with a logged request
+//! traffic        the requests of that minute, or generated ones
 //! reduction      fewer of them, if there are too many
 //! outages        the faults of `--fault`, or the standard set
 //! experiment     the plans that the arguments ask for
-//! limit_changes  lowered limits that one minute does not reach
+//! untested       the parts of a change that the traffic does not test
+//! demand         when quotas run out, for `limit_changes` and `long_outage`
 //! summary        the comparison, with `advice`; `render` prints it
 //! ```
 
@@ -14,13 +16,19 @@ mod access_log;
 mod advice;
 #[path = "../../src/command/simulate/arguments.rs"]
 mod arguments;
+mod demand;
 mod experiment;
 mod limit_changes;
+mod long_outage;
 mod outages;
 mod reduction;
 mod render;
+mod routing;
 mod summary;
+#[cfg(test)]
+mod tests;
 mod traffic;
+mod untested;
 
 use std::io::IsTerminal;
 
@@ -49,10 +57,6 @@ pub enum SimulateError {
     NoRoutes,
     #[error("No request is left to simulate.\n  {}", .0.join("\n  "))]
     NoTraffic(Vec<String>),
-    #[error(
-        "No request is sent during \"{title}\". Start a --fault \"at {next_s}s\", or use a log with more traffic."
-    )]
-    Idle { title: String, next_s: u64 },
 }
 
 /// Returns the report of every run.
@@ -62,7 +66,8 @@ pub enum SimulateError {
 pub fn run(arguments: &Arguments, is_json: bool) -> Result<Vec<Report>, SimulatorError> {
     let experiment = Experiment::prepare(arguments)?;
     if arguments.plan {
-        experiment.notes.iter().for_each(|line| note!("note: {line}"));
+        let untested = experiment.cases.iter().flat_map(|case| &case.untested);
+        experiment.notes.iter().chain(untested).for_each(|line| note!("note: {line}"));
         let plan = format!(
             "# Run it with `quorumgate-simulation replay FILE`.\n{}",
             experiment.single_plan().text()
@@ -121,18 +126,23 @@ fn run_cases(experiment: &Experiment, has_charts: bool) -> Result<Vec<Vec<Run>>,
     progress(0);
     let runs = process::run_all(plans.iter(), jobs, &Files { has_charts, ..Files::default() }, &progress)?;
     let mut runs = runs.into_iter();
-    Ok(cases
-        .iter()
-        .map(|case| {
-            (0..case.seeds).filter_map(|_| runs.next()).map(|run| fail_if_incomplete(run, case)).collect()
-        })
-        .collect())
+    let mut by_case: Vec<Vec<Run>> = Vec::new();
+    for case in cases {
+        let baseline = case.baseline.map(|index| &by_case[index][0]);
+        let own = (0..case.seeds).filter_map(|_| runs.next());
+        let own = Vec::from_iter(own.map(|run| fail_if_incomplete(run, case, baseline)));
+        by_case.push(own);
+    }
+    Ok(by_case)
 }
 
 /// A run without some of its faults or requests must not pass, even without expectations.
-fn fail_if_incomplete(mut run: Run, case: &Case) -> Run {
+fn fail_if_incomplete(mut run: Run, case: &Case, baseline: Option<&Run>) -> Run {
     let report = &mut run.report;
     report.expected.extend(case.unmet.clone());
+    if let Some(baseline) = baseline {
+        report.expected.extend(outages::without_requests(&case.plan.faults, &run.tally, &baseline.tally));
+    }
     if case.plan.expect.is_empty() {
         report.expected.extend(report.skipped.iter().map(|fault| not_injected(fault)));
     }

@@ -312,7 +312,10 @@ impl SimulatedCluster {
         self.shared.stop.store(true, Ordering::Relaxed);
         drop(self.new_clients.take());
         let timeout_ms = u64::try_from(REQUEST_TIMEOUT.as_millis()).expect("a few seconds");
-        let last = self.now + (timeout_ms + 1_000) * MS_NS;
+        let replays = self.plan.setup.clients.iter().filter_map(|client| client.replay.as_ref());
+        let logged_ms =
+            replays.flat_map(|it| &it.response_times).map(|time| time.total_ms).max().unwrap_or(0);
+        let last = self.now + (logged_ms + timeout_ms + 1_000) * MS_NS;
         while self.now < last && self.hosts[&CLIENTS].is_up() {
             self.step(&mut each)?;
         }
@@ -496,6 +499,7 @@ impl SimulatedCluster {
                 name: name.as_str().into(),
                 endpoint: 1,
                 has_set: definitions.iter().all(|it| it.endpoint_set.is_some()),
+                has_health_check: definitions.iter().any(|it| it.health_check.is_some()),
                 ports,
                 screens: screens.clone(),
                 renames: self.operator.renames.clone(),
@@ -524,6 +528,9 @@ impl SimulatedCluster {
         let host = self.hosts.get_mut(&CLIENTS).expect("the clients' host");
         host.start(self.now, clients::run_all(self.shared.clone(), received));
         for (index, client) in self.plan.setup.clients.iter().enumerate() {
+            if client.rejection().is_some() {
+                continue;
+            }
             self.next_client = self.next_client.max(client_host(index) + 1);
             let host = if client.spread == Spread::Balanced { CLIENTS } else { client_host(index) };
             self.start_client(host, self.behaviour(client, client.address(index)), self.shared.clone());
@@ -539,7 +546,9 @@ impl SimulatedCluster {
             revision.document.routes.iter().any(|held| held.name == route.name && held.meter.is_some())
         };
         let metered = self.plan.setup.gateway.iter().find(has_meter);
-        let target_in = |revision: &Revision| revision.target(&client.route, Some(&client.method))?.ok();
+        let target_in = |revision: &Revision| {
+            revision.target_with(&client.route, Some(&client.method), client.model())?.ok()
+        };
         let target = metered.and_then(target_in).or_else(|| target_in(revision));
         let mut target = target.expect("the plan's requests match their routes");
         if !client.token.is_genuine() {
@@ -565,7 +574,7 @@ impl SimulatedCluster {
             tenants: client.tenants,
             responses: client.responses.clone(),
             during_ms: client.during_ms.or(whole_run),
-            costs: CostSources::of(&self.plan.setup.gateway, &client.route),
+            costs: CostSources::of(&self.plan.setup.gateway, &client.route, client.model()),
         }
     }
 

@@ -156,6 +156,7 @@ fn a_change_names_the_tenants_that_it_limits_now_or_later() {
     assert_eq!(Vec::from_iter(change["tenants"].as_array().unwrap().iter().map(|it| &it["name"])), ["acme"]);
     let later =
         ["`monthly` limits acme after 10 days, globex after 10 days", "`rate` limits acme after 12 s"];
+    assert!(change["failures"][0]["advice"].as_str().unwrap().starts_with("The quota is `rate`."));
     assert_eq!(change["findings"], json!(later.map(|it| format!("If this traffic continues, {it}."))));
 }
 
@@ -182,6 +183,34 @@ fn a_change_is_evaluated_with_the_logged_response_times_and_costs() {
 }
 
 #[test]
+fn a_total_outage_is_shown_as_total_and_begins_the_report() {
+    let folder = Folder::with(&[("shop.yaml", SHOP), ("access.log", &log(&["acme"]))]);
+
+    let fault = "--fault 'upstream shop fails 100% for 10s' --seeds 1 --nodes 1";
+    let output = folder.run(&format!("simulate shop.yaml --traffic access.log {fault} --report r.html"), 0);
+
+    let verdict = "0 of 10 requests were served (0.0%). Requests failed for 10s, from 10s to 20s.";
+    let report = folder.read("r.html");
+    assert!(output.contains(verdict), "{output}");
+    assert!(report.split("<section>").next().unwrap().contains(verdict));
+    assert!(!report.contains("rate of acme"), "the bucket was always nearly full");
+}
+
+#[test]
+fn expectations_count_the_requests_that_an_ip_list_rejects() {
+    let line = |host| format!("192.0.2.{host} - - [05/Jan/2027:12:00:01 +0000] \"GET / HTTP/1.1\" 200 5\n");
+    let folder = Folder::with(&[
+        ("shop.yaml", &format!("ip_restriction: {{deny: [192.0.2.2/32]}}{SHOP}")),
+        ("access.log", &[1, 2].map(line).concat()),
+        ("expect.yaml", "expect: [{served: 50%}, {unauthorized: 100%, tenant: 192.0.2.2}]"),
+    ]);
+
+    folder.run("simulate shop.yaml --traffic access.log --nodes 1 --expect expect.yaml --plan >plan", 0);
+
+    assert!(folder.run("run --faults plan --calm --for 3s", 0).contains("(3 of 6)"));
+}
+
+#[test]
 fn a_run_that_tests_nothing_fails_and_says_why() {
     let folder = Folder::with(&[
         ("shop.yaml", SHOP),
@@ -193,9 +222,10 @@ fn a_run_that_tests_nothing_fails_and_says_why() {
     ]);
 
     assert!(folder.run_briefly("empty-quota.yaml", "", 3).contains("× 429 quota-exhausted"));
+    let idle = "simulate shop.yaml --traffic gap.log --nodes 1 --seeds 1 --fault 'kill leader for 1s'";
+    assert!(folder.run(idle, 3).contains("NOT AS EXPECTED: a request meets"));
     for (arguments, why) in [
         ("simulate shop.yaml moved.yaml", "no longer match"),
-        ("simulate shop.yaml --traffic gap.log", "No request is sent during"),
         ("simulate shop.yaml --fault 'upstream shop/2 fails for 1s'", "has 1 endpoint"),
         ("simulate missing.yaml --output json", r#"{"error":"missing.yaml"#),
         ("simulate closed.yaml", "closed (it only responds with an error)"),

@@ -1,5 +1,7 @@
 //! Fault kinds.
 
+use std::ops::Range;
+
 use config::ids::{PlanName, QuotaName};
 use config::period::BillingAnchor;
 
@@ -263,6 +265,17 @@ pub struct Fault {
     pub at_ms: u64,
     pub for_ms: u64,
     pub kind: FaultKind,
+}
+
+impl Fault {
+    /// How long a fault without a duration counts as active.
+    pub const EFFECT_MS: u64 = 5_000;
+
+    /// The time to which its effects are attributed.
+    pub fn window_ms(&self) -> Range<u64> {
+        let length_ms = if self.for_ms == 0 { Self::EFFECT_MS } else { self.for_ms };
+        self.at_ms..self.at_ms + length_ms
+    }
 }
 
 impl FaultKind {

@@ -1,6 +1,6 @@
 //! What became of each request, as its client saw it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::event::{self, Event, RequestEnd, ResponseClass};
 use super::request::{RequestNumber, Target, Token};
+use crate::machine::addresses::HostNumber;
 use crate::machine::clock::{MS_NS, TrueNs};
+use crate::plan::Plan;
 
 #[derive(Default)]
 pub struct Outcomes {
@@ -19,10 +21,18 @@ pub struct Outcomes {
     pub recovery_ms: Option<u64>,
     sent: BTreeMap<RequestNumber, RequestOutcome>,
     not_sent: Vec<RequestOutcome>,
+    /// The nodes that reach no majority now.
+    cut_off: BTreeSet<HostNumber>,
+    is_in_disk_outage: bool,
 }
 
 pub struct RequestOutcome {
     pub sent: TrueNs,
+    pub ended: TrueNs,
+    /// `None` if it was sent to no node.
+    pub node: Option<HostNumber>,
+    /// Whether that node could commit nothing at the time.
+    pub lacked_quorum: bool,
     pub from: Ipv4Addr,
     pub tenant: String,
     pub client: String,
@@ -70,6 +80,9 @@ impl RequestOutcome {
         let class = ResponseClass::None;
         Self {
             sent,
+            ended: sent,
+            node: None,
+            lacked_quorum: false,
             from,
             tenant,
             client,
@@ -82,6 +95,7 @@ impl RequestOutcome {
     }
 
     fn end(&mut self, at: TrueNs, end: &RequestEnd) {
+        self.ended = at;
         self.class = end.response();
         self.result = match *end {
             _ if self.class == ResponseClass::Served => Ok(at - self.sent),
@@ -103,6 +117,8 @@ impl Outcomes {
                 let event::Request { number, from, tenant, client, route, token, waited_ms, .. } =
                     request.clone();
                 let outcome = RequestOutcome {
+                    node: Some(request.node),
+                    lacked_quorum: self.is_in_disk_outage || self.cut_off.contains(&request.node),
                     is_valid: token == Token::Good,
                     result: Err(Cause::TimedOut),
                     ..RequestOutcome::new(at - waited_ms * MS_NS, from, tenant, client, route)
@@ -128,8 +144,38 @@ impl Outcomes {
                     outcome.end(at, end);
                 }
             }
+            Event::Majority { host, reached: true } => {
+                self.cut_off.remove(host);
+            }
+            Event::Majority { host, reached: false } => {
+                self.cut_off.insert(*host);
+            }
+            Event::DiskOutage { is_active } => self.is_in_disk_outage = *is_active,
             Event::Recovered { after_ms } => self.recovery_ms = Some(*after_ms),
             _ => {}
+        }
+    }
+
+    /// Adds the requests whose response the plan knows, for traffic that starts at `begun`.
+    pub fn add_known_rejections(&mut self, plan: &Plan, begun: TrueNs) {
+        for (index, client) in plan.setup.clients.iter().enumerate() {
+            let (Some(replay), Some(rejection)) = (&client.replay, client.rejection()) else { continue };
+            let target = Arc::new(Target { route: client.route.clone(), ..Target::default() });
+            let end = RequestEnd::Responded {
+                status: rejection.status,
+                echo: None,
+                why: rejection.problem.clone(),
+            };
+
+            for at_ms in replay.times_ms().take_while(|at_ms| *at_ms < plan.for_ms) {
+                let at = begun + at_ms * MS_NS;
+                let tenant = client.tenant.clone();
+                let name = client.name().to_owned();
+                let mut outcome =
+                    RequestOutcome::new(at, client.address(index), tenant, name, target.clone());
+                outcome.end(at, &end);
+                self.not_sent.push(outcome);
+            }
         }
     }
 

@@ -16,6 +16,7 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use world::HISTORY;
 
 use crate::history::event::{Event, RequestEnd};
+use crate::history::observations::{Observations, Service};
 use crate::machine::addresses::{HostNumber, NODES_MAX};
 use crate::machine::clock::{MS_NS, TrueNs};
 
@@ -48,6 +49,7 @@ struct Inner {
     file: Option<BufWriter<File>>,
     counts: Counts,
     skipped: Vec<String>,
+    observations: Observations,
     /// Nodes whose current process has applied an entry or installed a snapshot.
     with_state: BTreeSet<HostNumber>,
     /// The calendar that each node applied last.
@@ -90,6 +92,18 @@ impl Recorder {
             _ => {}
         }
         inner.new_events.push((now, event));
+    }
+
+    pub fn observe_use(&self, service: Service) {
+        self.inner().observations.uses.entry(service).or_default().push(NOW.get());
+    }
+
+    pub fn observe_quotas(&self, problem: &str, quotas: Vec<String>) {
+        self.inner().observations.quotas.entry(problem.to_owned()).or_default().extend(quotas);
+    }
+
+    pub fn take_observations(&self) -> Observations {
+        std::mem::take(&mut self.inner().observations)
     }
 
     /// Records the calendar of a node's replica, if it has changed. 0 means that there is none.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use config::meter::Api;
 use http::HeaderMap;
 
 /// Identifies a request of a run.
@@ -45,6 +46,13 @@ impl Token {
     }
 }
 
+/// The language model that a client calls.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RequestedModel {
+    pub name: String,
+    pub api: Api,
+}
+
 /// A request target. The history shows only the route's name.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Target {
@@ -61,6 +69,8 @@ pub struct Target {
     pub claims: Claims,
     /// Whether it arrives as from a proxy that has terminated TLS.
     pub is_https: bool,
+    /// The entry of `models` that it calls, or empty.
+    pub model: String,
 }
 
 impl fmt::Debug for Target {

@@ -1,6 +1,8 @@
 //! The script of a request: how its client and its upstream behave, and what the request really costs. The
 //! client draws it, the upstream follows it, and invariants compare the gateway's books with it.
 
+use std::fmt;
+
 use config::amount::Decimal;
 use config::meter::Api;
 
@@ -34,12 +36,14 @@ impl Failure {
     }
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct Script {
     /// How long the response takes.
     pub time_ms: u64,
     /// The part of that time before the headers.
     pub headers_percent: u32,
+    /// Takes the place of `headers_percent` in a response whose times are those of a log.
+    pub logged_headers_ms: Option<u64>,
     pub failure: Option<Failure>,
     /// With [`Failure::Disconnect`], the time from the request until the client disconnects.
     pub disconnect_ms: Option<u64>,
@@ -47,6 +51,24 @@ pub struct Script {
     pub cost_headers: Vec<(String, Decimal)>,
     /// The cost in the response body, on a route with a meter.
     pub usage: Option<Usage>,
+}
+
+/// The history shows only the time of the headers that applies.
+impl fmt::Debug for Script {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("Script");
+        fields.field("time_ms", &self.time_ms);
+        match &self.logged_headers_ms {
+            Some(ms) => fields.field("headers_ms", ms),
+            None => fields.field("headers_percent", &self.headers_percent),
+        };
+        fields
+            .field("failure", &self.failure)
+            .field("disconnect_ms", &self.disconnect_ms)
+            .field("cost_headers", &self.cost_headers)
+            .field("usage", &self.usage)
+            .finish()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,6 +125,10 @@ impl Outage {
 }
 
 impl Script {
+    pub fn is_logged(&self) -> bool {
+        self.logged_headers_ms.is_some()
+    }
+
     pub fn call(&self) -> Option<&ModelCall> {
         match &self.usage {
             Some(Usage::Model(call)) => Some(call),

@@ -66,7 +66,8 @@ impl Invariant for EndpointFailover {
             Event::RequestSent(request) if matches!(request.route.method.as_str(), "GET" | "HEAD") => {
                 self.safe.insert(request.number);
             }
-            Event::Scripted { number, script } if script.failure.is_some() => {
+            // A logged response may exceed the timeout at every endpoint.
+            Event::Scripted { number, script } if script.failure.is_some() || script.is_logged() => {
                 self.safe.remove(number);
             }
             Event::RequestEnded { number, node, end } => {

@@ -79,6 +79,9 @@ impl ExpectationChecker {
 
     pub fn observe(&mut self, at: TrueNs, event: &Event) {
         self.requests.observe(at, event);
+        if matches!(event, Event::TrafficBegan) {
+            self.requests.add_known_rejections(&self.plan, at);
+        }
         if !self.plan.expect.is_empty() {
             // The invariant is checked elsewhere; only its admissions are needed here.
             let _ = self.exact.observe(at, event);
@@ -176,8 +179,11 @@ impl ExpectationChecker {
             .map(|it| it.name.as_str())
             .filter(|name| is(route, name))
             .collect();
+        // This includes the requests that match no route.
+        let takes_all = route.is_none() && quota.is_none();
         let is_named = |it: &&RequestOutcome| {
-            is(tenant, &it.tenant) && is(client, &it.client) && routes.contains(it.target.route.as_str())
+            let has_route = takes_all || routes.contains(it.target.route.as_str());
+            is(tenant, &it.tenant) && is(client, &it.client) && has_route
         };
         self.requests.all().filter(is_named).collect()
     }

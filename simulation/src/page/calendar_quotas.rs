@@ -13,13 +13,14 @@ type Readings = [(TrueNs, UsageRow)];
 const LIMIT_SHOWN_WITHIN: f64 = 5.0;
 
 pub fn charts(run: &Timeline, span: Span, broken_at: Option<TrueNs>) -> String {
-    if run.usage.is_empty() {
+    let mut accounts = Vec::from_iter(run.usage.values());
+    accounts.retain(|readings| readings.iter().any(|(_, row)| billed(row) > 0.0));
+    if accounts.is_empty() {
         return String::new();
     }
 
     let spent =
         |readings: &Readings| readings.iter().map(|(_, row)| billed(row) / limit(row)).fold(0.0, f64::max);
-    let mut accounts = Vec::from_iter(run.usage.values());
     accounts.sort_by(|a, b| spent(b).total_cmp(&spent(a)));
     let charts: String =
         accounts.iter().take(LIMITS_MAX).map(|readings| chart(run, span, broken_at, readings)).collect();

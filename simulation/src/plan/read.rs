@@ -1,6 +1,7 @@
 //! Parses plan files. All errors are reported together, each with its position.
 
 mod clients;
+mod replay;
 
 use std::io;
 use std::ops::Range;

@@ -51,6 +51,14 @@ fn schema() -> Value {
                 [
                     ("every", time(), "The requests repeat at this interval."),
                     ("at_ms", text(), "The millisecond of each request, such as \"0 20 950\"."),
+                    (
+                        "response_ms",
+                        text(),
+                        "The milliseconds until the headers and the end of each response: \"5/5 80/900\".",
+                    ),
+                    ("model", text(), "The language model that the requests call."),
+                    ("api", text(), "The API of those calls, such as `openai-chat`."),
+                    ("rejected", text(), "They are not sent, and count as this response: \"404 no-route\"."),
                 ],
             ),
             "The times of its requests, in place of `rate`.",

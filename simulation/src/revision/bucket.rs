@@ -32,19 +32,33 @@ pub struct Requester<'a> {
     pub client: &'a str,
     pub credential: Option<Credential>,
     pub address: Ipv4Addr,
+    /// The entry of `models` that it calls, or empty.
+    pub model: String,
 }
 
 impl<'a> Requester<'a> {
     /// The client that sent a request in a run with these revisions.
     pub fn of(request: &'a Request, revisions: &[Revision]) -> Self {
         let credential = access::credential_sent(revisions, &request.route.route, Token::Good);
-        Self { tenant: &request.tenant, client: &request.client, credential, address: request.from }
+        Self {
+            tenant: &request.tenant,
+            client: &request.client,
+            credential,
+            address: request.from,
+            model: request.route.model.clone(),
+        }
     }
 
     /// The client with this index in a plan with these revisions.
     pub fn of_client(client: &'a ClientPlan, index: usize, revisions: &[Revision]) -> Self {
         let credential = access::credential_sent(revisions, &client.route, Token::Good);
-        Self { tenant: &client.tenant, client: client.name(), credential, address: client.address(index) }
+        Self {
+            tenant: &client.tenant,
+            client: client.name(),
+            credential,
+            address: client.address(index),
+            model: model_of(client, revisions).unwrap_or_default(),
+        }
     }
 
     /// The client that quotas charge, and what authenticates it.
@@ -60,6 +74,11 @@ impl<'a> Requester<'a> {
             None => self.client.to_owned(),
         }
     }
+}
+
+fn model_of(client: &ClientPlan, revisions: &[Revision]) -> Option<String> {
+    let (revision, route) = super::first_with(revisions, &client.route)?;
+    Some(revision.called_model(route, client.model())?.name.to_string())
 }
 
 /// The expected charge to one bucket.
@@ -99,11 +118,12 @@ pub fn charged_keys<'e>(
     let value = |part: &KeyPart| match part {
         KeyPart::Tenant => requester.tenant.to_owned(),
         KeyPart::Client => requester.client_and_origin(revision),
+        KeyPart::Model => requester.model.clone(),
         KeyPart::Route => route.name.to_string(),
         KeyPart::Address => requester.address.to_string(),
         // Simulated clients have no claims and headers of their own.
         KeyPart::Header(name) => identity_header(name).unwrap_or_default(),
-        KeyPart::Claim(_) | KeyPart::Value(_) | KeyPart::Model => String::new(),
+        KeyPart::Claim(_) | KeyPart::Value(_) => String::new(),
     };
     let charge = |charge: &'e config::route::Charge| {
         let quota = revision.quota(charge.quota.as_str())?;
@@ -165,6 +185,7 @@ routes:
             client: "app",
             credential: revision.claims(&revision.document.routes[0]).map(Credential::Token),
             address: [127, 0, 0, 41].into(),
+            model: String::new(),
         };
         let charges = expected_charges(&revision, &revision.document.routes[0], &requester);
         let found: Vec<(String, u64, String)> = charges

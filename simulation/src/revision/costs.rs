@@ -7,6 +7,7 @@ use config::meter::{Api, Meter, Model};
 use config::model_routing::ModelMatch;
 use config::route::Route;
 
+use crate::history::request::RequestedModel;
 use crate::history::script::{Candidate, Failure, ModelCall, Outage, Script, Usage};
 use crate::machine::random::Random;
 use crate::revision::Revision;
@@ -56,13 +57,15 @@ pub struct CostSources {
     headers: Vec<(String, Decimal)>,
     meter: Option<Meter>,
     model: Option<Model>,
+    /// `None` is the first model, through the meter's first API.
+    requested: Option<RequestedModel>,
     candidates: Vec<Candidate>,
 }
 
 impl CostSources {
     /// Those of a route in any revision. Of several meters, the first counts.
-    pub fn of(revisions: &[Revision], route: &str) -> Self {
-        let mut sources = Self::default();
+    pub fn of(revisions: &[Revision], route: &str, requested: Option<&RequestedModel>) -> Self {
+        let mut sources = Self { requested: requested.cloned(), ..Self::default() };
         for revision in revisions {
             let routes = &revision.document.routes;
             let Some(route) = routes.iter().find(|held| held.name.as_str() == route) else { continue };
@@ -75,19 +78,27 @@ impl CostSources {
             }
             if sources.meter.is_none() {
                 sources.meter = route.meter.as_deref().cloned();
-                sources.model = revision.first_model(route).cloned();
+                sources.model = revision.called_model(route, requested).cloned();
             }
         }
-        let Some(model) = sources.model.as_ref().map(requested_name) else { return sources };
+        let Some(model) = sources.model_name() else { return sources };
+        let api = requested.map(|model| model.api);
         for revision in revisions {
             let routes = revision.document.routes.iter().filter(|held| held.name.as_str() == route);
-            for candidate in routes.flat_map(|route| revision.candidates(route, &model)) {
+            for candidate in routes.flat_map(|route| revision.candidates(route, &model, api)) {
                 if !sources.candidates.contains(&candidate) {
                     sources.candidates.push(candidate);
                 }
             }
         }
         sources
+    }
+
+    fn model_name(&self) -> Option<String> {
+        match &self.requested {
+            Some(requested) => Some(requested.name.clone()),
+            None => self.model.as_ref().map(requested_name),
+        }
     }
 
     pub fn has_meter(&self) -> bool {
@@ -105,6 +116,7 @@ impl CostSources {
         Script {
             time_ms,
             headers_percent: plan.headers_percent.unwrap_or(25),
+            logged_headers_ms: None,
             failure,
             disconnect_ms: (failure == Some(Failure::Disconnect)).then(|| random.within(1..=time_ms.max(10))),
             cost_headers: self.headers.iter().map(header).collect(),
@@ -121,6 +133,7 @@ impl CostSources {
                 cost: share(meter.reserve?, percent),
             });
         };
+        let api = self.requested.as_ref().map_or(api, |model| model.api);
         let model = self.model.as_ref()?;
         let has_output = api != Api::OpenaiEmbeddings;
         let output_tokens_max = if has_output { model.max_output_tokens.min(OUTPUT_TOKENS_MAX) } else { 0 };
@@ -142,7 +155,7 @@ impl CostSources {
         }
         Some(Usage::Model(ModelCall {
             api,
-            model: requested_name(model),
+            model: self.model_name()?,
             candidates,
             is_streamed,
             requests_usage: random.one_in(2),
@@ -177,8 +190,16 @@ impl Revision {
         served.min_by_key(|model| model.fallbacks.is_empty())
     }
 
-    /// The models that may serve a request for `name`, whatever the tenant's plan.
-    pub fn candidates(&self, route: &Route, name: &str) -> Vec<Candidate> {
+    /// The entry of `models` for a call, if the route serves it. By default it is [`Revision::first_model`].
+    pub fn called_model(&self, route: &Route, requested: Option<&RequestedModel>) -> Option<&Model> {
+        let Some(requested) = requested else { return self.first_model(route) };
+        let model = ModelMatch::find(&self.document.models, &requested.name)?.model;
+        route.meter.as_ref()?.apis_of(model).any(|api| api == requested.api).then_some(model)
+    }
+
+    /// The models that may serve a request for `name`, whatever the tenant's plan. The default `api` is the
+    /// meter's first.
+    pub fn candidates(&self, route: &Route, name: &str, api: Option<Api>) -> Vec<Candidate> {
         let models = &self.document.models;
         let candidate = |model: &str, provider_model: String, own: Option<&UpstreamName>| {
             let upstreams =
@@ -189,7 +210,8 @@ impl Revision {
             return vec![candidate(name, name.to_owned(), None)];
         };
         let all = std::iter::once(requested.clone()).chain(requested.fallbacks(models));
-        all.filter(|it| meter.apis_of(it.model).next().as_ref() == meter.api.first())
+        let api = api.or(meter.api.first().copied());
+        all.filter(|it| api.is_none_or(|api| meter.apis_of(it.model).any(|own| own == api)))
             .map(|it| candidate(it.model.name.as_str(), it.provider_model(), it.model.upstream.as_ref()))
             .collect()
     }
@@ -287,7 +309,7 @@ routes:
         };
         // (400 + 256) tokens at 150 billionths and 100 at 600; and 0.05.
         for (route, reserved) in document.routes.iter().zip([158_400, 50_000_000]) {
-            let sources = CostSources::of(&revisions, route.name.as_str());
+            let sources = CostSources::of(&revisions, route.name.as_str(), None);
             let mut random = Random::new(1, "test");
             for script in (0..100).map(|_| sources.script(&plan, &mut random)) {
                 let unit = document.quotas[0].unit;

@@ -19,6 +19,7 @@ use crate::machine::addresses::{NUMBER, SHARED_HOST_ENDPOINTS_MAX, UPSTREAM_HOST
 use crate::machine::random::Random;
 use crate::text;
 
+pub const IP_RESTRICTIONS: &str = "IP restrictions allow every client";
 /// Responds for the routes that have no upstream, because the invariants observe requests at upstreams.
 const STAND_IN: &str = "simulated-response";
 /// Takes the place of the conditions that no client can be made to meet.
@@ -149,7 +150,7 @@ impl Substitutions {
     fn policies(&mut self, route: &mut Route) {
         let name = route.name.as_str();
         self.note(route.forward_auth.take().is_some(), name, "Forward auth allows every request");
-        self.note(route.ip_restriction.take().is_some(), name, "IP restrictions allow every client");
+        self.note(route.ip_restriction.take().is_some(), name, IP_RESTRICTIONS);
         self.note(route.mirror.take().is_some(), name, "Mirroring is left out");
         self.note(
             route.lifecycle.take().is_some_and(|it| it.sunset.is_some()),
@@ -278,7 +279,7 @@ impl Substitutions {
     fn top_level(&mut self, configuration: &mut GatewayConfiguration) {
         const ALL: &str = "all routes";
 
-        self.note(configuration.ip_restriction.take().is_some(), ALL, "IP restrictions allow every client");
+        self.note(configuration.ip_restriction.take().is_some(), ALL, IP_RESTRICTIONS);
         self.note(!configuration.error_responses.is_empty(), ALL, "Custom error responses are left out");
         configuration.error_responses.clear();
         self.note(!configuration.descriptors.is_empty(), "descriptors", "The quota service gets no calls");

@@ -16,7 +16,7 @@ use http::{HeaderMap, HeaderName};
 use router::MatchInput;
 
 use super::{Revision, access};
-use crate::history::request::Target;
+use crate::history::request::{RequestedModel, Target};
 use crate::machine::addresses::address_of;
 
 /// Candidates for a route that matches any value: the most natural first, and those that other routes rarely
@@ -34,6 +34,8 @@ pub enum Unreachable {
     NoExample,
     #[error("other routes match first")]
     Shadowed,
+    #[error("it does not serve this model through this API")]
+    UnknownModel,
 }
 
 impl Revision {
@@ -60,8 +62,18 @@ impl Revision {
     /// # Errors
     /// If no such request can reach the route.
     pub fn target(&self, route: &str, method: Option<&str>) -> Option<Result<Target, Expected>> {
+        self.target_with(route, method, None)
+    }
+
+    /// Like [`Revision::target`], for a call of `model` instead of the route's first model.
+    pub fn target_with(
+        &self,
+        route: &str,
+        method: Option<&str>,
+        model: Option<&RequestedModel>,
+    ) -> Option<Result<Target, Expected>> {
         let route = self.route(route)?;
-        Some(self.request_for(route, method).map_err(|why| {
+        Some(self.request_with(route, method, model).map_err(|why| {
             let methods = &route.matches.methods;
             let expected = match why {
                 Unreachable::Shadowed if method.is_some() && !methods.is_empty() => {
@@ -75,13 +87,28 @@ impl Revision {
 
     /// Like [`Revision::target`], for a route of this revision.
     pub fn request_for(&self, route: &Route, method: Option<&str>) -> Result<Target, Unreachable> {
+        self.request_with(route, method, None)
+    }
+
+    /// Like [`Revision::target_with`], for a route of this revision.
+    pub fn request_with(
+        &self,
+        route: &Route,
+        method: Option<&str>,
+        model: Option<&RequestedModel>,
+    ) -> Result<Target, Unreachable> {
         if route.upstreams().next().is_none() {
             return Err(Unreachable::OnlyErrors);
+        }
+        let entry = self.called_model(route, model);
+        if model.is_some() && entry.is_none() {
+            return Err(Unreachable::UnknownModel);
         }
 
         let conditions = &route.matches;
         let mut target = with_conditions(route).ok_or(Unreachable::NoExample)?;
-        let inference = self.inference_path(route);
+        target.model = entry.map(|entry| entry.name.to_string()).unwrap_or_default();
+        let inference = self.inference_path(route, model);
         let paths = paths(&conditions.path, inference.as_deref().unwrap_or_default());
         if paths.is_empty() {
             return Err(Unreachable::NoExample);
@@ -119,16 +146,29 @@ impl Revision {
     }
 
     /// How the paths end that a route's meter accepts. `None` if it accepts any.
-    fn inference_path(&self, route: &Route) -> Option<String> {
-        Some(match route.meter.as_ref()?.api.first()? {
-            Api::OpenaiChat => "/chat/completions".to_owned(),
-            Api::OpenaiResponses => "/responses".to_owned(),
-            Api::OpenaiEmbeddings => "/embeddings".to_owned(),
-            Api::Anthropic => "/messages".to_owned(),
-            Api::Gemini => {
-                format!("/models/{}:generateContent", super::costs::requested_name(self.first_model(route)?))
-            }
-        })
+    fn inference_path(&self, route: &Route, model: Option<&RequestedModel>) -> Option<String> {
+        let first_api = *route.meter.as_ref()?.api.first()?;
+        let api = model.map_or(first_api, |model| model.api);
+        if api != Api::Gemini {
+            return Some(endpoint(api).to_owned());
+        }
+
+        let name = match model {
+            Some(model) => model.name.clone(),
+            None => super::costs::requested_name(self.first_model(route)?),
+        };
+        Some(format!("/models/{name}{}", endpoint(api)))
+    }
+}
+
+/// How the path of a call ends.
+pub fn endpoint(api: Api) -> &'static str {
+    match api {
+        Api::OpenaiChat => "/chat/completions",
+        Api::OpenaiResponses => "/responses",
+        Api::OpenaiEmbeddings => "/embeddings",
+        Api::Anthropic => "/messages",
+        Api::Gemini => ":generateContent",
     }
 }
 
@@ -159,7 +199,7 @@ fn paths(path: &Path, suffix: &str) -> Vec<String> {
 }
 
 /// A target with the headers, cookies, query and claims that a route requires.
-fn with_conditions(route: &Route) -> Option<Target> {
+pub fn with_conditions(route: &Route) -> Option<Target> {
     let conditions = &route.matches;
     let mut headers = HeaderMap::new();
     for (name, value) in examples(&conditions.headers)? {

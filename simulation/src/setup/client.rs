@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use config::units::Rate;
 
-use crate::history::request::{Protocol, Token};
+use crate::history::request::{Protocol, RequestedModel, Token};
 use crate::history::script::Failure;
 use crate::machine::addresses::{CLIENT_HOSTS, address_of, client_host, node};
 use crate::machine::clock::MS_NS;
@@ -43,13 +43,35 @@ pub struct ClientPlan {
 /// The highest [`ClientPlan::address`].
 pub const ADDRESS_MAX: u32 = 1_000_000;
 
-/// The times of a client's requests, as an access log has them.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A client's requests, as an access log has them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replay {
     /// They repeat at this interval.
     pub every_ms: u64,
     /// At least one, sorted, and less than `every_ms`.
     pub at_ms: Vec<u64>,
+    /// One for each request. If there are none, the client's [`ResponsePlan`] applies.
+    pub response_times: Vec<ResponseTime>,
+    /// `None` is the route's first model, if it has any.
+    pub model: Option<RequestedModel>,
+    /// The requests are counted with this response, and are not sent.
+    pub rejection: Option<KnownRejection>,
+}
+
+/// How long an upstream takes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ResponseTime {
+    pub total_ms: u64,
+    /// At most `total_ms`.
+    pub headers_ms: u64,
+}
+
+/// A response that follows from the configuration and from what plans omit: the logged path and address.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct KnownRejection {
+    pub status: u16,
+    /// Empty for a route's own `respond`.
+    pub problem: String,
 }
 
 impl Replay {
@@ -89,6 +111,14 @@ impl ClientPlan {
             None if index < CLIENT_HOSTS && self.spread != Spread::Balanced => address_of(client_host(index)),
             None => numbered(1, u32::try_from(index).expect("clients are limited")),
         }
+    }
+
+    pub fn model(&self) -> Option<&RequestedModel> {
+        self.replay.as_ref()?.model.as_ref()
+    }
+
+    pub fn rejection(&self) -> Option<&KnownRejection> {
+        self.replay.as_ref()?.rejection.as_ref()
     }
 
     pub fn name(&self) -> &str {

@@ -1,20 +1,21 @@
-//! Finds the busiest minute in the gateway's JSON access logs.
+//! Finds the busiest minute in access logs.
 //!
-//! The logs are read twice, line by line: first to count the requests of each second, and then to collect that minute. So they may be
-//! of any size and in any order.
+//! The logs are read twice, line by line: first to count the requests of each second, and then to collect
+//! that minute. So they may be of any size and in any order.
 
+mod entry;
+mod json;
 mod lines;
+mod text_formats;
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 
 use jiff::Timestamp;
-use serde::Deserialize;
 
+pub use self::entry::{Entry, Format};
 use self::lines::Log;
-use super::traffic::ANONYMOUS;
 
 const WINDOW_S: i64 = 60;
 /// Seconds with requests: about three months without a break.
@@ -26,7 +27,7 @@ const REQUESTS_MAX: u64 = 5_000_000;
 pub enum LogError {
     #[error("{}: {source}", .path.display())]
     Io { path: PathBuf, source: io::Error },
-    #[error("{}: no line is an entry of the gateway's access log. {why}", .path.display())]
+    #[error("{}: no line is an entry of an access log. {why}", .path.display())]
     NoEntries { path: PathBuf, why: &'static str },
     #[error(
         "No request in the access log reached a quota or an upstream. All had no route, or were rejected as invalid."
@@ -38,172 +39,87 @@ pub enum LogError {
     TooBusy,
 }
 
-/// The fields of a line that are used. See `docs/reference/access-log.md`.
-#[derive(Deserialize)]
-struct Entry<'l> {
-    time: &'l str,
-    id: Option<&'l str>,
-    status: u16,
-    method: Cow<'l, str>,
-    total_us: u64,
-    upstream_us: Option<u64>,
-    head_us: Option<u64>,
-    admitted_us: Option<u64>,
-    route: Option<String>,
-    tenant: Option<String>,
-    client: Option<String>,
-    address: Option<String>,
-    #[serde(default, borrow)]
-    billed: Vec<Billed<'l>>,
-}
-
-#[derive(Deserialize)]
-struct Billed<'l> {
-    quota: &'l str,
-    amount: &'l str,
-}
-
-impl Entry<'_> {
-    /// Whether it reached the quotas of a route, or would have without an outage. CORS preflights and invalid requests do not.
-    fn is_replayed(&self) -> bool {
-        let was_admitted = self.admitted_us.is_some() || self.upstream_us.is_some();
-        let is_invalid = (400..499).contains(&self.status) && self.status != 429;
-        self.route.is_some()
-            && (self.upstream_us.is_some() || self.method != "OPTIONS")
-            && (was_admitted || !is_invalid)
-    }
-
-    fn response_time(&self) -> Option<ResponseTime> {
-        let headers_ms = self.upstream_us? / 1_000;
-        Some(ResponseTime {
-            total_ms: headers_ms + self.total_us.saturating_sub(self.head_us?) / 1_000,
-            headers_ms,
-        })
-    }
-}
-
-/// Who sent a request, and where to.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Caller {
-    pub route: String,
-    pub tenant: Option<String>,
-    pub client: Option<String>,
-    pub address: Option<String>,
-    pub method: String,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LoggedRequest {
-    /// When it arrived, from the start of the minute.
-    pub at_ms: u64,
-    /// `None` if it reached no upstream.
-    pub response_time: Option<ResponseTime>,
-}
-
-/// How long an upstream took.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ResponseTime {
-    pub total_ms: u64,
-    pub headers_ms: u64,
-}
-
-/// For each quota and tenant, the billed amount and the number of requests.
-#[derive(Debug, Default, PartialEq)]
-pub struct Costs(BTreeMap<(String, String), (f64, u32)>);
-
-impl Costs {
-    /// What a tenant's average request was billed.
-    pub fn mean(&self, quota: &str, tenant: &str) -> Option<f64> {
-        self.0.get(&(quota.to_owned(), tenant.to_owned())).map(|(sum, count)| sum / f64::from(*count))
-    }
-}
-
-#[derive(Debug, Default, PartialEq)]
-pub struct Minute {
+pub struct Minute<'p> {
     pub start: Timestamp,
     /// Less than a minute if the whole log is shorter.
     pub length_ms: u64,
-    pub requests: BTreeMap<Caller, Vec<LoggedRequest>>,
-    pub costs: Costs,
+    logs: Vec<Log<'p>>,
+    /// The valid requests of each Unix second.
+    per_second: BTreeMap<i64, u64>,
 }
 
-impl Minute {
-    fn add(&mut self, at_ms: u64, entry: Entry<'_>) {
-        for Billed { quota, amount } in &entry.billed {
-            let tenant = entry.tenant.as_deref().unwrap_or(ANONYMOUS);
-            let (sum, count) = self.costs.0.entry(((*quota).to_owned(), tenant.to_owned())).or_default();
-            *sum += amount.parse().unwrap_or(0.0);
-            *count += 1;
+impl<'p> Minute<'p> {
+    /// Adds the lines that it has skipped to `notes`.
+    ///
+    /// # Errors
+    /// If a file is unreadable, is no access log, or is too large.
+    pub fn busiest(paths: &'p [PathBuf], notes: &mut Vec<String>) -> Result<Self, LogError> {
+        let mut logs = Vec::new();
+        let mut per_second: BTreeMap<i64, u64> = BTreeMap::new();
+        let mut first_end_ms = i64::MAX;
+        for path in paths {
+            let log = Log::open(path)?;
+            let lines = log.read(&mut |entry| {
+                first_end_ms = first_end_ms.min(entry.ended_ms);
+                if entry.is_valid() && per_second.len() <= SECONDS_MAX {
+                    *per_second.entry(entry.arrived_ms.div_euclid(1_000)).or_default() += 1;
+                }
+            })?;
+            notes.extend(lines.describe(path, paths.len() > 1)?);
+            logs.push(log);
         }
 
-        let request = LoggedRequest { at_ms, response_time: entry.response_time() };
-        let Entry { route, tenant, client, address, method, .. } = entry;
-        let caller =
-            Caller { route: route.unwrap_or_default(), tenant, client, address, method: method.into_owned() };
-        self.requests.entry(caller).or_default().push(request);
-    }
-}
+        // Of the time before its first line, a log has only the slowest requests.
+        let complete = per_second.split_off(&(first_end_ms.div_euclid(1_000) - 1));
+        if !complete.is_empty() {
+            per_second = complete;
+        }
 
-/// Adds what it has skipped to `notes`.
-///
-/// # Errors
-/// If a file is unreadable, is no access log, or is too large.
-pub fn busiest_minute(paths: &[PathBuf], notes: &mut Vec<String>) -> Result<Minute, LogError> {
-    let mut logs: Vec<Log<'_>> = Vec::new();
-    let mut per_second: BTreeMap<i64, u64> = BTreeMap::new();
-    let mut first_end_ms = i64::MAX;
-    for path in paths {
-        let log = Log::open(path)?;
-        let lines = log.read(&mut |arrived_ms, entry| {
-            first_end_ms = first_end_ms.min(arrived_ms + (entry.total_us / 1_000).cast_signed());
-            if entry.is_replayed() && per_second.len() <= SECONDS_MAX {
-                *per_second.entry(arrived_ms.div_euclid(1_000)).or_default() += 1;
+        let (start_s, length_s) = busiest_window(&per_second)?;
+        let start = Timestamp::from_second(start_s).unwrap_or_default();
+        Ok(Self { start, length_ms: length_s.unsigned_abs() * 1_000, logs, per_second })
+    }
+
+    /// Calls `each` with every request and its millisecond of the minute. Adds what it leaves out to `notes`.
+    ///
+    /// # Errors
+    /// If a file is unreadable.
+    pub fn read(&self, each: &mut dyn FnMut(u64, Entry), notes: &mut Vec<String>) -> Result<(), LogError> {
+        let mut ids = BTreeSet::new();
+        let mut seen: BTreeMap<i64, u64> = BTreeMap::new();
+        let mut differences: BTreeMap<&str, usize> = BTreeMap::new();
+        let mut count = |difference| *differences.entry(difference).or_default() += 1;
+
+        let mut collect = |mut entry: Entry| {
+            let since_start = u64::try_from(entry.arrived_ms - self.start.as_millisecond());
+            let Some(mut at_ms) = since_start.ok().filter(|ms| *ms < self.length_ms) else { return };
+            if !entry.may_be_valid() {
+                return count("Invalid requests, CORS preflights and requests without a route are left out");
             }
-        })?;
-        notes.extend(lines.describe(path, paths.len() > 1)?);
-        logs.push(log);
-    }
+            if entry.id.take().is_some_and(|id| !ids.insert((at_ms, id))) {
+                return count("Lines that occur twice count once");
+            }
+            if entry.status >= 500 && (entry.response_time.is_some() || entry.format == Format::Combined) {
+                count("Errors of upstreams are not replayed");
+            }
 
-    // Of the time before its first line, a log has only the slowest requests.
-    let complete = per_second.split_off(&(first_end_ms.div_euclid(1_000) - 1));
-    let (start_s, length_s) = busiest_window(if complete.is_empty() { &per_second } else { &complete })?;
-    collect(&logs, start_s, length_s.unsigned_abs() * 1_000, notes)
-}
-
-fn collect(
-    logs: &[Log<'_>],
-    start_s: i64,
-    length_ms: u64,
-    notes: &mut Vec<String>,
-) -> Result<Minute, LogError> {
-    let mut minute =
-        Minute { start: Timestamp::from_second(start_s).unwrap_or_default(), length_ms, ..Minute::default() };
-    let mut ids = BTreeSet::new();
-    let mut differences: BTreeMap<&str, usize> = BTreeMap::new();
-    let mut count = |difference| *differences.entry(difference).or_default() += 1;
-
-    let mut each = |arrived_ms: i64, entry: Entry<'_>| {
-        let Some(at_ms) = u64::try_from(arrived_ms - start_s * 1_000).ok().filter(|ms| *ms < length_ms)
-        else {
-            return;
+            // Sent all at once, the requests of a second would exceed a burst that they did not exceed.
+            if entry.has_whole_seconds() {
+                let second = entry.arrived_ms.div_euclid(1_000);
+                let all = self.per_second.get(&second).copied().unwrap_or(1);
+                let earlier = seen.entry(second).or_default();
+                at_ms = at_ms - at_ms % 1_000 + (*earlier % all) * 1_000 / all;
+                *earlier += 1;
+            }
+            each(at_ms, entry);
         };
-        if !entry.is_replayed() {
-            return count("Invalid requests, CORS preflights and requests without a route are left out");
+        for log in &self.logs {
+            log.read(&mut collect)?;
         }
-        if entry.id.is_some_and(|id| !ids.insert((at_ms, id.to_owned()))) {
-            return count("Lines that occur twice count once");
-        }
-        if entry.status >= 500 && entry.upstream_us.is_some() {
-            count("Errors of upstreams are not replayed");
-        }
-        minute.add(at_ms, entry);
-    };
-    for log in logs {
-        log.read(&mut each)?;
-    }
 
-    notes.extend(differences.iter().map(|(what, count)| format!("{what}: {count} in the replayed time")));
-    Ok(minute)
+        notes.extend(differences.iter().map(|(what, count)| format!("{what}: {count} in the replayed time")));
+        Ok(())
+    }
 }
 
 /// The first second and the length of the earliest window with the most requests.
@@ -249,11 +165,28 @@ mod tests {
         times.iter().map(line).collect()
     }
 
-    fn read(content: impl AsRef<[u8]>) -> Result<(Minute, String), LogError> {
+    #[derive(Debug, PartialEq)]
+    struct Replayed {
+        start: Timestamp,
+        at_ms: Vec<u64>,
+    }
+
+    fn read(content: impl AsRef<[u8]>) -> Result<(Replayed, String), LogError> {
         let mut file = tempfile::NamedTempFile::new().expect("a temporary file");
         file.write_all(content.as_ref()).expect("it is written");
         let mut notes = Vec::new();
-        busiest_minute(&[file.path().to_owned()], &mut notes).map(|minute| (minute, notes.concat()))
+        let paths = [file.path().to_owned()];
+        let minute = Minute::busiest(&paths, &mut notes)?;
+
+        let mut at_ms = Vec::new();
+        minute.read(&mut |ms, _| at_ms.push(ms), &mut notes)?;
+        Ok((Replayed { start: minute.start, at_ms }, notes.concat()))
+    }
+
+    #[test]
+    fn the_requests_of_a_logged_second_are_spread_over_it() {
+        let line = "::1 - - [05/Jan/2027:12:00:01 +0000] \"GET / HTTP/1.1\" 200 5\n";
+        assert_eq!(read(line.repeat(4)).expect("a log").0.at_ms, [0, 250, 500, 750]);
     }
 
     #[test]
@@ -263,10 +196,7 @@ mod tests {
             read(log(&["10:50", "00:01", "11:10", "00:02", "11:49", "11:50"]) + &attack).expect("a log");
 
         assert_eq!(minute.start.to_string(), "2027-01-05T12:10:50Z");
-        assert_eq!(
-            Vec::from_iter(minute.requests.values().flatten().map(|it| it.at_ms)),
-            [200, 20_200, 59_200]
-        );
+        assert_eq!(minute.at_ms, [200, 20_200, 59_200]);
     }
 
     #[test]
@@ -303,7 +233,7 @@ mod tests {
         let text = log(&["00:01"]);
         for (content, cause) in [
             (Vec::new(), "is empty"),
-            (br#"::1 - - [05/Jan/2027:12:00:01 +0000] "GET / HTTP/1.1" 200 5"#.to_vec(), "`combined`"),
+            (b"method=GET status=200".to_vec(), "the default format of nginx"),
             (text.encode_utf16().flat_map(u16::to_le_bytes).collect(), "UTF-16"),
             (serde_json::json!({"log": text}).to_string().into(), "wrapped"),
         ] {

@@ -1,11 +1,35 @@
 //! For each kind of failure, the setting that would change it.
 
+use std::collections::BTreeSet;
+
 use crate::faults::FaultKind;
 use crate::history::outcomes::Cause;
 use crate::plan::Plan;
+use crate::run::tally::Unserved;
 use crate::setup::BalancerPlan;
+use crate::text;
 
-pub fn for_cause(cause: &Cause, plan: &Plan) -> String {
+/// Begins with the quotas that have rejected the requests, if any.
+pub fn for_requests(unserved: &Unserved, plan: &Plan) -> String {
+    let revision = &plan.setup.gateway[0];
+    let mut quotas = BTreeSet::from_iter(unserved.quotas.iter().map(String::as_str));
+    let is_undecided =
+        matches!(&unserved.cause, Cause::Gateway { problem, .. } if problem == "quota-undecided");
+    if is_undecided && quotas.is_empty() {
+        let routes = unserved.routes.iter().filter_map(|name| revision.route(name));
+        quotas.extend(routes.flat_map(|route| &route.charges).map(|charge| charge.quota.as_str()));
+    }
+
+    let advice = for_cause(&unserved.cause, plan);
+    let names = text::some_of(quotas.iter().map(|name| format!("`{name}`")));
+    match quotas.len() {
+        0 => advice,
+        1 => format!("The quota is {names}. {advice}"),
+        _ => format!("The quotas are {names}. {advice}"),
+    }
+}
+
+fn for_cause(cause: &Cause, plan: &Plan) -> String {
     let balancer = plan.setup.load_balancer.clone().unwrap_or_default();
     let advice = match cause {
         Cause::Gateway { problem, .. } if problem == "stale-view" || problem == "quota-undecided" => {
@@ -94,7 +118,11 @@ fn for_problem(problem: &str) -> &'static str {
         }
         "upstream-slow" => "Change the route's `timeout`, or add `hedge_after` and more endpoints.",
         "overloaded" => "Raise the upstream's `connections_max`, or shorten the route's `timeout`.",
-        "model-not-allowed" => "Simulated clients call one model, which the plan's `models` lacks.",
+        "model-not-allowed" => "Add the model to the `models` of the tenant's plan.",
+        "unknown-model" => "Add the logged model to `models`, and to the route's `meter`.",
+        "no-route" => "Add a route that matches their host, path and method.",
+        "address-denied" => "An `ip_restriction` excludes their logged addresses.",
+        "" => "The route is configured to respond with this status.",
         "no-token" | "invalid-token" | "insufficient-scope" | "wrong-claim" => {
             "The route's `access` rejects these clients."
         }

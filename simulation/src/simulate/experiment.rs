@@ -8,16 +8,18 @@ use gateway_io::print;
 use jiff::Timestamp;
 use loader::input::Input;
 
-use super::access_log::Costs;
 use super::outages::{self, AFTERMATH_MS, Outage};
-use super::traffic::{self, ANONYMOUS};
-use super::{Arguments, SimulateError, access_log, limit_changes, reduction};
+use super::routing::{NO_ROUTE, Router};
+use super::traffic::{self, ANONYMOUS, Flow, Traffic};
+use super::{Arguments, SimulateError, demand, limit_changes, reduction, untested};
 use crate::error::{InvalidFile, PlanError, SimulatorError};
 use crate::faults::Fault;
 use crate::invariant::expectations::Outcome;
 use crate::plan::{self, Plan, duration};
 use crate::revision::Revision;
+use crate::revision::bucket::Bucket;
 use crate::revision::costs::CostSources;
+use crate::revision::substitutions::IP_RESTRICTIONS;
 use crate::setup::client::ClientPlan;
 use crate::setup::{BalancerPlan, Setup, UPGRADE_FROM_MIN};
 use crate::text;
@@ -34,6 +36,8 @@ pub struct Experiment {
     pub notes: Vec<String>,
     /// The first has the first configuration and no faults.
     pub cases: Vec<Case>,
+    /// What the whole traffic charges under the last configuration.
+    pub demand_per_s: BTreeMap<Bucket, f64>,
 }
 
 /// A plan that is run with several seeds.
@@ -45,16 +49,17 @@ pub struct Case {
     pub baseline: Option<usize>,
     /// What is known about it without a run.
     pub findings: Vec<String>,
-    /// Fails each of its runs, because they lack some of the requests.
+    /// The parts of its change that the traffic does not test.
+    pub untested: Vec<String>,
+    /// Fails each of its runs, because some requests have lost their route.
     pub unmet: Option<Outcome>,
 }
 
-/// The traffic before it is reduced.
-struct Traffic {
-    /// At least one.
-    clients: Vec<ClientPlan>,
-    costs: Costs,
-    source: String,
+impl Case {
+    fn new(title: &str, plan: Plan, baseline: Option<usize>) -> Self {
+        let title = title.to_owned();
+        Self { title, plan, seeds: 1, baseline, findings: Vec::new(), untested: Vec::new(), unmet: None }
+    }
 }
 
 impl Experiment {
@@ -63,15 +68,17 @@ impl Experiment {
     pub fn prepare(arguments: &Arguments) -> Result<Self, SimulatorError> {
         let revisions = configurations(arguments)?;
         let mut notes = Vec::new();
-        let Traffic { clients: all_clients, costs, source } =
-            read_traffic(arguments, &revisions, &mut notes)?;
-        let period_ms = all_clients[0].replay.as_ref().map_or(1_000, |replay| replay.every_ms);
-        let traffic = format!("{}, {source}", describe(&all_clients, period_ms));
+        let whole = read_traffic(arguments, &revisions, &mut notes)?;
+        let period_ms = whole.period_ms;
+        let last = revisions.len() - 1;
+        let demand_per_s =
+            demand::per_second(&traffic::clients(&whole.flows, last), &whole.costs, &revisions[last]);
 
         let requests_max =
             usize::try_from(u64::from(arguments.max_rate) * period_ms / 1_000).unwrap_or(usize::MAX);
-        let clients = reduction::reduce(all_clients.clone(), requests_max, &mut notes);
-        notes.extend(differences(arguments, &revisions, &clients));
+        let flows = reduction::reduce(whole.flows.clone(), requests_max, &mut notes);
+        let clients = traffic::clients(&flows, 0);
+        notes.extend(differences(arguments, &revisions, &clients, !whole.unknown.addresses));
 
         let setup = setup(arguments, &revisions[0], clients);
         let cluster = describe_cluster(&setup);
@@ -83,18 +90,11 @@ impl Experiment {
             faults: Vec::new(),
             expect: Vec::new(),
         };
-        let first = Case {
-            title: "Without faults".to_owned(),
-            plan,
-            seeds: 1,
-            baseline: None,
-            findings: Vec::new(),
-            unmet: None,
-        };
+        let cases = vec![Case::new("Without faults", plan, None)];
 
-        let mut experiment = Self { traffic, cluster, notes, cases: vec![first] };
+        let mut experiment = Self { traffic: describe(&whole), cluster, notes, cases, demand_per_s };
         if let [before, after] = &revisions[..] {
-            experiment.add_change(before, after, &all_clients, &costs)?;
+            experiment.add_change(before, after, &whole, &flows)?;
         }
         experiment.add_outages(arguments)?;
         if let Some(path) = &arguments.expect {
@@ -103,34 +103,35 @@ impl Experiment {
         Ok(experiment)
     }
 
+    /// `flows` is the part of the `whole` traffic that is simulated.
     fn add_change(
         &mut self,
         before: &Revision,
         after: &Revision,
-        all_clients: &[ClientPlan],
-        costs: &Costs,
+        whole: &Traffic,
+        flows: &[Flow],
     ) -> Result<(), SimulateError> {
-        let findings = limit_changes::describe(all_clients, costs, before, after);
-        let lost = limit_changes::lost_routes(all_clients, before, after)
-            .map(|routes| format!("requests that no longer match, to {routes}"));
+        let untested = untested::describe(flows, &whole.unknown, before, after);
+        let is_unrouted = |flow: &Flow| flow.destinations[1].route == NO_ROUTE;
+        let unrouted = whole.flows.iter().filter(|flow| is_unrouted(flow));
+        let mut lost_routes = BTreeSet::from_iter(unrouted.map(|flow| flow.destinations[0].route.as_str()));
+        lost_routes.remove(NO_ROUTE);
 
-        let mut plan = self.cases[0].plan.clone();
-        plan.setup.gateway = vec![after.clone()];
-        plan.setup.clients =
-            plan.setup.clients.iter().filter_map(|client| traffic::rerouted(client, before, after)).collect();
-        if plan.setup.clients.is_empty() {
+        let lost = format!("requests that no longer match, to {}", text::some_of(&lost_routes));
+        if flows.iter().all(is_unrouted) {
             return Err(SimulateError::NoTraffic(
-                lost.iter().map(|it| format!("The change leaves {it}")).collect(),
+                [vec![format!("The change leaves {lost}")], untested].concat(),
             ));
         }
 
+        let mut plan = self.cases[0].plan.clone();
+        plan.setup.gateway = vec![after.clone()];
+        plan.setup.clients = traffic::clients(flows, 1);
         self.cases.push(Case {
-            title: "With the changed configuration".to_owned(),
-            plan,
-            seeds: 1,
-            baseline: Some(0),
-            unmet: lost.map(|found| Outcome::unmet(&"every request has a route", &found)),
-            findings,
+            findings: limit_changes::describe(whole, before, after),
+            untested,
+            unmet: (!lost_routes.is_empty()).then(|| Outcome::unmet(&"every request has a route", &lost)),
+            ..Case::new("With the changed configuration", plan, Some(0))
         });
         Ok(())
     }
@@ -153,15 +154,7 @@ impl Experiment {
 
         for Outage { title, faults } in outages {
             let plan = Plan { faults, ..self.cases[baseline].plan.clone() };
-            let findings = Vec::from_iter(idle_routes(&plan, &title)?);
-            self.cases.push(Case {
-                title,
-                plan,
-                seeds: arguments.seeds,
-                baseline: Some(baseline),
-                unmet: None,
-                findings,
-            });
+            self.cases.push(Case { seeds: arguments.seeds, ..Case::new(&title, plan, Some(baseline)) });
         }
         Ok(())
     }
@@ -237,21 +230,32 @@ fn read_traffic(
         notes.push(format!("No simulated client reaches these routes: {}", text::some_of(unreachable)));
     }
 
+    let routers = Vec::from_iter(revisions.iter().map(Router::new));
     let traffic = if arguments.traffic.is_empty() {
-        let source = "generated; --traffic replays your access log instead".to_owned();
-        Traffic { clients: traffic::generate(&revisions[0]), costs: Costs::default(), source }
+        traffic::generate(&routers)
     } else {
-        let minute = access_log::busiest_minute(&arguments.traffic, notes)?;
-        let source = format!("from the log at {}", minute.start);
-        Traffic { clients: traffic::of_log(&minute, revisions, notes), costs: minute.costs, source }
+        traffic::of_logs(&arguments.traffic, &routers, notes)?
     };
-    if traffic.clients.is_empty() { Err(SimulateError::NoTraffic(notes.clone())) } else { Ok(traffic) }
+    if traffic.flows.iter().all(|flow| flow.destinations[0].route == NO_ROUTE) {
+        return Err(SimulateError::NoTraffic(notes.clone()));
+    }
+    Ok(traffic)
 }
 
 /// The substitutions, and the state of a real cluster that the simulator does not know.
-fn differences(arguments: &Arguments, revisions: &[Revision], clients: &[ClientPlan]) -> Vec<String> {
+fn differences(
+    arguments: &Arguments,
+    revisions: &[Revision],
+    clients: &[ClientPlan],
+    has_addresses: bool,
+) -> Vec<String> {
     let mut notes =
         Vec::from_iter(BTreeSet::from_iter(revisions.iter().flat_map(|it| it.substitutions.lines())));
+    if has_addresses {
+        // The lists have been applied to the logged addresses.
+        notes.retain(|line| !line.starts_with(IP_RESTRICTIONS));
+    }
+
     let mut list = |what: &str, names: BTreeSet<&str>| {
         if !names.is_empty() {
             notes.push(format!("{what}: {}", text::some_of(names)));
@@ -262,14 +266,11 @@ fn differences(arguments: &Arguments, revisions: &[Revision], clients: &[ClientP
     let used = BTreeSet::from_iter(clients.iter().map(|client| client.route.as_str()));
     let routes = revision.document.routes.iter().filter(|route| revision.request_for(route, None).is_ok());
     list(
-        "These routes get no requests",
+        "These routes get no requests, and are not tested",
         routes.map(|route| route.name.as_str()).filter(|it| !used.contains(it)).collect(),
     );
-    let has_late_cost = |route: &&str| CostSources::of(revisions, route) != CostSources::default();
-    list(
-        "Responses report random costs, and for one model only",
-        used.iter().copied().filter(has_late_cost).collect(),
-    );
+    let has_late_cost = |route: &&str| CostSources::of(revisions, route, None) != CostSources::default();
+    list("Responses report random costs", used.iter().copied().filter(has_late_cost).collect());
 
     let quotas = revisions.iter().flat_map(|it| &it.document.quotas).filter(|quota| quota.period.is_some());
     list("Calendar quotas start without usage and grants", quotas.map(|quota| quota.name.as_str()).collect());
@@ -287,32 +288,6 @@ fn differences(arguments: &Arguments, revisions: &[Revision], clients: &[ClientP
         );
     }
     notes
-}
-
-/// A warning about the routes that look unharmed only because they get no request during the faults.
-fn idle_routes(plan: &Plan, title: &str) -> Result<Option<String>, SimulateError> {
-    let from_ms = plan.faults[0].at_ms;
-    let until_ms = plan.faults_end_ms().max(from_ms + AFTERMATH_MS / 2);
-    let next_ms = |client: &ClientPlan| {
-        client.replay.as_ref().and_then(|it| it.times_ms().find(|ms| *ms >= from_ms)).unwrap_or(from_ms)
-    };
-
-    let clients = &plan.setup.clients;
-    let busy = BTreeSet::from_iter(
-        clients.iter().filter(|client| next_ms(client) < until_ms).map(|client| &client.route),
-    );
-    if busy.is_empty() {
-        return Err(SimulateError::Idle {
-            title: title.to_owned(),
-            next_s: clients.iter().map(next_ms).min().unwrap_or(0) / 1_000,
-        });
-    }
-
-    let idle =
-        BTreeSet::from_iter(clients.iter().map(|client| &client.route).filter(|route| !busy.contains(route)));
-    Ok((!idle.is_empty()).then(|| {
-        format!("These routes get no request during the fault, so try a longer one: {}", text::some_of(idle))
-    }))
 }
 
 /// A cluster in one region, with fast disks.
@@ -340,21 +315,24 @@ fn setup(arguments: &Arguments, revision: &Revision, clients: Vec<ClientPlan>) -
     }
 }
 
-fn describe(clients: &[ClientPlan], period_ms: u64) -> String {
-    let tenants = BTreeSet::from_iter(
-        clients.iter().map(|client| &client.tenant).filter(|tenant| *tenant != ANONYMOUS),
-    );
-    let routes = BTreeSet::from_iter(clients.iter().map(|client| &client.route));
+fn describe(traffic: &Traffic) -> String {
+    let flows = &traffic.flows;
+    let mut tenants = BTreeSet::from_iter(flows.iter().map(|flow| flow.client.tenant.as_str()));
+    tenants.remove(ANONYMOUS);
+    let mut routes = BTreeSet::from_iter(flows.iter().map(|flow| flow.destinations[0].route.as_str()));
+    routes.remove(NO_ROUTE);
+
     format!(
-        "{} every {}, of {} on {}",
-        text::count(clients.iter().map(traffic::requests).sum(), "request"),
-        duration::show(period_ms),
+        "{} every {}, of {} on {}, {}",
+        text::count(flows.iter().map(Flow::requests).sum(), "request"),
+        duration::show(traffic.period_ms),
         if tenants.is_empty() {
             "anonymous clients".to_owned()
         } else {
             text::count(tenants.len(), "tenant")
         },
-        text::count(routes.len(), "route")
+        text::count(routes.len(), "route"),
+        traffic.source
     )
 }
 

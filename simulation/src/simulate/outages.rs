@@ -5,7 +5,10 @@ use config::reader::Expected;
 use super::SimulateError;
 use crate::faults::{self, Fault, FaultKind};
 use crate::history::endpoint_sets::endpoints_of;
+use crate::history::observations::Service;
+use crate::invariant::expectations::Outcome;
 use crate::plan::{FOR_MS_MAX, duration, fault_targets};
+use crate::run::tally::Tally;
 use crate::setup::Setup;
 use crate::text;
 
@@ -71,21 +74,44 @@ fn parse_sentence(sentence: &str, earlier: &[Fault], setup: &Setup) -> Result<Ve
     Ok(faults)
 }
 
-/// A plan may have faults that hit nothing, but here they would pass for a harmless outage.
+/// Fails each fault that no request met, because it would pass for a harmless outage.
+///
+/// The gateway may keep all requests away from a faulty endpoint. So those that reached it at the same time
+/// of the `baseline` count too.
+pub fn without_requests(faults: &[Fault], run: &Tally, baseline: &Tally) -> Vec<Outcome> {
+    let mut outcomes = Vec::new();
+    for (fault, tally) in faults.iter().zip(&run.faults) {
+        let is_used = |is_faulty: &dyn Fn(&Service) -> bool| {
+            let uses = run.uses_ms.iter().chain(&baseline.uses_ms).filter(|(service, _)| is_faulty(service));
+            uses.flat_map(|(_, times)| times).any(|ms| fault.window_ms().contains(ms))
+        };
+        let is_met = match &fault.kind {
+            FaultKind::Upstream { name: faulty, endpoint: only, .. } => is_used(&|service| match service {
+                Service::Upstream { name, endpoint } => {
+                    name == faulty && only.is_none_or(|it| it == *endpoint)
+                }
+                Service::IdentityProvider | Service::Ca => false,
+            }),
+            FaultKind::Provider { .. } => is_used(&|service| *service == Service::IdentityProvider),
+            FaultKind::Ca { .. } => is_used(&|service| *service == Service::Ca),
+            _ => tally.requests > 0,
+        };
+
+        if !is_met {
+            let found = "none, so it was not tested. Try another time, a longer fault, or other --traffic";
+            outcomes.push(Outcome::unmet(&format!("a request meets \"{fault}\""), &found));
+        }
+    }
+    outcomes
+}
+
+/// A plan may have faults of something that does not exist, but here that is an error.
 fn check_effect(fault: &FaultKind, setup: &Setup) -> Result<(), Expected> {
     let revision = &setup.gateway[0];
     if matches!(fault, FaultKind::Ca { .. }) && revision.acme_hosts().next().is_none() {
         return Err("a configuration with `acme`".into());
     }
     let FaultKind::Upstream { name, endpoint, .. } = fault else { return Ok(()) };
-
-    let routes = setup.clients.iter().filter_map(|client| revision.route(&client.route));
-    if !routes
-        .flat_map(|route| route.upstreams_with_models(&revision.document.models))
-        .any(|it| it.as_str() == name)
-    {
-        return Err("an upstream that gets simulated requests; forward auth and mirrors get none".into());
-    }
 
     let listed =
         revision.document.upstreams.iter().find(|it| it.name.as_str() == name && it.endpoint_set.is_none());

@@ -5,46 +5,45 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::traffic::{ANONYMOUS, requests};
+use super::traffic::{ANONYMOUS, Flow};
 use crate::machine::random::Random;
-use crate::setup::client::ClientPlan;
 use crate::setup::{API_KEYS_MAX, CLIENTS_MAX};
 use crate::text;
 
-/// The clients of a tenant, or those of an address without one.
-type Sender = Vec<ClientPlan>;
+/// The flows of a tenant, or those of an address without one.
+type Sender = Vec<Flow>;
 
-fn total(clients: &[ClientPlan]) -> usize {
-    clients.iter().map(requests).sum()
+fn total(flows: &[Flow]) -> usize {
+    flows.iter().map(Flow::requests).sum()
 }
 
-/// What these clients take of [`CLIENTS_MAX`]. Each caller counts for more, because it may need an API key.
-fn size(clients: &[ClientPlan]) -> usize {
-    let callers = BTreeSet::from_iter(clients.iter().map(|client| (&client.tenant, client.name())));
-    clients.len().max(callers.len() * (CLIENTS_MAX / API_KEYS_MAX))
+/// What these flows take of [`CLIENTS_MAX`]. Each caller counts for more, because it may need an API key.
+fn size(flows: &[Flow]) -> usize {
+    let callers = BTreeSet::from_iter(flows.iter().map(|flow| (&flow.client.tenant, flow.client.name())));
+    flows.len().max(callers.len() * (CLIENTS_MAX / API_KEYS_MAX))
 }
 
 /// Keeps at most `requests_max` requests, and says in `notes` what that changes.
-pub fn reduce(clients: Vec<ClientPlan>, requests_max: usize, notes: &mut Vec<String>) -> Vec<ClientPlan> {
-    let all_requests = total(&clients);
-    if all_requests <= requests_max && size(&clients) <= CLIENTS_MAX {
-        return clients;
+pub fn reduce(flows: Vec<Flow>, requests_max: usize, notes: &mut Vec<String>) -> Vec<Flow> {
+    let all_requests = total(&flows);
+    if all_requests <= requests_max && size(&flows) <= CLIENTS_MAX {
+        return flows;
     }
 
-    let mut senders = senders(clients);
+    let mut senders = senders(flows);
     let all_senders = senders.len();
     let thinned = thin_largest(&mut senders, requests_max);
     let senders = select(senders, requests_max);
     let kept_senders = senders.len();
-    let clients = senders.concat();
+    let flows = senders.concat();
 
     notes.push(format!(
         "The traffic is reduced from {all_requests} to {} requests, of {kept_senders} of {all_senders} tenants and anonymous addresses: the \
          busiest, and a sample of the others. Limits that they share are reached later than in reality. --max-rate allows more",
-        total(&clients)
+        total(&flows)
     ));
     let thinned = Vec::from_iter(
-        thinned.iter().filter(|(tenant, _)| clients.iter().any(|client| client.tenant == *tenant)),
+        thinned.iter().filter(|(tenant, _)| flows.iter().any(|flow| flow.client.tenant == *tenant)),
     );
     if !thinned.is_empty() {
         let names = text::some_of(thinned.iter().map(|(tenant, factor)| format!("{tenant} (1 of {factor})")));
@@ -52,15 +51,16 @@ pub fn reduce(clients: Vec<ClientPlan>, requests_max: usize, notes: &mut Vec<Str
             "These send only some of their requests, so they get fewer 429 and 503 than in reality: {names}"
         ));
     }
-    clients
+    flows
 }
 
 /// The busiest first.
-fn senders(clients: Vec<ClientPlan>) -> Vec<Sender> {
+fn senders(flows: Vec<Flow>) -> Vec<Sender> {
     let mut senders: BTreeMap<(String, Option<u32>), Sender> = BTreeMap::new();
-    for client in clients {
+    for flow in flows {
+        let client = &flow.client;
         let address = if client.tenant == ANONYMOUS { client.address } else { None };
-        senders.entry((client.tenant.clone(), address)).or_default().push(client);
+        senders.entry((client.tenant.clone(), address)).or_default().push(flow);
     }
     let mut senders = Vec::from_iter(senders.into_values());
     senders.sort_by_cached_key(|sender| std::cmp::Reverse(total(sender)));
@@ -79,14 +79,16 @@ fn thin_largest(senders: &mut [Sender], requests_max: usize) -> Vec<(String, usi
             continue;
         }
 
-        thinned.push((sender[0].tenant.clone(), factor));
-        let mut turns = (0..factor).cycle();
-        for client in sender.iter_mut() {
+        thinned.push((sender[0].client.tenant.clone(), factor));
+        let mut arrivals = (0..factor).cycle();
+        for Flow { client, .. } in sender.iter_mut() {
             let Some(replay) = &mut client.replay else { continue };
-            replay.at_ms.retain(|_| turns.next() == Some(0));
+            let mut responses = arrivals.clone();
+            replay.at_ms.retain(|_| arrivals.next() == Some(0));
+            replay.response_times.retain(|_| responses.next() == Some(0));
             client.rate = replay.rate();
         }
-        sender.retain(|client| requests(client) > 0);
+        sender.retain(|flow| flow.requests() > 0);
     }
     thinned
 }
@@ -99,7 +101,12 @@ fn select(senders: Vec<Sender>, requests_max: usize) -> Vec<Sender> {
     let mut ranked = Vec::new();
     for sender in senders {
         let known_routes = routes.len();
-        routes.extend(sender.iter().map(|client| client.route.clone()));
+        routes.extend(
+            sender
+                .iter()
+                .flat_map(|flow| &flow.destinations)
+                .map(|to| (to.route.clone(), to.rejection.clone())),
+        );
         busier_requests += total(&sender);
         let is_first = routes.len() > known_routes || busier_requests <= requests_max / 2;
         ranked.push((if is_first { 0 } else { random.draw() }, sender));
@@ -123,27 +130,35 @@ fn select(senders: Vec<Sender>, requests_max: usize) -> Vec<Sender> {
 mod tests {
     use super::*;
     use crate::setup::Workload;
-    use crate::setup::client::Replay;
+    use crate::setup::client::{ClientPlan, Replay};
+    use crate::simulate::routing::Destination;
 
     #[test]
     fn tenants_stay_whole_except_one_that_would_fill_the_run_and_a_rare_route_is_kept() {
         let template = Workload::Machines.setup(0, None).clients.remove(0);
-        let client = |tenant: &str, route: &str, requests| ClientPlan {
-            tenant: tenant.to_owned(),
-            route: route.to_owned(),
-            replay: Some(Replay { every_ms: 60_000, at_ms: (0..requests).collect() }),
-            ..template.clone()
+        let client = |tenant: &str, route: &str, requests| Flow {
+            client: ClientPlan {
+                tenant: tenant.to_owned(),
+                replay: Some(Replay {
+                    every_ms: 60_000,
+                    at_ms: (0..requests).collect(),
+                    ..Replay::default()
+                }),
+                ..template.clone()
+            },
+            destinations: vec![Destination { route: route.to_owned(), ..Destination::default() }],
         };
-        let mut clients =
-            Vec::from_iter((0..200).map(|number| client(&format!("small-{number}"), "shop", 10)));
-        clients.extend([client("huge", "shop", 5_000), client("rare", "exports", 10)]);
+        let mut flows = Vec::from_iter((0..200).map(|number| client(&format!("small-{number}"), "shop", 10)));
+        flows.extend([client("huge", "shop", 5_000), client("rare", "exports", 10)]);
 
         let mut notes = Vec::new();
-        let kept = reduce(clients, 1_000, &mut notes);
+        let kept = reduce(flows, 1_000, &mut notes);
 
         assert_eq!(total(&kept), 1_000);
-        assert!(kept.iter().all(|client| requests(client) == if client.tenant == "huge" { 500 } else { 10 }));
-        assert!(kept.iter().any(|client| client.route == "exports"));
+        assert!(
+            kept.iter().all(|flow| flow.requests() == if flow.client.tenant == "huge" { 500 } else { 10 })
+        );
+        assert!(kept.iter().any(|flow| flow.destinations[0].route == "exports"));
         assert!(
             notes[0].contains("from 7010 to 1000 requests, of 51 of 202")
                 && notes[1].ends_with("huge (1 of 10)"),

@@ -9,6 +9,7 @@ use crate::text;
 const ROUTES_MAX: usize = 20;
 /// For a changed configuration, every tenant that it limits is listed.
 const TENANTS_MAX: usize = 5;
+const NO_FIGURE: &str = "-";
 const NOTES: &str = "Differences from reality";
 
 pub fn text(summary: &Summary<'_>) -> String {
@@ -37,13 +38,11 @@ pub fn html(summary: &Summary<'_>) -> String {
         format!("<ul>{}</ul>", String::from_iter(items.iter().map(|it| format!("<li>{}", escape(it)))))
     };
     let mut body = format!(
-        "<h1>What customers saw</h1><p>{}<br>{}</p>",
+        "<h1>What customers saw</h1>{}<p>{}<br>{}</p>",
+        verdicts(summary),
         escape(summary.traffic),
         escape(summary.cluster)
     );
-    if !summary.notes.is_empty() {
-        body += &format!("<section><h2>{NOTES}</h2>{}</section>\n", list(summary.notes));
-    }
 
     for case in &summary.cases {
         body += &format!("<section><h2>{}</h2><p>{}</p><table>", escape(case.title), legend(case));
@@ -59,7 +58,76 @@ pub fn html(summary: &Summary<'_>) -> String {
             case.charts
         );
     }
+
+    if !summary.notes.is_empty() {
+        body += &format!("<section><h2>{NOTES}</h2>{}</section>\n", list(summary.notes));
+    }
     page::document("simulated outages", &body)
+}
+
+/// One paragraph for each change and outage, and for a baseline that is not clean.
+fn verdicts(summary: &Summary<'_>) -> String {
+    let mut html = String::new();
+    for (index, case) in summary.cases.iter().enumerate() {
+        let (class, verdict) = verdict(case);
+        if index > 0 || class != "kept" {
+            html += &format!(
+                "<p class=\"verdict {class}\"><b>{}:</b> {}</p>",
+                escape(case.title),
+                escape(&verdict)
+            );
+        }
+    }
+    html
+}
+
+/// The CSS class and the text.
+fn verdict(case: &CaseSummary<'_>) -> (&'static str, String) {
+    if case.violation.is_some() {
+        return ("lost", sentences(case).join(" "));
+    }
+
+    let unmet = Vec::from_iter(case.expectations.iter().filter(|it| !it.met).map(|it| format!("{it}.")));
+    let caveats =
+        Vec::from_iter(case.findings.iter().cloned().chain(case.untested.iter().map(|it| format!("{it}."))));
+    let class = if !unmet.is_empty() || (case.has_harm() && case.expectations.is_empty()) {
+        "lost"
+    } else if case.has_harm() || !caveats.is_empty() {
+        "doubtful"
+    } else {
+        "kept"
+    };
+
+    let mut parts = unmet;
+    if parts.is_empty() && !case.expectations.is_empty() {
+        parts.push("All expectations were met.".to_owned());
+    }
+    let total = &case.total.responses;
+    let overall =
+        || format!("{} of {} requests were served.", share(total.served, total.requests), total.requests);
+    parts.push(outage(case).unwrap_or_else(overall));
+    parts.extend(caveats);
+    (class, parts.join(" "))
+}
+
+/// How bad the faults were while they lasted. `None` if no request was sent during a fault.
+fn outage(case: &CaseSummary<'_>) -> Option<String> {
+    let Responses { requests_during_fault: requests, served_during_fault: served, .. } = case.total.responses;
+    if requests == 0 {
+        return None;
+    }
+
+    let mut text = format!(
+        "During the fault, {served} of {requests} requests were served ({}).",
+        share(served, requests)
+    );
+    if !case.failing_s.is_empty() {
+        let seconds: u64 = case.failing_s.iter().map(|period| period.end - period.start).sum();
+        let periods =
+            case.failing_s.iter().map(|period| format!("from {}s to {}s", period.start, period.end));
+        text += &format!(" Requests failed for {seconds}s, {}.", text::some_of(periods));
+    }
+    Some(text)
 }
 
 fn legend(case: &CaseSummary<'_>) -> String {
@@ -86,20 +154,24 @@ fn table(case: &CaseSummary<'_>) -> Vec<Vec<String>> {
     }
     let mut columns: Vec<Column> = vec![
         ("requests", |it| it.requests.to_string()),
-        ("served", served),
+        ("served", |it| share(it.served, it.requests)),
         ("429", |it| it.limited.to_string()),
         ("5xx", |it| it.failed.to_string()),
         ("lost", |it| it.lost.to_string()),
-        ("p99", |it| it.p99_ms.map_or("-".to_owned(), duration::show)),
+        ("p99", |it| it.p99_ms.map_or(NO_FIGURE.to_owned(), duration::show)),
     ];
     if case.total.responses.rejected > 0 {
         columns.insert(3, ("other 4xx", |it| it.rejected.to_string()));
+    }
+    if case.has_faults {
+        columns[1].0 = "overall";
+        columns.insert(1, ("served in fault", |it| share(it.served_during_fault, it.requests_during_fault)));
     }
 
     let cells = |prefix: &str, row: &Row<'_>| {
         let cells =
             columns.iter().map(|(_, cell)| match (cell(&row.responses), row.baseline.as_ref().map(cell)) {
-                (now, Some(before)) if now != before => format!("{now} [{before}]"),
+                (now, Some(before)) if now != before && before != NO_FIGURE => format!("{now} [{before}]"),
                 (now, _) => now,
             });
         std::iter::once(format!("{prefix}{}", row.name)).chain(cells).collect()
@@ -112,10 +184,11 @@ fn table(case: &CaseSummary<'_>) -> Vec<Vec<String>> {
 }
 
 /// Rounded down, so that 100 % means all.
-fn served(responses: &Responses) -> String {
-    match responses.served * 1_000 / responses.requests.max(1) {
-        1_000 => "100%".to_owned(),
-        per_mille => format!("{}.{}%", per_mille / 10, per_mille % 10),
+fn share(served: u64, requests: u64) -> String {
+    match (served * 1_000).checked_div(requests) {
+        None => NO_FIGURE.to_owned(),
+        Some(1_000) => "100%".to_owned(),
+        Some(per_mille) => format!("{}.{}%", per_mille / 10, per_mille % 10),
     }
 }
 
@@ -131,7 +204,7 @@ fn sentences(case: &CaseSummary<'_>) -> Vec<String> {
         ];
     }
 
-    let mut sentences = Vec::new();
+    let mut sentences = Vec::from_iter(outage(case));
     let hidden_routes = case.routes.len().saturating_sub(ROUTES_MAX);
     let hidden_tenants = case.tenants.len().saturating_sub(shown_tenants(case));
     for (hidden, noun) in [(hidden_routes, "more route"), (hidden_tenants, "more affected tenant")] {
@@ -141,7 +214,8 @@ fn sentences(case: &CaseSummary<'_>) -> Vec<String> {
     }
 
     sentences.extend(case.failures.iter().map(|it| format!("{} × {}: {}", it.count, it.cause, it.advice)));
-    sentences.extend_from_slice(case.findings);
+    sentences.extend_from_slice(&case.findings);
+    sentences.extend_from_slice(&case.untested);
     match case.recovery_ms {
         Some(0) if case.has_faults => sentences.push("All nodes were ready when the fault ended.".to_owned()),
         Some(ms) if case.has_faults => {
@@ -149,7 +223,7 @@ fn sentences(case: &CaseSummary<'_>) -> Vec<String> {
         }
         _ if case.total.baseline.is_some()
             && sentences.is_empty()
-            && case.tenants.is_empty()
+            && !case.has_harm()
             && case.expectations.iter().all(|it| it.met) =>
         {
             sentences.push("The change limits no tenant of this traffic.".to_owned());

@@ -1,17 +1,22 @@
 //! Compares the worst run of each case with its baseline. `--output json` prints this.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use serde::Serialize;
 
-use super::advice;
 use super::experiment::{Case, Experiment};
 use super::traffic::ANONYMOUS;
+use super::{advice, long_outage};
 use crate::history::outcomes::Cause;
 use crate::invariant::expectations::Outcome;
 use crate::run::report::{Run, Violation};
-use crate::run::tally::{Responses, Tally};
+use crate::run::tally::{Responses, Tally, Unserved};
+use crate::text;
+
+/// Failures that are no further apart belong to one period.
+const GAP_S_MAX: u64 = 5;
 
 #[derive(Serialize)]
 pub struct Summary<'r> {
@@ -34,7 +39,11 @@ pub struct CaseSummary<'r> {
     pub tenants: Vec<Row<'r>>,
     /// The causes that failed more requests than in the baseline.
     pub failures: Vec<Failure<'r>>,
-    pub findings: &'r [String],
+    /// When the requests were sent that the faults have failed, in seconds of the traffic.
+    pub failing_s: Vec<Range<u64>>,
+    /// What happens if the traffic or the outage continues.
+    pub findings: Vec<String>,
+    pub untested: Vec<String>,
     /// The longest of all seeds.
     pub recovery_ms: Option<u64>,
     /// An expectation is met only if every seed meets it.
@@ -61,21 +70,20 @@ pub struct Failure<'r> {
 
 impl Row<'_> {
     /// The requests that are no longer served.
-    fn harm(&self) -> u64 {
-        self.baseline.map_or(self.responses.requests, |it| it.served).saturating_sub(self.responses.served)
+    pub fn harm(&self) -> u64 {
+        self.responses.unserved().saturating_sub(self.baseline.map_or(0, |it| it.unserved()))
     }
 }
 
 impl<'r> Summary<'r> {
     /// `runs` has the runs of each case.
     pub fn new(experiment: &'r Experiment, runs: &'r [Vec<Run>]) -> Self {
-        let Experiment { traffic, cluster, notes, cases } = experiment;
+        let Experiment { traffic, cluster, notes, cases, .. } = experiment;
         let baseline =
             |case: &Case| case.baseline.map(|index| &runs[index][0]).filter(|run| violation(run).is_none());
-        let cases = cases
-            .iter()
-            .zip(runs)
-            .map(|(case, runs)| CaseSummary::new(case, runs, baseline(case).map(|run| &run.tally)));
+        let cases = cases.iter().zip(runs).map(|(case, runs)| {
+            CaseSummary::new(experiment, case, runs, baseline(case).map(|run| &run.tally))
+        });
         Self { traffic, cluster, notes, cases: cases.collect() }
     }
 }
@@ -85,7 +93,12 @@ fn violation(run: &Run) -> Option<&Violation> {
 }
 
 impl<'r> CaseSummary<'r> {
-    fn new(case: &'r Case, runs: &'r [Run], baseline: Option<&'r Tally>) -> Self {
+    /// Whether any route or tenant has more unserved requests than in the baseline.
+    pub fn has_harm(&self) -> bool {
+        self.routes.iter().chain(&self.tenants).any(|row| row.harm() > 0)
+    }
+
+    fn new(experiment: &Experiment, case: &'r Case, runs: &'r [Run], baseline: Option<&'r Tally>) -> Self {
         let rank =
             |run: &&Run| (violation(run).is_none(), run.tally.total.served, Reverse(run.tally.total.p99_ms));
         let worst = runs.iter().min_by_key(rank).expect("a case has a seed");
@@ -94,33 +107,80 @@ impl<'r> CaseSummary<'r> {
         let mut tenants = rows(&tally.tenants, baseline.map(|it| &it.tenants));
         tenants.retain(|row| row.harm() > 0 && row.name != ANONYMOUS);
 
-        let earlier = baseline.map_or(&[][..], |it| &it.causes);
         let grown = tally
-            .causes
+            .unserved
             .iter()
-            .filter(|(cause, count)| !earlier.iter().any(|it| it.0 == *cause && it.1 >= *count));
-        let failures = grown.map(|(cause, count)| Failure {
-            cause,
-            count: *count,
-            advice: advice::for_cause(cause, &case.plan),
+            .filter(|it| same_cause(it, baseline).is_none_or(|was| was.count < it.count));
+        let failures = grown.map(|it| Failure {
+            cause: &it.cause,
+            count: it.count,
+            advice: advice::for_requests(it, &case.plan),
         });
+
+        let has_faults = !case.plan.faults.is_empty();
+        let mut findings = case.findings.clone();
+        let mut untested = case.untested.clone();
+        if has_faults {
+            findings.extend(long_outage::describe(&case.plan, tally, &experiment.demand_per_s));
+            untested.extend(idle_routes(tally));
+        }
 
         Self {
             title: &case.title,
-            has_faults: !case.plan.faults.is_empty(),
+            has_faults,
             seeds: case.seeds,
             worst_seed: worst.report.seed,
             total: Row { name: "all", responses: tally.total, baseline: baseline.map(|it| it.total) },
             routes: rows(&tally.routes, baseline.map(|it| &it.routes)),
             tenants,
             failures: failures.collect(),
-            findings: &case.findings,
+            failing_s: if has_faults { failing_periods(tally, baseline) } else { Vec::new() },
+            findings,
+            untested,
             recovery_ms: runs.iter().filter_map(|run| run.tally.recovery_ms).max(),
             expectations: expectations(worst, runs),
             violation: violation(worst),
             charts: &worst.charts,
         }
     }
+}
+
+fn same_cause<'t>(unserved: &Unserved, baseline: Option<&'t Tally>) -> Option<&'t Unserved> {
+    baseline?.unserved.iter().find(|it| it.cause == unserved.cause)
+}
+
+/// The seconds with more failures than in the baseline.
+fn failing_periods(tally: &Tally, baseline: Option<&Tally>) -> Vec<Range<u64>> {
+    let mut seconds = BTreeSet::new();
+    for unserved in &tally.unserved {
+        // The 429s of a tenant over its limit move a little from run to run.
+        let was = same_cause(unserved, baseline);
+        if was.is_some_and(|was| unserved.count <= was.count + was.count.div_ceil(10)) {
+            continue;
+        }
+        for (second, count) in &unserved.per_second {
+            if was.and_then(|was| was.per_second.get(second)).is_none_or(|before| count > before) {
+                seconds.insert(*second);
+            }
+        }
+    }
+
+    let mut periods: Vec<Range<u64>> = Vec::new();
+    for second in seconds {
+        match periods.last_mut() {
+            Some(period) if second <= period.end + GAP_S_MAX => period.end = second + 1,
+            _ => periods.push(second..second + 1),
+        }
+    }
+    periods
+}
+
+/// A warning about the routes that look unharmed only because they got no request during the faults.
+fn idle_routes(tally: &Tally) -> Option<String> {
+    let idle = tally.routes.iter().filter(|(_, responses)| responses.requests_during_fault == 0);
+    let names = text::some_of(idle.map(|(name, _)| name));
+    (!names.is_empty())
+        .then(|| format!("Not tested, because the route got no request during the fault: {names}"))
 }
 
 fn rows<'r>(

@@ -1,48 +1,116 @@
-//! The clients of `simulate`: those of an access log, or generated ones. All replay fixed times through the load balancer, so that every
-//! run has the same requests.
+//! The requests of `simulate`: those of an access log, or generated ones. All are sent at fixed times through
+//! the load balancer, so that every run has the same requests.
 
-use std::collections::BTreeMap;
+mod generated;
+mod logged;
 
-use config::action::{Action, SplitBy};
-use config::ids::TenantId;
-use config::quota::KeyPart;
-use config::route::{Access, Route};
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::access_log::{Caller, LoggedRequest, Minute, ResponseTime};
+pub use self::generated::generate;
+pub use self::logged::of_logs;
+use super::access_log::Entry;
+use super::routing::{CompletedRequest, Destination, LeftOut, Router};
 use crate::history::request::{Protocol, Token};
-use crate::machine::clock::MS_NS;
-use crate::machine::random::Random;
-use crate::revision::Revision;
-use crate::revision::bucket::{Bucket, Requester, charged_keys};
-use crate::setup::client::{ADDRESS_MAX, ClientPlan, Replay, ResponsePlan, Spread, is_client_name};
-use crate::text;
+use crate::setup::client::{ClientPlan, Replay, ResponsePlan, Spread};
 
-/// The tenant of requests to public routes.
+/// The tenant of requests without a caller.
 pub const ANONYMOUS: &str = "anonymous";
-/// The longest response that a plan allows.
-const RESPONSE_MS_MAX: u64 = 10_000;
-/// A faster response counts as immediate, which takes much less time to simulate.
-const RESPONSE_MS_MIN: u64 = 5;
 
-/// Up to this many callers keep their client names even if nothing counts by client, so that expectations can name them.
-const NAMED_CALLERS_MAX: usize = 1_000;
+pub struct Traffic {
+    pub flows: Vec<Flow>,
+    /// The requests repeat at this interval.
+    pub period_ms: u64,
+    pub costs: Costs,
+    pub unknown: Unknown,
+    pub source: String,
+}
 
-/// Generated requests repeat at this interval.
-const GENERATED_EVERY_MS: u64 = 30_000;
-/// Clients that are spread over all routes.
-const GENERATED_CLIENTS: usize = 30;
-const GENERATED_TENANTS: usize = 10;
+/// The requests of one caller that no configuration tells apart.
+#[derive(Clone)]
+pub struct Flow {
+    /// The caller and the times. Its route and method are not used.
+    pub client: ClientPlan,
+    /// One for each configuration.
+    pub destinations: Vec<Destination>,
+}
 
-fn client(route: &str, tenant: String, method: String, replay: Replay) -> ClientPlan {
+/// What is not known about some of the requests.
+#[derive(Default)]
+pub struct Unknown {
+    pub hosts: bool,
+    pub queries: bool,
+    pub addresses: bool,
+    pub models: bool,
+    /// The routes that may have each other's requests.
+    pub routes: BTreeSet<String>,
+}
+
+/// For each quota and tenant, the billed amount and the number of requests.
+#[derive(Default)]
+pub struct Costs(BTreeMap<(String, String), (f64, u32)>);
+
+impl Costs {
+    fn add(&mut self, quota: &str, tenant: &str, amount: f64) {
+        let (sum, count) = self.0.entry((quota.to_owned(), tenant.to_owned())).or_default();
+        *sum += amount;
+        *count += 1;
+    }
+
+    /// What a tenant's average request was billed.
+    pub fn mean(&self, quota: &str, tenant: &str) -> Option<f64> {
+        self.0.get(&(quota.to_owned(), tenant.to_owned())).map(|(sum, count)| sum / f64::from(*count))
+    }
+}
+
+impl Flow {
+    fn new(
+        client: ClientPlan,
+        mut destinations: Vec<Destination>,
+        routers: &[Router<'_>],
+    ) -> Result<Self, LeftOut> {
+        for (to, router) in destinations.iter_mut().zip(routers) {
+            to.method = match to.rejection {
+                Some(_) => "GET".to_owned(),
+                None => router.example(&to.route, &to.method, to.model.as_ref())?.method,
+            };
+        }
+        Ok(Self { client, destinations })
+    }
+
+    /// How many requests it has before they repeat.
+    pub fn requests(&self) -> usize {
+        self.client.replay.as_ref().map_or(0, |replay| replay.at_ms.len())
+    }
+
+    pub fn has_response_times(&self) -> bool {
+        self.client.replay.as_ref().is_some_and(|replay| !replay.response_times.is_empty())
+    }
+}
+
+/// The clients that send these flows under the configuration with this index.
+pub fn clients(flows: &[Flow], configuration: usize) -> Vec<ClientPlan> {
+    let client = |flow: &Flow| {
+        let Destination { route, method, is_public, model, rejection, .. } =
+            flow.destinations[configuration].clone();
+        let caller = flow.client.clone();
+        let token = if is_public { Token::Good } else { caller.token };
+        let replay = caller.replay.map(|replay| Replay { model, rejection, ..replay });
+        ClientPlan { route, method, token, replay, ..caller }
+    };
+    flows.iter().map(client).collect()
+}
+
+/// A client without a route and a method.
+fn client(tenant: String, has_credentials: bool, replay: Replay) -> ClientPlan {
     ClientPlan {
-        route: route.to_owned(),
+        route: String::new(),
         tenant,
         client: None,
         rate: replay.rate(),
         at_once: 1,
         spread: Spread::Balanced,
-        method,
-        token: Token::Good,
+        method: String::new(),
+        token: if has_credentials { Token::Good } else { Token::None },
         protocol: Protocol::Http1,
         tenants: 1,
         responses: ResponsePlan::default(),
@@ -52,219 +120,16 @@ fn client(route: &str, tenant: String, method: String, replay: Replay) -> Client
     }
 }
 
-/// How many requests a client sends before they repeat.
-pub fn requests(client: &ClientPlan) -> usize {
-    client.replay.as_ref().map_or(0, |replay| replay.at_ms.len())
-}
-
-/// The clients of a log, for the first of `revisions`. Adds the requests that it leaves out to `notes`.
-pub fn of_log(minute: &Minute, revisions: &[Revision], notes: &mut Vec<String>) -> Vec<ClientPlan> {
-    let revision = &revisions[0];
-    let counts_by = |part: fn(&KeyPart) -> bool| {
-        revisions.iter().flat_map(|it| &it.document.quotas).any(|quota| quota.key.iter().any(part))
-    };
-    let splits_by = |by: SplitBy| {
-        revision
-            .document
-            .routes
-            .iter()
-            .any(|route| matches!(&route.action, Action::Split(split) if split.by == by))
-    };
-    let has_addresses = counts_by(|part| *part == KeyPart::Address) || splits_by(SplitBy::Address);
-    let has_clients = counts_by(|part| matches!(part, KeyPart::Client | KeyPart::Header(_)))
-        || splits_by(SplitBy::Client)
-        || minute.requests.len() <= NAMED_CALLERS_MAX;
-
-    // Callers that the configurations cannot tell apart become one client.
-    let mut merged: BTreeMap<Caller, Vec<LoggedRequest>> = BTreeMap::new();
-    let mut left_out: BTreeMap<String, BTreeMap<String, usize>> = BTreeMap::new();
-    for (caller, requests) in &minute.requests {
-        let mut caller = caller.clone();
-        match method(revision, &caller) {
-            Ok(method) => caller.method = method,
-            Err(why) => {
-                *left_out.entry(why.to_string()).or_default().entry(caller.route).or_default() +=
-                    requests.len();
-                continue;
-            }
-        }
-        caller.tenant = caller.tenant.filter(|tenant| TenantId::parse(tenant).is_ok());
-        if !has_addresses {
-            caller.address = None;
-        }
-        if !has_clients {
-            caller.client = None;
-        }
-        merged.entry(caller).or_default().extend(requests);
+fn destinations(
+    routers: &[Router<'_>],
+    request: &CompletedRequest<'_>,
+    entry: &Entry,
+) -> Result<Vec<Destination>, LeftOut> {
+    let mut destinations = Vec::new();
+    for router in routers {
+        let is_by_name = destinations.is_empty() && entry.path.is_none();
+        let route = if is_by_name { router.logged_route(entry) } else { router.find(request) };
+        destinations.push(router.destination(route, entry)?);
     }
-    for (why, routes) in left_out {
-        let count = text::count(routes.values().sum(), "request");
-        notes.push(format!("Left out {count}, because {why}: {}", text::some_of(routes.keys())));
-    }
-
-    // Numbers keep addresses out of a plan.
-    let mut addresses = BTreeMap::new();
-    let mut clients = Vec::new();
-    for (caller, requests) in merged {
-        let tenant = caller.tenant.unwrap_or_else(|| ANONYMOUS.to_owned());
-        let address = caller.address.map(|address| number(&mut addresses, address));
-        let name = caller.client.map(|name| {
-            if is_client_name(&name) { name } else { format!("{:x}", Random::new(0, &name).draw()) }
-        });
-        for (at_ms, times) in by_speed(requests) {
-            let replay = Replay { every_ms: minute.length_ms, at_ms };
-            let client = client(&caller.route, tenant.clone(), caller.method.clone(), replay);
-            clients.push(ClientPlan {
-                address,
-                client: name.clone(),
-                responses: responses(&times),
-                ..client
-            });
-        }
-    }
-    clients
-}
-
-#[derive(Debug, thiserror::Error)]
-enum LeftOut {
-    #[error("the configuration has no such route")]
-    UnknownRoute,
-    #[error("no simulated client reaches the route")]
-    Unreachable,
-    #[error("the route needs credentials and the log has no caller")]
-    UnknownCaller,
-}
-
-/// The method with which a caller's requests are replayed.
-fn method(revision: &Revision, caller: &Caller) -> Result<String, LeftOut> {
-    let route = revision.route(&caller.route).ok_or(LeftOut::UnknownRoute)?;
-    if route.access != Access::Public && caller.tenant.is_none() && caller.client.is_none() {
-        return Err(LeftOut::UnknownCaller);
-    }
-
-    // The response to a HEAD request has no problem type, and a meter accepts only its own calls.
-    let is_replayable =
-        ["GET", "POST", "PUT", "PATCH", "DELETE"].contains(&caller.method.as_str()) && route.meter.is_none();
-    let target = revision.request_for(route, is_replayable.then_some(&caller.method));
-    target
-        .or_else(|_| revision.request_for(route, None))
-        .map(|target| target.method)
-        .map_err(|_| LeftOut::Unreachable)
-}
-
-fn number(numbers: &mut BTreeMap<String, u32>, name: String) -> u32 {
-    let next = u32::try_from(numbers.len()).unwrap_or(0) % ADDRESS_MAX + 1;
-    *numbers.entry(name).or_insert(next)
-}
-
-/// The arrivals and response times of groups within which those times differ by at most a factor of four. A few slow responses decide
-/// about timeouts and the p99, and would vanish in one average.
-fn by_speed(mut requests: Vec<LoggedRequest>) -> impl Iterator<Item = (Vec<u64>, Vec<ResponseTime>)> {
-    requests.sort_unstable();
-    let mut groups: BTreeMap<Option<u32>, (Vec<u64>, Vec<ResponseTime>)> = BTreeMap::new();
-    // A request that reached no upstream takes as long as the one before it.
-    let mut time = requests.iter().find_map(|it| it.response_time).unwrap_or_default();
-    for request in requests {
-        time = request.response_time.unwrap_or(time);
-        let (arrivals, times) =
-            groups.entry((time.total_ms.min(RESPONSE_MS_MAX) / RESPONSE_MS_MIN).checked_ilog(4)).or_default();
-        arrivals.push(request.at_ms);
-        times.push(time);
-    }
-    groups.into_values()
-}
-
-/// Keeps the mean of the times, which decides how many requests are open at once.
-fn responses(times: &[ResponseTime]) -> ResponsePlan {
-    let totals = || times.iter().map(|it| it.total_ms.min(RESPONSE_MS_MAX));
-    let mean = totals().sum::<u64>() / times.len() as u64;
-    if mean < RESPONSE_MS_MIN {
-        return ResponsePlan::default();
-    }
-
-    let spread = (mean - totals().fold(mean, u64::min)).min(totals().fold(mean, u64::max) - mean);
-    let headers_ms: u64 = times.iter().map(|it| it.headers_ms.min(RESPONSE_MS_MAX)).sum();
-    let headers_percent = u32::try_from((100 * headers_ms).div_ceil(totals().sum())).ok();
-    ResponsePlan { time_ms: (mean - spread, mean + spread), headers_percent, failures: Vec::new() }
-}
-
-/// Clients for every reachable route. Each sends a request per second, or fewer so that all together use half of a rate limit.
-pub fn generate(revision: &Revision) -> Vec<ClientPlan> {
-    let routes = revision.document.routes.iter();
-    let routes =
-        Vec::from_iter(routes.filter_map(|route| Some((route, revision.request_for(route, None).ok()?))));
-    let per_route = (GENERATED_CLIENTS / routes.len().max(1)).clamp(1, GENERATED_TENANTS);
-    let mut tenants = generated_tenants(revision).into_iter().cycle();
-
-    let mut clients: Vec<(&Route, ClientPlan)> = Vec::new();
-    for (route, target) in &routes {
-        for tenant in tenants.by_ref().take(per_route) {
-            let tenant = if route.access == Access::Public { ANONYMOUS.to_owned() } else { tenant };
-            let once = Replay { every_ms: GENERATED_EVERY_MS, at_ms: vec![0] };
-            clients.push((route, client(&target.route, tenant, target.method.clone(), once)));
-        }
-    }
-
-    // What one request of every client costs each bucket.
-    let mut costs: BTreeMap<Bucket, u64> = BTreeMap::new();
-    let mut buckets = Vec::new();
-    for (index, (route, client)) in clients.iter().enumerate() {
-        let charged = charged_keys(
-            revision,
-            route,
-            &Requester::of_client(client, index, std::slice::from_ref(revision)),
-        );
-        for (bucket, _, cost) in &charged {
-            *costs.entry(bucket.clone()).or_default() += cost.to_whole().unwrap_or(1);
-        }
-        buckets.push(Vec::from_iter(charged.into_iter().map(|(bucket, ..)| bucket)));
-    }
-
-    // With many routes, each gets a request every five seconds.
-    let most = if routes.len() <= 2 * GENERATED_CLIENTS { 30 } else { 6 };
-    let half_of_limit = |bucket: &Bucket| {
-        let limit = bucket.limit(revision)?;
-        let refill =
-            u128::from(limit.tokens) * u128::from(GENERATED_EVERY_MS * MS_NS) / u128::from(limit.per_ns);
-        u64::try_from(refill / 2).ok()?.checked_div(costs[bucket])
-    };
-    let mut random = Random::new(0, "generated traffic");
-    let paced = clients.into_iter().zip(buckets).map(|((_, it), buckets)| {
-        let count = buckets.iter().filter_map(half_of_limit).fold(most, u64::min).max(1);
-        let interval_ms = GENERATED_EVERY_MS / count;
-        let first_ms = random.within(0..=interval_ms - 1);
-        let at_ms = (0..count).map(|index| first_ms + index * interval_ms).collect();
-        client(&it.route, it.tenant, it.method, Replay { every_ms: GENERATED_EVERY_MS, at_ms })
-    });
-    paced.collect()
-}
-
-/// One tenant of each plan first, then other listed ones, and at least one with the default limits.
-fn generated_tenants(revision: &Revision) -> Vec<String> {
-    let mut per_plan = BTreeMap::new();
-    let mut ranked = Vec::new();
-    for tenant in &revision.document.tenants {
-        let rank: &mut usize = per_plan.entry(&tenant.plan).or_default();
-        *rank += 1;
-        ranked.push((*rank, &tenant.id));
-    }
-    ranked.sort_unstable();
-
-    let listed = ranked.iter().take(GENERATED_TENANTS - 1).map(|(_, id)| id.to_string());
-    listed.chain((1..).map(|number| format!("guest-{number}"))).take(GENERATED_TENANTS).collect()
-}
-
-/// The same client under a changed configuration, in which its route may have another name. `None` if its request matches no route there.
-pub fn rerouted(client: &ClientPlan, before: &Revision, after: &Revision) -> Option<ClientPlan> {
-    let method = Some(client.method.as_str());
-    let route = after.takes(&before.target(&client.route, method)?.ok()?)?;
-    let target = after.request_for(route, method).ok()?;
-
-    let is_locked_out =
-        before.route(&client.route)?.access == Access::Public && route.access != Access::Public;
-    Some(ClientPlan {
-        route: target.route,
-        token: if is_locked_out { Token::None } else { Token::Good },
-        ..client.clone()
-    })
+    Ok(destinations)
 }

@@ -10,12 +10,13 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream;
 use http_body_util::combinators::BoxBody;
-use http_body_util::{BodyExt, Full, StreamBody};
+use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
 use hyper::body::{Body as _, Frame, Incoming};
 use hyper::{Method, Version};
 
 use super::http::HttpError;
 use crate::history::request::RequestNumber;
+use crate::history::script::Script;
 
 pub type Body = BoxBody<Bytes, Infallible>;
 
@@ -39,6 +40,28 @@ pub fn content(number: RequestNumber) -> Bytes {
         _ => 2,
     };
     format!("{number};").repeat(times).into()
+}
+
+/// The body of a scripted response without a meter. A logged one is long enough for [`lasting`].
+pub fn scripted_content(number: RequestNumber, script: &Script) -> Bytes {
+    if !script.is_logged() {
+        return content(number);
+    }
+    let seconds = usize::try_from(script.time_ms / 1_000).expect("at most a day");
+    format!("{number};").repeat(seconds + 1).into()
+}
+
+/// Sends at least half of the bytes at once, and then about one per second, so that the body ends after
+/// `time` without ever being idle.
+pub fn lasting(mut bytes: Bytes, time: Duration) -> Body {
+    let seconds = usize::try_from(time.as_secs()).expect("at most a day");
+    let pauses = (seconds + 1).min(bytes.len().div_ceil(2));
+    let pause = time / u32::try_from(pauses).expect("at most a day");
+
+    let start = bytes.split_to(bytes.len() - pauses);
+    let start = stream::iter([Ok::<_, Infallible>(Frame::data(start))]);
+    let rest = BodyStream::new(slowly(bytes, 1, pause));
+    BodyExt::boxed(StreamBody::new(futures_util::StreamExt::chain(start, rest)))
 }
 
 pub fn empty() -> Body {

@@ -29,6 +29,7 @@ use super::members::Members;
 use crate::faults::CaFault;
 use crate::history::certificates::CertificateEvent;
 use crate::history::event::Event;
+use crate::history::observations::Service;
 use crate::history::recorder::Recorder;
 use crate::history::request::Protocol;
 use crate::machine::addresses::{CA_PORT, HTTP_PORT, HostNumber, OPERATOR, ca_url};
@@ -137,6 +138,7 @@ impl Ca {
         let [header, payload]: [Value; 2] = ["protected", "payload"]
             .map(|part| serde_json::from_slice(&decode(&jws[part])).unwrap_or_default());
         self.record(CertificateEvent::Requested);
+        self.recorder.observe_use(Service::Ca);
         let fault = self.fault();
         let path = &head.uri.path()[1..];
         let account = header["kid"].as_str().and_then(|url| url.rsplit('/').next()?.parse::<usize>().ok());

@@ -26,6 +26,7 @@ use super::metered;
 use super::provider::ProviderKeys;
 use super::scripts::Scripts;
 use crate::history::event::{self, Event, RequestEnd};
+use crate::history::observations::Service;
 use crate::history::recorder::Recorder;
 use crate::history::request::{Protocol, RequestNumber, Target, Token};
 use crate::history::script::{ModelCall, Outage, Script, Usage};
@@ -35,9 +36,10 @@ use crate::machine::network::Network;
 use crate::machine::random::Random;
 use crate::revision::access::Credential;
 use crate::revision::costs::CostSources;
-use crate::setup::client::{Replay, ResponsePlan, Spread};
+use crate::setup::client::{Replay, ResponsePlan, ResponseTime, Spread};
 
-/// Longer than any deadline of a node, so a request without a response by then will never get one.
+/// Longer than any deadline of a node, so a request without a response by then will never get one. The
+/// time of a logged response comes on top.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Problem types after which a request with an `Idempotency-Key` is sent again.
 const NOT_FINAL: [&str; 4] =
@@ -151,6 +153,17 @@ fn problem(body: &Bytes) -> &str {
     let text = std::str::from_utf8(body).unwrap_or_default();
     let named = text.split_once("urn:quorumgate:problem:").and_then(|(_, rest)| rest.split_once('"'));
     named.map_or("", |(name, _)| name)
+}
+
+/// The quotas that a problem document names.
+fn violated_quotas(body: &Bytes) -> Vec<String> {
+    #[derive(serde::Deserialize)]
+    struct Problem {
+        #[serde(rename = "violated-policies")]
+        quotas: Vec<String>,
+    }
+
+    serde_json::from_slice::<Problem>(body).map(|problem| problem.quotas).unwrap_or_default()
 }
 
 struct Client {
@@ -277,6 +290,10 @@ impl Client {
         } else {
             self.make_token(&tenant, &client, key)
         };
+        if key > 0 {
+            self.shared.recorder.observe_use(Service::IdentityProvider);
+        }
+        let logged = self.logged_time(sent);
         let sent = event::Request {
             number,
             from: self.behaviour.address,
@@ -291,7 +308,7 @@ impl Client {
         };
         self.shared.recorder.record(Event::RequestSent(sent));
 
-        let script = self.script(number);
+        let script = self.script(number, logged);
         let call = script.as_ref().and_then(|script| match &script.usage {
             Some(Usage::Model(call)) => Some(call),
             _ => None,
@@ -319,11 +336,9 @@ impl Client {
         };
 
         let disconnect = script.as_ref().and_then(|script| script.disconnect_ms).map(Duration::from_millis);
-        let end = match tokio::time::timeout(
-            disconnect.unwrap_or(REQUEST_TIMEOUT.saturating_sub(waited)),
-            response,
-        )
-        .await
+        let timeout = REQUEST_TIMEOUT + Duration::from_millis(logged.map_or(0, |time| time.total_ms));
+        let end = match tokio::time::timeout(disconnect.unwrap_or(timeout.saturating_sub(waited)), response)
+            .await
         {
             Ok(Ok(responded)) => responded,
             Ok(Err(reused)) => RequestEnd::ConnectionFailed { reused },
@@ -334,14 +349,22 @@ impl Client {
     }
 
     /// Draws and records the script of a request, unless it has a fixed cost and an immediate response.
-    fn script(&self, number: RequestNumber) -> Option<Arc<Script>> {
+    fn script(&self, number: RequestNumber, logged: Option<ResponseTime>) -> Option<Arc<Script>> {
         let Behaviour { kind, responses, costs, .. } = &self.behaviour;
-        let is_plain = *responses == ResponsePlan::default() && *costs == CostSources::default();
+        let is_immediate = logged.is_none_or(|time| time.total_ms == 0);
+        let is_plain =
+            is_immediate && *responses == ResponsePlan::default() && *costs == CostSources::default();
         if is_plain || !matches!(kind, Kind::Normal | Kind::NewTenants) {
             return None;
         }
         let mut random = Random::new(self.shared.seed, &format!("script {number}"));
-        let script = Arc::new(costs.script(responses, &mut random));
+        let mut script = costs.script(responses, &mut random);
+        if let Some(time) = logged {
+            script.time_ms = time.total_ms;
+            script.logged_headers_ms = Some(time.headers_ms);
+        }
+
+        let script = Arc::new(script);
         self.shared.scripts.insert(number, script.clone());
         self.shared.recorder.record(Event::Scripted { number, script: script.clone() });
         Some(script)
@@ -349,11 +372,12 @@ impl Client {
 
     /// The body that the client must receive from the upstream. It has a usage event only if the client requested one.
     fn expected_body(&self, number: RequestNumber) -> Bytes {
-        let metered = self.shared.scripts.get(number).and_then(|script| {
-            let includes_usage = matches!(&script.usage, Some(Usage::Model(call)) if call.requests_usage);
-            metered::response(&script, includes_usage)
-        });
-        metered.map_or_else(|| content(number), |body| body.bytes)
+        let Some(script) = self.shared.scripts.get(number) else { return content(number) };
+        let includes_usage = script.call().is_some_and(|call| call.requests_usage);
+        match metered::response(&script, includes_usage) {
+            Some(body) => body.bytes,
+            None => bodies::scripted_content(number, &script),
+        }
     }
 
     /// Sends the same request to two nodes at once, and retries until one returns a final result.
@@ -424,6 +448,7 @@ impl Client {
         let why = problem(response.body()).to_owned();
         if !why.is_empty() {
             self.shared.recorder.count(&format!("problem: {why}"), 1);
+            self.shared.recorder.observe_quotas(&why, violated_quotas(response.body()));
         }
         Ok(RequestEnd::Responded { status, echo, why })
     }

@@ -26,6 +26,7 @@ use self::scripted::ScriptedResponse;
 use crate::faults::UpstreamFault;
 use crate::history::endpoint_sets::EndpointSetEvent;
 use crate::history::event::{Charge, Event};
+use crate::history::observations::Service;
 use crate::history::recorder::Recorder;
 use crate::history::request::RequestNumber;
 use crate::machine::addresses::{HostNumber, NUMBER};
@@ -57,6 +58,7 @@ pub struct Upstream {
     pub endpoint: u16,
     /// Whether it has an endpoint set in every revision.
     pub has_set: bool,
+    pub has_health_check: bool,
     /// Quotas that are charged before authentication.
     pub screens: Arc<BTreeSet<String>>,
     pub renames: Arc<FirstNames>,
@@ -88,11 +90,16 @@ impl Upstream {
         turn == 0 || random.within(1..=100) <= u64::from(percent)
     }
 
+    fn observe_use(&self) {
+        self.recorder.observe_use(Service::Upstream { name: self.name.to_string(), endpoint: self.endpoint });
+    }
+
     /// Records a request, and returns its number and its exchange.
     fn reached(&self, node: HostNumber, headers: &HeaderMap) -> (RequestNumber, Exchange) {
         let number = text(headers, NUMBER).and_then(|number| number.parse().ok()).unwrap_or(u64::MAX);
         let charges = charges(headers, &self.screens, &self.renames, &self.clocks[&node]);
         self.recorder.record(Event::Arrived { number, node, upstream: self.name.clone(), charges });
+        self.observe_use();
         if self.has_set {
             self.recorder
                 .record(Event::EndpointSet(EndpointSetEvent::Reached { number, endpoint: self.endpoint }));
@@ -121,6 +128,12 @@ async fn accept(upstream: Upstream, listener: SimListener) {
 }
 
 async fn connection(upstream: Upstream, mut stream: SimStream, node: HostNumber) {
+    // No request is read during these faults, but only a request or a health check opens a connection.
+    let is_unread = matches!(upstream.fault(), Some(UpstreamFault::Refuses | UpstreamFault::Garbage));
+    if is_unread && !upstream.has_health_check {
+        upstream.observe_use();
+    }
+
     match upstream.fault() {
         Some(UpstreamFault::Refuses) => return,
         Some(UpstreamFault::Garbage) => {
@@ -167,8 +180,11 @@ async fn response(
     }
 
     let (number, exchange) = upstream.reached(node, request.headers());
+    let fault_on_arrival = upstream.fault();
+    let script = upstream.scripts.get(number);
+    let is_logged = script.as_ref().is_some_and(|script| script.is_logged());
     let response = Response::builder().header(NUMBER, number);
-    let (mut response, all, whole, aborts) = match upstream.scripts.get(number) {
+    let (mut response, all, whole, aborts) = match script {
         Some(script) => {
             let version = request.version();
             let uri = request.uri().clone();
@@ -195,7 +211,10 @@ async fn response(
             (response, content(number), bodies::body(number), false)
         }
     };
-    let body = match upstream.fault() {
+
+    // A logged response may take longer than the whole fault.
+    let fault = if is_logged { fault_on_arrival } else { upstream.fault() };
+    let body = match fault {
         Some(UpstreamFault::Resets) => {
             reset.notify_one();
             std::future::pending::<()>().await;

@@ -140,7 +140,10 @@ impl<'h> Books<'h> {
         let admitted_by = history.decided(trace);
         let revisions: Vec<usize> =
             history.revisions().between(history.known_until(trace), admitted_by).collect();
-        let requester = Requester::of(&trace.request, gateway);
+        let mut requester = Requester::of(&trace.request, gateway);
+        if let Some(candidate) = trace.served_by() {
+            requester.model.clone_from(&candidate.model);
+        }
         let mut bookings: BTreeMap<Bucket, (&Quota, Vec<Booking>)> = BTreeMap::new();
         let mut credits: BTreeMap<Bucket, BTreeSet<Option<Bucket>>> = BTreeMap::new();
         for revision in revisions.iter().map(|number| &gateway[*number]) {
@@ -208,12 +211,9 @@ impl<'h> Books<'h> {
             KeyPart::Client => {
                 format!("{} ({})", text(&row.key.client), text(&row.key.origin).trim_start_matches("issuer:"))
             }
+            KeyPart::Model => text(&row.key.model),
             KeyPart::Route => text(&row.key.route),
-            KeyPart::Address
-            | KeyPart::Claim(_)
-            | KeyPart::Header(_)
-            | KeyPart::Value(_)
-            | KeyPart::Model => String::new(),
+            KeyPart::Address | KeyPart::Claim(_) | KeyPart::Header(_) | KeyPart::Value(_) => String::new(),
         };
         Some(Bucket {
             quota: row.quota.clone(),

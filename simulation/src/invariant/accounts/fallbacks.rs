@@ -83,7 +83,10 @@ fn permitted_models(history: &History, trace: &Trace, call: &ModelCall) -> Vec<B
         for name in plans {
             let plan = revision.document.plans.iter().find(|plan| Some(&plan.name) == name);
             let listed = plan.and_then(|plan| plan.models.as_ref());
-            let models = revision.candidates(route, &call.model).into_iter().map(|candidate| candidate.model);
+            let models = revision
+                .candidates(route, &call.model, Some(call.api))
+                .into_iter()
+                .map(|candidate| candidate.model);
             permitted.push(
                 models
                     .filter(|model| listed.is_none_or(|all| all.iter().any(|it| it.as_str() == model)))

@@ -4,7 +4,7 @@ use config::ids::TenantId;
 use config::reader::{ConfigValue, Diagnostics, Expected};
 use config::units::Rate;
 
-use super::{time, time_range};
+use super::{replay, time, time_range};
 use crate::history::request::{Protocol, Token};
 use crate::history::script::Failure;
 use crate::revision;
@@ -41,12 +41,6 @@ pub(super) fn client(
     setup: &Setup,
 ) -> Option<ClientPlan> {
     let mut fields = entry.fields(diagnostics, &CLIENT_FIELDS)?;
-    // If no configuration could be read, route names cannot be checked.
-    let route = |text: &str| match setup.gateway.is_empty() {
-        true => Ok(text.to_owned()),
-        false => revision::known_route(&setup.gateway, text),
-    };
-    let route = fields.required(diagnostics, "route").and_then(|entry| entry.parse(diagnostics, route));
     let tenant = fields.or(diagnostics, "tenant", ClientPlan::tenant(number), |diagnostics, entry| {
         entry.parse(diagnostics, |text| TenantId::parse(text).map(|id| id.to_string()))
     });
@@ -58,11 +52,20 @@ pub(super) fn client(
             if let Some(rate) = fields.optional("rate") {
                 rate.report_key(diagnostics, "`rate`", "no `rate` beside `replay`");
             }
-            let replay = replay(&entry, diagnostics);
+            let replay = replay::read(&entry, diagnostics);
             (replay.as_ref().map(Replay::rate), replay)
         }
         None => (fields.required(diagnostics, "rate").and_then(|entry| entry.parse(diagnostics, rate)), None),
     };
+
+    // Without a configuration, names cannot be checked. A rejected request needs no route.
+    let is_rejected = replay.as_ref().is_some_and(|replay| replay.rejection.is_some());
+    let route = |text: &str| match setup.gateway.is_empty() || is_rejected {
+        true => Ok(text.to_owned()),
+        false => revision::known_route(&setup.gateway, text),
+    };
+    let route = fields.required(diagnostics, "route").and_then(|entry| entry.parse(diagnostics, route));
+
     let at_once = fields
         .or(diagnostics, "at_once", 1, |diagnostics, entry| entry.integer(diagnostics, 1..=AT_ONCE_MAX));
     let spread = if setup.load_balancer.is_some() { Spread::Balanced } else { Spread::Turns };
@@ -89,20 +92,27 @@ pub(super) fn client(
 
     let method = fields.optional("method");
     let route = route?;
-    let first = revision::first_with(&setup.gateway, &route).map(|(revision, _)| revision)?;
-    let reach = |method: Option<&str>| first.target(&route, method).expect("this revision has the route");
-    let target = match method {
+    let model = replay.as_ref().and_then(|replay| replay.model.as_ref());
+    let first = revision::first_with(&setup.gateway, &route).map(|(revision, _)| revision);
+    let reach = |method: Option<&str>| match first.and_then(|it| it.target_with(&route, method, model)) {
+        Some(target) if !is_rejected => target.map(|target| target.method),
+        _ => Ok(method.unwrap_or("GET").to_owned()),
+    };
+    let method = match method {
         Some(entry) => entry.parse(diagnostics, |method| reach(Some(method)))?,
         None => match reach(None) {
-            Ok(target) => target,
+            Ok(method) => method,
             Err(wanted) => {
                 entry.report(diagnostics, wanted.expected);
                 return None;
             }
         },
     };
+    if setup.gateway.is_empty() {
+        return None;
+    }
+
     let rate = rate?;
-    let method = target.method;
     Some(ClientPlan {
         route,
         tenant,
@@ -143,20 +153,6 @@ fn rate(text: &str) -> Result<Rate, Expected> {
     let rate = Rate::parse(text).map_err(|_| wanted())?;
     let most = u128::from(PER_S_MAX) * u128::from(rate.per_ns);
     if u128::from(rate.tokens) * 1_000_000_000 <= most { Ok(rate) } else { Err(wanted()) }
-}
-
-fn replay(entry: &ConfigValue<'_>, diagnostics: &mut Diagnostics) -> Option<Replay> {
-    let mut fields = entry.fields(diagnostics, &["every", "at_ms"])?;
-    let every_ms = fields.required(diagnostics, "every")?.parse(diagnostics, time)?;
-
-    // A string, because a list would exceed the limits of a YAML file.
-    let at_ms = fields.required(diagnostics, "at_ms")?.parse(diagnostics, |text| {
-        let times: Option<Vec<u64>> = text.split_whitespace().map(|ms| ms.parse().ok()).collect();
-        let is_valid =
-            |times: &Vec<u64>| times.is_sorted() && times.last().is_some_and(|last| *last < every_ms);
-        times.filter(is_valid).ok_or("rising milliseconds below `every`, such as \"0 20 950\"")
-    })?;
-    Some(Replay { every_ms, at_ms })
 }
 
 pub(super) fn load_balancer(entry: &ConfigValue<'_>, diagnostics: &mut Diagnostics) -> Option<BalancerPlan> {

@@ -6,13 +6,13 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek};
 use std::path::Path;
 
-use jiff::Timestamp;
-
-use super::{Entry, LogError};
+use super::{Entry, LogError, json, text_formats};
 use crate::text;
 
 /// The rest of a longer line is skipped.
 const LINE_BYTES_MAX: u64 = 1 << 20;
+const FORMATS: &str =
+    "Expected the gateway's own log, or the default format of nginx, ingress-nginx or Envoy.";
 
 pub(super) struct Log<'p> {
     path: &'p Path,
@@ -35,12 +35,11 @@ impl<'p> Log<'p> {
             .map_err(|source| LogError::Io { path: path.to_owned(), source })
     }
 
-    /// Calls `each` with every entry and the Unix milliseconds at which its request arrived.
-    pub(super) fn read(&self, each: &mut dyn FnMut(i64, Entry<'_>)) -> Result<Lines, LogError> {
+    pub(super) fn read(&self, each: &mut dyn FnMut(Entry)) -> Result<Lines, LogError> {
         self.read_lines(each).map_err(|source| LogError::Io { path: self.path.to_owned(), source })
     }
 
-    fn read_lines(&self, each: &mut dyn FnMut(i64, Entry<'_>)) -> io::Result<Lines> {
+    fn read_lines(&self, each: &mut dyn FnMut(Entry)) -> io::Result<Lines> {
         const GZIP: [u8; 2] = [0x1f, 0x8b];
 
         (&self.file).rewind()?;
@@ -66,9 +65,9 @@ impl<'p> Log<'p> {
 
             let line = String::from_utf8_lossy(&line);
             match parse(&line) {
-                Some((arrived_ms, entry)) => {
+                Some(entry) => {
                     lines.entries += 1;
-                    each(arrived_ms, entry);
+                    each(entry);
                 }
                 None if line.trim().is_empty() => {}
                 None if !is_complete && lines.entries > 0 => lines.is_cut = true,
@@ -79,10 +78,9 @@ impl<'p> Log<'p> {
     }
 }
 
-fn parse(line: &str) -> Option<(i64, Entry<'_>)> {
-    let entry: Entry<'_> = serde_json::from_str(&line[line.find('{')?..]).ok()?;
-    let ended: Timestamp = entry.time.parse().ok()?;
-    Some((ended.as_millisecond() - (entry.total_us / 1_000).cast_signed(), entry))
+fn parse(line: &str) -> Option<Entry> {
+    let line = line.trim_start_matches('\u{feff}');
+    json::parse(line).or_else(|| text_formats::parse(line))
 }
 
 /// What a file consists of.
@@ -107,13 +105,9 @@ impl Lines {
         if line.contains('\0') {
             self.other_format =
                 Some("It is UTF-16 or binary. Convert it to UTF-8; only gzip is decompressed.");
-        } else if line.contains("\\\"total_us\\\"") {
+        } else if line.contains("\\\"total_us\\\"") || line.contains("] \\\"") {
             self.other_format =
                 Some("Its entries are wrapped in other JSON. Unwrap them, for example with `jq -r .log`.");
-        } else if line.contains("] \"") && line.contains(" HTTP/") {
-            self.other_format = Some(
-                "The `combined` format has no routes. Set `access_log: {format: json}` in the node files.",
-            );
         }
     }
 
@@ -121,10 +115,7 @@ impl Lines {
     pub(super) fn describe(&self, path: &Path, may_be_empty: bool) -> Result<Vec<String>, LogError> {
         let no_entries = |why| Err(LogError::NoEntries { path: path.to_owned(), why });
         if self.entries == 0 && self.skipped > 0 {
-            return no_entries(
-                self.other_format
-                    .unwrap_or("Expected one JSON object per line, as `access_log: {format: json}` writes."),
-            );
+            return no_entries(self.other_format.unwrap_or(FORMATS));
         }
         if self.entries == 0 && !may_be_empty {
             return no_entries(if self.is_cut { "The file is cut off." } else { "The file is empty." });

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{Client, Kind};
 use crate::machine::addresses::HostNumber;
-use crate::setup::client::Spread;
+use crate::setup::client::{ResponseTime, Spread};
 
 /// The most requests that a client has in flight to one node: those of its highest rate, until they time out.
 const IN_FLIGHT_MAX: usize = 150_000;
@@ -57,6 +57,15 @@ impl Client {
             time.checked_add(interval)
         });
         Box::new(times.take_while(move |time| *time < Duration::from_millis(until_ms)))
+    }
+
+    /// How long the response to request number `sent`, from 1, took in the log.
+    pub(super) fn logged_time(&self, sent: u64) -> Option<ResponseTime> {
+        let replay = self.behaviour.replay.as_ref()?;
+        let from_ms = self.behaviour.during_ms.map_or(0, |(from_ms, _)| from_ms);
+        let first = replay.at_ms.partition_point(|at_ms| *at_ms < from_ms % replay.every_ms);
+        let batch = usize::try_from((sent - 1) / self.behaviour.at_once).ok()?;
+        replay.response_times.get((first + batch) % replay.at_ms.len()).copied()
     }
 
     /// Returns false if the client is stopped before that time.

@@ -46,7 +46,10 @@ pub async fn respond(
         return ScriptedResponse { head, body: Full::new(content.clone()).boxed(), content, aborts: false };
     }
 
-    let body_time = time * (100 - script.headers_percent) / 100;
+    let body_time = match script.logged_headers_ms {
+        Some(ms) => time - Duration::from_millis(ms),
+        None => time * (100 - script.headers_percent) / 100,
+    };
     tokio::time::sleep(time - body_time).await;
     if script.failure == Some(Failure::Error) {
         head = head.status(500);
@@ -61,12 +64,14 @@ pub async fn respond(
             head = head.header("content-type", metered.content_type);
             (metered.bytes, metered.truncated_bytes)
         }
-        None => (bodies::content(number), 1),
+        None => (bodies::scripted_content(number, script), 1),
     };
     let aborts = script.failure == Some(Failure::Truncated);
     let sent = if aborts { content.slice(..truncated_bytes) } else { content.clone() };
     let body = if body_time.is_zero() && !aborts {
         Full::new(sent).boxed()
+    } else if script.is_logged() && !aborts {
+        bodies::lasting(sent, body_time)
     } else {
         let piece = sent.len().div_ceil(PIECES as usize);
         bodies::slowly(sent, piece, body_time / PIECES)

@@ -1,0 +1,271 @@
+//! Groups the requests of a log's busiest minute into flows.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv6Addr};
+use std::path::PathBuf;
+
+use config::action::{Action, SplitBy};
+use config::ids::TenantId;
+use config::quota::KeyPart;
+
+use super::{ANONYMOUS, Costs, Flow, Traffic, Unknown, client};
+use crate::machine::random::Random;
+use crate::setup::client::{ADDRESS_MAX, ClientPlan, Replay, ResponseTime, is_client_name};
+use crate::simulate::access_log::{Entry, Format, LogError, Minute};
+use crate::simulate::routing::{Destination, LeftOut, NO_ROUTE, Router};
+use crate::text;
+
+/// A faster response counts as immediate, which takes much less time to simulate.
+const RESPONSE_MS_MIN: u64 = 5;
+const RESPONSE_MS_MAX: u64 = 3_600_000;
+/// Each run waits for its last response. So a longer body is cut, unless a `total_timeout` would end it.
+const BODY_MS_MAX: u64 = 120_000;
+/// Up to this many callers keep their client names even if nothing counts by client, so that expectations can
+/// name them.
+const NAMED_CALLERS_MAX: usize = 1_000;
+
+/// When each request arrived, and how long its upstream took.
+type Requests = Vec<(u64, Option<ResponseTime>)>;
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct FlowKey {
+    destinations: Vec<Destination>,
+    tenant: String,
+    client: Option<String>,
+    address: Option<IpAddr>,
+    has_credentials: bool,
+}
+
+#[derive(Default)]
+struct Collector {
+    flows: BTreeMap<FlowKey, Requests>,
+    costs: Costs,
+    unknown: Unknown,
+    /// The number of requests, by route or path.
+    left_out: BTreeMap<LeftOut, BTreeMap<String, usize>>,
+    unrouted_paths: BTreeSet<String>,
+    assumptions: BTreeSet<&'static str>,
+}
+
+/// Adds what it leaves out or assumes to `notes`.
+///
+/// # Errors
+/// If a file is unreadable, is no access log, or is too large.
+pub fn of_logs(
+    paths: &[PathBuf],
+    routers: &[Router<'_>],
+    notes: &mut Vec<String>,
+) -> Result<Traffic, LogError> {
+    let minute = Minute::busiest(paths, notes)?;
+    let mut collector = Collector::default();
+    let mut collect = |at_ms: u64, entry: Entry| {
+        if let Err(why) = collector.add(at_ms, &entry, routers) {
+            collector.leave_out(why, entry.route.clone().unwrap_or_else(|| shown_path(&entry)), 1);
+        }
+    };
+    minute.read(&mut collect, notes)?;
+
+    collector.merge_callers(routers);
+    let flows = collector.take_flows(minute.length_ms, routers);
+    notes.extend(collector.notes());
+    Ok(Traffic {
+        flows,
+        period_ms: minute.length_ms,
+        costs: collector.costs,
+        unknown: collector.unknown,
+        source: format!("from the log at {}", minute.start),
+    })
+}
+
+impl Collector {
+    fn add(&mut self, at_ms: u64, entry: &Entry, routers: &[Router<'_>]) -> Result<(), LeftOut> {
+        let request = routers[0].complete(entry)?;
+        let destinations = super::destinations(routers, &request, entry)?;
+        let first = &destinations[0];
+        check_replayable(entry, first)?;
+
+        if first.route == NO_ROUTE {
+            self.unrouted_paths.insert(shown_path(entry));
+        }
+        if request.candidates.len() > 1 {
+            self.unknown.routes.extend(request.candidates.iter().map(|name| (*name).to_owned()));
+        }
+        self.note_gaps(entry, first);
+
+        let tenant = match (&entry.tenant, entry.address) {
+            (Some(tenant), _) if TenantId::parse(tenant).is_ok() => tenant.clone(),
+            (_, Some(address)) if entry.format != Format::Json => address.to_string(),
+            _ => ANONYMOUS.to_owned(),
+        };
+        for (quota, amount) in &entry.billed {
+            self.costs.add(quota, &tenant, *amount);
+        }
+
+        let has_credentials = first.needs_credentials || entry.tenant.is_some() || entry.client.is_some();
+        let address = entry.address.map(quota_address);
+        let key = FlowKey { destinations, tenant, client: entry.client.clone(), address, has_credentials };
+        self.flows.entry(key).or_default().push((at_ms, entry.response_time));
+        Ok(())
+    }
+
+    fn leave_out(&mut self, why: LeftOut, name: String, count: usize) {
+        *self.left_out.entry(why).or_default().entry(name).or_default() += count;
+    }
+
+    fn note_gaps(&mut self, entry: &Entry, destination: &Destination) {
+        let is_own = entry.format == Format::Json;
+        let lacks_model = entry.model.is_none() && destination.model.is_some();
+        self.unknown.hosts |= entry.host.is_none();
+        self.unknown.queries |= is_own;
+        self.unknown.addresses |= entry.address.is_none();
+        self.unknown.models |= lacks_model;
+
+        let path = shown_path(entry).to_ascii_lowercase();
+        let assumptions = [
+            (!is_own, "The log has no tenants, so each user, or else each address, counts as one"),
+            (!is_own && entry.address.is_none(), "Requests without a logged address count as one caller"),
+            (
+                entry.format == Format::Combined,
+                "The log has no durations, so timeouts and concurrency limits are not tested",
+            ),
+            (
+                entry.format == Format::IngressNginx,
+                "The log has no time of the response headers, so a long download counts as a slow response",
+            ),
+            (
+                !is_own && ["//", "%2f", "%2e", "%5c"].iter().any(|part| path.contains(part)),
+                "Paths with `//`, `%2F`, `%2E` or `%5C` pass, although a route needs `accept` for them",
+            ),
+            (lacks_model, "Requests without a logged model call the first model of their API"),
+        ];
+        self.assumptions.extend(assumptions.iter().filter(|(applies, _)| *applies).map(|(_, what)| *what));
+    }
+
+    /// Callers that the configurations cannot tell apart become one.
+    fn merge_callers(&mut self, routers: &[Router<'_>]) {
+        let documents = || routers.iter().map(|router| &router.revision.document);
+        let key_parts = || documents().flat_map(|it| &it.quotas).flat_map(|quota| &quota.key);
+        let splits_by = |by: SplitBy| {
+            let mut routes = documents().flat_map(|it| &it.routes);
+            routes.any(|route| matches!(&route.action, Action::Split(split) if split.by == by))
+        };
+        let has_addresses = key_parts().any(|part| *part == KeyPart::Address) || splits_by(SplitBy::Address);
+        let has_clients = key_parts().any(|part| matches!(part, KeyPart::Client | KeyPart::Header(_)))
+            || splits_by(SplitBy::Client)
+            || self.flows.len() <= NAMED_CALLERS_MAX;
+
+        for (mut key, requests) in std::mem::take(&mut self.flows) {
+            if !has_addresses {
+                key.address = None;
+            }
+            if !has_clients {
+                key.client = None;
+            }
+            self.flows.entry(key).or_default().extend(requests);
+        }
+    }
+
+    fn take_flows(&mut self, every_ms: u64, routers: &[Router<'_>]) -> Vec<Flow> {
+        // Numbers keep addresses out of a plan.
+        let mut numbers = BTreeMap::new();
+        let mut flows = Vec::new();
+        for (key, mut requests) in std::mem::take(&mut self.flows) {
+            requests.sort_unstable();
+            let at_ms = requests.iter().map(|(at_ms, _)| *at_ms).collect();
+            let response_times = self.response_times(&requests, body_ms_max(&key.destinations, routers));
+            let replay = Replay { every_ms, at_ms, response_times, ..Replay::default() };
+
+            let next = u32::try_from(numbers.len()).unwrap_or(0) % ADDRESS_MAX + 1;
+            let caller = ClientPlan {
+                address: key.address.map(|address| *numbers.entry(address).or_insert(next)),
+                client: key.client.map(client_name),
+                ..client(key.tenant, key.has_credentials, replay)
+            };
+            let route = key.destinations[key.destinations.len() - 1].route.clone();
+            match Flow::new(caller, key.destinations, routers) {
+                Ok(flow) => flows.push(flow),
+                Err(why) => self.leave_out(why, route, requests.len()),
+            }
+        }
+        flows
+    }
+
+    /// Empty if none is known. A request that reached no upstream takes as long as the one before it.
+    fn response_times(&mut self, requests: &Requests, body_ms_max: u64) -> Vec<ResponseTime> {
+        let Some(mut logged) = requests.iter().find_map(|(_, time)| *time) else { return Vec::new() };
+        let mut times = Vec::new();
+        for (_, time) in requests {
+            logged = time.unwrap_or(logged);
+            let total_ms = logged.total_ms.min(logged.headers_ms + body_ms_max).min(RESPONSE_MS_MAX);
+            if total_ms < logged.total_ms {
+                self.assumptions
+                    .insert("Response bodies end after 2 min, or with a `total_timeout` after 1 h");
+            }
+
+            let total_ms = if total_ms < RESPONSE_MS_MIN { 0 } else { total_ms };
+            times.push(ResponseTime { total_ms, headers_ms: logged.headers_ms.min(total_ms) });
+        }
+        times
+    }
+
+    fn notes(&self) -> Vec<String> {
+        let mut notes = Vec::from_iter(self.assumptions.iter().map(|what| (*what).to_owned()));
+        for (why, names) in &self.left_out {
+            let count = text::count(names.values().sum(), "request");
+            notes.push(format!("Left out {count}, because {why}: {}", text::some_of(names.keys())));
+        }
+
+        let guessed = "Not tested, because the log lacks the host, scheme or listener that tells them apart";
+        for (what, names) in
+            [("These paths match no route", &self.unrouted_paths), (guessed, &self.unknown.routes)]
+        {
+            if !names.is_empty() {
+                notes.push(format!("{what}: {}", text::some_of(names)));
+            }
+        }
+        notes
+    }
+}
+
+/// `first` is its destination in the first configuration.
+fn check_replayable(entry: &Entry, first: &Destination) -> Result<(), LeftOut> {
+    let is_own = entry.format == Format::Json;
+    if first.rejection.is_some() {
+        // What another proxy has served and this configuration rejects is part of the result.
+        if !is_own && entry.status < 400 {
+            return Ok(());
+        }
+        return Err(if first.route == NO_ROUTE { LeftOut::UnknownRoute } else { LeftOut::Rejected });
+    }
+
+    let lacks_credentials = if is_own {
+        entry.tenant.is_none() && entry.client.is_none()
+    } else {
+        matches!(entry.status, 401 | 403) && !entry.is_admitted
+    };
+    if first.needs_credentials && lacks_credentials { Err(LeftOut::UnknownCaller) } else { Ok(()) }
+}
+
+fn body_ms_max(destinations: &[Destination], routers: &[Router<'_>]) -> u64 {
+    let mut routes =
+        destinations.iter().zip(routers).filter_map(|(to, router)| router.revision.route(&to.route));
+    if routes.any(|route| route.total_timeout.is_some()) { RESPONSE_MS_MAX } else { BODY_MS_MAX }
+}
+
+/// Without the query, which may hold a secret, and without control characters.
+fn shown_path(entry: &Entry) -> String {
+    let characters = entry.path.as_deref().unwrap_or_default().chars();
+    characters.take_while(|it| *it != '?' && !it.is_control()).take(200).collect()
+}
+
+/// Quotas count an IPv6 /64 as one address.
+fn quota_address(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
+        other => other,
+    }
+}
+
+fn client_name(logged: String) -> String {
+    if is_client_name(&logged) { logged } else { format!("{:x}", Random::new(0, &logged).draw()) }
+}
