@@ -387,6 +387,13 @@ impl Builder<'_> {
                 check("quotas", name.as_str(), &|team| team.quotas.contains(name))?;
             }
         }
+        if policy.access.is_optional() {
+            // Anonymous callers skip these default quotas.
+            let defaults = self.validator.default_charges().iter().map(|charge| &charge.quota);
+            for name in defaults.filter(|name| policy.context.needs_identity(name.as_str())) {
+                check("quotas", name.as_str(), &|team| team.quotas.contains(name))?;
+            }
+        }
         if let Some(access) = policy.access.token() {
             for name in &access.issuers {
                 check("issuers", name.as_str(), &|team| team.issuers.contains(name))?;

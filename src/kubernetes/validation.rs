@@ -169,11 +169,14 @@ impl RouteValidator {
         let named = base.quotas.iter().filter(|quota| names.contains(quota.name.as_str()));
         let credits: Vec<&str> = named.filter_map(|quota| Some(quota.overflow.as_ref()?.as_str())).collect();
         names.extend(credits);
+        let issuers = Vec::from_iter(base.issuers.iter().filter(|it| names.contains(it.name.as_str())));
+        let services = issuers.iter().copied().filter_map(|issuer| issuer.service.as_deref());
+        names.extend(services.map(|service| service.upstream.as_str()));
         let mut limits = self.smallest_bursts.clone();
         limits.retain(|quota, _| names.contains(quota.as_str()));
         GatewayConfiguration {
             quotas: base.quotas.iter().filter(|it| names.contains(it.name.as_str())).cloned().collect(),
-            issuers: base.issuers.iter().filter(|it| names.contains(it.name.as_str())).cloned().collect(),
+            issuers: issuers.into_iter().cloned().collect(),
             upstreams: base.upstreams.iter().filter(|it| names.contains(it.name.as_str())).cloned().collect(),
             plans: vec![Plan { name: PlanName::parse("any").expect("a valid name"), limits, models: None }],
             quorum_loss: base.quorum_loss.clone(),

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use config::expressions::ExpressionSource;
 use config::gateway::GatewayConfiguration;
-use config::ids::{EndpointSetName, QuotaName, RouteName, TeamName, UpstreamName};
+use config::ids::{EndpointSetName, IssuerName, QuotaName, RouteName, TeamName, UpstreamName};
 use config::route::{Charge, Route};
 use config::team::{Team, is_named_after};
 use config::upstream::Upstream;
@@ -61,6 +61,11 @@ pub enum Violation {
     )]
     ForeignEndpoint { upstream: UpstreamName, other: UpstreamName },
     #[error(
+        "Upstream \"{upstream}\" runs the service of issuer \"{issuer}\", which can bill any tenant, so only an \
+         owner can change it."
+    )]
+    IssuerUpstream { upstream: UpstreamName, issuer: IssuerName },
+    #[error(
         "The endpoint set \"{set}\" does not belong to team \"{team}\". A team may use a set that is named after the team, unless an \
          upstream outside the team uses that set."
     )]
@@ -79,6 +84,11 @@ pub enum Violation {
          with teams.{team}.quotas."
     )]
     DropsDefaultQuota { team: TeamName, route: RouteName, quota: QuotaName },
+    #[error(
+        "Route \"{route}\" cannot have `access.optional`, because anonymous callers would skip the quota \
+         \"{quota}\" of `route_defaults`. An owner can allow that with teams.{team}.quotas."
+    )]
+    SkipsDefaultQuota { team: TeamName, route: RouteName, quota: QuotaName },
     #[error(
         "Route \"{route}\" cannot change `refund_on`, because it charges the quota \"{quota}\" of `route_defaults`. An owner can \
          allow that with teams.{team}.quotas."
@@ -199,13 +209,14 @@ impl Scope {
         on_listeners?;
         self.check_shares(&before, &after)?;
         let routes = changed(&before.routes, &after.routes);
+        protections::check_issuer_upstreams(&before, &after)?;
         references::check_upstreams(self, &before, &after)?;
         references::check_routes(self, &routes, &after.foreign)?;
         references::check_identity_headers(&before, &after)?;
         for replaced in changed(&after.routes, &before.routes) {
             protections::check_unlocked(self, replaced)?;
         }
-        protections::check_default_quotas(self, &before.routes, &routes)?;
+        protections::check_default_quotas(self, &before, &routes)?;
         default_headers::check(self, &before, &routes)?;
         default_expressions::check(self, &before, &routes)?;
         protections::check_credentials(self, &before, &after)?;

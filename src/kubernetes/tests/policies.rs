@@ -291,3 +291,21 @@ fn the_annotation_of_a_route_is_the_policy_of_its_rules_without_a_filter() {
     cluster.route(id, "", "{matches: [{cookies: []}]}");
     assert_eq!(outcome(&cluster.translate(), "h/a"), "500");
 }
+
+#[test]
+fn a_policy_can_accept_a_granted_service_without_a_grant_for_its_upstream() {
+    let base = BASE
+        .replace("issuers:\n", "issuers:\n  accounts: {service: {upstream: sso, path: /verify}}\n")
+        .replace("teams: {", "teams: {blog: {issuers: [accounts]}, ");
+    let is_served = |base: &str| {
+        let mut cluster = TestCluster::new(base);
+        cluster.put(Kind::RoutePolicy, "blog/p", "access: {issuers: [accounts], optional: true}");
+        cluster.route("blog/r", "", &rule("/", &with_policy("p")));
+        let translation = cluster.translate();
+        find(&translation, "h/").is_some_and(|route| route.access.is_optional())
+    };
+    assert!(is_served(&base));
+
+    // but its anonymous callers may not skip a default quota
+    assert!(!is_served(&base.replace("everyone: {key: address", "everyone: {key: tenant")));
+}

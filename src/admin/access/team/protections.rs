@@ -43,7 +43,8 @@ pub fn predecessor<'a>(before: &'a [Route], new: &Route) -> Option<&'a Route> {
 }
 
 /// A new or modified route must charge the default quotas, unless an owner has exempted its requests.
-pub fn check_default_quotas(scope: &Scope, before: &[Route], changed: &[&Route]) -> Result<(), Violation> {
+pub fn check_default_quotas(scope: &Scope, before: &Split, changed: &[&Route]) -> Result<(), Violation> {
+    let Split { routes: before, foreign, .. } = before;
     for charge in &scope.default_charges {
         if scope.owns(charge.quota.as_str()) || scope.grants.quotas.contains(&charge.quota) {
             continue;
@@ -59,6 +60,20 @@ pub fn check_default_quotas(scope: &Scope, before: &[Route], changed: &[&Route])
                 quota: charge.quota.clone(),
             });
         }
+
+        let becomes_optional = |new: &Route| {
+            new.access.is_optional() && predecessor(before, new).is_none_or(|old| !old.access.is_optional())
+        };
+        if foreign.needs_identity(charge.quota.as_str())
+            && let Some(route) = changed.iter().find(|route| becomes_optional(route) && !was_exempt(route))
+        {
+            return Err(Violation::SkipsDefaultQuota {
+                team: scope.team(),
+                route: route.name.clone(),
+                quota: charge.quota.clone(),
+            });
+        }
+
         let changes_refunds = |new: &Route| {
             let old = predecessor(before, new);
             new.refund_on.as_ref().is_some_and(|statuses| !statuses.is_empty())
@@ -69,6 +84,23 @@ pub fn check_default_quotas(scope: &Scope, before: &[Route], changed: &[&Route])
                 team: scope.team(),
                 route: route.name.clone(),
                 quota: charge.quota.clone(),
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Validation keeps an issuer off the upstreams of the teams in `teams`. This covers a team that only has
+/// operators, or that was created after the issuer.
+pub fn check_issuer_upstreams(before: &Split, after: &Split) -> Result<(), Violation> {
+    for issuer in &before.foreign.issuers {
+        let Some(service) = &issuer.service else { continue };
+        let [old, new] =
+            [before, after].map(|split| split.upstreams.iter().find(|it| it.name == service.upstream));
+        if old != new {
+            return Err(Violation::IssuerUpstream {
+                upstream: service.upstream.clone(),
+                issuer: issuer.name.clone(),
             });
         }
     }
@@ -160,7 +192,7 @@ fn weakened_key(old: &Route, new: &Route) -> Option<&'static str> {
     let new = new.protections();
 
     // Without authentication and a quota, the path may be all that limits the use of the credential.
-    let may_move = *access != Access::Public && !charges.is_empty();
+    let may_move = access.required().is_some() && !charges.is_empty();
     let path = if may_move { &matches.path } else { &new.matches.path };
     let kept = [
         ("access", *access == Access::Public || access == new.access),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use config::access::{BasicAccess, IdentityPart};
+use config::access::{BasicAccess, ForwardAuth, IdentityPart};
 use config::gateway::GatewayConfiguration;
 use config::identity::SecretSource;
 use config::ids::{EndpointSetName, RouteName, UpstreamName};
@@ -194,17 +194,29 @@ fn normalized(host: &str) -> String {
 pub enum Origin<'a> {
     /// The author of a route chooses the names of its `basic_auth` users, so other users are another origin.
     Credential(&'a IdentityPart, Option<&'a BasicAccess>),
-    ForwardAuth(&'a UpstreamName, &'a str),
+    /// The service's upstream, and the `path` or `context` that selects its policy.
+    ForwardAuth(&'a UpstreamName, &'a str, &'a BTreeMap<String, String>),
 }
 
 pub fn identity_headers(route: &Route) -> impl Iterator<Item = (&String, Origin<'_>)> {
     let from_credential = route.access.token().into_iter().flat_map(|access| &access.identity_headers);
-    let from_forward_auth = route.forward_auth.iter().flat_map(|forward_auth| {
-        let origin = move || Origin::ForwardAuth(&forward_auth.upstream, &forward_auth.path);
-        forward_auth.copy_headers.iter().map(move |name| (name, origin()))
-    });
+    let from_forward_auth = route.forward_auth.as_deref().into_iter().flat_map(copied_headers);
     let users = route.access.token().and_then(|access| access.basic_auth.as_deref());
     from_credential.map(move |(name, part)| (name, Origin::Credential(part, users))).chain(from_forward_auth)
+}
+
+fn copied_headers(service: &ForwardAuth) -> impl Iterator<Item = (&String, Origin<'_>)> {
+    let origin = move || Origin::ForwardAuth(&service.upstream, &service.path, &service.context);
+    service.copy_headers.iter().map(move |name| (name, origin()))
+}
+
+/// The [`identity_headers`], and those that the service of the route's issuer supplies.
+fn trusted_headers<'c>(
+    route: &'c Route,
+    foreign: &'c GatewayConfiguration,
+) -> impl Iterator<Item = (&'c String, Origin<'c>)> {
+    let service = route.access.issuer_service(&foreign.issuers).map(|(_, service)| service);
+    identity_headers(route).chain(service.into_iter().flat_map(copied_headers))
 }
 
 /// The gateway strips an identity header from all requests to a service, and the service trusts it. So on a service that foreign routes
@@ -234,7 +246,7 @@ fn identity_conflicts(split: &Split) -> Vec<(&RouteName, &UpstreamName, &String)
     for route in &split.foreign.routes {
         for upstream in destinations(route, &split.foreign) {
             let headers = by_upstream.entry(upstream).or_default();
-            for header in identity_headers(route) {
+            for header in trusted_headers(route, &split.foreign) {
                 if !headers.contains(&header) {
                     headers.push(header);
                 }
@@ -258,7 +270,8 @@ fn identity_conflicts(split: &Split) -> Vec<(&RouteName, &UpstreamName, &String)
                 continue;
             };
             let trusted = || others.iter().flat_map(|other| &by_upstream[other]);
-            let introduced = identity_headers(route).filter(|header| !trusted().any(|known| known == header));
+            let introduced = trusted_headers(route, &split.foreign)
+                .filter(|header| !trusted().any(|known| known == header));
             let edits = &route.headers.request;
             let constants = edits.set.keys().chain(edits.add.keys());
             let forged = constants.filter(|name| trusted().any(|(known, _)| is_same_header(known, name)));

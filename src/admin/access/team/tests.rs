@@ -449,3 +449,36 @@ fn a_team_changes_neither_listeners_nor_their_routes() {
     assert_verdict(&active, &format!("{empty}{}{}", route("pay-web"), route("web")), "only an owner");
     assert_verdict(&active, &active.replace("10.0.0.2", "10.0.0.9"), "");
 }
+
+fn with_service(upstream: &str) -> String {
+    let issuer = format!("accounts: {{service: {{upstream: {upstream}, path: /, copy_headers: x-org}}}}");
+    ACTIVE.replace("issuers: {main:", &format!("issuers: {{{issuer}, main:"))
+}
+
+#[test]
+fn a_team_cannot_redirect_the_service_of_an_issuer() {
+    let active = with_service("pay");
+    assert_verdict(&active, &active.replace("10.0.0.2", "10.0.0.9"), "can bill any tenant");
+}
+
+#[test]
+fn a_team_cannot_forge_a_header_that_the_service_of_an_issuer_supplies() {
+    let active = with_service("vault").replace("{issuers: main, tell", "{issuers: accounts, tell");
+    let active = format!("teams: {{pay: {{upstreams: shop}}}}{active}");
+    let keys = "match: {path: /pay}, access: public, upstream: shop, headers: {request: {set: {x-org: a}}}";
+    assert_verdict(&active, &with_route(&active, keys), "identity header \"x-org\"");
+}
+
+#[test]
+fn optional_credentials_need_a_grant_for_the_default_quotas_that_they_skip() {
+    for (key, grants, expected) in
+        [("tenant", "", "would skip the quota"), ("tenant", "quotas: fair", ""), ("address", "", "")]
+    {
+        let active = format!(
+            "teams: {{pay: {{{grants}}}}}\nupstreams: {{pay: {{endpoints: 'http://10.0.0.2'}}}}\n\
+             quotas: {{fair: {{key: {key}, limit: 5/s}}}}\nroute_defaults: {{quotas: fair}}\n\
+             routes: [{{name: pay, match: {{path: /pay}}, upstream: pay, access: {{api_keys: true}}}}]"
+        );
+        assert_verdict(&active, &active.replace("true", "true, optional: true"), expected);
+    }
+}
