@@ -21,8 +21,9 @@ use super::{AdminState, stale_nodes, time};
 
 /// How long a revocation is retained if the lifetime of its tokens is unknown.
 const DEFAULT_RETENTION: Duration = Duration::from_secs(366 * 86_400);
-/// The retention if it also covers client certificates, whose lifetime the gateway does not limit.
-const CERTIFICATE_RETENTION: Duration = Duration::from_secs(3_660 * 86_400);
+/// The retention if it also covers client certificates or the callers of an auth service, whose lifetime the
+/// gateway does not limit.
+const LONG_RETENTION: Duration = Duration::from_secs(3_660 * 86_400);
 const ID_BYTES_MAX: usize = 1_024;
 
 #[derive(Debug, thiserror::Error)]
@@ -53,12 +54,22 @@ pub async fn revoke(
     let document = admin.replica.view().configuration.clone().unwrap_or_default();
     let now = time::now(&admin).await?;
     let change = to_change(&document, now, &request).map_err(AdminRejection::invalid)?;
+    let blocked_issuers = match &change {
+        KeyringChange::Revoke { revoked, .. } => affected_services(&document, revoked),
+        _ => Vec::new(),
+    };
     let applied = admin.replica.change_keyring(change).await;
     let unconfirmed = applied
         .map_err(|error| AdminRejection::proposal(&error, "It is safe to repeat the revocation."))?
         .unconfirmed;
     let (stale_nodes, still_accepted) = stale_nodes::find(&admin, &unconfirmed).await;
-    Ok(Json(RevokeResponse { at_ms: Some(now.latest.0), still_accepted, stale_nodes, unconfirmed }))
+    Ok(Json(RevokeResponse {
+        at_ms: Some(now.latest.0),
+        blocked_issuers,
+        still_accepted,
+        stale_nodes,
+        unconfirmed,
+    }))
 }
 
 /// If the time is uncertain, the revocation covers more tokens rather than fewer.
@@ -122,6 +133,16 @@ fn target(
     Ok(RevocationTarget { issuer, scope: whose })
 }
 
+/// The issuers whose service can name a revoked caller. Their identities have no token ID.
+fn affected_services(document: &GatewayConfiguration, revoked: &RevocationTarget) -> Vec<String> {
+    if matches!(revoked.scope, RevocationScope::Token(_)) {
+        return Vec::new();
+    }
+    let services = document.issuers.iter().filter(|issuer| issuer.service.is_some());
+    let affected = services.filter(|issuer| revoked.issuer.as_ref().is_none_or(|name| *name == issuer.name));
+    affected.map(|issuer| issuer.name.to_string()).collect()
+}
+
 /// The longest time for which a revoked credential could otherwise be valid.
 fn default_retention(
     document: &GatewayConfiguration,
@@ -135,14 +156,19 @@ fn default_retention(
         RevocationTarget { issuer: None, scope: RevocationScope::Tenant(_) | RevocationScope::Subject(_) }
     ) && document.routes.iter().any(accepts_certificates)
     {
-        return CERTIFICATE_RETENTION;
+        return LONG_RETENTION;
     }
+    if !affected_services(document, revoked).is_empty() {
+        return LONG_RETENTION;
+    }
+
     let lifetime = |issuer: &&Issuer| {
         // Introspection may report a token without an expiry as active, and a login session may be refreshed indefinitely.
         let is_bounded = issuer.introspection.is_none() && issuer.login.is_none();
         Some(issuer.lifetime_max.filter(|_| is_bounded)? + issuer.leeway)
     };
-    let lifetimes: Option<Vec<Duration>> = issuers.iter().map(lifetime).collect();
+    let lifetimes: Option<Vec<Duration>> =
+        issuers.iter().filter(|issuer| issuer.service.is_none()).map(lifetime).collect();
     lifetimes.and_then(|lifetimes| lifetimes.into_iter().max()).unwrap_or(DEFAULT_RETENTION)
 }
 

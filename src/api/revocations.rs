@@ -52,6 +52,10 @@ pub struct RevokeRequest {
 pub struct RevokeResponse {
     /// The time of the revocation according to the voters' clocks, in Unix milliseconds.
     pub at_ms: Option<u64>,
+    /// Issuers with a `service`. Their approvals have no issue time, so the revocation also rejects the
+    /// caller's new credentials until it is undone.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub blocked_issuers: Vec<String>,
     /// Routes on which an unconfirmed node may still accept the tokens, because of `quorum_loss` or `serve_stale_for`.
     pub still_accepted: Vec<StaleRoute>,
     /// The nodes that may still accept them.

@@ -35,7 +35,7 @@ pub struct Revoke {
     #[arg(long, value_name = "TIME")]
     issued_until: Option<String>,
     /// How long to retain the revocation, which must cover the lifetime of the tokens. Defaults to the issuers' `lifetime_max`, to
-    /// 366 days if an issuer has none, or to 10 years if client certificates are affected.
+    /// 366 days if an issuer has none, or to 10 years if client certificates or an auth service are affected.
     #[arg(long, value_name = "DURATION")]
     keep: Option<String>,
     /// Remove the revocation, so that the tokens are accepted again. API keys stay revoked.
@@ -72,6 +72,12 @@ impl Revoke {
         let sent_ms = clock.wall().0;
         let reply = admin.change(&REVOKE.with_body(&request)).await?;
         print_reply(format, &reply, |_| text.to_owned())?;
+        for issuer in &reply.value.blocked_issuers {
+            note!(
+                "warning: Issuer \"{issuer}\" is an auth service, so new credentials of this caller are rejected \
+                 too. To accept them again, repeat this command with --undo."
+            );
+        }
         let depends_on_clocks = !undo && request.token.is_none() && request.issued_until.is_none();
         if depends_on_clocks
             && let Some(warning) =
