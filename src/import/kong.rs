@@ -4,6 +4,7 @@
 //! blocker, and a route with a blocker responds with 503. It keeps its match, so that its requests do not reach a more open route.
 
 mod access;
+mod anonymous;
 mod consumers;
 mod entities;
 mod forwarding_headers;

@@ -299,3 +299,39 @@ fn a_workspace_that_is_not_isolated_accepts_stored_keys_and_gets_a_warning() {
     assert_has(&imported, &["--isolate-workspace"]);
     assert!(keys[0].scopes.is_empty() && !imported.text.contains("scopes"));
 }
+
+const ANONYMOUS: &str = "{name: key-auth, config: {anonymous: guest}}";
+
+#[test]
+fn an_anonymous_consumer_makes_the_credential_optional_and_keeps_its_limit() {
+    let plugins = format!("{ANONYMOUS}, {{name: rate-limiting, config: {{second: 50}}}}");
+    let own_limit = "[{name: rate-limiting, config: {second: 2, limit_by: ip}}]";
+    for (own, tokens, key) in [("[]", 50, Vec::new()), (own_limit, 2, vec![config::quota::KeyPart::Address])]
+    {
+        let imported = with_plugins(&plugins, &format!("consumers: [{{username: guest, plugins: {own}}}]"));
+        assert_has(
+            &imported,
+            &["optional: true", "!caller.authenticated", "{anonymous}", "invalid credential"],
+        );
+
+        let document = config::gateway::parse(&imported.text).expect("it is valid").value;
+        let route = document.anonymous_variant(&document.routes[0]);
+        let [charge] = &route.charges[..] else { panic!("{}", imported.text) };
+        let quota = document.quota(charge.quota.as_str()).expect("it is defined");
+        assert_eq!(quota.limit.rate().map(|rate| rate.tokens), Some(tokens));
+        assert_eq!(quota.key, key);
+    }
+}
+
+#[test]
+fn an_anonymous_consumer_that_kong_may_reject_opens_no_route() {
+    for (acl, consumer) in [
+        ("", "{username: guest, plugins: [{name: request-termination}]}"),
+        (", {name: acl, config: {allow: [staff]}}", "{username: guest}"),
+        ("", "{username: other}"),
+    ] {
+        let imported = with_plugins(&format!("{ANONYMOUS}{acl}"), &format!("consumers: [{consumer}]"));
+        assert!(!imported.text.contains("optional"), "{}", imported.text);
+        assert_has(&imported, &["a request without a credential gets 401"]);
+    }
+}

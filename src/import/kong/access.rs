@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::anonymous::{ANONYMOUS_HEADER, mark_anonymous_requests};
 use super::consumers::scope_of;
 use super::{Converter, Draft};
 use crate::output::{distinct, non_empty};
@@ -15,7 +16,7 @@ const CONSUMER_HEADERS: [&str; 6] = [
     "x-consumer-groups",
     "x-credential-identifier",
     "x-credential-username",
-    "x-anonymous-consumer",
+    ANONYMOUS_HEADER,
 ];
 
 #[derive(Default)]
@@ -51,12 +52,14 @@ pub(super) fn allow_and_deny<'a>(
 }
 
 impl<'a> Converter<'a> {
-    /// `config` finds the configuration of one of the route's plugins.
+    /// `config` finds the configuration of one of the route's plugins. Returns the consumer that stands for
+    /// callers without a credential, if the route admits them.
     pub(super) fn add_access(
         &mut self,
+        route: usize,
         config: impl Fn(&str) -> Option<Item<'a>>,
         draft: &mut Draft,
-    ) -> Result<()> {
+    ) -> Result<Option<usize>> {
         let acl = config("acl").map(|acl| Acl::read(&acl, draft)).transpose()?.unwrap_or_default();
         let mut removed = CONSUMER_HEADERS.to_vec();
         let (mut access, config) = match (config("key-auth"), config("jwt")) {
@@ -75,14 +78,15 @@ impl<'a> Converter<'a> {
                     draft.block(&acl, "The plugin acl needs key-auth or jwt.");
                 }
                 draft.route["access"] = json!("public");
-                return Ok(());
+                return Ok(None);
             }
         };
-        if config.get("anonymous").is_set() {
-            self.warn(
-                &config.get("anonymous"),
-                "There is no anonymous consumer. A request without a credential gets 401.",
-            );
+        let anonymous =
+            self.anonymous_consumer(route, &config.get("anonymous"), |groups| acl.admits(groups))?;
+        if anonymous.is_some() {
+            access["optional"] = json!(true);
+            removed.retain(|name| *name != ANONYMOUS_HEADER);
+            mark_anonymous_requests(draft);
         }
         if !config.get("run_on_preflight").flag_or(true)? {
             self.warn(
@@ -94,7 +98,7 @@ impl<'a> Converter<'a> {
             json!((!config.get("hide_credentials").flag_or(false)?).then_some(true));
         draft.route["access"] = access;
         draft.route["headers"]["request"]["remove"] = json!(removed);
-        Ok(())
+        Ok(anonymous)
     }
 
     fn key_auth(&mut self, config: &Item<'a>, acl: &Acl<'_>, draft: &mut Draft) -> Result<Value> {

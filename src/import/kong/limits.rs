@@ -49,7 +49,7 @@ impl<'a> Converter<'a> {
     }
 
     /// Whether a consumer's plugin takes precedence wherever the general one applies.
-    fn overrides(&self, own: Scope, general: Scope) -> bool {
+    pub(super) fn overrides(&self, own: Scope, general: Scope) -> bool {
         let service = general.service.or_else(|| self.entities.route_services[general.route?]);
         match (own.route, own.service) {
             (None, None) => general.route.is_none() || general.service.is_none(),
@@ -164,7 +164,11 @@ impl<'a> Converter<'a> {
     }
 
     /// The `limit` and `period` of a quota for each of the plugin's periods.
-    fn limits(&mut self, plugin: &Plugin<'a>, draft: &mut Draft) -> Result<Vec<(&'static str, Value)>> {
+    pub(super) fn limits(
+        &mut self,
+        plugin: &Plugin<'a>,
+        draft: &mut Draft,
+    ) -> Result<Vec<(&'static str, Value)>> {
         let config = plugin.item.get("config");
         draft.block_others(&config, KEYS)?;
         for (key, default) in [("error_code", "429"), ("error_message", "API rate limit exceeded")] {
@@ -214,7 +218,7 @@ impl<'a> Converter<'a> {
         }
     }
 
-    fn scope_name(&self, scope: Scope) -> Result<&'a str> {
+    pub(super) fn scope_name(&self, scope: Scope) -> Result<&'a str> {
         Ok(match (scope.route, scope.service) {
             (Some(route), _) => self.entities.routes.name(route)?.unwrap_or("route"),
             (None, Some(service)) => self.entities.services.name(service)?.unwrap_or("service"),

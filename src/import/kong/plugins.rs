@@ -29,7 +29,7 @@ impl<'a> Converter<'a> {
         let find = |name: &str| {
             plugins.iter().find(|it| it.name == name && is_general(it.scope)).map(|it| it.item.get("config"))
         };
-        self.add_access(find, draft)?;
+        let anonymous = self.add_access(route, find, draft)?;
         let is_public = draft.route["access"].is_string();
         let mut limits = Vec::new();
         for plugin in plugins.into_iter().filter(|it| !is_public || is_general(it.scope)) {
@@ -67,6 +67,13 @@ impl<'a> Converter<'a> {
                 "request-transformer" => self.add_transformer("request", &config, draft)?,
                 "response-transformer" => self.add_transformer("response", &config, draft)?,
                 name => draft.block(item, format!("The plugin {name} is not converted.")),
+            }
+        }
+
+        if let Some(consumer) = anonymous {
+            self.add_anonymous_limits(consumer, &limits, draft)?;
+            if self.consumers[consumer].tenants.is_empty() {
+                limits.retain(|plugin| plugin.scope.consumer != anonymous);
             }
         }
         self.add_limits(route, &limits, draft)

@@ -286,7 +286,8 @@ fn assign_priorities(written: &mut [Written<'_>]) {
 }
 
 fn remove_upstream_settings(route: &mut Value) {
-    for pointer in ["/rewrite", "/headers/request", "/access/identity_headers", "/access/forward_credential"]
+    for pointer in
+        ["/rewrite", "/headers/request", "/values", "/access/identity_headers", "/access/forward_credential"]
     {
         if let Some(value) = route.pointer_mut(pointer) {
             *value = Value::Null;
