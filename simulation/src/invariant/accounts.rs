@@ -20,6 +20,7 @@ mod credit_order;
 mod disruptions;
 mod fallbacks;
 mod finality;
+mod forgiveness;
 mod history;
 mod key_periods;
 mod late_costs;
@@ -57,7 +58,7 @@ type Finding = (TrueNs, String);
 type Check = fn(&Books<'_>, &mut Coverage) -> Result<(), Finding>;
 
 /// Causes come before their effects, because only the first violation is reported.
-const CHECKS: [(&str, Check); 28] = [
+const CHECKS: [(&str, Check); 29] = [
     ("calendar", calendar::check),
     ("periods", key_periods::check),
     ("closed-periods", closed_periods::check),
@@ -81,6 +82,7 @@ const CHECKS: [(&str, Check); 28] = [
     ("bill-history", bill_history::check),
     ("loss", bill::check_loss),
     ("waivers", bill::check_waivers),
+    ("forgiveness", forgiveness::check),
     ("full-use", rejections::check_full_use),
     ("slots", concurrency::check_slots_return),
     ("starvation", starvation::check),

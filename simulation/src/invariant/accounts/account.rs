@@ -199,9 +199,18 @@ impl<'b> Account<'b> {
     /// The most that `on_crash: forgive` lets it spend again.
     pub fn forgiven_max(&self) -> u128 {
         if !self.key.may_forgive_crashes() {
+            return self.released_max();
+        }
+        let in_requests: u128 = self.possible().map(|it| it.booking.lost_max).sum();
+        in_requests + self.crash_loss_max(NEVER) + self.released_max()
+    }
+
+    /// The most that it or its credit has released of what absent nodes held. They may still report its cost.
+    pub fn released_max(&self) -> u128 {
+        if !self.key.may_forgive_crashes() && self.key.credits().is_empty() {
             return 0;
         }
-        self.possible().map(|it| it.booking.lost_max).sum::<u128>() + self.crash_loss_max(NEVER)
+        self.key.history.possible_absences().map(|minute| self.held_max(Interval::at(minute.from))).sum()
     }
 
     /// The grants and resets that may belong to it.

@@ -19,8 +19,9 @@ use crate::revision::costs::Bounds;
 pub(super) struct Reading {
     pub at: TrueNs,
     pub billed: u128,
+    pub paid_by_credit: u128,
     pub lost: u128,
-    waived: u128,
+    pub waived: u128,
     granted: u128,
     /// It includes the requests that finished before this time.
     complete_until: TrueNs,
@@ -45,6 +46,7 @@ impl Reading {
             };
             reading.at = reading.at.max(*at);
             reading.billed += key.parse(&row.used) + key.parse(&row.overage);
+            reading.paid_by_credit += row.paid_by_credit.as_ref().map_or(0, |paid| key.parse(paid));
             reading.lost += key.parse(&row.lost);
             reading.waived += row.waived.as_ref().map_or(0, |waived| key.parse(waived));
             reading.granted += key.parse(&row.granted);

@@ -34,6 +34,8 @@ pub struct Entry<'h> {
     pub pooled: Booking,
     /// The credit that pays if this key is exhausted, in each revision that may have been active.
     pub credits: BTreeSet<Option<Bucket>>,
+    /// Whether its node may have charged the credit's own account, because this key could pay nothing.
+    pub may_bypass_quota: bool,
     /// Whether every revision that may have been active charges it to this key.
     pub is_certain: bool,
     /// See [`History::finished`].
@@ -177,6 +179,7 @@ impl<'h> Books<'h> {
                 booking,
                 pooled: booking,
                 credits,
+                may_bypass_quota: false,
                 is_certain,
                 finished,
                 steps: steps.clone(),

@@ -8,7 +8,7 @@ use api::usage::UsageRow;
 use config::route::Access;
 
 use super::calendar::Calendar;
-use super::disruptions::{Disruptions, NEVER};
+use super::disruptions::{Disruptions, Interval, NEVER};
 use super::period;
 use super::tenants::ChangeTrace;
 use crate::history::event::{Adjustment, Charge, Event, Request, RequestEnd};
@@ -24,6 +24,9 @@ use crate::setup::Setup;
 
 /// A node has noticed within this time that a client has disconnected, and has cancelled its request.
 const CANCELLED_WITHIN_NS: TrueNs = 200 * MS_NS;
+
+/// No node becomes absent in a shorter calendar minute, even by a fast clock.
+const MISSED_MINUTE_MIN_NS: TrueNs = 20_000 * MS_NS;
 
 /// From this protocol on, accounts record their terms, become final one by one, and outlast a change of their anchor.
 const BILLING_PROTOCOL: u64 = 6;
@@ -235,6 +238,24 @@ impl History {
 
     pub fn revisions(&self) -> &ActiveRevisions {
         self.limits.revisions()
+    }
+
+    /// Whether the whole run had the newest protocol.
+    pub fn has_newest_protocol(&self) -> bool {
+        self.billing_from == 0
+    }
+
+    /// The calendar minutes that began and ended during the run.
+    pub fn whole_minutes(&self) -> impl Iterator<Item = Interval> {
+        self.calendar.steps.windows(2).skip(1).map(|pair| Interval { from: pair[0].0, until: pair[1].0 })
+    }
+
+    /// The minutes in which a node may have been unable to report, although it has not crashed.
+    pub fn possible_absences(&self) -> impl Iterator<Item = Interval> {
+        self.whole_minutes().filter(|minute| {
+            minute.from + MISSED_MINUTE_MIN_NS <= minute.until
+                && !self.disruptions.is_healthy(minute.from, minute.until)
+        })
     }
 
     /// The longest delay between two hosts, and the millisecond in which the receiver acts.

@@ -128,7 +128,7 @@ pub(super) fn check_hard_limit(books: &Books<'_>, coverage: &mut Coverage) -> Re
         let key = account.key;
         let billed = key.parse(&row.used) + key.parse(&row.overage);
         let overruns: u128 = account.possible().map(|entry| entry.booking.overrun_max).sum();
-        let bound = account.capacity_max() + account.overdraft_max() + overruns;
+        let bound = account.capacity_max() + account.overdraft_max() + account.released_max() + overruns;
         if billed > bound {
             return Err((*at, format!("{account} is billed {} of {}", key.show(billed), key.show(bound))));
         }

@@ -1,7 +1,8 @@
-//! `overflow`: a request is billed either to its quota or to that quota's credit, and neither pays more than it has.
+//! `overflow`: each cost is billed once, to its quota or to that quota's credit. The credit pays last, and
+//! neither pays more than it has.
 //!
-//! Clients do not see which of the two has paid. A request belongs to its own quota for as long as that must have room, so `bill`
-//! detects credit that pays too early. Later requests may belong to either, and only the sum is exact.
+//! Clients do not see which of the two has paid. A request belongs to its own quota if that must still have
+//! room when the cost is booked. Later requests may belong to either or both, and only the sum is exact.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use super::account::Account;
 use super::bill::Reading;
 use super::booking::Booking;
 use super::books::{Books, Entry, Key};
-use super::disruptions::Interval;
+use super::disruptions::{Interval, NEVER};
 use super::rejections::{Spent, room};
 use super::{Coverage, Finding};
 use crate::revision::bucket::Bucket;
@@ -23,20 +24,29 @@ pub fn credit_of(quota: &Quota, bucket: &Bucket) -> Option<Bucket> {
     Some(Bucket { quota: credit.to_string(), key: bucket.key.clone() })
 }
 
-/// Enters the requests that may have overflowed into the books of their credit too.
+/// Enters requests into the books of their credit too: the reservation, which the credit may have backed, and
+/// the cost if the credit may have paid.
 pub fn enter(books: &mut Books<'_>) {
     let mut spent = Spent::new();
     let mut overflowed = Vec::new();
     for key in books.keys.values_mut() {
         for index in 0..key.entries.len() {
             let entry = &key.entries[index];
-            if entry.credits.iter().any(Option::is_some)
-                && key.accounts_of(entry).any(|account| may_overflow(&account, entry, &mut spent))
-            {
-                let entry = &mut key.entries[index];
-                entry.booking = entry.booking.or(Booking::default());
-                overflowed.push(Entry { pooled: Booking::default(), ..entry.clone() });
+            if entry.credits.iter().all(Option::is_none) {
+                continue;
             }
+            let may_bypass = key.accounts_of(entry).any(|account| may_overflow(&account, entry, &mut spent));
+            let may_use_credit = may_bypass
+                || key.accounts_of(entry).any(|account| may_be_divided(&account, entry, &mut spent));
+
+            let entry = &mut key.entries[index];
+            entry.may_bypass_quota = may_bypass;
+            let mut booking = Booking { reserved: entry.booking.reserved, ..Booking::default() };
+            if may_use_credit {
+                booking = entry.booking.or(Booking::default());
+                entry.booking = booking;
+            }
+            overflowed.push(Entry { booking, pooled: Booking::default(), ..entry.clone() });
         }
     }
     for mut entry in overflowed {
@@ -57,7 +67,49 @@ fn may_overflow(account: &Account<'_>, entry: &Entry<'_>, spent: &mut Spent) -> 
         .is_none_or(|room| may_be_stranded && room < account.held_max(during))
 }
 
+/// Whether other requests may have used up the account before the ledger booked this one.
+fn may_be_divided(account: &Account<'_>, entry: &Entry<'_>, spent: &mut Spent) -> bool {
+    let disruptions = &account.key.history.disruptions;
+    let booked = entry.finished.min(NEVER) + disruptions.report_ns;
+    !disruptions.is_healthy(entry.trace.sent, booked)
+        || room(account, entry, booked, spent).is_none_or(|room| room < entry.booking.spent.max)
+}
+
+/// A row has every request that found room in its quota, and shows a payment of the credit only once the
+/// quota is spent.
+fn check_order(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    for (at, row) in books.history.current_rows.iter().chain(&books.history.rows) {
+        let Some(paid) = &row.paid_by_credit else { continue };
+        let Some(account) = books.account_of(row) else { continue };
+
+        let key = account.key;
+        let spent = key.parse(&row.used) + key.parse(&row.overage) + key.parse(&row.lost);
+        if spent < key.limit(0, NEVER).min {
+            return Err((
+                *at,
+                format!("credit has paid {paid} for {account}, which has spent only {}", key.show(spent)),
+            ));
+        }
+        coverage.count("rows whose cost was divided with their credit", true);
+    }
+
+    for account in books.accounts().filter(|account| !account.key.credits().is_empty()) {
+        let Some(reading) = Reading::of(books, &account) else { continue };
+        let own =
+            account.certain().filter(|it| reading.includes(it) && !it.may_bypass_quota && !it.may_be_local);
+        let expected: u128 = own.map(|entry| entry.pooled.used.min).sum();
+        let found = reading.billed + reading.paid_by_credit;
+        if found < expected {
+            let [found, expected] = [found, expected].map(|amount| account.key.show(amount));
+            return Err((reading.at, format!("{account} has booked {found}, but had room for {expected}")));
+        }
+    }
+    Ok(())
+}
+
 pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    check_order(books, coverage)?;
+
     // Keys with the same values and unit are checked together, because revisions may connect them in different ways.
     let mut pools: BTreeMap<_, BTreeMap<&Bucket, Option<&Key<'_>>>> = BTreeMap::new();
     for key in books.keys.values() {

@@ -2,7 +2,7 @@
 //!
 //! * `full-use`: `quota-exhausted` only if what was used and lost leaves no room for the reservation, within
 //!   the current limit and grants. In a healthy cluster, `quota-reserved` only if requests in progress and spare
-//!   leases can hold the rest. If the quota overflows into credit, `quota-exhausted` needs both to be exhausted.
+//!   leases can hold the rest. If the quota overflows into credit, both must lack room.
 //!   In a minute or an hour, what unreachable nodes may hold counts as lost.
 //! * `shadow`: a quota in shadow mode rejects nothing, and books what exceeds its limit as overage.
 
@@ -12,7 +12,7 @@ use config::period::PeriodKind;
 use config::quota::{Mode, Quota, QuotaKind};
 
 use super::account::Account;
-use super::books::{Books, Entry};
+use super::books::{Books, Entry, Key};
 use super::calendar::VIEW_LAG_NS;
 use super::disruptions::{Interval, NEVER};
 use super::history::Trace;
@@ -36,9 +36,9 @@ pub(super) fn check_full_use(books: &Books<'_>, coverage: &mut Coverage) -> Resu
                     key.accounts_of(entry).any(|account| may_reject(&account, entry, why, &mut spent))
                 })
             };
-            let Some((_, entry)) = find(bucket) else { return true };
+            let Some((key, entry)) = find(bucket) else { return true };
             is_short(bucket)
-                && (why == RESERVED
+                && ((why == RESERVED && !is_backed_by_credit(books, key))
                     || entry.credits.iter().any(|credit| credit.as_ref().is_none_or(&mut is_short)))
         });
         if !has_reason {
@@ -48,6 +48,14 @@ pub(super) fn check_full_use(books: &Books<'_>, coverage: &mut Coverage) -> Resu
         coverage.count(&format!("rejections checked: {why}"), true);
     }
     Ok(())
+}
+
+/// Whether a request that the key's credit has room for need not wait for open reservations. The overdraft of
+/// the credit alone does not apply to such a request.
+fn is_backed_by_credit(books: &Books<'_>, key: &Key<'_>) -> bool {
+    let credits = key.credits();
+    let mut credits = credits.iter().filter_map(|credit| books.keys.get(credit));
+    books.history.has_newest_protocol() && credits.all(|credit| credit.quota.overdraft == key.quota.overdraft)
 }
 
 /// The least that an account has left beside a request that was decided by `until`. `None` if the request may not fit.

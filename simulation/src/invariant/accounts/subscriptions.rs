@@ -149,7 +149,9 @@ impl Subscription<'_> {
                 return Err((*at, format!("a final row changed from {first:?} to {later:?}")));
             }
         }
-        if !key.is_enforced() || key.has_schedule() {
+        let may_forgive = key.may_forgive_crashes() || !key.credits().is_empty();
+        let may_spend_twice = may_forgive && key.history.possible_absences().next().is_some();
+        if !key.is_enforced() || key.has_schedule() || may_spend_twice {
             return Ok(());
         }
 

@@ -70,8 +70,40 @@ fn credit_pays_once_and_only_for_what_does_not_fit() {
         run.serve(second * 1_000, "calls", 1)
     });
     let verdict = |(own, credit)| run.clone().audit([calls(own), row("credits", None, credit)]).verdict();
-    assert_eq!([(3, 2), (2, 3), (3, 1), (4, 1)].map(verdict), ["ok", "bill", "overflow", "overflow"]);
+    assert_eq!([(3, 2), (2, 3), (3, 1), (4, 1)].map(verdict), ["ok", "overflow", "overflow", "overflow"]);
     assert_eq!(run.reject(9_000, "calls", EXHAUSTED).verdict(), "full-use");
+}
+
+#[test]
+fn credit_backs_open_requests_and_pays_only_once_the_quota_is_spent() {
+    let run = Run::replacing("limit: 3,", "limit: 3, overflow: credits,").serve(1_000, "calls", 5);
+    let verdict = |paid: u64| {
+        let own = UsageRow { paid_by_credit: Some(paid.to_string()), ..calls(5 - paid) };
+        run.clone().audit([own, row("credits", None, paid)]).verdict()
+    };
+
+    assert_eq!([2, 3].map(verdict), ["ok", "overflow"]);
+    assert_eq!(run.reject(1_001, "calls", RESERVED).verdict(), "full-use");
+}
+
+#[test]
+fn a_failed_node_neither_consumes_nor_locks_credit() {
+    let run = Run::replacing("250, period: never, on_crash: deduct", "250, period: never")
+        .settle(1_000, "credits", 1)
+        .with(1_100, Event::ProcessKilled { host: 1 });
+
+    let lost = |waived: &str| {
+        let credit = UsageRow { lost: "100".into(), waived: Some(waived.into()), ..row("credits", None, 0) };
+        run.clone().audit([credit]).verdict()
+    };
+    assert_eq!(["100", "0"].map(lost), ["ok", "forgiveness"]);
+
+    let run = run.new_minute(10_000, minute(SECOND_DAY)).new_minute(70_000, minute(SECOND_DAY) + 1);
+    let reserved_at = |ms: u64| {
+        let credit = UsageRow { reserved: Some("100".into()), ..row("credits", None, 0) };
+        run.clone().with(ms, Event::CurrentUsageRead(credit.into())).verdict()
+    };
+    assert_eq!([60_000, 80_000].map(reserved_at), ["ok", "forgiveness"]);
 }
 
 #[test]
