@@ -91,6 +91,8 @@ struct PendingItem {
     need: Tokens,
     held: Tokens,
     logged: bool,
+    /// The grant that the leader has decided on.
+    promised: Tokens,
 }
 
 impl PendingBatch {
@@ -100,6 +102,7 @@ impl PendingBatch {
             need: decided.need,
             held: decided.held,
             logged: decided.item.is_some(),
+            promised: decided.item.as_ref().map_or(0, |item| item.max),
         };
         Self { ticket, session, seq, items: decided.into_iter().map(item).collect() }
     }
@@ -154,9 +157,60 @@ impl PendingItem {
         // to keep the remaining waiters queued until the retry, instead of rejecting them.
         let tokens_kept = if outcome.keep { self.held } else { 0 };
         let has_waiters_left = tokens_kept.saturating_add(outcome.grant) < self.need;
-        if has_waiters_left && granted.retry_after_ns == 0 {
+        // The leader also counts on the shares and leases that later batches of the entry return. The ledger
+        // could not grant those tokens yet, but has them now.
+        let is_promise_open = outcome.grant < self.promised;
+        if has_waiters_left && (granted.retry_after_ns == 0 || is_promise_open) {
             granted.retry_after_ns = RETRY_SOON.retry_after_ns;
             granted.hold = RETRY_SOON.hold;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::ClusterTime;
+    use crate::leader::decide::Sizing;
+    use crate::leader::demand::Demands;
+    use crate::lease::{ItemHints, LeaseRequestItem, ShareRequest};
+    use crate::rate_shares::{ShareBatch, ShareItem};
+    use crate::tests::fixture::{Cluster, S, item, key_of};
+
+    #[test]
+    fn waiters_retry_for_the_tokens_of_a_share_that_a_later_batch_returns() {
+        // given an empty bucket beside another session's share
+        let key = key_of("a");
+        let mut cluster = Cluster::with_protocol(8).limited(128, 320);
+        let [waiting, sharing] = [1, 2].map(|node| cluster.session(node));
+        let share = ShareBatch { ttl_ns: 5 * S, items: vec![ShareItem { key, spent: 0, parts: 8 }] };
+        cluster.batch_with_shares(0, sharing, Vec::new(), Some(share));
+        let lease = cluster.one(0, waiting, item(key, None, 0, 0, 999, 5 * S));
+
+        // when one entry has a request for more than that share, and then its return
+        let request = LeaseRequestItem {
+            key,
+            lid: lease.lid,
+            held: 0,
+            spent: lease.grant,
+            need: 200,
+            min: 1,
+            want: 200,
+            demand_per_ks: 1_000_000,
+            hints: ItemHints::default(),
+        };
+        let mut demands = Demands::default();
+        let mut sizing = Sizing::new(&cluster.state, &mut demands, ClusterTime(0), MonoNs(0));
+        sizing.return_shares(sharing, &[ShareRequest { key, spent: 0, parts_min: 0, parts_max: 0 }]);
+        let reported = sizing.report(waiting, &request);
+        let decided = sizing.decide(waiting, &request, reported);
+        assert!(!decided.granted.hold, "the leader expects to reject the other waiters");
+
+        let outcome = cluster.one(0, waiting, decided.item.clone().expect("it has a grant"));
+        let mut pending = PendingBatch::new(Ticket(0), waiting, 2, vec![decided]).items.remove(0);
+        pending.applied(&outcome);
+
+        // then the waiters get nothing yet, and are not rejected
+        assert_eq!((pending.granted.grant, pending.granted.hold), (0, true));
     }
 }
