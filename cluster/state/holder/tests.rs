@@ -2,6 +2,7 @@
 
 mod billing;
 mod closed_period_model;
+mod credit;
 mod faults;
 mod outages;
 mod overdraft;

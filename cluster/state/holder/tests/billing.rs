@@ -44,7 +44,7 @@ fn credit_pays_only_after_the_last_included_unit() {
 }
 
 #[test]
-fn credit_does_not_pay_while_open_reservations_hold_the_included_amount() {
+fn before_protocol_10_requests_wait_while_open_reservations_hold_the_included_amount() {
     let mut rig = with_credit(100, 500);
     rig.call(
         0,

@@ -1,7 +1,8 @@
-//! An exhaustive model check of the overdraft, on the real ledger and two real holders.
+//! An exhaustive model check of the leases that exceed a limit, by an overdraft, by credit or after a
+//! failure. It runs the real ledger and two real holders.
 //!
 //! It explores every order in which requests arrive, are cancelled and settle, reports are built and
-//! committed, replicas catch up, and a holder crashes. Time stands still, so no request times out. The
+//! committed, replicas catch up, and a holder fails. Time stands still, so no request times out. The
 //! closed-loop tests cover timeouts, and lost and duplicated reports.
 
 use std::sync::Arc;
@@ -10,25 +11,53 @@ use std::time::Duration;
 use config::protocol::Feature;
 use world::BootNs;
 
-use crate::accounts::fixture::Ledger;
+use crate::accounts::fixture::{Ledger, START};
 use crate::accounts::{AccountCommand, Accounts, Label};
 use crate::digest::Digester;
 use crate::holder::{Bounds, Charge, Holder, RejectionReason, Request, Settlement, Ticket, WaiterId};
 use crate::ids::Key;
+use crate::tests::fixture::S;
 use crate::tests::model_check::{OverAdmission, explore};
 
 const LIMIT: u64 = 20;
+const CREDIT: u64 = 10;
 const NOW: BootNs = BootNs(1);
 
 #[derive(Clone, Copy)]
 struct Scenario {
     /// With `minute`, each holder can draw 1.
     period: &'static str,
+    has_overdraft: bool,
+    on_crash: &'static str,
+    /// The `on_crash` of the quota's credit, if it has one.
+    credit: Option<&'static str>,
     wait: Option<Duration>,
     /// The node and the reservation of each request, in order of arrival. The first one may be cancelled or
     /// refunded, and the others cost what they reserve.
     requests: &'static [(usize, u64)],
-    may_crash: bool,
+    /// It happens at most once.
+    fault: Option<Event>,
+}
+
+impl Scenario {
+    fn quotas(self) -> String {
+        let Self { period, on_crash, .. } = self;
+        let overdraft = if self.has_overdraft { "one-request" } else { "none" };
+        let own = format!(
+            "key: tenant, limit: {LIMIT}, period: {period}, overdraft: {overdraft}, on_crash: {on_crash}"
+        );
+        match self.credit {
+            Some(on_crash) => format!(
+                "q: {{{own}, overflow: credit}},
+                 credit: {{key: tenant, limit: {CREDIT}, period: never, on_crash: {on_crash}}}"
+            ),
+            None => format!("q: {{{own}}}"),
+        }
+    }
+
+    fn capacity(self) -> u64 {
+        if self.credit.is_some() { LIMIT + CREDIT } else { LIMIT }
+    }
 }
 
 #[derive(Clone)]
@@ -53,33 +82,37 @@ impl Call {
 enum Event {
     Arrive,
     Cancel(usize, WaiterId),
-    Settle { call: usize, used: u64 },
+    Settle {
+        call: usize,
+        used: u64,
+    },
     Poll(usize),
     Commit(usize),
     Replicate(usize),
     Crash,
+    /// A whole minute passes without a report.
+    Absence,
 }
 
 #[derive(Clone)]
 struct Model {
     scenario: Scenario,
     key: Key,
+    credit: Option<Key>,
     ledger: Arc<Ledger>,
     holders: [Holder; 2],
     /// Each holder's commands on their way to the log.
     sent: [Vec<AccountCommand>; 2],
     calls: Vec<Call>,
-    has_crashed: bool,
+    has_failed: bool,
+    /// What the holders had leased when they became absent.
+    released: u64,
 }
 
 impl Model {
     fn new(scenario: Scenario) -> Self {
-        let protocol = Feature::Waivers.since();
-        let quota = format!(
-            "q: {{key: tenant, limit: {LIMIT}, period: {}, overdraft: one-request}}",
-            scenario.period
-        );
-        let ledger = Ledger::with_protocol(protocol, 2, &quota);
+        let protocol = Feature::CreditPledges.since();
+        let ledger = Ledger::with_protocol(protocol, 2, &scenario.quotas());
         let holders = [10, 20].map(|nonce| {
             let mut holder = Holder::new(nonce, Bounds { keys_max: 100, waiters_max: 100 });
             holder.set_protocol(protocol);
@@ -91,11 +124,13 @@ impl Model {
         let mut model = Self {
             scenario,
             key,
+            credit: scenario.credit.is_some().then(|| ledger.key("credit", "acme")),
             ledger: Arc::new(ledger),
             holders,
             sent: Default::default(),
             calls: Vec::new(),
-            has_crashed: false,
+            has_failed: false,
+            released: 0,
         };
         for step in [Event::Replicate, Event::Poll, Event::Commit, Event::Replicate] {
             model.apply(step(0));
@@ -131,8 +166,8 @@ impl Model {
                 events.push(Event::Replicate(node));
             }
         }
-        if self.scenario.may_crash && !self.has_crashed {
-            events.push(Event::Crash);
+        if !self.has_failed {
+            events.extend(self.scenario.fault);
         }
         events
     }
@@ -144,7 +179,7 @@ impl Model {
                 let (node, amount) = requests[self.calls.len()];
                 let charges = [Charge {
                     key: self.key,
-                    overflow: None,
+                    overflow: self.credit,
                     amount,
                     is_shadow: false,
                     wait: self.scenario.wait,
@@ -176,8 +211,16 @@ impl Model {
                 );
             }
             Event::Crash => {
-                self.has_crashed = true;
+                self.has_failed = true;
                 self.holders[0].restart();
+            }
+            Event::Absence => {
+                self.has_failed = true;
+                self.released = self.ledger.row("q", "acme").reserved;
+                let ledger = Arc::make_mut(&mut self.ledger);
+                ledger.advance(START + 1);
+                ledger.now_ns += 60 * S;
+                ledger.advance(START + 2);
             }
         }
         (0..self.holders.len()).for_each(|node| self.take_decisions(node));
@@ -186,35 +229,69 @@ impl Model {
     fn take_decisions(&mut self, node: usize) {
         self.holders[node].serve(NOW);
         for (id, decision) in self.holders[node].take_verdicts() {
-            if decision.as_ref().is_err_and(|rejection| rejection.reason == RejectionReason::Exhausted) {
-                let finished = self.calls.iter().filter(|call| matches!(call, Call::Finished(_)));
-                let spent: u64 = finished.map(Call::cost_max).sum();
-                assert!(spent >= LIMIT || self.has_crashed, "exhausted after {spent} of {LIMIT}");
-            }
+            let finished = self.calls.iter().filter(|call| matches!(call, Call::Finished(_)));
+            let spent: u64 = finished.map(Call::cost_max).sum();
 
             let mut calls = self.calls.iter_mut().zip(self.scenario.requests);
-            let (call, _) = calls
+            let (call, (_, amount)) = calls
                 .find(|(call, (at, _))| *at == node && matches!(call, Call::Waiting(waiter) if *waiter == id))
                 .expect("the request waits");
+
+            if decision.as_ref().is_err_and(|rejection| rejection.reason == RejectionReason::Exhausted) {
+                let required = if self.scenario.has_overdraft { 1 } else { *amount };
+                assert!(
+                    spent + required > self.scenario.capacity() || self.has_failed,
+                    "exhausted after {spent}"
+                );
+            }
             *call = decision.map_or(Call::Finished(0), |mut tickets| Call::Running(tickets.remove(0)));
         }
     }
 
-    /// Checks the bound: without the costliest request, less than the limit is spent.
+    /// Checks the bound of the quota and its credit together. With an overdraft, less than that is spent
+    /// without the costliest request.
     fn after(&self, event: Event) -> Result<Self, OverAdmission> {
         let mut next = self.clone();
         next.apply(event);
 
+        next.check_division();
+
+        let waived: u64 = next
+            .keys()
+            .filter_map(|key| next.ledger.accounts().current_usage(key))
+            .map(|row| row.waived)
+            .sum();
+        let bound = next.scenario.capacity() + waived + next.released;
         let costs = || next.calls.iter().map(Call::cost_max);
-        let without_costliest = costs().sum::<u64>() - costs().max().unwrap_or(0);
-        if without_costliest < LIMIT { Ok(next) } else { Err(OverAdmission) }
+        let total: u64 = costs().sum();
+        let holds = if next.scenario.has_overdraft {
+            total - costs().max().unwrap_or(0) < bound
+        } else {
+            total <= bound
+        };
+        if holds { Ok(next) } else { Err(OverAdmission) }
+    }
+
+    fn keys(&self) -> impl Iterator<Item = Key> {
+        std::iter::once(self.key).chain(self.credit)
+    }
+
+    fn check_division(&self) {
+        let Some(key) = self.credit else { return };
+        let [own, credit] =
+            [self.key, key].map(|key| self.ledger.accounts().current_usage(key).expect("the quota exists"));
+
+        assert!(own.paid_by_credit == 0 || own.remaining == Some(0), "the credit pays last: {own:?}");
+        assert!(own.used <= LIMIT || self.scenario.has_overdraft, "the credit pays the rest: {own:?}");
+        assert!(credit.used + credit.reserved <= CREDIT, "the credit is pledged once: {credit:?}");
+        assert!(credit.lost == credit.waived || self.scenario.credit == Some("deduct"), "{credit:?}");
     }
 
     /// Versions and sequence numbers count only by their order, so that equivalent histories meet.
     fn fingerprint(&self) -> u64 {
         let mut digester = Digester::new();
         let ledger = self.ledger.accounts();
-        digester.number(self.has_crashed.into());
+        digester.number(self.has_failed.into()).number(self.released);
         self.digest_accounts(ledger, &mut digester);
         for call in &self.calls {
             digester.number(call.cost_max()).number(matches!(call, Call::Finished(_)).into());
@@ -239,11 +316,19 @@ impl Model {
     }
 
     fn digest_accounts(&self, accounts: &Accounts, into: &mut Digester) {
-        let position = accounts.position(self.key).expect("the quota exists");
-        into.bytes(format!("{:?}", position.balance).as_bytes());
-        for holder in self.ledger.nodes.iter().filter_map(|node| accounts.holder_on(*node)) {
-            into.number(accounts.lease(position.id, holder.id)).bytes(&holder.nonce.to_le_bytes());
+        let holders = || self.ledger.nodes.iter().filter_map(|node| accounts.holder_on(*node));
+        for key in self.keys() {
+            let position = accounts.position(key).expect("the quota exists");
+            into.bytes(format!("{:?}", position.balance).as_bytes());
+            for holder in holders() {
+                into.number(accounts.lease(position.id, holder.id));
+            }
+        }
+
+        for holder in holders() {
+            into.bytes(&holder.nonce.to_le_bytes());
             into.number((holder.synced_version >= accounts.constrained_version()).into());
+            into.number((Some(holder.last_minute) == accounts.calendar()).into());
         }
     }
 }
@@ -256,8 +341,22 @@ fn check(scenario: Scenario) {
     assert!(states > 200, "the search ended after {states} states");
 }
 
-const TWO_NODES: Scenario =
-    Scenario { period: "never", wait: None, requests: &[(0, 19), (1, 30), (0, 20)], may_crash: false };
+const TWO_NODES: Scenario = Scenario {
+    period: "year",
+    has_overdraft: true,
+    on_crash: "deduct",
+    credit: None,
+    wait: None,
+    requests: &[(0, 19), (1, 30), (0, 20)],
+    fault: None,
+};
+/// The second request can displace the lease of the first, and the third competes for the credit.
+const WITH_CREDIT: Scenario = Scenario {
+    has_overdraft: false,
+    credit: Some("deduct"),
+    requests: &[(0, 20), (1, 10), (1, 10)],
+    ..TWO_NODES
+};
 
 #[test]
 fn only_one_request_overdraws_an_account() {
@@ -281,5 +380,34 @@ fn an_overdraft_leaves_room_for_unreported_draws() {
 
 #[test]
 fn a_crash_does_not_renew_the_overdraft() {
-    check(Scenario { requests: &[(0, 30), (1, 30)], may_crash: true, ..TWO_NODES });
+    check(Scenario { requests: &[(0, 30), (1, 30)], fault: Some(Event::Crash), ..TWO_NODES });
+}
+
+#[test]
+fn credit_stays_pledged_for_a_lease_that_another_cost_has_displaced() {
+    check(WITH_CREDIT);
+}
+
+#[test]
+fn pledged_credit_does_not_also_pay_for_an_exhausted_quota() {
+    check(Scenario { requests: &[(0, 10), (1, 20), (1, 10)], ..WITH_CREDIT });
+}
+
+#[test]
+fn a_quota_and_its_credit_are_overdrawn_by_one_queued_request() {
+    let requests = &[(0, 50), (0, 30), (0, 30)];
+    check(Scenario { has_overdraft: true, wait: Some(Duration::from_secs(600)), requests, ..WITH_CREDIT });
+}
+
+#[test]
+fn a_crash_returns_a_pledge_only_if_the_credit_forgives() {
+    for credit in [Some("deduct"), Some("forgive")] {
+        check(Scenario { credit, requests: &[(0, 30), (1, 10)], fault: Some(Event::Crash), ..WITH_CREDIT });
+    }
+}
+
+#[test]
+fn an_absence_releases_only_what_was_leased() {
+    let forgiving = Scenario { has_overdraft: false, on_crash: "forgive", ..TWO_NODES };
+    check(Scenario { requests: &[(0, 15), (1, 20)], fault: Some(Event::Absence), ..forgiving });
 }

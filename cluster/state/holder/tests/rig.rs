@@ -111,6 +111,8 @@ pub struct Rig {
     pub bounds: Bounds,
     /// If set, requests lose what they do not use, and this share of the loss is waived.
     pub waived_percent: Option<u64>,
+    /// By how much credit or forgiveness may let an account exceed its limit. The test checks the exact bound.
+    pub extra_capacity: u64,
     pub truth: BTreeMap<AccountId, Truth>,
     pub denials: BTreeMap<RejectionReason, u64>,
     /// Requests that were not decided at once.
@@ -135,6 +137,10 @@ impl Rig {
         Self::start(0, Ledger::with_protocol(Feature::LargeDraws.since(), nodes, quotas))
     }
 
+    pub fn with_pledges(seed: u64, quotas: &str) -> Self {
+        Self::start(seed, Ledger::with_protocol(Feature::CreditPledges.since(), 3, quotas))
+    }
+
     fn start(seed: u64, ledger: Ledger) -> Self {
         let nodes = ledger.nodes.len();
         let mut rig = Self {
@@ -148,6 +154,7 @@ impl Rig {
             late_percent: 0,
             bounds: Bounds { keys_max: 100_000, waiters_max: 10_000 },
             waived_percent: None,
+            extra_capacity: 0,
             truth: BTreeMap::new(),
             denials: BTreeMap::new(),
             waited: 0,
@@ -371,7 +378,7 @@ impl Rig {
                 truth.overdraft_max = truth.overdraft_max.max(ticket.amount().saturating_sub(1));
             }
             assert!(
-                truth.exposure <= limit + granted + truth.overdraft_max,
+                truth.exposure <= limit + granted + self.extra_capacity + truth.overdraft_max,
                 "{name} admitted too much at {} ms: {truth:?}",
                 self.now_ms
             );
