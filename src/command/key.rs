@@ -58,8 +58,8 @@ enum KeyCommand {
     },
     /// Import existing API keys by the SHA-256 of their secrets. It is safe to repeat.
     Import {
-        /// CSV with the columns name, tenant and sha256, and optionally scopes and expires_at. `-` is standard
-        /// input.
+        /// CSV with the columns name, tenant and sha256, and optionally scopes and expires_at. `-` is
+        /// standard input.
         file: PathBuf,
         /// Validate the file against the cluster, without changing anything.
         #[arg(long)]

@@ -112,8 +112,9 @@ fn remaining_keys(context: &TenantContext, id: &TenantId, now: UnixMs) -> Option
     let first = &valid.next()?.name;
     let count = 1 + valid.count();
     Some(format!(
-        "Tenant \"{id}\" still has {count} API key(s), such as {first}. They keep working, with the limits of \
-         the gateway configuration. To stop them, use `quorumgate tenant suspend` or `quorumgate key delete`."
+        "Tenant \"{id}\" still has {count} API key(s), such as {first}. They keep working, with the limits \
+         of the gateway configuration. To stop them, use `quorumgate tenant suspend` or \
+         `quorumgate key delete`."
     ))
 }
 

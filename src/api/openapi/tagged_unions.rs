@@ -1,7 +1,7 @@
 //! Describes a struct with a flattened enum as one object, in which the fields of the variants are optional.
 //!
-//! The derived schema has `oneOf` beside `properties`. That is valid, but client generators then drop the common
-//! fields, or emit code that fails.
+//! The derived schema has `oneOf` beside `properties`. That is valid, but client generators then drop the
+//! common fields, or emit code that fails.
 
 use serde_json::{Map, Value, json};
 

@@ -50,7 +50,7 @@ impl AttemptFailure {
         }
     }
 
-    /// Whether a provider that has received the request may charge for it. Providers do not charge for errors.
+    /// Whether a provider that has received the request may charge for it. An error response is free.
     pub(super) fn may_have_cost(self) -> bool {
         matches!(self, Self::Timeout(_) | Self::Connection(_) | Self::Incomplete)
     }

@@ -1,7 +1,7 @@
 //! Remembers which models of an LLM provider keep failing, so that their fallbacks are tried first.
 //!
-//! Every provider fails now and then, and one tenant's prompts can fail at a healthy model. So a cooldown needs
-//! consecutive failures, and applies to all tenants only if several of them have had one.
+//! Every provider fails now and then, and one tenant's prompts can fail at a healthy model. So a cooldown
+//! needs consecutive failures, and applies to all tenants only if several of them have had one.
 
 #[cfg(test)]
 mod tests;
