@@ -1,6 +1,6 @@
 //! Divides costs and losses between an account and the prepaid credit in its quota's `overflow`.
 //!
-//! A key has 10 left of its month, and a node reports a cost of 25. The month is billed 10, and the credit 15.
+//! A key has 10 left of its month, and a node reports a cost of 25. The month pays 10, and the credit 15.
 //! With `overflow_after: included`, the account's part ends at its included amount. In either case, what the
 //! credit cannot pay stays in the account, as overage or as an overrun.
 //!
@@ -78,8 +78,8 @@ impl Credit {
 }
 
 impl Accounts {
-    /// Books an item in `account`, except for the cost that the key's credit pays. Returns that credit, if the
-    /// key has one.
+    /// Books an item in `account`, except for the cost that the key's credit pays. Returns that credit, if
+    /// the key has one.
     ///
     /// - `secret`: see [`Label::key_in`].
     #[must_use]
@@ -165,8 +165,8 @@ impl Accounts {
         }
     }
 
-    /// Books what `credit` has paid and lost for the account `id`, and stores the pledge that the account still
-    /// needs. Must follow the account's own [`Accounts::save`].
+    /// Books what `credit` has paid and lost for the account `id`, and stores the pledge that the account
+    /// still needs. Must follow the account's own [`Accounts::save`].
     pub(super) fn save_credit(&mut self, id: AccountId, credit: Option<Credit>) {
         let Some(credit) = credit else { return };
         let before = self.pledges.get(id).map_or(0, |pledge| pledge.amount);

@@ -128,8 +128,8 @@ impl Accounts {
         clamp_to_u64(needed).min(credit.pledged)
     }
 
-    /// Visits the next `budget` pledges, and returns what is no longer needed. That can change without a report
-    /// for the account: by a grant, a higher limit, a released draw or an absent holder.
+    /// Visits the next `budget` pledges, and returns what is no longer needed. That can change without a
+    /// report for the account: by a grant, a higher limit, a released draw or an absent holder.
     pub(super) fn sweep_pledges(&mut self, budget: usize) {
         let visited: Vec<_> = self.pledges.after(self.pledges.cursor).take(budget).collect();
         let is_end_of_pass = visited.len() < budget;
@@ -140,7 +140,7 @@ impl Accounts {
         }
     }
 
-    /// Moves the losses that pledges have backed to their credit. Must directly follow every crash of a holder,
+    /// Moves the losses that pledges have backed to their credit. Must directly follow every crash,
     /// because the next [`Accounts::open`] books the whole lease as the account's own loss.
     pub(super) fn book_crashes_in_credit(&mut self) {
         let pledges: Vec<_> = self.pledges.after(None).collect();

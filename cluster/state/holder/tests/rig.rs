@@ -111,7 +111,7 @@ pub struct Rig {
     pub bounds: Bounds,
     /// If set, requests lose what they do not use, and this share of the loss is waived.
     pub waived_percent: Option<u64>,
-    /// By how much credit or forgiveness may let an account exceed its limit. The test checks the exact bound.
+    /// By how much credit or forgiveness may let an account exceed its limit. The test checks the bound.
     pub extra_capacity: u64,
     pub truth: BTreeMap<AccountId, Truth>,
     pub denials: BTreeMap<RejectionReason, u64>,
