@@ -1,5 +1,7 @@
 //! Runs the library's parser within bounds, and locates its errors.
 
+use std::thread;
+
 use cel::common::ast::SourceInfo;
 use cel::{Env, IdedExpr, ParseError};
 
@@ -7,6 +9,8 @@ use crate::CompileError;
 
 const SOURCE_BYTES_MAX: usize = 2 << 10;
 pub(crate) const DEPTH_MAX: u16 = 32;
+/// Without optimization, the parser needs more than 100 KiB for each level of nesting.
+const STACK_BYTES: usize = 16 << 20;
 
 pub(crate) fn parse(source: &str) -> Result<(IdedExpr, SourceInfo), CompileError> {
     if source.len() > SOURCE_BYTES_MAX {
@@ -15,13 +19,25 @@ pub(crate) fn parse(source: &str) -> Result<(IdedExpr, SourceInfo), CompileError
         return Err(CompileError::new(0, message).with_help("split it into several rules"));
     }
 
+    // The thread only provides a stack. It is joined at once, so it need not go through `World`.
+    thread::scope(|scope| {
+        match thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, || run_parser(source)) {
+            Ok(parser) => parser.join().unwrap_or_else(|_| Err(CompileError::new(0, "syntax error"))),
+            // A node that is short of threads must still accept what the other nodes accept.
+            Err(_) => run_parser(source),
+        }
+    })
+}
+
+fn run_parser(source: &str) -> Result<(IdedExpr, SourceInfo), CompileError> {
     // An empty environment has no macros, so `has` and `all` reach the checker as they were written.
     let parser = Env::default().parser().max_recursion_depth(DEPTH_MAX).error_recovery_limit(1);
     parser.parse_with_source_info(source).map_err(|failed| {
-        // An error without a position is one of the two limits. That of recoveries follows a syntax error.
         match failed.errors.iter().find(|error| error.pos.0 > 0) {
+            // The library's errors have no kinds.
+            Some(error) if error.msg.contains("Recursion limit") => too_deep(0),
             Some(error) => syntax_error(source, error),
-            None => too_deep(0),
+            None => CompileError::new(0, "syntax error"),
         }
     })
 }

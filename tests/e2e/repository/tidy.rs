@@ -29,6 +29,7 @@ const LIBRARIES: &[(&str, &[&str])] = &[
     ("jsonschema", &["src/openapi/contract", "simulation/src/plan/schema.rs"]),
     ("kube", &["src/controller"]),
     ("k8s_openapi", &["src/controller"]),
+    ("cel::", &["src/expression/"]),
     ("axum", &["src/admin/"]),
     ("instant_acme", &["src/control/acme"]),
     ("prometheus_client", &["src/control/metrics"]),
