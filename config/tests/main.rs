@@ -7,6 +7,7 @@ mod diagnostics;
 mod examples;
 mod forms;
 mod forward_auth;
+mod grpc_web;
 mod large_files;
 mod model_routing;
 mod never_panics;

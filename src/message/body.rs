@@ -19,6 +19,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::edits::RouteEdits;
 use super::grpc_framing::MessageScanner;
+use super::grpc_web::{Encoding, RequestDecoder};
 use super::head;
 use super::interim::Interim;
 use super::received::plain_length;
@@ -39,6 +40,8 @@ pub enum BodyError {
     UploadStalled,
     #[error("invalid chunked encoding")]
     Malformed,
+    #[error("invalid base64 in a gRPC-Web body")]
+    InvalidBase64,
     #[error("the connection failed before the end of the body")]
     Broken,
 }
@@ -50,6 +53,7 @@ impl From<BodyError> for Rejection {
             BodyError::TooLarge { bytes_max } => Self::BodyTooLarge { bytes_max },
             BodyError::TimedOut | BodyError::UploadStalled => Self::BodyTooSlow,
             BodyError::Malformed => Self::Malformed { why: "the body has an invalid chunked encoding" },
+            BodyError::InvalidBase64 => Self::Malformed { why: "the gRPC-Web body is not valid base64" },
             BodyError::Broken => Self::ClientGone,
         }
     }
@@ -278,6 +282,8 @@ struct Streamed {
     reporter: Reporter,
     tee: Option<Tee>,
     is_grpc: bool,
+    /// Set if the client sends gRPC-Web. The size limit and all readers see the decoded data.
+    grpc_web: Option<RequestDecoder>,
     /// Set while `bytes_max` applies to each gRPC message instead of their sum.
     messages: Option<MessageScanner>,
     /// Headers that the route removes are removed from the trailers, too.
@@ -334,6 +340,7 @@ impl ClientBody {
             reporter,
             tee: None,
             is_grpc: false,
+            grpc_web: None,
             messages: None,
             edits: None,
         };
@@ -359,6 +366,13 @@ impl ClientBody {
             streamed.is_grpc = true;
             streamed.read_timeout.credit = Credit::unlimited();
             streamed.read_timeout.idle_timeout = idle_timeout.unwrap_or(streamed.read_timeout.idle_timeout);
+        }
+    }
+
+    /// Decodes a gRPC-Web body, whose length is then unknown. No data must have been read yet.
+    pub(crate) fn decode_grpc_web(&mut self, encoding: Encoding) {
+        if let Some(streamed) = &mut self.streamed {
+            streamed.grpc_web = Some(RequestDecoder::new(encoding));
         }
     }
 
@@ -450,7 +464,7 @@ impl Streamed {
             }
         };
 
-        let Poll::Ready(next) = incoming.poll_frame(cx) else {
+        let Poll::Ready(mut next) = incoming.poll_frame(cx) else {
             ready!(self.read_timeout.poll(cx));
             // A gRPC client may pause for any time once the response has begun.
             if self.is_grpc && is_answered() {
@@ -459,6 +473,9 @@ impl Streamed {
             return Poll::Ready(Some(Err(BodyError::TimedOut)));
         };
         self.read_timeout.on_frame(bytes_of(next.as_ref()));
+        if let Some(decoder) = &mut self.grpc_web {
+            next = ready!(decode_frame(decoder, next.transpose()?, incoming.is_end_stream(), cx));
+        }
         let Some(Ok(mut frame)) = next else { return Poll::Ready(next) };
 
         if let Some(trailers) = frame.trailers_mut() {
@@ -507,6 +524,30 @@ impl Streamed {
     }
 }
 
+/// Pending if the frame decodes to nothing: an upstream may close a shared connection after many empty frames.
+#[cold]
+fn decode_frame(
+    decoder: &mut RequestDecoder,
+    frame: Option<Frame<Bytes>>,
+    is_last: bool,
+    cx: &Context<'_>,
+) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    // A gRPC request has no trailers.
+    let Some(Ok(chunk)) = frame.map(Frame::into_data) else {
+        decoder.finish()?;
+        return Poll::Ready(None);
+    };
+
+    let data = decoder.decode(chunk)?;
+    if is_last {
+        decoder.finish()?;
+    } else if data.is_empty() {
+        cx.waker().wake_by_ref();
+        return Poll::Pending;
+    }
+    Poll::Ready(Some(Ok(Frame::data(data))))
+}
+
 /// Whether the chunked encoding is invalid, as opposed to truncated.
 fn is_malformed(error: &hyper::Error) -> bool {
     let source = std::error::Error::source(error).and_then(|source| source.downcast_ref::<io::Error>());
@@ -551,15 +592,17 @@ impl Body for ClientBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        match self.streamed.as_ref().map(|streamed| &streamed.source) {
-            Some(Source::Client(incoming)) => incoming.size_hint(),
-            Some(Source::Memory(Some(whole))) => SizeHint::with_exact(whole.len() as u64),
-            Some(Source::Resumed(read, rest)) => {
+        let Some(streamed) = &self.streamed else { return SizeHint::with_exact(0) };
+        match &streamed.source {
+            Source::Client(_) if streamed.grpc_web.is_some() => SizeHint::default(),
+            Source::Client(incoming) => incoming.size_hint(),
+            Source::Memory(Some(whole)) => SizeHint::with_exact(whole.len() as u64),
+            Source::Resumed(read, rest) => {
                 let read_bytes: u64 = read.iter().map(|data| data.len() as u64).sum();
                 let bytes = rest.size_hint().exact().map(|left| read_bytes + left);
                 bytes.map(SizeHint::with_exact).unwrap_or_default()
             }
-            Some(Source::Memory(None)) | None => SizeHint::with_exact(0),
+            Source::Memory(None) => SizeHint::with_exact(0),
         }
     }
 }

@@ -11,6 +11,7 @@ pub mod ext_authz;
 pub mod forwarded;
 pub mod grpc;
 pub mod grpc_framing;
+pub mod grpc_web;
 pub mod head;
 pub mod header_effect;
 pub mod header_names;

@@ -25,6 +25,7 @@ use self::validation::{
 };
 use super::body::ClientBody;
 use super::caller::Caller;
+use super::grpc_web::GrpcWebCall;
 use super::header_set::HeaderSet;
 use super::request_id::{self, RequestId};
 use super::variables::Variables;
@@ -191,6 +192,15 @@ impl Received {
         self.0.parts.headers.remove(header::TRANSFER_ENCODING);
         self.set_header(header::CONTENT_LENGTH, body.len().into());
         self.0.body = ClientBody::from_bytes(body);
+    }
+
+    /// Turns a gRPC-Web request into a gRPC request. Its body must not have been read yet.
+    pub fn translate_grpc_web(&mut self, call: &GrpcWebCall) {
+        self.set_header(header::CONTENT_TYPE, call.grpc_content_type());
+        self.set_header(header::TE, HeaderValue::from_static("trailers"));
+        self.0.parts.headers.remove(header::CONTENT_LENGTH);
+        self.0.declared_bytes = 0;
+        self.0.body.decode_grpc_web(call.request);
     }
 
     pub fn set_header(&mut self, name: HeaderName, value: HeaderValue) {

@@ -12,6 +12,7 @@ mod acme_challenge;
 mod admission;
 mod cors;
 mod dispatch;
+mod grpc_web;
 mod llm_fallback;
 mod login;
 pub mod quota_service;

@@ -23,6 +23,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response};
 use message::body::ClientBody;
 use message::credential;
+use message::grpc_web::GrpcWebCall;
 use message::received::{Arrival, Received};
 use message::rejection::{MismatchedSetting, Rejection, RouteMismatch};
 use message::variables::Variables;
@@ -218,6 +219,13 @@ impl Routed {
         }
 
         credential::position(&rule.locations, self.received.headers(), self.received.query())
+    }
+
+    /// Turns a gRPC-Web request into a gRPC request, if the route has `grpc_web`.
+    pub fn translate_grpc_web(&mut self, call: &GrpcWebCall) {
+        if self.rule.route.grpc_web {
+            self.received.translate_grpc_web(call);
+        }
     }
 }
 

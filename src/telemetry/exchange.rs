@@ -14,6 +14,7 @@ use config::ids::{QuotaName, RouteName, TenantId, UpstreamName};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version};
 use message::body::{BodyError, RequestEnd};
 use message::content_coding::AcceptedCoding;
+use message::grpc_web::GrpcWebCall;
 use message::header_set::HeaderSet;
 use message::received::Arrival;
 use message::recorded_path::RecordedPath;
@@ -78,6 +79,8 @@ pub struct Exchange {
     /// The kinds of headers that the client has sent.
     pub present: HeaderSet,
     pub is_grpc: bool,
+    /// Set for a routed gRPC-Web call, whether or not its route translates it.
+    pub grpc_web: Option<Box<GrpcWebCall>>,
     /// `None`: the route's `upgrades` and `accept` drop nothing from the request.
     pub dropped: Option<Box<Dropped>>,
     /// Set if a timeout has aborted the response body.
@@ -240,6 +243,7 @@ impl Exchange {
             path: RecordedPath::default(),
             present,
             is_grpc: false,
+            grpc_web: None,
             dropped: None,
             stall: None,
             origin: None,
@@ -442,7 +446,7 @@ impl Exchange {
             Some(Ok(())) => "whole",
             Some(Err(BodyError::TooLarge { .. })) => "too-large",
             Some(Err(BodyError::TimedOut | BodyError::UploadStalled)) => "too-slow",
-            Some(Err(BodyError::Malformed)) => "malformed",
+            Some(Err(BodyError::Malformed | BodyError::InvalidBase64)) => "malformed",
             Some(Err(BodyError::Broken)) => "client-left",
             None => "not-read",
         }

@@ -4,6 +4,7 @@
 //! a record is stored, so a request without a record pays nothing. The values are those of the request's revision.
 
 mod drops;
+mod grpc_web;
 mod limits;
 mod policies;
 
@@ -54,6 +55,7 @@ pub(crate) fn effects(exchange: &Exchange, node: &NodeSettings) -> Vec<SettingEf
         Some(rejection) => context.rejected(rejection),
         None => context.aborted(),
     };
+    effects.extend(context.untranslated_grpc_web());
     effects.extend(context.dropped());
     effects
 }

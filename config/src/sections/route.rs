@@ -63,6 +63,9 @@ section! {
         /// Whether to read the whole request body, up to 64 MiB, before contacting the upstream, which then receives it with a
         /// `Content-Length`. Larger bodies and gRPC calls are streamed.
         request_buffering: bool = Boolean.or("false").since(9),
+        /// Whether to translate the gRPC-Web calls of browsers to gRPC. All upstreams of the route need
+        /// `protocol: http2`.
+        grpc_web: bool = Boolean.or("false").since(10),
         /// Forward auth (external authorization): a service that allows or denies each request, after
         /// `access`.
         #[serde(rename = "permission")]

@@ -86,7 +86,11 @@ pub(super) fn respond(
     exchange.status = rejection.as_ref().map_or(response.status(), Rejection::status).as_u16();
     exchange.head_after = exchange.arrival.at.elapsed();
     exchange.rejection = rejection;
-    response.body_mut().set_exchange(exchange);
+    if exchange.grpc_web.is_some() {
+        super::grpc_web::translate_response(&mut response, exchange);
+    } else {
+        response.body_mut().set_exchange(exchange);
+    }
     response
 }
 

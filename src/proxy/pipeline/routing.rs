@@ -11,7 +11,7 @@ use message::rejection::Rejection;
 use telemetry::exchange::Exchange;
 use telemetry::settings::Dropped;
 
-use super::{Gateway, acme_challenge, login};
+use super::{Gateway, acme_challenge, grpc_web, login};
 use crate::steps::Routed;
 
 /// Finds the request's route, or breaks with the gateway's own response.
@@ -41,7 +41,7 @@ pub(super) async fn route(
     let preflight_headers =
         if received.preflight().is_some() { Some(Box::new(received.headers().clone())) } else { None };
 
-    let routed = match Routed::find(&gateway.services, received).await {
+    let mut routed = match Routed::find(&gateway.services, received).await {
         Ok(routed) => routed,
         Err(rejection @ (Rejection::NoRoute { .. } | Rejection::MethodNotAllowed { .. })) => {
             if let Some(headers) = preflight_headers
@@ -65,6 +65,9 @@ pub(super) async fn route(
     exchange.variables = routed.received().variables().cloned();
     if exchange.present.has(Dropped::CANDIDATES) {
         exchange.dropped = Dropped::of(routed.rule(), routed.received().headers());
+    }
+    if exchange.is_grpc {
+        grpc_web::translate_request(&mut routed, exchange);
     }
     match routed.preflight() {
         Some(response) => Ok(Break(Box::new(response))),

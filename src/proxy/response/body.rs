@@ -13,6 +13,7 @@ use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
 use llm::buffer::BodyBuffer;
 use message::body::BodyError;
+use message::grpc_web::{Encoding, GrpcWebBody};
 use quota::cost::{Measurement, ResponseMeter};
 use router::charging::settlement::Settlement;
 use telemetry::exchange::{Exchange, ResponseEnd};
@@ -42,6 +43,8 @@ pub(super) enum BodySource {
     SlotBound(SlotBoundBody<Self>),
     Costed(Box<CostReader<Self>>),
     Compressed(Box<CompressedBody<Self>>),
+    /// Wraps a whole body, which keeps its exchange.
+    GrpcWeb(Box<GrpcWebBody<ResponseBody>>),
     /// A protocol switch. `None`: the client connection has taken the tunnel.
     Tunnel(Option<Box<SwitchedConnection>>),
 }
@@ -191,6 +194,13 @@ impl ResponseBody {
             BodySource::Compressed(Box::new(CompressedBody::new(self.content.take(), encoder, permit)));
     }
 
+    /// Encodes a gRPC body as gRPC-Web, after [`Self::set_exchange`].
+    pub fn encode_grpc_web(response: &mut Response<Self>, encoding: Encoding) {
+        let source = std::mem::replace(response.body_mut(), BodySource::Local(None).into());
+        let body = GrpcWebBody::new(source, encoding, response.headers());
+        response.body_mut().content = BodySource::GrpcWeb(Box::new(body));
+    }
+
     /// Takes the tunnel that this response opens. The exchange moves with it, and ends when the tunnel
     /// closes.
     pub fn take_tunnel(&mut self) -> Option<Box<Tunnel>> {
@@ -202,6 +212,10 @@ impl ResponseBody {
     pub fn record_stall(&mut self, stall: Stall) {
         if let Some(exchange) = &mut self.exchange {
             exchange.stall = Some(stall);
+        } else if let BodySource::GrpcWeb(body) = &mut self.content
+            && let Some(source) = body.source_mut()
+        {
+            source.record_stall(stall);
         }
     }
 
@@ -346,6 +360,7 @@ impl Body for BodySource {
             Self::SlotBound(body) => Pin::new(body).poll_frame(cx),
             Self::Costed(body) => Pin::new(&mut **body).poll_frame(cx),
             Self::Compressed(body) => Pin::new(&mut **body).poll_frame(cx),
+            Self::GrpcWeb(body) => Pin::new(&mut **body).poll_frame(cx),
             Self::Local(bytes) => Poll::Ready(bytes.take().map(|bytes| Ok(Frame::data(bytes)))),
             Self::Tunnel(_) => Poll::Ready(None),
         }
@@ -358,6 +373,7 @@ impl Body for BodySource {
             Self::SlotBound(body) => body.is_end_stream(),
             Self::Costed(body) => body.is_end_stream(),
             Self::Compressed(body) => body.is_end_stream(),
+            Self::GrpcWeb(body) => body.is_end_stream(),
             Self::Local(bytes) => bytes.is_none(),
             Self::Tunnel(_) => true,
         }
@@ -370,6 +386,7 @@ impl Body for BodySource {
             Self::SlotBound(body) => body.size_hint(),
             Self::Costed(body) => body.size_hint(),
             Self::Compressed(body) => body.size_hint(),
+            Self::GrpcWeb(body) => body.size_hint(),
             Self::Local(bytes) => SizeHint::with_exact(bytes.as_ref().map_or(0, |bytes| bytes.len() as u64)),
             Self::Tunnel(_) => SizeHint::with_exact(0),
         }

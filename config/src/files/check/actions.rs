@@ -2,10 +2,12 @@
 
 use super::names::{Names, texts};
 use crate::action::{Action, NewPath, Partition, PartitionBy, SplitBy};
+use crate::configuration::PartialConfiguration;
 use crate::findings::{Findings, ValuePath};
 use crate::path::Path;
 use crate::route::{Access, Route};
 use crate::section::{Choice, Partial};
+use crate::upstream::Protocol;
 use crate::yaml::quote;
 
 pub(super) fn check(
@@ -92,6 +94,29 @@ pub(super) fn check_upstream(
     }
 }
 
+/// A translated call is gRPC, which needs HTTP/2. So does its mirrored copy.
+pub(super) fn check_grpc_web(
+    configuration: &PartialConfiguration,
+    route: &Partial<Route>,
+    path: &ValuePath<'_>,
+    findings: &mut Findings<'_>,
+) {
+    if route.grpc_web != Some(true) {
+        return;
+    }
+
+    let mirror = route.mirror.iter().flatten().map(|mirror| &mirror.upstream);
+    for name in route.action.iter().flat_map(Action::upstreams).chain(mirror) {
+        if let Some(upstream) = configuration.upstreams.iter().find(|it| it.name.as_ref() == Some(name))
+            && upstream.protocol != Some(Protocol::Http2)
+        {
+            let found = format!("`grpc_web` with the HTTP/1.1 upstream {}", quote(name.as_str()));
+            findings.key_error(&path.key("grpc_web"), found, "upstreams with HTTP/2").help =
+                Some(format!("add `protocol: http2` to the upstream {name}"));
+        }
+    }
+}
+
 fn check_partition(
     names: &Names<'_>,
     partition: &Partition,
@@ -130,6 +155,7 @@ fn check_upstream_only_keys(
         (path.key("timeout"), "timeout", matches!(route.timeout, Some(Some(_)))),
         (path.key("total_timeout"), "total_timeout", matches!(route.total_timeout, Some(Some(_)))),
         (path.key("request_buffering"), "request_buffering", route.request_buffering == Some(true)),
+        (path.key("grpc_web"), "grpc_web", route.grpc_web == Some(true)),
         (path.key("strip_prefix"), "strip_prefix", route.strip_prefix == Some(true)),
         (path.key("rewrite"), "rewrite", matches!(route.rewrite, Some(Some(_)))),
         (path.key("rewrite_cookies"), "rewrite_cookies", matches!(route.rewrite_cookies, Some(Some(_)))),

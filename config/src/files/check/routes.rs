@@ -35,6 +35,7 @@ pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, fin
             findings.error(&path.key("name"), format!("a duplicate {}", quote(name.as_str())), wanted);
         }
         actions::check(names, route, &path, findings);
+        actions::check_grpc_web(configuration, route, &path, findings);
         check_access(names, route, &path, findings);
         resource_metadata::check(configuration, route, &path, findings);
         check_charges(names, route, &path, findings);

@@ -106,6 +106,7 @@ impl Route {
             name: _,
             priority: _,
             request_buffering: _,
+            grpc_web: _,
             timeout: _,
             total_timeout: _,
             stream_idle_timeout: _,

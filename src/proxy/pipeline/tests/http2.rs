@@ -8,6 +8,8 @@ use http::{Request, Response};
 
 use super::*;
 
+mod grpc_web;
+
 /// Of a request body that the upstream does not read.
 const WINDOW_BYTES: u32 = 4;
 
@@ -29,6 +31,8 @@ enum Act {
     Speak,
     /// The same, but reads the request body.
     Converse,
+    /// Echoes the body of a gRPC call, and then sends this status, or else resets the stream.
+    EchoGrpc(Option<u16>),
     /// Neither reads nor responds.
     Ignore,
     HangUp,
@@ -98,6 +102,9 @@ async fn serve(stream: DuplexStream, script: Script, streams_max: u32, connectio
             act @ (Act::Speak | Act::Converse) => {
                 let body = respond.send_response(Response::new(()), false).expect("it is open");
                 tokio::spawn(speak(request, body, matches!(act, Act::Converse), seen.clone()));
+            }
+            Act::EchoGrpc(status) => {
+                tokio::spawn(grpc_web::echo(request, respond, status));
             }
             Act::Ignore => ignored.push((request, respond)),
             Act::Refuse => respond.send_reset(Reason::REFUSED_STREAM),
@@ -181,19 +188,25 @@ async fn record(request: Request<h2::RecvStream>, mut respond: SendResponse<Byte
 impl Client {
     /// A client of a gateway whose upstream may have `connections_max` connections of two requests each.
     async fn of_http2(script: Script, streams_max: u32, connections_max: u32) -> (Self, Arc<Seen>) {
+        let rule = Arc::into_inner(rule(80)).expect("the only reference");
+        Self::of_http2_route(script, streams_max, connections_max, rule).await
+    }
+
+    async fn of_http2_route(
+        script: Script,
+        streams_max: u32,
+        connections_max: u32,
+        rule: RouteRule,
+    ) -> (Self, Arc<Seen>) {
         let seen = Arc::new(Seen::default());
         let net = Arc::new(Http2Net { script, streams_max, seen: seen.clone() });
-        let one = rule(80);
         let upstream = Upstream {
             protocol: Protocol::Http2,
             streams_max: 2,
             connections_max,
-            ..one.upstreams[0].as_ref().clone()
+            ..rule.upstreams[0].as_ref().clone()
         };
-        let rule = RouteRule {
-            upstreams: Box::new([Arc::new(upstream)]),
-            ..Arc::into_inner(one).expect("the only reference")
-        };
+        let rule = RouteRule { upstreams: Box::new([Arc::new(upstream)]), ..rule };
         let telemetry = Telemetry::new();
         let gateway = gateway(net, Arc::new(rule), &telemetry);
         let unused_net = TestNet {
