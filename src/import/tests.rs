@@ -85,6 +85,23 @@ fn requests_are_buffered_unless_the_route_streams() {
 }
 
 #[test]
+fn the_grpc_web_plugin_is_converted_unless_it_transcodes() {
+    let import = |config: &str| {
+        let route = format!("{{name: r, paths: [/a/], plugins: [{{name: grpc-web, config: {{{config}}}}}]}}");
+        let services = format!("services: [{{name: s, url: 'grpc://s.test:50051', routes: [{route}]}}]");
+        kong::import(&file(&format!("_format_version: '3.0'\n{services}"))).expect("it converts").0
+    };
+    let strips =
+        |imported: &Imported| imported.text.contains("strip_prefix") || imported.text.contains("rewrite:");
+
+    let imported = import("proto: null, allow_origin_header: 'https://app.example'");
+    assert_has(&imported, &["grpc_web: true", "https://app.example"]);
+    assert!(!is_closed(&imported) && !strips(&imported), "{}", imported.text);
+    assert!(strips(&import("pass_stripped_path: true")));
+    assert!(is_closed(&import("proto: users.proto")));
+}
+
+#[test]
 fn a_match_that_cannot_be_expressed_is_widened_and_closed() {
     for (route, widened) in [
         ("paths: ['~/api(?!/open)']", "{path: /api}"),

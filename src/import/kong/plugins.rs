@@ -61,6 +61,7 @@ impl<'a> Converter<'a> {
                 "key-auth" | "jwt" | "acl" => {}
                 "rate-limiting" => limits.push(plugin),
                 "cors" => self.add_cors(&config, draft)?,
+                "grpc-web" => add_grpc_web(&config, draft)?,
                 "ip-restriction" => self.add_ip_restriction(&config, draft)?,
                 "request-size-limiting" => add_size_limit(&config, draft)?,
                 "request-termination" => add_termination(&config, draft)?,
@@ -77,6 +78,13 @@ impl<'a> Converter<'a> {
             }
         }
         self.add_limits(route, &limits, draft)
+    }
+
+    /// Whether `strip_path` has an effect. With the grpc-web plugin, it needs `pass_stripped_path`.
+    pub(super) fn passes_stripped_path(&self, route: usize) -> Result<bool> {
+        let plugins = self.entities.plugins_of(route);
+        let Some(plugin) = plugins.iter().find(|it| it.name == "grpc-web") else { return Ok(true) };
+        plugin.item.get("config").get("pass_stripped_path").flag_or(false)
     }
 
     fn add_cors(&mut self, config: &Item<'a>, draft: &mut Draft) -> Result<()> {
@@ -144,6 +152,22 @@ impl<'a> Converter<'a> {
         draft.route["ip_restriction"] = json!({"allow": networks(allow), "deny": networks(deny)});
         Ok(())
     }
+}
+
+fn add_grpc_web(config: &Item<'_>, draft: &mut Draft) -> Result<()> {
+    // `proto` closes the route: with it, the plugin also transcodes JSON.
+    draft.block_others(config, "allow_origin_header pass_stripped_path")?;
+    draft.route["grpc_web"] = json!(true);
+
+    // The plugin responds to preflights itself, unless the cors plugin has done so.
+    if draft.route["cors"].is_null() {
+        draft.route["cors"] = json!({
+            "origins": [config.get("allow_origin_header").text()?.unwrap_or("*")],
+            "methods": ["POST"],
+            "headers": ["content-type", "x-grpc-web", "x-user-agent"],
+        });
+    }
+    Ok(())
 }
 
 fn add_size_limit(config: &Item<'_>, draft: &mut Draft) -> Result<()> {

@@ -112,7 +112,7 @@ impl<'a> Converter<'a> {
             forwarding = Forwarding {
                 base: base.trim_end_matches('/').to_owned(),
                 had_trailing_slash: base.ends_with('/'),
-                strips: get("strip_path").flag_or(!has("grpc grpcs"))?,
+                strips: get("strip_path").flag_or(!has("grpc grpcs"))? && self.passes_stripped_path(index)?,
             };
         } else {
             draft.block(item, "The route has no service.");
@@ -286,9 +286,14 @@ fn assign_priorities(written: &mut [Written<'_>]) {
 }
 
 fn remove_upstream_settings(route: &mut Value) {
-    for pointer in
-        ["/rewrite", "/headers/request", "/values", "/access/identity_headers", "/access/forward_credential"]
-    {
+    for pointer in [
+        "/rewrite",
+        "/grpc_web",
+        "/headers/request",
+        "/values",
+        "/access/identity_headers",
+        "/access/forward_credential",
+    ] {
         if let Some(value) = route.pointer_mut(pointer) {
             *value = Value::Null;
         }
