@@ -1,0 +1,3 @@
+#![no_main]
+
+quorumgate_fuzz::target!(expression::fuzz);

@@ -1,0 +1,3 @@
+#![no_main]
+
+quorumgate_fuzz::target!(message::grpc_web::fuzz);
