@@ -59,6 +59,7 @@ impl Invariant for Revocation {
             // A route that is public in any revision may admit any client.
             Event::RequestSent(request)
                 if self.revoked.contains_key(&request.tenant)
+                    && request.token.is_genuine()
                     && !self.has_route(&request.route, |access| *access == Access::Public) =>
             {
                 let is_stale =

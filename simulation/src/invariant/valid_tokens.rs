@@ -67,7 +67,7 @@ impl ValidTokens {
         };
         if all(&|_, route| route.access == Access::Public) {
             Some(Never::Incomplete)
-        } else if token == Token::Good
+        } else if matches!(token, Token::Good | Token::None)
             && all(&|revision, route| revision.admits(route, token, credential.as_ref()))
         {
             Some(Never::Unauthorized)

@@ -71,6 +71,18 @@ pub fn draw(seed: u64, nodes: u8, revision: &Revision) -> Vec<ClientPlan> {
             });
         }
     }
+
+    // On an optional route, each of them has an anonymous twin.
+    let is_optional =
+        |client: &&ClientPlan| revision.route(&client.route).is_some_and(|it| it.access.is_optional());
+    let twin = |client: &ClientPlan| ClientPlan {
+        tenant: "anonymous".to_owned(),
+        token: Token::None,
+        ..client.clone()
+    };
+    let twins: Vec<ClientPlan> = clients.iter().filter(is_optional).map(twin).collect();
+    clients.extend(twins);
+
     // A client without a valid token.
     let closed = revision.document.routes.iter().find(|route| route.access != Access::Public);
     if let Some(Some(Ok(target))) = closed.map(|route| revision.target(route.name.as_str(), None)) {

@@ -123,7 +123,7 @@ impl Revision {
     pub fn admits(&self, route: &Route, token: Token, credential: Option<&Credential>) -> bool {
         let Some(access) = route.access.token() else { return true };
         if !token.is_genuine() {
-            return false;
+            return access.optional && token == Token::None;
         }
         match credential {
             Some(Credential::Token(claims)) => self.accepts(access, claims),
@@ -189,6 +189,13 @@ routes:
         ] {
             assert!(!orders(from, to), "{from} → {to}");
         }
+    }
+
+    #[test]
+    fn an_optional_route_admits_a_missing_token_but_no_invalid_one() {
+        let admits = |token| still_admits("orders", token, "scopes:", "optional: true, scopes:");
+        assert!(admits(Token::None) && admits(Token::Good));
+        assert!(!admits(Token::Forged) && !admits(Token::Expired) && !admits(Token::Unscoped));
     }
 
     #[test]

@@ -31,6 +31,8 @@ pub struct Requester<'a> {
     pub tenant: &'a str,
     pub client: &'a str,
     pub credential: Option<Credential>,
+    /// Whether it leaves its credential out.
+    pub is_anonymous: bool,
     pub address: Ipv4Addr,
     /// The entry of `models` that it calls, or empty.
     pub model: String,
@@ -44,6 +46,7 @@ impl<'a> Requester<'a> {
             tenant: &request.tenant,
             client: &request.client,
             credential,
+            is_anonymous: request.token == Token::None,
             address: request.from,
             model: request.route.model.clone(),
         }
@@ -56,6 +59,7 @@ impl<'a> Requester<'a> {
             tenant: &client.tenant,
             client: client.name(),
             credential,
+            is_anonymous: client.token == Token::None,
             address: client.address(index),
             model: model_of(client, revisions).unwrap_or_default(),
         }
@@ -110,7 +114,9 @@ pub fn charged_keys<'e>(
     route: &'e Route,
     requester: &Requester<'_>,
 ) -> Vec<(Bucket, &'e Quota, &'e Cost)> {
+    let is_anonymous = requester.is_anonymous && route.access.is_optional();
     let identity_header = |name: &String| match route.access.token()?.identity_headers.get(name)? {
+        _ if is_anonymous => None,
         IdentityPart::Tenant => Some(requester.tenant.to_owned()),
         IdentityPart::Client => Some(requester.client_and_origin(revision)),
         _ => None,
@@ -127,6 +133,9 @@ pub fn charged_keys<'e>(
     };
     let charge = |charge: &'e config::route::Charge| {
         let quota = revision.quota(charge.quota.as_str())?;
+        if is_anonymous && quota.key.iter().any(KeyPart::is_authenticated) {
+            return None;
+        }
         let key = quota.key.iter().map(|part| (part.clone(), value(part))).collect();
         Some((Bucket { quota: quota.name.to_string(), key }, quota, &charge.cost))
     };
@@ -184,6 +193,7 @@ routes:
             tenant: "acme",
             client: "app",
             credential: revision.claims(&revision.document.routes[0]).map(Credential::Token),
+            is_anonymous: false,
             address: [127, 0, 0, 41].into(),
             model: String::new(),
         };

@@ -262,6 +262,11 @@ impl Substitutions {
         for issuer in &mut configuration.issuers {
             let name = issuer.name.as_str();
             self.note(issuer.introspection.take().is_some(), name, "Token introspection is replaced by JWTs");
+            if issuer.service.take().is_some() {
+                self.note(true, name, "Auth services are replaced by JWTs");
+                issuer.issuer = format!("https://auth-service.example/{name}");
+                issuer.audiences = vec![name.to_owned()];
+            }
             issuer.issuer = issuer.issuer.replace("{tenantid}", "any-tenant");
         }
 
