@@ -1,4 +1,4 @@
-//! Validation of `forward_auth`.
+//! Validation of `forward_auth`, of an issuer's `service`, and of optional credentials.
 
 use quorumgate_config::gateway;
 
@@ -34,5 +34,69 @@ fn a_decision_by_a_header_with_a_literal_value_gets_a_warning() {
         let settings =
             format!("path: /verify, cache_by: [{name}]}}, headers: {{request: {{set: {{{name}: a}}}}");
         assert_eq!(warnings(&settings).map(|paths| paths.len()), Some(count), "{name}");
+    }
+}
+
+const SERVICES: &str = "
+upstreams: {auth: {endpoints: 'http://auth', protocol: http2}}
+issuers:
+  accounts: {service: {upstream: auth, path: /verify, cache_for: 30s}, tenant_claim: tenant}
+quotas: {visitors: {key: address, limit: 5/s}}
+routes:
+  - name: r
+    match: {path: /}
+    upstream: auth
+    access: {issuers: [accounts], optional: true}
+    quotas: [visitors]
+    forward_auth: {upstream: auth, protocol: grpc, context: {app: shop}, body_bytes_max: 8MiB}
+";
+
+#[test]
+fn the_keys_of_auth_services_need_protocol_10_and_survive_export() {
+    let parsed = gateway::parse(SERVICES).unwrap();
+    assert!(parsed.warnings.is_empty(), "{:?}", parsed.warnings);
+    assert_eq!(
+        parsed.value.keys_newer_than(9),
+        ["body_bytes_max", "context", "optional", "protocol", "service"]
+    );
+
+    let exported = gateway::parse(&quorumgate_config::export::to_yaml(&parsed.value)).unwrap().value;
+    assert!(exported == parsed.value);
+    assert!(exported.issuers[0].requires_tenant() && !exported.issuers[0].has_published_keys());
+}
+
+#[test]
+fn settings_that_cannot_work_together_are_errors() {
+    for (from, to, path) in [
+        ("tenant_claim: tenant", "audiences: a", "issuers.accounts.audiences"),
+        ("tenant_claim: tenant", "tenant_claim: a b", "issuers.accounts.tenant_claim"),
+        ("path: /verify, ", "", "issuers.accounts.service.path"),
+        ("cache_for: 30s", "context: {a: b}", "issuers.accounts.service.context"),
+        ("cache_for: 30s", "cache_for: 30s, body_bytes_max: 1KiB", "issuers.accounts.service.cache_for"),
+        ("cache_for: 30s", "method: GET, body_bytes_max: 1KiB", "issuers.accounts.service.method"),
+        ("routes:", "teams: {auth: {}}\nroutes:", "issuers.accounts.service.upstream"),
+        ("{path: /}", "{path: /, claims: {a: b}}", "routes[0].match.claims"),
+        (", protocol: http2", "", "routes[0].forward_auth.protocol"),
+        ("context: {app: shop}", "path: /", "routes[0].forward_auth.path"),
+        ("8MiB", "9MiB", "routes[0].forward_auth.body_bytes_max"),
+    ] {
+        let errors = gateway::parse(&SERVICES.replace(from, to)).err().unwrap_or_default();
+        assert!(errors.iter().any(|error| error.path == path), "{to}: {errors:?}");
+    }
+}
+
+#[test]
+fn a_route_accepts_at_most_one_service() {
+    let text = SERVICES.replace("issuers:\n", "issuers:\n  staff: {service: {upstream: auth, path: /}}\n");
+    assert!(gateway::parse(&text).is_ok());
+    assert!(gateway::parse(&text.replace("[accounts]", "[accounts, staff]")).is_err());
+}
+
+#[test]
+fn an_optional_route_warns_of_unlimited_callers_and_of_overlooked_sessions() {
+    for (from, to) in [("key: address", "key: tenant"), ("cache_for: 30s", "login_url: /login")] {
+        let warnings = gateway::parse(&SERVICES.replace(from, to)).unwrap().warnings;
+        let paths = Vec::from_iter(warnings.iter().map(|warning| warning.path.as_str()));
+        assert_eq!(paths, ["routes[0].access.optional"], "{to}");
     }
 }

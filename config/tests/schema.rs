@@ -69,13 +69,15 @@ fn nested<'a>(keys: &'a [KeyReference], parent: &str) -> Vec<[&'a str; 4]> {
     keys.iter().filter_map(relative).collect()
 }
 
-/// Replaces the keys of a section that occurs twice, such as `cors`, with a reference to its first occurrence.
-fn without_repeated_sections(mut keys: Vec<KeyReference>) -> Vec<KeyReference> {
+/// Replaces the keys of a section that occurs twice, such as `cors`, with a reference to the occurrence that has
+/// one of the `tables`, or else to the first.
+fn without_repeated_sections(mut keys: Vec<KeyReference>, tables: &[&str]) -> Vec<KeyReference> {
     let mut index = 0;
     while let Some(key) = keys.get(index) {
         let own = nested(&keys, &key.path);
-        let first = keys[..index].iter().find(|earlier| own.len() > 1 && nested(&keys, &earlier.path) == own);
-        if let Some(first) = first {
+        let mut originals = keys.iter().filter(|it| tables.contains(&it.path.as_str())).chain(&keys[..index]);
+        let first = originals.find(|other| own.len() > 1 && nested(&keys, &other.path) == own);
+        if let Some(first) = first.filter(|first| first.path != key.path) {
             let value = format!("like `{}`", first.path);
             let parent = key.path.clone();
             keys[index].value = value;
@@ -108,7 +110,6 @@ fn table(keys: &[KeyReference], path: &str, all_paths: &[&str]) -> String {
 #[test]
 fn the_reference_tables_match_the_declarations() {
     for (file, page_path, keys) in pages() {
-        let keys = without_repeated_sections(keys);
         // given a page, and the paths that have a table on it
         let page = fs::read_to_string(&page_path).unwrap();
         let begin = format!("{BEGIN}{file}");
@@ -116,6 +117,7 @@ fn the_reference_tables_match_the_declarations() {
         let paths: Vec<&str> = paths.map(str::trim).collect();
         assert!(paths.contains(&""), "{file}: no table lists the remaining keys");
         // when the tables are regenerated
+        let keys = without_repeated_sections(keys, &paths);
         let mut parts = page.split(&begin);
         let mut expected = parts.next().unwrap_or_default().to_owned();
         for (part, path) in parts.zip(&paths) {

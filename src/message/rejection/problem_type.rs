@@ -233,7 +233,7 @@ problem_types! {
     }
     NotPermitted("not-permitted", FORBIDDEN, PermissionDenied) {
         title: "Request denied",
-        cause: "The route's `forward_auth` service responded with 3xx or 4xx. An HTTP client gets that \
+        cause: "An auth service of the route responded with 3xx or 4xx. An HTTP client gets that \
             response, with the service's status, instead of a problem document.",
         remedy: "Follow the service's response.",
     }
@@ -252,7 +252,7 @@ problem_types! {
     }
     ProviderDown("provider-down", SERVICE_UNAVAILABLE, Unavailable) {
         title: "The authentication service is unavailable",
-        cause: "The identity provider (token introspection or login) or the `forward_auth` service failed or \
+        cause: "The identity provider (token introspection or login) or an auth service failed or \
             timed out.",
         remedy: "Retry after `Retry-After`. Check the service and its network path from the node.",
     }

@@ -48,6 +48,7 @@ use crate::upstream::mirror::Mirrors;
 use crate::upstream::pool::Pool;
 use crate::upstream::stale_cache::StaleCache;
 
+mod auth_service;
 mod callers;
 mod corking;
 mod early_responses;

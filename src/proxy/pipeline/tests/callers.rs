@@ -24,7 +24,12 @@ pub(super) fn route_of(routes: &[&str]) -> Arc<RouteRule> {
          routes: [{}]\n",
         routes.join(", ")
     );
-    let checked = config::gateway::parse(&text).unwrap_or_else(|errors| panic!("{errors:?}"));
+    route_in(&text)
+}
+
+/// The route that takes `/v1` in this configuration.
+pub(super) fn route_in(text: &str) -> Arc<RouteRule> {
+    let checked = config::gateway::parse(text).unwrap_or_else(|errors| panic!("{errors:?}"));
     let mut document = checked.value;
     assert_eq!(auth::secrets::fill_fingerprints(&mut document, |_| Ok(secret())), []);
     let source = Source {
@@ -134,7 +139,7 @@ impl Client {
     }
 
     /// The requests that the endpoint `host` has received.
-    fn seen_by(&self, host: &str) -> Vec<String> {
+    pub(super) fn seen_by(&self, host: &str) -> Vec<String> {
         let line = format!("\r\nhost: {host}");
         self.seen().into_iter().filter(|request| request.contains(&line)).collect()
     }
