@@ -177,6 +177,11 @@ impl Setup {
         keys
     }
 
+    pub fn longest_logged_response_ms(&self) -> u64 {
+        let replays = self.clients.iter().filter_map(|client| client.replay.as_ref());
+        replays.flat_map(|replay| &replay.response_times).map(|time| time.total_ms).max().unwrap_or(0)
+    }
+
     /// Whether any revision has a calendar quota or a concurrency limit.
     pub fn has_accounts(&self) -> bool {
         self.gateway.iter().any(Revision::has_accounts)

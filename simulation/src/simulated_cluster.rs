@@ -78,6 +78,8 @@ const FORM_MS_MAX: u64 = 30_000;
 const FORM_MS_PER_KEY: u64 = 50;
 /// After the last fault, every node is ready within this time.
 const CONVERGE_MS_MAX: u64 = 20_000;
+/// The default of `limits.drain_timeout`.
+const DRAIN_TIMEOUT_MS: u64 = 30_000;
 /// Clients that may start within a millisecond.
 const NEW_CLIENTS_MAX: usize = CLIENTS_MAX + 256;
 /// How often to recompute which nodes can reach a majority.
@@ -297,9 +299,11 @@ impl SimulatedCluster {
         let converged = self.operator.converged.clone();
         let calm_since = self.now;
         let removal_ms = if self.operator.fleet.hosts.is_empty() { 0 } else { non_voters::REMOVAL_MS };
+        // A node that stops waits for its responses.
+        let logged_ms = self.plan.setup.longest_logged_response_ms();
+        let drain_ms = self.plan.setup.drain_delay_ms + if logged_ms > 0 { DRAIN_TIMEOUT_MS } else { 0 };
         while !(converged.load(Ordering::Relaxed) && self.operator.recovered.load(Ordering::Relaxed)) {
-            if self.now > calm_since + (CONVERGE_MS_MAX + removal_ms + self.plan.setup.drain_delay_ms) * MS_NS
-            {
+            if self.now > calm_since + (CONVERGE_MS_MAX + removal_ms + drain_ms) * MS_NS {
                 return Err(Aborted::NotConverged);
             }
             self.step(&mut each)?;
@@ -312,9 +316,6 @@ impl SimulatedCluster {
         self.shared.stop.store(true, Ordering::Relaxed);
         drop(self.new_clients.take());
         let timeout_ms = u64::try_from(REQUEST_TIMEOUT.as_millis()).expect("a few seconds");
-        let replays = self.plan.setup.clients.iter().filter_map(|client| client.replay.as_ref());
-        let logged_ms =
-            replays.flat_map(|it| &it.response_times).map(|time| time.total_ms).max().unwrap_or(0);
         let last = self.now + (logged_ms + timeout_ms + 1_000) * MS_NS;
         while self.now < last && self.hosts[&CLIENTS].is_up() {
             self.step(&mut each)?;
