@@ -259,6 +259,13 @@ fn each_operation_gets_the_credentials_and_the_settings_that_it_declares() {
         let output = cluster.apply(&gateway.replace(from, to));
         assert!(String::from_utf8_lossy(&output.stderr).contains(expected), "{to}: {output:?}");
     }
+
+    // and `access.optional` opens no operation that requires a credential
+    let optional = gateway
+        .replace("allow_anonymous: true, ", "")
+        .replace("api_keys: true", "api_keys: true, optional: true");
+    ok(&cluster.apply(&optional));
+    assert_eq!(["/offers", "/orders"].map(|path| send(path, &[], "").status), [200, 401]);
 }
 
 #[test]
