@@ -27,6 +27,7 @@ use config::route::Route;
 use gateway_io::print;
 use loader::input::Input;
 use router::Table;
+use router::policy::expressions::{Programs, lint};
 use serde_json::{Map, Value, json};
 
 use self::runnable::Trial;
@@ -73,6 +74,11 @@ impl Revision {
         let text = format!("{}\n", text.trim_end());
         let checked =
             config::gateway::parse(&text).map_err(|errors| InvalidFile::new(name, &text, errors))?;
+        // The substitutions remove the expressions, so no simulated node would notice an invalid one.
+        let errors = lint::errors(&checked.value, &Programs::compile(checked.value.expressions()), &text);
+        if !errors.is_empty() {
+            return Err(InvalidFile::new(name, &text, errors));
+        }
         let warnings = render(name, &text, &checked.warnings);
 
         let written = Arc::new(checked.value.clone());

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use config::access::{IdentityPart, SessionToken};
 use config::action::Action;
 use config::cost::Cost;
-use config::expressions::ExpressionSource;
 use config::gateway::GatewayConfiguration;
 use config::ids::UpstreamName;
 use config::quota::{KeyPart, Quota};
@@ -192,9 +191,17 @@ impl Substitutions {
             }
         }
 
-        self.note(!route.template_values().is_empty(), name, "Values in templates are constants");
-        for source in route.values.values_mut() {
-            *source = ExpressionSource::parse("'simulated'").expect("a valid length");
+        self.note(!route.template_values().is_empty(), name, "Templates with values are left out");
+        let values = std::mem::take(&mut route.values);
+        let is_value = |name: &str| values.contains_key(name);
+        if route.rewrite_template().is_some_and(|template| template.names().any(is_value)) {
+            route.rewrite = None;
+        }
+        let config::headers::Headers { request, response } = &mut route.headers;
+        for edits in
+            [&mut request.set, &mut request.add, &mut response.set, &mut response.add, &mut response.always]
+        {
+            edits.retain(|_, edit| !edit.template().is_some_and(|template| template.names().any(is_value)));
         }
     }
 

@@ -13,6 +13,7 @@ use config::identity::{Issuer, KeyMaterial};
 use config::ids::IssuerName;
 use config::printable;
 use control::revisions;
+use router::policy::expressions::{self, Programs};
 use state::revisions::{RevisionNote, StoredRevision};
 use state::view::View;
 
@@ -48,11 +49,20 @@ impl VerifiedSource {
         }
         match config::gateway::parse(&body) {
             Ok(checked) => {
+                let programs = Programs::compile(checked.value.expressions());
+                let errors = expressions::lint::errors(&checked.value, &programs, &body);
+                if !errors.is_empty() {
+                    return Err(AdminRejection::invalid(config::diagnostic::render(
+                        "document", &body, &errors,
+                    )));
+                }
+
                 let key_files = key_files(&checked.value);
                 let warnings =
                     router::matching::lint::warnings(&checked.value.listeners, &checked.value.routes)
                         .into_iter()
-                        .chain(checked.warnings);
+                        .chain(checked.warnings)
+                        .chain(expressions::lint::warnings(&checked.value, &programs));
                 let warnings = warnings.take(DIAGNOSTICS_MAX).map(|warning| warning.summary()).collect();
                 Ok(Self { warnings, ..Self::verified(checked.value, body, key_files) })
             }

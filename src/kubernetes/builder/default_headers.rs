@@ -99,6 +99,19 @@ impl Builder<'_> {
         !has_forward_auth && rule.services.iter().all(|service| service.namespace == namespace)
     }
 
+    /// A route that supplies a header would decide the result of a default expression that reads it.
+    pub(super) fn check_default_inputs(&self, namespace: &str, route: &Route) -> Result<(), RuleError> {
+        for header in authenticated_headers(route) {
+            if let Some(MissingGrant { section, name }) =
+                self.base.default_reading(header, self.team(namespace))
+            {
+                let namespace = namespace.to_owned();
+                return Err(RuleError::DefaultInput { namespace, section, name, header: header.clone() });
+            }
+        }
+        Ok(())
+    }
+
     /// Such an edit cannot be ignored, because the client would then choose the header's value.
     pub(super) fn check_default_quota_keys(&self, namespace: &str, route: &Route) -> Result<(), RuleError> {
         let Some(defaults) = &self.base.route_defaults else { return Ok(()) };

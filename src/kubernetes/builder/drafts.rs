@@ -64,6 +64,7 @@ impl Builder<'_> {
         for conditions in &rule.matches {
             let mut draft = self.draft(namespace, Portion::Half, conditions, &handling, Some(&policy))?;
             self.check_default_quota_keys(namespace, &draft.template.route)?;
+            self.check_default_inputs(namespace, &draft.template.route)?;
             draft.string_bytes += string_bytes;
             drafts.push(draft);
         }

@@ -72,7 +72,8 @@ impl AttributeSources {
             let upstreams = route.upstreams_with_models(&document.models);
             upstreams.flat_map(|upstream| trusted.by(upstream)).any(|other| is_same_header(other, name))
         };
-        let decision_headers = DecisionHeaders::compile(&unedited, read, is_removed);
+        let from_service = route.access.headers_from_service(&document.issuers);
+        let decision_headers = DecisionHeaders::compile(&unedited, from_service, read, is_removed);
 
         let (identity_headers, credentials) = match route.access.token() {
             Some(access) => {

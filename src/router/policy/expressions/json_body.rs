@@ -35,6 +35,7 @@ impl From<NotJson> for Rejection {
 ///
 /// # Errors
 /// The body is not JSON, or an upstream could read it as something else.
+#[inline]
 pub fn parse(headers: &HeaderMap, body: &[u8]) -> Result<Option<Json>, NotJson> {
     if body.is_empty() {
         return Ok(None);

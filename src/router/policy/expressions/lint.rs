@@ -60,7 +60,7 @@ pub fn warnings(document: &GatewayConfiguration, programs: &Programs) -> Vec<Dia
     let mut warnings = Vec::new();
     for (key, source) in document.route_defaults.iter().flat_map(|defaults| defaults.expressions()) {
         let Ok(program) = programs.get(key, source) else { continue };
-        warnings.extend(unknown_plan(document, program.reads(), &format!("route_defaults.{key}")));
+        warnings.extend(unknown_plan(document, source, program.reads(), &format!("route_defaults.{key}")));
     }
 
     for (index, route) in document.routes.iter().enumerate() {
@@ -85,7 +85,7 @@ pub fn warnings(document: &GatewayConfiguration, programs: &Programs) -> Vec<Dia
             }
 
             if is_own {
-                warnings.extend(unknown_plan(document, program.reads(), &path));
+                warnings.extend(unknown_plan(document, source, program.reads(), &path));
             }
             warnings.extend(missing_caller(route, key, source, program.reads(), &path));
         }
@@ -103,10 +103,17 @@ fn is_default(document: &GatewayConfiguration, key: ExpressionKey<'_>, source: &
     defaults.any(|default| default == (key, source))
 }
 
-fn unknown_plan(document: &GatewayConfiguration, reads: &Reads, path: &str) -> Option<Diagnostic> {
+fn unknown_plan(
+    document: &GatewayConfiguration,
+    source: &ExpressionSource,
+    reads: &Reads,
+    path: &str,
+) -> Option<Diagnostic> {
+    // In `caller.?plan.orValue('free') == 'free'`, the name stands for tenants without a plan.
+    let is_fallback = |name: &str| source.as_str().replace('"', "'").contains(&format!("orValue('{name}')"));
     let plans = || document.plans.iter().map(|plan| plan.name.as_str());
     let name =
-        reads.plans.iter().find(|name| !name.is_empty() && plans().all(|plan| plan != name.as_str()))?;
+        reads.plans.iter().find(|name| !is_fallback(name) && plans().all(|plan| plan != name.as_str()))?;
     let help = nearest(name, plans()).unwrap_or_else(|| "define it under `plans`".to_owned());
     Some(Diagnostic::warning_at(path, format!("No tenant can have the plan {name:?}."), help))
 }
