@@ -27,7 +27,7 @@ install -Dm644 "$here/debian/logrotate" "$tree/etc/logrotate.d/quorumgate"
 install -Dm644 -t "$tree/usr/share/quorumgate" "$here/prometheus.rules.yaml" "$here/grafana.json"
 # The manual, with the examples that it links to. A trial of the examples leaves keys beside them.
 (cd "$root" && find docs config/examples config/schema config/deploy/grafana.json config/deploy/helm/files \
-    -regextype posix-extended -regex '.*\.(md|png|yaml|json|py|txt)' \
+    -regextype posix-extended -regex '.*\.(md|png|yaml|json|py)|.*/requirements.txt' \
     -exec install -Dm644 {} "$tree/usr/share/doc/quorumgate/{}" \;)
 install -Dm644 "$root/LICENSE" "$tree/usr/share/doc/quorumgate/copyright"
 licenses=$(dirname "$binary")/licenses

@@ -151,10 +151,21 @@ pub fn renew(dir: &Path, nodes: &[NodeName]) -> io::Result<IssuedFiles> {
         return Err(io::Error::new(io::ErrorKind::NotFound, text));
     }
     let mut files = Vec::new();
-    for (position, node) in nodes.iter().enumerate() {
-        files.extend(issue(dir, node, position, &ca, replace)?);
+    for node in nodes {
+        files.extend(issue(dir, node, position_in(dir, node)?, &ca, replace)?);
     }
     Ok(IssuedFiles { files })
+}
+
+/// The position of `node` among the nodes in `dir`, which is the same if they are renewed one by one.
+fn position_in(dir: &Path, node: &NodeName) -> io::Result<usize> {
+    let mut position = 0;
+    for entry in fs::read_dir(dir)? {
+        let file = entry?.file_name();
+        let name = file.to_str().and_then(|file| file.strip_suffix(".pem"));
+        position += usize::from(name.is_some_and(|name| name != "ca" && name < node.as_str()));
+    }
+    Ok(position)
 }
 
 /// Makes a certificate and a key for the node at `position` in its cluster, and stores them with `write`.

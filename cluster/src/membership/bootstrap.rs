@@ -49,7 +49,7 @@ pub enum BootstrapError {
     #[error(
         "this node's data directory is empty, but {} holds the data of a cluster. To keep that cluster, set \
          `data` to that directory and restart the node. To create an empty cluster beside it, run \
-         `quorumgate cluster init --force`",
+         `quorumgate cluster init --force`, which also ignores peers that do not respond",
         dir.display()
     )]
     NearbyData { dir: PathBuf },

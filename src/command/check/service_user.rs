@@ -14,6 +14,7 @@ use gateway_io::os::owner;
 
 /// The `User` of the packaged systemd unit.
 const UNIT_USER: &str = "quorumgate";
+const UNIT_NODE_FILE: &str = "/etc/quorumgate/node.yaml";
 
 pub struct ServiceUser {
     name: String,
@@ -42,9 +43,12 @@ impl ServiceUser {
 
     /// A key of the node file and a message for each file that this user cannot open.
     pub fn problems(&self, node_file: &Path, node: &NodeFile) -> Vec<(&'static str, String)> {
-        let mut files = vec![("name", node_file.to_owned())];
-        files.extend(tls_files(node));
+        let mut files = tls_files(node);
         files.extend(secret_files(node));
+        // Any other node file may be a draft.
+        if std::path::absolute(node_file).is_ok_and(|path| path == Path::new(UNIT_NODE_FILE)) {
+            files.push(("name", UNIT_NODE_FILE.into()));
+        }
 
         let mut problems = Vec::new();
         for (key, file) in files {
