@@ -5,6 +5,7 @@ mod aliases;
 mod canonical;
 mod diagnostics;
 mod examples;
+mod expressions;
 mod forms;
 mod forward_auth;
 mod grpc_web;

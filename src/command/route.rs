@@ -485,6 +485,45 @@ routes: [{name: r, match: {path: /}, respond: {status: 200}, access: public, quo
     }
 
     #[test]
+    fn expressions_are_evaluated_with_typed_claims_the_plan_and_the_body() {
+        let text = "
+upstreams: {a: {endpoints: 'http://a'}}
+issuers: {main: {issuer: 'https://id.example', audiences: api}}
+quotas: {free: {key: tenant, limit: 5/min}}
+plans: {pro: {}}
+tenants: {acme: {plan: pro}}
+routes:
+- name: r
+  match: {path: /}
+  upstream: a
+  access: {issuers: main}
+  require: {cleared: request.json.level <= caller.claims.org.level}
+  values: {owner: caller.tenant}
+  quotas: [{quota: free, when: caller.plan != 'pro'}]
+  rewrite: {template: '/of/{owner}'}";
+        let document = config::gateway::parse(text).expect("it is valid").value;
+        let received = request("POST", "a.example", "/").received().expect("a valid request");
+        let claims = [("tenant", "acme"), ("org.level", "3")];
+        let claims = BTreeMap::from(claims.map(|(name, value)| (name.to_owned(), vec![value.to_owned()])));
+        let explained = |body: &str| {
+            let mut explanation = explain(&document, &received, &claims);
+            let sample = Sample { received: &received, claims: &claims, plan: None, body: body.as_bytes() };
+            sample.explain(&document, &mut explanation);
+            render(&explanation)
+        };
+
+        let expected = "r matches, by prefix /
+  forwards as /of/acme
+  meets the rule cleared
+  value owner: acme
+  skips free
+";
+        assert_eq!(explained(r#"{"level": 3}"#), expected);
+        assert!(explained(r#"{"level": 4}"#).contains("with 403: the rule \"cleared\" is false"));
+        assert!(explained("level=3").contains("with 400: the route requires a JSON body"));
+    }
+
+    #[test]
     fn the_new_target_and_the_effective_settings_are_listed() {
         let text = "
 upstreams: {a: {endpoints: 'http://a'}}

@@ -9,6 +9,7 @@ mod llm_budgets;
 mod llm_meter;
 mod ordinary_limits;
 mod overdraft;
+mod patterns;
 mod quota_durability;
 mod quota_keys;
 mod quota_renames;

@@ -164,3 +164,29 @@ fn a_runnable_configuration_is_valid_and_self_contained() {
     assert_eq!((claims.kid.as_str(), claims.audience.as_str()), ("k1", "api"));
     assert_eq!(claims.scopes, ["a", "b"]);
 }
+
+#[test]
+fn expressions_are_replaced_and_listed() {
+    let text = "
+upstreams: {u: {endpoints: 'http://u'}}
+quotas: {logins: {key: {value: email}, limit: 50/min}}
+routes:
+- name: login
+  match: {path: /}
+  upstream: u
+  access: public
+  require: {post: request.method == 'POST'}
+  values: {email: request.json.email, weight: request.json.weight}
+  quotas: [{quota: logins, cost: {value: weight, max: 3}, when: has(request.json)}]
+";
+    let mut document = config::gateway::parse(text).expect("it is valid").value;
+    let substitutions = Substitutions::apply(&mut document);
+
+    let route = &document.routes[0];
+    assert!(route.require.is_empty() && route.charges[0].when.is_none());
+    assert_eq!(route.charges[0].cost.to_whole(), Some(3));
+    assert_eq!(document.quotas[0].key, [KeyPart::Address]);
+    assert_eq!(substitutions.lines().count(), 4);
+    assert!(Revision::parse("text", text).is_ok());
+    assert!(Revision::parse("text", &text.replace("request.method", "reqest.method")).is_err());
+}

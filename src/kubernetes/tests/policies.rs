@@ -309,3 +309,37 @@ fn a_policy_can_accept_a_granted_service_without_a_grant_for_its_upstream() {
     // but its anonymous callers may not skip a default quota
     assert!(!is_served(&base.replace("everyone: {key: address", "everyone: {key: tenant")));
 }
+
+#[test]
+fn a_policy_adds_rules_and_needs_a_grant_to_replace_a_default() {
+    let base = "
+upstreams: {}
+quotas: {by-user: {key: {value: user}, limit: 100/s}}
+teams: {shop: {require: [tls]}}
+route_defaults: {quotas: [by-user], require: {tls: request.scheme == 'https'}, values: {user: request.host}}
+routes: []
+";
+    for (namespace, keys, expected) in [
+        ("blog", "require: {read: request.method == 'GET'}, quotas: [by-user]", Ok(2)),
+        ("shop", "require: {tls: 'true'}", Ok(1)),
+        ("blog", "require: {tls: 'true'}", Err("RefNotPermitted")),
+        ("shop", "values: {user: request.path}", Err("RefNotPermitted")),
+        ("shop", "quotas: [{quota: by-user, when: 'false'}]", Err("InvalidPolicy")),
+        ("shop", "require: {read: reqest.method == 'GET'}", Err("InvalidPolicy")),
+    ] {
+        let mut cluster = TestCluster::new(base);
+        cluster.put(Kind::RoutePolicy, &format!("{namespace}/p"), &format!("access: public, {keys}"));
+        cluster.route(&format!("{namespace}/r"), "", &rule("/", &with_policy("p")));
+        let translation = cluster.translate();
+
+        match expected {
+            Ok(rules) => {
+                assert_eq!(find(&translation, "h/").expect("a route").require.len(), rules, "{keys}")
+            }
+            Err(reason) => {
+                assert_eq!(outcome(&translation, "h/"), "500", "{keys}");
+                assert_eq!(condition(status(&translation, "p"), "Accepted"), format!("False {reason}"));
+            }
+        }
+    }
+}

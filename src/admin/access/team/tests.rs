@@ -482,3 +482,28 @@ fn optional_credentials_need_a_grant_for_the_default_quotas_that_they_skip() {
         assert_verdict(&active, &active.replace("true", "true, optional: true"), expected);
     }
 }
+
+#[test]
+fn a_team_needs_a_grant_to_undo_a_default_expression() {
+    let defaults = "route_defaults: {quotas: shop, require: {staff: \"request.headers['x-staff'] == '1'\"}, \
+                    values: {pages: '2'}}\n";
+    let active = format!("{defaults}{ACTIVE}");
+    let granted = format!("{defaults}{}", with_grants("require: staff, values: pages, quotas: shop"));
+    for (keys, expected) in [
+        ("require: {own: 'true'}, values: {own: '1'}", ""),
+        ("require: {staff: 'true'}", "teams.pay.require"),
+        ("ignore_defaults: require", "teams.pay.require"),
+        ("values: {pages: '0'}", "teams.pay.values"),
+        ("quotas: [{quota: shop, when: 'false'}]", "teams.pay.quotas"),
+        ("quotas: [{quota: shop, cost: {value: pages, max: 2}}]", "teams.pay.quotas"),
+        ("forward_auth: {upstream: pay, path: /a, copy_headers: x-staff}", "cannot supply the header"),
+    ] {
+        let keys = format!("upstream: pay, {keys}");
+        assert_verdict(&active, &with_public_route(&active, &keys), expected);
+        assert_verdict(&granted, &with_public_route(&granted, &keys), "");
+    }
+
+    // The team keeps an exception that an owner has made.
+    let exempt = with_public_route(&active, "upstream: pay, ignore_defaults: require");
+    assert_verdict(&exempt, &exempt.replace("ignore_defaults", "timeout: 1s, ignore_defaults"), "");
+}
