@@ -23,9 +23,12 @@ check_macos() {
     step "macOS: all targets compile"
     virtualenv zig ziglang==0.17.1
     local zig=(target/zig/lib/*/site-packages/ziglang/zig)
-    CRATE_CC_NO_DEFAULTS=1 \
-        CC_aarch64_apple_darwin="$PWD/${zig[0]} cc -target aarch64-macos -g0 -fno-sanitize=undefined" \
-        AR_aarch64_apple_darwin="$PWD/${zig[0]} ar" \
+    # The last CPU wins. Zig does not know the one that mimalloc names.
+    printf '#!/bin/sh\nexec "%s" cc -target aarch64-macos -g0 -fno-sanitize=undefined "$@" -mcpu=apple_m1\n' \
+        "$PWD/${zig[0]}" >target/zig/cc
+    chmod +x target/zig/cc
+
+    CRATE_CC_NO_DEFAULTS=1 CC_aarch64_apple_darwin=$PWD/target/zig/cc AR_aarch64_apple_darwin=ar \
         cross_cargo check --target "$MACOS" --workspace --all-targets
 }
 
