@@ -135,7 +135,8 @@ problem_types! {
     NotSupported("not-supported", NOT_IMPLEMENTED, Unimplemented) {
         title: "Not supported by the gateway",
         cause: "The request uses `TRACE`, plain `CONNECT`, `OPTIONS *`, a transfer coding other than \
-            `chunked`, an extended `CONNECT` that the route or its upstream does not support, or an \
+            `chunked`, an extended `CONNECT` that the route or its upstream does not support, an upgrade \
+            or a gRPC call whose body an auth service would have to read, or an \
             `Idempotency-Key` on a gRPC call to a route with `idempotency_keys`. `detail` says which.",
         remedy: "Avoid the feature. For extended `CONNECT`, list the protocol in the route's `upgrades` and \
             use an HTTP/1.1 upstream.",

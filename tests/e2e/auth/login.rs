@@ -94,6 +94,8 @@ fn gateway(provider: &Provider, upstream: &Upstream, leeway: &str) -> String {
          - {{name: api, match: {{path: /api}}, upstream: echo, access: {{issuers: [main], login: true, scopes: [read], \
            forward_credential: true, session_token: access_token}}}}\n\
          - {{name: admin, match: {{path: /admin}}, upstream: echo, access: {{issuers: [main], login: true, scopes: [admin]}}}}\n\
+         - {{name: home, match: {{path: /home}}, upstream: echo, access: {{issuers: [main], login: true, \
+           optional: true, identity_headers: {{x-user: client}}}}}}\n\
          - {{name: daily, match: {{path: /daily}}, upstream: echo, access: {{issuers: [main], login: true}}, quotas: [daily]}}\n",
         upstream.address,
         issuer("main"),
@@ -184,6 +186,13 @@ fn a_session_is_renewed_only_for_its_user_and_at_its_provider() {
     site.provider.issues(json!({"sub": "admin"}));
     let response = site.get(0, "/web", &[("cookie", &second)]);
     assert_eq!((response.status, cookies(&response).as_str()), (401, ""));
+    // but an optional route serves that visitor anonymously, like one without a session
+    let valid = site.session(json!({"sub": "ann"}));
+    site.provider.issues(json!({"sub": "admin"}));
+    for (session, is_known) in [(valid.as_str(), true), (second.as_str(), false), ("a=b", false)] {
+        let response = site.get(0, "/home", &[("cookie", session), ("accept", "text/html")]);
+        assert_eq!((response.status, response.body.contains("x-user")), (200, is_known), "{response:?}");
+    }
     // and a renamed cookie does not take its refresh token to another provider
     assert_eq!(site.status(0, "/guests", &third.replace("session-main", "session-guests")), 401);
     assert_eq!(*site.provider.renewals_at_guests.lock().expect("no panic"), 0);
