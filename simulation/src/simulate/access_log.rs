@@ -43,9 +43,11 @@ pub struct Minute<'p> {
     pub start: Timestamp,
     /// Less than a minute if the whole log is shorter.
     pub length_ms: u64,
+    /// The slowest successful response of the whole logs, by route. Other proxies' routes have no name.
+    pub slowest_headers_ms: BTreeMap<String, u64>,
     logs: Vec<Log<'p>>,
-    /// The valid requests of each Unix second.
-    per_second: BTreeMap<i64, u64>,
+    /// For each Unix second, the requests whose millisecond is not logged.
+    unplaced: BTreeMap<i64, u64>,
 }
 
 impl<'p> Minute<'p> {
@@ -56,13 +58,24 @@ impl<'p> Minute<'p> {
     pub fn busiest(paths: &'p [PathBuf], notes: &mut Vec<String>) -> Result<Self, LogError> {
         let mut logs = Vec::new();
         let mut per_second: BTreeMap<i64, u64> = BTreeMap::new();
+        let mut unplaced: BTreeMap<i64, u64> = BTreeMap::new();
+        let mut slowest_headers_ms: BTreeMap<String, u64> = BTreeMap::new();
         let mut first_end_ms = i64::MAX;
         for path in paths {
             let log = Log::open(path)?;
             let lines = log.read(&mut |entry| {
                 first_end_ms = first_end_ms.min(entry.ended_ms);
+                let second = entry.arrived_ms.div_euclid(1_000);
                 if entry.is_valid() && per_second.len() <= SECONDS_MAX {
-                    *per_second.entry(entry.arrived_ms.div_euclid(1_000)).or_default() += 1;
+                    *per_second.entry(second).or_default() += 1;
+                }
+                if entry.has_whole_seconds() && entry.may_be_valid() && unplaced.len() <= SECONDS_MAX {
+                    *unplaced.entry(second).or_default() += 1;
+                }
+
+                if let (Some(time), 200..400) = (entry.response_time, entry.status) {
+                    let slowest_ms = slowest_headers_ms.entry(entry.route.unwrap_or_default()).or_default();
+                    *slowest_ms = time.headers_ms.max(*slowest_ms);
                 }
             })?;
             notes.extend(lines.describe(path, paths.len() > 1)?);
@@ -77,7 +90,7 @@ impl<'p> Minute<'p> {
 
         let (start_s, length_s) = busiest_window(&per_second)?;
         let start = Timestamp::from_second(start_s).unwrap_or_default();
-        Ok(Self { start, length_ms: length_s.unsigned_abs() * 1_000, logs, per_second })
+        Ok(Self { start, length_ms: length_s.unsigned_abs() * 1_000, slowest_headers_ms, logs, unplaced })
     }
 
     /// Calls `each` with every request and its millisecond of the minute. Adds what it leaves out to `notes`.
@@ -106,7 +119,7 @@ impl<'p> Minute<'p> {
             // Sent all at once, the requests of a second would exceed a burst that they did not exceed.
             if entry.has_whole_seconds() {
                 let second = entry.arrived_ms.div_euclid(1_000);
-                let all = self.per_second.get(&second).copied().unwrap_or(1);
+                let all = self.unplaced.get(&second).copied().unwrap_or(1);
                 let earlier = seen.entry(second).or_default();
                 at_ms = at_ms - at_ms % 1_000 + (*earlier % all) * 1_000 / all;
                 *earlier += 1;

@@ -17,6 +17,7 @@ use crate::setup::client::ClientPlan;
 use crate::text;
 
 const DAY_S: f64 = 86_400.0;
+const TENANTS_MAX: usize = 100;
 
 /// What these clients charge to each key of the enforced quotas, per second.
 pub fn per_second(clients: &[ClientPlan], costs: &Costs, revision: &Revision) -> BTreeMap<Bucket, f64> {
@@ -87,10 +88,9 @@ pub fn victims(mut buckets: Vec<(f64, Bucket)>) -> String {
 
     let mut seen = BTreeSet::new();
     buckets.retain(|(_, bucket)| seen.insert(bucket.tenant().map(str::to_owned)));
-    Vec::from_iter(
-        buckets.iter().map(|(lasts_s, it)| format!("{} {}", it.tenant().unwrap_or_default(), show(*lasts_s))),
-    )
-    .join(", ")
+    let tenants =
+        buckets.iter().map(|(lasts_s, it)| format!("{} {}", it.tenant().unwrap_or_default(), show(*lasts_s)));
+    text::first_of(TENANTS_MAX, tenants)
 }
 
 /// Such as "after 2 min".

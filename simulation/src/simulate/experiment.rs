@@ -111,7 +111,13 @@ impl Experiment {
         whole: &Traffic,
         flows: &[Flow],
     ) -> Result<(), SimulateError> {
-        let untested = untested::describe(flows, &whole.unknown, before, after);
+        let mut untested = untested::describe(flows, &whole.unknown, before, after);
+        let left_out = reduction::total(&whole.flows) - reduction::total(flows);
+        if left_out > 0 {
+            let requests = text::count(left_out, "request");
+            untested.push(format!("Not tested, because the traffic is reduced (try --max-rate): {requests}"));
+        }
+
         let is_unrouted = |flow: &Flow| flow.destinations[1].route == NO_ROUTE;
         let unrouted = whole.flows.iter().filter(|flow| is_unrouted(flow));
         let mut lost_routes = BTreeSet::from_iter(unrouted.map(|flow| flow.destinations[0].route.as_str()));
@@ -324,7 +330,7 @@ fn describe(traffic: &Traffic) -> String {
 
     format!(
         "{} every {}, of {} on {}, {}",
-        text::count(flows.iter().map(Flow::requests).sum(), "request"),
+        text::count(reduction::total(flows), "request"),
         duration::show(traffic.period_ms),
         if tenants.is_empty() {
             "anonymous clients".to_owned()

@@ -13,7 +13,7 @@ use crate::text;
 /// The flows of a tenant, or those of an address without one.
 type Sender = Vec<Flow>;
 
-fn total(flows: &[Flow]) -> usize {
+pub fn total(flows: &[Flow]) -> usize {
     flows.iter().map(Flow::requests).sum()
 }
 

@@ -215,7 +215,6 @@ fn sentences(case: &CaseSummary<'_>) -> Vec<String> {
 
     sentences.extend(case.failures.iter().map(|it| format!("{} × {}: {}", it.count, it.cause, it.advice)));
     sentences.extend_from_slice(&case.findings);
-    sentences.extend_from_slice(&case.untested);
     match case.recovery_ms {
         Some(0) if case.has_faults => sentences.push("All nodes were ready when the fault ended.".to_owned()),
         Some(ms) if case.has_faults => {
@@ -223,6 +222,7 @@ fn sentences(case: &CaseSummary<'_>) -> Vec<String> {
         }
         _ if case.total.baseline.is_some()
             && sentences.is_empty()
+            && case.untested.is_empty()
             && !case.has_harm()
             && case.expectations.iter().all(|it| it.met) =>
         {
@@ -231,5 +231,6 @@ fn sentences(case: &CaseSummary<'_>) -> Vec<String> {
         _ => {}
     }
     sentences.extend(case.expectations.iter().map(ToString::to_string));
+    sentences.extend_from_slice(&case.untested);
     sentences
 }

@@ -120,6 +120,7 @@ routes: [{name: llm, match: {path: /v1}, upstream: llm, access: public, meter: {
 fn what_the_log_cannot_show_is_not_tested() {
     let own = line(json!({}));
     let nginx = nginx_line("/orders/1", 200, "");
+    let slow_at_night = line(json!({"upstream_us": 9, "total_us": 9})) + &own.replace("T12", "T23");
     let setting = |text: &str| SHOP.replace("upstream: shop", &format!("upstream: shop, {text}"));
     for (after, log, ending) in [
         (with_route("path: /orders, headers: {x-beta: x}"), &own, "which requests match the route: new"),
@@ -131,6 +132,8 @@ fn what_the_log_cannot_show_is_not_tested() {
         (setting("body_bytes_max: 1KiB"), &own, "`body_bytes_max`: orders"),
         (setting("timeout: 1s"), &nginx, "`timeout`: orders"),
         (setting("timeout: 1s"), &own, ""),
+        (setting("timeout: 1s"), &slow_at_night, "not replayed on the route: orders"),
+        (SHOP.replace("upstream: shop", "upstream: blog"), &own, "`upstream`: orders"),
         (
             with_route("path: /orders/1").replace("120/min", "1/min"),
             &(own.clone() + &own.replace("/1", "/2")),

@@ -41,6 +41,9 @@ pub struct Unknown {
     pub queries: bool,
     pub addresses: bool,
     pub models: bool,
+    pub response_times: bool,
+    /// All that is known of the time outside the replayed minute. See `Minute::slowest_headers_ms`.
+    pub slowest_headers_ms: BTreeMap<String, u64>,
     /// The routes that may have each other's requests.
     pub routes: BTreeSet<String>,
 }
@@ -82,8 +85,9 @@ impl Flow {
         self.client.replay.as_ref().map_or(0, |replay| replay.at_ms.len())
     }
 
-    pub fn has_response_times(&self) -> bool {
-        self.client.replay.as_ref().is_some_and(|replay| !replay.response_times.is_empty())
+    /// `None` if it has no response times.
+    pub fn slowest_headers_ms(&self) -> Option<u64> {
+        self.client.replay.as_ref()?.response_times.iter().map(|time| time.headers_ms).max()
     }
 }
 

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use config::action::Action;
 use config::cost::Cost;
 use config::gateway::GatewayConfiguration;
 use config::ids::QuotaName;
@@ -33,9 +34,6 @@ const SECTIONS: &[&str] = &[
 const ROUTE_KEYS: &[&str] = &[
     "name",
     "priority",
-    "respond",
-    "redirect",
-    "usage",
     "idempotent",
     "importance",
     "fallback",
@@ -48,8 +46,6 @@ const UPSTREAM_KEYS: &[&str] = &["retries_max", "eject_after", "eject_for", "eje
 const MODEL_KEYS: &[&str] = &["api", "fallbacks", "cooldown"];
 /// Keys of routes, upstreams and models that only requests with response times test.
 const TIMED_KEYS: &[&str] = &[
-    "upstream",
-    "split",
     "timeout",
     "total_timeout",
     "hedge_after",
@@ -67,18 +63,28 @@ pub fn describe(flows: &[Flow], unknown: &Unknown, before: &Revision, after: &Re
     let old_routes = by_name(&before.written);
     let new_routes = by_name(&after.written);
 
-    // Each route before and after the change, and whether their common requests have response times.
-    let mut moves: BTreeMap<[&str; 2], bool> = BTreeMap::new();
+    // Each route before and after the change, and the slowest response headers of their common requests.
+    let mut moves: BTreeMap<[&str; 2], Option<u64>> = BTreeMap::new();
     for flow in flows {
         let names = [flow.destinations[0].route.as_str(), flow.destinations[1].route.as_str()];
-        *moves.entry(names).or_default() |= flow.has_response_times();
+        let slowest_ms = moves.entry(names).or_default();
+        *slowest_ms = flow.slowest_headers_ms().max(*slowest_ms);
     }
 
     let mut reasons: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
-    for (&[from, to], has_times) in &moves {
+    for (&[from, to], slowest_ms) in &moves {
         let Some(new) = new_routes.get(to) else { continue };
         let old = old_routes.get(from).unwrap_or(new);
-        if let Some(reason) = no_effect_shown(change.untested_keys(old, new, *has_times)) {
+        if matches!(&new.action, Action::Respond(respond) if respond.status >= 400) {
+            continue;
+        }
+
+        if change.misses_timeouts(old, new, slowest_ms.unwrap_or(0)) {
+            let reason = "the log has responses above the new timeout that are not replayed on the route";
+            reasons.entry(reason.to_owned()).or_default().insert(to);
+        }
+        let has_times = slowest_ms.is_some() && !unknown.response_times;
+        if let Some(reason) = no_effect_shown(change.untested_keys(old, new, has_times)) {
             reasons.entry(reason).or_default().insert(to);
         }
     }
@@ -157,6 +163,15 @@ impl<'c> Change<'c> {
         }
     }
 
+    /// Whether a lowered timeout suffices for the replayed requests, but not for the whole log.
+    fn misses_timeouts(&self, old: &Route, new: &Route, replayed_ms: u64) -> bool {
+        let slowest = &self.unknown.slowest_headers_ms;
+        let logged_ms = slowest.get(old.name.as_str()).max(slowest.get("")).copied().unwrap_or(0);
+        let lowered = timeout(self.after, new);
+        lowered < timeout(self.before, old)
+            && (Duration::from_millis(replayed_ms)..Duration::from_millis(logged_ms)).contains(&lowered)
+    }
+
     fn is_unlogged(&self, conditions: &Match) -> bool {
         !(conditions.headers.is_empty() && conditions.cookies.is_empty() && conditions.claims.is_empty())
             || conditions.scheme.is_some()
@@ -201,6 +216,11 @@ impl<'c> Change<'c> {
             }
         }
 
+        let [was, is] = [before, after].map(|it| it.plans.iter().map(|plan| &plan.models));
+        if self.unknown.models && new.meter.is_some() && was.ne(is) {
+            keys.insert("plans".to_owned());
+        }
+
         if has_times {
             keys.retain(|key| !TIMED_KEYS.contains(&key.as_str()));
         }
@@ -221,6 +241,14 @@ impl<'c> Change<'c> {
             && !quota.key.iter().any(is_unknown)
             && (has_times || quota.kind() != QuotaKind::Concurrency)
     }
+}
+
+/// How long a route waits for the response headers.
+fn timeout(revision: &Revision, route: &Route) -> Duration {
+    let upstreams =
+        revision.written.upstreams.iter().filter(|it| route.upstreams().any(|name| *name == it.name));
+    let own = route.timeout.or_else(|| upstreams.map(|upstream| upstream.response_timeout).min());
+    own.into_iter().chain(route.total_timeout).min().unwrap_or(Duration::MAX)
 }
 
 fn by_name(configuration: &GatewayConfiguration) -> BTreeMap<&str, &Route> {

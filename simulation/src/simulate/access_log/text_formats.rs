@@ -23,7 +23,12 @@ pub(super) fn parse(line: &str) -> Option<Entry> {
 
     let (method, target) = request.split_once(' ')?;
     let (path, _version) = target.rsplit_once(" HTTP/")?;
+    let (host, path) = match path.strip_prefix("http://").or(path.strip_prefix("https://")) {
+        Some(url) => url.find('/').map_or((url, "/"), |slash| url.split_at(slash)),
+        None => ("", path),
+    };
     let entry = Entry {
+        host: given(host),
         method: method.to_owned(),
         // nginx writes `\xC3` for a byte that is not ASCII.
         path: Some(path.replace("\\x", "%")),
@@ -136,7 +141,10 @@ fn client_address(hops: &str) -> Option<IpAddr> {
         Err(_) => hop.trim_matches(['[', ']']).parse::<IpAddr>().ok(),
     };
     let is_private = |address: &IpAddr| match address {
-        IpAddr::V4(address) => address.is_private() || address.is_loopback(),
+        // Pods often have addresses of 100.64.0.0/10.
+        IpAddr::V4(address) => {
+            matches!(address.octets(), [100, 64..128, ..]) || address.is_private() || address.is_loopback()
+        }
         IpAddr::V6(address) => address.is_unique_local() || address.is_loopback(),
     };
     let hops = Vec::from_iter(hops.split(',').filter_map(|hop| Some(parse(hop.trim())?.to_canonical())));

@@ -72,7 +72,7 @@ pub fn of_logs(
         flows,
         period_ms: minute.length_ms,
         costs: collector.costs,
-        unknown: collector.unknown,
+        unknown: Unknown { slowest_headers_ms: minute.slowest_headers_ms, ..collector.unknown },
         source: format!("from the log at {}", minute.start),
     })
 }
@@ -118,6 +118,7 @@ impl Collector {
         self.unknown.hosts |= entry.host.is_none();
         self.unknown.queries |= is_own;
         self.unknown.addresses |= entry.address.is_none();
+        self.unknown.response_times |= entry.format == Format::Combined;
         self.unknown.models |= lacks_model;
 
         let path = shown_path(entry).to_ascii_lowercase();
@@ -166,7 +167,7 @@ impl Collector {
     }
 
     fn take_flows(&mut self, every_ms: u64, routers: &[Router<'_>]) -> Vec<Flow> {
-        // Numbers keep addresses out of a plan.
+        // Simulated clients have numbered addresses.
         let mut numbers = BTreeMap::new();
         let mut flows = Vec::new();
         for (key, mut requests) in std::mem::take(&mut self.flows) {
