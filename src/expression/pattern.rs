@@ -30,9 +30,7 @@ impl Pattern {
         let too_large = || {
             let limit = SIZE_BYTES_MAX >> 10;
             CompileError::new(offset, format!("the regular expressions exceed {limit} KiB when compiled"))
-                .with_help(
-                    "write `+` or `*` for a count such as `{1,500}`, and test the length with `size(...)`",
-                )
+                .with_help("replace counts such as `{1,500}` with `+` or `*`; `size(...)` can test a length")
         };
 
         // In UTF-8 mode, the search would start again after each empty match inside a character.

@@ -225,7 +225,7 @@ fn maps_iterate_in_sorted_order() {
 
 #[test]
 fn patterns_are_unanchored_and_have_the_classes_of_re2() {
-    assert_eq!(test(r"request.json.matches(r'\b[\w.]{1,64}@\d+$')", r#""é a.b@12""#), Ok(true));
+    assert_eq!(test(r"request.json.matches(r'\b[\w.]+@\d+$')", r#""é a.b@12""#), Ok(true));
     assert_eq!(test(r"request.json.matches(r'\d')", r#""٣""#), Ok(false));
     assert!(rule("request.path.matches('a[ab]{30}c')").unwrap_err().message.contains("512 KiB"));
 }
