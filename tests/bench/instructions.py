@@ -3,6 +3,7 @@
     python3 tests/bench/instructions.py --binary target/release/quorumgate --baseline OLD_BINARY
 
 With a baseline, it fails if a workload needs over 3 % more instructions. Needs Valgrind and nginx.
+It also fails if the rule of `own-org` adds over 5 % to `any-org`, which is the same route without it.
 
 Some workloads run only if --workloads names them. `access-log` leaves out the thread that writes the file. Under Valgrind, `tls-handshake`
 may use other cryptographic routines, and the 1 MB workloads depend on how many bytes each read returns.
@@ -27,11 +28,22 @@ from workloads import (
     nginx,
 )
 
-from cluster import PATIENCE_S, free_ports, run, until
+from cluster import PATIENCE_S, free_ports, run, tenant, until
 
 REGRESSION = 1.03
+RULE_OVERHEAD_MAX = 1.05
+# These run on a node of their own, so that the others have the same configuration as a baseline without expressions.
+RULE_WORKLOADS = {name: Workload(f"/{name}/{tenant(0)}/export", tenants=1) for name in ["any-org", "own-org"]}
+RULE_ROUTES = """\
+  - {name: any-org, match: {path: {template: "/any-org/{org}/export"}}, upstream: service, access: {issuers: [dev]}}
+  - name: own-org
+    match: {path: {template: "/own-org/{org}/export"}}
+    upstream: service
+    access: {issuers: [dev]}
+    require: {own-org: request.params.org == caller.claims.tenant || 'admin' in caller.claims.roles}
+"""
 DEFAULT_WORKLOADS = ["plain", "new-connection", "jwt", "jwt-3-quotas", "jwt-3-quotas-monthly", "1000-tenants"]
-DEFAULT_WORKLOADS += ["1000-tenants-usual", "ten-headers"]
+DEFAULT_WORKLOADS += ["1000-tenants-usual", "ten-headers", *RULE_WORKLOADS]
 SLOW_WORKLOADS = ["tls-handshake", "1mb-download", "1mb-upload"]
 # A node records its first few thousand requests for `explain`, and later only a sample.
 WARM_UP_REQUESTS = 8000
@@ -80,9 +92,15 @@ def measure(binary, names, connection_count, folder):
     """Instructions per request, by workload. Leaves each workload's profile below `folder`."""
     counts = {}
     for access_log in (False, True):
-        if group := [name for name in names if WORKLOADS[name].access_log == access_log]:
+        if group := [name for name in names if name in WORKLOADS and WORKLOADS[name].access_log == access_log]:
             counts |= measure_node(binary, group, connection_count, pathlib.Path(tempfile.mkdtemp(dir=folder)), access_log)
+    if (group := [name for name in names if name in RULE_WORKLOADS]) and has_expressions(binary):
+        counts |= measure_node(binary, group, connection_count, pathlib.Path(tempfile.mkdtemp(dir=folder)), False)
     return counts
+
+
+def has_expressions(binary: pathlib.Path) -> bool:
+    return b"--body" in subprocess.check_output([binary, "route", "explain", "--help"])
 
 
 def measure_node(binary: pathlib.Path, names: list[str], connection_count: int, folder: pathlib.Path, access_log: bool) -> dict[str, float]:
@@ -95,7 +113,8 @@ def measure_node(binary: pathlib.Path, names: list[str], connection_count: int, 
     has_monthly = has_calendar_quotas(binary)
     (folder / "dev.secret").write_bytes(secret)
     (folder / "node.yaml").write_text(NODE.format(peer, http, admin) + settings)
-    (folder / "gateway.yaml").write_text(configuration(upstream, has_monthly))
+    rules = RULE_ROUTES if RULE_WORKLOADS.keys() & names else ""
+    (folder / "gateway.yaml").write_text(configuration(upstream, has_monthly) + rules)
     callgrind = ["valgrind", "--tool=callgrind", "--separate-threads=yes", "--instr-atstart=no", "--callgrind-out-file=counts"]
     # Valgrind runs one thread at a time, and by default lets a busy worker starve the Raft thread.
     callgrind.append("--fair-sched=yes")
@@ -114,7 +133,7 @@ def measure_node(binary: pathlib.Path, names: list[str], connection_count: int, 
             for name in names:
                 if "monthly" in name and not has_monthly:
                     continue
-                workload = WORKLOADS[name]
+                workload = (WORKLOADS | RULE_WORKLOADS)[name]
                 requests = [head + workload.request_bytes * b"x" for head in workload.requests(secret)]
                 count = SLOW_REQUESTS if name in SLOW_WORKLOADS else REQUESTS
                 port = https if workload.full_handshake else http
@@ -163,6 +182,8 @@ def main():
     for name, count in counts.items():
         comparison = f"   baseline {baseline[name]:8.0f}   ratio {ratios[name]:.3f}" if name in ratios else ""
         print(f"{name:22} {count:8.0f}{comparison}")
+    if RULE_WORKLOADS.keys() <= counts.keys() and counts["own-org"] > RULE_OVERHEAD_MAX * counts["any-org"]:
+        sys.exit("The rule of own-org adds over 5 % of instructions")
     if regressions := [name for name, ratio in ratios.items() if ratio > REGRESSION]:
         sys.exit(f"Over 3 % more instructions than the baseline: {', '.join(sorted(regressions))}")
 
