@@ -111,7 +111,7 @@ pub(crate) enum Function {
     NonZero,
     /// The greatest or least number of a list.
     Extreme(Ordering),
-    Matches(Box<Pattern>),
+    Matches(Pattern),
 }
 
 impl Function {

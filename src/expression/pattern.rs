@@ -1,24 +1,31 @@
 //! The regular expressions of `matches`.
 //!
-//! Each is compiled to a complete DFA, which takes one table look-up per byte. A lazy DFA can take a thousand
-//! times as long on a chosen input, depending on what it has cached, so its cost could not be charged.
+//! A complete DFA takes one table look-up per byte. Where it would be too large, as for `a.{0,30}b`, each search
+//! builds the transitions that it needs, and is charged for them. Searches share no cache, so that their cost
+//! does not depend on earlier requests.
 
 use std::error::Error;
 
-use regex_automata::Input;
 use regex_automata::dfa::{Automaton, StartKind, dense};
 use regex_automata::nfa::thompson::{self, WhichCaptures};
+use regex_automata::{Input, hybrid};
 
-use crate::budget::Budget;
+use crate::budget::{Budget, CALL};
 use crate::error::{CompileError, Reason};
 
 const LEN_BYTES_MAX: usize = 512;
 /// For all patterns of an expression. A route's regular expression may use as much, with its cache.
 pub(crate) const SIZE_BYTES_MAX: usize = 512 << 10;
+/// With more NFA states, building transitions would exceed the work limit even for ordinary inputs.
+const LAZY_STATES_MAX: usize = 1_000;
 const UNITS_PER_BYTE: usize = 3;
+const UNITS_PER_STATE: usize = 10;
 
 #[derive(Debug)]
-pub(crate) struct Pattern(dense::DFA<Vec<u32>>);
+pub(crate) enum Pattern {
+    Complete(Box<dense::DFA<Vec<u32>>>),
+    Lazy(Box<hybrid::dfa::DFA>),
+}
 
 impl Pattern {
     /// Subtracts the compiled size from `free_bytes`. Errors are reported at `offset`.
@@ -52,17 +59,54 @@ impl Pattern {
             .accelerate(false)
             .dfa_size_limit(Some(*free_bytes))
             .determinize_size_limit(Some(*free_bytes));
-        let dfa = dense::Builder::new().configure(config).build_from_nfa(&nfa).map_err(|_| too_large())?;
-        *free_bytes = free_bytes.saturating_sub(dfa.memory_usage());
-        Ok(Self(dfa))
+        if let Ok(dfa) = dense::Builder::new().configure(config).build_from_nfa(&nfa) {
+            *free_bytes = free_bytes.saturating_sub(dfa.memory_usage());
+            return Ok(Self::Complete(dfa.into()));
+        }
+
+        if nfa.states().len() > LAZY_STATES_MAX {
+            return Err(too_large());
+        }
+        // The failed attempt counts too, which bounds the time to compile an expression.
+        *free_bytes = (*free_bytes / 4 * 3).checked_sub(nfa.memory_usage()).ok_or_else(too_large)?;
+        let dfa = hybrid::dfa::Builder::new().build_from_nfa(nfa).map_err(|_| too_large())?;
+        Ok(Self::Lazy(dfa.into()))
     }
 
     /// Whether any part of `text` matches.
     pub(crate) fn is_match(&self, text: &str, budget: &mut Budget) -> Result<bool, Reason> {
         budget.charge(text.len() * UNITS_PER_BYTE)?;
-        let found = self.0.try_search_fwd(&Input::new(text).earliest(true));
-        Ok(found.map_err(|_| Reason::InvalidArgument)?.is_some())
+        match self {
+            Self::Complete(dfa) => {
+                let found = dfa.try_search_fwd(&Input::new(text).earliest(true));
+                Ok(found.map_err(|_| Reason::InvalidArgument)?.is_some())
+            }
+            Self::Lazy(dfa) => search_lazily(dfa, text, budget),
+        }
     }
+}
+
+fn search_lazily(dfa: &hybrid::dfa::DFA, text: &str, budget: &mut Budget) -> Result<bool, Reason> {
+    let transition_cost = CALL + UNITS_PER_STATE * dfa.get_nfa().states().len();
+    // For the cache, and the transitions at the start and at the end.
+    budget.charge(4 * transition_cost)?;
+    let mut cache = dfa.create_cache();
+    let mut state =
+        dfa.start_state_forward(&mut cache, &Input::new(text)).map_err(|_| Reason::TooMuchWork)?;
+
+    for byte in text.bytes() {
+        // A match, or a state from which nothing can match.
+        if state.is_tagged() {
+            break;
+        }
+        let mut next = dfa.next_state_untagged(&cache, state, byte);
+        if next.is_unknown() {
+            budget.charge(transition_cost)?;
+            next = dfa.next_state(&mut cache, state, byte).map_err(|_| Reason::TooMuchWork)?;
+        }
+        state = next;
+    }
+    Ok(state.is_match() || dfa.next_eoi_state(&mut cache, state).map_err(|_| Reason::TooMuchWork)?.is_match())
 }
 
 /// CEL has the syntax of RE2, in which `\d`, `\s`, `\w` and `\b` know only ASCII, and `\<` is a literal.

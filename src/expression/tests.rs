@@ -227,7 +227,21 @@ fn maps_iterate_in_sorted_order() {
 fn patterns_are_unanchored_and_have_the_classes_of_re2() {
     assert_eq!(test(r"request.json.matches(r'\b[\w.]+@\d+$')", r#""é a.b@12""#), Ok(true));
     assert_eq!(test(r"request.json.matches(r'\d')", r#""٣""#), Ok(false));
-    assert!(rule("request.path.matches('a[ab]{30}c')").unwrap_err().message.contains("512 KiB"));
+    assert!(rule("request.path.matches('a{100000}')").unwrap_err().message.contains("512 KiB"));
+}
+
+#[test]
+fn a_pattern_without_a_small_dfa_is_charged_for_the_transitions_that_it_builds() {
+    let expression = rule("request.json.matches('1.{20}x')").unwrap();
+    let search = |text: String| Evaluator::new(&sample(&json!(text).to_string())).condition(&expression);
+    for (gap, end, expected) in
+        [(20, "", true), (20, ".", true), (20, "...", true), (19, "", false), (50_000, "", false)]
+    {
+        assert_eq!(search(format!("é1{}x{end}", "é".repeat(gap))), Ok(expected));
+    }
+
+    let error = search((0..2_000).map(|number| format!("{number:b}")).collect()).unwrap_err();
+    assert!(error.to_string().contains("work limit"));
 }
 
 #[test]

@@ -144,7 +144,7 @@ impl Checker<'_> {
         };
 
         let pattern = Pattern::compile(source, self.offset(pattern), &mut self.free_pattern_bytes)?;
-        Ok((self.apply(text, Function::Matches(pattern.into()), "matches", vec![node])?, Type::Bool))
+        Ok((self.apply(text, Function::Matches(pattern), "matches", vec![node])?, Type::Bool))
     }
 
     /// Takes several numbers, or one list of them.

@@ -34,6 +34,8 @@ const OPERATIONS: &[&str] = &[
     "s.substring(1) == ''",
     "s.lowerAscii() == ''",
     "s.matches('a[ab]{6}c')",
+    "j.bits.matches('1[01]{900}c')",
+    "j.bits.matches('[01]*1(0?1?){200}1[01]{20}c')",
     "double(j.digits) == 1.0",
     "string(j.double) == ''",
     "int('a' + string(i)) == 0",
@@ -51,6 +53,7 @@ fn body(bytes: usize) -> String {
     );
     let mut body =
         json!({"list": vec![1; bytes / 6], "map": map, "digits": digits, "double": 5.0e-310, "text": ""});
+    body["bits"] = (0..bytes / 64).map(|number| format!("{number:b}")).collect::<String>().into();
     body["text"] = "a".repeat(bytes - body.to_string().len()).into();
     body.to_string()
 }
@@ -80,7 +83,8 @@ fn main() -> io::Result<()> {
     writeln!(io::stdout(), "{:>10} {:>10}", "16 KiB", "1 MiB")?;
 
     for operation in OPERATIONS {
-        let condition = vec![*operation; 1_900 / (operation.len() + 2)].join("||");
+        let copies = if operation.contains("matches") { 2 } else { 1_900 / (operation.len() + 2) };
+        let condition = vec![*operation; copies].join("||");
         let source = format!("[request.json].all(j, [j.text].all(s, j.list.exists(i, {condition})))");
         let expression = Expression::compile(&source, Purpose::Condition).expect(operation);
 
