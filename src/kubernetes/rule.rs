@@ -97,6 +97,11 @@ pub(crate) enum RuleError {
          add {name} to `teams.{namespace}.{section}`."
     )]
     DefaultInput { namespace: String, section: &'static str, name: String, header: String },
+    #[error(
+        "`credential_from` would hide an input of {name} in `route_defaults.{section}`. Change it, or let an \
+         operator add {name} to `teams.{namespace}.{section}`."
+    )]
+    HiddenInput { namespace: String, section: &'static str, name: String },
     #[error("The rule needs the setting `{0}`, which is available once all gateway nodes are upgraded.")]
     NewerKey(&'static str),
     #[error("The generated route name {0} is already in use. Give each rule a unique name.")]
@@ -112,7 +117,9 @@ impl RuleError {
         match self {
             Self::Policy(_, error) => error.reason(),
             Self::ReservedHost(_) => "HostnameReserved",
-            Self::DefaultQuotaKey { .. } | Self::DefaultInput { .. } => "HeaderNotPermitted",
+            Self::DefaultQuotaKey { .. } | Self::DefaultInput { .. } | Self::HiddenInput { .. } => {
+                "HeaderNotPermitted"
+            }
             Self::Limit(_) => "LimitExceeded",
             Self::Shadowed(_) => "Shadowed",
             _ => "UnsupportedValue",

@@ -507,8 +507,10 @@ impl Compiler<'_> {
         let mut pre_auth = ChargePhase::default();
         let mut post_auth = ChargePhase::default();
         // Without an authentication step to protect, every quota can wait until the request is validated.
-        let validates_first =
-            route.contract.is_some() && route.access == Access::Public && route.forward_auth.is_none();
+        let validates_first = route.contract.is_some()
+            && route.access == Access::Public
+            && route.forward_auth.is_none()
+            && route.require.is_empty();
         for (index, charge) in route.charges.iter().enumerate() {
             let quota = self.quotas.get(&charge.quota);
             let quota = quota.ok_or_else(|| RouteError::undefined("quota", &charge.quota))?;

@@ -120,6 +120,11 @@ pub enum Violation {
         section: &'static str,
         name: String,
     },
+    #[error(
+        "The `credential_from` of route \"{route}\" would hide an input of {name:?} in \
+         `route_defaults.{section}`. An owner can allow that with teams.{team}.{section}."
+    )]
+    HidesDefaultInput { team: TeamName, route: RouteName, section: &'static str, name: String },
     #[error("Team \"{team}\" would have {used} {what}. The limit for one team is {max}.")]
     ShareExceeded { team: TeamName, what: &'static str, used: usize, max: usize },
 }

@@ -70,9 +70,7 @@ impl Sample<'_> {
         let mut values = ComputedValues::default();
         let mut charged = Vec::new();
         for (charge, description) in route.charges.iter().zip(&explanation.charges) {
-            let needs_caller = document
-                .quota(charge.quota.as_str())
-                .is_some_and(|quota| quota.key.iter().any(|part| part.is_authenticated()));
+            let needs_caller = document.needs_identity(charge.quota.as_str());
             if (needs_caller && identity.is_none()) || evaluation.terms(&charge.quota, &mut values)?.is_none()
             {
                 explanation.skipped.push(charge.quota.to_string());
@@ -116,6 +114,8 @@ impl Sample<'_> {
         };
 
         if let Some(issuer) = issuer {
+            // The claims of an auth service are headers, and therefore strings.
+            let claims = typed(self.claims, issuer.service.is_none());
             let issuer = issuer.name.clone();
             let facts = TokenFacts { issuer, tenant: None, subject: None, id: None, issued: None };
             identity.token = Some(Box::new(facts));
@@ -123,16 +123,19 @@ impl Sample<'_> {
                 let values = values.iter().map(|value| Box::from(value.as_str())).collect();
                 identity.claims.insert(name.as_str().into(), values);
             }
-            identity.typed_claims =
-                typed(self.claims).into_iter().map(|(name, it)| (name.into(), it)).collect();
+            identity.typed_claims = claims.into_iter().map(|(name, it)| (name.into(), it)).collect();
         }
         Some(identity)
     }
 }
 
-/// A value is JSON if it parses as JSON, and a repeated claim is a list. `a.b` is also the member `b` of `a`.
-fn typed(claims: &BTreeMap<String, Vec<String>>) -> Map<String, Value> {
-    let parse = |text: &String| serde_json::from_str(text).unwrap_or_else(|_| Value::from(text.as_str()));
+/// With `reads_json`, a value that parses as JSON has that type. A repeated claim is a list, and `a.b` is also
+/// the member `b` of `a`.
+fn typed(claims: &BTreeMap<String, Vec<String>>, reads_json: bool) -> Map<String, Value> {
+    let parse = |text: &String| match serde_json::from_str::<Value>(text) {
+        Ok(value) if reads_json => value,
+        _ => Value::from(text.as_str()),
+    };
 
     let mut all = Map::new();
     for (name, texts) in claims {

@@ -99,8 +99,13 @@ impl Builder<'_> {
         !has_forward_auth && rule.services.iter().all(|service| service.namespace == namespace)
     }
 
-    /// A route that supplies a header would decide the result of a default expression that reads it.
+    /// A route that supplies or hides a header would decide the result of a default expression that reads it.
     pub(super) fn check_default_inputs(&self, namespace: &str, route: &Route) -> Result<(), RuleError> {
+        if let Some(MissingGrant { section, name }) =
+            self.base.blinded_default(route, None, self.team(namespace))
+        {
+            return Err(RuleError::HiddenInput { namespace: namespace.to_owned(), section, name });
+        }
         for header in authenticated_headers(route) {
             if let Some(MissingGrant { section, name }) =
                 self.base.default_reading(header, self.team(namespace))

@@ -13,6 +13,7 @@ use llm::buffer::BufferBudget;
 use message::rejection::Rejection;
 use message::variables::Variables;
 use router::charging::charges::ChargePhase;
+use router::policy::approved_edits::ApprovedEdits;
 use router::policy::decision_headers::AuthResult;
 use router::policy::expressions::json_body::{self, INLINE_BODY_BYTES_MAX, NotJson};
 use router::policy::expressions::{Attributes, ComputedValues, Evaluation};
@@ -151,10 +152,11 @@ impl Authenticated {
     fn evaluate(&mut self, plan: Option<&PlanName>, body: &[u8]) -> Result<(), Rejection> {
         let auth = AuthResult {
             identity: self.identity.as_deref(),
-            forward_auth: self.forward_auth_headers.as_deref(),
+            forward_auth: self.approved_edits.as_deref().map(ApprovedEdits::copied),
         };
         let Routed { received, rule, results, .. } = &mut self.limited.routed;
         let Some(expressions) = rule.expressions.as_deref() else { return Ok(()) };
+        expressions.check_connection(received)?;
 
         let template_values = {
             let json = json_body::parse(received.headers(), body)?;

@@ -29,7 +29,11 @@ use config::quota::{KeyPart, Quota};
 use config::route::{Charge, Route};
 use config::template::Part;
 use expression::Expression;
+use http::header::CONNECTION;
 use message::header_effect::is_same_header;
+use message::header_values;
+use message::received::Received;
+use message::rejection::Rejection;
 
 use self::attributes::AttributeSources;
 pub use self::attributes::Attributes;
@@ -135,7 +139,10 @@ impl RouteExpressions {
         if used.is_empty() {
             return Ok(None);
         }
-        let headers: BTreeSet<String> = used.iter().flat_map(|it| &it.reads().headers).cloned().collect();
+        let mut headers: BTreeSet<String> = used.iter().flat_map(|it| &it.reads().headers).cloned().collect();
+        if used.iter().any(|it| it.reads().cookies) {
+            headers.insert("cookie".to_owned());
+        }
         let reads_json = used.iter().any(|it| it.reads().json);
         let reads_plan = used.iter().any(|it| it.reads().plan);
 
@@ -168,6 +175,27 @@ impl RouteExpressions {
 
     pub fn has_template_values(&self) -> bool {
         !self.template_values.is_empty()
+    }
+
+    /// With `Connection: x-dry-run`, a rule would rely on a header that the upstream never receives.
+    ///
+    /// # Errors
+    /// `Connection` names a header that an expression reads.
+    #[inline]
+    pub fn check_connection(&self, received: &Received) -> Result<(), Rejection> {
+        // Clients must list these in `Connection`.
+        const HOP_BY_HOP: [&str; 4] = ["http2-settings", "keep-alive", "te", "upgrade"];
+        if self.sources.headers.is_empty() {
+            return Ok(());
+        }
+
+        for listed in received.headers().get_all(CONNECTION).iter().flat_map(header_values::items) {
+            let name = listed.to_ascii_lowercase();
+            if self.sources.headers.contains(&name) && !HOP_BY_HOP.contains(&name.as_str()) {
+                return Err(Rejection::Malformed { why: "Connection names a header that the route reads" });
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn headers_read(&self) -> &BTreeSet<String> {

@@ -2,6 +2,7 @@
 //! both require a grant of the route's team for that.
 
 use super::{ExpressionKey, ExpressionSource, NamedExpressions};
+use crate::access::CredentialLocation;
 use crate::configuration::GatewayConfiguration;
 use crate::route::Route;
 use crate::team::Team;
@@ -53,8 +54,29 @@ impl GatewayConfiguration {
     /// The first default expression that reads `header`, and for which `team` has no grant. A route that
     /// supplies the header from its own authentication would decide the result.
     pub fn default_reading(&self, header: &str, team: Option<&Team>) -> Option<MissingGrant> {
+        self.ungranted_default(team, |source| source.may_read_header(header))
+    }
+
+    /// The first default expression from which a new entry of the route's `credential_from` hides an input.
+    pub fn blinded_default(
+        &self,
+        route: &Route,
+        predecessor: Option<&Route>,
+        team: Option<&Team>,
+    ) -> Option<MissingGrant> {
+        let known = predecessor.and_then(|old| old.access.token());
+        let locations = route.access.token()?.credential_from.iter();
+        let mut added = locations.filter(|it| known.is_none_or(|old| !old.credential_from.contains(it)));
+        added.find_map(|location| self.ungranted_default(team, |source| source.may_read(location)))
+    }
+
+    fn ungranted_default(
+        &self,
+        team: Option<&Team>,
+        is_affected: impl Fn(&ExpressionSource) -> bool,
+    ) -> Option<MissingGrant> {
         let defaults = self.route_defaults.as_ref()?;
-        for (key, _) in defaults.expressions().filter(|(_, source)| source.names_header(header)) {
+        for (key, _) in defaults.expressions().filter(|(_, source)| is_affected(source)) {
             let (section, name) = match key {
                 ExpressionKey::Rule(name) => ("require", name),
                 ExpressionKey::Value(name) => ("values", name),
@@ -74,11 +96,25 @@ impl GatewayConfiguration {
 }
 
 impl ExpressionSource {
-    /// Whether the expression names this header, in any spelling. Header names are always literals.
-    fn names_header(&self, name: &str) -> bool {
+    /// Whether the expression names the header, cookie or query parameter of a custom credential.
+    pub fn may_read(&self, location: &CredentialLocation) -> bool {
+        match location {
+            CredentialLocation::Header(name) => self.may_read_header(name),
+            CredentialLocation::Cookie(name) => self.mentions("cookies", name),
+            CredentialLocation::Query(name) => self.mentions("query", name),
+            CredentialLocation::Authorization | CredentialLocation::WebsocketProtocol(_) => false,
+        }
+    }
+
+    fn may_read_header(&self, name: &str) -> bool {
+        self.mentions("headers", name) || (name == "cookie" && self.0.contains("cookies"))
+    }
+
+    /// Whether the source has the word `field`, and `name` in any spelling.
+    fn mentions(&self, field: &str, name: &str) -> bool {
         let plain = |name: &str| name.replace(|c: char| !c.is_ascii_alphanumeric(), "-");
         let quoted = self.0.split(['\'', '"']);
         let identifiers = self.0.split(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '_' | '-'));
-        self.0.contains("headers") && quoted.chain(identifiers).any(|word| plain(word) == plain(name))
+        self.0.contains(field) && quoted.chain(identifiers).any(|word| plain(word) == plain(name))
     }
 }

@@ -19,6 +19,9 @@ pub fn check(scope: &Scope, before: &Split, changed: &[&Route]) -> Result<(), Vi
         {
             return Err(Violation::RedefinesDefault { team: scope.team(), route, section, name });
         }
+        if let Some(MissingGrant { section, name }) = foreign.blinded_default(new, old, grants) {
+            return Err(Violation::HidesDefaultInput { team: scope.team(), route, section, name });
+        }
 
         // The route may fill a header from the source that its predecessor or a foreign route uses.
         for header in identity_headers(new) {

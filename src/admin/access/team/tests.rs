@@ -503,6 +503,10 @@ fn a_team_needs_a_grant_to_undo_a_default_expression() {
         assert_verdict(&granted, &with_public_route(&granted, &keys), "");
     }
 
+    let access = "access: {api_keys: true, credential_from: [authorization, {header: x-staff}]}";
+    let hiding = with_route(&active, &format!("match: {{path: /pay}}, upstream: pay, {access}"));
+    assert_verdict(&active, &hiding, "would hide an input");
+
     // The team keeps an exception that an owner has made.
     let exempt = with_public_route(&active, "upstream: pay, ignore_defaults: require");
     assert_verdict(&exempt, &exempt.replace("ignore_defaults", "timeout: 1s, ignore_defaults"), "");

@@ -16,7 +16,7 @@ use config::path::{Path, Segment};
 use config::route::Route;
 use expression::{Field, Inputs, Json, Pair};
 use http::Request;
-use http::header::{COOKIE, HOST, HeaderMap};
+use http::header::{HOST, HeaderMap};
 use message::header_effect::is_same_header;
 use message::identity_headers::IdentityHeaders;
 use message::named_values::{all_cookies, all_parameters};
@@ -28,13 +28,16 @@ use crate::error::RouteError;
 use crate::policy::decision_headers::{AuthResult, DecisionHeaders};
 use crate::policy::trusted_headers::TrustedHeaders;
 
+/// A path up to this length is searched again for each capture, which is cheaper than allocating a list.
+const SHORT_PATH_BYTES_MAX: usize = 256;
+
 /// Where the attributes of one route's requests come from.
 #[derive(Debug)]
 pub(super) struct AttributeSources {
     path: Path,
     /// Empty unless `path` is a template.
     segments: Vec<CapturedSegment>,
-    /// The headers that expressions name.
+    /// The headers that expressions name, with `cookie` if they read the cookies.
     pub(super) headers: BTreeSet<String>,
     decision_headers: DecisionHeaders,
     identity_headers: IdentityHeaders,
@@ -67,7 +70,7 @@ impl AttributeSources {
 
         // The route's own edits come after its expressions.
         let unedited = Route { headers: Headers::default(), ..route.clone() };
-        let read = headers.iter().map(String::as_str).chain(["cookie"]).collect();
+        let read = headers.iter().map(String::as_str).collect();
         let is_removed = |name: &str| {
             let upstreams = route.upstreams_with_models(&document.models);
             upstreams.flat_map(|upstream| trusted.by(upstream)).any(|other| is_same_header(other, name))
@@ -103,7 +106,6 @@ impl CapturedSegment {
 
         let mut rest = path;
         for _ in 0..=self.index {
-            // `/files/{rest*}` captures an empty string from `/files`.
             let start = next_slash(rest).map_or(rest.len(), |slash| slash + 1);
             rest = rest.get(start..)?;
         }
@@ -119,8 +121,8 @@ pub struct Attributes<'r> {
     plan: Option<&'r PlanName>,
     json: Option<&'r Json>,
     headers: OnceCell<HeaderMap>,
-    /// The groups of a path that is a regular expression.
-    groups: OnceCell<Vec<(&'r str, &'r str)>>,
+    /// Only for a regular expression or a long path. An expression may read a capture thousands of times.
+    captures: OnceCell<Vec<(&'r str, &'r str)>>,
 }
 
 impl<'r> Attributes<'r> {
@@ -134,10 +136,10 @@ impl<'r> Attributes<'r> {
         json: Option<&'r Json>,
     ) -> Self {
         let sources = &expressions.sources;
-        Self { sources, received, auth, plan, json, headers: OnceCell::new(), groups: OnceCell::new() }
+        Self { sources, received, auth, plan, json, headers: OnceCell::new(), captures: OnceCell::new() }
     }
 
-    /// The headers that expressions name, and the cookies.
+    /// See [`AttributeSources::headers`].
     fn visible_headers(&self) -> &HeaderMap {
         self.headers.get_or_init(|| {
             let AttributeSources { headers: named, decision_headers, identity_headers, .. } = self.sources;
@@ -145,7 +147,7 @@ impl<'r> Attributes<'r> {
 
             let (mut visible, ()) = Request::new(()).into_parts();
             for (name, value) in all.iter() {
-                if *name == COOKIE || named.contains(name.as_str()) {
+                if named.contains(name.as_str()) {
                     visible.headers.append(name, value.clone());
                 }
             }
@@ -186,11 +188,17 @@ impl Inputs for Attributes<'_> {
     fn param(&self, name: &str) -> Option<Cow<'_, str>> {
         let sources = self.sources;
         let path = self.received.path();
-        if let Path::Regex(regex) = &sources.path {
-            let groups = self.groups.get_or_init(|| regex.pattern().captures(path));
-            return groups.iter().find(|(group, _)| *group == name).map(|(_, text)| Cow::Borrowed(*text));
+        if path.len() <= SHORT_PATH_BYTES_MAX
+            && let Some(segment) = sources.segments.iter().find(|segment| segment.name == name)
+        {
+            return segment.of(path).map(Cow::Borrowed);
         }
-        sources.segments.iter().find(|segment| segment.name == name)?.of(path).map(Cow::Borrowed)
+
+        let captures = self.captures.get_or_init(|| match &sources.path {
+            Path::Regex(regex) => regex.pattern().captures(path),
+            _ => sources.segments.iter().filter_map(|it| Some((it.name.as_str(), it.of(path)?))).collect(),
+        });
+        captures.iter().find(|(known, _)| *known == name).map(|(_, text)| Cow::Borrowed(*text))
     }
 
     fn header(&self, name: &str) -> Option<Cow<'_, [u8]>> {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use config::access::CredentialLocation;
 use config::diagnostic::{DIAGNOSTICS_MAX, Diagnostic, Position};
 use config::expressions::{ExpressionKey, ExpressionSource};
 use config::gateway::GatewayConfiguration;
@@ -88,6 +89,11 @@ pub fn warnings(document: &GatewayConfiguration, programs: &Programs) -> Vec<Dia
                 warnings.extend(unknown_plan(document, source, program.reads(), &path));
             }
             warnings.extend(missing_caller(route, key, source, program.reads(), &path));
+            warnings.extend(hidden_credential(route, source, program.reads(), &path));
+            if program.reads().json && matches!(key, ExpressionKey::Rule(_)) && route.allows_upgrades() {
+                let sentence = "This rule reads the body, but cannot see the messages of a WebSocket.";
+                warnings.push(Diagnostic::warning_at(path, sentence, "give the route `upgrades: []`"));
+            }
         }
         if warnings.len() > DIAGNOSTICS_MAX {
             return warnings;
@@ -150,6 +156,25 @@ fn missing_caller(
     Some(Diagnostic::warning_at(path, sentence, help))
 }
 
+fn hidden_credential(
+    route: &Route,
+    source: &ExpressionSource,
+    reads: &Reads,
+    path: &str,
+) -> Option<Diagnostic> {
+    let is_read = |location: &CredentialLocation| match location {
+        CredentialLocation::Authorization => reads.headers.contains("authorization"),
+        CredentialLocation::Header(name) => reads.headers.contains(name),
+        other => source.may_read(other),
+    };
+    if !route.access.token()?.credential_locations().iter().any(is_read) {
+        return None;
+    }
+
+    let sentence = "Expressions cannot read the route's credential, so it is always missing here.";
+    Some(Diagnostic::warning_at(path, sentence, "read `caller.client` or `caller.authenticated`"))
+}
+
 /// Warns if an upstream gets a fact about the caller in a header that a client can send through another route.
 fn forgeable_headers(document: &GatewayConfiguration, programs: &Programs) -> Vec<Diagnostic> {
     let mut trusted = BTreeMap::<&UpstreamName, BTreeMap<&String, &Route>>::new();
@@ -174,7 +199,9 @@ fn forgeable_headers(document: &GatewayConfiguration, programs: &Programs) -> Ve
             let Some(headers) = trusted.get_mut(upstream) else { continue };
             // One warning for each header is enough.
             headers.retain(|&header, setter| {
-                let mut replaced = edits.set.keys().chain(&edits.remove).chain(identity_headers(route));
+                let supplied =
+                    identity_headers(route).chain(route.access.headers_from_service(&document.issuers));
+                let mut replaced = edits.set.keys().chain(&edits.remove).chain(supplied);
                 if replaced.any(|name| name == header) {
                     return true;
                 }

@@ -218,9 +218,13 @@ fn only_the_values_that_a_request_needs_are_computed() {
 }
 
 #[test]
-fn a_header_that_a_rule_reads_cannot_be_imitated() {
+fn a_header_that_a_rule_reads_cannot_be_imitated_or_withheld() {
     let rule = rule(&["accept: underscores", "require: {a: \"request.headers['x-org'] == 'a'\"}"]);
     assert!(rule.lookalikes.drops(&http::HeaderName::from_static("x_org")));
+
+    let expressions = rule.expressions.as_deref().expect("the route has a rule");
+    assert!(expressions.check_connection(&request("/", &[("connection", "close")])).is_ok());
+    assert!(expressions.check_connection(&request("/", &[("connection", "close, X-Org")])).is_err());
 }
 
 #[test]
@@ -286,6 +290,8 @@ fn an_expression_that_misses_its_purpose_is_a_warning() {
         (source(&[API_KEYS, "require: {a: caller.claims.plan == 'pro'}"]), "rejects API keys"),
         (source(&["require: {a: caller.tenant == 'a'}"]), "without a credential"),
         (source(&["values: {v: request.path}"]), "No quota or template"),
+        (source(&[API_KEYS, "require: {a: has(request.headers.authorization)}"]), "always missing"),
+        (source(&["upgrades: websocket", "require: {a: has(request.json)}"]), "WebSocket"),
         (shared.clone(), "can send its own x-v"),
         (shared + "route_defaults: {headers: {request: {remove: [x-v]}}}", ""),
     ] {

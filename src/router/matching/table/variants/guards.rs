@@ -25,6 +25,7 @@ pub(super) struct Guards<'a> {
     contract: Option<&'a RouteContract>,
     body_limit: Option<u64>,
     charges: &'a [Charge],
+    values: &'a NamedExpressions,
     meter: Option<&'a Meter>,
 }
 
@@ -39,6 +40,7 @@ impl<'a> Guards<'a> {
             contract,
             body_limit,
             charges,
+            values,
             meter,
             // A difference in these alone does not justify rejecting a request.
             matches: _,
@@ -49,7 +51,6 @@ impl<'a> Guards<'a> {
             refunded_statuses: _,
             on_disconnect: _,
             request_headers: _,
-            values: _,
             mirror: _,
             hedge_after: _,
             idempotent: _,
@@ -63,6 +64,7 @@ impl<'a> Guards<'a> {
             contract,
             body_limit,
             charges,
+            values,
             meter,
         }
     }
@@ -83,6 +85,7 @@ impl<'a> Guards<'a> {
             contract,
             body_limit,
             charges,
+            values,
             meter,
         } = *other;
 
@@ -93,12 +96,18 @@ impl<'a> Guards<'a> {
             || forward_auth.is_some_and(|it| self.forward_auth.is_none_or(|own| !own.has_same_policy(it)))
             || !has_rules_of(self.require, require)
             || !charges.iter().all(|it| self.charges.iter().any(|own| covers(own, it)))
+            || (!charges.is_empty() && redefines(self.values, values))
             || (meter.is_some() && meter != self.meter)
             || (contract.is_some() && contract != self.contract)
             || body_limit
                 .is_some_and(|it| it < self.body_limit.unwrap_or(u64::MAX) && may_exceed(request, it))
             || (excludes(ip_restriction, request.address) && !excludes(self.ip_restriction, request.address))
     }
+}
+
+/// Equal charges have other keys or costs if their routes compute a value differently.
+fn redefines(own: &NamedExpressions, other: &NamedExpressions) -> bool {
+    other.iter().any(|(name, source)| own.get(name).is_some_and(|own| own != source))
 }
 
 /// Whether `own` charges at least as much as `other`, to the same quota.
