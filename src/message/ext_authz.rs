@@ -1,5 +1,5 @@
-//! Envoy's gRPC protocol for external authorization (ext_authz): encodes a request as Envoy does, and converts
-//! the response to the decision that an HTTP service would have returned. Pure.
+//! Envoy's gRPC protocol for external authorization (ext_authz): encodes a request as Envoy does, and
+//! converts the response to the decision that an HTTP service would have returned. Pure.
 
 mod messages;
 #[cfg(test)]

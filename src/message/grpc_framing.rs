@@ -1,5 +1,5 @@
-//! The length-prefixed messages of gRPC: frames a single one, and follows the boundaries of a stream, so that a
-//! size limit can apply to each message. Pure.
+//! The length-prefixed messages of gRPC: frames a single one, and follows the boundaries of a stream, so that
+//! a size limit can apply to each message. Pure.
 
 use bytes::{Buf, Bytes};
 use prost::Message;

@@ -90,8 +90,8 @@ section! {
         login: bool = Boolean.or("false"),
         /// The client to log in with: one of that issuer's `login.clients`.
         login_client: Option<String> = name(parse_client_name).optional("the client of `login` itself").since(4),
-        /// Whether a request without a credential is served anonymously. It skips the quotas by tenant, client
-        /// or claim. An invalid credential still gets 401.
+        /// Whether a request without a credential is served anonymously. It skips the quotas by tenant,
+        /// client or claim. An invalid credential still gets 401.
         optional: bool = Boolean.or("false").since(10),
         /// Where to look for the credential. The first location that has a value is used.
         credential_from: Vec<CredentialLocation> = texts(place(), 8)

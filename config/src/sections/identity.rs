@@ -1,4 +1,5 @@
-//! Token issuers (identity providers): JWT validation, JWKS, OIDC login, token introspection and auth services.
+//! Token issuers (identity providers): JWT validation, JWKS, OIDC login, token introspection and auth
+//! services.
 
 mod login;
 mod service;
@@ -31,7 +32,8 @@ section! {
         /// multi-tenant application of Entra ID, it contains `{tenantid}`.
         issuer: String = any_text().or_empty("required, except with `service`"),
         /// An auth service that verifies credentials, with the keys of `forward_auth`. The headers of its
-        /// approval are the claims. Only `tenant_claim`, `client_claim` and `scope_claim` can be combined with it.
+        /// approval are the claims. Only `tenant_claim`, `client_claim` and `scope_claim` can be combined
+        /// with it.
         service: Option<Box<ForwardAuth>> = section::<ForwardAuth>().boxed().optional("none").since(10),
         /// The tenant IDs that may replace `{tenantid}` in `issuer`, or `*` for every tenant of the provider.
         allowed_tenants: Vec<String> = texts(text(parse_allowed_tenant), 10_000).or_empty("none").since(4),

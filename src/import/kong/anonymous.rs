@@ -1,6 +1,7 @@
 //! The setting `anonymous` of key-auth and jwt, which becomes `access.optional`.
 //!
-//! Kong treats every caller without a valid credential as one named consumer, whose plugins and ACL groups apply.
+//! Kong treats every caller without a valid credential as one named consumer, whose plugins and ACL groups
+//! apply.
 
 use serde_json::json;
 
@@ -27,8 +28,8 @@ impl<'a> Converter<'a> {
         let Some(&consumer) = entities.consumers.indexes.get(setting.required_text()?) else {
             self.warn(
                 setting,
-                "The file has no consumer with this name or ID, so a request without a credential gets 401. To \
-                 admit it, write the consumer's username here.",
+                "The file has no consumer with this name or ID, so a request without a credential gets 401. \
+                 To admit it, write the consumer's username here.",
             );
             return Ok(None);
         };

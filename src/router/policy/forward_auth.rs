@@ -1,4 +1,5 @@
-//! Builds the request to an auth service: a route's `forward_auth`, or the `service` of one of its issuers. Pure.
+//! Builds the request to an auth service: a route's `forward_auth`, or the `service` of one of its issuers.
+//! Pure.
 
 mod cache_key;
 mod denial;

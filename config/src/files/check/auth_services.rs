@@ -1,5 +1,5 @@
-//! Validates auth services: the `forward_auth` of routes, the `service` of issuers, and the routes that accept
-//! such an issuer.
+//! Validates auth services: the `forward_auth` of routes, the `service` of issuers, and the routes that
+//! accept such an issuer.
 
 use std::collections::BTreeSet;
 
@@ -64,8 +64,8 @@ fn check_service(
     }
 
     if service.path.starts_with("/oauth2/auth") && !service.preserve_method {
-        let sentence = "oauth2-proxy evaluates every request as a GET, so a `--skip-auth-route` for GET opens \
-                        all methods. Set `preserve_method: true`.";
+        let sentence = "oauth2-proxy evaluates every request as a GET, so a `--skip-auth-route` for GET \
+                        opens all methods. Set `preserve_method: true`.";
         findings.key_warning(&path.key("path"), sentence.to_owned());
     }
 }
@@ -119,9 +119,9 @@ fn check_literal_headers(
         let is_withheld = value.template().is_none() && !ForwardAuth::is_credential_header(name);
         if is_withheld && service.cache_by.contains(name) {
             let sentence = format!(
-                "The route sets `{name}` to a literal value, which the forward auth service does not receive. \
-                 Pass a constant in the query of `forward_auth.path`, or move an upstream's secret to that \
-                 upstream's `credential`."
+                "The route sets `{name}` to a literal value, which the forward auth service does not \
+                 receive. Pass a constant in the query of `forward_auth.path`, or move an upstream's secret \
+                 to that upstream's `credential`."
             );
             findings.key_warning(&path.key("cache_by"), sentence);
         }

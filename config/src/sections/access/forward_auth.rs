@@ -38,21 +38,23 @@ section! {
         /// Sends the whole request body to the service. A larger body gets 413, and upgrades and gRPC calls
         /// get 501.
         body_bytes_max: Option<u64> = Size(1..=BODY_BYTES_MAX).optional("no body is sent").since(10),
-        /// Whether the service receives the client's method instead of GET. oauth2-proxy needs this, because it
-        /// ignores `x-forwarded-method`.
+        /// Whether the service receives the client's method instead of GET. oauth2-proxy needs this, because
+        /// it ignores `x-forwarded-method`.
         preserve_method: bool = Boolean.or("false").since(4),
-        /// The method of the request to the service, unless `preserve_method` is set. With `body_bytes_max`, the
-        /// default is POST.
+        /// The method of the request to the service, unless `preserve_method` is set. With `body_bytes_max`,
+        /// the default is POST.
         method: String = text(parse_method).or("GET").since(9),
         /// The `Host` header for the service.
         host: Option<String> = text(parse_host_header).optional("the endpoint's").since(9),
-        /// Further headers for the service, which replace the client's. Those that the gateway sets take precedence.
-        headers: BTreeMap<String, String> = map(parse_set, text(parse_header_value), 32).or_empty("none").since(9),
+        /// Further headers for the service, which replace the client's. Those that the gateway sets take
+        /// precedence.
+        headers: BTreeMap<String, String> =
+            map(parse_set, text(parse_header_value), 32).or_empty("none").since(9),
         /// Whether the service also gets the headers of ingress-nginx: `x-original-url`, `x-original-uri`,
         /// `x-original-method` and `x-auth-request-redirect`.
         original_request_headers: bool = Boolean.or("false").since(9),
-        /// Where to redirect a browser navigation if the service returns 401. `{path}` stands for the requested
-        /// path and query, and `{url}` for the whole URL, both percent-encoded.
+        /// Where to redirect a browser navigation if the service returns 401. `{path}` stands for the
+        /// requested path and query, and `{url}` for the whole URL, both percent-encoded.
         login_url: Option<String> = text(parse_login_url).optional("the client gets the 401").since(4),
         /// Headers to copy from the service's response to the upstream request. Client-supplied headers with
         /// these names are removed.
@@ -65,7 +67,8 @@ section! {
         cache_for: Duration = DurationIn(Duration::ZERO..=Duration::from_secs(3_600)).or("0s"),
         /// The request headers that the decision depends on, in addition to the credential. They are part of
         /// the cache key.
-        cache_by: Vec<String> = texts(text(parse_header_name), 16).or_empty("`authorization`, `cookie` and `x-real-ip`"),
+        cache_by: Vec<String> =
+            texts(text(parse_header_name), 16).or_empty("`authorization`, `cookie` and `x-real-ip`"),
     }
 }
 
@@ -116,7 +119,8 @@ impl ForwardAuth {
         if self.body_bytes_max.is_some() && self.method == "GET" { "POST" } else { &self.method }
     }
 
-    /// Whether the service gets the client's value of this header even if the route replaces it for the upstream.
+    /// Whether the service gets the client's value of this header even if the route replaces it for the
+    /// upstream.
     pub fn is_credential_header(name: &str) -> bool {
         let suffixes = ["authorization", "cookie", "api-key", "apikey", "token", "secret", "password"];
         suffixes.iter().any(|suffix| name.ends_with(suffix))

@@ -14,8 +14,10 @@ const KEY: &str = "authorization: Token k1\r\n";
 fn accepting(service: &str, access: &str, route: &str) -> Arc<RouteRule> {
     route_in(&format!(
         "upstreams: {{blue: {{endpoints: 'http://blue.test'}}, gate: {{endpoints: 'http://gate.test'}}}}\n\
-         issuers: {{dev: {{issuer: i, audiences: [a], keys: [{{kid: k, algorithm: HS256, secret: {{file: s}}}}]}}, \
-         own: {{service: {{upstream: gate, path: /verify{service}}}, tenant_claim: x-tenant, client_claim: x-user}}}}\n\
+         issuers: {{dev: {{issuer: i, audiences: [a], \
+         keys: [{{kid: k, algorithm: HS256, secret: {{file: s}}}}]}}, \
+         own: {{service: {{upstream: gate, path: /verify{service}}}, \
+         tenant_claim: x-tenant, client_claim: x-user}}}}\n\
          quotas: {{per-tenant: {{key: tenant, limit: 9/s}}}}\n\
          routes: [{{name: v1, match: {{path: /v1}}, upstream: blue{route}, \
          access: {{issuers: [dev, own], identity_headers: {{x-org: tenant}}{access}}}}}]"

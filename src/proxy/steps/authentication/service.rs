@@ -20,8 +20,8 @@ use crate::steps::buffering::{Buffered, OVERLOADED, is_rpc_stream, read_whole};
 use crate::steps::{Routed, StepServices, owner_of};
 
 impl Routed {
-    /// Whether the issuer's service must identify the caller, because no other kind of credential on the route
-    /// recognizes the request's. It never gets a second opinion on one that was rejected.
+    /// Whether the issuer's service must identify the caller, because no other kind of credential on the
+    /// route recognizes the request's. It never gets a second opinion on one that was rejected.
     pub(super) fn needs_issuer_service(&self, services: &StepServices, identified: &Identified) -> bool {
         let (AccessRule::Token(access), Err(Rejection::Auth(error))) = (&self.rule.access, identified) else {
             return false;
@@ -92,7 +92,8 @@ struct Obtained {
 }
 
 impl ServiceCalls<'_> {
-    /// The caller according to the issuer's service. Revocations and the route's requirements remain to check.
+    /// The caller according to the issuer's service. Revocations and the route's requirements remain to
+    /// check.
     pub(super) async fn identify(&mut self, routed: &mut Routed) -> Result<Arc<Identity>, Rejection> {
         let rule = Arc::clone(&routed.rule);
         let (AccessRule::Token(access), Some(service)) = (&rule.access, &rule.issuer_service) else {
@@ -178,7 +179,7 @@ impl ServiceCalls<'_> {
     async fn read_body(&self, routed: &mut Routed, owner: Owner, bytes_max: u64) -> Result<Bytes, Rejection> {
         if routed.is_stream() {
             return Err(Rejection::NotSupported {
-                what: "the route's auth service needs the whole body, so upgrades and gRPC calls are rejected",
+                what: "the auth service needs the whole body, so upgrades and gRPC calls are rejected",
             });
         }
         match read_whole(&mut routed.received, owner, bytes_max, self.buffers).await? {

@@ -56,7 +56,8 @@ impl ForwardAuthRule {
             .unwrap_or_else(|| caller_id::hash(&[received.address().to_string().as_bytes()]))
     }
 
-    /// A digest of everything by which the service may identify the caller. `None`: the request has none of it.
+    /// A digest of everything by which the service may identify the caller. `None`: the request has none of
+    /// it.
     fn credentials_digest(&self, rule: &RouteRule, received: &Received) -> Option<[u8; 32]> {
         let headers = received.headers();
         let names =

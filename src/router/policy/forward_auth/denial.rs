@@ -31,7 +31,8 @@ impl ForwardAuthRule {
             return Rejection::LoginRequired { answer: Box::new(redirect(location, &response)) };
         }
 
-        // A gRPC service can deny with any status, and a caller of the quota service takes 2xx for an approval.
+        // A gRPC service can deny with any status, and a caller of the quota service takes 2xx for an
+        // approval.
         if response.status().is_success() && received.arrival().caller.quota_service.is_some() {
             *response.status_mut() = StatusCode::FORBIDDEN;
         }
