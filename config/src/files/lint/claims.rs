@@ -47,7 +47,7 @@ fn check_route(route: &Route, path: &ValuePath<'_>, findings: &mut Findings<'_>)
     for (header, part) in &access.identity_headers {
         if access.issuers.is_empty() && matches!(part, IdentityPart::Claim(_)) {
             let sentence = format!("{NO_CLAIMS}, so this header is never sent.");
-            let help = "to send the tenant's plan, add `values: {plan: caller.?plan}`, and set a request \
+            let help = "to send the tenant's plan, add `values: {plan: 'caller.?plan'}`, and set a request \
                         header to {template: \"{plan}\"}";
             findings.warning(&path.key("access").key("identity_headers").key(header), sentence, help);
         }
