@@ -137,6 +137,17 @@ impl ModelHealth {
         self.announced_end().max(self.streak.end)
     }
 
+    fn is_recent(&self, now: BootNs) -> bool {
+        self.used_at.max(self.end()).plus(RETENTION) > now
+    }
+
+    /// How long its consecutive cooldowns have lasted. `None` if it has recovered, or gets no more requests.
+    fn cooling_for(&self, now: BootNs) -> Option<Duration> {
+        let since = self.cooling_since?;
+        let until = if self.streak.is_active(now) { now } else { self.end().min(now) };
+        if until.plus(REPORT_GRACE) > now { Some(Duration::from_nanos(until.since(since))) } else { None }
+    }
+
     /// Whether the call has taken so long that its client has probably timed out, and not changed its mind.
     fn is_overdue(&self, call: &SentCall, now: BootNs) -> bool {
         let usual = self.latency[usize::from(call.is_stream)].unwrap_or_default();
@@ -149,12 +160,16 @@ impl Cooldowns {
     pub fn on_send(&self, call: &SentCall) {
         let now = call.sent_at;
         let mut models = self.0.lock();
-        if !models.contains_key(&call.model) {
-            models.retain(|_, health| health.used_at.max(health.end()).plus(RETENTION) > now);
+        if !models.get(&call.model).is_some_and(|health| health.is_recent(now)) {
+            models.retain(|_, health| health.is_recent(now));
         }
 
         let health = models.entry(Arc::clone(&call.model)).or_default();
         health.used_at = now;
+        if health.cooling_for(now).is_none() {
+            health.cooling_since = None;
+        }
+
         let streak = &mut health.streak;
         if streak.needs_probe && !streak.is_active(now) && streak.applies_to(&call.owner) {
             streak.probe_sent_at = Some(now);
@@ -224,14 +239,10 @@ impl Cooldowns {
 
     /// The models that have not recovered from a cooldown, and how long their cooldowns have lasted so far.
     pub fn durations(&self, now: BootNs) -> Vec<(Arc<str>, Duration)> {
-        let mut durations = Vec::new();
-        for (model, health) in self.0.lock().iter() {
-            let Some(since) = health.cooling_since else { continue };
-            let until = if health.streak.is_active(now) { now } else { health.end().min(now) };
-            if until.plus(REPORT_GRACE) > now {
-                durations.push((Arc::clone(model), Duration::from_nanos(until.since(since))));
-            }
-        }
-        durations
+        let models = self.0.lock();
+        models
+            .iter()
+            .filter_map(|(model, health)| Some((Arc::clone(model), health.cooling_for(now)?)))
+            .collect()
     }
 }

@@ -106,6 +106,19 @@ fn a_cooldown_without_further_requests_does_not_become_a_long_one() {
     assert_eq!(fixture.reported_s(), Some(COOLDOWN_S));
     fixture.wait(200);
     assert_eq!(fixture.reported_s(), None);
+
+    fixture.call("acme", 1, Some(Account));
+    assert_eq!(fixture.reported_s(), Some(0));
+}
+
+#[test]
+fn failures_are_forgotten_after_an_hour_without_requests() {
+    let mut fixture = Fixture::default();
+    for tenant in TENANTS {
+        fixture.wait(RETENTION.as_secs());
+        fixture.call(tenant, 1, Some(Error));
+    }
+    assert!(fixture.moved().is_empty());
 }
 
 #[test]
