@@ -25,7 +25,7 @@ pub const CREATE_KEY: Operation<NoQuery, CreateKeyRequest, KeySecret> = Operatio
 pub const IMPORT_KEYS: Operation<DryRunQuery, KeyImport, KeysImported> = Operation::patch(
     "importKeys",
     "/v1/keys",
-    "Add existing API keys by their hashes, either all or none. It is safe to repeat.",
+    "Add existing API keys by their hashes, either all or none. Keys that the cluster has are skipped.",
     Role::Provisioner,
 )
 .with_dry_run()

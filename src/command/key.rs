@@ -56,7 +56,7 @@ enum KeyCommand {
         #[command(flatten)]
         admin: AdminArgs,
     },
-    /// Import existing API keys by the SHA-256 of their secrets. It is safe to repeat.
+    /// Import existing API keys by the SHA-256 of their secrets. Keys that the cluster has are skipped.
     Import {
         /// CSV with the columns name, tenant and sha256, and optionally scopes and expires_at. `-` is
         /// standard input.
