@@ -122,6 +122,7 @@ impl Context<'_> {
             Rejection::ForwardAuthInvalid { service, why } => {
                 self.forward_auth(*service, &format!("This service {why}."))
             }
+            Rejection::Expression(rejection) => self.expression(rejection),
             Rejection::Meter(error) => self.meter(error),
             Rejection::VersionGone { .. } => self.policy("lifecycle", "The sunset date has passed."),
             Rejection::NoPartition => {
