@@ -202,7 +202,21 @@ pub async fn delete(
     let mut warnings = unspent_credit::warnings(&admin, name.clone(), tenant).await;
     let (stale_nodes, _) = super::stale_nodes::find(&admin, &unconfirmed).await;
     warnings.extend(stale_nodes.iter().map(|node| node.warning("the key")));
+    warnings.extend(auth_service_warning(&admin));
     Ok(Json(KeyChanged { name, warnings, unconfirmed }))
+}
+
+/// Once the cluster has forgotten an imported secret, a route passes it to its issuer's service.
+fn auth_service_warning(admin: &AdminState) -> Option<String> {
+    let document = admin.replica.view().configuration.clone()?;
+    let mut with_keys =
+        document.routes.iter().filter(|route| route.access.token().is_some_and(|it| it.api_keys));
+    let (issuer, _) = with_keys.find_map(|route| route.access.issuer_service(&document.issuers))?;
+    Some(format!(
+        "If the old secret was imported from the service of issuer {}, delete it there too. Otherwise that \
+         service still accepts it.",
+        issuer.name
+    ))
 }
 
 /// Returns the nodes that did not acknowledge the change.

@@ -56,10 +56,10 @@ impl Verifiers {
 
         for name in &self.kept {
             let Some(text) = joined_values(headers, name) else { continue };
-            let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
-            identity.claims.insert(name.clone(), items.map(Box::from).collect());
+            let items: Vec<&str> = text.split(',').map(str::trim).filter(|item| !item.is_empty()).collect();
             // An expression always gets a string, so that its type does not depend on the number of items.
-            identity.typed_claims.insert(name.clone(), text.into());
+            identity.typed_claims.insert(name.clone(), items.join(",").into());
+            identity.claims.insert(name.clone(), items.into_iter().map(Box::from).collect());
         }
         Ok(identity)
     }
@@ -155,7 +155,7 @@ mod tests {
         assert_eq!(identity.client.as_deref(), Some("ann"));
         assert_eq!(identity.scopes.join(" "), "a b c");
         assert!(["dev", "ops", "qa"].iter().all(|group| identity.has("x-groups", group)));
-        assert_eq!(identity.typed_claims["x-groups"], "dev, ops,qa");
+        assert_eq!(identity.typed_claims["x-groups"], "dev,ops,qa");
     }
 
     #[test]

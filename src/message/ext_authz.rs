@@ -182,10 +182,13 @@ fn approval(ok: OkResponse) -> Result<Approval, InvalidDecision> {
 
     let mut removed: Vec<HeaderName> =
         ok.headers_to_remove.iter().filter_map(|name| name.parse().ok()).collect();
-    removed.retain(|name| Edits::may_remove(name.as_str()) && !forwarded::is_forwarding_header(name));
-
     let mut headers = header_map(ok.headers)?;
     head::remove(&mut headers, |name| name == header::SET_COOKIE || removed.contains(name));
+
+    // Envoy overwrites these headers, so the upstream may trust one that `copy_headers` lacks.
+    removed.extend(headers.keys().cloned());
+    removed.retain(|name| Edits::may_remove(name.as_str()) && !forwarded::is_forwarding_header(name));
+
     let for_client = header_map(ok.response_headers_to_add)?;
     for cookie in for_client.get_all(header::SET_COOKIE) {
         headers.append(header::SET_COOKIE, cookie.clone());

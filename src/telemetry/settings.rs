@@ -16,10 +16,9 @@ use config::profile::Profile;
 use config::route::Route;
 use config::upstream::Upstream;
 use message::rejection::Rejection;
-
-pub use self::drops::Dropped;
 use router::policy::forward_auth::ForwardAuthRule;
 
+pub use self::drops::Dropped;
 pub use self::limits::Stall;
 use crate::exchange::Exchange;
 

@@ -56,12 +56,13 @@ pub async fn rotate(
     // An operator may have replaced the key meanwhile, with other scopes.
     provisioner::check_stored_key(&principal, &admin.replica.view().keyring, &key_name)?;
 
-    let warnings = if let Some(overlap) = running_overlap(&admin, &key_name, now) {
+    let mut warnings = if let Some(overlap) = running_overlap(&admin, &key_name, now) {
         vec![overlap.warning(&key_name)]
     } else {
         let (stale_nodes, _) = stale_nodes::find(&admin, &unconfirmed).await;
         stale_nodes.iter().map(|node| node.warning("the previous secret")).collect()
     };
+    warnings.extend(super::auth_service_warning(&admin));
     Ok(Json(KeySecret { name, key: secret, warnings, unconfirmed }))
 }
 

@@ -99,7 +99,7 @@ fn an_approval_keeps_the_headers_for_the_client_and_the_upstream_apart() {
     });
 
     let Ok(AuthDecision::Approved(approval)) = decide(&response) else { panic!("no approval") };
-    assert_eq!(approval.removed, [header::AUTHORIZATION]);
+    assert_eq!(approval.removed, ["authorization", "x-user"]);
     assert_eq!(approval.headers.len(), 2);
     assert_eq!(approval.headers["x-user"], "ann");
     assert_eq!(approval.headers["set-cookie"], "sid=2");

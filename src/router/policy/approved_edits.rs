@@ -37,6 +37,11 @@ impl ApprovedEdits {
         remove_all(headers, &self.removed);
     }
 
+    /// Whether [`Self::remove_from`] would remove one of these headers that gets no new value.
+    pub fn removes_any_of(&self, headers: &HeaderMap) -> bool {
+        self.removed.iter().any(|name| headers.contains_key(name) && !self.copied.contains_key(name))
+    }
+
     /// Replaces the headers in `copy_headers`.
     pub fn copy_to(&self, headers: &mut HeaderMap) {
         remove_all(headers, &self.replaced);

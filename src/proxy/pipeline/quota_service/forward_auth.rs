@@ -200,6 +200,11 @@ async fn decide(
         }
     }
 
+    // The proxy would forward the header, which may be a secret or a forged identity.
+    if admitted.approved_edits().is_some_and(|edits| edits.removes_any_of(admitted.received().headers())) {
+        return Err(CallError::NeedsProxying("an auth service that removes a header").into());
+    }
+
     bill(exchange);
     Ok(approval(&admitted))
 }

@@ -101,9 +101,9 @@ async fn a_cached_identity_is_reused_only_for_the_same_credential() {
         (KEY, 1),
         ("authorization: Token k2\r\n", 2),
         // `cache_by` lacks the credentials of these.
-        ("cookie: sid=1\r\n", 3),
-        ("cookie: sid=2\r\n", 4),
-        ("x-unusual: 1\r\n", 5),
+        ("authorization: Token k1\r\ncookie: sid=1\r\n", 3),
+        ("cookie: consent=1\r\nx-session: 1\r\n", 4),
+        ("cookie: consent=1\r\nx-session: 2\r\n", 5),
         ("", 6),
     ] {
         assert_eq!(client.outcome(&get(headers)).await, "200");

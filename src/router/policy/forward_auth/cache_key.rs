@@ -19,9 +19,10 @@ impl ForwardAuthRule {
             return None;
         }
 
-        // An issuer's approval names the caller. If the request has nothing that looks like a credential, the
+        // An issuer's approval names the caller. If the request has none of the configured credentials, the
         // service has used something that the key lacks, and the next caller would get the same identity.
         let credentials = match self.issuer {
+            Some(_) if !self.has_configured_credential(rule, received) => return None,
             Some(_) => self.credentials_digest(rule, received)?,
             None => [0; 32],
         };
@@ -38,8 +39,10 @@ impl ForwardAuthRule {
             names.extend(["authorization", "cookie", REAL_IP_NAME]);
         }
         names.extend(locations(rule).iter().map(header_of));
-        // A user of several tenants may select one in the header that the service confirms.
-        names.extend(self.issuer.as_ref().map(|issuer| issuer.tenant_claim.as_str()));
+        if let Some(issuer) = &self.issuer {
+            // A caller may select its tenant or user in the header that the service confirms.
+            names.extend([issuer.tenant_claim.as_str(), issuer.client_claim.as_str()]);
+        }
 
         for name in names {
             for value in head.headers.get_all(name) {
@@ -47,6 +50,12 @@ impl ForwardAuthRule {
             }
         }
         Some(caller_id::hash(&parts))
+    }
+
+    fn has_configured_credential(&self, rule: &RouteRule, received: &Received) -> bool {
+        let headers = received.headers();
+        credential::position(locations(rule), headers, received.query()).is_some()
+            || self.settings.cache_by.iter().any(|name| headers.contains_key(name))
     }
 
     /// Tells apart the callers for which an issuer's service names no client.
