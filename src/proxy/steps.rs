@@ -221,11 +221,9 @@ impl Routed {
         credential::position(&rule.locations, self.received.headers(), self.received.query())
     }
 
-    /// Turns a gRPC-Web request into a gRPC request, if the route has `grpc_web`.
+    /// See [`Received::translate_grpc_web`].
     pub fn translate_grpc_web(&mut self, call: &GrpcWebCall) {
-        if self.rule.route.grpc_web {
-            self.received.translate_grpc_web(call);
-        }
+        self.received.translate_grpc_web(call);
     }
 }
 

@@ -11,7 +11,9 @@ use crate::steps::Routed;
 pub(super) fn translate_request(routed: &mut Routed, exchange: &mut Exchange) {
     let received = routed.received();
     let Some(call) = GrpcWebCall::of(received.method(), received.headers()) else { return };
-    routed.translate_grpc_web(&call);
+    if routed.rule().route.grpc_web {
+        routed.translate_grpc_web(&call);
+    }
     exchange.grpc_web = Some(Box::new(call));
 }
 
