@@ -119,6 +119,9 @@ impl Checker<'_> {
                 error.with_help("put a name with a hyphen in brackets: `request.headers['x-api-key']`")
             );
         }
+        if matches!(name, "jwt" | "claims" | "token") {
+            return Err(error.with_help("a claim is read as in `caller.claims.sub`"));
+        }
         if TYPE_NAMES.contains(&name) {
             return Ok((Node::Constant(type_named(name)), Type::Name));
         }

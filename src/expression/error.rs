@@ -57,6 +57,8 @@ pub(crate) enum Reason {
     Missing,
     #[error("reads a name that is repeated or has an invalid encoding")]
     Unreadable,
+    #[error("reads a query parameter that occurs in another letter case or spelling")]
+    AmbiguousParameter,
     #[error("reads a JSON member that is repeated or is spelled in another letter case")]
     AmbiguousMember,
     #[error("is applied to a value of the wrong type")]

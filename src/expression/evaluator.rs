@@ -189,8 +189,12 @@ impl<'a> Evaluator<'a> {
             Attribute::Address => {
                 text(inputs.address().map(|it| it.to_canonical().to_string().into()), budget)
             }
-            Attribute::Query => cached(&mut self.query, || Value::from_pairs(inputs.query(), budget)),
-            Attribute::Cookies => cached(&mut self.cookies, || Value::from_pairs(inputs.cookies(), budget)),
+            Attribute::Query => {
+                cached(&mut self.query, || Value::entries_of(inputs.query(), budget).map(Value::Query))
+            }
+            Attribute::Cookies => {
+                cached(&mut self.cookies, || Value::entries_of(inputs.cookies(), budget).map(Value::Map))
+            }
             Attribute::Json => Ok(inputs.json().map_or(Value::Absent, Json::root)),
             Attribute::Authenticated => Ok(Value::Bool(inputs.is_authenticated())),
             Attribute::Scopes => {

@@ -176,7 +176,7 @@ fn type_of(value: &Value<'_>) -> Result<Value<'static>, Reason> {
     Ok(match value {
         Value::String(_) => type_named("string"),
         Value::List(_) | Value::Array(_) => type_named("list"),
-        Value::Map(_) | Value::Object(_) => type_named("map"),
+        Value::Map(_) | Value::Query(_) | Value::Object(_) => type_named("map"),
         _ => type_named(value.to_library()?.get_type().name()),
     })
 }

@@ -14,8 +14,8 @@ use crate::budget::{Budget, CALL};
 use crate::error::{CompileError, Reason};
 
 const LEN_BYTES_MAX: usize = 512;
-/// For all patterns of an expression. A route's regular expression may use as much, with its cache.
-pub(crate) const SIZE_BYTES_MAX: usize = 512 << 10;
+/// For all patterns of an expression. A route's regular expression may use as much.
+pub(crate) const SIZE_BYTES_MAX: usize = 256 << 10;
 /// With more NFA states, building transitions would exceed the work limit even for ordinary inputs.
 const LAZY_STATES_MAX: usize = 1_000;
 const UNITS_PER_BYTE: usize = 3;
@@ -44,7 +44,7 @@ impl Pattern {
         let config = thompson::Config::new()
             .utf8(false)
             .which_captures(WhichCaptures::None)
-            .nfa_size_limit(Some(SIZE_BYTES_MAX / 2));
+            .nfa_size_limit(Some(SIZE_BYTES_MAX));
         let nfa = thompson::Compiler::new().configure(config).build(&with_ascii_classes(source));
         let nfa = nfa.map_err(|error| match error.source() {
             // The last line has the reason; the lines before it draw the position.
@@ -58,7 +58,7 @@ impl Pattern {
             .start_kind(StartKind::Unanchored)
             .accelerate(false)
             .dfa_size_limit(Some(*free_bytes))
-            .determinize_size_limit(Some(*free_bytes));
+            .determinize_size_limit(Some(2 * *free_bytes));
         if let Ok(dfa) = dense::Builder::new().configure(config).build_from_nfa(&nfa) {
             *free_bytes = free_bytes.saturating_sub(dfa.memory_usage());
             return Ok(Self::Complete(dfa.into()));

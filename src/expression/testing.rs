@@ -61,7 +61,7 @@ fn tagged(value: &Value<'_>) -> serde_json::Value {
         Value::List(_) | Value::Array(_) => {
             json!(["list", value.elements(budget).expect("a list").map(|it| tagged(&it)).collect::<Vec<_>>()])
         }
-        Value::Map(_) | Value::Object(_) => {
+        Value::Map(_) | Value::Query(_) | Value::Object(_) => {
             let keys = value.elements(budget).expect("unique keys");
             let entries = keys.map(|key| [tagged(&key), tagged(&value.get(&key, budget).expect("a value"))]);
             json!(["map", entries.collect::<Vec<_>>()])

@@ -75,6 +75,10 @@ fn a_typo_is_reported_at_its_position() {
         ("request.query.?limit.orValue(1) == 1", "orValue", "string and int"),
         ("1 in caller.scopes", "in ", "int and list(string)"),
         ("caller.tenant != null", "!=", "has(...)"),
+        ("request.method != 'delete'", "!=", "DELETE"),
+        ("'API.example:8443' != request.host", "!=", "'api.example'"),
+        ("request.address in ['::1', '10.0.0.0/8']", "in ", "containsIP"),
+        ("has(request.body.id)", "body", "request.json"),
         ("request.method == GET", "GET", "needs quotes"),
         ("request.cookies.?csrf == request.headers.?token", "csrf", "not optional"),
         ("[request.cookies.?csrf] == []", "csrf", "not optional"),
@@ -162,6 +166,20 @@ fn a_repeated_or_malformed_parameter_cannot_be_read() {
 }
 
 #[test]
+fn a_parameter_that_the_upstream_may_read_under_the_wanted_name_is_not_missing() {
+    let has = |wanted: &str, sent: &str| {
+        let sample = Sample::new(json!({"request": {"query": {sent: "1"}}}));
+        Evaluator::new(&sample).condition(&rule(&format!("'{wanted}' in request.query")).unwrap())
+    };
+    for sent in ["Page_Size", "page_size[]", "page.size", "page[size", " page_size", "page_size\0a"] {
+        assert!(has("page_size", sent).is_err(), "{sent}");
+    }
+    assert_eq!(has("page", "page_size"), Ok(false));
+    assert_eq!(has("filter[a]", "filter[b]"), Ok(false));
+    assert_eq!(has("filter[a]", "filter[a]"), Ok(true));
+}
+
+#[test]
 fn a_member_that_the_upstream_may_read_differently_cannot_be_read() {
     let bodies =
         [r#"{"task":1,"t\u0061sk":2}"#, r#"{"task":1,"Task":2}"#, r#"{"TASK":2}"#, r#"{"taſ\u212a":2}"#];
@@ -227,7 +245,7 @@ fn maps_iterate_in_sorted_order() {
 fn patterns_are_unanchored_and_have_the_classes_of_re2() {
     assert_eq!(test(r"request.json.matches(r'\b[\w.]+@\d+$')", r#""é a.b@12""#), Ok(true));
     assert_eq!(test(r"request.json.matches(r'\d')", r#""٣""#), Ok(false));
-    assert!(rule("request.path.matches('a{100000}')").unwrap_err().message.contains("512 KiB"));
+    assert!(rule("request.path.matches('a{100000}')").unwrap_err().message.contains("256 KiB"));
 }
 
 #[test]

@@ -25,6 +25,8 @@ pub(crate) enum Value<'a> {
     List(Arc<[Value<'a>]>),
     /// Sorted by key, so that all nodes iterate in the same order.
     Map(Arc<[MapEntry<'a>]>),
+    /// A map in which a name is unreadable if the upstream may take another name for it.
+    Query(Arc<[MapEntry<'a>]>),
     /// A list in the body.
     Array(Children<'a>),
     /// A map in the body.
@@ -121,7 +123,10 @@ impl<'a> Value<'a> {
     }
 
     /// A repeated name is unreadable, because the upstream may read either of its values.
-    pub(crate) fn from_pairs(mut pairs: Vec<Pair<'a>>, budget: &mut Budget) -> Result<Self, Reason> {
+    pub(crate) fn entries_of(
+        mut pairs: Vec<Pair<'a>>,
+        budget: &mut Budget,
+    ) -> Result<Arc<[MapEntry<'a>]>, Reason> {
         budget.charge_sorting(pairs.len(), pairs.iter().map(|(name, _)| name.len()).sum())?;
         pairs.sort_unstable_by(|left, right| left.0.cmp(&right.0));
         pairs.dedup_by(|next, kept| {
@@ -131,7 +136,7 @@ impl<'a> Value<'a> {
             }
             is_repeated
         });
-        Ok(Self::Map(pairs.into_iter().map(|(name, value)| (name.into(), value.map(Self::from))).collect()))
+        Ok(pairs.into_iter().map(|(name, value)| (name.into(), value.map(Self::from))).collect())
     }
 
     pub(crate) fn map(mut entries: Vec<MapEntry<'a>>, budget: &mut Budget) -> Result<Self, Reason> {
@@ -178,7 +183,12 @@ impl<'a> Value<'a> {
             Self::String(Text::Borrowed(text)) => CowVal::owned(CelString::from(*text)),
             Self::String(Text::Shared(text)) => CowVal::owned(CelString::from(String::from(&**text))),
             Self::Opaque(value) => CowVal::Borrowed(&**value),
-            Self::Absent | Self::List(_) | Self::Map(_) | Self::Array(_) | Self::Object(_) => {
+            Self::Absent
+            | Self::List(_)
+            | Self::Map(_)
+            | Self::Query(_)
+            | Self::Array(_)
+            | Self::Object(_) => {
                 return Err(Reason::WrongType);
             }
         })
@@ -206,7 +216,7 @@ impl<'a> Value<'a> {
     }
 
     pub(crate) fn is_map(&self) -> bool {
-        matches!(self, Self::Map(_) | Self::Object(_))
+        matches!(self, Self::Map(_) | Self::Query(_) | Self::Object(_))
     }
 
     fn as_key(&self) -> Option<MapKey<'_>> {
@@ -224,6 +234,7 @@ impl<'a> Value<'a> {
     pub(crate) fn get(&self, key: &Self, budget: &mut Budget) -> Result<Self, Reason> {
         match (self, key.as_key()) {
             (Self::Object(members), Some(MapKey::String(name))) => members.member(name, budget),
+            (Self::Query(entries), Some(MapKey::String(name))) => parameter(entries, name, budget),
             (Self::Map(entries), wanted @ Some(_)) => {
                 let rounds = entries.len().max(1).ilog2() as usize + 1;
                 budget.charge(rounds * (STEP + key.len_bytes() / COMPARED_BYTES))?;
@@ -232,7 +243,7 @@ impl<'a> Value<'a> {
                     Err(_) => Ok(Self::Absent),
                 }
             }
-            (Self::Map(_) | Self::Object(_), _) if key.is_number() => Ok(Self::Absent),
+            (Self::Map(_) | Self::Query(_) | Self::Object(_), _) if key.is_number() => Ok(Self::Absent),
             (Self::List(elements), Some(MapKey::Integer(index))) => {
                 let element = usize::try_from(index).ok().and_then(|index| elements.get(index));
                 Ok(element.cloned().unwrap_or(Self::Absent))
@@ -250,11 +261,35 @@ impl<'a> Value<'a> {
     pub(crate) fn elements(&self, budget: &mut Budget) -> Result<Elements<'_, 'a>, Reason> {
         match self {
             Self::List(elements) => Ok(Elements::List(elements.iter())),
-            Self::Map(entries) => Ok(Elements::Map(entries.iter())),
+            Self::Map(entries) | Self::Query(entries) => Ok(Elements::Map(entries.iter())),
             Self::Array(elements) => Ok(Elements::Array(*elements)),
             Self::Object(members) => Ok(Elements::Object(members.sorted_names(budget)?.into_iter())),
             _ => Err(Reason::WrongType),
         }
+    }
+}
+
+fn parameter<'a>(entries: &[MapEntry<'a>], wanted: &str, budget: &mut Budget) -> Result<Value<'a>, Reason> {
+    let mut found = Value::Absent;
+    for (name, value) in entries {
+        let Value::String(name) = name else { continue };
+        budget.charge(STEP + 2 * name.len())?;
+        if **name == *wanted {
+            found = value.clone().ok_or(Reason::Unreadable)?;
+        } else if may_be_read_as(name, wanted) {
+            return Err(Reason::AmbiguousParameter);
+        }
+    }
+    Ok(found)
+}
+
+/// ASP.NET ignores letter case, and Rails and Express read `limit[]` as `limit`. PHP also skips leading spaces,
+/// stops at a NUL, and replaces some characters with `_`.
+fn may_be_read_as(name: &str, wanted: &str) -> bool {
+    let fold = |byte: &u8| if matches!(byte, b'.' | b' ' | b'[') { b'_' } else { byte.to_ascii_lowercase() };
+    match name.trim_ascii_start().as_bytes().split_at_checked(wanted.len()) {
+        Some((start, [] | [b'[' | 0, ..])) => start.iter().map(fold).eq(wanted.as_bytes().iter().map(fold)),
+        _ => false,
     }
 }
 

@@ -163,7 +163,15 @@ impl Checker<'_> {
     ) -> Result<(Attribute, Type), CompileError> {
         let text = |field| Ok((Attribute::Text(field), Type::String));
         let unknown = |known: &[&str]| {
-            let help = format!("the fields are `{}`", known.join("`, `"));
+            let help = match (namespace, name) {
+                (Namespace::Request, "body") => "a JSON body is `request.json`".to_owned(),
+                (_, "ip" | "client_ip" | "remote_addr") => "the client is at `request.address`".to_owned(),
+                (_, "auth" | "jwt" | "token") => "a claim is read as in `caller.claims.sub`".to_owned(),
+                (Namespace::Caller, _) => {
+                    format!("the fields are `{}`; a claim is `caller.claims.{name}`", known.join("`, `"))
+                }
+                _ => format!("the fields are `{}`", known.join("`, `")),
+            };
             let error = self.error(syntax, format!("unknown field `{name}`"));
             Err(error.with_help(help).with_suggestion(name, known.iter().copied()))
         };

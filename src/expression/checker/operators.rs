@@ -1,5 +1,7 @@
 //! Checks operators, which the parser represents as calls.
 
+use std::net::IpAddr;
+
 use cel::IdedExpr;
 use cel::common::ast::{CallExpr, operators};
 
@@ -48,8 +50,8 @@ impl Checker<'_> {
                     return Err(self.mismatch(syntax, symbol, &left_type, &right_type));
                 };
                 if matches!(operator, Operator::Equal | Operator::NotEqual | Operator::In) {
-                    self.record_plans(&left, &right);
-                    self.record_plans(&right, &left);
+                    self.compared(syntax, &left, &right)?;
+                    self.compared(syntax, &right, &left)?;
                 }
                 Ok((Node::Binary { operator, symbol, left: left.into(), right: right.into() }, result))
             }
@@ -57,20 +59,30 @@ impl Checker<'_> {
         }
     }
 
-    fn record_plans(&mut self, operand: &Node, other: &Node) {
-        let names = match (operand, other) {
-            (Node::Fallback { optional, .. }, _) => return self.record_plans(optional, other),
-            (Node::Attribute { attribute: Attribute::Text(Field::Plan), .. }, Node::Constant(names)) => names,
-            _ => return,
+    /// Checks the constants that an attribute is compared with. With one that it can never equal, `!=` would
+    /// admit every request.
+    fn compared(&mut self, syntax: &IdedExpr, operand: &Node, other: &Node) -> Result<(), CompileError> {
+        let (attribute, label, constants) = match (operand, other) {
+            (Node::Fallback { optional, .. }, _) => return self.compared(syntax, optional, other),
+            (Node::Attribute { attribute, label, .. }, Node::Constant(value)) => (attribute, label, value),
+            _ => return Ok(()),
         };
-        let names = if let Value::List(names) = names { names } else { std::slice::from_ref(names) };
-        for name in names {
-            if let Value::String(name) = name
-                && !name.is_empty()
-            {
-                self.reads.plans.insert(name.to_string());
+
+        let constants =
+            if let Value::List(list) = constants { list } else { std::slice::from_ref(constants) };
+        for constant in constants {
+            let text = match constant {
+                Value::String(text) if !text.is_empty() => &**text,
+                _ => continue,
+            };
+            if let Some(help) = correction(attribute, text) {
+                return Err(self.error(syntax, format!("`{label}` cannot be {text:?}")).with_help(help));
+            }
+            if matches!(attribute, Attribute::Text(Field::Plan)) {
+                self.reads.plans.insert(text.to_owned());
             }
         }
+        Ok(())
     }
 
     pub(super) fn mismatch(&self, syntax: &IdedExpr, name: &str, left: &Type, right: &Type) -> CompileError {
@@ -84,6 +96,27 @@ impl Checker<'_> {
         };
         self.error(syntax, format!("`{name}` cannot be applied to {left} and {right}")).with_help(help)
     }
+}
+
+/// What to write instead of `text`. `None`: the attribute can have that value.
+fn correction(attribute: &Attribute, text: &str) -> Option<String> {
+    let canonical = match attribute {
+        Attribute::Text(Field::Method) => text.to_ascii_uppercase(),
+        Attribute::Text(Field::Scheme) => text.to_ascii_lowercase(),
+        Attribute::Text(Field::Host) => match text.split_once(':') {
+            Some((host, port)) if port.parse::<u16>().is_ok() => host.to_ascii_lowercase(),
+            _ => text.to_ascii_lowercase(),
+        },
+        Attribute::Text(Field::Path) if !text.starts_with(['/', '*']) => format!("/{text}"),
+        Attribute::Address => match text.parse::<IpAddr>() {
+            Ok(address) => address.to_canonical().to_string(),
+            Err(_) => {
+                return Some("for a network, write `cidr('10.0.0.0/8').containsIP(request.address)`".into());
+            }
+        },
+        _ => return None,
+    };
+    (canonical != text).then(|| format!("write `'{canonical}'`"))
 }
 
 /// `None`: the operator would always fail, or always have the same result.
