@@ -169,7 +169,8 @@ fn a_repeated_or_malformed_parameter_cannot_be_read() {
 fn a_parameter_that_the_upstream_may_read_under_the_wanted_name_is_not_missing() {
     let has = |wanted: &str, sent: &str| {
         let sample = Sample::new(json!({"request": {"query": {sent: "1"}}}));
-        Evaluator::new(&sample).condition(&rule(&format!("'{wanted}' in request.query")).unwrap())
+        let expression = rule(&format!("'{wanted}' in request.query")).unwrap();
+        Evaluator::new(&sample).condition(&expression)
     };
     for sent in ["Page_Size", "page_size[]", "page.size", "page[size", " page_size", "page_size\0a"] {
         assert!(has("page_size", sent).is_err(), "{sent}");
