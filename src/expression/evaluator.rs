@@ -187,6 +187,7 @@ impl<'a> Evaluator<'a> {
             Attribute::Header(name) => header(inputs.header(name), budget),
             // `ip(...)` rejects the IPv4-mapped addresses of a dual-stack listener.
             Attribute::Address => {
+                budget.charge(CALL)?;
                 text(inputs.address().map(|it| it.to_canonical().to_string().into()), budget)
             }
             Attribute::Query => {

@@ -26,10 +26,10 @@ static LIBRARY: LazyLock<Env> = LazyLock::new(|| {
 pub(crate) const LIBRARY_FUNCTIONS: &[(&[&str], Returns, Cost)] = &[
     (&["bool", "startsWith", "endsWith"], Returns::Always(Type::Bool), Cost::PerByte(1)),
     (&["bytes"], Returns::Always(Type::Bytes), Cost::PerByte(2)),
-    (&["double"], Returns::Always(Type::Double), Cost::Conversion),
+    (&["double"], Returns::Always(Type::Double), Cost::ParseDouble),
     (&["int"], Returns::Always(Type::Int), Cost::PerByte(4)),
     (&["uint"], Returns::Always(Type::Uint), Cost::PerByte(4)),
-    (&["string"], Returns::Always(Type::String), Cost::Conversion),
+    (&["string"], Returns::Always(Type::String), Cost::Print),
     (&["contains"], Returns::Always(Type::Bool), Cost::PerByte(4)),
     (&["lowerAscii", "upperAscii"], Returns::Always(Type::String), Cost::PerByte(3)),
     (&["charAt", "reverse", "substring", "trim"], Returns::Always(Type::String), Cost::PerByte(6)),
@@ -63,8 +63,10 @@ pub(crate) enum Returns {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Cost {
     PerByte(usize),
-    /// A few doubles take microseconds to parse or to print.
-    Conversion,
+    /// Rounding more than 19 digits can take tens of microseconds.
+    ParseDouble,
+    /// Doubles and addresses are slow to print.
+    Print,
     /// Compares the second string at each position of the first.
     Search,
     /// Allocates each part.
@@ -76,8 +78,9 @@ impl Cost {
         let bytes: usize = arguments.iter().map(Value::len_bytes).sum();
         match (self, arguments) {
             (Self::PerByte(units), _) => budget.charge(bytes * units),
-            (Self::Conversion, [Value::Double(_)]) => budget.charge(10 * CALL),
-            (Self::Conversion, _) => budget.charge(4 * bytes + if bytes > 19 { 50 * CALL } else { 0 }),
+            (Self::Print, [Value::Double(_) | Value::Opaque(_)]) => budget.charge(4 * bytes + 10 * CALL),
+            (Self::Print, _) => budget.charge(4 * bytes + CALL),
+            (Self::ParseDouble, _) => budget.charge(4 * bytes + if bytes > 19 { 150 * CALL } else { 0 }),
             (Self::Search, [_, needle, ..]) => {
                 budget.charge(bytes.saturating_mul(12 + needle.len_bytes() / 4))
             }

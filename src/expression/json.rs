@@ -172,7 +172,7 @@ fn equals_ignoring_case(left: &str, right: &str, budget: &mut Budget) -> Result<
     for left in left.chars() {
         let Some(right) = right.next() else { return Ok(false) };
         let is_equal = if left == right || (left.is_ascii() && right.is_ascii()) {
-            budget.charge(STEP / 8)?;
+            budget.charge(STEP / 4)?;
             left.eq_ignore_ascii_case(&right)
         } else {
             budget.charge(STEP * 4)?;

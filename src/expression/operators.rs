@@ -114,6 +114,7 @@ fn have_equal_elements<'a>(left: &Value<'a>, right: &Value<'a>, budget: &mut Bud
     }
 
     for (element, other) in left_elements.zip(right_elements) {
+        budget.charge(STEP)?;
         let is_equal = if left.is_map() {
             equals(&left.get(&element, budget)?, &right.get(&element, budget)?, budget)?
         } else {

@@ -19,7 +19,7 @@ pub(crate) const SIZE_BYTES_MAX: usize = 256 << 10;
 /// With more NFA states, building transitions would exceed the work limit even for ordinary inputs.
 const LAZY_STATES_MAX: usize = 1_000;
 const UNITS_PER_BYTE: usize = 3;
-const UNITS_PER_STATE: usize = 10;
+const UNITS_PER_STATE: usize = 20;
 
 #[derive(Debug)]
 pub(crate) enum Pattern {

@@ -41,6 +41,7 @@ const OPERATIONS: &[&str] = &[
     "int('a' + string(i)) == 0",
     "ip('' + ':').isLoopback()",
     "string(ip(request.address)) == ''",
+    "request.address == ''",
     "'b' in caller.claims.roles",
 ];
 
