@@ -61,6 +61,8 @@ fn an_error_says_what_to_write() {
         ("quotas: [{quota: rate, cost: {value: request.query.n, max: 5}}]", "name the expression"),
         ("rewrite: {template: '/{org}'}", "the ambiguous name {org}"),
         ("rewrite: {template: '/{pages*}'}", "at most one segment"),
+        ("quotas: [{quota: rate, cost: int(request.query.n)}]", "name the expression"),
+        ("require: {a: 'admin' in caller.scopes}", "in double quotes"),
         ("require: caller.authenticated", "give each expression a name"),
         (&format!("require: {{{many}}}"), "17 expressions"),
         ("require:\n    a: ! caller.authenticated", "in quotes"),

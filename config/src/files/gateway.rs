@@ -25,7 +25,7 @@ pub use crate::configuration::GatewayConfiguration;
 /// # Errors
 /// The errors in file order, or a single syntax error.
 pub fn parse(text: &str) -> Parsed<GatewayConfiguration> {
-    let mut tree = yaml::read_all(text).map_err(|diagnostic| vec![diagnostic])?;
+    let mut tree = yaml::read_all(text).map_err(|error| vec![expression_syntax::with_help(text, error)])?;
     pattern_count::check(&tree).map_err(|diagnostic| vec![diagnostic])?;
     let mut diagnostics = Diagnostics::default();
     alias::normalize(&mut tree, &configuration::keys(), &mut diagnostics);

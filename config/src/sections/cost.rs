@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::amount::{Decimal, DecimalNumber, serialized_as_string};
 use crate::declare::{choice, section};
 use crate::diagnostic::Expected;
-use crate::expressions::parse_expression_name;
+use crate::expressions::{parse_expression_name, resembles_expression};
 use crate::findings::{Findings, ValuePath};
 use crate::http::parse_header_name;
 use crate::kind::{Kind, text};
@@ -133,6 +133,11 @@ impl Kind for CostKind {
                 section::<ComputedCost>().read(value, diagnostics).map(Cost::Computed)
             }
             Value::Map(_) => section::<LateCost>().read(value, diagnostics).map(Cost::Late),
+            Value::Text(source) if resembles_expression(source) => {
+                value.report(diagnostics, "a number, or {value: NAME, max: NUMBER}").help =
+                    Some("name the expression in the route's `values`".to_owned());
+                None
+            }
             _ => DecimalNumber.read(value, diagnostics).map(Cost::Fixed),
         };
         // The placeholder for an invalid cost avoids a second error about a missing one.

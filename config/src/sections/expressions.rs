@@ -71,6 +71,10 @@ pub(crate) fn named_expressions() -> impl Kind<Value = NamedExpressions> {
     map(parse_expression_name, text(ExpressionSource::parse), ExpressionSource::PER_ROUTE_MAX)
 }
 
+pub(crate) fn resembles_expression(text: &str) -> bool {
+    text.contains("request.") || text.contains("caller.")
+}
+
 /// The name of a rule or a value.
 pub(crate) fn parse_expression_name(text: &str) -> Result<String, Expected> {
     let is_valid = (1..=NAME_LEN_BYTES_MAX).contains(&text.len())
@@ -80,7 +84,7 @@ pub(crate) fn parse_expression_name(text: &str) -> Result<String, Expected> {
     }
 
     let expected = Expected::from("a name of up to 64 letters, digits, `-` and `_`");
-    if text.contains("request.") || text.contains("caller.") {
+    if resembles_expression(text) {
         return Err(
             expected.with_help("name the expression in the route's `values`, and write that name here")
         );

@@ -1,13 +1,23 @@
-//! Rejects expressions that YAML would change silently.
+//! Rejects expressions that YAML would change silently, and explains the syntax errors of unquoted ones.
 //!
 //! Without quotes, a leading `!` starts a tag, which the parser drops. `! caller.authenticated` would then
 //! mean its opposite, and `when: !caller.authenticated` would have no value.
 
 use crate::diagnostic::Diagnostic;
 use crate::diagnostic::limits::push_bounded;
+use crate::expressions::resembles_expression;
 use crate::yaml::{Node, Value};
 
 const HELP: &str = "put an expression that starts with `!` in quotes, as in \"!caller.authenticated\"";
+
+/// Adds help to a syntax error in a line that seems to have an expression.
+pub(super) fn with_help(text: &str, mut error: Diagnostic) -> Diagnostic {
+    let line = text.lines().nth((error.line as usize).saturating_sub(1)).unwrap_or_default();
+    if error.help.is_none() && resembles_expression(line) {
+        error.help = Some("put the whole expression in double quotes".to_owned());
+    }
+    error
+}
 
 /// Call it after the sections are read: it adds its help to their errors about the same values.
 pub(super) fn check(text: &str, tree: &Node, diagnostics: &mut Vec<Diagnostic>) {
