@@ -10,9 +10,13 @@ pub enum AuthService {
     ForwardAuth,
 }
 
-/// Why a service's response neither approves nor denies a request. Each message continues "The service …".
+/// Why a service has neither approved nor denied a request. Each message continues "The service …".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidDecision {
+    #[error("is unreachable, or sent no valid response; check that it runs, and that `protocol` matches")]
+    NoResponse,
+    #[error("responded with status {0}")]
+    ServerError(u16),
     #[error("responded in gRPC instead of with an HTTP status, so it needs `protocol: grpc`")]
     UnexpectedGrpc,
     #[error("did not respond in gRPC")]

@@ -70,7 +70,7 @@ impl ForwardAuthClient for CachingForwardAuth {
                 match why {
                     SubrequestError::Timeout => Rejection::ForwardAuthTimeout { service },
                     SubrequestError::Decision(why) => Rejection::ForwardAuthInvalid { service, why },
-                    _ => Rejection::ProviderDown,
+                    _ => Rejection::ForwardAuthInvalid { service, why: InvalidDecision::NoResponse },
                 }
             })
         })
@@ -98,7 +98,7 @@ async fn decide(
         return Err(InvalidDecision::UnexpectedGrpc.into());
     }
     if parts.status.is_server_error() {
-        return Err(SubrequestError::Status(parts.status));
+        return Err(InvalidDecision::ServerError(parts.status.as_u16()).into());
     }
 
     let body = Limited::new(body, BODY_BYTES_MAX).collect().await;

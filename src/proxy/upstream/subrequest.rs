@@ -1,6 +1,6 @@
 //! Requests that the gateway sends on its own behalf: mirrored requests and forward auth.
 
-use http::{Response, StatusCode};
+use http::Response;
 use message::body::BodyError;
 use message::rejection::{InvalidDecision, Rejection};
 use telemetry::exchange::Attempts;
@@ -16,8 +16,6 @@ pub(super) enum SubrequestError {
     Upstream(#[from] Rejection),
     #[error("the upstream switched protocols without an upgrade request")]
     SwitchedProtocols,
-    #[error("the upstream responded with status {0}")]
-    Status(StatusCode),
     #[error("the auth service {0}")]
     Decision(#[from] InvalidDecision),
     #[error("response body: {0}")]
