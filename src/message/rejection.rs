@@ -127,7 +127,7 @@ pub enum Rejection {
     ForwardAuthDenied { service: AuthService, answer: Box<Response<Bytes>> },
     #[error("redirected to login")]
     LoginRequired { answer: Box<Response<Bytes>> },
-    #[error("the identity provider or forward-auth service is unavailable")]
+    #[error("the identity provider is unavailable")]
     ProviderDown,
     #[error("the forward-auth service did not respond in time")]
     ForwardAuthTimeout { service: AuthService },

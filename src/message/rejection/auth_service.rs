@@ -13,7 +13,7 @@ pub enum AuthService {
 /// Why a service has neither approved nor denied a request. Each message continues "The service …".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidDecision {
-    #[error("is unreachable, or sent no valid response; check that it runs, and that `protocol` matches")]
+    #[error("sent no valid response, so it may be down, overloaded or speak another `protocol`")]
     NoResponse,
     #[error("responded with status {0}")]
     ServerError(u16),
