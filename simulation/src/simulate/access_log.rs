@@ -246,6 +246,7 @@ mod tests {
         let text = log(&["00:01"]);
         for (content, cause) in [
             (Vec::new(), "is empty"),
+            (text.repeat(2).replace('\n', "\r").into(), "CR alone"),
             (b"method=GET status=200".to_vec(), "the default format of nginx"),
             (text.encode_utf16().flat_map(u16::to_le_bytes).collect(), "UTF-16"),
             (serde_json::json!({"log": text}).to_string().into(), "wrapped"),

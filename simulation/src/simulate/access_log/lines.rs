@@ -80,7 +80,14 @@ impl<'p> Log<'p> {
 
 fn parse(line: &str) -> Option<Entry> {
     let line = line.trim_start_matches('\u{feff}');
+    if has_several_lines(line) {
+        return None;
+    }
     json::parse(line).or_else(|| text_formats::parse(line))
+}
+
+fn has_several_lines(text: &str) -> bool {
+    text.trim().contains('\r')
 }
 
 /// What a file consists of.
@@ -105,6 +112,8 @@ impl Lines {
         if line.contains('\0') {
             self.other_format =
                 Some("It is UTF-16 or binary. Convert it to UTF-8; only gzip is decompressed.");
+        } else if has_several_lines(line) {
+            self.other_format = Some("Its lines end with CR alone. Convert them to LF.");
         } else if line.contains("\\\"total_us\\\"") || line.contains("] \\\"") {
             self.other_format =
                 Some("Its entries are wrapped in other JSON. Unwrap them, for example with `jq -r .log`.");
