@@ -283,7 +283,11 @@ impl State {
             let ends_migration =
                 self.protocol().supports(Feature::EndOfMigration) && self.revisions.is_migrated();
             if self.revisions.is_active(&json) && !ends_migration {
+                let deducting = self.quotas_that_deduct_by_source();
                 self.revisions.replace_source(note);
+                if self.quotas_that_deduct_by_source() != deducting {
+                    self.configure_accounts(self.configuration().cloned().as_deref(), &[]);
+                }
                 self.revisions.update_trial(Some(note), None);
                 return Ok(found);
             }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use config::gateway::GatewayConfiguration;
 use config::ids::TenantId;
 use config::period::Cycle;
+use config::protocol::{Feature, ProtocolVersion};
 use config::quota::{KeyPart, LimitValue, OnCrash, Quota, QuotaKind};
 
 use super::Accounts;
@@ -43,7 +44,11 @@ impl State {
         let unused_quotas: Vec<LimitId> =
             quotas.keys().copied().filter(|id| !self.accounts().has_quota(*id)).collect();
         let protocol = self.protocol();
-        let has_new_quota = self.accounts_mut().set_quotas(&quotas, protocol);
+        let deducting = self.quotas_that_deduct_by_source();
+        let forgives = |quota: &Quota| {
+            quota.forgives_crashes(protocol) && !deducting.iter().any(|name| name == quota.name.as_str())
+        };
+        let has_new_quota = self.accounts_mut().set_quotas(&quotas, forgives);
 
         // A new or restored quota needs the overrides of all tenants, and not only of those that changed.
         let tenants = match previous {
@@ -71,6 +76,23 @@ impl State {
 
         self.configure_key_accounts(key_overrides);
         self.accounts_mut().sweep(SWEEP_LARGE);
+    }
+
+    /// Releases up to 0.4.0 store a written `on_crash: deduct` only in the YAML of a revision, because it is
+    /// their default for prepaid credit too.
+    pub(crate) fn quotas_that_deduct_by_source(&self) -> Vec<String> {
+        if !self.protocol().supports(Feature::CreditPledges) {
+            return Vec::new();
+        }
+
+        let newest = self.revisions.history().back();
+        match newest.and_then(|revision| revision.note.as_ref()?.text.as_deref()) {
+            // Most files lack the word, and need not be parsed.
+            Some(source) if source.to_ascii_lowercase().contains("deduct") => {
+                config::gateway::quotas_with_written_deduct(source)
+            }
+            _ => Vec::new(),
+        }
     }
 
     pub(crate) fn configure_key_accounts(&mut self, overrides: &[KeyOverride]) {
@@ -120,12 +142,12 @@ impl State {
 
 impl Accounts {
     /// Makes `active` the set of active quotas. Returns whether a quota was added or restored.
-    fn set_quotas(&mut self, active: &BTreeMap<LimitId, &Quota>, protocol: u16) -> bool {
+    fn set_quotas(&mut self, active: &BTreeMap<LimitId, &Quota>, forgives: impl Fn(&Quota) -> bool) -> bool {
         let minute = self.calendar.minute;
         let mut has_new_quota = false;
         for (id, configured) in active {
             // Older releases store only `forgive`, and every replica must have the same definition.
-            let on_crash = configured.forgives_crashes(protocol).then_some(OnCrash::Forgive);
+            let on_crash = forgives(configured).then_some(OnCrash::Forgive);
             let definition = Quota { on_crash, ..Quota::clone(configured) };
 
             match self.quotas.get_mut(*id) {

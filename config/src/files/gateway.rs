@@ -57,6 +57,24 @@ pub fn parse(text: &str) -> Parsed<GatewayConfiguration> {
     Ok(checked)
 }
 
+/// The names of the quotas for which the YAML `source` has `on_crash: deduct`. It validates nothing else.
+pub fn quotas_with_written_deduct(source: &str) -> Vec<String> {
+    let Ok(tree) = yaml::read_all(source) else { return Vec::new() };
+    let Some(yaml::Value::Map(quotas)) = tree.get("quotas").map(|quotas| &quotas.value) else {
+        return Vec::new();
+    };
+
+    let mut names = Vec::new();
+    for (name, quota) in quotas {
+        if let Some(yaml::Value::Text(word)) = quota.get("on_crash").map(|on_crash| &on_crash.value)
+            && word.eq_ignore_ascii_case("deduct")
+        {
+            names.push(name.text.to_ascii_lowercase());
+        }
+    }
+    names
+}
+
 /// The top-level keys of a gateway configuration.
 pub fn section_names() -> Vec<&'static str> {
     configuration::keys().iter().map(|key| key.name).collect()

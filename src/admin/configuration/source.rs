@@ -12,6 +12,7 @@ use config::gateway::GatewayConfiguration;
 use config::identity::{Issuer, KeyMaterial};
 use config::ids::IssuerName;
 use config::printable;
+use config::quota::OnCrash;
 use control::revisions;
 use router::policy::expressions::{self, Programs};
 use state::revisions::{RevisionNote, StoredRevision};
@@ -179,6 +180,10 @@ fn verify_stored(text: &str, document: &GatewayConfiguration) -> Option<KeyFiles
     let mut parsed = config::gateway::parse(text).ok()?.value;
     for (quota, stored) in parsed.quotas.iter_mut().zip(&document.quotas) {
         quota.renamed_from.clone_from(&stored.renamed_from);
+        // Older releases store this value only in the YAML, from which the ledger then takes it.
+        if quota.on_crash == Some(OnCrash::Deduct) && stored.on_crash.is_none() {
+            quota.on_crash = None;
+        }
     }
     compare(parsed, document)
 }
@@ -287,12 +292,13 @@ routes: [{name: open, match: {path: /open}, upstream: a, access: public}]
     }
 
     #[test]
-    fn an_older_cli_can_apply_credit_that_deducts_crashes() {
+    fn a_deduct_that_an_older_release_has_left_only_in_the_yaml_is_kept() {
         let text = format!("{TEXT}quotas: {{q: {{key: tenant, limit: 0, period: never, on_crash: deduct}}}}");
         let written = config::gateway::parse(&text).expect("valid").value;
         let mut sent = written.clone();
         sent.quotas[0].on_crash = None;
 
+        assert!(verify_stored(&text, &sent).is_some());
         assert_eq!(*submit(sent, &text).expect("they agree").document(), written);
     }
 
