@@ -37,18 +37,20 @@ pub(super) fn parse(text: &str) -> Result<Host, Expected> {
     let address = address.to_ascii_lowercase();
     let (address, default_node) = match address.trim_matches(['[', ']']).parse::<IpAddr>() {
         Ok(ip) if ip.is_unspecified() => {
-            return Err("an address at which the other hosts reach this one".into());
+            return Err("expected an address at which the other hosts reach this one".into());
         }
         // A certificate needs a DNS name.
         Ok(ip) => (ip.to_string(), format!("ip-{ip}").replace(['.', ':'], "-")),
         Err(_) if is_dns_name(&address) => (address.clone(), address),
-        Err(_) => return Err("a DNS name or an IP address, without a user or a port".into()),
+        Err(_) => return Err("expected a DNS name or an IP address, without a user or a port".into()),
     };
 
     match NodeName::parse(node.unwrap_or(&default_node)) {
-        Ok(node) if node.as_str() == NON_VOTER_FILES => Err("a node name other than `non-voter`".into()),
+        Ok(node) if node.as_str() == NON_VOTER_FILES => {
+            Err("expected a node name other than `non-voter`".into())
+        }
         Ok(node) => Ok(Host { address, node }),
-        Err(_) => Err("NODE=HOST, with a node name of 1 to 64 of a-z, 0-9, '-', '_' and '.'".into()),
+        Err(_) => Err("expected NODE=HOST, with a node name of 1 to 64 of a-z, 0-9, '-', '_' and '.'".into()),
     }
 }
 
