@@ -79,7 +79,7 @@ const FORM_MS_PER_KEY: u64 = 50;
 /// After the last fault, every node is ready within this time.
 const CONVERGE_MS_MAX: u64 = 20_000;
 /// The default of `limits.drain_timeout`.
-const DRAIN_TIMEOUT_MS: u64 = 30_000;
+pub const DRAIN_TIMEOUT_MS: u64 = 30_000;
 /// Clients that may start within a millisecond.
 const NEW_CLIENTS_MAX: usize = CLIENTS_MAX + 256;
 /// How often to recompute which nodes can reach a majority.

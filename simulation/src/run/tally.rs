@@ -34,7 +34,7 @@ pub struct Unserved {
     pub routes: BTreeSet<String>,
     /// The quotas that the responses named.
     pub quotas: BTreeSet<String>,
-    /// By the second of the traffic in which they were sent.
+    /// By the second of the traffic in which they were sent, or in which their connection broke.
     pub per_second: BTreeMap<u64, u64>,
 }
 
@@ -103,7 +103,8 @@ impl Unserved {
         let mut per_second: BTreeMap<u64, u64> = BTreeMap::new();
         for request in requests.iter().filter(|it| it.result.as_ref().err() == Some(&cause)) {
             routes.insert(request.target.route.clone());
-            *per_second.entry(request.sent.saturating_sub(begun) / MS_NS / 1_000).or_default() += 1;
+            let at = if cause == Cause::ConnectionFailed { request.ended } else { request.sent };
+            *per_second.entry(at.saturating_sub(begun) / MS_NS / 1_000).or_default() += 1;
         }
 
         let quotas = match &cause {

@@ -10,6 +10,7 @@ use crate::invariant::expectations::Outcome;
 use crate::plan::{FOR_MS_MAX, duration, fault_targets};
 use crate::run::tally::Tally;
 use crate::setup::Setup;
+use crate::simulated_cluster::DRAIN_TIMEOUT_MS;
 use crate::text;
 
 /// Nodes have their leases and shares by then.
@@ -128,7 +129,10 @@ fn check_effect(fault: &FaultKind, setup: &Setup) -> Result<(), Expected> {
 pub fn standard(setup: &Setup) -> Result<Vec<Outage>, SimulateError> {
     let half = Vec::from_iter((1..=setup.nodes.div_ceil(2)).map(|number| format!("node-{number}"))).join(" ");
     let check_ms = setup.load_balancer.as_ref().map_or(0, |balancer| balancer.interval_ms);
-    let restart = duration::show(u64::from(setup.nodes) * (setup.drain_delay_ms + RESTART_MS + check_ms));
+    // An operator waits for each node, which first finishes its responses.
+    let responses_s = setup.longest_logged_response_ms().min(DRAIN_TIMEOUT_MS) / 1_000;
+    let drain_ms = setup.drain_delay_ms + responses_s * 1_000;
+    let restart = duration::show(u64::from(setup.nodes) * (drain_ms + RESTART_MS + check_ms));
 
     let mut outages = vec![("The leader dies", "kill leader for 10s".to_owned())];
     if setup.nodes > 1 {

@@ -39,7 +39,7 @@ pub struct CaseSummary<'r> {
     pub tenants: Vec<Row<'r>>,
     /// The causes that failed more requests than in the baseline.
     pub failures: Vec<Failure<'r>>,
-    /// When the requests were sent that the faults have failed, in seconds of the traffic.
+    /// When the faults have failed requests, in seconds of the traffic.
     pub failing_s: Vec<Range<u64>>,
     /// What happens if the traffic or the outage continues.
     pub findings: Vec<String>,
@@ -134,7 +134,7 @@ impl<'r> CaseSummary<'r> {
             routes: rows(&tally.routes, baseline.map(|it| &it.routes)),
             tenants,
             failures: failures.collect(),
-            failing_s: if has_faults { failing_periods(tally, baseline) } else { Vec::new() },
+            failing_s: failing_periods(case, tally, baseline),
             findings,
             untested,
             recovery_ms: runs.iter().filter_map(|run| run.tally.recovery_ms).max(),
@@ -150,7 +150,9 @@ fn same_cause<'t>(unserved: &Unserved, baseline: Option<&'t Tally>) -> Option<&'
 }
 
 /// The seconds with more failures than in the baseline.
-fn failing_periods(tally: &Tally, baseline: Option<&Tally>) -> Vec<Range<u64>> {
+fn failing_periods(case: &Case, tally: &Tally, baseline: Option<&Tally>) -> Vec<Range<u64>> {
+    let Some(first_fault) = case.plan.faults.first() else { return Vec::new() };
+
     let mut seconds = BTreeSet::new();
     for unserved in &tally.unserved {
         // The 429s of a tenant over its limit move a little from run to run.
@@ -160,7 +162,8 @@ fn failing_periods(tally: &Tally, baseline: Option<&Tally>) -> Vec<Range<u64>> {
         }
         for (second, count) in &unserved.per_second {
             if was.and_then(|was| was.per_second.get(second)).is_none_or(|before| count > before) {
-                seconds.insert(*second);
+                // An earlier request was still in progress when the fault began.
+                seconds.insert(u64::max(*second, first_fault.at_ms / 1_000));
             }
         }
     }
