@@ -48,14 +48,16 @@ check_arm64() {
     # ARMv8.0, the oldest arm64 processors.
     export QEMU_CPU=cortex-a72 QEMU_LD_PREFIX=/usr/aarch64-linux-gnu
 
-    step "arm64: all targets build"
-    cross_cargo build --target "$ARM64" --workspace --all-targets
+    step "arm64: build"
+    cross_cargo build --target "$ARM64" --workspace --bin quorumgate --bin quorumgate-simulation
     step "arm64: a limited route"
     emulated python3 -B tests/third_party/limited_route.py --binary "$binaries/quorumgate"
     step "arm64: one seed gives the same history twice"
     emulated "$binaries/quorumgate-simulation" meta --seeds 1 --nodes 3 --for 5s
     step "arm64: the unit tests of state and quota"
     cross_cargo test --target "$ARM64" --lib --package quorumgate-state --package quorumgate-quota
+    step "arm64: all targets compile"
+    cross_cargo check --target "$ARM64" --workspace --all-targets
 }
 
 for platform in ${1:-macos arm64}; do
