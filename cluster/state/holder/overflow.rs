@@ -68,7 +68,8 @@ impl<'a> Context<'a> {
             return;
         }
 
-        let needs_credit = own.is_exhausted() || self.is_blocked_by_unreachable_nodes(cells, own, charge);
+        let needs_credit =
+            own.is_exhausted() || self.is_blocked_by_unreachable_nodes(cells, request, own, charge);
         if !needs_credit {
             return;
         }
@@ -83,7 +84,13 @@ impl<'a> Context<'a> {
 
     /// Whether the charge's own quota cannot pay only because other nodes are unreachable. That must not cut
     /// off a customer who has credit.
-    fn is_blocked_by_unreachable_nodes(&self, cells: &Cells, own: &Assessment<'_>, charge: &Charge) -> bool {
+    fn is_blocked_by_unreachable_nodes(
+        &self,
+        cells: &Cells,
+        request: &Request<'_>,
+        own: &Assessment<'_>,
+        charge: &Charge,
+    ) -> bool {
         let Some(position) = &own.position else { return false };
         let lacks_amount = matches!(
             own.check,
@@ -96,7 +103,10 @@ impl<'a> Context<'a> {
             return false;
         }
 
-        self.is_stranded(&self.with_credit_if_constrained(*position), cells.get(position.id), charge.amount)
+        // A pledge needs the ledger.
+        let cell = cells.get(position.id);
+        let backed = if self.is_ready { self.with_credit(position, cell, request, charge) } else { None };
+        self.is_stranded(backed.as_ref().unwrap_or(position), cell, charge.amount)
             || self.exceeds_local_shares(position, charge.amount)
     }
 
