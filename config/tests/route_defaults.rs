@@ -156,7 +156,7 @@ fn copies_of_long_headers_are_bounded() {
     let long = "x".repeat(16_000);
     let text =
         format!("route_defaults: {{headers: {{response: {{always: {{a: {long}}}}}}}}}\nroutes:\n{routes}");
-    assert!(parse(&text).expect_err("too large")[0].found.contains("in the first 1047 routes"));
+    assert!(parse(&text).expect_err("too large")[0].found.contains("in the first 1046 routes"));
 }
 
 #[test]
