@@ -207,7 +207,7 @@ fn expectations_count_the_requests_that_an_ip_list_rejects() {
 
     folder.run("simulate shop.yaml --traffic access.log --nodes 1 --expect expect.yaml --plan >plan", 0);
 
-    assert!(folder.run("run --faults plan --calm --for 3s", 0).contains("(3 of 6)"));
+    assert!(folder.run("run --faults plan --calm --for 5s", 0).contains("(5 of 10)"));
 }
 
 #[test]
