@@ -15,7 +15,19 @@ cross_cargo() {
     [ -x "$toolchain/bin/cargo" ] ||
         micromamba create --yes --quiet --prefix "$toolchain" --override-channels --channel conda-forge \
             "rust=$RUST_VERSION" "rust-std-$ARM64" "rust-std-$MACOS"
-    RUSTC=$toolchain/bin/rustc "$toolchain/bin/cargo" "$@" --locked --ignore-rust-version --target-dir target/cross
+
+    # parking_lot uses two library features that are stable only from Rust 1.95.
+    cat >"$toolchain/wrapper" <<'SCRIPT'
+#!/bin/sh
+case ${CARGO_PKG_NAME:-} in
+parking_lot* | lock_api) RUSTC_BOOTSTRAP=1 exec "$@" '-Zcrate-attr=feature(cfg_select,ptr_as_ref_unchecked)' ;;
+*) exec "$@" ;;
+esac
+SCRIPT
+    chmod +x "$toolchain/wrapper"
+
+    RUSTC=$toolchain/bin/rustc RUSTC_WRAPPER=$toolchain/wrapper \
+        "$toolchain/bin/cargo" "$@" --locked --ignore-rust-version --target-dir target/cross
 }
 
 # Linking would need Apple's SDK. Zig has the headers for the C parts.
