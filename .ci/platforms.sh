@@ -16,11 +16,12 @@ cross_cargo() {
         micromamba create --yes --quiet --prefix "$toolchain" --override-channels --channel conda-forge \
             "rust=$RUST_VERSION" "rust-std-$ARM64" "rust-std-$MACOS"
 
-    # parking_lot uses two library features that are stable only from Rust 1.95.
+    # parking_lot uses library features that are stable only from Rust 1.95.
     cat >"$toolchain/wrapper" <<'SCRIPT'
 #!/bin/sh
 case ${CARGO_PKG_NAME:-} in
-parking_lot* | lock_api) RUSTC_BOOTSTRAP=1 exec "$@" '-Zcrate-attr=feature(cfg_select,ptr_as_ref_unchecked)' ;;
+parking_lot* | lock_api)
+    RUSTC_BOOTSTRAP=1 exec "$@" '-Zcrate-attr=feature(atomic_try_update,cfg_select,ptr_as_ref_unchecked)' ;;
 *) exec "$@" ;;
 esac
 SCRIPT
