@@ -17,8 +17,9 @@ cross_cargo() {
             "rust=$RUST_VERSION" "rust-std-$ARM64" "rust-std-$MACOS"
 
     # parking_lot uses library features that are stable only from Rust 1.95.
+    # Not sh, which would drop variables such as CARGO_BIN_EXE_quorumgate-simulation.
     cat >"$toolchain/wrapper" <<'SCRIPT'
-#!/bin/sh
+#!/bin/bash
 case ${CARGO_PKG_NAME:-} in
 parking_lot* | lock_api)
     RUSTC_BOOTSTRAP=1 exec "$@" '-Zcrate-attr=feature(atomic_try_update,cfg_select,ptr_as_ref_unchecked)' ;;
