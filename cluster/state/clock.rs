@@ -1,4 +1,4 @@
-//! The cluster clock: derives cluster time from a node's monotonic clock (docs/internals/quota-algorithm.md).
+//! The cluster clock: derives cluster time from a node's monotonic clock (docs/internals/cluster-time.md).
 //!
 //! Cluster time drives every token bucket refill, so it must never run fast. What matters is the *rate
 //! between consecutive timestamps*, not how far a clock lags: a clock that catches up refills a bucket twice

@@ -185,7 +185,7 @@ impl Batch {
     }
 }
 
-/// One key's report, and the leader's decision on it (docs/internals/quota-algorithm.md).
+/// One key's report, and the leader's decision on it (docs/internals/ledger.md).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
     pub key: Key,

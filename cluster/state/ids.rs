@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Cluster time in nanoseconds (docs/internals/quota-algorithm.md). It starts at 0 and never decreases along
+/// Cluster time in nanoseconds (docs/internals/cluster-time.md). It starts at 0 and never decreases along
 /// the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterTime(pub u64);

@@ -58,7 +58,7 @@ pub struct ShareRequest {
     pub parts_max: u8,
 }
 
-/// One key of a batch (docs/internals/quota-algorithm.md).
+/// One key of a batch (docs/internals/ledger.md).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseRequestItem {
     pub key: Key,

@@ -1,5 +1,5 @@
 //! The ledger: the replicated token buckets and leases behind rate limits and quotas
-//! (docs/internals/quota-algorithm.md).
+//! (docs/internals/ledger.md).
 //!
 //! | module | content |
 //! | --- | --- |

@@ -1,4 +1,4 @@
-//! The examples in `docs/simulator/plans.md` and `contributing.md` work: their commands run, for a shorter time, and their files are those in `examples/`.
+//! The examples in `docs/simulator/plans.md` and `finding-bugs.md` work: their commands run, for a shorter time, and their files are those in `examples/`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,7 +13,7 @@ fn here() -> &'static Path {
 fn blocks(language: &str) -> Vec<String> {
     let page = concat!(
         include_str!("../../docs/simulator/plans.md"),
-        include_str!("../../docs/simulator/contributing.md")
+        include_str!("../../docs/simulator/finding-bugs.md")
     );
     let begins = format!("```{language}\n");
     let blocks = page.split(&begins).skip(1);

@@ -1,5 +1,5 @@
 //! This node's draws: tokens that it has spent without a lease, and that its replica has not booked yet
-//! (docs/internals/quota-algorithm.md).
+//! (docs/internals/draws.md).
 //!
 //! The replica and the unbooked draws change together, under the lock of [`SharedDraws`]. A request reads the
 //! clock under that lock too, so no report has a draw that is admitted after the report was closed.

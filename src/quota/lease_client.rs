@@ -1,5 +1,5 @@
 //! One gateway's session with the ledger, as a sans-IO state machine: queues requests, forms batches, and
-//! applies replies (docs/internals/quota-algorithm.md).
+//! applies replies (docs/internals/leases.md).
 //!
 //! It reads no clock, sends nothing and admits nothing. Time comes with each event, actions are returned as
 //! [`Output`]s, and a request that waited gets a [`Reservation`](crate::reservation::Reservation), which it

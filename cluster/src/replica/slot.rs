@@ -6,7 +6,7 @@
 //!
 //! A lender exists only while this node is the leader. It responds only after a majority has confirmed the
 //! term, and the clock stamps nothing until all entries that the log held at that time are applied
-//! (docs/internals/quota-algorithm.md).
+//! (docs/internals/cluster-time.md).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Holders that have stopped reporting (docs/internals/accounts.md, "Absent holders").
+//! Holders that have stopped reporting (docs/internals/account-draws.md, "Absent holders").
 //!
 //! A node dies at 14:00:20, and stays down. A running holder reports in every minute, so at 14:02 this one is
 //! absent. In quotas with `on_crash: forgive`, its leases and its draw can then be leased to other holders.

@@ -1,4 +1,4 @@
-//! Ends a tenant's period early (docs/internals/accounts.md, "Closed periods").
+//! Ends a tenant's period early (docs/internals/periods.md, "Closed periods").
 //!
 //! A period that is closed at 09:30:20 gets the end 09:31, and its successor that start. Requests are billed to
 //! the successor at once, however. Because the recorded end is still ahead of the calendar, no holder has settled

@@ -1,4 +1,4 @@
-//! Decides when an account is constrained (docs/internals/accounts.md, "The last units").
+//! Decides when an account is constrained (docs/internals/account-draws.md, "The last units").
 //!
 //! Holders stop drawing from a constrained account and return their prefetch, so that the ledger can lease
 //! the last units to the requests that need them. The thresholds here affect only latency, never the limit.

@@ -1,4 +1,4 @@
-//! The rules of `overdraft: one-request` (docs/internals/accounts.md, "Overdraft").
+//! The rules of `overdraft: one-request` (docs/internals/overdraft.md).
 //!
 //! With 3 free, the ledger leases 10 to a request that reserves 10, and `free` becomes -7. Nothing more is
 //! leased until settlements make it positive again. If that request is cancelled or costs little, its holder

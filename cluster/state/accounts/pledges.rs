@@ -1,4 +1,4 @@
-//! Prepaid credit backs the leases that exceed an account (docs/internals/accounts.md, "Credit").
+//! Prepaid credit backs the leases that exceed an account (docs/internals/credit.md).
 //!
 //! A key has 10 left of its month, and three requests reserve 8 each. The month's account leases all 24, and
 //! the credit pledges 14. If each request costs 1, the month pays 3, and the pledge returns to the credit.

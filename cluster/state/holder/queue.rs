@@ -1,4 +1,4 @@
-//! The queue of a budget whose rest is held by open reservations (docs/internals/accounts.md).
+//! The queue of a budget whose rest is held by open reservations (docs/internals/account-draws.md).
 //!
 //! A request with a long wait requests a lease only when it is its turn and the amount is free. Until then it
 //! is in the queue of one account, and no account leases anything for it. So it delays no request of another

@@ -1,4 +1,4 @@
-//! How many tokens of a slow bucket may be leased ahead of demand (docs/internals/quota-algorithm.md).
+//! How many tokens of a slow bucket may be leased ahead of demand (docs/internals/lease-sizing.md).
 //!
 //! A lease is lost with its node. A fast bucket refills that loss within a minute; a daily or monthly quota
 //! does not.

@@ -1,4 +1,4 @@
-//! Grant sizes and retry times, as pure functions (docs/internals/quota-algorithm.md).
+//! Grant sizes and retry times, as pure functions (docs/internals/lease-sizing.md).
 //!
 //! Nothing here can break the quota bound, because the ledger clamps every grant to what the bucket holds.
 //! These decisions affect only fairness, utilization and the number of batches.

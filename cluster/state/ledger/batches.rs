@@ -1,4 +1,4 @@
-//! Applies a logged batch of lease requests (docs/internals/quota-algorithm.md, "Applying an item").
+//! Applies a logged batch of lease requests (docs/internals/ledger.md, "Applying an item").
 //!
 //! `holds(Rule::…)` is always true outside tests.
 

@@ -1,4 +1,4 @@
-//! One token bucket and its leases, in integer arithmetic (docs/internals/quota-algorithm.md).
+//! One token bucket and its leases, in integer arithmetic (docs/internals/ledger.md).
 //!
 //! ```text
 //! advance   expires leases in order, and refills up to each expiry with that lease still counted

@@ -1,5 +1,5 @@
 //! Migrates buckets from keys without a [`ClientOrigin`] to keys with one
-//! (docs/internals/quota-algorithm.md).
+//! (docs/internals/ledger.md).
 //!
 //! Before protocol 4, equal client names of all origins share a bucket, and the ledger cannot tell which one
 //! spent from it. So the bucket of each origin starts as a copy of the shared one, its *predecessor*. From

@@ -1,5 +1,5 @@
 //! Draws: a node spends a few tokens of any key at once, and reports them afterwards
-//! (docs/internals/quota-algorithm.md).
+//! (docs/internals/draws.md).
 //!
 //! With `100/min` on three nodes, each node may have 8 tokens of a key that the ledger has not booked. The
 //! ledger sets 24 tokens of every key aside for them, and grants only the others. When a request needs those

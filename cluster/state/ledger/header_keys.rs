@@ -1,4 +1,4 @@
-//! Buckets for the values of a header that the client chooses (docs/internals/quota-algorithm.md).
+//! Buckets for the values of a header that the client chooses (docs/internals/ledger.md).
 //!
 //! Each value has its own bucket. What a value has spent can also be recorded in two shared buckets, its
 //! *predecessors*, so a new bucket starts as the lower of them:

@@ -1,4 +1,4 @@
-//! What a bucket gains or loses when its limit changes (docs/internals/quota-algorithm.md).
+//! What a bucket gains or loses when its limit changes (docs/internals/limit-changes.md).
 //!
 //! Buckets pass through the limit tables lazily, and old logs are replayed. So each table names the rule
 //! under which it was added, and a bucket gets the same result whenever it catches up.

@@ -1,5 +1,5 @@
 //! Rate shares: a part of one key's rate and burst, which a node refills by its own clock
-//! (docs/internals/quota-algorithm.md).
+//! (docs/internals/rate-shares.md).
 //!
 //! With a limit of 320/s and a burst of 640, a share of 5 parts refills at 50/s up to 50 tokens. The ledger's
 //! bucket then refills 50/s slower, and counts the 50 tokens as leased. Nothing is logged while the node

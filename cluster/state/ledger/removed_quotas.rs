@@ -1,4 +1,4 @@
-//! The last limits of quotas that were removed from the configuration (docs/internals/quota-algorithm.md).
+//! The last limits of quotas that were removed from the configuration (docs/internals/limit-changes.md).
 //!
 //! Their buckets keep refilling under these limits, so a quota that a rollback restores has the level it
 //! would have had anyway. A quota is dropped from here when all its buckets must be full, or earlier if a

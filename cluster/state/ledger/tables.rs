@@ -1,4 +1,4 @@
-//! The history of the effective limits in cluster time (docs/internals/quota-algorithm.md, "Limit changes").
+//! The history of the effective limits in cluster time (docs/internals/limit-changes.md).
 //!
 //! A limit change adds a table, and does not visit the buckets. Each bucket replays the tables that it has
 //! missed when it is next used or swept.

@@ -1,4 +1,4 @@
-//! Tests of individual rules of the ledger and the configuration history (docs/internals/quota-algorithm.md).
+//! Tests of individual rules of the ledger and the configuration history (docs/internals/ledger.md).
 
 use std::sync::Arc;
 

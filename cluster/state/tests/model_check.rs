@@ -1,5 +1,5 @@
 //! A small exhaustive model check of the real ledger: every interleaving of the events that can affect one
-//! key (docs/internals/quota-algorithm.md).
+//! key (docs/internals/quota-proof.md).
 //!
 //! Clocks are perfect and time moves in ticks. A lost message is never delivered, and a late one is delivered
 //! after others. A gateway may void its batch at any time by closing another. At a leader change, the entries

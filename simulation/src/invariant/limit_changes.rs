@@ -3,7 +3,7 @@
 //! The ledger applies a revision at some moment between the operator's request and the cluster's response. The reference bucket
 //! takes the most generous view of that window: it has the higher rate and the larger burst throughout, gains a raise when the
 //! window opens, and loses a lowering when it closes. Likewise, if the cluster switches to protocol 4 within the window, the more
-//! generous of the two rules holds. Source: `docs/internals/quota-algorithm.md`, limit changes and removed
+//! generous of the two rules holds. Source: `docs/internals/limit-changes.md`, limit changes and removed
 //! quotas.
 
 use config::protocol::Feature;

@@ -1,7 +1,7 @@
 //! No request gets 429 from a slow bucket that can pay its cost, whatever other requests of the bucket cost.
 //!
 //! The invariant keeps a lower bound of the tokens in each slow bucket whose limit never changes. It ignores the refill, and
-//! counts every request as paid unless it was rejected. Source: `docs/internals/quota-algorithm.md`,
+//! counts every request as paid unless it was rejected. Source: `docs/internals/leases.md`,
 //! rejections and slow buckets.
 //!
 //! Faults lose leases. So with faults, only buckets without a lease ahead of demand are checked, and a rejected request counts

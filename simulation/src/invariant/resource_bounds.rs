@@ -12,7 +12,7 @@
 //!
 //! Nodes report these numbers in their status. The `limits` of the node files are far higher, so they mask
 //! nothing. Unread bytes are not checked: like a kernel, the simulated network buffers at most one window.
-//! Source: `docs/internals/quota-algorithm.md`, forgetting idle state.
+//! Source: `docs/internals/ledger.md`, forgetting idle state.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

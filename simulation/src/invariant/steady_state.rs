@@ -4,7 +4,7 @@
 //! Once the cluster has recovered, clients far below all limits get only 200; the first client of every
 //! generated plan is one. In a run without any faults, a client above its limit gets most of that limit. The
 //! floor here is lower than the measured utilisation, because simulated networks and disks are slower.
-//! Source: `docs/internals/quota-algorithm.md`, the leader's decisions.
+//! Source: `docs/internals/lease-sizing.md`, the leader's decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -5,7 +5,7 @@
 //! drift. The ledger's totals are those after the newest entry that any node has applied. Each node reports
 //! them, and checks for itself that all refilled tokens are in buckets, spent or capped. Admissions are those
 //! that upstreams saw. Local shares bypass the ledger (see [`local_share`](super::local_share)), and so do draws and
-//! rate shares, which only count in [`over_admission`](super::over_admission). Source: `docs/internals/quota-algorithm.md`, I5 and I8.
+//! rate shares, which only count in [`over_admission`](super::over_admission). Source: `docs/internals/quota-proof.md`, I5 and I8.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! When this node requests and returns the rate share of one key (docs/internals/quota-algorithm.md).
+//! When this node requests and returns the rate share of one key (docs/internals/rate-shares.md).
 //!
 //! A key begins with draws. If its demand over a window is well below its limit, the node requests a share.
 

@@ -1,5 +1,5 @@
 //! The lease client's state for one key: its lease, its waiting requests, and its demand
-//! (docs/internals/quota-algorithm.md).
+//! (docs/internals/leases.md).
 
 mod reply;
 mod report;

@@ -1,4 +1,4 @@
-//! When the leader grants and recalls rate shares (docs/internals/quota-algorithm.md).
+//! When the leader grants and recalls rate shares (docs/internals/rate-shares.md).
 //!
 //! A full share discards its refill. That costs nothing while the ledger's bucket is full too, so shares are
 //! recalled as soon as that bucket falls behind.

@@ -1,7 +1,7 @@
 //! `queue`: with a long `wait`, a budget serves the requests of all nodes in order of arrival, and rejects none with `quota-reserved`
 //! before its wait has passed.
 //!
-//! Checked in a healthy cluster within one period, for requests that have no other quota. Source: `docs/internals/accounts.md`.
+//! Checked in a healthy cluster within one period, for requests that have no other quota. Source: `docs/internals/account-draws.md`.
 
 use config::quota::Quota;
 
