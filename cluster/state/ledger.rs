@@ -173,27 +173,27 @@ impl Ledger {
         }
     }
 
-    pub(super) fn set_limits(&mut self, amounts: EffectiveLimits) {
-        self.push_table(amounts.into(), self.tables.newest().nodes);
+    pub(super) fn set_limits(&mut self, limits: EffectiveLimits) {
+        self.push_table(limits.into(), self.tables.newest().nodes);
     }
 
     /// Reserves allowances for newly registered nodes, and releases those of nodes whose sessions have
     /// expired.
     pub(super) fn count_nodes(&mut self) {
-        self.push_table(Arc::clone(&self.tables.newest().amounts), self.sessions.nodes());
+        self.push_table(Arc::clone(&self.tables.newest().limits), self.sessions.nodes());
     }
 
     /// Adds a limit table if the limits or the number of nodes have changed.
-    fn push_table(&mut self, amounts: Arc<EffectiveLimits>, nodes: u64) {
+    fn push_table(&mut self, limits: Arc<EffectiveLimits>, nodes: u64) {
         let newest = self.tables.newest();
-        if newest.nodes == nodes && Arc::ptr_eq(&newest.amounts, &amounts) {
+        if newest.nodes == nodes && Arc::ptr_eq(&newest.limits, &limits) {
             return;
         }
 
-        let changed_tenants = amounts.changes(&newest.amounts).tenants;
+        let changed_tenants = limits.changes(&newest.limits).tenants;
         self.default_buckets.copy_for_tenants(&self.tables, self.cluster_time, &changed_tenants);
 
-        let is_added = self.tables.push(self.cluster_time, amounts, nodes);
+        let is_added = self.tables.push(self.cluster_time, limits, nodes);
         if is_added {
             self.default_buckets.create_missing(&self.tables, self.cluster_time, &changed_tenants);
         }
@@ -210,12 +210,12 @@ impl Ledger {
     }
 
     pub fn effective_limits(&self) -> &Arc<EffectiveLimits> {
-        &self.tables.newest().amounts
+        &self.tables.newest().limits
     }
 
     /// The effective limit of a key. `None` if its quota does not exist, or the key is superseded.
     pub fn limit(&self, key: Key) -> Option<Limit> {
-        let limit = self.tables.newest().amounts.limit(key)?;
+        let limit = self.tables.newest().limits.limit(key)?;
         if self.is_superseded(key) {
             return None;
         }

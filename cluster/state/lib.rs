@@ -302,7 +302,7 @@ impl State {
             .as_ref()
             .and_then(|it| self.tenants().with_renamed_quotas(it, &document, self.accounts()));
         let tenants = renamed.as_ref().unwrap_or(self.tenants());
-        let amounts = self
+        let limits = self
             .limits_under(&document, tenants, &founded.secret)
             .map_err(ConfigChangeError::InvalidLimit)?;
         if let Some(mut tenants) = renamed {
@@ -314,9 +314,9 @@ impl State {
         Arc::make_mut(&mut self.records.contracts).retain(&self.revisions);
         self.derive_client_keys();
         let mut of_keys = Vec::new();
-        if let Some(amounts) = amounts {
+        if let Some(limits) = limits {
             of_keys = self.key_overrides(|_| true);
-            self.ledger.set_limits(amounts.with_key_overrides(&of_keys));
+            self.ledger.set_limits(limits.with_key_overrides(&of_keys));
         }
         self.configure_accounts(previous.as_deref(), &of_keys);
         Ok(revision)
@@ -431,7 +431,12 @@ impl State {
 
     /// Quotas whose limits changed with the active configuration. Valid only directly after it was applied.
     pub(crate) fn changed_limits(&self) -> Vec<LimitId> {
-        if self.revisions.history().back().is_some_and(|it| it.tau == self.ledger.tables.limits_since()) {
+        if self
+            .revisions
+            .history()
+            .back()
+            .is_some_and(|it| it.applied_at == self.ledger.tables.limits_since())
+        {
             self.ledger.changed_last()
         } else {
             Vec::new()
@@ -473,10 +478,10 @@ impl State {
         self.accounts().check_all();
         if let Some((founded, document)) = self.identity.zip(self.configuration()) {
             assert_eq!(self.contracts().missing(document), None, "the active contracts are stored");
-            let amounts = EffectiveLimits::compile(document, &self.records.tenants, &founded.secret);
-            let amounts = amounts.expect("the active configuration has valid limits");
+            let limits = EffectiveLimits::compile(document, &self.records.tenants, &founded.secret);
+            let limits = limits.expect("the active configuration has valid limits");
             assert!(
-                amounts.with_key_overrides(&self.key_overrides(|_| true)) == **self.ledger.effective_limits(),
+                limits.with_key_overrides(&self.key_overrides(|_| true)) == **self.ledger.effective_limits(),
                 "the ledger's limits match the configuration and the tenant records"
             );
         }

@@ -81,7 +81,7 @@ pub struct Trial {
 pub struct StoredRevision {
     pub revision: Revision,
     /// When it was applied, in cluster time.
-    pub tau: ClusterTime,
+    pub applied_at: ClusterTime,
     /// Canonical JSON, as this version interprets it. It may be compressed.
     pub(super) json: Arc<str>,
     /// The JSON in the log and in snapshots. It differs from `json` only for a revision of format 1.
@@ -232,13 +232,14 @@ impl RevisionHistory {
         &mut self,
         change: &ConfigChange,
         mut document: GatewayConfiguration,
-        tau: ClusterTime,
+        applied_at: ClusterTime,
         protocol: u16,
     ) -> Revision {
         let revision = Revision(self.revision().0 + 1);
         self.update_trial(change.note.as_deref(), Some(revision));
         let ConfigChange { json, request_id, note, .. } = change.clone();
-        let mut newest = StoredRevision { revision, tau, stored_json: json.clone(), json, request_id, note };
+        let mut newest =
+            StoredRevision { revision, applied_at, stored_json: json.clone(), json, request_id, note };
         newest.migrate(&mut document);
         Arc::make_mut(&mut self.history).push_back(newest);
         let is_apart = |stored: &StoredRevision| {
@@ -280,7 +281,7 @@ impl RevisionHistory {
 
     pub(super) fn digest(&self, into: &mut Digester) {
         for stored in self.history.iter() {
-            into.number(stored.revision.0).number(stored.tau.0).wide(stored.request_id);
+            into.number(stored.revision.0).number(stored.applied_at.0).wide(stored.request_id);
             into.bytes(stored.stored_json.as_bytes());
             if let Some(note) = &stored.note {
                 into.number(note.at.0).bytes(note.by.as_bytes()).bytes(note.message.as_bytes());

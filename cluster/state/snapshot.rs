@@ -246,13 +246,14 @@ pub fn parts(state: &State) -> impl Iterator<Item = PartV1> {
     let ledger = &state.ledger;
     let stored = |it: &StoredRevision| {
         let note = it.note.as_deref().cloned().map(PartV1::Note);
-        let stored = PartV1::Revision(it.revision, it.tau, it.stored_json.as_ref().to_owned(), it.request_id);
+        let stored =
+            PartV1::Revision(it.revision, it.applied_at, it.stored_json.as_ref().to_owned(), it.request_id);
         std::iter::once(stored).chain(note)
     };
     let agreed = (state.protocol, state.revisions.trial());
     let agreed = (agreed != (None, None)).then_some(PartV1::ProtocolAndTrial(agreed.0, agreed.1));
     let table = |it: &Table| {
-        let defaults = it.amounts.defaults.iter().map(|(id, limit)| (*id, amount(limit))).collect();
+        let defaults = it.limits.defaults.iter().map(|(id, limit)| (*id, amount(limit))).collect();
         PartV1::Table(it.revision, it.from, defaults)
     };
     // Differences are written only once tenant records exist, because releases without them cannot read these
@@ -260,13 +261,13 @@ pub fn parts(state: &State) -> impl Iterator<Item = PartV1> {
     let tables = ledger.tables.0.iter().enumerate().flat_map(move |(position, it)| {
         let before = position.checked_sub(1).map(|before| &ledger.tables.0[before]);
         let before = before.filter(|before| {
-            state.tenants().changed_at() > 0 && Arc::ptr_eq(&before.amounts.defaults, &it.amounts.defaults)
+            state.tenants().changed_at() > 0 && Arc::ptr_eq(&before.limits.defaults, &it.limits.defaults)
         });
         let nodes = (it.nodes > 0).then_some(PartV1::Nodes(it.nodes));
-        let changes = before.map_or_else(Vec::new, |before| it.amounts.changes(&before.amounts).tenants);
-        let new = move |id| (id, it.amounts.tenants.get(&id).map(amount));
+        let changes = before.map_or_else(Vec::new, |before| it.limits.changes(&before.limits).tenants);
+        let new = move |id| (id, it.limits.tenants.get(&id).map(amount));
         let changes = in_parts(changes.into_iter().map(new), PART_MAX).map(PartV1::Changes);
-        let all = before.is_none().then(|| it.amounts.tenants.iter().map(|(id, limit)| (*id, amount(limit))));
+        let all = before.is_none().then(|| it.limits.tenants.iter().map(|(id, limit)| (*id, amount(limit))));
         let all = in_parts(all.into_iter().flatten(), PART_MAX).map(PartV1::Tenants);
         let as_before = before.map(|_| PartV1::SameAsPrevious);
         std::iter::once(table(it)).chain(nodes).chain(all).chain(as_before).chain(changes)
@@ -343,12 +344,12 @@ impl StateBuilder {
     pub fn add(&mut self, part: PartV1) -> Result<Option<State>, SnapshotError> {
         let ledger = &mut self.state.ledger;
         match part {
-            PartV1::Revision(revision, tau, json, request_id) => {
+            PartV1::Revision(revision, applied_at, json, request_id) => {
                 let json: Arc<str> = json.into();
                 let stored_json = json.clone();
                 self.history.push_back(StoredRevision {
                     revision,
-                    tau,
+                    applied_at,
                     json,
                     stored_json,
                     request_id,
@@ -374,20 +375,16 @@ impl StateBuilder {
             }
             PartV1::TablePart(table, part) => self.table_parts.push((table, part)),
             PartV1::SameAsPrevious => match self.tables.as_mut_slice() {
-                [.., (_, _, before, _), (_, _, amounts, _)] => *amounts = before.clone(),
+                [.., (_, _, before, _), (_, _, limits, _)] => *limits = before.clone(),
                 _ => return Err(SnapshotError::NoTable),
             },
             PartV1::Changes(changes) => {
-                let (_, _, amounts, _) = self.tables.last_mut().ok_or(SnapshotError::NoTable)?;
-                changes
-                    .into_iter()
-                    .for_each(|(id, changed)| amounts.set_tenant_limit(id, changed.map(limit)));
+                let (_, _, limits, _) = self.tables.last_mut().ok_or(SnapshotError::NoTable)?;
+                changes.into_iter().for_each(|(id, changed)| limits.set_tenant_limit(id, changed.map(limit)));
             }
             PartV1::Tenants(tenants) => {
-                let (_, _, amounts, _) = self.tables.last_mut().ok_or(SnapshotError::NoTable)?;
-                tenants
-                    .into_iter()
-                    .for_each(|(id, amount)| amounts.set_tenant_limit(id, Some(limit(amount))));
+                let (_, _, limits, _) = self.tables.last_mut().ok_or(SnapshotError::NoTable)?;
+                tenants.into_iter().for_each(|(id, amount)| limits.set_tenant_limit(id, Some(limit(amount))));
             }
             PartV1::DefaultBuckets(default_buckets) => {
                 for (limit, tenant, bucket) in default_buckets {
@@ -427,7 +424,7 @@ impl StateBuilder {
             return Err(SnapshotError::NoTable);
         }
         let tables = self.tables.drain(..);
-        let table = |(revision, from, amounts, nodes)| Table::new(revision, from, Arc::new(amounts), nodes);
+        let table = |(revision, from, limits, nodes)| Table::new(revision, from, Arc::new(limits), nodes);
         state.ledger.tables = Tables(tables.map(table).collect());
         table_parts::restore(&mut state.ledger.tables, std::mem::take(&mut self.table_parts));
         state.revisions = RevisionHistory::restored(std::mem::take(&mut self.history), self.trial)?;

@@ -98,13 +98,13 @@ impl State {
     /// Must follow every change of these tenants' records.
     fn update_limits(&mut self, ids: &[&TenantId]) {
         let Some((secret, document)) = self.secret().zip(self.configuration()) else { return };
-        let mut amounts = EffectiveLimits::clone(self.ledger.effective_limits());
+        let mut limits = EffectiveLimits::clone(self.ledger.effective_limits());
         for id in ids {
-            amounts.set_tenant(document, &self.records.tenants, &secret, id);
+            limits.set_tenant(document, &self.records.tenants, &secret, id);
         }
         let changed: BTreeSet<&TenantId> = ids.iter().copied().collect();
         let of_keys = self.key_overrides(|key| key.tenant.as_ref().is_some_and(|id| changed.contains(id)));
-        self.ledger.set_limits(amounts.with_key_overrides(&of_keys));
+        self.ledger.set_limits(limits.with_key_overrides(&of_keys));
         self.configure_key_accounts(&of_keys);
         self.configure_tenant_accounts(ids.iter().copied());
     }
@@ -126,11 +126,11 @@ impl State {
         if is_same {
             return Ok(None);
         }
-        let mut amounts = self.ledger.effective_limits().with_limits_of(document)?;
+        let mut limits = self.ledger.effective_limits().with_limits_of(document)?;
         for id in self.tenants_affected(active, document) {
-            amounts.set_tenant(document, tenants, secret, &id);
+            limits.set_tenant(document, tenants, secret, &id);
         }
-        Ok(Some(amounts))
+        Ok(Some(limits))
     }
 
     /// The tenants whose entry or plan differs between two configurations.

@@ -44,7 +44,7 @@ pub struct View {
     /// The protocol version that the cluster uses.
     pub protocol: u16,
     /// The effective limit of each quota key, from the configuration and the tenant records.
-    pub amounts: Arc<EffectiveLimits>,
+    pub limits: Arc<EffectiveLimits>,
     /// Recent audit entries, newest last.
     pub audit_log: Arc<VecDeque<AuditEntry>>,
     /// The documents of the contracts of all revisions in `history`.

@@ -94,7 +94,7 @@ fn not_blocked(row: &UsageRow, old: ScaledLimit, new: ScaledLimit) -> Option<(Ki
 fn reduced_overage(row: &UsageRow, old: ScaledLimit, new: ScaledLimit) -> Option<(Kind, String)> {
     let uncovered = billed(row).saturating_sub(new.included.saturating_add(row.granted));
     let is_reduced = new.included > old.included && uncovered < row.overage;
-    if !is_reduced || row.is_dry_run {
+    if !is_reduced || row.is_shadow_overage {
         return None;
     }
 

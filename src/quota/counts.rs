@@ -61,7 +61,7 @@ impl Counts {
             admitted: self.admitted.load(Relaxed),
             rejected: self.rejected.load(Relaxed),
             undecided: self.undecided.load(Relaxed),
-            shared: self.paid_by_local_share.load(Relaxed),
+            paid_by_local_share: self.paid_by_local_share.load(Relaxed),
             keys_full: self.keys_full.load(Relaxed),
             shadow_rejected: self.shadow_rejected.load(Relaxed),
             shadow_undecided: self.shadow_undecided.load(Relaxed),

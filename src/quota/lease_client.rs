@@ -315,18 +315,18 @@ impl LeaseClient {
 
     /// Sets the limits from the cluster's view. Until a leader has reported a key's limit, this node on its
     /// own admits no more than these.
-    pub fn set_limits(&mut self, now: BootNs, amounts: Arc<EffectiveLimits>) {
-        if Arc::ptr_eq(&self.limits, &amounts) {
+    pub fn set_limits(&mut self, now: BootNs, limits: Arc<EffectiveLimits>) {
+        if Arc::ptr_eq(&self.limits, &limits) {
             return;
         }
 
-        let changes = amounts.changes(&self.limits);
-        self.limits = Arc::clone(&amounts);
+        let changes = limits.changes(&self.limits);
+        self.limits = Arc::clone(&limits);
 
         for keys in changes.keys() {
             for (key, state) in self.keys.range_mut(keys.clone()) {
                 // A rate share is a fraction of the limit under which it was granted.
-                if state.rate_share.limit().as_ref() != amounts.limit(*key) {
+                if state.rate_share.limit().as_ref() != limits.limit(*key) {
                     state.rate_share.close(&state.entry, now);
                 }
             }

@@ -77,9 +77,9 @@ pub struct Admission {
     /// One for each charge, in their order.
     pub statuses: QuotaStatuses,
     /// Charges that were paid from this node's local share and not from a lease.
-    pub shared: ChargeIndexes,
+    pub paid_by_local_share: ChargeIndexes,
     /// Charges that were paid by a draw or a rate share, and not from a lease.
-    pub allowed: ChargeIndexes,
+    pub unleased: ChargeIndexes,
     /// The reservations of the charges with a late cost, if there are any.
     pub late: Option<Box<LateCosts>>,
 }
@@ -203,7 +203,7 @@ pub struct QuotaStats {
     /// Requests undecided because of this quota.
     pub undecided: u64,
     /// Requests that were paid from this node's local share, without a leader.
-    pub shared: u64,
+    pub paid_by_local_share: u64,
     /// Requests for whose key the ledger had no room.
     pub keys_full: u64,
     /// Requests that this quota would have rejected, had it not been in shadow mode.

@@ -233,7 +233,7 @@ pub fn compile(
         ip_restriction: compiler.ip_restriction.clone(),
         responses,
         verifiers: verifiers.clone(),
-        seal: CookieCipher::new(source.secret),
+        cookie_cipher: CookieCipher::new(source.secret),
         credential_parameters: Arc::new(credential_parameters(document)),
         named_quotas: NamedQuotas::compile(source, &quotas, &rules),
     });

@@ -74,7 +74,7 @@ pub struct Common {
     /// The issuers, for browser login.
     pub verifiers: Arc<Verifiers>,
     /// Encrypts session cookies.
-    pub seal: CookieCipher,
+    pub cookie_cipher: CookieCipher,
     /// The query parameters from which any route reads a credential.
     pub credential_parameters: Arc<BTreeSet<String>>,
     /// For the quota service.

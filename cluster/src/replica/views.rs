@@ -132,7 +132,7 @@ fn build(context: &Context, raft_node: &RaftNode) -> View {
         history: state.revisions().history().clone(),
         trial: state.revisions().trial(),
         protocol: state.protocol(),
-        amounts: Arc::clone(state.ledger().effective_limits()),
+        limits: Arc::clone(state.ledger().effective_limits()),
         contracts: state.contracts().clone(),
         certificates: state.certificates().clone(),
         endpoint_sets: state.endpoint_sets().clone(),

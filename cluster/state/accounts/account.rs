@@ -44,7 +44,7 @@ pub struct Billing {
     pub(super) excess: u64,
     pub(super) overage_before_reset: u64,
     /// Whether `excess` and `overage_before_reset` were booked in shadow mode.
-    pub(super) is_dry_run: bool,
+    pub(super) is_shadow_overage: bool,
     pub(super) events: Events,
     /// What was billed to the key's credit instead of this account. Snapshots store it separately.
     #[serde(skip)]
@@ -57,7 +57,7 @@ static NO_BILLING: Billing = Billing {
     earlier_terms: Vec::new(),
     excess: 0,
     overage_before_reset: 0,
-    is_dry_run: false,
+    is_shadow_overage: false,
     events: Events::NONE,
     paid_by_credit: 0,
 };

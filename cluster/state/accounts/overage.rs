@@ -60,24 +60,24 @@ impl Account {
         self.used = self.used.saturating_add(amount).saturating_add(legacy_overage);
 
         // An overrun of an enforced hard limit is billed, but is not overage.
-        let is_dry_run = quota.mode == Mode::Shadow || legacy_overage > 0;
-        if self.used > excess_from && (is_dry_run || self.has_soft_limit()) {
-            self.add_excess(self.used - excess_from, is_dry_run);
+        let is_shadow_overage = quota.mode == Mode::Shadow || legacy_overage > 0;
+        if self.used > excess_from && (is_shadow_overage || self.has_soft_limit()) {
+            self.add_excess(self.used - excess_from, is_shadow_overage);
         }
     }
 
     /// The overage of a dry run (shadow mode) is not invoiced, so it is never added to real overage. If an
     /// account gets both kinds, only the real one stays overage, and the dry run counts as ordinary usage.
-    fn add_excess(&mut self, amount: u64, is_dry_run: bool) {
+    fn add_excess(&mut self, amount: u64, is_shadow_overage: bool) {
         let billing = self.billing_mut();
         let has_real_overage =
-            !billing.is_dry_run && (billing.excess > 0 || billing.overage_before_reset > 0);
-        if is_dry_run && has_real_overage {
+            !billing.is_shadow_overage && (billing.excess > 0 || billing.overage_before_reset > 0);
+        if is_shadow_overage && has_real_overage {
             return;
         }
 
-        if billing.is_dry_run != is_dry_run {
-            billing.is_dry_run = is_dry_run;
+        if billing.is_shadow_overage != is_shadow_overage {
+            billing.is_shadow_overage = is_shadow_overage;
             billing.excess = 0;
             billing.overage_before_reset = 0;
         }

@@ -40,7 +40,7 @@ pub struct UsageRow {
     /// What was billed to the key's credit instead of this account. It is not part of this bill.
     pub paid_by_credit: u64,
     /// Whether `overage` was booked in shadow mode.
-    pub is_dry_run: bool,
+    pub is_shadow_overage: bool,
     pub lost: u64,
     /// The part of `lost` that does not count against the limit.
     pub waived: u64,
@@ -199,7 +199,7 @@ impl Accounts {
             used: account.billed() - account.overage(),
             overage: account.overage(),
             paid_by_credit: account.billing().paid_by_credit,
-            is_dry_run: account.billing().is_dry_run || details.overage > 0,
+            is_shadow_overage: account.billing().is_shadow_overage || details.overage > 0,
             lost: balance.lost,
             waived: waived_of(balance.lost),
             waived_reservations: waived_of(balance.lost - lost_draws),

@@ -251,12 +251,12 @@ pub struct QuotaCounters {
     /// Admitted requests that have been settled.
     pub admitted: u64,
     /// Those of `admitted` that a shadow quota would have denied.
-    pub shadowed: u64,
+    pub shadow_rejected: u64,
     /// Those of `admitted` that the local share has paid.
-    pub shared: u64,
+    pub paid_by_local_share: u64,
     pub exhausted: u64,
     /// Denied after the wait, also by a concurrency limit.
-    pub reserved: u64,
+    pub rejected_after_wait: u64,
     /// Denied because the ledger was unreachable or this node was overloaded.
     pub undecided: u64,
     pub keys_full: u64,
@@ -272,7 +272,7 @@ impl QuotaCounters {
     pub(super) fn count_rejection(&mut self, reason: RejectionReason) {
         let counter = match reason {
             RejectionReason::Exhausted => &mut self.exhausted,
-            RejectionReason::ConcurrencyExceeded | RejectionReason::Reserved => &mut self.reserved,
+            RejectionReason::ConcurrencyExceeded | RejectionReason::Reserved => &mut self.rejected_after_wait,
             RejectionReason::KeysFull => &mut self.keys_full,
             RejectionReason::Overloaded | RejectionReason::Undecided | RejectionReason::ShareSpent => {
                 &mut self.undecided

@@ -46,10 +46,10 @@ impl Holder {
 
         counters.admitted += 1;
         if ticket.is_local() {
-            counters.shared += 1;
+            counters.paid_by_local_share += 1;
         }
         if ticket.is_overage() && self.accounts.is_shadow(quota) {
-            counters.shadowed += 1;
+            counters.shadow_rejected += 1;
         }
         counters.used = counters.used.saturating_add(cost.used);
         counters.lost = counters.lost.saturating_add(cost.lost);

@@ -98,7 +98,7 @@ impl DefaultBuckets {
     /// `tenants` that have none.
     pub fn create_missing(&mut self, tables: &Tables, now: ClusterTime, tenants: &[TenantLimitKey]) {
         let newest = tables.newest();
-        let quotas = newest.amounts.defaults.keys().map(|limit| (*limit, Class::Default));
+        let quotas = newest.limits.defaults.keys().map(|limit| (*limit, Class::Default));
         let tenants = tenants.iter().map(|(limit, tenant)| (*limit, Class::Tenant(*tenant)));
 
         for class_key in quotas.chain(tenants) {
@@ -185,14 +185,14 @@ impl DefaultBuckets {
         if is_kept_for_rollback {
             return false;
         }
-        if !newest.amounts.has(quota) {
+        if !newest.limits.has(quota) {
             // The quota no longer exists, so its default buckets go after its last bucket.
             return !census.has(quota);
         }
 
         // A tenant needs its own default bucket until nothing distinguishes that from the quota's.
         let Class::Tenant(tenant) = class else { return false };
-        newest.amounts.tenant_limit(&(quota, tenant)).is_none()
+        newest.limits.tenant_limit(&(quota, tenant)).is_none()
             && self.equals_quota_default(tables, class_key, now)
             && !has_larger_draws(tables, class_key, permits)
     }

@@ -39,7 +39,7 @@ impl ChangeRule {
 pub(crate) fn apply(key: Key, bucket: &mut Bucket, before: &Table, after: &Table, tally: &mut Tally) {
     let old = before.refill_limit(key);
     let new = after.refill_limit(key);
-    let is_restored = !before.amounts.has(key.limit) && after.amounts.has(key.limit);
+    let is_restored = !before.limits.has(key.limit) && after.limits.has(key.limit);
     let keeps_spent = after.rule.keeps_spent();
 
     // `old` and `new` exclude the allowances, so they can be equal although the configured limit has changed.

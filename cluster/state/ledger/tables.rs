@@ -25,14 +25,14 @@ pub(crate) struct Table {
     /// The table's sequence number.
     pub revision: Revision,
     pub from: ClusterTime,
-    pub amounts: Arc<EffectiveLimits>,
+    pub limits: Arc<EffectiveLimits>,
     /// The number of nodes that may draw or, before protocol 9, that have an allowance.
     pub nodes: u64,
     /// The synced version of each permit to draw that expired at `from`.
     pub expired: Vec<DrawVersion>,
     /// How buckets move from the previous table to this one.
     pub rule: ChangeRule,
-    /// Quotas that are not in `amounts`, but whose buckets are kept.
+    /// Quotas that are not in `limits`, but whose buckets are kept.
     pub removed: RemovedQuotas,
     /// A marker that is compared by address. Consecutive tables share it if they differ only in tenant
     /// limits: they have the same default limits, removed quotas and number of nodes, and no permit has
@@ -45,14 +45,14 @@ impl Table {
     pub(crate) fn new(
         revision: Revision,
         from: ClusterTime,
-        amounts: Arc<EffectiveLimits>,
+        limits: Arc<EffectiveLimits>,
         nodes: u64,
     ) -> Self {
         let removed = RemovedQuotas::default();
         Self {
             revision,
             from,
-            amounts,
+            limits,
             nodes,
             expired: Vec::new(),
             rule: ChangeRule::KeepLevel,
@@ -63,7 +63,7 @@ impl Table {
 
     /// The whole limit of a key, or its last one if the quota is removed and kept.
     pub(crate) fn configured(&self, key: Key) -> Option<Limit> {
-        self.amounts.limit(key).or_else(|| self.removed.limit(key)).copied()
+        self.limits.limit(key).or_else(|| self.removed.limit(key)).copied()
     }
 
     /// The limit under which the bucket of a key refills: [`Table::configured`] without the nodes'
@@ -74,7 +74,7 @@ impl Table {
 
     /// The ledger's part of a key's limit, without the nodes' allowances. `None` if the quota does not exist.
     pub fn limit(&self, key: Key) -> Option<Limit> {
-        Some(self.ledger_part(self.amounts.limit(key)?))
+        Some(self.ledger_part(self.limits.limit(key)?))
     }
 
     pub(crate) fn ledger_part(&self, limit: &Limit) -> Limit {
@@ -83,7 +83,7 @@ impl Table {
 
     /// The tokens of a key that one node may draw by this table.
     pub(crate) fn draw_size(&self, key: Key) -> Tokens {
-        match self.amounts.limit(key) {
+        match self.limits.limit(key) {
             Some(limit) if self.rule.has_draws() => draw_size(limit, self.nodes),
             _ => 0,
         }
@@ -95,14 +95,14 @@ impl Table {
     /// There may be one table per recent tenant change. A page that both tables share cannot have changed in
     /// between, because the older table's reference forces a copy on write.
     fn is_unchanged_since(&self, older: &Self, key: Key) -> bool {
-        Arc::ptr_eq(&older.era, &self.era) && self.amounts.shares_limit_with(&older.amounts, key)
+        Arc::ptr_eq(&older.era, &self.era) && self.limits.shares_limit_with(&older.limits, key)
     }
 
     /// A fast check that `key` refills under the same limit as in `previous`. It may return false negatives.
     fn has_same_limit_as(&self, previous: &Self, key: Key) -> bool {
         self.nodes == previous.nodes
             && self.rule.has_draws() == previous.rule.has_draws()
-            && self.amounts.shares_limit_with(&previous.amounts, key)
+            && self.limits.shares_limit_with(&previous.limits, key)
             && self.removed.is_shared_with(&previous.removed)
     }
 }
@@ -125,26 +125,26 @@ impl Tables {
     }
 
     /// Adds a table if anything changed. Returns whether it did.
-    pub(crate) fn push(&mut self, from: ClusterTime, amounts: Arc<EffectiveLimits>, nodes: u64) -> bool {
+    pub(crate) fn push(&mut self, from: ClusterTime, limits: Arc<EffectiveLimits>, nodes: u64) -> bool {
         let newest = self.newest();
-        if newest.nodes == nodes && newest.amounts == amounts {
+        if newest.nodes == nodes && newest.limits == limits {
             return false;
         }
 
         // Within one era, a bucket can skip all tables that do not concern its tenant.
         let only_tenants_changed =
-            newest.nodes == nodes && Arc::ptr_eq(&newest.amounts.defaults, &amounts.defaults);
+            newest.nodes == nodes && Arc::ptr_eq(&newest.limits.defaults, &limits.defaults);
         let era = if only_tenants_changed { Arc::clone(&newest.era) } else { Arc::default() };
         let removed = match newest.rule {
             ChangeRule::KeepLevel => newest.removed.clone(),
             ChangeRule::KeepSpent | ChangeRule::Draws => {
-                newest.removed.updated(&newest.amounts, &amounts, from)
+                newest.removed.updated(&newest.limits, &limits, from)
             }
         };
 
         let revision = Revision(newest.revision.0 + 1);
         let rule = newest.rule;
-        self.0.push(Table { revision, from, amounts, nodes, expired: Vec::new(), rule, removed, era });
+        self.0.push(Table { revision, from, limits, nodes, expired: Vec::new(), rule, removed, era });
         true
     }
 
@@ -152,14 +152,14 @@ impl Tables {
     pub(super) fn amend(&mut self, from: ClusterTime, rule: ChangeRule, removed: RemovedQuotas) {
         let newest = self.newest();
         let table =
-            Table::new(Revision(newest.revision.0 + 1), from, Arc::clone(&newest.amounts), newest.nodes);
+            Table::new(Revision(newest.revision.0 + 1), from, Arc::clone(&newest.limits), newest.nodes);
         self.0.push(Table { rule, removed, ..table });
     }
 
     /// Adds a table with the same limits, under which `nodes` nodes may draw.
     pub(super) fn push_permits(&mut self, from: ClusterTime, nodes: u64, expired: Vec<DrawVersion>) {
         let newest = self.newest();
-        let table = Table::new(Revision(newest.revision.0 + 1), from, Arc::clone(&newest.amounts), nodes);
+        let table = Table::new(Revision(newest.revision.0 + 1), from, Arc::clone(&newest.limits), nodes);
         self.0.push(Table { rule: ChangeRule::Draws, removed: newest.removed.clone(), expired, ..table });
     }
 
@@ -211,18 +211,18 @@ impl Tables {
 
     /// When the effective limits last changed.
     pub(crate) fn limits_since(&self) -> ClusterTime {
-        let newest = &self.newest().amounts;
-        let same = self.0.iter().rev().take_while(|table| Arc::ptr_eq(&table.amounts, newest));
+        let newest = &self.newest().limits;
+        let same = self.0.iter().rev().take_while(|table| Arc::ptr_eq(&table.limits, newest));
         same.last().map_or(ClusterTime(0), |table| table.from)
     }
 
     /// Quotas affected by the most recent limit change.
     pub(crate) fn changed_last(&self) -> Vec<LimitId> {
-        let newest = &self.newest().amounts;
-        let before = self.0.iter().rev().find(|table| !Arc::ptr_eq(&table.amounts, newest));
+        let newest = &self.newest().limits;
+        let before = self.0.iter().rev().find(|table| !Arc::ptr_eq(&table.limits, newest));
         let Some(before) = before else { return Vec::new() };
 
-        let LimitChanges { mut limits, tenants } = newest.changes(&before.amounts);
+        let LimitChanges { mut limits, tenants } = newest.changes(&before.limits);
         limits.extend(tenants.into_iter().map(|(limit, _)| limit));
         limits.into_iter().collect()
     }

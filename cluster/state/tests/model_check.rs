@@ -92,7 +92,7 @@ struct Model {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct OverAdmission;
 
-fn amounts(burst: u64) -> EffectiveLimits {
+fn limits(burst: u64) -> EffectiveLimits {
     EffectiveLimits::of(KEY.limit, Limit { tokens: 1, per_ns: 1, burst })
 }
 
@@ -100,7 +100,7 @@ impl Model {
     fn new(bounds: &Bounds) -> Self {
         let mut ledger = Ledger::with_bounds(1, 64);
         ledger.keep_spent();
-        ledger.set_limits(amounts(bounds.burst));
+        ledger.set_limits(limits(bounds.burst));
         let sessions = 0..bounds.gateways as u64;
         let registers = sessions.map(|node| Register { node: RaftId(node), nonce: 0 });
         let sessions: Vec<SessionId> = registers.map(|register| ledger.register(&register)).collect();
@@ -219,7 +219,7 @@ impl Model {
                 gateway.lent_before = bucket.lease(gateway.session).map_or(0, |lease| lease.out);
             }
         }
-        self.ledger.set_limits(amounts(*burst));
+        self.ledger.set_limits(limits(*burst));
         self.ledger.check_all();
         self.committed = self.now;
         self.burst = *burst;

@@ -28,7 +28,7 @@ impl From<&accounts::UsageRow> for UsageRow {
 
         // A final row must not follow later changes of the quota's mode.
         let shadow =
-            if row.overage > 0 { row.is_dry_run } else { !row.is_final && quota.mode == Mode::Shadow };
+            if row.overage > 0 { row.is_shadow_overage } else { !row.is_final && quota.mode == Mode::Shadow };
 
         // Prepaid credit has one endless period, which is shown without a start.
         let end = row.bounds.end();

@@ -19,18 +19,18 @@ pub fn decisions(buckets: &Stats, accounts: &AccountStats) -> Vec<QuotaDecisions
         admitted: quota.admitted,
         refused: quota.rejected,
         undecided: quota.undecided,
-        local_share: quota.shared,
+        local_share: quota.paid_by_local_share,
         ledger_full: quota.keys_full,
         shadow_rejected: quota.shadow_rejected,
     });
     let others = accounts.quotas.iter().map(|(name, quota)| QuotaDecisions {
         name: name.to_string(),
         admitted: quota.admitted,
-        refused: quota.exhausted + quota.reserved,
+        refused: quota.exhausted + quota.rejected_after_wait,
         undecided: quota.undecided,
-        local_share: quota.shared,
+        local_share: quota.paid_by_local_share,
         ledger_full: quota.keys_full,
-        shadow_rejected: quota.shadowed,
+        shadow_rejected: quota.shadow_rejected,
     });
     rates.chain(others).collect()
 }
@@ -55,11 +55,13 @@ pub(super) fn collect(scrape: &mut Scrape, buckets: &Stats, accounts: &AccountSt
     }
     for (quota, counters) in &calendar {
         rejections.add(&[quota.name.as_str(), "quota-exhausted"], counters.exhausted);
-        rejections.add(&[quota.name.as_str(), "quota-reserved"], counters.reserved);
+        rejections.add(&[quota.name.as_str(), "quota-reserved"], counters.rejected_after_wait);
     }
     for (quota, counters) in &concurrent {
-        rejections
-            .add(&[quota.name.as_str(), "concurrency-exceeded"], counters.exhausted + counters.reserved);
+        rejections.add(
+            &[quota.name.as_str(), "concurrency-exceeded"],
+            counters.exhausted + counters.rejected_after_wait,
+        );
     }
     let slots = scrape.family(&catalog::QUOTA_SLOTS);
     for (quota, counters) in &concurrent {

@@ -38,7 +38,7 @@ pub async fn handle_endpoint(
     }
 
     if received.path() == login::LOGOUT_PATH {
-        let cipher = services.tokens.cookie_cipher(common.seal);
+        let cipher = services.tokens.cookie_cipher(common.cookie_cipher);
         return Ok(Some(log_out(&common, cipher, received)));
     }
     match received.path().strip_prefix(login::CALLBACK_PATH) {
@@ -57,7 +57,7 @@ async fn callback(
     name: &str,
 ) -> Result<Response<Bytes>, Rejection> {
     let parameter = |name| parameters(received.query(), name).next().flatten();
-    let cipher = services.tokens.cookie_cipher(common.seal);
+    let cipher = services.tokens.cookie_cipher(common.cookie_cipher);
     let unknown = || Rejection::Malformed {
         why: "the login attempt has expired or was not started here; reload the page to log in again",
     };

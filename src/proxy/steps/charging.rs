@@ -39,8 +39,8 @@ pub struct PaidCharges {
     pub charges: Charges,
     /// These three are from the [`Admission`].
     pub at: BootNs,
-    pub shared: ChargeIndexes,
-    pub allowed: ChargeIndexes,
+    pub paid_by_local_share: ChargeIndexes,
+    pub unleased: ChargeIndexes,
 }
 
 /// Where the steps record what a request has been charged.
@@ -276,8 +276,8 @@ impl Charging<'_> {
         Some(Box::new(PaidCharges {
             charges: charges.into(),
             at: admission.at,
-            shared: admission.shared.clone(),
-            allowed: admission.allowed.clone(),
+            paid_by_local_share: admission.paid_by_local_share.clone(),
+            unleased: admission.unleased.clone(),
         }))
     }
 

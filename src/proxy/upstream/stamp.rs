@@ -15,8 +15,8 @@ use crate::steps::PaidCharges;
 const ADMITTED_NS: HeaderName = HeaderName::from_static("quorumgate-admitted-ns");
 const SCREENED_NS: HeaderName = HeaderName::from_static("quorumgate-screened-ns");
 const CHARGES: HeaderName = HeaderName::from_static("quorumgate-charges");
-const SHARED: HeaderName = HeaderName::from_static("quorumgate-shared");
-const ALLOWED: HeaderName = HeaderName::from_static("quorumgate-allowed");
+const LOCAL_SHARE: HeaderName = HeaderName::from_static("quorumgate-shared");
+const UNLEASED: HeaderName = HeaderName::from_static("quorumgate-allowed");
 const MIRRORED: HeaderName = HeaderName::from_static("quorumgate-mirrored");
 
 /// The head of a mirrored request: marked as a copy, and without the admission stamp.
@@ -29,7 +29,9 @@ pub fn mirrored<B>(request: &Request<B>, takes_trailers: bool) -> Parts {
     parts.uri.clone_from(request.uri());
     parts.headers.clone_from(request.headers());
 
-    remove(&mut parts.headers, |name| [ADMITTED_NS, SCREENED_NS, CHARGES, SHARED, ALLOWED].contains(name));
+    remove(&mut parts.headers, |name| {
+        [ADMITTED_NS, SCREENED_NS, CHARGES, LOCAL_SHARE, UNLEASED].contains(name)
+    });
     // The copy's body is complete, so it has a known length and no trailers.
     remove(&mut parts.headers, |name| {
         [header::CONTENT_LENGTH, header::TRANSFER_ENCODING, header::TRAILER, header::TE].contains(name)
@@ -58,11 +60,11 @@ pub fn stamp(headers: &mut HeaderMap, now: BootNs, spent: [Option<&PaidCharges>;
     }
 
     headers.insert(CHARGES, charge_list(spent));
-    if let Some(names) = quota_names(spent, |paid| &paid.shared) {
-        headers.insert(SHARED, names);
+    if let Some(names) = quota_names(spent, |paid| &paid.paid_by_local_share) {
+        headers.insert(LOCAL_SHARE, names);
     }
-    if let Some(names) = quota_names(spent, |paid| &paid.allowed) {
-        headers.insert(ALLOWED, names);
+    if let Some(names) = quota_names(spent, |paid| &paid.unleased) {
+        headers.insert(UNLEASED, names);
     }
 }
 
@@ -135,8 +137,8 @@ mod tests {
         let spent = PaidCharges {
             charges: vec![Charge { quota, key, cost: 3, is_late: false }].into(),
             at: BootNs(5),
-            shared: SmallVec::new(),
-            allowed: SmallVec::new(),
+            paid_by_local_share: SmallVec::new(),
+            unleased: SmallVec::new(),
         };
         let mut headers = HeaderMap::new();
         stamp(&mut headers, BootNs(6), [None, Some(&spent)]);

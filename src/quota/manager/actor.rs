@@ -194,9 +194,9 @@ impl State {
             self.lease_client.set_outage_rate_limits(configuration.outage_rate_limits());
         }
         self.lease_client.set_replica(&replica);
-        self.lease_client.set_limits(now, Arc::clone(&view.amounts));
-        if !Arc::ptr_eq(&self.shared.limits.load(), &view.amounts) {
-            self.shared.limits.store(Arc::clone(&view.amounts));
+        self.lease_client.set_limits(now, Arc::clone(&view.limits));
+        if !Arc::ptr_eq(&self.shared.limits.load(), &view.limits) {
+            self.shared.limits.store(Arc::clone(&view.limits));
         }
         if let Some(until) = lease {
             self.lease_client.set_view_lease(until);

@@ -71,7 +71,7 @@ impl QuotaManager {
             let status = self.record_payment(charge, entry_of(index), drawn, at);
             statuses.push(status.after_paying(charge.cost));
         }
-        Some(Admission { at, statuses, shared: paid_by_local_share, allowed: unleased, late })
+        Some(Admission { at, statuses, paid_by_local_share, unleased, late })
     }
 
     /// Counts the charge's draw, if it has one, towards the key's demand. Returns the key's status.

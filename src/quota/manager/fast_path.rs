@@ -99,7 +99,7 @@ impl QuotaManager {
     fn limits_valid_until(&self) -> Option<BootNs> {
         // Read the view lease first: it must not belong to a later view than the limits do.
         let until = self.shared.ledger.view_lease()?;
-        let are_limits_applied = Arc::ptr_eq(&self.shared.views.borrow().amounts, &self.shared.limits.load());
+        let are_limits_applied = Arc::ptr_eq(&self.shared.views.borrow().limits, &self.shared.limits.load());
         if are_limits_applied { Some(until) } else { None }
     }
 
@@ -168,7 +168,7 @@ impl QuotaManager {
             let entry = entry.expect("a key without an entry lacks tokens");
             statuses.push(entry.status(charge, &self.shared.draws, at).after_paying(charge.cost));
         }
-        Some(Ok(Admission { at, statuses, shared: ChargeIndexes::new(), allowed: unleased, late }))
+        Some(Ok(Admission { at, statuses, paid_by_local_share: ChargeIndexes::new(), unleased, late }))
     }
 
     /// Applies the cached rejections of the keys at the indexes `lacking`.

@@ -108,7 +108,7 @@ async fn fixture(limit: Limit) -> Fixture {
     let document = config::gateway::GatewayConfiguration { quotas, ..Default::default() };
     let (views, seen) = watch::channel(Arc::new(View {
         configuration: Some(Arc::new(document)),
-        amounts: amounts(limit),
+        limits: limits(limit),
         ..View::default()
     }));
     let (pushes, pushed) = mpsc::channel(4);
@@ -131,7 +131,7 @@ fn limit_id() -> LimitId {
     state::key::limit_id(&quota(SMALL))
 }
 
-fn amounts(limit: Limit) -> Arc<EffectiveLimits> {
+fn limits(limit: Limit) -> Arc<EffectiveLimits> {
     Arc::new(EffectiveLimits::of(limit_id(), limit))
 }
 
@@ -212,7 +212,7 @@ async fn light_traffic_needs_neither_the_leader_nor_the_actor() {
     let admit = || fixture.quota_manager.admit(&charges).now_or_never();
     // then it is admitted at once, and is counted
     let admission = admit().expect("it does not wait").expect("there are two tokens");
-    assert_eq!((admission.allowed.as_slice(), admission.statuses[1].limit), (&[0, 1][..], LARGE));
+    assert_eq!((admission.unleased.as_slice(), admission.statuses[1].limit), (&[0, 1][..], LARGE));
     assert_eq!(admission.statuses[0].left, LARGE.burst - 1);
     let stats = fixture.quota_manager.stats();
     assert_eq!((stats.quotas[&charges[0].quota.name].admitted, stats.cells), (2, 0));
@@ -229,7 +229,7 @@ async fn nothing_is_drawn_under_an_old_limit() {
     // given a node that may draw
     let fixture = drawing_fixture().await;
     // when the limit changes, and the actor has not seen that yet
-    fixture.views.send_modify(|view| Arc::make_mut(view).amounts = amounts(Limit { tokens: 65, ..LARGE }));
+    fixture.views.send_modify(|view| Arc::make_mut(view).limits = limits(Limit { tokens: 65, ..LARGE }));
     // then the request waits for the actor
     assert!(fixture.quota_manager.admit(&[charge()]).now_or_never().is_none());
 }
@@ -245,7 +245,7 @@ async fn requests_that_wait_for_one_key_draw_from_the_other_while_that_lasts() {
 
     // then all are admitted, five of them by the draw
     let admissions = results.into_iter().map(|result| result.expect("there are tokens"));
-    assert_eq!(admissions.filter(|admission| admission.allowed.as_slice() == [1]).count(), 5);
+    assert_eq!(admissions.filter(|admission| admission.unleased.as_slice() == [1]).count(), 5);
 }
 
 #[tokio::test(start_paused = true)]

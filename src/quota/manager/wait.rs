@@ -63,7 +63,7 @@ impl PendingAdmission<'_> {
         manager.count(charges.iter().map(|charge| &charge.quota), Counts::admitted);
         let statuses =
             charges.iter().map(|charge| manager.status(charge).after_paying(charge.cost)).collect();
-        Some(Admission { at, statuses, shared: paid_by_local_share, allowed: unleased, late })
+        Some(Admission { at, statuses, paid_by_local_share, unleased, late })
     }
 }
 

@@ -132,7 +132,7 @@ impl Cached {
         let view = Arc::clone(&self.views.borrow_and_update());
         self.records = Arc::clone(&view.tenants);
         self.keyring = Arc::clone(&view.keyring);
-        self.limits = Arc::clone(&view.amounts);
+        self.limits = Arc::clone(&view.limits);
 
         // Finding exemptions visits every plan and tenant, so it is done only for a new configuration.
         if self.configuration.as_ref().map(Arc::as_ptr) != view.configuration.as_ref().map(Arc::as_ptr) {

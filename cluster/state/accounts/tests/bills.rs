@@ -124,7 +124,7 @@ fn the_overage_of_a_dry_run_is_never_mixed_with_real_overage() {
         ledger.configure(quota, "");
         ledger.spend("acme", used);
         let row = ledger.row("q", "acme");
-        assert_eq!((row.overage, row.is_dry_run), expected);
+        assert_eq!((row.overage, row.is_shadow_overage), expected);
     }
 }
 

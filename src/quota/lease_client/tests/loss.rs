@@ -113,7 +113,7 @@ fn an_idle_gateway_tries_the_leader_before_it_uses_its_share() {
     bench.answer(MS);
     assert!(is_ready(&bench.seen()));
     let counts = &bench.entries.values().next().expect("the key is held").counts;
-    assert_eq!(counts.read().shared, 0);
+    assert_eq!(counts.read().paid_by_local_share, 0);
 }
 
 #[test]
@@ -157,11 +157,11 @@ routes: [{name: a, match: {path: /}, upstream: a, access: public}]
     let document = config::gateway::parse(text).unwrap_or_else(|errors| panic!("{errors:?}")).value;
     let quota = &document.quotas[0];
     let secret = [7; 16];
-    let amounts = EffectiveLimits::compile(&document, &Tenants::default(), &secret).expect("valid limits");
+    let limits = EffectiveLimits::compile(&document, &Tenants::default(), &secret).expect("valid limits");
     let key = |tenant| key(&secret, quota, &KeyValues { tenant: Some(tenant), ..KeyValues::default() });
     let general = quota.limit.rate().expect("a rate limit");
     let mut bench = Bench::of_five(general);
-    bench.lease_client.set_limits(bench.now, Arc::new(amounts));
+    bench.lease_client.set_limits(bench.now, Arc::new(limits));
     bench.admit(&[charge(1, 1, general, SHARED)]);
     bench.pass(5 * SECOND);
     let _ = bench.seen();

@@ -77,7 +77,7 @@ async fn an_overrun_blocks_the_key_for_at_most_one_burst() {
 async fn draws_pay_no_late_cost_and_a_pending_admission_only_at_its_commit() {
     let fixture = drawing_fixture().await;
     let manager = &fixture.quota_manager;
-    assert!(manager.admit(&late(1)).await.expect("there are tokens").allowed.is_empty());
+    assert!(manager.admit(&late(1)).await.expect("there are tokens").unleased.is_empty());
 
     let charges = [Charge { key: Key { value: 2, ..charge().key }, ..charge() }];
     let pending = manager.reserve_for(None, &charges).await.expect("there are tokens");
