@@ -210,7 +210,7 @@ pub async fn delete(
 fn auth_service_warning(admin: &AdminState) -> Option<String> {
     let document = admin.replica.view().configuration.clone()?;
     let mut with_keys =
-        document.routes.iter().filter(|route| route.access.token().is_some_and(|it| it.api_keys));
+        document.routes.iter().filter(|route| route.access.credentials().is_some_and(|it| it.api_keys));
     let (issuer, _) = with_keys.find_map(|route| route.access.issuer_service(&document.issuers))?;
     Some(format!(
         "If the old secret was imported from the service of issuer {}, delete it there too. Otherwise that \

@@ -150,7 +150,7 @@ fn default_retention(
     revoked: &RevocationTarget,
 ) -> Duration {
     let accepts_certificates =
-        |route: &Route| route.access.token().is_some_and(|access| access.client_certificates);
+        |route: &Route| route.access.credentials().is_some_and(|access| access.client_certificates);
     if matches!(
         revoked,
         RevocationTarget { issuer: None, scope: RevocationScope::Tenant(_) | RevocationScope::Subject(_) }

@@ -18,7 +18,7 @@ use gateway_io::stream::client_address::ClientAddress;
 use tokio::sync::Mutex;
 use world::{MonoNs, World};
 
-use crate::{AuthError, Authenticator, Credential, Identity, TokenRule, caller_id};
+use crate::{AuthError, Authenticator, Credential, CredentialRule, Identity, caller_id};
 
 /// The limit of `htpasswd`. The time of some schemes grows with the length.
 const PASSWORD_BYTES_MAX: usize = 255;
@@ -105,7 +105,7 @@ impl Default for HashQueue {
     }
 }
 
-impl TokenRule {
+impl CredentialRule {
     /// Authenticates a user of `basic_auth` from the cache. `None`: the credential is a token, or may be an API key.
     pub fn authenticate_user(&self, credential: &Credential<'_>) -> Option<Result<Arc<Identity>, AuthError>> {
         let user = self.basic_auth.as_ref()?.users.get(credential.user.as_deref()?);
@@ -121,7 +121,7 @@ impl TokenRule {
 }
 
 impl Authenticator {
-    /// Hashes a password that [`TokenRule::authenticate_user`] did not find in the cache, and caches it if it is correct.
+    /// Hashes a password that [`CredentialRule::authenticate_user`] did not find in the cache, and caches it if it is correct.
     ///
     /// # Errors
     /// [`AuthError::TooManyPasswords`].

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use config::access::TokenAccess;
+use config::access::CredentialAccess;
 
 use super::login::LoginError;
 
@@ -91,7 +91,7 @@ pub enum AuthError {
 
 impl AuthError {
     /// The error for a request without a credential. It names only those that the route accepts.
-    pub fn required_by(access: &TokenAccess) -> Self {
+    pub fn required_by(access: &CredentialAccess) -> Self {
         let kinds = [
             (!access.issuers.is_empty()).then_some("a token"),
             access.api_keys.then_some("an API key"),

@@ -74,14 +74,14 @@ pub enum AccessRule {
     /// Credentials are ignored.
     Public,
     /// A valid credential is required.
-    Token(TokenRule),
+    Credential(CredentialRule),
     /// Every request is rejected, because this node cannot use the route as it is configured.
     Closed,
 }
 
-/// Which tokens and API keys a route accepts.
+/// Which credentials a route accepts.
 #[derive(Clone, Debug)]
-pub struct TokenRule {
+pub struct CredentialRule {
     /// All issuers of the revision.
     pub verifiers: Arc<Verifiers>,
     /// The issuers that the route accepts.
@@ -202,7 +202,7 @@ impl Authenticator {
         let rule = match access {
             AccessRule::Public => return Ok(None),
             AccessRule::Closed => return Err(AuthError::Unusable { what: "the route" }),
-            AccessRule::Token(rule) => rule,
+            AccessRule::Credential(rule) => rule,
         };
         let certificate = certificate.filter(|presented| now < presented.expires);
 
@@ -247,7 +247,7 @@ impl Authenticator {
     /// credential is unknown, or its signature is not valid.
     pub fn holder_of_rejected(
         &self,
-        rule: &TokenRule,
+        rule: &CredentialRule,
         credential: Result<Credential<'_>, AuthError>,
         certificate: Option<&PeerCertificate>,
         error: &AuthError,
@@ -489,7 +489,7 @@ impl Verification {
     /// Whether a route can use this result. It must have the same verifiers and credential locations, and
     /// the keyring must be unchanged, because a revocation may have arrived since.
     #[inline]
-    fn is_reusable(&self, rule: &TokenRule, keyring_version: u64) -> bool {
+    fn is_reusable(&self, rule: &CredentialRule, keyring_version: u64) -> bool {
         self.is_from(&rule.verifiers)
             && self.keyring_version == keyring_version
             && self.locations == rule.locations
@@ -520,7 +520,7 @@ impl Verification {
     }
 }
 
-impl TokenRule {
+impl CredentialRule {
     /// Whether the route accepts this identity's kind: tokens of its issuer, API keys, or client certificates.
     pub fn accepts_kind_of(&self, identity: &Identity) -> bool {
         match (&identity.token, &identity.key) {

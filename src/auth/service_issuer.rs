@@ -9,7 +9,7 @@ use http::HeaderMap;
 use state::keyring::TokenFacts;
 use world::UnixMs;
 
-use crate::{AuthError, Authenticator, Credential, Identity, TokenRule, Verifiers, api_key};
+use crate::{AuthError, Authenticator, Credential, CredentialRule, Identity, Verifiers, api_key};
 
 /// Why an approval names no caller. Each message continues "The service …".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -89,7 +89,7 @@ fn joined_values(headers: &HeaderMap, name: &str) -> Option<String> {
 
 impl Authenticator {
     /// Whether a credential, valid or not, is an API key, a password or a JWT that the route verifies itself.
-    pub fn recognizes(&self, rule: &TokenRule, credential: &Credential<'_>) -> bool {
+    pub fn recognizes(&self, rule: &CredentialRule, credential: &Credential<'_>) -> bool {
         let text = &*credential.text;
         let is_api_key = api_key::has_prefix(text)
             || (rule.api_keys && api_key::find(&(self.auth.keyring.load)(), text).is_some());
@@ -107,7 +107,12 @@ impl Authenticator {
     ///
     /// # Errors
     /// It is revoked, or does not meet the route's requirements.
-    pub fn authorize(&self, rule: &TokenRule, identity: &Identity, now: UnixMs) -> Result<(), AuthError> {
+    pub fn authorize(
+        &self,
+        rule: &CredentialRule,
+        identity: &Identity,
+        now: UnixMs,
+    ) -> Result<(), AuthError> {
         if !self.is_still_valid(identity, now) {
             return Err(AuthError::Revoked);
         }

@@ -19,8 +19,8 @@ use super::jwt::policy::IntrospectionEndpoint;
 use super::testing::{NOW, claims, issuer, secret, token, verifiers};
 use super::*;
 
-fn rule() -> TokenRule {
-    TokenRule {
+fn rule() -> CredentialRule {
+    CredentialRule {
         verifiers: Arc::new(verifiers(issuer())),
         issuers: Box::new([issuer().name]),
         api_keys: false,
@@ -61,11 +61,11 @@ fn find(headers: &HeaderMap) -> Result<Credential<'_>, AuthError> {
 
 fn request(
     tokens: &Authenticator,
-    rule: TokenRule,
+    rule: CredentialRule,
     value: &str,
     now: UnixMs,
 ) -> Result<Option<Arc<Identity>>, AuthError> {
-    let result = authenticate(tokens, &AccessRule::Token(rule), &headers(&[value]), None, now);
+    let result = authenticate(tokens, &AccessRule::Credential(rule), &headers(&[value]), None, now);
     // These tests run no actor, so they do its part.
     tokens.auth.store_queued(&mut CacheWriter::new(tokens.auth.cache.clone()), now);
     result
@@ -99,8 +99,8 @@ fn a_client_certificate_is_used_if_the_route_allows_it_and_no_token_is_sent() {
     let tokens = Authenticator::without_keyring(8);
     let presented = presented("billing", Some("acme"), 1);
     let request = |client_certificates, certificate, values: &[&str]| {
-        let rule = TokenRule { client_certificates, scopes: Arc::default(), ..rule() };
-        let access = AccessRule::Token(rule);
+        let rule = CredentialRule { client_certificates, scopes: Arc::default(), ..rule() };
+        let access = AccessRule::Credential(rule);
         let headers = headers(values);
         let found = tokens.authenticate(&access, |_| find(&headers), None, certificate, NOW);
         found.map(|identity| identity.and_then(|identity| identity.client.clone()).map(|it| it.to_string()))
@@ -125,7 +125,7 @@ fn a_certificate_bound_token_requires_its_certificate() {
         let mut claims = claims();
         claims["cnf"] = confirmation;
         let headers = headers(&[&format!("Bearer {}", token(&claims))]);
-        let access = AccessRule::Token(rule());
+        let access = AccessRule::Credential(rule());
         tokens.authenticate(&access, |_| find(&headers), None, certificate, NOW).is_ok()
     };
     // 32 times the byte 1, as base64url
@@ -180,7 +180,7 @@ fn a_token_whose_key_a_later_revision_lacks_is_not_served_from_the_cache() {
     let mut changed = issuer();
     changed.keys[0].kid = Some("new".into());
     let (second, _) = Verifiers::compile(Revision(2), &[changed], |_| Ok(secret()));
-    let rule = TokenRule { verifiers: Arc::new(second), ..rule() };
+    let rule = CredentialRule { verifiers: Arc::new(second), ..rule() };
     // then the token is rejected
     assert!(matches!(request(&tokens, rule, &value, NOW), Err(AuthError::Invalid { .. })));
 }
@@ -192,9 +192,10 @@ fn a_cached_token_is_checked_against_each_routes_requirements() {
     let value = format!("Bearer {}", token(&claims()));
     assert!(request(&tokens, rule(), &value, NOW).is_ok());
     // then another route may require other scopes or another issuer
-    let admin = TokenRule { scopes: Arc::from(["admin".into()]), ..rule() };
+    let admin = CredentialRule { scopes: Arc::from(["admin".into()]), ..rule() };
     assert!(matches!(request(&tokens, admin, &value, NOW), Err(AuthError::InsufficientScope { .. })));
-    let foreign = TokenRule { issuers: Box::new([IssuerName::parse("other").expect("a name")]), ..rule() };
+    let foreign =
+        CredentialRule { issuers: Box::new([IssuerName::parse("other").expect("a name")]), ..rule() };
     assert!(matches!(request(&tokens, foreign, &value, NOW), Err(AuthError::Invalid { .. })));
 }
 
@@ -206,7 +207,7 @@ fn a_token_without_the_claim_of_a_quota_key_is_forbidden() {
     let value = format!("Bearer {}", token(&claims));
     let rejection = request(&tokens, rule(), &value, NOW).expect_err("no tenant");
     assert_eq!(rejection, AuthError::MissingClaim { claim: Some("tenant".into()) });
-    assert!(request(&tokens, TokenRule { needs_tenant: false, ..rule() }, &value, NOW).is_ok());
+    assert!(request(&tokens, CredentialRule { needs_tenant: false, ..rule() }, &value, NOW).is_ok());
 }
 
 #[test]
@@ -236,7 +237,7 @@ fn a_minted_token_is_accepted() {
     // then the token is valid for its lifetime
     let tokens = Authenticator::without_keyring(8);
     let value = format!("Bearer {token}");
-    let keeping = TokenRule { verifiers: Arc::new(verifiers(issuer()).keeping(["plan"])), ..rule() };
+    let keeping = CredentialRule { verifiers: Arc::new(verifiers(issuer()).keeping(["plan"])), ..rule() };
     let identity = request(&tokens, keeping, &value, NOW).expect("valid").expect("known");
     assert_eq!((identity.client.as_deref(), identity.only("plan")), (Some("developer"), Some("gold")));
     assert_eq!(request(&tokens, rule(), &value, UnixMs(NOW.0 + 70_000)), Err(AuthError::Expired));
@@ -251,7 +252,7 @@ proptest! {
             let Ok(value) = HeaderValue::from_bytes(&value) else { continue };
             let mut headers = HeaderMap::new();
             headers.insert(header::AUTHORIZATION, value);
-            prop_assert!(authenticate(&tokens, &AccessRule::Token(rule()), &headers, None, NOW).is_err());
+            prop_assert!(authenticate(&tokens, &AccessRule::Credential(rule()), &headers, None, NOW).is_err());
         }
     }
 }
@@ -266,16 +267,17 @@ fn a_token_that_routing_has_verified_is_not_verified_again() {
     let looked = look();
     assert!(looked.as_ref().is_some_and(|looked| looked.identity().is_ok()));
     // when its route authenticates it
-    let known = authenticate(&tokens, &AccessRule::Token(rule.clone()), &headers, looked, NOW);
+    let known = authenticate(&tokens, &AccessRule::Credential(rule.clone()), &headers, looked, NOW);
     // then it was verified only once
     assert!(known.is_ok_and(|known| known.is_some()));
     assert_eq!(tokens.stats().misses, 1);
     // and the route's own requirements still apply, and keys of another revision do not reuse the result
-    let other = AccessRule::Token(TokenRule { scopes: Arc::from(["admin".into()]), ..rule.clone() });
+    let other =
+        AccessRule::Credential(CredentialRule { scopes: Arc::from(["admin".into()]), ..rule.clone() });
     let rejection = authenticate(&tokens, &other, &headers, look(), NOW);
     assert!(matches!(rejection, Err(AuthError::InsufficientScope { .. })));
     let (second, _) = Verifiers::compile(Revision(2), &[], |_| Ok(secret()));
-    let other = AccessRule::Token(TokenRule { verifiers: Arc::new(second), ..rule.clone() });
+    let other = AccessRule::Credential(CredentialRule { verifiers: Arc::new(second), ..rule.clone() });
     assert!(authenticate(&tokens, &other, &headers, look(), NOW).is_err());
 }
 
@@ -329,7 +331,7 @@ fn an_api_key_is_accepted_until_it_expires_or_is_deleted() {
     let cluster = Cluster::new();
     cluster.make("ci", Some("acme"), Some(UnixMs(NOW.0 + 1_000)));
     cluster.make("bare", None, None);
-    let with_keys = || TokenRule { api_keys: true, ..rule() };
+    let with_keys = || CredentialRule { api_keys: true, ..rule() };
     let request = |rule, value, now| request(&cluster.tokens, rule, value, now);
     for value in ["Bearer qg_ci", "Basic Y2k6cWdfY2k="] {
         let identity = request(with_keys(), value, NOW).expect("valid").expect("known");
@@ -357,10 +359,10 @@ fn an_api_key_is_accepted_until_it_expires_or_is_deleted() {
 fn the_holder_of_a_rejected_credential_is_known_unless_it_is_forged() {
     let cluster = Cluster::new();
     cluster.make("old", Some("globex"), Some(NOW));
-    let rule = TokenRule { api_keys: true, scopes: Arc::from(["admin".into()]), ..rule() };
+    let rule = CredentialRule { api_keys: true, scopes: Arc::from(["admin".into()]), ..rule() };
     let tenant = |credential: &str, now| {
         let headers = headers(&[&format!("Bearer {credential}")]);
-        let access = AccessRule::Token(rule.clone());
+        let access = AccessRule::Credential(rule.clone());
         let error = authenticate(&cluster.tokens, &access, &headers, None, now).expect_err("no such scope");
         let found = find(&headers);
         let holder = cluster.tokens.holder_of_rejected(&rule, found, None, &error, now)?;
@@ -401,7 +403,7 @@ fn a_route_may_require_one_of_several_scopes_and_claims() {
     let mut claims = claims();
     claims["realm_access"] = json!({"roles": ["editor"]});
     let value = format!("Bearer {}", token(&claims));
-    let requiring = |any_scope: &[&str], roles: &[&str]| TokenRule {
+    let requiring = |any_scope: &[&str], roles: &[&str]| CredentialRule {
         verifiers: Arc::new(verifiers(issuer()).keeping(["realm_access.roles"])),
         any_scope: any_scope.iter().map(|text| Box::from(*text)).collect(),
         claims: [("realm_access.roles".into(), roles.iter().map(|text| Box::from(*text)).collect())].into(),
@@ -475,7 +477,7 @@ impl ractor::Actor for Parent {
 struct Introspecting {
     clock: Arc<dyn Clock>,
     tokens: Authenticator,
-    rule: TokenRule,
+    rule: CredentialRule,
     provider: Arc<MockProvider>,
     parent: ActorCell,
 }
@@ -501,7 +503,7 @@ routes: [{name: a, match: {path: /}, upstream: a, access: {issuers: [ours]}}]
             refresh_starts: tokio::sync::Semaphore::new(0),
         });
         let clock = world::testing::TestWorld::new().world().clock;
-        let rule = TokenRule {
+        let rule = CredentialRule {
             verifiers: Arc::new(verifiers),
             scopes: Arc::default(),
             needs_tenant: false,
@@ -534,7 +536,7 @@ routes: [{name: a, match: {path: /}, upstream: a, access: {issuers: [ours]}}]
     /// Authenticates as the request pipeline does, and returns the client's name.
     async fn request_from(&self, host: u8, token: &str) -> Result<String, AuthError> {
         let headers = headers(&[&format!("Bearer {token}")]);
-        let access = AccessRule::Token(self.rule.clone());
+        let access = AccessRule::Credential(self.rule.clone());
         let check = |looked| authenticate(&self.tokens, &access, &headers, looked, self.clock.wall());
         let identity = match check(None) {
             Err(AuthError::NeedsIntrospection) => {

@@ -169,7 +169,7 @@ impl Dev {
             contract.file,
             contract.publish.as_ref()?
         );
-        if configuration.routes.first()?.access.token().is_some_and(|access| access.api_keys) {
+        if configuration.routes.first()?.access.credentials().is_some_and(|access| access.api_keys) {
             summary += &format!("\nAPI key:  quorumgate key create dev --tenant dev --admin {admin}");
         }
         Some(summary)

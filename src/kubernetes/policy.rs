@@ -168,7 +168,8 @@ impl Policy {
         }
 
         let Route { access, charges: own, ip_restriction, forward_auth, require, values, .. } = route;
-        if forward_auth.is_some() && access.token().is_some_and(|access| !access.identity_headers.is_empty())
+        if forward_auth.is_some()
+            && access.credentials().is_some_and(|access| !access.identity_headers.is_empty())
         {
             return Err(PolicyError::SharedIdentityHeaders);
         }
@@ -221,7 +222,7 @@ impl Policy {
     }
 
     pub(crate) fn has_identity_headers(&self) -> bool {
-        self.access.token().is_some_and(|access| !access.identity_headers.is_empty())
+        self.access.credentials().is_some_and(|access| !access.identity_headers.is_empty())
     }
 
     /// One of its quotas that counts each route separately.
@@ -231,7 +232,7 @@ impl Policy {
     }
 
     fn identity_names(&self) -> impl Iterator<Item = String> {
-        let access = self.access.token().into_iter();
+        let access = self.access.credentials().into_iter();
         let own = access.flat_map(|access| {
             access.claims().map(str::to_owned).chain(access.identity_headers.keys().cloned())
         });
@@ -394,7 +395,7 @@ impl Builder<'_> {
                 check("quotas", name.as_str(), &|team| team.quotas.contains(name))?;
             }
         }
-        if let Some(access) = policy.access.token() {
+        if let Some(access) = policy.access.credentials() {
             for name in &access.issuers {
                 check("issuers", name.as_str(), &|team| team.issuers.contains(name))?;
             }

@@ -21,7 +21,7 @@ pub fn with_defaults(route: &Route) -> Cow<'_, Route> {
     route.timeout.get_or_insert(TIMEOUT);
     route.stream_idle_timeout.get_or_insert(TIMEOUT);
     // Unless the operator has chosen the locations, also accept a credential where the APIs' SDKs send it.
-    if let Access::Token(access) = &mut route.access
+    if let Access::Credential(access) = &mut route.access
         && meter.api != [Api::Anthropic]
         && access.credential_from.is_empty()
     {

@@ -76,7 +76,7 @@ fn annotated(
     let mut responses: Map<_, _> =
         responses.map(|(status, it)| (status.to_owned(), api.follow(it).clone())).collect();
     let is_enforced = route.contract.as_ref().is_some_and(|contract| contract.mode == Mode::Enforce);
-    let is_protected = route.access.token().is_some();
+    let is_protected = route.access.credentials().is_some();
     let is_limited = !route.charges.is_empty();
     let has_body = !operation.body.content.is_empty();
     let has_security = operation.security.iter().any(|requirement| !requirement.schemes.is_empty());

@@ -212,7 +212,7 @@ impl Routed {
     /// The index of the route's credential source that holds the verified credential. `None`: none of them
     /// was used.
     fn verified_source(&self) -> Option<usize> {
-        let AccessRule::Token(rule) = &self.rule.access else { return None };
+        let AccessRule::Credential(rule) = &self.rule.access else { return None };
         // Beside a session, a request may carry a credential that was rejected.
         if self.session.is_some() || self.selected_sources.is_some() {
             return None;

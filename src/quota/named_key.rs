@@ -195,7 +195,7 @@ impl Origins {
     ) -> Self {
         let mut charged = BTreeMap::<String, BTreeSet<String>>::new();
         for route in routes {
-            let Some(access) = route.access.token() else { continue };
+            let Some(access) = route.access.credentials() else { continue };
             let name = if quota.key.contains(&KeyPart::Route) { route.name.as_str() } else { "" };
             let origins = charged.entry(name.to_owned()).or_default();
             origins.extend(access.issuers.iter().map(|issuer| format!("{ISSUER}{issuer}")));

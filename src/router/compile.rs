@@ -23,7 +23,7 @@ use std::sync::Arc;
 use auth::Verifiers;
 use auth::login::CookieCipher;
 use auth::secrets::{self, Secret, SecretError};
-use config::access::{CredentialLocation, TokenAccess};
+use config::access::{CredentialAccess, CredentialLocation};
 use config::action::{Action, SplitBy};
 use config::flag::{Flag, FlagName};
 use config::gateway::GatewayConfiguration;
@@ -208,8 +208,9 @@ pub fn compile(
         Table::with_listeners(&document.listeners, rules.iter().map(|rule| (&rule.route, Arc::clone(rule))))
             .with_variants(&document.upstreams, |rule| &rule.route);
     let by_claims = document.routes.iter().filter(|route| !route.matches.claims.is_empty());
-    let by_claims: Vec<&TokenAccess> = by_claims.filter_map(|route| route.access.token()).collect();
-    let uses_introspection = |access: &&TokenAccess| {
+    let by_claims: Vec<&CredentialAccess> =
+        by_claims.filter_map(|route| route.access.credentials()).collect();
+    let uses_introspection = |access: &&CredentialAccess| {
         verifiers.introspection_issuer().is_some_and(|issuer| access.issuers.contains(issuer))
     };
     let who_first = Arc::new(PreRoutingAuth {
@@ -447,7 +448,7 @@ impl Compiler<'_> {
             },
             expressions: expressions.map(Box::new),
             edits: Arc::new(RouteEdits::compile(route, request_edits)?),
-            identity_headers: match route.access.token() {
+            identity_headers: match route.access.credentials() {
                 Some(access) => IdentityHeaders::compile(&access.identity_headers)?,
                 None => IdentityHeaders::default(),
             },
@@ -472,7 +473,7 @@ impl Compiler<'_> {
     }
 
     fn resource_metadata(&self, route: &Route) -> Option<Box<ResourceMetadata>> {
-        ResourceMetadata::compile(route.access.token()?, &self.source.document.issuers).map(Box::new)
+        ResourceMetadata::compile(route.access.credentials()?, &self.source.document.issuers).map(Box::new)
     }
 
     fn cors(&self, route: &Route) -> Result<Option<Box<CorsRule>>, RouteError> {
@@ -550,7 +551,7 @@ impl Compiler<'_> {
 
 /// The query parameters from which any route reads a credential.
 fn credential_parameters(document: &GatewayConfiguration) -> BTreeSet<String> {
-    let accesses = document.routes.iter().filter_map(|route| route.access.token());
+    let accesses = document.routes.iter().filter_map(|route| route.access.credentials());
     let parameters = accesses.flat_map(|access| &access.credential_from).filter_map(|place| match place {
         CredentialLocation::Query(name) => Some(name.clone()),
         _ => None,

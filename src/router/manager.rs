@@ -196,7 +196,7 @@ impl Routes {
             .flat_map(|published| &published.table.entries)
             .map(|entry| &entry.value().route);
         let accepts =
-            |route: &&Route| route.access.token().is_some_and(|access| access.issuers.contains(issuer));
+            |route: &&Route| route.access.credentials().is_some_and(|access| access.issuers.contains(issuer));
         routes.find(accepts).map(|route| route.name.clone())
     }
 
@@ -288,7 +288,7 @@ impl FindRoute for Routes {
         let mut needs_token = false;
         let mut has_claims = |entry: &Entry<Arc<RouteRule>>| {
             let rule = match &entry.value().access {
-                AccessRule::Token(rule) => rule,
+                AccessRule::Credential(rule) => rule,
                 AccessRule::Public => return false,
                 // A fail-closed route still matches, and then rejects the request.
                 AccessRule::Closed => return true,

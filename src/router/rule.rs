@@ -167,7 +167,7 @@ impl RouteRule {
     /// A request's query without the credentials that the route reads there.
     pub fn query_to_show<'q>(&self, query: Option<&'q str>) -> Option<Cow<'q, str>> {
         let mut query = Cow::Borrowed(query?);
-        if let AccessRule::Token(access) = &self.access {
+        if let AccessRule::Credential(access) = &self.access {
             for place in access.locations.iter() {
                 let CredentialLocation::Query(name) = place else { continue };
                 if let Some(without) = without_parameter(&query, name) {

@@ -41,7 +41,7 @@ impl ClientKeys {
 
         let mut offsets: BTreeMap<LimitId, BTreeSet<u64>> = BTreeMap::new();
         for route in &document.routes {
-            let Some(access) = route.access.token() else { continue };
+            let Some(access) = route.access.credentials() else { continue };
             for charge in &route.charges {
                 let Some(quota) = client_quotas.get(&charge.quota) else { continue };
 

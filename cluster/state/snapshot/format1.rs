@@ -39,7 +39,7 @@ pub(crate) fn migrate(configuration: &mut GatewayConfiguration) -> bool {
     let mut changed = false;
     for route in &mut configuration.routes {
         let has_upstream = route.upstreams().next().is_some();
-        if let Access::Token(access) = &mut route.access
+        if let Access::Credential(access) = &mut route.access
             && has_upstream
             && !access.forward_credential
         {

@@ -18,7 +18,7 @@ pub fn is_generated(name: &str) -> bool {
 pub fn redact(configuration: &mut GatewayConfiguration) -> bool {
     let mut is_changed = false;
     for route in configuration.routes.iter_mut().filter(|route| is_generated(route.name.as_str())) {
-        if let Access::Token(access) = &mut route.access
+        if let Access::Credential(access) = &mut route.access
             && let Some(basic_auth) = &mut access.basic_auth
         {
             basic_auth.users = vec![HtpasswdEntry::locked(REDACTED)];

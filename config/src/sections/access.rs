@@ -29,32 +29,33 @@ use crate::shape::Shape;
 pub enum Access {
     /// No credential is required.
     Public,
-    /// A valid token, API key or client certificate is required.
-    Token(TokenAccess),
+    /// A valid token, API key, password or client certificate is required, unless it is `optional`.
+    #[serde(rename = "Token")]
+    Credential(CredentialAccess),
 }
 
 impl Access {
     /// The credential requirements, or `None` for a public route.
-    pub fn token(&self) -> Option<&TokenAccess> {
+    pub fn credentials(&self) -> Option<&CredentialAccess> {
         match self {
             Self::Public => None,
-            Self::Token(access) => Some(access),
+            Self::Credential(access) => Some(access),
         }
     }
 
     /// The credential requirements, or `None` if a request without a credential is served too.
-    pub fn required(&self) -> Option<&TokenAccess> {
-        self.token().filter(|access| !access.optional)
+    pub fn required(&self) -> Option<&CredentialAccess> {
+        self.credentials().filter(|access| !access.optional)
     }
 
     /// Whether the route serves both authenticated and anonymous callers.
     pub fn is_optional(&self) -> bool {
-        self.token().is_some_and(|access| access.optional)
+        self.credentials().is_some_and(|access| access.optional)
     }
 
     /// The one of `issuers` that is accepted here and has a `service`, with that service.
     pub fn issuer_service<'i>(&self, issuers: &'i [Issuer]) -> Option<(&'i Issuer, &'i ForwardAuth)> {
-        let accepted = &self.token()?.issuers;
+        let accepted = &self.credentials()?.issuers;
         let mut services = issuers.iter().filter_map(|issuer| Some((issuer, issuer.service.as_deref()?)));
         services.find(|(issuer, _)| accepted.contains(&issuer.name))
     }
@@ -69,14 +70,14 @@ impl Access {
 
     /// How long tokens are accepted without contact to the cluster.
     pub fn serve_stale_for(&self) -> Duration {
-        self.token().map_or(Duration::ZERO, |access| access.serve_stale_for)
+        self.credentials().map_or(Duration::ZERO, |access| access.serve_stale_for)
     }
 }
 
 section! {
     /// Which credentials are accepted, where they are read from, and what the upstream learns about the
     /// caller.
-    stored pub struct TokenAccess checked by check_access {
+    stored pub struct CredentialAccess checked by check_access {
         /// The issuers whose tokens (JWT or opaque) are accepted. At most one of them may have a `service`.
         issuers: Vec<IssuerName> = texts(name(IssuerName::parse), 64).or_empty("no tokens").always_stored(),
         /// Whether to accept API keys from `quorumgate key create`.
@@ -133,7 +134,7 @@ impl SessionToken {
     const ALL: [(&'static str, Self); 2] = [("id_token", Self::IdToken), ("access_token", Self::AccessToken)];
 }
 
-fn check_access(access: &mut Partial<TokenAccess>, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
+fn check_access(access: &mut Partial<CredentialAccess>, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
     for (key, required, value) in [
         ("login_client", "login", access.login),
         ("session_token", "login", access.login),
@@ -163,7 +164,7 @@ fn check_access(access: &mut Partial<TokenAccess>, fields: &Fields<'_>, diagnost
     }
 }
 
-impl TokenAccess {
+impl CredentialAccess {
     /// Accepts all tokens of an issuer.
     pub fn of(issuer: IssuerName) -> Self {
         let partial = Partial::<Self> { issuers: Some(vec![issuer]), ..Default::default() };
@@ -284,15 +285,15 @@ impl Kind for AccessKind {
         if !matches!(value.value(), crate::yaml::Value::Map(_)) {
             return value.parse(diagnostics, parse_public);
         }
-        section().read(value, diagnostics).map(Access::Token)
+        section().read(value, diagnostics).map(Access::Credential)
     }
 
     fn shape(&self) -> Shape {
-        Shape::Either(vec![Shape::Words(vec!["public"]), section::<TokenAccess>().shape()])
+        Shape::Either(vec![Shape::Words(vec!["public"]), section::<CredentialAccess>().shape()])
     }
 
     fn check(&self, access: &Access, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
-        if let Access::Token(access) = access {
+        if let Access::Credential(access) = access {
             access.check(path, findings);
         }
     }
@@ -319,8 +320,8 @@ mod tests {
     #[test]
     fn the_api_key_header_comes_first_only_without_issuers() {
         let issuer = IssuerName::parse("main").expect("a name");
-        let both = TokenAccess { api_keys: true, ..TokenAccess::of(issuer) };
-        let keys_only = TokenAccess { issuers: Vec::new(), ..both.clone() };
+        let both = CredentialAccess { api_keys: true, ..CredentialAccess::of(issuer) };
+        let keys_only = CredentialAccess { issuers: Vec::new(), ..both.clone() };
         let header = CredentialLocation::Header("x-api-key".to_owned());
         assert_eq!(both.credential_locations(), [CredentialLocation::Authorization, header.clone()]);
         assert_eq!(keys_only.credential_locations(), [header, CredentialLocation::Authorization]);

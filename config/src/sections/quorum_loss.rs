@@ -93,7 +93,7 @@ impl GatewayConfiguration {
             self.quotas.iter().filter(|quota| quota.fails_closed()).map(|quota| &quota.name),
         );
         self.routes.iter().filter(move |route| {
-            route.access.token().is_some_and(|access| access.serve_stale_for.is_zero())
+            route.access.credentials().is_some_and(|access| access.serve_stale_for.is_zero())
                 || route.charges.iter().any(|charge| closed.contains(&charge.quota))
         })
     }
@@ -138,7 +138,7 @@ pub(crate) fn apply(configuration: &mut PartialConfiguration, file: &Node, findi
     let Some(Value::List(written)) = file.get("routes").map(|routes| &routes.value) else { return };
     for (route, written) in configuration.routes.iter_mut().zip(written) {
         let own = written.get("access").and_then(|access| access.get("serve_stale_for"));
-        if let (Some(Access::Token(access)), None) = (&mut route.access, own) {
+        if let (Some(Access::Credential(access)), None) = (&mut route.access, own) {
             access.serve_stale_for = serve_for;
         }
     }

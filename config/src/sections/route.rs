@@ -182,7 +182,7 @@ impl Route {
 
     /// All claims that the route reads.
     pub fn claims(&self) -> impl Iterator<Item = &str> {
-        self.deciding_claims().chain(self.access.token().into_iter().flat_map(|access| access.claims()))
+        self.deciding_claims().chain(self.access.credentials().into_iter().flat_map(|access| access.claims()))
     }
 
     /// The response statuses that are refunded: `refund_on` or its default.

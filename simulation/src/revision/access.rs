@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use config::access::TokenAccess;
+use config::access::CredentialAccess;
 use config::gateway::GatewayConfiguration;
 use config::identity::Issuer;
 use config::route::{Access, Route};
@@ -55,7 +55,7 @@ pub fn credential_sent(revisions: &[Revision], route: &str, token: Token) -> Opt
 }
 
 pub fn has_only_api_keys(route: &Route) -> bool {
-    route.access.token().is_some_and(|access| access.issuers.is_empty())
+    route.access.credentials().is_some_and(|access| access.issuers.is_empty())
 }
 
 /// The name of a client's API key, which is the client that quotas charge. Names are unique across tenants.
@@ -69,19 +69,23 @@ pub fn api_key_scopes<'c>(
 ) -> BTreeSet<&'c String> {
     let routes = configurations.into_iter().flat_map(|configuration| &configuration.routes);
     routes
-        .filter(|route| route.access.token().is_some_and(|access| access.api_keys))
+        .filter(|route| route.access.credentials().is_some_and(|access| access.api_keys))
         .flat_map(required_scopes)
         .collect()
 }
 
 fn required_scopes(route: &Route) -> impl Iterator<Item = &String> {
-    route.access.token().into_iter().flat_map(|access| access.scopes.iter().chain(access.any_scope.first()))
+    route
+        .access
+        .credentials()
+        .into_iter()
+        .flat_map(|access| access.scopes.iter().chain(access.any_scope.first()))
 }
 
 /// The custom claims with which a token matches a route and has access to it.
 pub fn required_claims(route: &Route) -> Claims {
     let mut claims = Claims::new();
-    let for_access = route.access.token().into_iter().flat_map(|access| &access.claims);
+    let for_access = route.access.credentials().into_iter().flat_map(|access| &access.claims);
     for (name, accepted) in route.matches.claims.iter().chain(for_access) {
         let values = claims.entry(name.clone()).or_default();
         if !values.iter().any(|value| accepted.contains(value)) {
@@ -104,7 +108,7 @@ impl Revision {
     pub fn claims(&self, route: &Route) -> Option<TokenClaims> {
         let issuers = &self.document.issuers;
         let issuer = match &route.access {
-            Access::Token(access) => {
+            Access::Credential(access) => {
                 issuers.iter().find(|issuer| access.issuers.first() == Some(&issuer.name))?
             }
             Access::Public => issuers.first()?,
@@ -121,7 +125,7 @@ impl Revision {
 
     /// Whether a route of this revision authorizes a client. `credential` describes what it sends, even if that is invalid.
     pub fn admits(&self, route: &Route, token: Token, credential: Option<&Credential>) -> bool {
-        let Some(access) = route.access.token() else { return true };
+        let Some(access) = route.access.credentials() else { return true };
         if !token.is_genuine() {
             return access.optional && token == Token::None;
         }
@@ -134,7 +138,7 @@ impl Revision {
         }
     }
 
-    fn accepts(&self, access: &TokenAccess, claims: &TokenClaims) -> bool {
+    fn accepts(&self, access: &CredentialAccess, claims: &TokenClaims) -> bool {
         let has_signed = |issuer: &Issuer| {
             access.issuers.contains(&issuer.name)
                 && issuer.issuer == claims.issuer

@@ -115,7 +115,7 @@ pub fn charged_keys<'e>(
     requester: &Requester<'_>,
 ) -> Vec<(Bucket, &'e Quota, &'e Cost)> {
     let is_anonymous = requester.is_anonymous && route.access.is_optional();
-    let identity_header = |name: &String| match route.access.token()?.identity_headers.get(name)? {
+    let identity_header = |name: &String| match route.access.credentials()?.identity_headers.get(name)? {
         _ if is_anonymous => None,
         IdentityPart::Tenant => Some(requester.tenant.to_owned()),
         IdentityPart::Client => Some(requester.client_and_origin(revision)),

@@ -109,7 +109,7 @@ impl Substitutions {
 
     fn access(&mut self, route: &mut Route) {
         let name = route.name.as_str();
-        let Access::Token(access) = &mut route.access else { return };
+        let Access::Credential(access) = &mut route.access else { return };
 
         self.note(access.login, name, "Browser logins are replaced by tokens");
         access.login = false;
@@ -209,7 +209,7 @@ impl Substitutions {
     fn quota_key(&mut self, quota: &mut Quota, routes: &[Route]) {
         let names_the_caller = |header: &String| {
             let mut parts =
-                routes.iter().filter_map(|route| route.access.token()?.identity_headers.get(header));
+                routes.iter().filter_map(|route| route.access.credentials()?.identity_headers.get(header));
             parts.any(|part| matches!(part, IdentityPart::Tenant | IdentityPart::Client))
         };
 
@@ -281,7 +281,7 @@ impl Substitutions {
             return;
         }
         for route in configuration.routes.iter_mut().filter(|route| has_only_api_keys(route)) {
-            let Access::Token(access) = &mut route.access else { continue };
+            let Access::Credential(access) = &mut route.access else { continue };
             self.note(true, route.name.as_str(), "API keys need no scopes");
             access.scopes.clear();
             access.any_scope.clear();

@@ -189,7 +189,7 @@ impl Setup {
 /// Routes of other issuers than `dev` keep their tokens, because workloads change those issuers.
 fn use_api_keys(configuration: &mut GatewayConfiguration) {
     for route in &mut configuration.routes {
-        if let Access::Token(access) = &mut route.access
+        if let Access::Credential(access) = &mut route.access
             && access.issuers.iter().all(|issuer| issuer.as_str() == "dev")
         {
             access.issuers.clear();
@@ -221,7 +221,7 @@ fn fail_open(configuration: &mut GatewayConfiguration, rate_limits: RateLimits) 
         quota.on_quorum_loss = OnQuorumLoss::LocalShare;
     }
     for route in &mut configuration.routes {
-        if let Access::Token(access) = &mut route.access {
+        if let Access::Credential(access) = &mut route.access {
             access.serve_stale_for = serve_for;
         }
     }

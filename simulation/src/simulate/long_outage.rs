@@ -74,7 +74,9 @@ fn closed_routes(revision: &Revision, routes: &[&Route]) -> Vec<String> {
     for route in routes {
         let quotas = route.charges.iter().filter_map(|charge| revision.quota(charge.quota.as_str()));
         let of_quotas = quotas.filter_map(|quota| grace_period(revision, quota));
-        if let Some(time) = of_quotas.chain(route.access.token().map(|access| access.serve_stale_for)).min() {
+        if let Some(time) =
+            of_quotas.chain(route.access.credentials().map(|access| access.serve_stale_for)).min()
+        {
             by_time.entry(time + VIEW_LEASE).or_default().insert(route.name.as_str());
         }
     }
@@ -96,7 +98,7 @@ fn grace_period(revision: &Revision, quota: &Quota) -> Option<Duration> {
     }
 
     let serve_for = revision.document.serve_for();
-    let accesses = revision.document.routes.iter().filter_map(|route| route.access.token());
+    let accesses = revision.document.routes.iter().filter_map(|route| route.access.credentials());
     (!serve_for.is_zero())
         .then(|| accesses.map(|access| access.serve_stale_for).fold(serve_for, Duration::max))
 }

@@ -269,7 +269,7 @@ fn own_limits<'r>(revision: &'r Revision, quota: &QuotaName) -> Vec<(&'r str, Li
 /// Without the one part of `access` that real credentials do not decide.
 fn comparable(route: &Route) -> Route {
     let mut route = route.clone();
-    if let Access::Token(access) = &mut route.access {
+    if let Access::Credential(access) = &mut route.access {
         access.serve_stale_for = Duration::ZERO;
     }
     route

@@ -151,7 +151,7 @@ fn accepted_issuers(document: &GatewayConfiguration) -> BTreeSet<&IssuerName> {
     document
         .routes
         .iter()
-        .filter_map(|route| route.access.token())
+        .filter_map(|route| route.access.credentials())
         .flat_map(|access| &access.issuers)
         .collect()
 }

@@ -118,7 +118,7 @@ fn quota_warning(before: &Quota, after: &Quota) -> Option<String> {
 
 /// Warns about routes whose upstream would stop receiving the client's credential.
 fn credential_warnings(before: &GatewayConfiguration, after: &GatewayConfiguration) -> Vec<String> {
-    let forwards = |route: &Route| route.access.token().map(|access| access.forward_credential);
+    let forwards = |route: &Route| route.access.credentials().map(|access| access.forward_credential);
     let forwarding: BTreeSet<_> =
         before.routes.iter().filter(|route| forwards(route) == Some(true)).map(|route| &route.name).collect();
     let mut stopping = after

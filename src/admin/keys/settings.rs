@@ -105,7 +105,7 @@ pub(super) fn warnings(view: &View, tenant: Option<&TenantId>, settings: &KeySet
             ));
         }
         let charges_it = |route: &Route| {
-            route.access.token().is_some_and(|access| access.api_keys)
+            route.access.credentials().is_some_and(|access| access.api_keys)
                 && route.charges.iter().any(|charge| charge.quota == *name)
         };
         let is_credit = document.quotas.iter().any(|it| it.overflow.as_ref() == Some(name));

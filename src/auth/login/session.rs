@@ -12,7 +12,7 @@ use world::UnixMs;
 
 use super::id_token::{IdToken, claims};
 use super::{Login, LoginError, TokenResponse};
-use crate::{AuthError, Authenticator, Identity, TokenRule, Verifiers};
+use crate::{AuthError, Authenticator, CredentialRule, Identity, Verifiers};
 
 /// The lifetime of a renewed session for which the provider states none.
 const DEFAULT_LIFETIME_MS: u64 = 5 * 60_000;
@@ -185,7 +185,7 @@ impl Authenticator {
     /// [`AuthError::Expired`] only if the session belongs to `login` and is not revoked, so that it may be renewed.
     pub fn authenticate_session(
         &self,
-        rule: &TokenRule,
+        rule: &CredentialRule,
         login: &Login,
         session: &Session,
         forwarded: SessionToken,

@@ -92,7 +92,7 @@ impl Sample<'_> {
 
     /// The holder of a token of the route's first issuer, or else of an API key. `None` if it is anonymous.
     fn identity(&self, document: &GatewayConfiguration, route: &Route) -> Option<Identity> {
-        let access = route.access.token()?;
+        let access = route.access.credentials()?;
         if access.optional && self.claims.is_empty() && self.plan.is_none() {
             return None;
         }

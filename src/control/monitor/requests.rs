@@ -132,7 +132,7 @@ fn issuer_settings(record: &RequestRecord, view: &View) -> Vec<SettingEffect> {
         return Vec::new();
     }
     let route = config.routes.iter().find(|route| Some(route.name.as_str()) == record.route.as_deref());
-    let Some(access) = route.and_then(|route| route.access.token()) else { return Vec::new() };
+    let Some(access) = route.and_then(|route| route.access.credentials()) else { return Vec::new() };
 
     let mut settings = Vec::new();
     for issuer in config.issuers.iter().filter(|it| it.service.is_none() && access.issuers.contains(&it.name))

@@ -180,7 +180,8 @@ impl OwnEdits {
 
 /// The headers that the route's own authentication sets.
 fn authenticated_headers(route: &Route) -> impl Iterator<Item = &String> {
-    let from_credential = route.access.token().into_iter().flat_map(|access| access.identity_headers.keys());
+    let from_credential =
+        route.access.credentials().into_iter().flat_map(|access| access.identity_headers.keys());
     let from_forward_auth = route.forward_auth.iter().flat_map(|forward_auth| &forward_auth.copy_headers);
     from_credential.chain(from_forward_auth)
 }

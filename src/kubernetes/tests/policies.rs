@@ -46,7 +46,11 @@ fn a_policy_adds_its_protections_to_the_default_quotas() {
     let translation = protect("shop", policy);
     assert_eq!(translation.events, []);
     let route = find(&translation, "h/admin").expect("a route");
-    assert!(route.access.token().is_some() && route.ip_restriction.is_some() && route.forward_auth.is_some());
+    assert!(
+        route.access.credentials().is_some()
+            && route.ip_restriction.is_some()
+            && route.forward_auth.is_some()
+    );
     assert_eq!(quotas(&translation, "h/admin"), ["everyone", "granted", "shop-own"]);
     assert_eq!(quotas(&translation, "h/"), ["everyone"]);
     assert_eq!(quotas(&protect("blog", "access: public, quotas: []"), "h/admin"), ["everyone"]);
@@ -85,7 +89,7 @@ fn a_route_follows_the_changes_of_the_policy_in_its_own_namespace() {
     cluster.put(Kind::RoutePolicy, "shop/p", "access: public");
     assert_eq!(outcome(&cluster.translate(), "h/"), "shop.r.0");
     cluster.put(Kind::RoutePolicy, "shop/p", "access: {api_keys: true}");
-    assert!(find(&cluster.translate(), "h/").expect("a route").access.token().is_some());
+    assert!(find(&cluster.translate(), "h/").expect("a route").access.credentials().is_some());
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use auth::{AuthError, Identity};
-use config::access::{CredentialLocation, TokenAccess};
+use config::access::{CredentialAccess, CredentialLocation};
 use config::contract::SchemeSettings;
 use config::ids::IssuerName;
 use message::credential::Sources;
@@ -42,7 +42,7 @@ struct SchemeRule {
 impl SecurityPolicy {
     pub fn new(
         schemes: &[Scheme],
-        access: &TokenAccess,
+        access: &CredentialAccess,
         settings: &BTreeMap<String, SchemeSettings>,
     ) -> Self {
         let verified = schemes.iter().filter(|it| settings.get(&it.name).is_none_or(|it| it.verify));
@@ -185,7 +185,7 @@ impl SchemeRule {
 fn kinds(
     scheme: &Scheme,
     all: &[Scheme],
-    access: &TokenAccess,
+    access: &CredentialAccess,
     settings: Option<&SchemeSettings>,
 ) -> BTreeSet<Credential> {
     let set = |tokens: bool, keys: bool, certificates: bool| -> BTreeSet<Credential> {

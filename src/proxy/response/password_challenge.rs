@@ -7,7 +7,7 @@ use message::rejection::Rejection;
 
 /// The other challenges stay only if the route also accepts tokens or API keys.
 pub(crate) fn add(access: &Access, rejection: &Rejection, headers: &mut HeaderMap) {
-    let (Some(access), Rejection::Auth(error)) = (access.token(), rejection) else { return };
+    let (Some(access), Rejection::Auth(error)) = (access.credentials(), rejection) else { return };
     let Some(settings) = &access.basic_auth else { return };
 
     if access.has_only_passwords() {

@@ -8,7 +8,7 @@ mod session;
 
 use std::sync::Arc;
 
-use auth::{AccessRule, AuthError, Credential, Identity, PeerCertificate, TokenRule};
+use auth::{AccessRule, AuthError, Credential, CredentialRule, Identity, PeerCertificate};
 use config::access::CredentialLocation;
 use http::HeaderValue;
 use llm::buffer::BufferBudget;
@@ -172,14 +172,14 @@ fn is_missing_or_invalid(identified: &Identified) -> bool {
 }
 
 /// Whether the route accepts the issuer that introspects opaque tokens.
-pub(super) fn allows_introspection(rule: &TokenRule) -> bool {
+pub(super) fn allows_introspection(rule: &CredentialRule) -> bool {
     rule.verifiers.introspection_issuer().is_some_and(|issuer| rule.issuers.contains(issuer))
 }
 
 impl Routed {
     /// Tells a client without a credential which ones the route accepts.
     fn name_credentials(&self, rejection: Rejection) -> Rejection {
-        match (rejection, self.rule.route.access.token()) {
+        match (rejection, self.rule.route.access.credentials()) {
             (Rejection::Auth(AuthError::Missing), Some(access)) => AuthError::required_by(access).into(),
             (other, _) => other,
         }
@@ -201,7 +201,7 @@ impl Routed {
 
     /// Handles a token with an unknown key id, which the provider may have just published.
     async fn wait_for_signing_key(mut self, services: &StepServices) -> Result<Self, Rejection> {
-        let AccessRule::Token(token) = &self.rule.access else { return Ok(self) };
+        let AccessRule::Credential(token) = &self.rule.access else { return Ok(self) };
         // Only a leader fetches keys. The token may be valid, and a 401 would make its client discard it.
         if services.freshness.has_no_quorum() {
             return Err(Rejection::StaleView);
@@ -223,7 +223,7 @@ impl Routed {
         }
 
         // The key is still unknown. If an issuer's keys cannot be fetched, the error blames the provider.
-        let issuers = self.rule.route.access.token().map(|access| access.issuers.as_slice());
+        let issuers = self.rule.route.access.credentials().map(|access| access.issuers.as_slice());
         Err(services.new_keys.rejection(issuers.unwrap_or_default()).into())
     }
 
@@ -241,7 +241,7 @@ impl Routed {
 
     /// Sends the token to its provider's introspection endpoint.
     async fn introspect(&mut self, services: &StepServices) -> Result<(), Rejection> {
-        let AccessRule::Token(rule) = &self.rule.access else { return Ok(()) };
+        let AccessRule::Credential(rule) = &self.rule.access else { return Ok(()) };
         if !allows_introspection(rule) {
             return Err(UNACCEPTED_CREDENTIAL.into());
         }
@@ -256,7 +256,7 @@ impl Routed {
 
     /// Whose credential was rejected, if the gateway knows it.
     fn holder_of_rejected(&self, services: &StepServices, rejection: &Rejection) -> Option<Arc<Identity>> {
-        let (AccessRule::Token(rule), Rejection::Auth(error)) = (&self.rule.access, rejection) else {
+        let (AccessRule::Credential(rule), Rejection::Auth(error)) = (&self.rule.access, rejection) else {
             return None;
         };
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use auth::{AccessRule, AuthError, Identity, TokenRule};
+use auth::{AccessRule, AuthError, CredentialRule, Identity};
 use message::credential;
 use message::rejection::Rejection;
 use openapi::contract::Operation;
@@ -16,7 +16,7 @@ impl Routed {
     async fn verify_at(
         &mut self,
         services: &StepServices,
-        rule: &TokenRule,
+        rule: &CredentialRule,
         source: Option<usize>,
     ) -> Result<Option<Arc<Identity>>, AuthError> {
         let places = match source {
@@ -71,7 +71,7 @@ impl Authenticated {
         operation: &Operation,
     ) -> Result<(), Rejection> {
         let route = Arc::clone(&self.limited.routed.rule);
-        let (AccessRule::Token(rule), Some(first)) = (&route.access, self.first_credential()) else {
+        let (AccessRule::Credential(rule), Some(first)) = (&route.access, self.first_credential()) else {
             return Ok(());
         };
 

@@ -113,7 +113,9 @@ fn allows_legacy_replay(route: &Route, identity: Option<&Identity>) -> bool {
         Some(token) => token.subject.is_some() || identity.client.is_some(),
         None if identity.is_basic_user => false,
         // An API key and a certificate may have the same name.
-        None => !route.access.token().is_some_and(|access| access.api_keys && access.client_certificates),
+        None => {
+            !route.access.credentials().is_some_and(|access| access.api_keys && access.client_certificates)
+        }
     }
 }
 

@@ -94,7 +94,8 @@ impl Outgoing {
         let client_scheme = admitted.received().scheme();
         let approved_edits = admitted.approved_edits().cloned().map(Box::new);
         let session_token = admitted.session_token().map(str::to_owned);
-        let forwards_credential = rule.route.access.token().is_some_and(|access| access.forward_credential);
+        let forwards_credential =
+            rule.route.access.credentials().is_some_and(|access| access.forward_credential);
         let forwarded_sources =
             if forwards_credential { admitted.verified_sources() } else { credential::Sources::default() };
         let upstream = &rule.upstreams[upstream_index];
@@ -416,8 +417,8 @@ fn replace_credentials(
     session_token: Option<String>,
     parts: &mut Parts,
 ) {
-    let AccessRule::Token(access) = &rule.access else { return };
-    let Some(settings) = rule.route.access.token() else { return };
+    let AccessRule::Credential(access) = &rule.access else { return };
+    let Some(settings) = rule.route.access.credentials() else { return };
 
     credential::remove(&access.locations, forwarded_sources, parts);
     if settings.forward_credential

@@ -56,7 +56,7 @@ pub(super) fn clean_request(headers: &mut HeaderMap) {
 
 /// Removes the credentials that the client or the route has meant for the route's own upstream.
 pub(super) fn remove_credentials(rule: &RouteRule, request: &mut Parts) {
-    if let AccessRule::Token(access) = &rule.access {
+    if let AccessRule::Credential(access) = &rule.access {
         credential::remove(&access.locations, credential::Sources::default(), request);
     }
     credential::remove(
@@ -83,7 +83,7 @@ pub(super) fn forwards_client_key(rule: &RouteRule, headers: &HeaderMap) -> bool
     if rule.edits.request.names().any(|name| key_headers.contains(name)) {
         return false;
     }
-    rule.route.access.token().is_none_or(|access| access.forward_credential)
+    rule.route.access.credentials().is_none_or(|access| access.forward_credential)
         || key_headers.iter().any(|name| headers.contains_key(name))
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use auth::login::CookieCipher;
-use auth::{AccessRule, BasicAuthRule, LoginRule, TokenRule};
+use auth::{AccessRule, BasicAuthRule, CredentialRule, LoginRule};
 use config::access::{CredentialLocation, ForwardAuth};
 use config::ids::IssuerName;
 use config::quota::KeyPart;
@@ -20,7 +20,7 @@ impl Compiler<'_> {
     pub(super) fn access(&self, access: &Access, parts: &[KeyPart]) -> AccessRule {
         let issuers = &self.source.document.issuers;
         let has_service = access.issuer_service(issuers).is_some();
-        let Access::Token(access) = access else { return AccessRule::Public };
+        let Access::Credential(access) = access else { return AccessRule::Public };
 
         let mut locations = access.credential_locations();
         if has_service {
@@ -39,7 +39,7 @@ impl Compiler<'_> {
         });
 
         let claims = access.claims.iter();
-        AccessRule::Token(TokenRule {
+        AccessRule::Credential(CredentialRule {
             verifiers: Arc::clone(self.verifiers),
             issuers: access.issuers.clone().into(),
             api_keys: access.api_keys,
@@ -84,7 +84,7 @@ impl Compiler<'_> {
     /// Compiles a route with its contract and with [`RouteRule::anonymous`].
     pub(super) fn route_with_variants(&self, route: &Route) -> Result<RouteRule, RouteError> {
         let mut rule = self.route_with_contract(route)?;
-        let key = match (route.access.token(), &route.contract) {
+        let key = match (route.access.credentials(), &route.contract) {
             (Some(access), _) if access.optional => "access.optional",
             (Some(_), Some(contract)) if contract.allow_anonymous => "contract.allow_anonymous",
             _ => return Ok(rule),

@@ -89,7 +89,7 @@ fn names_of(route: &Route) -> Vec<String> {
         | Action::Partition(Partition { by: PartitionBy::Header(name), .. }) => Some(name),
         _ => None,
     };
-    let places = route.access.token().into_iter().flat_map(|access| access.credential_locations());
+    let places = route.access.credentials().into_iter().flat_map(|access| access.credential_locations());
     let credentials = places.filter_map(|place| match place {
         CredentialLocation::Header(name) => Some(name),
         _ => None,

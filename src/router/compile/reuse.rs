@@ -44,7 +44,7 @@ impl<'a> Reusable<'a> {
         let &(before, rule) = self.routes.get(&route.name)?;
         let has_same_keys = match &rule.access {
             AccessRule::Public => true,
-            AccessRule::Token(access) => Arc::ptr_eq(&access.verifiers, self.compiler.verifiers),
+            AccessRule::Credential(access) => Arc::ptr_eq(&access.verifiers, self.compiler.verifiers),
             // Its problem must be reported again.
             AccessRule::Closed => false,
         };

@@ -2,7 +2,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use auth::AccessRule;
-use config::access::TokenAccess;
+use config::access::CredentialAccess;
 use config::action::{Branch, BranchTarget, Partition, PartitionBy, Respond, Split};
 use config::cost::Cost;
 use config::identity::{Algorithm, Key, KeyMaterial};
@@ -51,9 +51,9 @@ pub(in super::super) fn document() -> GatewayConfiguration {
         }],
         quotas: vec![quota("by-address", &[KeyPart::Address]), quota("by-tenant", &[KeyPart::Tenant])],
         routes: vec![Route {
-            access: Access::Token(TokenAccess {
+            access: Access::Credential(CredentialAccess {
                 scopes: vec!["write".into(), "read".into()],
-                ..TokenAccess::of(issuer)
+                ..CredentialAccess::of(issuer)
             }),
             charges: vec![charge("by-tenant"), charge("by-address")],
             ..testing::route("api", "/api", "echo")
@@ -100,7 +100,7 @@ fn address_quotas_are_charged_before_authentication_and_tenant_quotas_after() {
     };
     assert_eq!(names(&rule.pre_auth_charges), ["by-address"]);
     assert_eq!(names(&rule.charges), ["by-tenant"]);
-    let AccessRule::Token(access) = &rule.access else { panic!("the route wants a token") };
+    let AccessRule::Credential(access) = &rule.access else { panic!("the route wants a token") };
     assert!(access.needs_tenant && !access.needs_client);
     assert_eq!(access.scopes.join(" "), "read write");
 }
@@ -261,7 +261,9 @@ fn a_split_by_tenant_requires_a_tenant_claim() {
     let rule = find(&published);
     let names: Vec<&str> = rule.upstreams.iter().map(|it| it.name.as_str()).collect();
     assert_eq!(names, ["echo", "other"]);
-    assert!(matches!(&rule.access, AccessRule::Token(token) if token.needs_tenant && !token.needs_client));
+    assert!(
+        matches!(&rule.access, AccessRule::Credential(token) if token.needs_tenant && !token.needs_client)
+    );
     // and invalid actions, which a node of another version may have accepted, are reported
     for (action, access, words) in [
         (split(SplitBy::Tenant, "gone"), None, "upstream gone is not defined"),

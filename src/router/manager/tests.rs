@@ -96,7 +96,7 @@ async fn each_revision_is_published_atomically() {
         let published = fixture.routes.load().expect("active");
         let rule = find(&published);
         assert_eq!(rule.newest_revision().0, revision);
-        let auth::AccessRule::Token(access) = &rule.access else { panic!("the route wants a token") };
+        let auth::AccessRule::Credential(access) = &rule.access else { panic!("the route wants a token") };
         assert!(Arc::ptr_eq(&access.verifiers, &published.verifiers));
     }
     assert_eq!(fixture.routes.problem(), None);
@@ -131,7 +131,7 @@ async fn a_revision_with_problems_still_replaces_the_previous_one() {
     // when revision 2 requires another scope on its route, and a secret that this node does not have
     let mut changed = document();
     changed.issuers[0].keys[0].kid = Some("new".into());
-    let Access::Token(access) = &mut changed.routes[0].access else { panic!("it wants a token") };
+    let Access::Credential(access) = &mut changed.routes[0].access else { panic!("it wants a token") };
     access.scopes = vec!["admin".into()];
     let configuration = Some(Arc::new(changed));
     let view = View {
@@ -145,7 +145,7 @@ async fn a_revision_with_problems_still_replaces_the_previous_one() {
     // then revision 2 is active, and the problem is reported
     fixture.until(|routes| routes.problem().is_some()).await;
     let published = fixture.routes.load().expect("active");
-    let auth::AccessRule::Token(access) = &find(&published).access else { panic!("it wants a token") };
+    let auth::AccessRule::Credential(access) = &find(&published).access else { panic!("it wants a token") };
     assert_eq!((published.revision, access.scopes.join(" ")), (Revision(2), "admin".to_owned()));
     assert!(fixture.reported().problem.is_some_and(|problem| problem.contains("fingerprint")));
 }

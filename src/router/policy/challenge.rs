@@ -37,7 +37,7 @@ enum Schemes {
 impl Challenge {
     /// `None`: the plain challenge is enough.
     pub fn of(rule: &RouteRule, request: &Received) -> Option<Box<Self>> {
-        let AccessRule::Token(access) = &rule.access else { return None };
+        let AccessRule::Credential(access) = &rule.access else { return None };
 
         // A route with users has a `Basic` challenge with its own realm.
         let accepts_basic = access.api_keys

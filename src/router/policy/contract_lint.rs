@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use config::access::TokenAccess;
+use config::access::CredentialAccess;
 use config::contract::RouteContract;
 use config::gateway::GatewayConfiguration;
 use config::printable;
@@ -23,7 +23,7 @@ pub fn warnings(configuration: &GatewayConfiguration, contracts: &ContractSet) -
         let Some(contract) = configuration.contract(&settings.name) else { continue };
         let Ok(compiled) = contracts.get(contract) else { continue };
         let operations = operations_of(configuration, route, compiled, base(contract, &compiled.base));
-        let mut messages = match route.access.token() {
+        let mut messages = match route.access.credentials() {
             Some(access) => of_schemes(compiled, &operations, access, settings),
             None => of_public_route(&operations, settings)
                 .filter(|_| route.forward_auth.is_none())
@@ -100,7 +100,7 @@ fn of_public_route(operations: &[&Operation], settings: &RouteContract) -> Optio
 fn of_schemes(
     contract: &CompiledContract,
     operations: &[&Operation],
-    access: &TokenAccess,
+    access: &CredentialAccess,
     settings: &RouteContract,
 ) -> Vec<String> {
     let policy = SecurityPolicy::new(&contract.schemes, access, &settings.schemes);

@@ -167,7 +167,7 @@ impl ContractRule {
             })
         });
         let policy = |access| SecurityPolicy::new(&served.compiled.schemes, access, &settings.schemes);
-        let security = route.access.token().map(policy).unwrap_or_default();
+        let security = route.access.credentials().map(policy).unwrap_or_default();
         let edits = &route.headers.request;
         let (mut supplied_headers, appended_headers): (Vec<String>, Vec<String>) =
             edits.add.keys().cloned().partition(|name| edits.remove.contains(name));

@@ -149,7 +149,8 @@ fn source(route: &Route, from_service: &[String], name: &str, is_removed: bool) 
     if let Some(copied) = copied.chain(from_service).find(|it| is_same(it)) {
         return Some(Source::ForwardAuth(copied.clone()));
     }
-    let mut identity = route.access.token().into_iter().flat_map(|access| access.identity_headers.keys());
+    let mut identity =
+        route.access.credentials().into_iter().flat_map(|access| access.identity_headers.keys());
     if let Some(identity) = identity.find(|it| is_same(it)) {
         return Some(Source::Identity(identity.clone()));
     }

@@ -168,7 +168,7 @@ impl ForwardAuthRule {
         let (mut parts, ()) = Request::new(()).into_parts();
         parts.headers.clone_from(received.headers());
         let mut query = received.query().map(str::to_owned);
-        if let AccessRule::Token(access) = &rule.access {
+        if let AccessRule::Credential(access) = &rule.access {
             head::replace_query(&mut parts.uri, received.query().unwrap_or_default());
             credential::remove(&access.locations, verified.into_iter().collect(), &mut parts);
             query = parts.uri.query().map(str::to_owned);

@@ -3,7 +3,7 @@
 //! A client discards a document whose `resource` is not the URL that it called. A route can match many hosts and paths, so each of
 //! them has its own document.
 
-use config::access::TokenAccess;
+use config::access::CredentialAccess;
 use config::identity::Issuer;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ pub struct ResourceMetadata {
 
 impl ResourceMetadata {
     /// `None`: the route publishes no metadata.
-    pub fn compile(access: &TokenAccess, issuers: &[Issuer]) -> Option<Self> {
+    pub fn compile(access: &CredentialAccess, issuers: &[Issuer]) -> Option<Self> {
         if !access.resource_metadata {
             return None;
         }

@@ -60,7 +60,7 @@ pub(crate) fn identity_headers(route: &Route) -> impl Iterator<Item = &String> {
 }
 
 fn access_headers(route: &Route) -> impl Iterator<Item = &String> {
-    route.access.token().into_iter().flat_map(|access| access.identity_headers.keys())
+    route.access.credentials().into_iter().flat_map(|access| access.identity_headers.keys())
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

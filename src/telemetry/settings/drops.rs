@@ -156,7 +156,7 @@ impl Context<'_> {
             ));
         }
         if matches!(status, 401 | 403)
-            && route.access.token().is_some_and(|access| !access.forward_credential)
+            && route.access.credentials().is_some_and(|access| !access.forward_credential)
         {
             let setting = Setting::of_route(route, "access.forward_credential", false);
             effects.push(setting.note("The upstream did not receive the client's credential."));

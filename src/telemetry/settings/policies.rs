@@ -30,7 +30,7 @@ impl Context<'_> {
     pub(super) fn access(&self) -> Option<SettingEffect> {
         let route = self.route?;
         // The section has password hashes, which must not be pasted into a ticket with the explanation.
-        if let Some(basic_auth) = &route.access.token()?.basic_auth {
+        if let Some(basic_auth) = &route.access.credentials()?.basic_auth {
             let value = format!("{{realm: {:?}, users: ...}}", basic_auth.realm);
             let setting = Setting::of_route(route, "access.basic_auth", value);
             return Some(setting.cause(
@@ -104,7 +104,7 @@ impl Context<'_> {
 
     pub(super) fn stale_view(&self) -> Option<SettingEffect> {
         let route = self.route?;
-        let value = show_duration(route.access.token()?.serve_stale_for);
+        let value = show_duration(route.access.credentials()?.serve_stale_for);
         let setting = Setting::of_route(route, "access.serve_stale_for", value);
         Some(setting.cause("The node had been without a quorum for longer."))
     }

@@ -359,7 +359,9 @@ fn a_snapshot_of_format_1_keeps_its_meaning_when_it_is_written_again() {
     let content = read(&[released("4c30059")], CHUNK_BYTES).expect("it is intact");
     content.state.check_all();
     let routes = &content.state.configuration().expect("it has one").routes;
-    assert!(routes.iter().all(|route| route.access.token().is_some_and(|access| access.forward_credential)));
+    assert!(
+        routes.iter().all(|route| route.access.credentials().is_some_and(|access| access.forward_credential))
+    );
     assert_eq!(read(&records(&content), CHUNK_BYTES).expect("it is intact").state, content.state);
 }
 
@@ -369,7 +371,7 @@ fn the_json_of_a_format_1_revision_is_a_new_revision_once_it_has_a_note() {
     let before = state.revision();
     let mut original = GatewayConfiguration::clone(state.configuration().expect("it has one"));
     for route in &mut original.routes {
-        if let config::access::Access::Token(access) = &mut route.access {
+        if let config::access::Access::Credential(access) = &mut route.access {
             access.forward_credential = false;
         }
     }

@@ -92,7 +92,7 @@ fn check_accepted_services(
     path: &ValuePath<'_>,
     findings: &mut Findings<'_>,
 ) {
-    let Some(Access::Token(access)) = &route.access else { return };
+    let Some(Access::Credential(access)) = &route.access else { return };
     let mut accepted = access.issuers.iter().filter(|name| services.contains(name));
     let Some(first) = accepted.next() else { return };
 

@@ -21,7 +21,7 @@ pub(super) fn check(configuration: &PartialConfiguration, findings: &mut Finding
         if !defined.contains(name) {
             findings.unknown(&path.key("name"), name, "a contract", defined.iter().copied());
         }
-        let access = route.access.as_ref().and_then(|access| access.token());
+        let access = route.access.as_ref().and_then(|access| access.credentials());
         let accepted: Vec<&str> = access.iter().flat_map(|it| &it.issuers).map(|it| it.as_str()).collect();
         for (scheme, settings) in &contract.schemes {
             for issuer in settings.issuers.iter().filter(|issuer| !accepted.contains(&issuer.as_str())) {

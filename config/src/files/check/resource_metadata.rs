@@ -13,7 +13,7 @@ pub(super) fn check(
     path: &ValuePath<'_>,
     findings: &mut Findings<'_>,
 ) {
-    let Some(access) = route.access.as_ref().and_then(Access::token) else { return };
+    let Some(access) = route.access.as_ref().and_then(Access::credentials) else { return };
     if !access.resource_metadata {
         return;
     }

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::names::{Names, texts};
 use super::{actions, charges, overflow, resource_metadata};
-use crate::access::TokenAccess;
+use crate::access::CredentialAccess;
 use crate::action::Action;
 use crate::configuration::PartialConfiguration;
 use crate::diagnostic::Severity;
@@ -98,7 +98,7 @@ fn check_cors(route: &Partial<Route>, path: &ValuePath<'_>, findings: &mut Findi
 /// Warns of a route that matches on one of its own identity headers, which have no trusted value until it has matched.
 fn check_matched_identity_headers(route: &Partial<Route>, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
     let Some(matches) = &route.matches else { return };
-    let access = route.access.as_ref().and_then(Access::token);
+    let access = route.access.as_ref().and_then(Access::credentials);
     let identity = access.into_iter().flat_map(|access| access.identity_headers.keys());
     let copied = route.forward_auth.iter().flatten().flat_map(|permission| &permission.copy_headers);
     for name in identity.chain(copied).filter(|name| matches.headers.contains_key(*name)) {
@@ -120,7 +120,7 @@ fn check_credential_locations(configuration: &PartialConfiguration, findings: &m
     let routes = ValuePath::section("routes");
     let by_claims = configuration.routes.iter().enumerate().filter_map(|(index, route)| {
         let has_claims = route.matches.as_ref().is_some_and(|matches| !matches.claims.is_empty());
-        let access = route.access.as_ref().and_then(Access::token)?;
+        let access = route.access.as_ref().and_then(Access::credentials)?;
         let mut places = access.credential_locations();
         // The order of the default locations depends on `issuers`, which may differ.
         if access.credential_from.is_empty() {
@@ -144,7 +144,7 @@ fn check_access(
     path: &ValuePath<'_>,
     findings: &mut Findings<'_>,
 ) {
-    if let Some(Access::Token(TokenAccess { issuers, .. })) = &route.access {
+    if let Some(Access::Credential(CredentialAccess { issuers, .. })) = &route.access {
         let access = path.key("access");
         let path = access.key("issuers");
         for (index, issuer) in issuers.iter().enumerate() {
@@ -154,8 +154,8 @@ fn check_access(
         }
     }
     let has_claims = route.matches.as_ref().is_some_and(|it| !it.claims.is_empty());
-    if let Some(Access::Token(access)) =
-        route.access.as_ref().filter(|it| it.token().is_some_and(|it| it.login))
+    if let Some(Access::Credential(access)) =
+        route.access.as_ref().filter(|it| it.credentials().is_some_and(|it| it.login))
     {
         let path = path.key("access");
         let login = access.issuers.iter().find_map(|issuer| names.logins.get(issuer.as_str()));
@@ -310,7 +310,7 @@ fn check_unused(configuration: &PartialConfiguration, names: &Names<'_>, finding
     let mut quotas: BTreeSet<&str> =
         quotas.map(|charge| charge.quota.as_str()).chain(credits).chain(matched).collect();
     let issuers = routes().filter_map(|route| match &route.access {
-        Some(Access::Token(TokenAccess { issuers, .. })) => Some(issuers),
+        Some(Access::Credential(CredentialAccess { issuers, .. })) => Some(issuers),
         _ => None,
     });
     let mut issuers: BTreeSet<&str> = issuers.flatten().map(|name| name.as_str()).collect();

@@ -1,6 +1,6 @@
 //! Warns of optional credentials and auth services that admit or reject other callers than intended.
 
-use crate::access::{CredentialLocation, ForwardAuth, TokenAccess};
+use crate::access::{CredentialAccess, CredentialLocation, ForwardAuth};
 use crate::configuration::GatewayConfiguration;
 use crate::findings::{Findings, ValuePath};
 use crate::identity::Issuer;
@@ -9,7 +9,7 @@ use crate::route::Route;
 pub(super) fn check(configuration: &GatewayConfiguration, findings: &mut Findings<'_>) {
     let routes = ValuePath::section("routes");
     for (index, route) in configuration.routes.iter().enumerate() {
-        let Some(access) = route.access.token() else { continue };
+        let Some(access) = route.access.credentials() else { continue };
         let path = routes.index(index);
         let path = path.key("access");
 
@@ -29,7 +29,7 @@ pub(super) fn check(configuration: &GatewayConfiguration, findings: &mut Finding
 
 /// An optional route calls its service only for a credential in one of the route's locations.
 fn check_locations(
-    access: &TokenAccess,
+    access: &CredentialAccess,
     service: &ForwardAuth,
     path: &ValuePath<'_>,
     findings: &mut Findings<'_>,
@@ -58,7 +58,7 @@ fn check_locations(
 
 fn check_introspection(
     configuration: &GatewayConfiguration,
-    access: &TokenAccess,
+    access: &CredentialAccess,
     path: &ValuePath<'_>,
     findings: &mut Findings<'_>,
 ) {

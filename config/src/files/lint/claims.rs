@@ -15,7 +15,7 @@ pub(super) fn check(configuration: &GatewayConfiguration, findings: &mut Finding
 }
 
 fn check_route(route: &Route, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
-    let Some(access) = route.access.token() else { return };
+    let Some(access) = route.access.credentials() else { return };
     let has_other_credentials = access.api_keys || access.client_certificates || access.basic_auth.is_some();
 
     // A match leaves the callers without claims to other routes, which is deliberate if it accepts tokens too.

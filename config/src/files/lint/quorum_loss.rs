@@ -58,7 +58,7 @@ fn check_open_quotas(tree: &Node, configuration: &GatewayConfiguration, findings
     let mut of_closed_routes = BTreeSet::new();
     let mut of_other_routes = BTreeSet::new();
     for (route, written) in configuration.routes.iter().zip(written) {
-        let is_closed = route.access.token().is_some_and(|access| access.serve_stale_for.is_zero())
+        let is_closed = route.access.credentials().is_some_and(|access| access.serve_stale_for.is_zero())
             && !is_written(written, &["access", "serve_stale_for"]);
         let names = if is_closed { &mut of_closed_routes } else { &mut of_other_routes };
         names.extend(route.charges.iter().map(|charge| charge.quota.as_str()));

@@ -277,7 +277,7 @@ mod tests {
             format!("routes: [{{name: r, match: {{path: /}}, respond: {{status: 200}}, access: {access}}}]");
         let parsed = gateway::parse(&file).map_err(|errors| format!("{errors:?}"))?;
 
-        let access = parsed.value.routes[0].access.token().expect("it is not public");
+        let access = parsed.value.routes[0].access.credentials().expect("it is not public");
         let users = &access.basic_auth.as_ref().expect("it has users").users;
         let warnings = parsed.warnings.iter().map(|warning| warning.found.as_str());
         Ok(users.iter().map(|entry| &*entry.user).chain(warnings).collect::<Vec<_>>().join(" "))

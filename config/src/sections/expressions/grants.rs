@@ -64,8 +64,8 @@ impl GatewayConfiguration {
         predecessor: Option<&Route>,
         team: Option<&Team>,
     ) -> Option<MissingGrant> {
-        let known = predecessor.and_then(|old| old.access.token());
-        let locations = route.access.token()?.credential_from.iter();
+        let known = predecessor.and_then(|old| old.access.credentials());
+        let locations = route.access.credentials()?.credential_from.iter();
         let mut added = locations.filter(|it| known.is_none_or(|old| !old.credential_from.contains(it)));
         added.find_map(|location| self.ungranted_default(team, |source| source.may_read(location)))
     }

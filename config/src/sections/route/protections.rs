@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::{Accept, Charge, Match, Route};
-use crate::access::{Access, ForwardAuth, HtpasswdEntry, TokenAccess};
+use crate::access::{Access, CredentialAccess, ForwardAuth, HtpasswdEntry};
 use crate::action::{Action, Mirror, Rewrite};
 use crate::contract::RouteContract;
 use crate::cost::{OnDisconnect, StatusPattern};
@@ -167,7 +167,7 @@ pub struct MissingAccess {
     pub claims: bool,
 }
 
-impl TokenAccess {
+impl CredentialAccess {
     /// In which respects `other` admits callers that this one rejects.
     pub fn missing_in(&self, other: &Self) -> MissingAccess {
         let Self {
@@ -240,7 +240,7 @@ impl ForwardAuth {
     }
 }
 
-fn users(access: &TokenAccess) -> &[HtpasswdEntry] {
+fn users(access: &CredentialAccess) -> &[HtpasswdEntry] {
     access.basic_auth.as_ref().map_or(&[], |basic_auth| &basic_auth.users)
 }
 

@@ -75,7 +75,7 @@ fn permitted_models(history: &History, trace: &Trace, call: &ModelCall) -> Vec<B
     for number in history.revisions().between(during.from, during.until) {
         let revision = &history.setup.gateway[number];
         let Some(route) = revision.takes(&trace.request.route) else { continue };
-        let plans = if route.access.token().is_some() {
+        let plans = if route.access.credentials().is_some() {
             history.plans(&trace.request.tenant, during)
         } else {
             vec![None]

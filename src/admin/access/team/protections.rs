@@ -17,7 +17,7 @@ pub fn check_unlocked(scope: &Scope, route: &Route) -> Result<(), Violation> {
     let grants = &scope.grants;
     let quotas =
         scope.own_charges(route).map(|it| ("quotas", it.quota.as_str(), grants.quotas.contains(&it.quota)));
-    let issuers = route.access.token().into_iter().flat_map(|access| &access.issuers);
+    let issuers = route.access.credentials().into_iter().flat_map(|access| &access.issuers);
     let issuers = issuers.map(|name| ("issuers", name.as_str(), grants.issuers.contains(name)));
     let contract =
         route.contract.iter().map(|it| ("contracts", it.name.as_str(), grants.contracts.contains(&it.name)));

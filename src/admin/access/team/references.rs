@@ -34,11 +34,11 @@ pub fn check_routes(
         for name in quotas().chain(credits) {
             check("quotas", name.as_str(), grants.quotas.contains(name))?;
         }
-        for name in route.access.token().iter().flat_map(|access| &access.issuers) {
+        for name in route.access.credentials().iter().flat_map(|access| &access.issuers) {
             check("issuers", name.as_str(), grants.issuers.contains(name))?;
         }
         // On a shared host, the route would receive the sessions of that client, and could forward their tokens.
-        if let Some(client) = route.access.token().and_then(|access| access.login_client.as_ref()) {
+        if let Some(client) = route.access.credentials().and_then(|access| access.login_client.as_ref()) {
             check("login_clients", client, grants.login_clients.contains(client))?;
         }
         if let Some(contract) = &route.contract {
@@ -199,9 +199,9 @@ pub enum Origin<'a> {
 }
 
 pub fn identity_headers(route: &Route) -> impl Iterator<Item = (&String, Origin<'_>)> {
-    let from_credential = route.access.token().into_iter().flat_map(|access| &access.identity_headers);
+    let from_credential = route.access.credentials().into_iter().flat_map(|access| &access.identity_headers);
     let from_forward_auth = route.forward_auth.as_deref().into_iter().flat_map(copied_headers);
-    let users = route.access.token().and_then(|access| access.basic_auth.as_deref());
+    let users = route.access.credentials().and_then(|access| access.basic_auth.as_deref());
     from_credential.map(move |(name, part)| (name, Origin::Credential(part, users))).chain(from_forward_auth)
 }
 

@@ -55,7 +55,7 @@ fn basic_auth_accepts_only_the_users_of_its_secret() {
         );
 
         served.assert_events(events);
-        let access = served.root().access.token().expect("it is not public");
+        let access = served.root().access.credentials().expect("it is not public");
         assert!(access.has_only_passwords());
         assert_eq!(json!(access.basic_auth), json!({"users": [format!("ann:{HASH}")], "realm": "Ops"}));
     }
@@ -109,7 +109,10 @@ fn each_exemption_lifts_only_its_own_protection() {
         let served = serve_with("", &htpasswd("shop"), &[ingress]);
 
         let route = served.root();
-        assert_eq!((route.access.token().is_none(), route.charges.is_empty()), (skips_auth, skips_limit));
+        assert_eq!(
+            (route.access.credentials().is_none(), route.charges.is_empty()),
+            (skips_auth, skips_limit)
+        );
         assert_eq!(route.ip_restriction, None);
     }
 }
@@ -120,7 +123,7 @@ fn a_policy_adds_to_the_annotations_and_never_replaces_one() {
     let with_policy = |spec| serve_with(BASE, &(policy(spec) + &htpasswd("shop")), &ingress);
 
     let served = with_policy("access: public, quotas: [rate]");
-    assert!(served.root().access.token().is_some() && served.root().charges.len() == 2);
+    assert!(served.root().access.credentials().is_some() && served.root().charges.len() == 2);
     with_policy("access: {api_keys: true}").assert_routes(&[("a.test/", "500")]);
 }
 
@@ -279,5 +282,5 @@ fn a_snippet_can_pass_on_the_password_but_not_a_forged_scheme() {
         serve_with("", &htpasswd("shop"), &[with_password("s").annotate("configuration-snippet", snippet)]);
 
     served.assert_events(&["i0 warning IgnoredAnnotation"]);
-    assert!(served.root().access.token().is_some_and(|access| access.forward_credential));
+    assert!(served.root().access.credentials().is_some_and(|access| access.forward_credential));
 }

@@ -21,7 +21,7 @@ fn status(security: &str, other: &str, access: &str, schemes: &str, credentials:
           routes: [{{name: r, match: {{path: /}}, respond: {{status: 200}}, access: {access}, contract: {{name: c, schemes: {schemes}}}}}]}}"
     );
     let route = config::gateway::parse(&text).expect("it is valid").value.routes.remove(0);
-    let access = route.access.token().expect("it is not public");
+    let access = route.access.credentials().expect("it is not public");
     let policy = SecurityPolicy::new(&contract.schemes, access, &route.contract.expect("a contract").schemes);
     let presented = credentials.iter().map(|credential| {
         let mut words = credential.split(' ');

@@ -178,7 +178,7 @@ fn a_change_that_rejects_a_valid_credential_is_never_compatible() {
         let contract = compiled(document);
         let policy = SecurityPolicy::new(
             &contract.schemes,
-            route.access.token().expect("it is not public"),
+            route.access.credentials().expect("it is not public"),
             &BTreeMap::new(),
         );
         callers.iter().map(|it| policy.check(&contract.operations[0].security, it).is_ok()).collect()

@@ -65,7 +65,7 @@ impl Routed {
     /// Whether a request to an optional route has no credential but a login session that cannot be renewed.
     /// Its user cannot correct that, as an API client can.
     fn has_only_lapsed_session(&self, rejection: &Rejection) -> bool {
-        let AccessRule::Token(access) = &self.rule.access else { return false };
+        let AccessRule::Credential(access) = &self.rule.access else { return false };
         let has_lapsed = match rejection {
             Rejection::Auth(error) => !error.is_forbidden(),
             other => matches!(other, Rejection::ProviderDown),

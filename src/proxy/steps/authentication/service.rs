@@ -23,7 +23,8 @@ impl Routed {
     /// Whether the issuer's service must identify the caller, because no other kind of credential on the
     /// route recognizes the request's. It never gets a second opinion on one that was rejected.
     pub(super) fn needs_issuer_service(&self, services: &StepServices, identified: &Identified) -> bool {
-        let (AccessRule::Token(access), Err(Rejection::Auth(error))) = (&self.rule.access, identified) else {
+        let (AccessRule::Credential(access), Err(Rejection::Auth(error))) = (&self.rule.access, identified)
+        else {
             return false;
         };
         if self.rule.issuer_service.is_none() || self.session.is_some() {
@@ -59,7 +60,7 @@ impl Routed {
             return Err(Rejection::StaleView);
         }
 
-        let AccessRule::Token(access) = &self.rule.access else { return Err(NO_SERVICE) };
+        let AccessRule::Credential(access) = &self.rule.access else { return Err(NO_SERVICE) };
         services.tokens.authorize(access, &identity, services.world.clock.wall())?;
         Ok(Some(identity))
     }
@@ -96,7 +97,7 @@ impl ServiceCalls<'_> {
     /// check.
     pub(super) async fn identify(&mut self, routed: &mut Routed) -> Result<Arc<Identity>, Rejection> {
         let rule = Arc::clone(&routed.rule);
-        let (AccessRule::Token(access), Some(service)) = (&rule.access, &rule.issuer_service) else {
+        let (AccessRule::Credential(access), Some(service)) = (&rule.access, &rule.issuer_service) else {
             return Err(NO_SERVICE);
         };
         let issuer = service.issuer.as_ref().ok_or(NO_SERVICE)?;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use auth::login::{CookieCipher, Login, LoginError, Session};
-use auth::{AccessRule, AuthError, TokenRule, Verifiers};
+use auth::{AccessRule, AuthError, CredentialRule, Verifiers};
 use config::access::SessionToken;
 use http::HeaderValue;
 use message::received::Received;
@@ -45,7 +45,7 @@ impl StepServices {
 
 /// A route's browser login.
 pub struct RouteLogin<'r> {
-    pub access: &'r TokenRule,
+    pub access: &'r CredentialRule,
     pub login: &'r Arc<Login>,
     /// Applies until the cookie key is first rotated.
     pub initial_cipher: CookieCipher,
@@ -56,9 +56,9 @@ pub struct RouteLogin<'r> {
 impl Routed {
     /// `None`: the route has no login, or this node cannot use it.
     pub fn login(&self) -> Option<RouteLogin<'_>> {
-        let AccessRule::Token(access) = &self.rule.access else { return None };
+        let AccessRule::Credential(access) = &self.rule.access else { return None };
         let rule = access.login.as_ref()?;
-        let settings = self.rule.route.access.token()?;
+        let settings = self.rule.route.access.credentials()?;
 
         let mut logins = access.verifiers.logins();
         let login = logins.find(|it| it.id.issuer == rule.issuer && it.id.client == settings.login_client)?;

@@ -71,7 +71,7 @@ fn compiled(revision: u64, document: GatewayConfiguration, last: Option<&Publish
 /// The parts of each compiled route that depend on more than the route.
 fn describe(published: &Published) -> Vec<String> {
     let of_rule = |rule: &Arc<RouteRule>| {
-        if let AccessRule::Token(access) = &rule.access {
+        if let AccessRule::Credential(access) = &rule.access {
             assert!(Arc::ptr_eq(&access.verifiers, &published.verifiers));
         }
         let limits: Vec<_> = rule.pre_auth_charges.buckets.iter().map(|charge| charge.quota.limit).collect();

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use config::access::TokenAccess;
+use config::access::CredentialAccess;
 use config::action::Action;
 use config::route::{Match, MissingAccess, Protections, Route, has_rules_of};
 
@@ -119,7 +119,7 @@ pub(super) fn missing_listeners(route: &Route, other: &Route) -> Option<Missing>
         .then(|| Missing::reachable("serves other listeners"))
 }
 
-fn missing_access(access: &TokenAccess, other: &TokenAccess) -> [Option<&'static str>; 3] {
+fn missing_access(access: &CredentialAccess, other: &CredentialAccess) -> [Option<&'static str>; 3] {
     let MissingAccess { credentials, scopes, claims } = access.missing_in(other);
     [
         credentials.then_some("accepts other credentials"),

@@ -259,7 +259,7 @@ fn ten_thousand_routes_take_a_few_steps_each() {
     let route = |number: usize| {
         let mut route = kinds[(number % 10).min(1)].clone();
         route.matches.hosts = vec![format!("h{}.test", number / 10)];
-        if route.access.token().is_none() {
+        if route.access.credentials().is_none() {
             route.matches.path = Path::Prefix(format!("/p{}", number % 10));
         }
         route

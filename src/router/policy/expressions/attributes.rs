@@ -78,7 +78,7 @@ impl AttributeSources {
         let from_service = route.access.headers_from_service(&document.issuers);
         let decision_headers = DecisionHeaders::compile(&unedited, from_service, read, is_removed);
 
-        let (identity_headers, credentials) = match route.access.token() {
+        let (identity_headers, credentials) = match route.access.credentials() {
             Some(access) => {
                 (IdentityHeaders::compile(&access.identity_headers)?, access.credential_locations())
             }

@@ -167,7 +167,7 @@ fn hidden_credential(
         CredentialLocation::Header(name) => reads.headers.contains(name),
         other => source.may_read(other),
     };
-    if !route.access.token()?.credential_locations().iter().any(is_read) {
+    if !route.access.credentials()?.credential_locations().iter().any(is_read) {
         return None;
     }
 

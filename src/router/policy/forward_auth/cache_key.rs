@@ -93,7 +93,7 @@ fn located_credential(rule: &RouteRule, received: &Received) -> Option<[u8; 32]>
 
 fn locations(rule: &RouteRule) -> &[CredentialLocation] {
     match &rule.access {
-        AccessRule::Token(access) => &access.locations,
+        AccessRule::Credential(access) => &access.locations,
         AccessRule::Public | AccessRule::Closed => &[],
     }
 }

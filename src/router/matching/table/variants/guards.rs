@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use config::access::{ForwardAuth, TokenAccess};
+use config::access::{CredentialAccess, ForwardAuth};
 use config::contract::RouteContract;
 use config::cost::Cost;
 use config::expressions::NamedExpressions;
@@ -18,7 +18,7 @@ use crate::matching::match_input::MatchInput;
 #[derive(Clone, Copy, PartialEq)]
 pub(super) struct Guards<'a> {
     is_blocking: bool,
-    access: Option<&'a TokenAccess>,
+    access: Option<&'a CredentialAccess>,
     ip_restriction: Option<&'a IpRestriction>,
     forward_auth: Option<&'a ForwardAuth>,
     require: &'a NamedExpressions,
@@ -57,7 +57,7 @@ impl<'a> Guards<'a> {
         } = route.protections();
         Self {
             is_blocking,
-            access: access.token(),
+            access: access.credentials(),
             ip_restriction,
             forward_auth,
             require,
