@@ -8,8 +8,7 @@ use std::ops::Range;
 use config::meter::Api;
 use http::Method;
 use http::header::{AUTHORIZATION, HeaderName};
-
-use super::MeterError;
+use message::rejection::MeterError;
 
 const X_API_KEY: HeaderName = HeaderName::from_static("x-api-key");
 const X_GOOG_API_KEY: HeaderName = HeaderName::from_static("x-goog-api-key");

@@ -1,8 +1,8 @@
 //! Rejects headers and query parameters that select a model, change a price or hide the usage.
 
 use http::HeaderMap;
-
-use super::{MeterError, is_encoded};
+use message::content_coding::is_encoded;
+use message::rejection::MeterError;
 
 /// Google's field mask, Vertex AI's service tier, and Azure's choice of a deployment.
 const HEADERS: [&str; 4] = [

@@ -3,11 +3,12 @@
 use config::meter::{Api, Model};
 use config::model_routing::ModelMatch;
 use http::HeaderMap;
+use message::rejection::MeterError;
 use serde_json::{Value, json};
 use state::tenants::EffectiveTenant;
 
+use super::LlmMeter;
 use super::endpoint::key_header;
-use super::{LlmMeter, MeterError};
 
 impl LlmMeter {
     /// The models that the tenant may call, or the one with this `name`, in the format of the client's API. The list has no

@@ -13,14 +13,14 @@ mod tests;
 
 use config::meter::{Api, Estimate, Meter, UnpricedTools};
 use config::prices::STANDARD_NAMES;
+use message::body_buffer::Edit;
+use message::rejection::{MeterError, excerpt};
 
 use self::inspect::Features;
-pub use self::object::Edit;
 use self::object::{Member, Object, Spellings};
 use self::output::OutputFields;
 pub use self::quote::{Quote, Target};
-use super::error::excerpt;
-use super::{MeterError, endpoint};
+use super::endpoint;
 
 const MODEL_NAME: &str = "the name of a model";
 

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use config::meter::Api;
 use http::{HeaderMap, StatusCode, header};
+use message::content_coding::is_encoded;
 use quota::cost::{Cost, Delivered, Measurement, ResponseMeter};
 
 pub use self::billing::Billing;
@@ -31,7 +32,7 @@ pub use self::probe::ResponseProbe;
 use self::sse::{Boundary, EventFramer};
 pub use self::usage::Progress;
 use self::usage::ReportedUsage;
-use super::{decimal, is_encoded};
+use super::decimal;
 
 /// A longer event is never held back or removed.
 const HELD_BYTES_MAX: usize = 8 << 10;

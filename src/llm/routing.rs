@@ -7,15 +7,15 @@ use config::gateway::GatewayConfiguration;
 use config::ids::{ModelName, UpstreamName};
 use config::meter::{Api, Meter};
 use config::model_routing::ModelMatch;
+use message::body_buffer::{BodyBuffer, Edit};
+use message::rejection::{AllowedModels, MeterError, excerpt};
 use quota::cost::{Cost, Metered};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use state::tenants::EffectiveTenant;
 
-use super::buffer::BodyBuffer;
 use super::endpoint::Call;
-use super::error::{AllowedModels, MeterError, excerpt};
-use super::{Edit, Quote, Request, Target, free};
+use super::{Quote, Request, Target, free};
 
 /// Meters the requests of a route's LLM APIs.
 #[derive(Debug)]

@@ -2,12 +2,13 @@
 
 use config::meter::{Api, Meter, Model, UnpricedTools};
 use http::StatusCode;
+use message::body_buffer::Edit;
 use quota::cost::{Cost, Delivered, Measurement};
 use serde_json::{Value, json};
 
 use super::fuzz::request::{priced_model, quote, settings};
 use super::fuzz::response::{EVENTS, headers, scan};
-use super::{Edit, Progress, Quote, Request, ResponseProbe, Target};
+use super::{Progress, Quote, Request, ResponseProbe, Target};
 
 fn millionths(cost: Cost) -> u64 {
     cost.money.expect("the model has prices") / 1_000

@@ -118,6 +118,12 @@ pub fn negotiate(
     request.is_some()
 }
 
+/// Whether a message has a content coding, so that the gateway cannot inspect its body.
+pub fn is_encoded(headers: &HeaderMap) -> bool {
+    let codings = headers.get_all(header::CONTENT_ENCODING);
+    codings.iter().any(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity"))
+}
+
 /// Turns the headers of a response into those of its compressed form.
 pub fn mark_compressed(coding: Coding, headers: &mut HeaderMap) {
     headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static(coding.as_str()));

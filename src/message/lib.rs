@@ -2,6 +2,7 @@
 
 pub mod auth_decision;
 pub mod body;
+pub mod body_buffer;
 pub mod caller;
 mod captures;
 pub mod content_coding;

@@ -6,6 +6,7 @@ mod account;
 mod auth_service;
 mod contract;
 mod expression;
+mod meter;
 mod problem_type;
 mod quota_service;
 #[cfg(test)]
@@ -22,13 +23,13 @@ use bytes::Bytes;
 use config::ids::{QuotaName, UpstreamName, VersionName};
 use gateway_io::outbound::credentials::CredentialsError;
 use http::{Method, Response, StatusCode};
-use llm::MeterError;
 use quota::{QuotaError, QuotaRule, Violation};
 
 pub use self::account::{AccountRejection, AccountViolation};
 pub use self::auth_service::{AuthService, InvalidDecision};
 pub use self::contract::{ContractViolation, InputError};
 pub use self::expression::ExpressionRejection;
+pub use self::meter::{AllowedModels, MeterError, excerpt};
 pub use self::problem_type::{GrpcCode, ProblemType};
 pub use self::quota_service::CallError;
 pub use self::setting::{AddressList, MismatchedSetting, RouteMismatch, UpstreamLimit};

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use config::node::Limits;
 use http::Response;
-use llm::buffer::BufferBudget;
+use message::body_buffer::BufferBudget;
 use message::interim::Interim;
 use message::received::Received;
 use message::rejection::Rejection;

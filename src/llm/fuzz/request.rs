@@ -1,9 +1,11 @@
 //! Fuzz target for the analysis of LLM requests. The input is a request body.
 
 use config::meter::{Api, Meter, Model};
+use message::body_buffer::Edit;
+use message::rejection::MeterError;
 use serde_json::{Value, json};
 
-use crate::{Edit, MeterError, Quote, Request, Target};
+use crate::{Quote, Request, Target};
 
 /// The fields that a meter may edit.
 const EDITED: [&str; 8] = [

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use config::meter::{Api, UnknownFields};
+use message::rejection::{MeterError, excerpt};
 
 use super::json;
 use super::object::{Member, Object};
 use super::rules::{self, Place, Rule};
-use crate::error::{MeterError, excerpt};
 use crate::price::{ServerTool, TokenKind};
 
 /// Each level of the API's own structure scans its part of the body again. Opaque values may be nested deeper.

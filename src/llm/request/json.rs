@@ -5,9 +5,8 @@
 
 use std::borrow::Cow;
 
+use message::rejection::{MeterError, excerpt};
 use serde::de::IgnoredAny;
-
-use crate::error::{MeterError, excerpt};
 
 const DEPTH_MAX: usize = 100;
 const MEMBERS_MAX: usize = 10_000;

@@ -4,33 +4,11 @@ use std::borrow::Cow;
 use std::fmt::Display;
 use std::ops::Range;
 
+use message::body_buffer::Edit;
+use message::rejection::{MeterError, excerpt};
 use serde::Deserialize;
 
 use super::json;
-use crate::error::{MeterError, excerpt};
-
-/// Replaces a range of the request body.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Edit {
-    range: Range<usize>,
-    text: String,
-}
-
-impl Edit {
-    pub(crate) fn replace(range: Range<usize>, text: String) -> Self {
-        Self { range, text }
-    }
-
-    /// Applies edits whose ranges do not overlap.
-    pub fn apply_all(mut edits: Vec<Self>, body: &mut Vec<u8>) {
-        edits.sort_by_key(|edit| edit.range.start);
-
-        // Editing from the end keeps the earlier ranges valid.
-        for Self { range, text } in edits.into_iter().rev() {
-            body.splice(range, text.into_bytes());
-        }
-    }
-}
 
 /// The accepted spellings of a key. The first is used in errors and edits.
 pub type Spellings = &'static [&'static str];
@@ -49,7 +27,7 @@ pub struct Member<T> {
 impl<T> Member<T> {
     /// The edit that sets the member to the JSON text `value`. An empty object can take only one such edit.
     pub fn set(&self, value: impl Display) -> Edit {
-        Edit { range: self.range.clone(), text: format!("{}{value}{}", self.before, self.after) }
+        Edit::replace(self.range.clone(), format!("{}{value}{}", self.before, self.after))
     }
 }
 

@@ -1,9 +1,10 @@
 //! Limits the output of a request to its model's maximum, without making the request invalid.
 
 use config::meter::{Api, MaxTokensField, Model};
+use message::body_buffer::Edit;
+use message::rejection::MeterError;
 
-use super::object::{Edit, Member, Object, Spellings};
-use crate::MeterError;
+use super::object::{Member, Object, Spellings};
 
 const POSITIVE: &str = "a positive integer";
 const CHOICES_MAX: u64 = 128;

@@ -1,11 +1,12 @@
 //! Computes the reservation of a request for one model, and the edits that make the provider keep to it.
 
 use config::meter::{Api, Model, UnpricedTools};
+use message::body_buffer::Edit;
+use message::rejection::{MeterError, excerpt};
 use quota::cost::{Cost, ResponseMeter};
 
+use super::Request;
 use super::output::InputBound;
-use super::{Edit, Request};
-use crate::error::{MeterError, excerpt};
 use crate::price::{Conditions, PriceList, ServerTool, Subtotal, TokenKind};
 use crate::response::{Billing, ResponseScanner};
 

@@ -2,6 +2,7 @@
 
 use config::contract::Tolerance;
 use http::{HeaderMap, header};
+use message::content_coding::is_encoded;
 use message::rejection::{ContractViolation, InputError, Rejection};
 use smallvec::SmallVec;
 
@@ -147,7 +148,7 @@ impl BodyRule {
         // The upstream would decode other characters than those that were validated.
         let is_readable =
             is_utf8 || (!matches!(syntax, Syntax::Json) && has_charset(["iso-8859-1", "us-ascii"]));
-        if !is_readable || llm::is_encoded(headers) {
+        if !is_readable || is_encoded(headers) {
             return Err(ContractViolation::Encoding);
         }
         Ok(Some(BodyCheck { operation, media_types, syntax }))

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use auth::{AccessRule, AuthError, Credential, CredentialRule, Identity, PeerCertificate};
 use config::access::CredentialLocation;
 use http::HeaderValue;
-use llm::buffer::BufferBudget;
+use message::body_buffer::BufferBudget;
 use message::credential;
 use message::rejection::Rejection;
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use config::ids::PlanName;
-use llm::buffer::BufferBudget;
+use message::body_buffer::BufferBudget;
 use message::rejection::Rejection;
 use message::variables::Variables;
 use router::charging::charges::ChargePhase;

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderValue, Response};
-use llm::buffer::BufferBudget;
 use llm::endpoint::{self, Endpoint};
-use llm::{LlmMeter, MeterError, MeterRule, ModelRequest};
+use llm::{LlmMeter, MeterRule, ModelRequest};
+use message::body_buffer::BufferBudget;
+use message::content_coding::is_encoded;
 use message::paths;
-use message::rejection::Rejection;
+use message::rejection::{MeterError, Rejection};
 use percent_encoding::percent_decode_str;
 use quota::cost::Metered;
 use state::tenants::EffectiveTenant;
@@ -171,7 +172,7 @@ impl Authenticated {
         // An endpoint that only counts a prompt's tokens runs no model, so its body just has to be readable.
         if !call.counts_tokens {
             llm::check_head(received.headers(), received.query())?;
-        } else if llm::is_encoded(received.headers()) {
+        } else if is_encoded(received.headers()) {
             return Err(MeterError::EncodedBody.into());
         }
         let body = match self.buffer_body(meter.settings.body_bytes_max, buffers, OVERLOADED).await? {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use config::node::MemoryLimit;
 use gateway_io::cpu_pool::CpuPool;
 use gateway_io::fair_semaphore::{FairSemaphore, Permit};
-use llm::buffer::BufferBudget;
+use message::body_buffer::BufferBudget;
 use parking_lot::Mutex;
 use state::proposal::ProposeError;
 use tokio::time::timeout;

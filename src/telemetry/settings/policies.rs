@@ -7,10 +7,9 @@ use api::monitoring::{QuotaLimit, SettingEffect};
 use config::export::route_setting;
 use config::quota::OnQuorumLoss;
 use config::units::show_duration;
-use llm::MeterError;
 use message::rejection::{
-    AccountRejection, AccountViolation, AddressList, AuthService, ExpressionRejection, MismatchedSetting,
-    RouteMismatch,
+    AccountRejection, AccountViolation, AddressList, AuthService, ExpressionRejection, MeterError,
+    MismatchedSetting, RouteMismatch,
 };
 use quota::Violation;
 use quota::accounts::RejectionReason;

@@ -6,6 +6,7 @@
 pub use expression::INLINE_BODY_BYTES_MAX;
 use expression::{Json, JsonError};
 use http::header::{CONTENT_TYPE, HeaderMap};
+use message::content_coding::is_encoded;
 use message::rejection::{ExpressionRejection, Rejection};
 
 /// In these, every ASCII byte stands for itself. In UTF-7 it may not.
@@ -40,7 +41,7 @@ pub fn parse(headers: &HeaderMap, body: &[u8]) -> Result<Option<Json>, NotJson> 
     if body.is_empty() {
         return Ok(None);
     }
-    if llm::is_encoded(headers) {
+    if is_encoded(headers) {
         return Err(NotJson::Encoded);
     }
 

@@ -62,7 +62,7 @@ pub struct AllowedModels {
 impl AllowedModels {
     const NAMES_MAX: usize = 16;
 
-    pub(crate) fn new<'n>(plan: Option<String>, mut names: impl Iterator<Item = &'n str>) -> Self {
+    pub fn new<'n>(plan: Option<String>, mut names: impl Iterator<Item = &'n str>) -> Self {
         let mut shown: Vec<&str> = names.by_ref().take(Self::NAMES_MAX).collect();
         if names.next().is_some() {
             shown.push("...");
@@ -91,16 +91,16 @@ impl MeterError {
         }
     }
 
-    pub(super) fn unsupported(field: &str) -> Self {
+    pub fn unsupported(field: &str) -> Self {
         Self::UnsupportedField { field: excerpt(field) }
     }
 
-    pub(super) fn unpriced(model: &Model, key: &'static str, feature: &str) -> Self {
+    pub fn unpriced(model: &Model, key: &'static str, feature: &str) -> Self {
         Self::Unpriced(Box::new(MissingPrice { model: model.name.clone(), key, feature: excerpt(feature) }))
     }
 }
 
 /// The start of a string that a client chose, for an error message.
-pub(super) fn excerpt(text: &str) -> Box<str> {
+pub fn excerpt(text: &str) -> Box<str> {
     text.chars().take(100).collect()
 }

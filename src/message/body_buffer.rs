@@ -1,16 +1,15 @@
-//! Buffers for the bodies that meters and contracts need in full, within a memory budget for the whole node.
+//! Buffers for the bodies that the gateway needs in full, within a memory budget for the whole node.
 //!
 //! A buffer is charged as its data arrives, so a client cannot occupy the budget by announcing a large body. Tenants share
 //! the budget by the rule of [`world::capacity`].
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use config::node::MemoryLimit;
 use parking_lot::Mutex;
 use world::capacity::{Holdings, Owner, Usage, VisitorTotals, is_within_share};
-
-use super::request::Edit;
 
 /// Without a memory limit. One tenant gets less than half of it, which is more than the highest `meter.body_bytes_max`.
 const BUDGET_BYTES: u32 = 512 << 20;
@@ -151,6 +150,29 @@ impl Drop for BodyBuffer {
         let ChargedBytes { holdings, visitors } = &mut *self.budget.charged.lock();
         holdings.release(&self.owner, self.charged as u64);
         visitors.release(self.owner.visitor(), self.charged as u64);
+    }
+}
+
+/// Replaces a range of the request body.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Edit {
+    range: Range<usize>,
+    text: String,
+}
+
+impl Edit {
+    pub fn replace(range: Range<usize>, text: String) -> Self {
+        Self { range, text }
+    }
+
+    /// Applies edits whose ranges do not overlap.
+    pub fn apply_all(mut edits: Vec<Self>, body: &mut Vec<u8>) {
+        edits.sort_by_key(|edit| edit.range.start);
+
+        // Editing from the end keeps the earlier ranges valid.
+        for Self { range, text } in edits.into_iter().rev() {
+            body.splice(range, text.into_bytes());
+        }
     }
 }
 
