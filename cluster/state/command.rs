@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use config::ids::ContractName;
-use config::protocol::{Feature, ProtocolVersion};
+use config::protocol::{FIRST_PROTOCOL, Feature, ProtocolVersion};
 
 use super::accounts::{AccountOutcome, AccountsChange};
 use super::draws::DrawsChange;
@@ -109,7 +109,7 @@ impl Command {
             | Self::Bootstrap { .. }
             | Self::Admit(_)
             | Self::BeginMemberChange(_)
-            | Self::FinishMemberChange { .. } => 1,
+            | Self::FinishMemberChange { .. } => FIRST_PROTOCOL,
         }
     }
 }

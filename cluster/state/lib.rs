@@ -64,7 +64,7 @@ pub mod view;
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
-use config::protocol::{Feature, ProtocolVersion};
+use config::protocol::{FIRST_PROTOCOL, Feature, ProtocolVersion};
 use config::quota::Limit;
 
 use self::accounts::CalendarChange;
@@ -365,7 +365,7 @@ impl State {
 
     /// The protocol that all members support.
     pub fn protocol(&self) -> u16 {
-        self.protocol.unwrap_or(1)
+        self.protocol.unwrap_or(FIRST_PROTOCOL)
     }
 
     /// The audit trail, oldest entry first.

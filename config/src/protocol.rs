@@ -6,6 +6,9 @@
 //!
 //! Each release takes at most one new number. A configuration key declares its own version with `.since(N)`.
 
+/// The version that has no [`Feature`]. A cluster uses it until its first switch.
+pub const FIRST_PROTOCOL: u16 = 1;
+
 macro_rules! features {
     ($($(#[$doc:meta])* $name:ident: $since:literal,)*) => {
         /// A behaviour that needs the support of every member of the cluster.
@@ -73,6 +76,24 @@ features! {
     FullJwks: 4,
     /// The quota key of a client includes where its ID comes from.
     ClientOrigins: 4,
+    /// The `teams` section.
+    Teams: 4,
+    /// The `models` section.
+    LlmMeters: 4,
+    /// The top-level `error_responses`, `compression` and `rate_limit_headers`.
+    ResponsePolicies: 4,
+    /// The top-level `ip_restriction`.
+    IpRestrictions: 4,
+    /// A login client without a secret, or whose ID is not among the issuer's `audiences`.
+    LoginClients: 4,
+    /// Matched and rewritten paths that end in a slash.
+    TrailingSlashes: 4,
+    /// CORS origins such as `capacitor://localhost`.
+    AppOrigins: 4,
+    /// Costs that are reserved first, and settled after the response.
+    LateCosts: 4,
+    /// HTTPS endpoints without `tls.ca`.
+    SystemCas: 4,
 
     /// A node refills a part of a busy bucket locally.
     RateShares: 5,
@@ -90,11 +111,29 @@ features! {
     SharedQueues: 7,
     /// OpenAPI documents whose errors are tolerated with a warning.
     LenientContracts: 7,
+    /// The `descriptors` of Envoy's rate limit service.
+    Descriptors: 7,
+    /// The `route_defaults` section.
+    RouteDefaults: 7,
+    /// New paths with regex groups, partial segments or a query.
+    ExtendedPathTemplates: 7,
+    /// Header templates, and header values above 1 KiB.
+    ExtendedHeaderValues: 7,
+    /// Patterns as model names, quotas by model, and several APIs on one route.
+    LlmRouting: 7,
+    /// A quota's `wait` above 10 s.
+    LongWaits: 7,
 
     /// Large configurations are stored compressed.
     CompressedConfigurations: 8,
     /// Endpoints that change without a new revision.
     EndpointSets: 8,
+    /// The `listeners` section.
+    Listeners: 8,
+    /// More than 1,000 upstreams, and match values above 512 bytes.
+    LargeConfigurations: 8,
+    /// Splits with more than 8 branches, a weight above 1,000, or a status as a branch.
+    ExtendedSplits: 8,
 
     /// Draws from token buckets.
     Draws: 9,
@@ -115,6 +154,16 @@ features! {
     StickyCookies: 9,
     /// The `client_certificates` of a virtual host.
     HostClientCertificates: 9,
+    /// The `quorum_loss` section.
+    QuorumLossPolicy: 9,
+    /// A route's `profile` and `request_buffering`.
+    Profiles: 9,
+    /// Routes that accept encoded dots, backslashes or control characters.
+    EncodedPaths: 9,
+    /// `authorization` in the `copy_headers` of forward auth.
+    CopiedAuthorization: 9,
+    /// Quotas with a period whose key has an address or a header.
+    FixedWindows: 9,
 
     /// Nodes share the time of a key's last 429, and reject without waiting while the key is over its limit.
     OverLimitKeys: 10,
@@ -127,6 +176,10 @@ features! {
     Provisioners: 10,
     /// Many API keys in one log entry.
     KeyImports: 10,
+    /// `other-case` and `trailing-slash` in a route's `accept`.
+    PathVariants: 10,
+    /// A route's `require` and `values`, and the quota keys and costs that use a value.
+    Expressions: 10,
 }
 
 /// A version of the cluster protocol, which is stored and sent as a plain number.

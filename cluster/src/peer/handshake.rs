@@ -12,6 +12,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use config::ids::NodeName;
+use config::protocol::FIRST_PROTOCOL;
 use state::ids::RaftId;
 
 use super::{Identity, Lane, Target};
@@ -182,7 +183,7 @@ impl HelloV1 {
     }
 
     fn check_common(&self, me: &Identity) -> Result<u16, HandshakeError> {
-        if self.protocol == (1, 1) {
+        if self.protocol == (FIRST_PROTOCOL, FIRST_PROTOCOL) {
             return Err(HandshakeError::Protocol1);
         }
         let theirs = self.protocol;

@@ -12,7 +12,7 @@ mod revocations;
 mod tests;
 
 use config::ids::{KeyName, TenantId};
-use config::protocol::{Feature, ProtocolVersion};
+use config::protocol::{FIRST_PROTOCOL, Feature, ProtocolVersion};
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
 
@@ -107,7 +107,7 @@ impl KeyringChange {
             | Self::Delete(_)
             | Self::Used(_)
             | Self::Revoke { .. }
-            | Self::Restore(_) => 1,
+            | Self::Restore(_) => FIRST_PROTOCOL,
             Self::RotateCookieKey(_) => Feature::CookieKeyRotation.since(),
             Self::Operator(_) => Feature::OperatorRecords.since(),
             Self::CreateWith(..) | Self::Update(..) => Feature::ApiKeySettings.since(),

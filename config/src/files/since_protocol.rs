@@ -26,85 +26,91 @@ impl GatewayConfiguration {
         self.check_values(&mut findings);
         // The top-level sections have no `.since`.
         let sections = [
-            ("teams", !self.teams.is_empty()),
-            ("models", !self.models.is_empty()),
-            ("contracts", !self.contracts.is_empty()),
-            ("error_responses", !self.error_responses.is_empty()),
-            ("compression", self.compression.is_some()),
-            ("rate_limit_headers", self.rate_limit_headers.is_some()),
+            ("teams", Feature::Teams, !self.teams.is_empty()),
+            ("models", Feature::LlmMeters, !self.models.is_empty()),
+            ("contracts", Feature::Contracts, !self.contracts.is_empty()),
+            ("error_responses", Feature::ResponsePolicies, !self.error_responses.is_empty()),
+            ("compression", Feature::ResponsePolicies, self.compression.is_some()),
+            ("rate_limit_headers", Feature::ResponsePolicies, self.rate_limit_headers.is_some()),
         ];
-        findings
-            .versioned_keys
-            .extend(sections.into_iter().filter_map(|(name, is_used)| is_used.then_some((name, 4))));
+        for (name, feature, is_used) in sections {
+            if is_used {
+                findings.needs_feature(name, feature);
+            }
+        }
         let flagged = self.flags.iter().flat_map(|flag| &flag.tenants);
         if self.tenants.iter().map(|tenant| &tenant.id).chain(flagged).any(TenantId::is_extended) {
-            findings.versioned_keys.insert((TenantId::EXTENDED, Feature::ExtendedTenantIds.since()));
+            findings.needs_feature(TenantId::EXTENDED, Feature::ExtendedTenantIds);
         }
         for issuer in &self.issuers {
             let Some(login) = &issuer.login else { continue };
             if login.client_secret.is_none() {
-                findings.versioned_keys.insert(("login without client_secret", 4));
+                findings.needs_feature("login without client_secret", Feature::LoginClients);
             }
             // Older nodes validate ID tokens against `audiences`.
             if !issuer.audiences.contains(&login.client_id) {
-                findings.versioned_keys.insert(("login.client_id outside audiences", 4));
+                findings.needs_feature("login.client_id outside audiences", Feature::LoginClients);
             }
         }
         if !self.descriptors.is_empty() {
-            findings.versioned_keys.insert(("descriptors", 7));
+            findings.needs_feature("descriptors", Feature::Descriptors);
         }
         if !self.listeners.is_empty() {
-            findings.versioned_keys.insert(("listeners", 8));
+            findings.needs_feature("listeners", Feature::Listeners);
         }
         if self.upstreams.len() > 1_000 {
-            findings.versioned_keys.insert(("more than 1,000 upstreams", 8));
+            findings.needs_feature("more than 1,000 upstreams", Feature::LargeConfigurations);
         }
         if self.acme.is_some() {
-            findings.versioned_keys.insert(("acme", 7));
+            findings.needs_feature("acme", Feature::Certificates);
         }
         if self.ip_restriction.is_some() {
-            findings.versioned_keys.insert(("ip_restriction", 4));
+            findings.needs_feature("ip_restriction", Feature::IpRestrictions);
         }
         if self.route_defaults.is_some() {
-            findings.versioned_keys.insert(("route_defaults", 7));
+            findings.needs_feature("route_defaults", Feature::RouteDefaults);
         }
         if self.quorum_loss.is_some() {
-            findings.versioned_keys.insert(("quorum_loss", 9));
+            findings.needs_feature("quorum_loss", Feature::QuorumLossPolicy);
         }
         // Older nodes know these keys, but not these values.
         if self.quotas.iter().any(|it| it.period.is_some() && it.on_quorum_loss == OnQuorumLoss::LocalShare) {
-            findings.versioned_keys.insert(("local-share with a period", 9));
+            findings.needs_feature("local-share with a period", Feature::AccountLocalShares);
         }
         let accepted_by_default = self.route_defaults.iter().flat_map(|defaults| &defaults.accept);
         let mut accepted = self.routes.iter().flat_map(|route| &route.accept).chain(accepted_by_default);
         if accepted.clone().any(|it| matches!(it, Accept::OtherCase | Accept::TrailingSlash)) {
-            findings.versioned_keys.insert(("accept with other-case or trailing-slash", 10));
+            findings.needs_feature("accept with other-case or trailing-slash", Feature::PathVariants);
         }
         if accepted.any(|it| {
             matches!(it, Accept::EncodedDots | Accept::EncodedBackslashes | Accept::EncodedControls)
         }) {
-            findings.versioned_keys.insert(("accept with encoded dots, backslashes or controls", 9));
+            findings
+                .needs_feature("accept with encoded dots, backslashes or controls", Feature::EncodedPaths);
         }
         let mut ignored = self.routes.iter().flat_map(|route| &route.ignore_defaults);
         if ignored.clone().any(|key| matches!(key, DefaultKey::Require | DefaultKey::Values)) {
-            findings.versioned_keys.insert(("ignore_defaults with require or values", 10));
+            findings.needs_feature("ignore_defaults with require or values", Feature::Expressions);
         }
         if ignored.any(|key| matches!(key, DefaultKey::Profile | DefaultKey::RequestBuffering)) {
-            findings.versioned_keys.insert(("ignore_defaults with profile or request_buffering", 9));
+            findings.needs_feature("ignore_defaults with profile or request_buffering", Feature::Profiles);
         }
         let mut copied =
             self.routes.iter().flat_map(|route| &route.forward_auth).flat_map(|it| &it.copy_headers);
         if copied.any(|name| name == "authorization") {
-            findings.versioned_keys.insert(("authorization in copy_headers", 9));
+            findings.needs_feature("authorization in copy_headers", Feature::CopiedAuthorization);
         }
         if self.routes.iter().any(has_extended_template) {
-            findings.versioned_keys.insert(("template with regex groups, partial segments or a query", 7));
+            findings.needs_feature(
+                "template with regex groups, partial segments or a query",
+                Feature::ExtendedPathTemplates,
+            );
         }
         if self.routes.iter().any(|route| route.matches.has_long_value()) {
-            findings.versioned_keys.insert(("match value above 512 bytes", 8));
+            findings.needs_feature("match value above 512 bytes", Feature::LargeConfigurations);
         }
         if self.routes.iter().any(has_path_with_trailing_slash) {
-            findings.versioned_keys.insert(("path with a trailing slash", 4));
+            findings.needs_feature("path with a trailing slash", Feature::TrailingSlashes);
         }
         if self
             .routes
@@ -113,39 +119,39 @@ impl GatewayConfiguration {
             .chain(&self.cors)
             .any(Cors::has_app_origin)
         {
-            findings.versioned_keys.insert(("origins with an app scheme", 4));
+            findings.needs_feature("origins with an app scheme", Feature::AppOrigins);
         }
         if self.quotas.iter().any(|quota| quota.period == Some(PeriodKind::Year)) {
-            findings.versioned_keys.insert(("period: year", 6));
+            findings.needs_feature("period: year", Feature::Billing);
         }
         if self.quotas.iter().flat_map(|quota| &quota.notify_at).any(|share| *share > Threshold::WHOLE) {
-            findings.versioned_keys.insert(("notify_at above 100%", 6));
+            findings.needs_feature("notify_at above 100%", Feature::Billing);
         }
         if self.tenants.iter().filter_map(|tenant| tenant.billing_anchor).any(BillingAnchor::has_time) {
-            findings.versioned_keys.insert(("billing_anchor with a time", 6));
+            findings.needs_feature("billing_anchor with a time", Feature::Billing);
         }
         if self.quotas.iter().any(Quota::is_fixed_window) {
-            findings.versioned_keys.insert(("period with an address or a header in the key", 9));
+            findings.needs_feature("period with an address or a header in the key", Feature::FixedWindows);
         }
         let counted = self.quotas.iter().flat_map(|quota| &quota.key);
         let entries = self.descriptors.iter().flat_map(|rule| &rule.entries);
         if counted.chain(entries.flat_map(|entry| &entry.counts_as)).any(|part| part.value_name().is_some()) {
-            findings.versioned_keys.insert(("key with a value", 10));
+            findings.needs_feature("key with a value", Feature::Expressions);
         }
         if self.quotas.iter().any(Quota::is_per_model) {
-            findings.versioned_keys.insert(("key: model", 7));
+            findings.needs_feature("key: model", Feature::LlmRouting);
         }
         if self.quotas.iter().any(|quota| quota.wait > Some(Quota::SHORT_WAIT_MAX)) {
-            findings.versioned_keys.insert(("wait above 10s", 7));
+            findings.needs_feature("wait above 10s", Feature::LongWaits);
         }
         if self.lifts_a_rate_limit() {
-            findings.versioned_keys.insert(("unlimited for a rate limit", 6));
+            findings.needs_feature("unlimited for a rate limit", Feature::Billing);
         }
         if self.routes.iter().flat_map(|route| &route.meter).any(|meter| meter.api.len() > 1) {
-            findings.versioned_keys.insert(("meter.api with several APIs", 7));
+            findings.needs_feature("meter.api with several APIs", Feature::LlmRouting);
         }
         if self.models.iter().any(|model| model.name.is_pattern()) {
-            findings.versioned_keys.insert(("model name with *", 7));
+            findings.needs_feature("model name with *", Feature::LlmRouting);
         }
         let newer = findings.versioned_keys.into_iter().filter(|(_, since)| *since > protocol);
         let names: BTreeSet<&str> = newer.map(|(name, _)| name).collect();

@@ -14,6 +14,7 @@ use crate::identity::parse_claim_name;
 use crate::ids::UpstreamName;
 use crate::kind::{Kind, Number, Size, Words, list, map, name, short_or, text, timeout};
 use crate::path::{InvalidPath, parse_exact, parse_prefix};
+use crate::protocol::Feature;
 use crate::reader::{ConfigValue, Diagnostics, Expected, Fields};
 use crate::section::{Choice, Partial, at_most_one, exactly_one, one_key, section};
 use crate::shape::Shape;
@@ -80,7 +81,7 @@ impl Kind for OnlyTrue {
     }
 
     fn check(&self, _: &bool, _: &ValuePath<'_>, findings: &mut Findings<'_>) {
-        findings.versioned_keys.insert(("usage", 4));
+        findings.needs_feature("usage", Feature::Accounts);
     }
 }
 
@@ -366,7 +367,9 @@ impl Kind for Branches {
             ("split weight above 1000", branches.iter().any(|branch| branch.weight > 1_000)),
             ("split branch with a status", branches.iter().any(|branch| branch.upstream().is_none())),
         ] {
-            findings.versioned_keys.extend(is_used.then_some((name, 8)));
+            if is_used {
+                findings.needs_feature(name, Feature::ExtendedSplits);
+            }
         }
     }
 }

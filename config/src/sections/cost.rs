@@ -11,6 +11,7 @@ use crate::expressions::{parse_expression_name, resembles_expression};
 use crate::findings::{Findings, ValuePath};
 use crate::http::parse_header_name;
 use crate::kind::{Kind, text};
+use crate::protocol::Feature;
 use crate::reader::{ConfigValue, Diagnostics};
 use crate::section::{Section, one_key, section};
 use crate::shape::{Key, Presence, Shape};
@@ -156,10 +157,10 @@ impl Kind for CostKind {
 
     fn check(&self, cost: &Cost, _: &ValuePath<'_>, findings: &mut Findings<'_>) {
         if matches!(cost, Cost::Late(_)) {
-            findings.versioned_keys.insert(("cost.reserve", 4));
+            findings.needs_feature("cost.reserve", Feature::LateCosts);
         }
         if matches!(cost, Cost::Computed(_)) {
-            findings.versioned_keys.insert(("cost.value", 10));
+            findings.needs_feature("cost.value", Feature::Expressions);
         }
     }
 }

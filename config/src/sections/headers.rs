@@ -10,6 +10,7 @@ use crate::host::parse_one_host;
 use crate::http::{parse_header_name, parse_header_value};
 use crate::kind::{Kind, map, short_or, text, texts};
 use crate::path::parse_exact;
+use crate::protocol::Feature;
 use crate::reader::{ConfigValue, Diagnostics, Expected};
 use crate::section::section;
 use crate::shape::Shape;
@@ -133,13 +134,18 @@ impl Kind for EditValueKind {
     }
 
     fn check(&self, value: &EditValue, _: &ValuePath<'_>, findings: &mut Findings<'_>) {
-        findings.versioned_keys.extend(match value {
-            EditValue::Literal(text) => (text.len() > 1 << 10).then_some(("header value above 1 KiB", 7)),
-            EditValue::Templated(value) if value.template.has_client_certificate() => {
-                Some(("client certificate variable", 9))
+        match value {
+            EditValue::Literal(text) if text.len() > 1 << 10 => {
+                findings.needs_feature("header value above 1 KiB", Feature::ExtendedHeaderValues);
             }
-            EditValue::Templated(_) => Some(("header template", 7)),
-        });
+            EditValue::Literal(_) => {}
+            EditValue::Templated(value) if value.template.has_client_certificate() => {
+                findings.needs_feature("client certificate variable", Feature::HostClientCertificates);
+            }
+            EditValue::Templated(_) => {
+                findings.needs_feature("header template", Feature::ExtendedHeaderValues);
+            }
+        }
     }
 }
 

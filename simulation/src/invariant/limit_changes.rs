@@ -22,7 +22,7 @@ use crate::revision::Revision;
 use crate::revision::bucket::Bucket;
 
 /// From this protocol on, a limit change keeps what was spent.
-const KEEPS_SPENT_PROTOCOL: u64 = 4;
+const KEEPS_SPENT_PROTOCOL: u64 = Feature::LimitChangesKeepSpent.since() as u64;
 
 pub struct LimitChanges {
     gateway: Vec<Revision>,

@@ -4,6 +4,7 @@
 
 use config::gateway::GatewayConfiguration;
 use config::profile::Profile;
+use config::protocol::{Feature, ProtocolVersion};
 use config::route::Accept;
 use serde_json::{Value, json};
 
@@ -11,9 +12,6 @@ use super::Builder;
 use crate::policy::Policy;
 use crate::rule::{Handling, RuleError};
 use crate::validation::RouteTemplate;
-
-/// The protocol that introduced `profile` and `request_buffering`.
-const PROFILE_SINCE: u16 = 9;
 
 impl Builder<'_> {
     /// The route and its upstreams, in the syntax of the configuration.
@@ -23,7 +21,8 @@ impl Builder<'_> {
         let forwards = route.get("upstream").or(route.get("split")).is_some();
 
         // An Ingress with `proxy-request-buffering` must stay served during an upgrade.
-        let has_older_nodes = self.observed.protocol.is_some_and(|protocol| protocol < PROFILE_SINCE);
+        let has_older_nodes =
+            self.observed.protocol.is_some_and(|protocol| !protocol.supports(Feature::Profiles));
         if has_older_nodes && let Some(keys) = route.as_object_mut() {
             keys.remove("request_buffering");
         }
@@ -97,7 +96,7 @@ fn drop_underscores(route: &mut Value, defaults: &[Accept]) {
     route["accept"] = Value::Array(listed);
 }
 
-/// The closest settings for a cluster that has not switched to [`PROFILE_SINCE`].
+/// The closest settings for a cluster that does not support [`Feature::Profiles`] yet.
 fn replace_transparent(route: &mut Value, upstreams: &mut Value, forwards: bool, drops_underscores: bool) {
     route["profile"] = json!(Profile::Strict);
     let underscores = (!drops_underscores).then_some("underscores");

@@ -9,6 +9,7 @@ use crate::diagnostic::{Parsed, conclude};
 use crate::findings::{Findings, ValuePath};
 use crate::kind::Kind;
 use crate::limit::{self, BURST, BURST_DEFAULT, Limit};
+use crate::protocol::Feature;
 use crate::reader::{ConfigValue, Diagnostics, Expected, Fields, nearest};
 use crate::section::Source;
 use crate::shape::{Key, Presence, Shape};
@@ -104,8 +105,8 @@ impl Kind for RateOrAmount {
     fn check(&self, value: &LimitValue, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
         match value {
             LimitValue::Rate(limit) => limit::check(limit, path, findings),
-            LimitValue::Amount(Amount::Soft(_)) => drop(findings.versioned_keys.insert(("soft limits", 6))),
-            LimitValue::Amount(_) => drop(findings.versioned_keys.insert(("limits that are amounts", 4))),
+            LimitValue::Amount(Amount::Soft(_)) => findings.needs_feature("soft limits", Feature::Billing),
+            LimitValue::Amount(_) => findings.needs_feature("limits that are amounts", Feature::Accounts),
         }
     }
 }

@@ -7,6 +7,7 @@ use crate::findings::{Findings, ValuePath};
 use crate::host::split_port;
 use crate::kind::{Boolean, Kind, any_text, text, texts};
 use crate::listener::is_certificate_name;
+use crate::protocol::Feature;
 use crate::reader::{Diagnostics, Expected, Fields};
 use crate::section::{Partial, Source, defaults};
 use crate::shape::{Key, Presence};
@@ -124,7 +125,7 @@ impl Source for CaFile {
         findings: &mut Findings<'_>,
     ) {
         if value.is_none() {
-            findings.versioned_keys.insert(("https endpoints without tls.ca", 4));
+            findings.needs_feature("https endpoints without tls.ca", Feature::SystemCas);
         }
         Self::setting().check(name, value, section, findings);
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::usage::UsageRow;
+use config::protocol::Feature;
 use config::route::Access;
 
 use super::calendar::Calendar;
@@ -29,7 +30,7 @@ const CANCELLED_WITHIN_NS: TrueNs = 200 * MS_NS;
 const MISSED_MINUTE_MIN_NS: TrueNs = 20_000 * MS_NS;
 
 /// From this protocol on, accounts record their terms, become final one by one, and outlast a change of their anchor.
-const BILLING_PROTOCOL: u64 = 6;
+const BILLING_PROTOCOL: u64 = Feature::Billing.since() as u64;
 
 /// One request, as its client and the upstreams saw it.
 pub struct Trace {
