@@ -48,7 +48,7 @@ pub const REFILL_WAIT_MAX: Duration = Duration::from_millis(25);
 pub const OVER_LIMIT_FOR: Duration = Duration::from_millis(900);
 
 /// Minimum of the horizon `H`: the span of demand that a gateway may hold in tokens
-/// (docs/internals/quota-algorithm.md).
+/// (docs/internals/lease-sizing.md).
 pub(crate) const HOLD_MIN: Duration = Duration::from_millis(250);
 /// Maximum of `H`.
 pub const HOLD_MAX: Duration = Duration::from_millis(3_000);

@@ -6,7 +6,7 @@
 //! it, so no lease is late as long as (1 + fastest) / (1 − slowest) is at most 1.25. In any interval, a node
 //! has at most one lease per key that was late when the interval began, because the next one was granted
 //! later. [`token_conservation`](super::token_conservation) holds for any drift. Source: `docs/internals/quota-algorithm.md`,
-//! the bound and lease expiry.
+//! faults and exceptions.
 
 use super::clock_drift::slack;
 use super::over_admission::OverAdmission;

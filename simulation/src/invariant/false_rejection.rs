@@ -5,8 +5,8 @@
 //! Faults lose leased tokens, so the check is conservative and covers only slow limits. The leader leases
 //! ahead of demand only from the upper half of a slow bucket. Whatever is lost, the bucket therefore has its
 //! burst, minus half of the largest burst so far, minus what requests have needed. Every request counts
-//! twice, and refill is ignored. Source: `docs/internals/quota-algorithm.md`, limit changes and the leader's
-//! decisions.
+//! twice, and refill is ignored. Source: `docs/internals/limit-changes.md` and
+//! `docs/internals/lease-sizing.md`.
 //!
 //! A limit per minute or hour that has draws and has not changed is checked without that margin: a tenant gets no 429 until it has
 //! requested more than its burst, less one draw for each permit that faults may have let expire.

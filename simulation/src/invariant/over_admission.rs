@@ -6,7 +6,7 @@
 //! a client a second bucket also shows as over-admission. The time of an admission is the node's clock
 //! reading, converted to true time. It travels with the request to the upstream, so admissions with a lost
 //! response count too. Local shares have their own bound, [`local_share`](super::local_share). Source:
-//! `docs/internals/quota-algorithm.md`, the bound and I11.
+//! `docs/internals/quota-algorithm.md`, the bound.
 //!
 //! The bucket follows [`limit_changes`](super::limit_changes): a raise adds the difference between the
 //! bursts, a lowering takes it, and a restored quota continues as if it had never been removed. Tokens leased
