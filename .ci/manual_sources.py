@@ -1,4 +1,4 @@
-"""An mdBook preprocessor that adds a page for each source file or folder that the manual links to.
+"""An mdBook preprocessor that adds the table of contents, and a page for each source file or folder that the manual links to.
 
 Such links leave `docs/`, so they work in a clone but would break in the site. With these pages, the site needs no hosted repository.
 """
@@ -65,7 +65,7 @@ def render(source: Path) -> str:
     return f"{fence}{source.suffix[1:]}\n{text.rstrip()}\n{fence}\n"
 
 
-def new_item(name: str, path: str, body: str, number: list[int]) -> dict[str, Chapter]:
+def new_item(name: str, path: str, body: str, number: list[int] | None) -> dict[str, Chapter]:
     content = f"# {name}\n\n{body}"
     return {"Chapter": {"name": name, "content": content, "number": number, "path": path, "source_path": path, "sub_items": [], "parent_names": []}}
 
@@ -77,6 +77,10 @@ def main() -> None:
     _, book = json.load(sys.stdin.buffer)
     items = book["items"]
     sources = {source for chapter in chapters(items) for source in redirect_links(chapter)}
+
+    # mdBook renders SUMMARY.md only as the sidebar, but the front page links to it.
+    contents = (DOCS / "SUMMARY.md").read_text(encoding="utf-8").removeprefix("# Contents").replace("\n# ", "\n## ")
+    items.insert(1, new_item("Contents", "SUMMARY.md", contents, None))
 
     # The sidebar nests chapters by their numbers, although it does not show them.
     section = len(items)

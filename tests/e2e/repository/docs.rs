@@ -50,15 +50,14 @@ fn every_link_resolves() {
 }
 
 #[test]
-fn the_index_and_the_sidebar_link_to_every_page() {
+fn the_index_links_to_every_page() {
     let docs = root().join("docs");
-    let lists = [docs.join("README.md"), docs.join("SUMMARY.md")];
-    for list in &lists {
-        let linked: Vec<PathBuf> = links(list).iter().map(|link| docs.join(link)).collect();
-        let mut unlisted = files("docs", "md");
-        unlisted.retain(|page| !linked.contains(page) && !lists.contains(page));
-        assert!(unlisted.is_empty(), "add these to {}: {unlisted:#?}", list.display());
-    }
+    let index = docs.join("SUMMARY.md");
+    let linked: Vec<PathBuf> = links(&index).iter().map(|link| docs.join(link)).collect();
+
+    let mut unlisted = files("docs", "md");
+    unlisted.retain(|page| !linked.contains(page) && *page != index);
+    assert!(unlisted.is_empty(), "add these to docs/SUMMARY.md: {unlisted:#?}");
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {
@@ -81,7 +80,7 @@ fn every_source_file_that_the_manual_cites_exists() {
 #[test]
 fn every_page_that_the_code_cites_exists() {
     let mut missing = Vec::new();
-    for file in ["src", "config/src", "cluster/src", "simulation/src"].iter().flat_map(|it| files(it, "rs")) {
+    for file in ["src", "config/src", "cluster", "simulation/src"].iter().flat_map(|it| files(it, "rs")) {
         let text = fs::read_to_string(&file).expect("a readable source file");
         let cited = words(&text).filter(|word| word.ends_with(".md") && word.starts_with("docs/"));
         let absent = cited.filter(|page| !root().join(page).is_file());
