@@ -267,6 +267,11 @@ pub(crate) async fn serve_join(context: &Arc<Context>, kind: u16, join: JoinV1) 
         };
     }
     let Some((cluster_id, id)) = join.admitted else {
+        // A join that finishes removes all other Raft IDs of its name, including any that we assigned now.
+        if has_join_in_progress(&raft_node, &name) {
+            return JoinResponseV1::Underway;
+        }
+
         // A node that lost its disk takes its own place.
         let members = raft_node.members().iter().filter(|(_, other)| *other != join.name).count();
         if members >= NODES_MAX {
@@ -302,6 +307,12 @@ pub(crate) async fn serve_join(context: &Arc<Context>, kind: u16, join: JoinV1) 
     }
     begin(&raft_node, MemberChange::Join { id: RaftId(id), address: node.address }).await;
     JoinResponseV1::Underway
+}
+
+fn has_join_in_progress(raft_node: &RaftNode, name: &config::ids::NodeName) -> bool {
+    let replicated = raft_node.shared.replicated.lock();
+    let Some(operation) = replicated.state.members().operation() else { return false };
+    matches!(operation.change, MemberChange::Join { .. }) && operation.node == *name
 }
 
 /// Validates an address before it enters the log. An entry too large to replicate would block the log for

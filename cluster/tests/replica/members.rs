@@ -53,6 +53,13 @@ impl TestCluster {
         self.running.remove(&index).expect("it runs").replica.stop().await;
     }
 
+    /// Gives a stopped node an empty disk. Returns the node with its old disk.
+    fn replace_disk(&mut self, index: usize) -> Node {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let file = NodeFile { data: dir.path().to_owned(), ..(*self.nodes[index].file).clone() };
+        std::mem::replace(&mut self.nodes[index], Node { file: Arc::new(file), dir })
+    }
+
     fn at(&self, index: usize) -> &Replica {
         &self.running[&index].replica
     }
@@ -323,10 +330,7 @@ async fn a_node_with_a_lost_disk_takes_its_old_place_and_its_old_disk_is_refused
     let victim = (test_cluster.leader().await + 1) % 3;
     let before = test_cluster.at(victim).view().raft_id;
     test_cluster.stop(victim).await;
-    let fresh = tempfile::tempdir().expect("a temporary directory");
-    let node = NodeFile { data: fresh.path().to_owned(), ..(*test_cluster.nodes[victim].file).clone() };
-    let node = Node { file: Arc::new(node), dir: fresh };
-    let old = std::mem::replace(&mut test_cluster.nodes[victim], node);
+    let old = test_cluster.replace_disk(victim);
     // when it starts again
     test_cluster.start(victim).await;
     let after = until(test_cluster.at(victim), "another number", |view| view.raft_id.is_some()).await.raft_id;
@@ -342,6 +346,27 @@ async fn a_node_with_a_lost_disk_takes_its_old_place_and_its_old_disk_is_refused
     assert!(matches!(&fatal, Fatal::Setup(why) if why.contains("removed")), "{fatal}");
     test_cluster.start(victim).await;
     test_cluster.settle(&FIVE[..3]).await;
+    test_cluster.end().await;
+}
+
+#[tokio::test]
+async fn a_node_that_loses_its_disk_again_before_its_join_has_finished_rejoins() {
+    let mut test_cluster = TestCluster::new(&FIVE[..3], 3).await;
+    let victim = (test_cluster.leader().await + 1) % 3;
+
+    // A join lasts until the old ID's view lease has expired, which is seconds after the new ID got its vote.
+    for _ in 0..2 {
+        test_cluster.stop(victim).await;
+        test_cluster.replace_disk(victim);
+        test_cluster.start(victim).await;
+        until(test_cluster.at(victim), "its new ID has a vote", |view| {
+            view.members.iter().any(|member| member.voter && Some(member.raft_id) == view.raft_id)
+        })
+        .await;
+    }
+
+    test_cluster.settle(&FIVE[..3]).await;
+    test_cluster.agree().await;
     test_cluster.end().await;
 }
 
