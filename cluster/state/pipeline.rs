@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use world::bounds::SizeBound;
+
 /// Maximum number of messages that one sender has in flight.
 pub const IN_FLIGHT_MAX: usize = 32;
 
@@ -13,9 +15,12 @@ const GAP_MIN: Duration = Duration::from_millis(8);
 ///
 /// The gap grows by 1 ms per message, which spreads [`IN_FLIGHT_MAX`] messages over a commit of up to 750 ms.
 pub fn gap(in_flight: usize) -> Option<Duration> {
+    if !SizeBound::MessagesInFlight.fits(in_flight + 1, IN_FLIGHT_MAX) {
+        return None;
+    }
+
     match in_flight {
         0 => Some(Duration::ZERO),
-        1..IN_FLIGHT_MAX => Some(GAP_MIN + Duration::from_millis(in_flight as u64)),
-        _ => None,
+        _ => Some(GAP_MIN + Duration::from_millis(in_flight as u64)),
     }
 }

@@ -19,6 +19,7 @@ use config::quota::Limit;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use world::UnixMs;
+use world::bounds::SizeBound;
 
 use self::draw_parts::DrawPartV1;
 use self::share_parts::SharePartV1;
@@ -287,8 +288,12 @@ pub fn parts(state: &State) -> impl Iterator<Item = PartV1> {
 }
 
 pub(super) fn in_parts<T>(mut all: impl Iterator<Item = T>, max_len: usize) -> impl Iterator<Item = Vec<T>> {
+    let max_len = SizeBound::SnapshotPartItems.size(max_len);
     std::iter::from_fn(move || {
         let part: Vec<T> = all.by_ref().take(max_len).collect();
+        if part.len() == max_len {
+            SizeBound::SnapshotPartItems.count_reached();
+        }
         (!part.is_empty()).then_some(part)
     })
 }

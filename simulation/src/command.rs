@@ -306,7 +306,7 @@ impl Cli {
                 let plan = Box::new(move |seed| drawn.plan(Some(seed)));
                 let sweep = Sweep { seeds, jobs, keep_going, program: itself, plan };
                 let swept = sweep.run()?;
-                say!("{}{}", swept.table(), swept.speed());
+                say!("{}{}{}", swept.table(), swept.bounds_table(), swept.speed());
                 for report in &swept.broken {
                     print_report(report)?;
                     say!("to reproduce: {} run --seed {}{}", program(), report.seed, draw.flags());

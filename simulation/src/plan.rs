@@ -4,6 +4,7 @@
 //! valid plan, and so is the complete output of [`Plan::text`]. `simulation/schema/plan.schema.json`
 //! describes the format.
 
+pub mod bounds;
 pub mod duration;
 pub mod expectation;
 pub mod fault_targets;
@@ -206,6 +207,9 @@ impl Plan {
             range(setup.sync_ms),
             setup.snapshot_after,
         );
+        if !setup.bounds.is_empty() {
+            text += &format!("bounds: {}\n", bounds::yaml(&setup.bounds));
+        }
         if setup.start != DEFAULT_START {
             text += &format!("start: {}\n", word(&setup.start.to_string()));
         }

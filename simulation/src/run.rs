@@ -18,7 +18,7 @@ use crate::invariant::{self, Invariant};
 use crate::machine::clock::{MS_NS, TrueNs};
 use crate::machine::libc_overrides;
 use crate::page::{self, timeline::Timeline};
-use crate::plan::Plan;
+use crate::plan::{Plan, bounds};
 use crate::run::report::{Files, Report, Run, UNMET, Violation};
 use crate::run::tally::Tally;
 use crate::simulated_cluster::{Aborted, SimulatedCluster};
@@ -36,6 +36,7 @@ pub fn run(plan: &Plan, files: &Files) -> Result<Run, FileError> {
     libc_overrides::activate(plan.seed);
     recorder::now_runs(0, 0);
     world::hooks::check_invariants();
+    world::bounds::shrink(&plan.setup.bounds);
     let recorder = Recorder::default();
     if let Some(trace) = &files.trace {
         recorder.write_to(trace).map_err(FileError::at(trace))?;
@@ -60,6 +61,10 @@ pub fn run(plan: &Plan, files: &Files) -> Result<Run, FileError> {
     cluster.count_network_and_disks();
     for invariant in &checker.invariants {
         invariant.counts().iter().for_each(|(what, count)| recorder.count(what, *count));
+    }
+    for shrunk in bounds::ALL.iter().filter(|it| plan.setup.bounds.contains_key(&it.bound)) {
+        recorder.count(&shrunk.shrunk_event(), 1);
+        recorder.count(&shrunk.reached_event(), shrunk.bound.times_reached());
     }
     let counts = recorder.counts();
     let timeline = checker.timeline.take();

@@ -26,6 +26,7 @@ use config::period::PeriodKind;
 use config::quorum_loss::RateLimits;
 use config::quota::{KeyPart, OnQuorumLoss, Quota};
 use jiff::Timestamp;
+use world::bounds::ShrunkSizes;
 
 use changing_access::ChangingAccess;
 use changing_limits::ChangingLimits;
@@ -64,6 +65,8 @@ pub struct Setup {
     pub sync_ms: (u64, u64),
     /// A node makes a snapshot after this many log entries.
     pub snapshot_after: u64,
+    /// The batch, queue and table sizes that are smaller than in the product.
+    pub bounds: ShrunkSizes,
     /// The wall clock of every machine when the nodes start.
     pub start: Timestamp,
     /// In a plan with `upgrade` faults, the newest protocol of the nodes that are not upgraded.
@@ -152,6 +155,7 @@ impl Setup {
             delay_ms: *random.pick(&[(1, 1), (1, 2), (1, 4), (2, 12)]),
             sync_ms: *random.pick(&[(0, 1), (1, 4), (2, 9), (4, 40)]),
             snapshot_after: *random.pick(&[30, 100, 300, 20_000]),
+            bounds: ShrunkSizes::new(),
             start: DEFAULT_START,
             upgrade_from: UPGRADE_FROM_MIN,
             drain_delay_ms: DRAIN_DELAY_MS,

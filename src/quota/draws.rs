@@ -24,6 +24,7 @@ use state::ids::{ClusterTime, Key, LimitId, SessionId, Tokens};
 use state::leader::{fills_fast, is_prefetched};
 use state::replica::{Headroom, LedgerReplica, OwnLease, ReplicaBucket};
 use world::BootNs;
+use world::bounds::SizeBound;
 use world::capacity::is_within_share;
 
 use crate::pace::Demand;
@@ -117,7 +118,7 @@ impl Draws {
             until: BootNs(0),
             last_report: Default::default(),
             keys: FxHashMap::default(),
-            keys_max: keys_max.min(DRAWN_KEYS_MAX),
+            keys_max: keys_max.min(SizeBound::DrawnKeys.size(DRAWN_KEYS_MAX)),
             keys_by_owner: FxHashMap::default(),
             last_draw: 0,
             flush_up_to: 0,
@@ -151,7 +152,10 @@ impl Draws {
         let unbooked = match self.keys.get(&key) {
             Some(drawn) => drawn.unbooked(),
             None if self.has_room_for(key) => 0,
-            None => return None,
+            None => {
+                SizeBound::DrawnKeys.count_reached();
+                return None;
+            }
         };
 
         let bucket = self.replica.bucket(key, now)?;
@@ -336,13 +340,13 @@ impl Draws {
         // The oldest draws go first, and those that do not fit follow at once.
         due.sort_unstable_by_key(|(_, drawn)| drawn.oldest);
         self.pace = None;
-        if let Some((_, next)) = due.get(DrawReport::ITEMS_MAX) {
+        let count = SizeBound::DrawReportKeys.cap(due.len(), DrawReport::ITEMS_MAX);
+        if let Some((_, next)) = due.get(count) {
             synced = synced.min(next.oldest.0);
             self.pace = Some(ReportPace::Immediate);
         }
 
-        let draws =
-            due.into_iter().take(DrawReport::ITEMS_MAX).map(|(key, drawn)| (key, drawn.report())).collect();
+        let draws = due.into_iter().take(count).map(|(key, drawn)| (key, drawn.report())).collect();
         DrawReport { session: self.session, seq, synced, is_last: false, draws }
     }
 

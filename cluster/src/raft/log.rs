@@ -27,6 +27,7 @@ use state::codec::{self, CodecError, Kind};
 use state::command::{Command, Stamped};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
+use world::bounds::SizeBound;
 use world::fatal::FatalSignal;
 use world::histogram::FixedHistogram;
 use world::hooks::panic_point;
@@ -390,7 +391,7 @@ impl RaftLogReader<TypeConfig> for Log {
         let mut entries = Vec::new();
         for held in image.entries.range(start..end).map(|(_, held)| held) {
             bytes += held.bytes;
-            if bytes > READ_BYTES_MAX && !entries.is_empty() {
+            if !entries.is_empty() && !SizeBound::AppendBytes.fits(bytes, READ_BYTES_MAX) {
                 break;
             }
             entries.push(held.entry()?);

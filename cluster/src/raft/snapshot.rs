@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use parking_lot::Mutex;
+use world::bounds::SizeBound;
 use world::{HISTORY, ReadFile, TempFile, World};
 
 use super::types::{LogId, SnapshotMeta, TypeConfig};
@@ -59,7 +60,7 @@ impl File {
     /// Reads at most one chunk at `offset`. Empty at the end of the file. Blocks.
     pub fn chunk(&self, offset: u64) -> io::Result<Vec<u8>> {
         let left = usize::try_from(self.size().saturating_sub(offset)).unwrap_or(usize::MAX);
-        let mut piece = vec![0; left.min(CHUNK_BYTES)];
+        let mut piece = vec![0; SizeBound::SnapshotChunkBytes.cap(left, CHUNK_BYTES)];
         self.0.read_at(offset, &mut piece)?;
         Ok(piece)
     }

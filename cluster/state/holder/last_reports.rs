@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use world::BootNs;
+use world::bounds::SizeBound;
 
 use super::Holder;
 use super::cell::Cell;
@@ -113,7 +114,7 @@ impl Holder {
             let mut report = empty_report(record, previous_seq + 1);
 
             let mut name_bytes = 0;
-            while report.items.len() < AccountCommand::ITEMS_MAX
+            while SizeBound::LastReportItems.fits(report.items.len() + 1, AccountCommand::ITEMS_MAX)
                 && name_bytes < REPORT_NAME_BYTES
                 && let Some((id, cell)) = cells.next()
             {

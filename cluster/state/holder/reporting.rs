@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use world::BootNs;
+use world::bounds::SizeBound;
 
 use super::Holder;
 use super::cell::{Cell, Urgency};
@@ -103,7 +104,7 @@ impl Holder {
     pub(super) fn request_poll_if_due(&mut self) {
         let queue = self.cells.queue();
         let is_due = if self.reporter.outbox.is_empty() {
-            queue.has_immediate() || queue.len() >= AccountCommand::ITEMS_MAX
+            queue.has_immediate() || queue.len() >= report_items_max()
         } else {
             // Only an urgent report may follow the pending ones.
             queue.has_immediate() && !self.reporter.is_report_deferred
@@ -265,7 +266,7 @@ impl Holder {
 
     fn is_report_due(&self, now: BootNs, record: &HolderRecord) -> bool {
         let queue = self.cells.queue();
-        if queue.has_immediate() || queue.len() >= AccountCommand::ITEMS_MAX {
+        if queue.has_immediate() || queue.len() >= report_items_max() {
             return true;
         }
 
@@ -316,7 +317,7 @@ impl Holder {
         // Urgent items fill only three quarters of the report at first, so that routine items are never
         // starved. Further urgent items get the room that is left.
         for (urgency, quarters) in [(Urgency::Immediate, 3), (Urgency::Routine, 4), (Urgency::Immediate, 4)] {
-            let items_max = AccountCommand::ITEMS_MAX / 4 * quarters;
+            let items_max = report_items_max() * quarters / 4;
             let name_bytes_max = REPORT_NAME_BYTES / 4 * quarters;
             while items.len() < items_max
                 && name_bytes < name_bytes_max
@@ -326,6 +327,10 @@ impl Holder {
                 name_bytes += item.name_bytes();
                 items.push(item);
             }
+        }
+
+        if items.len() == report_items_max() {
+            SizeBound::AccountReportItems.count_reached();
         }
         items
     }
@@ -418,4 +423,8 @@ impl Context<'_> {
         cell.in_flight = Some(usage);
         item
     }
+}
+
+fn report_items_max() -> usize {
+    SizeBound::AccountReportItems.size(AccountCommand::ITEMS_MAX)
 }

@@ -6,6 +6,8 @@
 
 use std::collections::VecDeque;
 
+use world::bounds::SizeBound;
+
 use super::{Reply, Ticket, TicketReply};
 use crate::State;
 use crate::accounts::{AccountCommand, AccountOutcome, AccountsChange, CalendarChange, Minute};
@@ -160,7 +162,7 @@ impl AccountQueue {
         let mut items = 0;
         for (index, (_, command)) in self.commands.iter().enumerate() {
             items += command.items().max(1);
-            if items > AccountCommand::ITEMS_MAX {
+            if index > 0 && !SizeBound::EntryAccountItems.fits(items, AccountCommand::ITEMS_MAX) {
                 return index;
             }
         }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use world::MonoNs;
+use world::bounds::SizeBound;
 
 use super::{Lender, Ticket};
 use crate::ids::{Key, RaftId};
@@ -56,9 +57,12 @@ impl BatchQueue {
         self.is_blocked = false;
 
         let items: usize = self.batches.iter().chain([&new]).map(|batch| batch.request.item_count()).sum();
-        let is_full = self.batches.len() >= Lender::BATCHES_MAX || items > Lender::QUEUED_ITEMS_MAX;
-        let is_half_full =
-            self.batches.len() >= Lender::BATCHES_MAX / 2 || items > Lender::QUEUED_ITEMS_MAX / 2;
+        let batches_max = SizeBound::QueuedBatches.size(Lender::BATCHES_MAX);
+        let is_full = self.batches.len() >= batches_max || items > Lender::QUEUED_ITEMS_MAX;
+        let is_half_full = self.batches.len() >= batches_max / 2 || items > Lender::QUEUED_ITEMS_MAX / 2;
+        if is_half_full {
+            SizeBound::QueuedBatches.count_reached();
+        }
 
         if let Some(previous) = self.batches.iter_mut().rfind(|queued| queued.has_same_sender(&new)) {
             // The network has delayed the new batch, and the ledger would skip it.
@@ -130,7 +134,7 @@ impl BatchQueue {
             }
 
             items += request.item_count();
-            if items > Lender::ENTRY_ITEMS_MAX {
+            if !taken.is_empty() && !SizeBound::EntryLeaseItems.fits(items, Lender::ENTRY_ITEMS_MAX) {
                 break;
             }
             taken_keys.extend(request.keys().map(|key| (*from, request.session, key)));

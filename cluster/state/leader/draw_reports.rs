@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use world::MonoNs;
+use world::bounds::SizeBound;
 
 use crate::draws::DrawReport;
 use crate::ids::RaftId;
@@ -35,13 +36,16 @@ impl ReportQueue {
         self.0.iter().map(|queued| queued.due).min()
     }
 
-    /// The oldest reports that fit into one entry.
+    /// The oldest reports that fit into one entry. The first always fits.
     pub fn take(&mut self) -> Vec<DrawReport> {
         let mut taken = Vec::new();
-        let mut room = ENTRY_DRAWS_MAX;
-        while let Some(queued) = self.0.pop_front_if(|queued| queued.report.draws.len() <= room) {
-            room -= queued.report.draws.len();
-            taken.push(queued.report);
+        let mut draws = 0;
+        while let Some(queued) = self.0.front() {
+            draws += queued.report.draws.len();
+            if !taken.is_empty() && !SizeBound::EntryDraws.fits(draws, ENTRY_DRAWS_MAX) {
+                break;
+            }
+            taken.extend(self.0.pop_front().map(|queued| queued.report));
         }
         taken
     }

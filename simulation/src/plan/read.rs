@@ -18,7 +18,7 @@ use crate::plan::CALM_MS;
 use crate::plan::duration;
 use crate::plan::expectation::Expectation;
 use crate::plan::{FOR_MS, Plan};
-use crate::plan::{fault_targets, traffic};
+use crate::plan::{bounds, fault_targets, traffic};
 use crate::revision;
 use crate::revision::Revision;
 use crate::setup::client::Spread;
@@ -32,7 +32,8 @@ pub struct Flags {
     pub nodes: Option<u8>,
     pub for_ms: Option<u64>,
     pub workload: Option<Workload>,
-    /// Whether the workload gets [variations](Setup::vary). A file relies on the configuration of its workload, so it gets none.
+    /// Whether the workload gets [variations](Setup::vary) and shrunk [`bounds`]. A file relies on the
+    /// configuration of its workload, so it gets none.
     pub is_varied: bool,
     /// Only these fault kinds are generated, or taken from the file.
     pub kinds: Vec<&'static str>,
@@ -58,7 +59,7 @@ impl Default for Flags {
 }
 
 const OLD_FAULTS: &str = "weather"; // The released alias of `faults`.
-const FIELDS: [&str; 17] = [
+const FIELDS: [&str; 18] = [
     "seed",
     "workload",
     "start",
@@ -68,6 +69,7 @@ const FIELDS: [&str; 17] = [
     "network",
     "disk",
     "snapshot_after_entries",
+    "bounds",
     "upgrade_from",
     "drain_delay",
     "load_balancer",
@@ -232,6 +234,13 @@ impl Reader<'_> {
             }
             None => Plan::faults(seed, workload, &setup, faults_end_ms, flags),
         };
+
+        if let Some(entry) = fields.optional("bounds") {
+            setup.bounds = bounds::read(&entry, &mut self.diagnostics);
+        } else if flags.is_varied {
+            setup.bounds = bounds::draw(seed, &setup, &faults);
+        }
+
         let own = fields.optional("expect");
         let expect = match &flags.expect {
             Some((name, text)) => expectations(name, text, &setup, for_ms).unwrap_or_else(|invalid| {

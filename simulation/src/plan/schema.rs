@@ -12,8 +12,8 @@ use crate::faults::{ALIASES, NAMES};
 use crate::history::request::{Protocol, Token};
 use crate::history::script::Failure;
 use crate::machine::addresses::NODES_MAX;
-use crate::plan::Plan;
 use crate::plan::expectation::{EXPECTATIONS_MAX, Measure};
+use crate::plan::{Plan, bounds};
 use crate::setup::client::ADDRESS_MAX;
 use crate::setup::{BalancerPlan, CLIENTS_MAX, UPGRADE_FROM_MAX, UPGRADE_FROM_MIN, Workload};
 
@@ -99,6 +99,9 @@ fn schema() -> Value {
     let kinds = [&NAMES[..], &ALIASES.map(|(alias, _)| alias)].concat().join("|");
     let fault = json!({"type": "string", "pattern": format!("^at [0-9.]+[a-z]+ ({kinds})( .*|,.*)?$")});
     let faults = json!({"type": "array", "items": fault, "maxItems": 10_000});
+    let sizes = bounds::ALL.each_ref().map(|bound| {
+        (bound.name, integer(bound.size_min as u64, bounds::SIZE_MAX as u64), "By default the real size.")
+    });
     let sections = [
         (
             "expect",
@@ -172,6 +175,11 @@ fn schema() -> Value {
             "load_balancer",
             load_balancer(time()),
             "A load balancer between the clients and the nodes; by default none.",
+        ),
+        (
+            "bounds",
+            object(&[], sizes),
+            "Smaller batch, queue and table sizes, for testing the gateway itself.",
         ),
         ("traffic", traffic, "The clients."),
         ("weather", faults.clone(), "A deprecated alias of `faults`."),

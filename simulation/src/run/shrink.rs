@@ -1,5 +1,5 @@
 //! Minimizes a failing plan while it still violates the same invariant: fewer and shorter faults, fewer
-//! clients and fewer revisions. For an unmet expectation, only the faults change.
+//! clients, revisions and shrunk bounds. For an unmet expectation, only the faults change.
 //!
 //! Faults are removed by halves, quarters and so on (ddmin; Zeller and Hildebrandt, Simplifying and isolating
 //! failure-inducing input, 2002), then the others are made shorter.
@@ -44,6 +44,7 @@ pub fn shrink(plan: &Plan, runs_max: u32) -> io::Result<Option<Shrunk>> {
         return Ok(Some(search.found()));
     }
     search.shorten_run()?;
+    search.restore_bounds()?;
     search.remove_faults()?;
     search.remove_clients()?;
     search.remove_revisions()?;
@@ -107,6 +108,16 @@ impl Search {
                 }
             }
             size = if size == 1 { 0 } else { size.div_ceil(2) };
+        }
+        Ok(())
+    }
+
+    /// Gives each bound its real size, unless the violation needs the smaller one.
+    fn restore_bounds(&mut self) -> io::Result<()> {
+        for bound in self.best.setup.bounds.clone().into_keys() {
+            let mut plan = self.best.clone();
+            plan.setup.bounds.remove(&bound);
+            self.try_plan(plan)?;
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use gateway_io::{note, print};
 
 use crate::error::PlanError;
 use crate::history::recorder::Counts;
-use crate::plan::Plan;
+use crate::plan::{Plan, bounds};
 use crate::run::process;
 use crate::run::report::{Files, Report};
 
@@ -28,6 +28,7 @@ pub struct Sweep {
     pub plan: Box<dyn Fn(u64) -> Result<Plan, PlanError> + Sync>,
 }
 
+#[derive(Default)]
 pub struct Swept {
     /// The seeds that ran to their end.
     pub ran: BTreeSet<u64>,
@@ -68,15 +69,7 @@ impl Sweep {
         let next = AtomicU64::new(self.seeds.start);
         let stop = AtomicBool::new(false);
         let begun = Instant::now();
-        let swept = Mutex::new(Swept {
-            ran: BTreeSet::new(),
-            counts: Counts::new(),
-            seeds: BTreeMap::new(),
-            broken: Vec::new(),
-            invalid_plan: None,
-            simulated_ms: 0,
-            took_s: 0.0,
-        });
+        let swept = Mutex::new(Swept::default());
         std::thread::scope(|scope| {
             let work = || -> std::io::Result<()> {
                 while !stop.load(Ordering::Relaxed) {
@@ -159,6 +152,22 @@ impl Swept {
         let mut text = format!("{:<52} {:>12} {:>8}\n", "event", "count", "seeds");
         for (what, count) in &self.counts {
             text += &format!("{what:<52} {count:>12} {:>8}\n", self.seeds[what]);
+        }
+        text
+    }
+
+    /// In how many seeds each bound was shrunk, and then reached. Empty if no seed shrank any.
+    pub fn bounds_table(&self) -> String {
+        let seeds_with = |event: String| self.seeds.get(&event).copied().unwrap_or(0);
+        if bounds::ALL.iter().all(|bound| seeds_with(bound.shrunk_event()) == 0) {
+            return String::new();
+        }
+
+        let mut text = format!("\n{:<52} {:>12} {:>8}\n", "bound", "seeds shrunk", "reached");
+        for bound in &bounds::ALL {
+            let shrunk = seeds_with(bound.shrunk_event());
+            let reached = seeds_with(bound.reached_event());
+            text += &format!("{:<52} {shrunk:>12} {reached:>8}\n", bound.name);
         }
         text
     }
@@ -359,3 +368,24 @@ pub const COVERAGE: &[&str] = &[
     "requests served by a fallback",
     "bills with several models",
 ];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_of_bounds_counts_seeds_and_lists_unreached_bounds() {
+        let mut swept = Swept::default();
+        assert_eq!(swept.bounds_table(), "");
+
+        let bound = &bounds::ALL[0];
+        let shrunk = Counts::from([(bound.shrunk_event(), 1)]);
+        let reached = Counts::from([(bound.shrunk_event(), 1), (bound.reached_event(), 70)]);
+        for counts in [shrunk, reached] {
+            swept.add(Report { counts, ..Report::default() });
+        }
+
+        let table = Vec::from_iter(swept.bounds_table().split_whitespace()).join(" ");
+        assert!(table.contains("draw_report_keys 2 1 drawn_keys 0 0"), "{table}");
+    }
+}

@@ -7,6 +7,7 @@ use config::diagnostic::render;
 use gateway_io::print;
 use jiff::Timestamp;
 use loader::input::Input;
+use world::bounds::ShrunkSizes;
 
 use super::outages::{self, AFTERMATH_MS, Outage};
 use super::routing::{NO_ROUTE, Router};
@@ -312,6 +313,7 @@ fn setup(arguments: &Arguments, revision: &Revision, clients: Vec<ClientPlan>) -
         delay_ms: (1, 1),
         sync_ms: (1, 4),
         snapshot_after: 20_000,
+        bounds: ShrunkSizes::new(),
         start: START,
         upgrade_from: UPGRADE_FROM_MIN,
         drain_delay_ms: arguments.drain_delay_ms,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use state::lease::{LeaseRequest, LeaseRequestItem};
 use world::BootNs;
+use world::bounds::SizeBound;
 
 use super::LeaseClient;
 
@@ -23,7 +24,7 @@ impl LeaseClient {
     /// The items of an express batch. Keys that do not qualify stay dirty, for the next regular batch.
     pub(super) fn close_express(&mut self, now: BootNs) -> Vec<LeaseRequestItem> {
         let mut items = Vec::new();
-        while items.len() < LeaseRequest::ITEMS_MAX
+        while SizeBound::LeaseBatchItems.fits(items.len() + 1, LeaseRequest::ITEMS_MAX)
             && let Some(key) = self.express.pop_first()
         {
             self.review_over_limit(key, now);

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use world::BootNs;
+use world::bounds::SizeBound;
 
 use super::{Head, Journal};
 use crate::accounts::{AccountCommand, Accounts, LocalReport, ReportItem};
@@ -119,9 +120,9 @@ impl Journal {
         let mut name_bytes = 0;
         self.booking.was_complete = true;
         for (id, entry) in &mut self.entries {
-            let is_report_full =
-                self.head.pending.len() == AccountCommand::ITEMS_MAX || name_bytes >= REPORT_NAME_BYTES;
-            if is_report_full {
+            let has_room =
+                SizeBound::JournalReportItems.fits(self.head.pending.len() + 1, AccountCommand::ITEMS_MAX);
+            if !has_room || name_bytes >= REPORT_NAME_BYTES {
                 self.booking.was_complete = false;
                 break;
             }

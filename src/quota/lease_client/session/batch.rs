@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use state::ids::{ClusterTime, Key, Tokens};
 use state::lease::{LeaseRequest, LeaseRequestItem, ShareRequest};
 use world::BootNs;
+use world::bounds::SizeBound;
 
 use crate::lease_client::LeaseClient;
 
@@ -18,7 +19,8 @@ impl LeaseClient {
 
         // A key can add both a lease item and a rate share request.
         let items_per_key = if self.may_use_rate_shares { 2 } else { 1 };
-        while items.len() + rate_shares.len() + items_per_key <= LeaseRequest::ITEMS_MAX
+        while SizeBound::LeaseBatchItems
+            .fits(items.len() + rate_shares.len() + items_per_key, LeaseRequest::ITEMS_MAX)
             && let Some(key) = self.dirty.pop_first()
         {
             // A key in flight becomes dirty again with its reply, or when its batch is void.
