@@ -28,7 +28,7 @@ impl Setup {
     pub fn vary(&mut self, seed: u64) {
         let mut random = Random::new(seed, "variations");
         if random.one_in(3) {
-            self.add_costly_route(&mut random);
+            self.add_costly_route(seed, &mut random);
         }
         if random.one_in(3) {
             self.add_tenants(&mut random);
@@ -93,8 +93,8 @@ impl Setup {
         }
     }
 
-    /// A second route charges the same keys at a higher cost.
-    fn add_costly_route(&mut self, random: &mut Random) {
+    /// A second route charges the same keys at a higher cost. About half of the surges move to it.
+    fn add_costly_route(&mut self, seed: u64, random: &mut Random) {
         const NAME: &str = "bulk";
 
         let client = self.copy_client(random);
@@ -112,9 +112,17 @@ impl Setup {
             // Faults send their own requests to the last route.
             configuration.routes.insert(0, route);
         });
-        if is_added {
-            self.insert_client(ClientPlan { route: NAME.to_owned(), ..client });
+        if !is_added {
+            return;
         }
+
+        let mut random = Random::new(seed, "costly surges");
+        for surge in self.clients.iter_mut().filter(|it| it.during_ms.is_some() && it.route == client.route) {
+            if random.one_in(2) {
+                surge.route = NAME.to_owned();
+            }
+        }
+        self.insert_client(ClientPlan { route: NAME.to_owned(), ..client });
     }
 
     /// One route gets another rate limit. In some plans, the second revision removes it and the third brings it back.
@@ -240,6 +248,18 @@ mod tests {
         };
         assert!((0..20).any(is_from_last_release));
         assert!(!(0..20).all(is_from_last_release));
+    }
+
+    #[test]
+    fn surges_use_both_the_cheap_and_the_costly_route() {
+        let uses_both = |seed: u64| {
+            let mut setup = Workload::RateShares.setup(seed, None);
+            setup.vary(seed);
+            let has_surge =
+                |route: &str| setup.clients.iter().any(|it| it.during_ms.is_some() && it.route == route);
+            has_surge("jobs") && has_surge("bulk")
+        };
+        assert!((0..30).any(uses_both));
     }
 
     /// An edit that makes a configuration invalid is skipped, so a mistake here would go unnoticed.
