@@ -20,7 +20,7 @@ struct ShrunkBound {
     times_reached: AtomicU64,
 }
 
-/// `docs/simulator/contributing.md` describes what happens when each is reached.
+/// `docs/simulator/finding-bugs.md` describes what happens when each is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SizeBound {
     DrawReportKeys,
