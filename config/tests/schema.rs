@@ -133,13 +133,16 @@ fn the_reference_tables_match_the_declarations() {
 #[test]
 fn every_alias_is_documented() {
     let page = fs::read_to_string(root().join("../docs/reference/aliases.md")).unwrap();
+    let mut checked = 0;
     for (file, _, keys) in pages() {
         for key in keys {
             let Some(old) = key.alias_path() else { continue };
             let row = format!("| {file} key | `{}` | `{old}` |", key.path);
             assert!(page.contains(&row), "docs/reference/aliases.md lacks {row}");
+            checked += 1;
         }
     }
+    assert!(checked > 0, "no key has an alias");
 }
 
 #[test]

@@ -253,7 +253,8 @@ mod tests {
     #[test]
     fn a_seed_draws_the_same_faults_and_only_what_is_allowed() {
         assert_eq!(draw(7, 3, 18_000, &NAMES), draw(7, 3, 18_000, &NAMES));
-        assert!(draw(7, 3, 18_000, &["kill"]).iter().all(|fault| fault.kind.name() == "kill"));
+        let faults = (0..20).flat_map(|seed| draw(seed, 3, 18_000, &["kill"]));
+        assert_eq!(BTreeSet::from_iter(faults.map(|fault| fault.kind.name())), BTreeSet::from(["kill"]));
         assert!(draw(7, 3, 18_000, &[]).is_empty());
     }
 }

@@ -69,6 +69,7 @@ fn every_operation_has_a_unique_id_and_a_named_json_response() {
             assert!(name.is_some_and(|name| document["components"]["schemas"][name].is_object()), "{path}");
         }
     }
+    assert!(!ids.is_empty(), "the document has no operations");
 }
 
 #[test]

@@ -359,6 +359,7 @@ fn a_snapshot_of_format_1_keeps_its_meaning_when_it_is_written_again() {
     let content = read(&[released("4c30059")], CHUNK_BYTES).expect("it is intact");
     content.state.check_all();
     let routes = &content.state.configuration().expect("it has one").routes;
+    assert!(!routes.is_empty());
     assert!(
         routes.iter().all(|route| route.access.credentials().is_some_and(|access| access.forward_credential))
     );

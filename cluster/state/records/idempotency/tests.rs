@@ -77,7 +77,7 @@ fn the_store_is_bounded() {
         key[..4].copy_from_slice(&count.to_le_bytes());
         let key = IdempotencyKey(key);
         let IdempotencyChange::Begin { payload, attempt, within_ns, keep_ns, .. } = begin(0, 0, 1) else {
-            return;
+            panic!("`begin` returns another change");
         };
         let begun = IdempotencyChange::Begin { key, payload, attempt, within_ns, keep_ns };
         if all.apply_at(&begun, ClusterTime(0)) == IdempotencyStatus::Full {
