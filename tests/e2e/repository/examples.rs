@@ -1,13 +1,56 @@
-//! Runs the commands of `docs/start/first-cluster.md` as they are printed.
+//! Runs the commands of `docs/start/first-cluster.md` as they are printed, but on free ports.
 
-use std::net::{SocketAddr, TcpListener};
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use crate::support::{quorumgate, request, wait_until};
+use crate::support::{
+    assert_timing, has_timed_out, loopback, ok, port, quorumgate, request, retry_on_stall, wait_until,
+};
 
-/// Every address that the example files and the echo upstream use.
-const PORTS: [u16; 10] = [7101, 7102, 7103, 8101, 8102, 8103, 9000, 9101, 9102, 9103];
+/// The default ports of `quorumgate echo` and of `--admin`.
+const ECHO_PORT: u16 = 9000;
+const ADMIN_PORT: u16 = 9101;
+
+/// A free port for each port that the page and the example files use.
+#[derive(Default)]
+struct Ports(BTreeMap<u16, u16>);
+
+impl Ports {
+    fn address(&mut self, documented: u16) -> SocketAddr {
+        loopback(*self.0.entry(documented).or_insert_with(port))
+    }
+
+    /// Replaces the port of every loopback address in `text`.
+    fn rewrite(&mut self, text: &str) -> String {
+        let mut parts = text.split("127.0.0.1:");
+        let mut rewritten = parts.next().expect("a split has a first part").to_owned();
+        for part in parts {
+            let (digits, rest) = part.split_at(part.bytes().take_while(u8::is_ascii_digit).count());
+            rewritten += &self.address(digits.parse().expect("a port")).to_string();
+            rewritten += rest;
+        }
+        rewritten
+    }
+
+    /// A command of the page. If it relies on a default address, it gets a flag with the free one.
+    fn command(&mut self, folder: &Path, args: &[&str]) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorumgate"));
+        command.args(args).current_dir(folder);
+        let (flag, default_port) = match args {
+            ["echo", ..] => ("--listen", ECHO_PORT),
+            ["cluster", ..] => ("--admin", ADMIN_PORT),
+            _ => return command,
+        };
+
+        // The flag must not hide a change of the default.
+        let help = ok(&quorumgate(folder, &[args, &["--help"]].concat()));
+        assert!(help.contains(&format!(" {}]", loopback(default_port))), "{help}");
+        command.arg(flag).arg(self.address(default_port).to_string());
+        command
+    }
+}
 
 /// Background processes, killed when the test ends.
 struct Background(Vec<Child>);
@@ -24,62 +67,73 @@ impl Drop for Background {
 
 #[test]
 fn the_commands_for_a_first_cluster_work_as_printed() {
-    // given a copy of the example files, and free ports
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    copy_examples(folder.path());
-    let taken = PORTS.into_iter().find(|port| TcpListener::bind(("127.0.0.1", *port)).is_err());
-    if let Some(port) = taken {
-        println!("port {port} is taken on this machine: only the files are checked");
-    }
+    retry_on_stall(start_first_cluster);
+}
+
+fn start_first_cluster() {
+    // given a copy of the example files
+    let temporary = tempfile::tempdir().expect("a temporary folder");
+    let folder = temporary.path();
+    let mut ports = Ports::default();
+    copy_examples(folder, &mut ports);
+
+    // when each line of the block is executed
+    let lines = documented_commands();
     let mut running = Background(Vec::new());
     let mut token = String::new();
-    let mut seen = Vec::new();
-    // when each line of the block is executed
-    for line in documented_commands() {
+    for line in &lines {
         let words: Vec<&str> = line.split_whitespace().collect();
-        seen.push(words[..words.len().min(2)].join(" "));
         match words.as_slice() {
             // Replaced by the temporary folder and the binary under test.
             ["cargo", "build", ..] | ["cd", ..] => {}
-            ["head", ..] => assert!(shell(folder.path(), &line).success(), "{line}"),
-            _ if taken.is_some() && !matches!(words[..], ["quorumgate", "pki" | "check", ..]) => {}
+            ["head", ..] => assert!(shell(folder, line).success(), "{line}"),
             ["quorumgate", args @ .., "&"] => {
-                running.0.push(background(folder.path(), args));
-                wait_until_it_listens(args);
+                running.0.push(background(ports.command(folder, args)));
+                wait_until_it_listens(args, &mut ports);
             }
-            ["quorumgate", args @ ..] => {
-                let done = quorumgate(folder.path(), args);
-                let output = String::from_utf8_lossy(&done.stdout).into_owned();
-                let error = String::from_utf8_lossy(&done.stderr).into_owned();
-                assert!(done.status.success(), "{line}\n{output}{error}");
-                match args {
-                    ["check", files @ ..] => {
-                        assert_eq!(output.matches(": valid").count(), files.len(), "{output}");
-                        assert_eq!(output.matches("warning").count(), 0, "{output}");
-                    }
-                    ["cluster", "status"] => assert!(output.contains("leader    node-1"), "{output}"),
-                    _ => {}
-                }
-            }
+            ["quorumgate", args @ ..] => run_and_check(ports.command(folder, args), args),
             [assignment, args @ ..] if assignment.starts_with("TOKEN=$(quorumgate") => {
                 let args: Vec<&str> = args.iter().map(|word| word.trim_end_matches(')')).collect();
-                let minted = quorumgate(folder.path(), &args);
-                assert!(minted.status.success(), "{}", String::from_utf8_lossy(&minted.stderr));
-                token = String::from_utf8_lossy(&minted.stdout).trim().to_owned();
+                token = ok(&quorumgate(folder, &args));
             }
-            ["curl", .., url] => expect_200(url, &token, true),
+            ["curl", .., url] => expect_200(&ports.rewrite(url), &token, true),
             other => panic!("unrecognized command: {other:?}"),
         }
     }
+
     // then every step was present
     for step in ["quorumgate pki", "quorumgate check", "quorumgate run", "quorumgate cluster", "curl -i"] {
-        assert!(seen.iter().any(|line| line == step), "{step} is missing: {seen:?}");
+        assert!(lines.iter().any(|line| line.starts_with(step)), "{step} is missing: {lines:?}");
     }
-    if taken.is_none() {
-        // and the nodes that join automatically serve the route too
-        for port in [8102, 8103] {
-            expect_200(&format!("http://127.0.0.1:{port}/orders/1"), &token, false);
-        }
+
+    // and the nodes that join automatically serve the route too
+    for documented in [8102, 8103] {
+        expect_200(&format!("http://{}/orders/1", ports.address(documented)), &token, false);
+    }
+}
+
+fn run_and_check(mut command: Command, args: &[&str]) {
+    if args == ["cluster", "status"] {
+        // The page says to repeat it. On a busy machine, another node may lead by now.
+        wait_until("the status names a leader", || {
+            let done = command.output().expect("the binary was built");
+            let has_leader = String::from_utf8_lossy(&done.stdout).contains("leader    node-");
+            if done.status.success() && has_leader { Ok(()) } else { Err(done) }
+        });
+        return;
+    }
+
+    let done = command.output().expect("the binary was built");
+    if !done.status.success() {
+        let is_peer_late = String::from_utf8_lossy(&done.stderr).contains("cannot determine whether peer");
+        assert_timing!(!is_peer_late && !has_timed_out(&done), "{args:?}: {done:?}");
+        panic!("{args:?}: {done:?}");
+    }
+
+    if let ["check", files @ ..] = args {
+        let output = String::from_utf8_lossy(&done.stdout);
+        assert_eq!(output.matches(": valid").count(), files.len(), "{output}");
+        assert_eq!(output.matches("warning").count(), 0, "{output}");
     }
 }
 
@@ -101,13 +155,14 @@ fn documented_commands() -> Vec<String> {
     lines.filter(|line| !line.is_empty()).collect()
 }
 
-fn copy_examples(to: &Path) {
+fn copy_examples(to: &Path, ports: &mut Ports) {
     let from: PathBuf = Path::new(env!("CARGO_MANIFEST_DIR")).join("config/examples/three");
     for entry in std::fs::read_dir(from).expect("the examples are there") {
         let file = entry.expect("an entry is readable").path();
         // Skip the secrets and data that running the examples in place leaves behind.
         if file.extension().is_some_and(|extension| extension == "yaml") {
-            std::fs::copy(&file, to.join(file.file_name().expect("it has a name"))).expect("copied");
+            let text = ports.rewrite(&std::fs::read_to_string(&file).expect("the example is readable"));
+            std::fs::write(to.join(file.file_name().expect("it has a name")), text).expect("written");
         }
     }
 }
@@ -116,10 +171,8 @@ fn shell(folder: &Path, line: &str) -> std::process::ExitStatus {
     Command::new("sh").args(["-c", line]).current_dir(folder).status().expect("there is a shell")
 }
 
-fn background(folder: &Path, args: &[&str]) -> Child {
-    Command::new(env!("CARGO_BIN_EXE_quorumgate"))
-        .args(args)
-        .current_dir(folder)
+fn background(mut command: Command) -> Child {
+    command
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
@@ -128,15 +181,16 @@ fn background(folder: &Path, args: &[&str]) -> Child {
 }
 
 /// Replaces the pause between typed commands.
-fn wait_until_it_listens(args: &[&str]) {
-    let port = match args {
+fn wait_until_it_listens(args: &[&str], ports: &mut Ports) {
+    let documented = match args {
         ["run", "--config", file] => {
             let number: u16 = file.trim_matches(|c: char| !c.is_ascii_digit()).parse().expect("node-N.yaml");
             9100 + number
         }
-        _ => 9000,
+        _ => ECHO_PORT,
     };
-    wait_until(&format!("{args:?} listens on {port}"), || std::net::TcpStream::connect(("127.0.0.1", port)));
+    let address = ports.address(documented);
+    wait_until(&format!("{args:?} listens on {address}"), || TcpStream::connect(address));
 }
 
 /// `is_open`: the node has reported that it serves. Other nodes refuse connections until they have joined.
