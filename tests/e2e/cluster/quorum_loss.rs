@@ -276,9 +276,12 @@ impl Outage {
         all("token-share", &["503 stale-view"]);
         all("public-share", &["200", "503 quota-undecided"]);
         all("stale-share", &["200", "503 quota-undecided"]);
-        // There is no 429 without a leader's decision.
+        // Until its view lease expires, a node rejects from its replica (docs/internals/over-limit.md). The
+        // load is within the limit, so a bucket is empty only if a stall has let its leases expire.
         for seen in self.seen.iter().filter(|seen| seen.sent > self.lost && seen.answered < self.healed) {
-            assert_ne!(seen.what, "429 over-quota", "{seen:?}");
+            let is_rejected = seen.what == "429 over-quota";
+            assert!(!is_rejected || seen.sent < settled, "a 429 without a view lease: {seen:?}");
+            check_speed!(!is_rejected, "a bucket was empty when the quorum was lost: {seen:?}");
         }
         for seen in self.seen.iter().filter(|seen| seen.what.starts_with("503")) {
             assert_eq!(

@@ -4,27 +4,37 @@ use std::io::{BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use crate::support::{Behavior, Cluster, Response, TIMEOUT, Upstream, ok, read_head, wait_until};
 
 const ISSUERS: &str = "issuers:
   dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}";
 
+/// The highest limit that a test exhausts.
+const LIMIT_MAX: usize = 600;
+
 /// Sends requests through all nodes at once until each node reports the quota exhausted. Returns how many were admitted.
 fn exhaust(cluster: &Cluster, token: &str) -> usize {
     let admitted = AtomicUsize::new(0);
-    let deadline = Instant::now() + TIMEOUT;
+    // Each admission at any node ends the wait, so the timeout applies only to a lack of progress.
     let send = |node: usize| loop {
-        let response = cluster.get(node, "/orders", Some(token));
-        assert!(Instant::now() < deadline, "{response:?}");
-        match problem_of(&response).as_str() {
-            "" => drop(admitted.fetch_add(1, SeqCst)),
-            "quota-exhausted" => return,
-            "quota-reserved" | "quota-undecided" | "stale-view" => {}
-            _ => panic!("{response:?}"),
+        let before = admitted.load(SeqCst);
+        let is_exhausted = wait_until("a request is admitted or the quota is exhausted", || {
+            let response = cluster.get(node, "/orders", Some(token));
+            match problem_of(&response).as_str() {
+                "" => assert!(admitted.fetch_add(1, SeqCst) < LIMIT_MAX, "the quota is not enforced"),
+                "quota-exhausted" => return Ok(true),
+                "quota-reserved" | "quota-undecided" | "stale-view" => {}
+                _ => panic!("{response:?}"),
+            }
+            if admitted.load(SeqCst) > before { Ok(false) } else { Err(response) }
+        });
+        if is_exhausted {
+            break;
         }
     };
+
     std::thread::scope(|scope| {
         for number in 0..2 * cluster.nodes.len() {
             scope.spawn(move || send(number % cluster.nodes.len()));
@@ -61,15 +71,16 @@ quotas:
   monthly: {{key: tenant, limit: 50, period: month, time_zone: {}}}
   fast: {{key: tenant, limit: 10000/s}}
 plans: {{small: {{limits: {{monthly: 10}}}}, large: {{limits: {{monthly: 80}}}}}}
-tenants: {{one: {{limits: {{monthly: 1}}}}, many: {{limits: {{monthly: 600}}}}}}
+tenants: {{one: {{limits: {{monthly: 1}}}}, many: {{limits: {{monthly: {LIMIT_MAX}}}}}}}
 routes:
   - {{name: orders, match: {{path: /orders}}, upstream: echo, access: {{issuers: [dev]}}, quotas: [monthly, fast]}}
   - {{name: usage, match: {{path: /usage}}, usage: true, access: {{issuers: [dev]}}}}
 ",
         zone_at_noon()
     );
-    let cluster = Cluster::start(3, &gateway);
-    for (tenant, limit) in [("one", 1), ("acme", 50), ("many", 600)] {
+    let cluster = Cluster::start_with_stable_leader(3, &gateway);
+
+    for (tenant, limit) in [("one", 1), ("acme", 50), ("many", LIMIT_MAX)] {
         assert_eq!(exhaust(&cluster, &cluster.token(tenant, &[])), limit, "{tenant}");
     }
     // An upgrade applies at once, and a downgrade followed by an upgrade gives nothing extra.
@@ -78,12 +89,13 @@ routes:
         ok(&cluster.run(&["tenant", "set", "acme", "--plan", plan]));
         assert_eq!(exhaust(&cluster, &token), more, "{plan}");
     }
-    assert_eq!(cluster.upstream.served(), 1 + 80 + 600);
+    assert_eq!(cluster.upstream.served(), 1 + 80 + LIMIT_MAX);
     for node in 0..3 {
         wait_until("the tenant sees its own usage", || {
             let usage = cluster.decided(node, "/usage", &token).json();
             let rows = usage["usage"].as_array().cloned().unwrap_or_default();
-            matches!(&rows[..], [row] if row["key"]["tenant"] == "acme" && row["used"] == "80" && row["remaining"] == "0")
+            let [row] = &rows[..] else { return false };
+            row["key"]["tenant"] == "acme" && row["used"] == "80" && row["remaining"] == "0"
         });
     }
 }

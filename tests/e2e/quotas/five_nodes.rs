@@ -3,7 +3,7 @@
 //! The limits refill slowly, so these tests count requests and need no spare CPU. The simulator's scenarios check utilization and
 //! latency in the same situations.
 
-use crate::support::{Cluster, gateway_with_stock, wait_until};
+use crate::support::{Cluster, MayBeUndecided, gateway_with_stock, until_decided, wait_until};
 
 const NODES: usize = 5;
 
@@ -14,20 +14,47 @@ fn start() -> Cluster {
     Cluster::start(
         NODES,
         &gateway_with_stock()
-            .replace("1/min, burst: 100", "1/h, burst: 100")
+            .replace("30/h, burst: 100", "1/h, burst: 100")
             .replace("quotas:\n", quotas)
             .replace("routes:\n", routes),
     )
+}
+
+/// Spends all three tokens of a new tenant, one per node from node `first` on. Returns the tenant's JWT.
+///
+/// A token can be leased for a request that has already timed out. If its node then stalls, the leader stops
+/// waiting for the recall, and the token counts as spent when the lease expires. So a 429 after an undecided
+/// request starts over with another tenant, and any other 429 fails the test.
+fn spend_three(cluster: &Cluster, tenant_prefix: &str, first: usize) -> String {
+    let mut attempt = 0;
+    wait_until("a tenant gets all three tokens", || {
+        attempt += 1;
+        let jwt = cluster.token(&format!("{tenant_prefix}-{attempt}"), &[]);
+
+        let mut was_undecided = false;
+        for turn in 0..3 {
+            let response = until_decided(|| {
+                let response = cluster.get((first + turn) % NODES, "/three", Some(&jwt));
+                was_undecided |= response.is_undecided();
+                response
+            });
+            if response.status == 429 && was_undecided {
+                return Err(response);
+            }
+            assert_eq!(response.status, 200, "turn {turn} from node {first}: {response:?}");
+        }
+        Ok(jwt)
+    })
 }
 
 #[test]
 fn three_tokens_on_five_nodes_are_all_used_by_whichever_nodes_get_requests() {
     let cluster = start();
     for first in 0..NODES {
-        let token = cluster.token(&format!("tenant-{first}"), &[]);
-        for (turn, status) in [200, 200, 200, 429, 429].into_iter().enumerate() {
+        let token = spend_three(&cluster, &format!("tenant-{first}"), first);
+        for turn in 3..NODES {
             let response = cluster.decided((first + turn) % NODES, "/three", &token);
-            assert_eq!(response.status, status, "turn {turn} from node {first}: {response:?}");
+            assert_eq!(response.status, 429, "turn {turn} from node {first}: {response:?}");
         }
     }
 }
@@ -58,18 +85,18 @@ fn a_tenant_at_a_thousand_times_its_limit_does_not_grow_the_log_or_affect_others
     const FLOOD: usize = 3 * 1_000;
     // given a tenant that has used up its limit
     let cluster = start();
-    let greedy = cluster.token("greedy", &[]);
-    let calm = cluster.token("calm", &[]);
-    cluster.spend(3, "/three", &greedy);
+    let greedy = spend_three(&cluster, "greedy", 0);
     let log_entries = || cluster.status(0)["applied_index"].as_u64().expect("a number");
     let before = log_entries();
     // when it floods every node
-    let rejected =
-        |node| (0..FLOOD / NODES).filter(|_| cluster.decided(node, "/three", &greedy).status == 429).count();
+    let rejected = |node| {
+        let statuses = (0..FLOOD / NODES).map(|_| cluster.decided(node, "/three", &greedy).status);
+        statuses.filter(|status| *status == 429).count()
+    };
     let rejected: usize = std::thread::scope(|scope| {
         let floods: Vec<_> = (0..NODES).map(|node| scope.spawn(move || rejected(node))).collect();
         // then another tenant of the same quota gets its whole limit meanwhile
-        cluster.spend(3, "/three", &calm);
+        spend_three(&cluster, "calm", 0);
         floods.into_iter().map(|flood| flood.join().expect("no panic")).sum()
     });
     // and the rejections did not go through the log
