@@ -88,6 +88,7 @@ fn a_token_is_limited_by_its_role_and_every_change_is_audited() {
     assert!(history.lines().next().is_some_and(|line| line.contains("  bob ")), "{history}");
     let audit = ok(&run(&vera, &["audit"]));
     let lines: Vec<&str> = audit.lines().collect();
+    assert!(lines.len() >= 4, "{audit}");
     for (line, parts) in lines.iter().zip([
         ["  anna ", "DELETE /v1/operators/bob", ""],
         ["  bob ", "POST /v1/operators name=eve role=owner", "refused: This request requires the role owner"],

@@ -58,7 +58,7 @@ fn a_disk_fills_up(on_the_leader: bool) {
     assert_eq!(cluster.status(victim)["revision"], 2);
     // and over all that time, no token of the hour was spent twice
     let before = cluster.upstream.served();
-    let after: Vec<u16> = (0..30).map(|n| cluster.get(n % 3, "/hourly", Some(&token)).status).collect();
+    let after: Vec<u16> = (0..30).map(|n| cluster.decided(n % 3, "/hourly", &token).status).collect();
     let admitted = cluster.upstream.served() - before;
     assert!(admitted <= 6, "4 and {admitted} of 10 were admitted: {after:?}");
 }

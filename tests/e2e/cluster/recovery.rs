@@ -62,7 +62,7 @@ fn one_disk_of_three_recovers_the_configuration_and_quota_usage() {
     }
     // then spent tokens stay spent
     let before = cluster.upstream.served();
-    let after: Vec<u16> = (0..30).map(|n| cluster.get(n % 3, "/hourly", Some(&token)).status).collect();
+    let after: Vec<u16> = (0..30).map(|n| cluster.decided(n % 3, "/hourly", &token).status).collect();
     let admitted = cluster.upstream.served() - before;
     assert!(admitted <= 6, "4 and {admitted} of 10 were admitted: {after:?}");
     // when the other old disk turns up again

@@ -217,7 +217,10 @@ fn a_node_opens_the_data_of_every_older_version() {
     if let Ok(name) = std::env::var("KEEP") {
         keep(&name);
     }
-    for version in std::fs::read_dir(kept()).expect("there are some") {
+    let versions: Vec<_> = std::fs::read_dir(kept()).expect("there are some").collect();
+    assert!(versions.len() >= 10, "only {} versions were kept", versions.len());
+
+    for version in versions {
         let version = version.expect("readable").path();
         // given a node on the disk that an older version left when it was killed
         let mut cluster = on_disk(&version);
@@ -242,8 +245,9 @@ fn a_node_opens_the_data_of_every_older_version() {
             assert_eq!(keyed.status, 200, "{keyed:?}");
         }
         let token = cluster.token("acme", &[]);
-        let admitted = (0..5).filter(|_| cluster.decided(0, "/hourly", &token).status == 200).count();
-        assert!(admitted <= 1, "{admitted} were admitted of one");
+        let statuses = [(); 5].map(|()| cluster.decided(0, "/hourly", &token).status);
+        let count = |expected: u16| statuses.iter().filter(|status| **status == expected).count();
+        assert!(count(200) <= 1 && count(200) + count(429) == 5, "one token was left: {statuses:?}");
     }
 }
 

@@ -44,6 +44,7 @@ fn the_outcome_is_the_same_byte_by_byte(profile: Profile) {
 }
 
 fn expect_all(bench: &mut Harness, corpus: &[Case], piece: impl Fn(&[u8]) -> usize) {
+    assert!(!corpus.is_empty(), "no case was selected");
     let wrong: Vec<Mismatch> = corpus
         .iter()
         .filter_map(|case| check(&case.name, case.depends_on_timing(), || bench.run(case, piece(&case.sent))))
@@ -74,15 +75,12 @@ fn every_frame_sequence_has_its_expected_outcome_and_floods_leak_nothing(profile
         assert!(floods.len() >= 10 && others.len() >= 80, "{} and {}", floods.len(), others.len());
         // when all are sent, then each has its expected outcome
         let mut wrong = wrong_of(&mut bench, &others, A_FRAME);
-        if !cfg!(target_os = "linux") {
-            // The floods are measured through /proc.
-            assert_no_mismatch(&wrong);
-            return;
-        }
-        let before = bench.held();
+        // Resource usage is read from /proc. Other systems check only the outcomes.
+        let before = if cfg!(target_os = "linux") { Some(bench.held()) } else { None };
         wrong.extend(wrong_of(&mut bench, &floods, A_FRAME));
         assert_no_mismatch(&wrong);
         // and after the floods the node's resource usage is back to its baseline
+        let Some(before) = before else { return };
         let after = support::poll(TIMEOUT, || {
             let after = bench.held();
             let is_back = after.descriptors <= before.descriptors + SLACK
@@ -181,6 +179,7 @@ fn mutated_requests_reach_the_upstream_only_as_valid_messages_with_one_response_
         let bench = Harness::impatient(profile);
         let corpus = raw::corpus(profile);
         let good = b"GET /end HTTP/1.1\r\nhost: api.example\r\nconnection: close\r\n\r\n";
+        let mut forwarded = 0;
         for round in 0..ROUNDS {
             // given mutated requests of the corpus, each followed by a valid one
             let damaged: Vec<Vec<u8>> = (0..DAMAGED)
@@ -209,7 +208,9 @@ fn mutated_requests_reach_the_upstream_only_as_valid_messages_with_one_response_
             assert!(answered <= whole, "round {round}, the upstream saw {events:?} of\n{sent}");
             // A connection that times out loses the response to a forwarded request.
             assert_timing!(answered == whole, "round {round}, the upstream saw {events:?} of\n{sent}");
+            forwarded += whole;
         }
+        assert!(forwarded > 0, "no request reached the upstream");
     });
 }
 

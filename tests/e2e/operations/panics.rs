@@ -89,7 +89,7 @@ fn restartable_components_leave_the_node_serving() {
         }
     }
     // and no token of the hourly quota was spent twice
-    let after: Vec<u16> = (0..30).map(|n| cluster.get(n % 3, "/hourly", Some(&token)).status).collect();
+    let after: Vec<u16> = (0..30).map(|n| cluster.decided(n % 3, "/hourly", &token).status).collect();
     let admitted = cluster.upstream.served() - before - others;
     assert!(admitted <= 6, "4 and {admitted} of 10 were admitted: {after:?}");
 }
