@@ -132,6 +132,7 @@ def measure_node(binary: pathlib.Path, names: list[str], connection_count: int, 
             send(http, WORKLOADS["plain"], WORKLOADS["plain"].requests(secret), WARM_UP_REQUESTS, connections)
             for name in names:
                 if "monthly" in name and not has_monthly:
+                    print(f"Skipped {name}: {binary} has no calendar quotas")
                     continue
                 workload = (WORKLOADS | RULE_WORKLOADS)[name]
                 requests = [head + workload.request_bytes * b"x" for head in workload.requests(secret)]
@@ -184,6 +185,8 @@ def main():
         print(f"{name:22} {count:8.0f}{comparison}")
     if RULE_WORKLOADS.keys() <= counts.keys() and counts["own-org"] > RULE_OVERHEAD_MAX * counts["any-org"]:
         sys.exit("The rule of own-org adds over 5 % of instructions")
+    if options.baseline and not ratios:
+        sys.exit("No workload ran on both binaries")
     if regressions := [name for name, ratio in ratios.items() if ratio > REGRESSION]:
         sys.exit(f"Over 3 % more instructions than the baseline: {', '.join(sorted(regressions))}")
 

@@ -84,6 +84,8 @@ def main():
                 load.send_burst(elapsed_s)
             samples.append([node.memory() / 1e6 for node in nodes])
             print(f"minute {minute + 1:3}: MB per node", *(f"{it:6.1f}" for it in samples[-1]), dict(load.statuses), flush=True)
+    if load.statuses[200] < load.statuses.total() / 2:
+        sys.exit("Most requests were rejected, so the memory of a serving node was not measured.")
     third = len(samples) // 3
     middle, last = (max(map(max, part)) for part in (samples[-2 * third : -third], samples[-third:]))
     print(f"peak of the middle third: {middle:.0f} MB, of the last third: {last:.0f} MB")
