@@ -4,10 +4,10 @@
 //! cargo bench -p quorumgate-cluster --bench a_million_accounts        # ACCOUNTS=4000000 for another number
 //! ```
 //!
-//! A real replica, without a gateway, commits one report item for each tenant of a monthly quota. It then commits more
-//! until its log is just short of the next snapshot, which is the worst case for memory and for a restart. Each step runs in a
-//! new process. Memory is the resident size (`VmRSS`, peak `VmHWM`), so it includes the log and the overhead of the
-//! gateway's allocator.
+//! A real replica, without a gateway, commits one report item for each tenant of a monthly quota. It then
+//! commits more until its log is just short of the next snapshot, which is the worst case for memory and for
+//! a restart. Each step runs in a new process. Memory is the resident size (`VmRSS`, peak `VmHWM`), so it
+//! includes the log and the overhead of the gateway's allocator.
 #![allow(clippy::disallowed_methods)] // The benchmark reads the kernel's clocks directly.
 
 #[path = "../../cluster/tests/loopback.rs"]
@@ -64,7 +64,8 @@ async fn start(data: &Path) -> Replica {
     let address =
         std::net::TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr()).expect("a free port");
     let text = format!(
-        "name: n1\ndata: .\ncluster: {{listen: '{address}', plaintext: true}}\nhttp: {{listen: '127.0.0.1:8080'}}\n"
+        "name: n1\ndata: .\ncluster: {{listen: '{address}', plaintext: true}}\n\
+         http: {{listen: '127.0.0.1:8080'}}\n"
     );
     let file = config::node::parse(&text, data).expect("a valid node file").value;
     let replica = Replica::start(loopback::world(data), Arc::new(file)).await.expect("it starts").replica;
@@ -95,6 +96,7 @@ impl Reporter {
         let view = self.replica.view();
         let secret = view.secret.expect("the cluster is bootstrapped");
         let accounts = self.replica.accounts().borrow().clone();
+
         let item = |number: u64| {
             let tenant = format!("tenant-{:07}", number % self.tenants);
             let values = KeyValues { tenant: Some(&tenant), ..KeyValues::default() };
@@ -106,6 +108,7 @@ impl Reporter {
         };
         let items: Vec<ReportItem> = (self.items..).take(AccountCommand::ITEMS_MAX).map(item).collect();
         self.items += items.len() as u64;
+
         self.seq += 1;
         let report = AccountCommand::Report(Report {
             node: view.raft_id.expect("a member"),

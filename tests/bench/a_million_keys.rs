@@ -229,6 +229,7 @@ impl Ledger {
             let took = timed(|| drop(self.apply(&command))).1;
             calm.entry(size).or_insert(Timing::default()).keep(took);
         }
+
         let content = Content { meta: meta(self.index), state: self.state.clone() };
         let folder = folder.to_owned();
         let done = Arc::new(AtomicBool::new(false));
@@ -243,6 +244,7 @@ impl Ledger {
             is_done.store(true, Ordering::SeqCst);
             began.elapsed()
         });
+
         let mut busy = BTreeMap::new();
         for size in sizes.into_iter().cycle() {
             if done.load(Ordering::SeqCst) {
@@ -253,6 +255,7 @@ impl Ledger {
             busy.entry(size).or_insert(Timing::default()).keep(took);
             std::thread::sleep(Duration::from_millis(2));
         }
+
         let took = encoder.join().expect("no panic");
         let peak = memory().1.saturating_sub(before);
         line("snapshot, encoded and durable in", format!("{took:?}, {} more at its peak", mib(peak)));
@@ -276,6 +279,7 @@ impl Ledger {
         self.index = at;
         let file = std::fs::metadata(folder.join("raft.snapshot")).expect("it was written").len();
         line("  file", format!("{}, {:.0} bytes a key", mib(file), file as f64 / keys.len() as f64));
+
         let (log, items) = LOG;
         let store = Redb::open(&world, Path::new(STORE)).expect("a new store");
         let mut writes = Vec::new();
@@ -295,6 +299,7 @@ impl Ledger {
             .write(&[Write::Set(MetaKey::Purged, purged.clone()), Write::Set(MetaKey::Committed, purged)])
             .expect("written");
         drop(store);
+
         let before = memory().0;
         reset_peak();
         let (content, decode) = timed(|| run(SnapshotStore::new(world.clone()).load()));
@@ -302,9 +307,11 @@ impl Ledger {
         let ((), drops) = timed(|| drop(content));
         let wall = decode.wall;
         line("snapshot, read in", format!("{wall:.2?}, {} at its peak, dropped again {drops}", mib(peak)));
+
         let (held, took) = timed(|| run(offline::read(&world)).expect("both are whole"));
         assert_eq!(held.last.expect("it holds entries").index, at + log);
         line("restart", format!("{:.2?}: the snapshot and {log} entries of {items} items", took.wall));
+
         let store = Redb::open(&world, Path::new(STORE)).expect("the same store");
         let began = Instant::now();
         store.write(&[Write::RemoveThrough(at + log - 5000)]).expect("written");
@@ -335,6 +342,7 @@ fn tenants() {
             .map(|id| TenantRecord::new(id, None, limits))
             .expect("a name")
     };
+
     let mut ledger = Ledger::bootstrapped(&document(3, 0));
     let before = memory().0;
     let set = |ledger: &mut Ledger, change: TenantsChange| {
@@ -346,6 +354,7 @@ fn tenants() {
         assert!(matches!(outcome, Outcome::Stamped(outcome) if matches!(outcome.tenants, Some(Ok(_)))));
         (took, bytes)
     };
+
     let mut most = Timing::default();
     for change in TenantsChange::in_parts((0..COUNT).map(record).collect(), &SECRET) {
         most = most.max(set(&mut ledger, change).0);
@@ -355,12 +364,14 @@ fn tenants() {
         &format!("{COUNT} tenants' records"),
         format!("{bytes:.0} bytes each, longest apply of 1000 {most}"),
     );
+
     let (mut most, mut bytes) = (Timing::default(), 0);
     for number in 0..1_000 {
         let (took, entry) = set(&mut ledger, TenantsChange::Set(vec![record(COUNT + number)]));
         (most, bytes) = (most.max(took), entry);
     }
     line("  one more", format!("{bytes} bytes of log, longest apply {most}"));
+
     let mut other = document(3, 0);
     other.quotas[0].limit = slow(11).into();
     line("  another limit for all others", format!("apply {}", ledger.change(&other)));

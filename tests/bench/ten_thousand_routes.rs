@@ -35,6 +35,7 @@ fn nanoseconds(count: usize) -> f64 {
     let paths: Vec<String> = (0..count.max(64) * 2).map(|number| path(number % count, number)).collect();
     let headers = HeaderMap::new();
     let method = Method::GET;
+
     let mut found = 0;
     let begun = cpu();
     for number in 0..LOOKUPS {
@@ -51,6 +52,7 @@ fn nanoseconds(count: usize) -> f64 {
         found += usize::from(black_box(table.find(&asked, |_| true)).is_ok());
     }
     let took = cpu() - begun;
+
     assert!(found > LOOKUPS / 2 && found < LOOKUPS, "{found} of {LOOKUPS} found a route");
     took.as_nanos() as f64 / LOOKUPS as f64
 }

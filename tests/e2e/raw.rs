@@ -89,6 +89,7 @@ impl Harness {
         if case.half_close {
             client.half_close();
         }
+
         for (number, expected) in case.expected.iter().enumerate() {
             let answer = expected.status.and_then(|_| client.answer(expected.without_body));
             let status = answer.as_ref().map(|answer| answer.status);
@@ -102,6 +103,7 @@ impl Harness {
                 }
             }
         }
+
         let closes = case.expected.last().is_some_and(|last| last.closes);
         let mut victims = Vec::new();
         if closes {
@@ -113,6 +115,7 @@ impl Harness {
         } else {
             victims.push(self.victim(&mut client, &mut wrong));
         }
+
         victims.push(self.victim(&mut Client::connect(self.gateway()), &mut wrong));
         seen.extend(victims);
         wrong.extend(self.compare(&seen));
@@ -135,6 +138,7 @@ impl Harness {
     fn compare(&self, wanted: &[Message]) -> Vec<String> {
         let mut wrong = Vec::new();
         let mut whole = wanted.iter();
+
         for event in self.recorder.take() {
             match event {
                 Event::Whole(found) | Event::Cut(Some(found)) if is_of_a_flood(&found) => {}
@@ -158,6 +162,7 @@ impl Harness {
                 }
             }
         }
+
         wrong.extend(whole.map(|wanted| format!("the upstream did not see {}", show(wanted))));
         wrong
     }
@@ -180,6 +185,7 @@ impl Harness {
                 wanted.fields.push(field.into_bytes());
             }
         }
+
         let mut found = found.clone();
         let fields = found.fields.len();
         found.fields.retain(|field| {
@@ -189,6 +195,7 @@ impl Harness {
         if fields != found.fields.len() + 1 {
             return vec![format!("not one request id in {}", show(&found))];
         }
+
         // Stable: those of one name keep their order.
         for message in [&mut wanted, &mut found] {
             message.fields.sort_by(|a, b| name(a).cmp(name(b)));
@@ -196,6 +203,7 @@ impl Harness {
         if is_cut && wanted.body.starts_with(&found.body) {
             found.body.clone_from(&wanted.body);
         }
+
         if found == wanted {
             return Vec::new();
         }
@@ -261,6 +269,7 @@ pub fn wrong_expectations() -> [(Vec<Expected>, &'static str); 6] {
             message,
         }]
     };
+
     let right = "POST /a HTTP/1.1";
     [
         (answer(400, false, message(right, "hello")), "answer 0 is Some(200), not Some(400)"),

@@ -18,7 +18,8 @@ routes:
     match: {{path: /admin}}
     upstream: echo
     access: {{basic_auth: {{realm: Operators, users: ['ann:{hash}']}}, identity_headers: {{x-user: client}}}}
-  - {{name: both, match: {{path: /both}}, upstream: echo, access: {{api_keys: true, basic_auth: {{users: ['ann:{SECOND}']}}}}}}
+  - {{name: both, match: {{path: /both}}, upstream: echo, \
+     access: {{api_keys: true, basic_auth: {{users: ['ann:{SECOND}']}}}}}}
 "
     )
 }

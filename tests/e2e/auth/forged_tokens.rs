@@ -64,12 +64,14 @@ fn attacks(ours: &Forger) -> Vec<(&'static str, String)> {
     let (body, signature) = signed.rsplit_once('.').expect("three parts");
     let unsigned =
         |alg: &str| format!("{}.{}", part(&header(json!({"alg": alg}))), URL_SAFE_NO_PAD.encode(&good));
+
     // The public key as a shared secret: as PEM, as its bytes, and as nothing.
     let confused = |secret: &[u8]| {
         let text = unsigned("HS256");
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), text.as_bytes());
         format!("{text}.{}", URL_SAFE_NO_PAD.encode(tag.as_ref()))
     };
+
     let forger = Forger::new();
     let point = URL_SAFE_NO_PAD.encode(forger.pair.public_key().as_ref());
     let own_key = json!({"kty": "OKP", "crv": "Ed25519", "x": point});
@@ -77,6 +79,7 @@ fn attacks(ours: &Forger) -> Vec<(&'static str, String)> {
     let with = |changed: Value| ours.sign(&header(json!({})), &claims(changed));
     let deep = format!("{}1{}", "[".repeat(2_000), "]".repeat(2_000));
     let repeated = good.replacen('{', "{\"sub\":\"root\",", 1);
+
     vec![
         ("no algorithm", format!("{}.", unsigned("none"))),
         ("no algorithm, written otherwise", format!("{}.{signature}", unsigned("NoNe"))),
@@ -136,18 +139,22 @@ fn loosened(signature: &str) -> String {
 
 #[test]
 fn nothing_forged_passes_on_any_node_and_nothing_of_it_is_logged() {
+    // given a cluster that trusts one key
     let ours = Forger::new();
     let pem = ours.pem.replace('\n', "\\n");
     let gateway = format!(
         "
 upstreams: {{echo: {{endpoints: [\"http://@UPSTREAM@\"]}}}}
-issuers: {{main: {{issuer: \"{ISSUER}\", audiences: [api], keys: [{{kid: k, algorithm: EdDSA, public_key: {{pem: \"{pem}\"}}}}]}}}}
+issuers: {{main: {{issuer: \"{ISSUER}\", audiences: [api], \
+    keys: [{{kid: k, algorithm: EdDSA, public_key: {{pem: \"{pem}\"}}}}]}}}}
 routes: [{{name: shop, match: {{path: /shop}}, upstream: echo, access: {{issuers: [main], api_keys: true}}}}]
 "
     );
     let cluster = Cluster::start(3, &gateway);
     let good = ours.sign(&json!({"alg": "EdDSA", "kid": "k"}), &claims(json!({})));
     let attacks = attacks(&ours);
+
+    // when each node gets each forged token, then it rejects it
     for node in 0..3 {
         assert_eq!(cluster.decided(node, "/shop", &good).status, 200);
         for (name, token) in &attacks {
@@ -163,6 +170,7 @@ routes: [{{name: shop, match: {{path: /shop}}, upstream: echo, access: {{issuers
                 !detail.contains("signature") && !detail.contains("audience"),
                 "{name} tells too much: {detail}"
             );
+
             let both =
                 [("authorization", format!("Bearer {token}")), ("authorization", format!("Bearer {good}"))];
             let both = both.each_ref().map(|(name, value)| (*name, value.as_str()));
@@ -170,6 +178,8 @@ routes: [{{name: shop, match: {{path: /shop}}, upstream: echo, access: {{issuers
             assert!(matches!(answer.status, 400 | 401), "{name} and a good one: {answer:?}");
         }
     }
+
+    // and no token is logged
     for node in 0..3 {
         let log = cluster.log(node);
         for (name, token) in attacks.iter().chain([&("the good one", good.clone())]) {

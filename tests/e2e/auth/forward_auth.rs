@@ -15,7 +15,8 @@ routes:
     upstream: echo
     access: public
     forward_auth:
-      {upstream: login, path: /verify, method: POST, host: login.test, headers: {x-app: wiki}, original_request_headers: true,
+      {upstream: login, path: /verify, method: POST, host: login.test, headers: {x-app: wiki}, \
+          original_request_headers: true,
        copy_headers: [authorization], timeout: 1m}
 ";
     let cluster = Cluster::start(1, &gateway.replace("@LOGIN@", &service.address.to_string()));

@@ -1,5 +1,5 @@
-//! JWKS refresh: the cluster fetches an issuer's keys from its provider, follows key rotation, and keeps the keys while the
-//! provider is down.
+//! JWKS refresh: the cluster fetches an issuer's keys from its provider, follows key rotation, and keeps the
+//! keys while the provider is down.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -79,8 +79,10 @@ fn keys_are_fetched_for_an_issuer_that_no_route_uses() {
     let main = format!("main: {{issuer: \"{}\", audiences: [api]}}", provider.issuer());
     let with_a_route = gateway(&main);
     let cluster = Cluster::start(1, &with_a_route.replace("access: {issuers: [main]}", "access: public"));
+
     // when its provider is down
     provider.go_down();
+
     // then the cluster has its keys
     assert!(cluster.apply(&with_a_route).status.success());
     assert_eq!(
@@ -98,11 +100,13 @@ fn a_canary_with_other_keys_leaves_the_published_ones_to_all_other_clients() {
     let with =
         |keys| gateway(&format!("main: {{issuer: \"{}\", audiences: [api]{keys}}}", provider.issuer()));
     let cluster = Cluster::start_with_http(1, &with(""), ", trusted_proxies: [127.0.0.1/32]", "");
+
     // when a canary replaces them with a secret for half of the clients
     let canary = with(", keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]");
     let canary = canary.replace("@UPSTREAM@", &cluster.upstream.address.to_string());
     std::fs::write(cluster.folder.path().join("tried.yaml"), canary).expect("written");
     support::ok(&cluster.run(&["apply", "tried.yaml", "--canary", "50%"]));
+
     // then the provider's tokens are still accepted for the other half
     let bearer = format!("Bearer {}", signer.token(&provider.issuer(), "api", json!({})));
     let status = |client| {
@@ -120,6 +124,7 @@ fn concurrent_changes_all_succeed_unless_they_expect_a_revision() {
     let with =
         |audience| gateway(&format!("main: {{issuer: \"{}\", audiences: [a{audience}]}}", provider.issuer()));
     let cluster = Cluster::start(3, &with(0));
+
     let apply_six = |first: usize, path: &str| {
         let apply = |number: usize| {
             let text = with(number).replace("@UPSTREAM@", "127.0.0.1:1");
@@ -134,6 +139,7 @@ fn concurrent_changes_all_succeed_unless_they_expect_a_revision() {
         statuses.sort_unstable();
         statuses
     };
+
     // when all nodes apply changes concurrently, then conflicting ones are retried automatically
     assert_eq!(apply_six(10, "/v1/document"), [200; 6]);
     assert_eq!(apply_six(20, "/v1/document?expected=7"), [200, 409, 409, 409, 409, 409]);
@@ -161,9 +167,9 @@ fn follow_a_provider() {
         assert_eq!(get(&cluster, node, &Signer::new("old")).status, 401, "signed by another key");
     }
 
-    // when the provider publishes a new key at least 10 s after the last refresh, then a follower accepts the first token that is
-    // signed with it
-    // (A refresh before the configuration was applied fetches nothing, so the fetch of `apply` counts too.)
+    // when the provider publishes a new key at least 10 s after the last refresh, then a follower accepts the
+    // first token that is signed with it (A refresh before the configuration was applied fetches nothing, so
+    // the fetch of `apply` counts too.)
     let is_throttled =
         || provider.fetched_at().last().is_some_and(|at| at.elapsed() < Duration::from_secs(10));
     wait_until("the JWKS may be refreshed", || !is_throttled());

@@ -1,4 +1,5 @@
-//! OIDC login against a scripted provider: which ID tokens begin and renew a session, and what invalidates its cookie.
+//! OIDC login against a scripted provider: which ID tokens begin and renew a session, and what invalidates
+//! its cookie.
 
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -24,6 +25,7 @@ impl Provider {
         let renewals_at_guests = Arc::new(Mutex::new(0));
         let renewals = Mutex::new(0);
         let signer = Signer::new("k");
+
         let service = Upstream::scripted({
             let url = url.clone();
             let claims = claims.clone();
@@ -59,6 +61,7 @@ impl Provider {
                 Behavior::Respond("200 OK", body.to_string())
             }
         });
+
         let url = url.get_or_init(|| format!("http://{}", service.address)).clone();
         Self { url, claims, renewals_at_guests }
     }
@@ -83,20 +86,26 @@ fn gateway(provider: &Provider, upstream: &Upstream, leeway: &str) -> String {
             provider.url
         )
     };
+
     format!(
         "upstreams: {{echo: {{endpoints: [\"http://{}\"]}}}}\n\
          issuers: {{{}, {}}}\n\
          quotas: {{daily: {{key: client, limit: 1/1d}}}}\n\
          routes:\n\
-         - {{name: web, match: {{path: /web}}, upstream: echo, access: {{issuers: [main, guests], login: true, \
+         - {{name: web, match: {{path: /web}}, upstream: echo, access: {{issuers: [main, guests], \
+            login: true, \
            forward_credential: true, credential_from: [{{cookie: token}}]}}}}\n\
-         - {{name: guests, match: {{path: /guests}}, upstream: echo, access: {{issuers: [guests, main], login: true}}}}\n\
-         - {{name: api, match: {{path: /api}}, upstream: echo, access: {{issuers: [main], login: true, scopes: [read], \
+         - {{name: guests, match: {{path: /guests}}, upstream: echo, access: {{issuers: [guests, main], \
+            login: true}}}}\n\
+         - {{name: api, match: {{path: /api}}, upstream: echo, access: {{issuers: [main], login: true, \
+            scopes: [read], \
            forward_credential: true, session_token: access_token}}}}\n\
-         - {{name: admin, match: {{path: /admin}}, upstream: echo, access: {{issuers: [main], login: true, scopes: [admin]}}}}\n\
+         - {{name: admin, match: {{path: /admin}}, upstream: echo, access: {{issuers: [main], login: true, \
+            scopes: [admin]}}}}\n\
          - {{name: home, match: {{path: /home}}, upstream: echo, access: {{issuers: [main], login: true, \
            optional: true, identity_headers: {{x-user: client}}}}}}\n\
-         - {{name: daily, match: {{path: /daily}}, upstream: echo, access: {{issuers: [main], login: true}}, quotas: [daily]}}\n",
+         - {{name: daily, match: {{path: /daily}}, upstream: echo, \
+            access: {{issuers: [main], login: true}}, quotas: [daily]}}\n",
         upstream.address,
         issuer("main"),
         issuer("guests"),
@@ -179,13 +188,16 @@ fn a_session_is_renewed_only_for_its_user_and_at_its_provider() {
     let [first, second, third] =
         [(); 3].map(|()| site.session(json!({"sub": "ann", "iat": now() - 60, "exp": now()})));
     ok(&site.cluster.apply(&gateway(&site.provider, &site.upstream, "0s")));
+
     // then a renewal for the same user is accepted
     site.provider.issues(json!({"sub": "ann"}));
     assert_eq!(site.status(0, "/web", &first), 200);
+
     // and one for another user is not
     site.provider.issues(json!({"sub": "admin"}));
     let response = site.get(0, "/web", &[("cookie", &second)]);
     assert_eq!((response.status, cookies(&response).as_str()), (401, ""));
+
     // but an optional route serves that visitor anonymously, like one without a session
     let valid = site.session(json!({"sub": "ann"}));
     site.provider.issues(json!({"sub": "admin"}));
@@ -193,6 +205,7 @@ fn a_session_is_renewed_only_for_its_user_and_at_its_provider() {
         let response = site.get(0, "/home", &[("cookie", session), ("accept", "text/html")]);
         assert_eq!((response.status, response.body.contains("x-user")), (200, is_known), "{response:?}");
     }
+
     // and a renamed cookie does not take its refresh token to another provider
     assert_eq!(site.status(0, "/guests", &third.replace("session-main", "session-guests")), 401);
     assert_eq!(*site.provider.renewals_at_guests.lock().expect("no panic"), 0);
@@ -204,8 +217,10 @@ fn rotating_the_cookie_key_invalidates_sessions_on_every_node_and_keeps_quotas()
     let mut site = Site::start(3);
     let old = site.session(json!({"sub": "ann"}));
     assert_eq!(site.status(1, "/daily", &old), 200);
+
     // when the key is rotated
     ok(&site.cluster.run(&["cookie-key", "rotate"]));
+
     // then only a new session is valid, also after a restart, and its quota is still spent
     let new = site.session(json!({"sub": "ann"}));
     site.cluster.terminate(2);
@@ -240,11 +255,13 @@ fn nodes_share_one_renewal_and_forward_its_access_token() {
     let session = site.session(json!({"sub": "ann", "iat": now - 60, "exp": now}));
     ok(&site.cluster.apply(&gateway(&site.provider, &site.upstream, "0s")));
     site.provider.issues(json!({"sub": "ann"}));
+
     // when it reaches every node, then the provider sees its refresh token once
     for node in 0..3 {
         let response = site.get(node, "/api", &[("cookie", &session)]);
         assert!(response.body.contains("authorization: Bearer access-1\r\n"), "{response:?}");
     }
+
     // and the session has only the scopes that were granted
     assert_eq!(site.status(0, "/admin", &session), 403);
 }

@@ -62,11 +62,13 @@ fn a_token_is_limited_by_its_role_and_every_change_is_audited() {
     let add = |name: &str, role: &str| ok(&cluster.run(&["operator", "add", name, "--role", role]));
     let (anna, bob, vera) = (add("anna", "owner"), add("bob", "operator"), add("vera", "viewer"));
     let run = |token: &str, args: &[&str]| remote(&cluster, https, token, args);
+
     // then a token is required, and an API key does not count as one
     assert_fails(&run("", &["history"]), "No valid operator token");
     let key = ok(&cluster.run(&["key", "create", "ci"]));
     assert_fails(&run(&key, &["history"]), "No valid operator token");
     assert_fails(&cluster.run(&["key", "delete", "operator.anna"]), "must not begin with \"operator.\"");
+
     // and each token is limited by its role
     assert!(ok(&run(&vera, &["history"])).starts_with("1  "));
     assert_fails(
@@ -83,6 +85,7 @@ fn a_token_is_limited_by_its_role_and_every_change_is_audited() {
     );
     ok(&run(&anna, &["operator", "remove", "bob"]));
     assert_fails(&run(&bob, &["history"]), "No valid operator token");
+
     // and the history and the audit trail name the operator
     let history = ok(&run(&vera, &["history"]));
     assert!(history.lines().next().is_some_and(|line| line.contains("  bob ")), "{history}");
@@ -97,6 +100,7 @@ fn a_token_is_limited_by_its_role_and_every_change_is_audited() {
     ]) {
         assert!(parts.iter().all(|part| line.contains(part)), "{parts:?} are missing in {audit}");
     }
+
     // and a route cannot reach the loopback admin listener
     ok(&run(&anna, &["operator", "add", "bob"]));
     let to_admin = format!(
@@ -109,6 +113,7 @@ routes: [{{name: a, match: {{path: /v1}}, upstream: a, access: public}}]",
     let answer = request(cluster.nodes[0].http, "POST", "/v1/operators", &[], body).expect("the node runs");
     assert_eq!(answer.status, 502, "{answer:?}");
     assert!(ok(&run(&vera, &["operator", "list"])).lines().all(|line| !line.starts_with("eve")));
+
     // and a team's operator is restricted to the team's routes
     let team = ok(&cluster.run(&["operator", "add", "shop", "--team", "rare"]));
     let granted =
@@ -124,6 +129,7 @@ routes: [{{name: a, match: {{path: /v1}}, upstream: a, access: public}}]",
     assert_fails(&run(&team, &["key", "create", "more"]), "may only apply configurations");
     let audit = wait_for_audit(&cluster, "does not belong");
     assert!(audit.contains("refused: Route \"orders\" does not belong"), "{audit}");
+
     // and Prometheus needs no token on the health listener
     let health = support::loopback(health);
     assert!(
@@ -161,15 +167,18 @@ fn a_certificate_or_an_oidc_token_is_limited_by_the_operators_role() {
         &add(&["anna2", "--certificate", "anna"]),
         "Operator \"anna\" already authenticates with certificate anna",
     );
+
     // then a certificate of that CA with the right name may change what its role permits
     ok(&with_certificate("people/anna", &["key", "create", "ci"]));
     assert_fails(
         &with_certificate("people/anna", &["operator", "remove", "anna"]),
         "requires the role owner, but the operator has the role operator",
     );
+
     // and other certificates are rejected
     assert_fails(&with_certificate("people/eve", &["history"]), "no operator has the certificate \"eve\"");
     assert!(!with_certificate("strangers/anna", &["history"]).status.success());
+
     // and tokens still work without a certificate, including OIDC tokens with the right claim
     let vera = ok(&add(&["vera", "--role", "viewer"]));
     ok(&remote(&cluster, https, &vera, &["history"]));
@@ -190,6 +199,7 @@ fn a_certificate_or_an_oidc_token_is_limited_by_the_operators_role() {
     assert_fails(&remote(&cluster, https, &forged, &["history"]), "the token is not valid here");
     wait_until("the operator expires", || !with_certificate("people/eve", &["history"]).status.success());
     assert_fails(&with_certificate("people/eve", &["history"]), "no operator has the certificate \"eve\"");
+
     // and the list and the audit trail show the credentials
     let list = ok(&cluster.run(&["operator", "list"]));
     assert!(
@@ -220,11 +230,13 @@ fn a_certificate_or_an_oidc_token_is_limited_by_the_operators_role() {
         "Changing an issuer that operators log in with",
     );
     assert_fails(&apply(GATEWAY), "Changing an issuer that operators log in with");
+
     // and the stored YAML does not send the next owner to another key file
     std::fs::write(cluster.folder.path().join("copy.jwk"), signer.public_jwk().to_string()).expect("written");
     ok(&apply(&gateway.replace("staff.jwk", "copy.jwk").replace("5/min", "6/min")));
     let shown = ok(&cluster.run(&["show"]));
     assert!(shown.contains("6/min") && !shown.contains("copy.jwk"), "{shown}");
+
     // and an issuer whose tokens reach upstreams cannot authenticate operators
     assert_fails(
         &add(&["otto", "--issuer", "dev"]),

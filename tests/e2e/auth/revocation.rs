@@ -12,9 +12,11 @@ use crate::support::{
 const GATEWAY: &str = "
 upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"]}}
 issuers:
-  dev: {issuer: quorumgate-dev, audiences: [quorumgate], leeway: 0s, keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
+  dev: {issuer: quorumgate-dev, audiences: [quorumgate], leeway: 0s, \
+      keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
 routes:
-  - {name: shop, match: {path: /shop}, upstream: echo, access: {issuers: [dev], api_keys: true, scopes: [read]}}
+  - {name: shop, match: {path: /shop}, upstream: echo, access: {issuers: [dev], api_keys: true, \
+     scopes: [read]}}
   - {name: tokens, match: {path: /tokens}, upstream: echo, access: {issuers: [dev]}}
 ";
 

@@ -1,4 +1,5 @@
-//! `cluster init` never creates a second cluster beside one that it can reach, and two clusters that meet raise an alert.
+//! `cluster init` never creates a second cluster beside one that it can reach, and two clusters that meet
+//! raise an alert.
 
 use rustix::process::Signal;
 
@@ -60,6 +61,7 @@ fn init_on_a_wiped_node_is_refused_even_with_force() {
     let mut cluster = Cluster::start(2, GATEWAY);
     wipe(&mut cluster, 0);
     start(&mut cluster, 0);
+
     // when init runs on it, then it names the existing cluster
     let existing = cluster_id(&cluster, 1);
     let reason = format!("peer node-2 already belongs to cluster {}", existing.as_str().expect("an ID"));
@@ -87,6 +89,7 @@ fn the_named_node_bootstraps_only_after_every_peer_has_confirmed_that_it_has_no_
     for index in 0..3 {
         cluster.edit_file(index, |text| text.replace("cluster:\n", "cluster:\n  bootstrap: node-1\n"));
     }
+
     // when one peer is missing, then no cluster is created until it starts
     [1, 0].into_iter().for_each(|index| start(&mut cluster, index));
     cluster.wait(0, "/livez", "waiting", |_| cluster.log(0).contains("peer node-3 is not running"));
@@ -94,6 +97,7 @@ fn the_named_node_bootstraps_only_after_every_peer_has_confirmed_that_it_has_no_
     start(&mut cluster, 2);
     cluster
         .wait(2, "/v1/rollout", "one of three voters", |response| response.json()["voters"][2].is_string());
+
     // when the named node loses its disk, then it rejoins the same cluster
     let existing = cluster_id(&cluster, 2);
     wipe(&mut cluster, 0);
@@ -108,6 +112,7 @@ fn a_silent_peer_needs_force() {
     let mut cluster = stopped_nodes(2);
     (0..2).for_each(|index| start(&mut cluster, index));
     cluster.signal(1, Signal::STOP);
+
     // then init needs --force
     assert_fails(&cluster.cluster(0, &["init"]), "cannot determine whether peer node-2 belongs to a cluster");
     ok(&cluster.cluster(0, &["init", "--force"]));
@@ -125,6 +130,7 @@ fn init_with_wait_finds_the_cluster_of_a_peer_that_starts_later() {
     let admin = cluster.nodes[0].admin;
     let early = request(admin, "POST", "/v1/cluster/init?require_peers=true", &[], "").expect("a response");
     assert_eq!(early.status, 503, "{}", early.body);
+
     // when init waits while the peer starts
     let folder = cluster.folder.path().to_owned();
     let init = std::thread::spawn(move || {
@@ -132,6 +138,7 @@ fn init_with_wait_finds_the_cluster_of_a_peer_that_starts_later() {
         crate::support::quorumgate(&folder, &["cluster", "init", "--wait", "2m", "--admin", &admin])
     });
     start(&mut cluster, 1);
+
     // then it finds the existing cluster
     assert_fails(&init.join().expect("no panic"), "peer node-2 already belongs to cluster");
 }
@@ -175,6 +182,7 @@ fn two_clusters_that_meet_raise_a_critical_alert_until_one_is_wiped() {
         assert!(warning.contains("warning") && warning.contains(peer), "{warning}");
         cluster.kill(index);
     }
+
     // when both run, then both report it
     (0..2).for_each(|index| start(&mut cluster, index));
     for index in 0..2 {
@@ -186,6 +194,7 @@ fn two_clusters_that_meet_raise_a_critical_alert_until_one_is_wiped() {
             overview["troubles"].as_array().and_then(|all| all.iter().find(|it| it["key"] == "split-brain"));
         assert!(alert.is_some_and(|alert| alert["severity"] == "critical"), "{overview}");
     }
+
     // when one is wiped, then it joins the other and the alert is resolved
     wipe(&mut cluster, 1);
     start(&mut cluster, 1);

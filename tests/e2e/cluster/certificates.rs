@@ -85,6 +85,8 @@ fn certificates_and_their_ca_are_replaced_without_a_lost_leader_or_a_failed_requ
         let token = cluster.token("acme", &[]);
         let before = cluster.terms();
         let leader = cluster.leader();
+
+        // when the certificates and their CA are replaced
         let stop = AtomicBool::new(false);
         let (asked, failed) = std::thread::scope(|scope| {
             let load = scope.spawn(|| cluster.send_load("/many", &token, &stop));
@@ -97,6 +99,7 @@ fn certificates_and_their_ca_are_replaced_without_a_lost_leader_or_a_failed_requ
             }
             ended
         });
+
         // then no request failed, there was no election, and no connection was closed for its certificate
         println!("{asked} requests, {} failed; terms {before:?} -> {:?}", failed.len(), cluster.terms());
         assert!(asked > failed.len(), "no request was served");
@@ -112,6 +115,7 @@ fn certificates_and_their_ca_are_replaced_without_a_lost_leader_or_a_failed_requ
 
 fn rotate(cluster: &Cluster, leader: usize, terms: &[u64]) {
     let names = ["node-1", "node-2", "node-3"];
+
     // when every node's certificate is renewed
     let began = Instant::now();
     let mark = marks(cluster);
@@ -128,6 +132,7 @@ fn rotate(cluster: &Cluster, leader: usize, terms: &[u64]) {
     std::fs::write(pki(cluster, "pki", "ca.pem"), both).expect("written");
     wait_for_log(cluster, terms, &mark, reloaded);
     wait_for_log(cluster, terms, &mark, reconnected(cluster, leader));
+
     // then each gets a certificate from the new one
     let mark = marks(cluster);
     for name in names {
@@ -137,11 +142,13 @@ fn rotate(cluster: &Cluster, leader: usize, terms: &[u64]) {
     }
     wait_for_log(cluster, terms, &mark, reloaded);
     wait_for_log(cluster, terms, &mark, reconnected(cluster, leader));
+
     // then no node trusts the old one
     let mark = marks(cluster);
     std::fs::write(pki(cluster, "pki", "ca.pem"), new_ca).expect("written");
     wait_for_log(cluster, terms, &mark, reloaded);
     wait_for_log(cluster, terms, &mark, reconnected(cluster, leader));
+
     // and every connection is verified against it; nothing should happen, so there is no event to wait for
     std::thread::sleep(REVERIFIED_WITHIN);
 }
@@ -162,10 +169,12 @@ fn invalid_files_are_rejected_by_name_and_an_approaching_expiry_is_reported() {
     assert!(message.contains("the previous certificates stay active until this is fixed"), "{message}");
     assert!(expires_in(&cluster, 0) > DAY * 700);
     cluster.wait_for_log(0, "rejected new certificate files");
+
     // when it does not match its key, then the key is named
     run_pki(&cluster, &["pki", "--out", "other", "node-1"]);
     std::fs::copy(pki(&cluster, "other", "node-1.pem"), &certificate).expect("copied");
     wait_for_certificate(&cluster, 0, "degraded", "node-1.key: ");
+
     // when both are from an untrusted CA, then that is reported
     std::fs::copy(pki(&cluster, "other", "node-1.key"), pki(&cluster, "pki", "node-1.key")).expect("copied");
     wait_for_certificate(&cluster, 0, "degraded", "not signed by any CA in the CA file");

@@ -38,7 +38,8 @@ fn revert(cluster: &mut Cluster, index: usize) {
     std::fs::rename(snapshot(cluster, index), data(cluster, index)).expect("moved");
 }
 
-/// Configures a machine with the name and certificate of `original`, and its own addresses and data directory.
+/// Configures a machine with the name and certificate of `original`, and its own addresses and data
+/// directory.
 fn configure_twin(cluster: &mut Cluster, original: usize) -> usize {
     let twin = cluster.configure_node(3, "");
     let own = &cluster.nodes[twin].name;
@@ -56,7 +57,8 @@ fn a_reverted_follower_keeps_its_data_until_it_has_rejoined_with_a_new_id() {
 }
 
 fn revert_a_follower() {
-    // given a follower that has acknowledged entries since a snapshot of its machine, because the third node is down
+    // given a follower that has acknowledged entries since a snapshot of its machine, because the third node
+    // is down
     let mut cluster = Cluster::start(3, &gateway_with_stock());
     take_snapshots(&mut cluster);
     let token = cluster.token("acme", &[]);
@@ -66,13 +68,16 @@ fn revert_a_follower() {
     assert_eq!(cluster.decided(1, "/stock", &token).status, 200);
     let follower = 3 - cluster.leader();
     let old_id = cluster.status(follower)["node"]["raft_id"].as_u64().expect("an ID");
+
     // when it is reverted
     revert(&mut cluster, follower);
     cluster.start_node(follower);
+
     // then it exits with a code that makes a service manager start it again
     let exit = poll(TIMEOUT, || cluster.exit_status(follower));
     assert_timing!(exit.is_ok() || cluster.term(3 - follower) == term, "there was an election");
     assert_eq!(exit.expect("the follower exits").code(), Some(75));
+
     // and it keeps its data while the others have no majority, even if its file lists no peers
     cluster.edit_file(follower, |text| {
         let is_peer = |line: &&str| line.starts_with("  peers:") || line.starts_with("    node-");
@@ -82,6 +87,7 @@ fn revert_a_follower() {
     cluster.wait(follower, "/livez", "running", |response| response.status == 200);
     assert_fails(&cluster.cluster(follower, &["init", "--force"]), "reverted to an earlier copy");
     assert!(data(&cluster, follower).join("raft.redb").exists());
+
     // and then it votes under a new ID
     cluster.start_node(0);
     cluster.wait(follower, "/readyz/startup", "a voter", |response| response.status == 200);
@@ -122,6 +128,7 @@ fn start_second_machines() {
     let twin_data = data(&cluster, twin);
     let conflict = format!("node node-3 is already running at {}", cluster.nodes[2].peers);
     let id = cluster.status(2)["node"]["raft_id"].as_u64().expect("an ID");
+
     // With a copy of the disk, it finds the member at the stored address.
     copy_data(&mut cluster, 2, &twin_data);
     cluster.start_node(twin);
@@ -129,6 +136,7 @@ fn start_second_machines() {
     assert_timing!(exit.is_ok(), "the member did not respond to its twin in time");
     assert_eq!(exit.expect("the twin exits").code(), Some(2));
     cluster.wait_for_log(twin, &conflict);
+
     // With an empty disk, the other members reject it, even while the member restarts.
     std::fs::remove_dir_all(twin_data).expect("removed");
     cluster.start_node(twin);

@@ -19,6 +19,7 @@ fn a_disk_fills_up(on_the_leader: bool) {
     cluster.spend(4, "/hourly", &token);
     let leader = cluster.leader();
     let victim = if on_the_leader { leader } else { (leader + 1) % 3 };
+
     // when one node's disk is full, while requests come to all
     cluster.fill_disk(victim);
     write_a_large_entry(&cluster);
@@ -28,6 +29,7 @@ fn a_disk_fills_up(on_the_leader: bool) {
             let _ = cluster.try_get(index, "/many", Some(&token));
         }
     });
+
     // then it exits with code 74, and its last line says what failed and what to do
     assert_eq!(ended.code(), Some(74), "{}", cluster.log(victim));
     let log = cluster.log(victim);
@@ -36,6 +38,7 @@ fn a_disk_fills_up(on_the_leader: bool) {
     for part in ["quorumgate: data directory ", data.as_str(), "File too large", "free up disk space"] {
         assert!(last.contains(part), "{part:?} in {last:?}\n{log}");
     }
+
     // and the others have a leader, and accept a change
     let survivors = [(victim + 1) % 3, (victim + 2) % 3];
     for survivor in survivors {
@@ -51,11 +54,14 @@ fn a_disk_fills_up(on_the_leader: bool) {
     let output = String::from_utf8_lossy(&applied.stdout).into_owned();
     let named = output.contains(&format!("{} has not confirmed it", cluster.nodes[victim].name));
     assert!(applied.status.success() && named, "{applied:?}");
+
     // when there is room again
     cluster.start_node(victim);
+
     // then the node restarts on its disk, and receives the change
     cluster.wait_until_ready();
     assert_eq!(cluster.status(victim)["revision"], 2);
+
     // and over all that time, no token of the hour was spent twice
     let before = cluster.upstream.served();
     let after: Vec<u16> = (0..30).map(|n| cluster.decided(n % 3, "/hourly", &token).status).collect();
@@ -77,17 +83,21 @@ fn a_follower_with_a_full_disk_exits_and_the_others_continue() {
 fn startup_reports_a_full_disk_and_a_port_in_use() {
     // given a node
     let mut cluster = Cluster::start(1, GATEWAY);
+
     // when a second process is started from its file
     let run = ["run", "--config", "node-1.yaml"];
     let second = support::quorumgate(cluster.folder.path(), &run);
+
     // then it exits with the code for invalid configuration
     assert_eq!(second.status.code(), Some(2));
     let output = String::from_utf8_lossy(&second.stderr).into_owned();
     assert!(output.contains("choose another address, or stop the process that uses this one"), "{output}");
+
     // when the first is started again on a full disk
     cluster.terminate(0);
     cluster.start_node_with_full_disk(0);
     let ended = cluster.wait_for_exit(0, |_| {});
+
     // then it exits with the code for a disk failure
     assert_eq!(ended.code(), Some(74), "{}", cluster.log(0));
     cluster.wait_for_log(0, "checking for free space: File too large");

@@ -44,10 +44,12 @@ fn lose(cluster: &Cluster, leader: usize, signal: Signal, tokens: &[String]) -> 
         }
         failed
     };
+
     let a_few_more = || {
         let enough = served.load(SeqCst) + 4 * tokens.len();
         wait_until("more requests are served", || served.load(SeqCst) >= enough);
     };
+
     std::thread::scope(|scope| {
         let _end = Defer(|| stop.store(true, SeqCst));
         let ask = &ask;
@@ -56,12 +58,14 @@ fn lose(cluster: &Cluster, leader: usize, signal: Signal, tokens: &[String]) -> 
             .zip(others.iter().cycle())
             .map(|(token, node)| scope.spawn(move || ask(*node, token)))
             .collect();
+
         a_few_more();
         cluster.signal(leader, signal);
         wait_until("another node leads", || {
             others.iter().any(|node| cluster.status(*node)["role"] == "leader")
         });
         a_few_more();
+
         stop.store(true, SeqCst);
         clients.into_iter().flat_map(|client| client.join().expect("no panic")).collect()
     })

@@ -16,18 +16,22 @@ fn sigterm_makes_a_leader_transfer_leadership_and_return_its_leases() {
         let leader = cluster.leader();
         let full = Instant::now();
         let spent = cluster.hold_some_stock(leader, &token);
+
         // when it gets SIGTERM
         let ended = cluster.terminate(leader);
+
         // then it exits with code 0, and another node leads
         let log = cluster.log(leader);
         assert_eq!(ended.code(), Some(0), "{log}");
         let heir = cluster.leader();
         assert_ne!(heir, leader);
+
         // and exactly the unspent tokens are available to the others
         let survivor = (0..3).find(|node| *node != leader).expect("two are left");
         let left = cluster.rest_of_stock(survivor, &token);
         let most = 100 + support::refilled(full, Duration::from_secs(60));
         support::assert_admitted(spent + left, 100..=most);
+
         // and no step of the shutdown timed out
         check_speed!(!log.contains("timed out"), "{log}");
     });
@@ -47,6 +51,7 @@ fn stop_a_leaving_node_that_cannot_be_removed(told_first: bool) {
         until_decided(|| format!("{:?}", send()))
     });
     wait_until("the request reaches the upstream", || cluster.upstream.served() != served);
+
     // when it is told to stop and to leave, and the other nodes die before it has finished
     if told_first {
         cluster.signal(leaver, Signal::TERM);
@@ -59,6 +64,7 @@ fn stop_a_leaving_node_that_cannot_be_removed(told_first: bool) {
     others.into_iter().for_each(|other| cluster.kill(other));
     cluster.signal(leaver, Signal::TERM);
     cluster.upstream.release_slow_requests();
+
     // then it exits normally without waiting for them
     let ended = cluster.wait_for_exit(leaver, |_| ());
     assert_eq!(ended.code(), Some(0), "{}", cluster.log(leaver));

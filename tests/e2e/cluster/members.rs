@@ -59,6 +59,7 @@ impl Load {
     fn on(cluster: &Cluster, index: usize, seen: &Arc<Mutex<Seen>>) -> Self {
         let (stop, steady) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
         let (to, name) = (cluster.nodes[index].http, cluster.nodes[index].name.clone());
+
         let client = |tenant: &'static str, path: &'static str, pause: Duration| {
             let bearer = format!("Bearer {}", cluster.token(tenant, &[]));
             let (seen, stop, name) = (seen.clone(), stop.clone(), name.clone());
@@ -89,6 +90,7 @@ impl Load {
                 }
             })
         };
+
         let mut threads = vec![client("steady", "/patient", Duration::from_millis(250))];
         threads.extend((0..GREEDY).map(|_| client("greedy", "/tight", Duration::from_millis(20))));
         Self { seen: seen.clone(), steady, stop, threads }
@@ -192,6 +194,7 @@ fn join_and_leave(seen: Arc<Mutex<Seen>>) {
     // given a cluster of one node
     let mut cluster = Cluster::start(1, &gateway());
     let mut loads = std::collections::BTreeMap::new();
+
     // when four more start in turn and become voters
     for _ in 0..4 {
         let index = cluster.add_node();
@@ -204,6 +207,7 @@ fn join_and_leave(seen: Arc<Mutex<Seen>>) {
         }
     }
     wait_until("node-4 knows five voters", || voters(&cluster, 3).len() == 5);
+
     // and every node has load for long enough that its leases adapt
     loads.values().for_each(Load::settle);
     support::assert_fails(&cluster.cluster(2, &["leave", "node-9"]), "there is no member node-9");
@@ -214,10 +218,12 @@ fn join_and_leave(seen: Arc<Mutex<Seen>>) {
     assert!(text.contains("leave node-1") && text.ends_with("done\n"), "{text}");
     assert_eq!(cluster.wait_for_exit(0, |_| ()).code(), Some(0), "{}", cluster.log(0));
     let term = cluster.term(cluster.leader());
+
     // and another one through a different node
     let text = said(&cluster.cluster(4, &["leave", "node-2"]));
     assert!(text.ends_with("done\n"), "{text}");
     assert_eq!(cluster.wait_for_exit(1, |_| ()).code(), Some(0), "{}", cluster.log(1));
+
     // then the status shows three members
     wait_until("node-4 knows the remaining voters", || voters(&cluster, 3) == ["node-3", "node-4", "node-5"]);
     let status = wait_until("the cluster is healthy", || {
@@ -241,6 +247,7 @@ fn join_and_leave(seen: Arc<Mutex<Seen>>) {
     assert_ne!(heir, leader);
     cluster.start_node(leader);
     cluster.wait_until_ready();
+
     // then tenants within their limit saw no error, and no limit was exceeded
     for (_, load) in loads {
         load.stop();
@@ -253,6 +260,7 @@ fn join_and_leave(seen: Arc<Mutex<Seen>>) {
         assert_eq!(cluster.wait_for_exit(gone, |_| ()).code(), Some(2), "{}", cluster.log(gone));
         assert!(cluster.log(gone).contains("was removed from cluster"), "{}", cluster.log(gone));
     }
+
     // and neither is a second process on a directory that is in use
     let file = std::fs::read_to_string(cluster.folder.path().join("node-4.yaml")).expect("readable");
     let node = &cluster.nodes[3];
@@ -274,9 +282,11 @@ fn all_nodes_are_replaced_and_one_moves_under_load_without_errors() {
     let mut loads: std::collections::BTreeMap<usize, Load> =
         (0..3).map(|index| (index, Load::on(&cluster, index, &seen))).collect();
     loads.values().for_each(Load::settle);
+
     let unknown = cluster.cluster(0, &["replace", "node-9", "node-1"]);
     let why = String::from_utf8_lossy(&unknown.stderr).into_owned();
     assert!(unknown.status.code() == Some(2) && why.contains("there is no member node-9"), "{why}");
+
     for old in 0..3 {
         // when a new node joins, takes load, and replaces a drained one
         let new = cluster.add_node();
@@ -288,6 +298,7 @@ fn all_nodes_are_replaced_and_one_moves_under_load_without_errors() {
         loads.remove(&old).expect("it has clients").stop();
         let (from, to) = (cluster.nodes[old].name.clone(), cluster.nodes[new].name.clone());
         let text = said(&cluster.cluster(new, &["replace", &from, &to]));
+
         // then the command prints each step, and the old node exits
         assert!(text.contains(&format!("replace {from} by {to}: ")) && text.ends_with("\ndone\n"), "{text}");
         assert_eq!(cluster.wait_for_exit(old, |_| ()).code(), Some(0), "{}", cluster.log(old));
@@ -296,6 +307,7 @@ fn all_nodes_are_replaced_and_one_moves_under_load_without_errors() {
         expected.sort_unstable();
         assert_eq!(voters(&cluster, new), expected);
     }
+
     // when the leader of the three new ones is stopped, and comes back at another address
     let mover = cluster.leader();
     loads.remove(&mover).expect("it has clients").stop();
@@ -305,6 +317,7 @@ fn all_nodes_are_replaced_and_one_moves_under_load_without_errors() {
     let name = cluster.nodes[mover].name.clone();
     let text = said(&cluster.cluster(mover, &["join"]));
     assert!(text.ends_with(&format!("{name} is a voter\n")), "{text}");
+
     // then all three know the new address, and it serves and can form a quorum with one other node
     for index in 3..6 {
         cluster.wait(index, "/v1/status", "told of the new address", |answer| {
@@ -318,6 +331,7 @@ fn all_nodes_are_replaced_and_one_moves_under_load_without_errors() {
     let load = Load::on(&cluster, mover, &seen);
     load.settle();
     loads.insert(mover, load);
+
     let third = (3..6).find(|index| *index != mover && *index != cluster.leader()).expect("one of three");
     loads.remove(&third).expect("it has clients").stop();
     assert_eq!(cluster.terminate(third).code(), Some(0), "{}", cluster.log(third));
@@ -326,6 +340,7 @@ fn all_nodes_are_replaced_and_one_moves_under_load_without_errors() {
     let warning = format!("{} has not confirmed it", cluster.nodes[third].name);
     let is_named = String::from_utf8_lossy(&applied.stdout).contains(&warning);
     assert!(applied.status.success() && is_named, "{applied:?}");
+
     for (_, load) in loads {
         load.stop();
     }
@@ -342,14 +357,17 @@ fn a_node_that_was_paused_during_its_removal_exits_without_disrupting_the_cluste
         let asked = (gone + 1) % 3;
         assert_eq!(cluster.decided(gone, "/many", &token).status, 200);
         cluster.signal(gone, rustix::process::Signal::STOP);
+
         // when it is removed, without a long wait
         let name = format!("node-{}", gone + 1);
         let text = said(&cluster.cluster(asked, &["leave", &name]));
         assert!(text.ends_with("done\n"), "{text}");
         assert_timing!(text.contains("handing back leases"), "the command missed a step: {text}");
         let before = cluster.status(asked);
+
         // and resumes
         cluster.signal(gone, rustix::process::Signal::CONT);
+
         // then it exits normally, and logs the reason
         assert_eq!(cluster.wait_for_exit(gone, |_| ()).code(), Some(0), "{}", cluster.log(gone));
         assert!(
@@ -357,6 +375,7 @@ fn a_node_that_was_paused_during_its_removal_exits_without_disrupting_the_cluste
             "{}",
             cluster.log(gone)
         );
+
         // and the others keep their leader and term
         let after = cluster.status(asked);
         assert_timing!(
@@ -364,6 +383,7 @@ fn a_node_that_was_paused_during_its_removal_exits_without_disrupting_the_cluste
             "from {before} to {after}"
         );
         assert_eq!(cluster.decided(asked, "/many", &token).status, 200);
+
         // and with an empty directory it rejoins under a new Raft ID
         std::fs::rename(cluster.folder.path().join("data").join(&name), cluster.folder.path().join("aside"))
             .expect("moved aside");
@@ -389,13 +409,16 @@ fn a_leaving_member_returns_unspent_tokens_and_finishes_its_requests() {
         wait_until("the request reaches the upstream", || cluster.upstream.served() >= 1);
         let full = Instant::now();
         let spent = cluster.hold_some_stock(leader, &token);
+
         // when it leaves
         let name = cluster.nodes[leader].name.clone();
         let text = said(&cluster.cluster((leader + 1) % 3, &["leave", &name]));
         assert!(text.ends_with("done\n"), "{text}");
         assert_eq!(cluster.wait_for_exit(leader, |_| ()).code(), Some(0), "{}", cluster.log(leader));
+
         // then the request completed, although its upstream takes a second
         assert_eq!(slow.join().expect("no panic").status, 504);
+
         // and exactly the unspent tokens are available to the others
         let survivor = (0..3).find(|node| *node != leader).expect("two are left");
         let left = cluster.rest_of_stock(survivor, &token);

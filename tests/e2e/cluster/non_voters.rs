@@ -8,9 +8,11 @@ use crate::support::{Cluster, assert_fails, ok, quorumgate};
 const GATEWAY: &str = "
 upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"]}}
 issuers:
-  dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
+  dev: {issuer: quorumgate-dev, audiences: [quorumgate], \
+      keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
 quotas: {stock: {key: tenant, limit: 20, period: never}}
-routes: [{name: stock, match: {path: /stock}, upstream: echo, access: {issuers: [dev], scopes: []}, quotas: [stock]}]
+routes: [{name: stock, match: {path: /stock}, upstream: echo, access: {issuers: [dev], scopes: []}, \
+    quotas: [stock]}]
 ";
 
 /// Starts a node with the certificate of non-voters, and applies `edit` to its configuration.
@@ -40,10 +42,12 @@ fn non_voters_share_a_quota_change_nothing_and_leave_without_a_loss() {
     cluster.wait_until_ready();
     assert_eq!(ok(&cluster.cluster(0, &["status"])).matches(" non-voter ").count(), 2);
     assert_fails(&cluster.cluster(first, &["leave", "node-1"]), "read-only");
+
     // when all serve requests, and the non-voters are stopped
     let token = cluster.token("acme", &[]);
     cluster.spend(9, "/stock", &token);
     assert!(cluster.terminate(first).success() && cluster.terminate(second).success());
+
     // then they are no members, and exactly the rest of the quota is left
     cluster.wait(0, "/v1/status", "alone", |response| non_voters(&response.json()).is_empty());
     assert!(cluster.log(first).contains("left the cluster"));
@@ -58,10 +62,12 @@ fn a_silent_non_voter_gives_way_to_its_namesake_and_rejoins_by_itself() {
     cluster.wait_until_ready();
     let before = non_voters(&cluster.status(0));
     cluster.signal(paused, Signal::STOP);
+
     // when another one starts with its name, then that one takes its place
     let namesake = start_non_voter(&mut cluster, |text| text.replace("name: node-3", "name: node-2"));
     cluster.wait(namesake, "/readyz", "ready", |response| response.status == 200);
     assert!(cluster.terminate(namesake).success());
+
     // and when the first one continues, it serves requests as a new member
     cluster.signal(paused, Signal::CONT);
     cluster.wait(paused, "/v1/status", "a new member", |response| {

@@ -11,6 +11,7 @@ use crate::support::{self, Cluster, GATEWAY, check_speed, wait_until};
 fn a_paused_follower_does_not_spend_expired_leases() {
     support::retry_on_stall(|| {
         let statuses = pause(|leader| (leader + 1) % 3);
+
         // and there was always a leader, so requests were decided; a stall of this machine may leave one
         // undecided
         let undecided: usize = statuses.range(500..).map(|(_, count)| count).sum();
@@ -42,6 +43,7 @@ fn pause(whom: impl Fn(usize) -> usize) -> BTreeMap<u16, usize> {
     let mut count =
         |statuses: &[u16]| statuses.iter().for_each(|status| *all.entry(*status).or_default() += 1);
     (0..3).for_each(|node| count(&send(node, 20)));
+
     // when one is paused for ten seconds and then resumes
     let paused = whom(cluster.leader());
     cluster.signal(paused, Signal::STOP);
@@ -66,6 +68,7 @@ fn pause(whom: impl Fn(usize) -> usize) -> BTreeMap<u16, usize> {
     for _ in 0..20 {
         (0..3).for_each(|node| count(&send(node, 10)));
     }
+
     // then the cluster stayed within the bound, with high utilization
     let bound = 100.0 + 100.0 * 1.001 * start.elapsed().as_secs_f64();
     let admitted = all.get(&200).copied().unwrap_or(0);
@@ -80,6 +83,7 @@ fn pause(whom: impl Fn(usize) -> usize) -> BTreeMap<u16, usize> {
     assert!(admitted as f64 <= bound, "admitted {admitted}, bound {bound}");
     let expected = bound.min(all.values().sum::<usize>() as f64);
     check_speed!(admitted as f64 >= expected / 2.0, "the cluster served only {admitted} of {expected}");
+
     // and the paused node serves again
     wait_until("the resumed node serves", || send(paused, 1) == [200]);
     meanwhile

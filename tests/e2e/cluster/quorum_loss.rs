@@ -21,7 +21,8 @@ const NODES: f64 = 3.0;
 const DOCUMENT: &str = "
 upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"]}}
 issuers:
-  dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
+  dev: {issuer: quorumgate-dev, audiences: [quorumgate], \
+      keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
 quotas:
   deny: {key: route, limit: 30/s, burst: 90}
   share: {key: route, limit: 30/s, burst: 90, on_quorum_loss: local-share}
@@ -31,10 +32,14 @@ quotas:
 routes:
   - {name: public-deny, match: {path: /public-deny}, upstream: echo, access: public, quotas: [deny]}
   - {name: public-share, match: {path: /public-share}, upstream: echo, access: public, quotas: [share]}
-  - {name: token-deny, match: {path: /token-deny}, upstream: echo, access: {issuers: [dev]}, quotas: [known-deny]}
-  - {name: token-share, match: {path: /token-share}, upstream: echo, access: {issuers: [dev]}, quotas: [known-share]}
-  - {name: stale-deny, match: {path: /stale-deny}, upstream: echo, access: {issuers: [dev], serve_stale_for: 1h}, quotas: [known-deny]}
-  - {name: stale-share, match: {path: /stale-share}, upstream: echo, access: {issuers: [dev], serve_stale_for: 1h}, quotas: [known-share]}
+  - {name: token-deny, match: {path: /token-deny}, upstream: echo, access: {issuers: [dev]}, \
+     quotas: [known-deny]}
+  - {name: token-share, match: {path: /token-share}, upstream: echo, access: {issuers: [dev]}, \
+     quotas: [known-share]}
+  - {name: stale-deny, match: {path: /stale-deny}, upstream: echo, \
+     access: {issuers: [dev], serve_stale_for: 1h}, quotas: [known-deny]}
+  - {name: stale-share, match: {path: /stale-share}, upstream: echo, \
+     access: {issuers: [dev], serve_stale_for: 1h}, quotas: [known-share]}
   - {name: slow, match: {path: /slow-share}, upstream: echo, access: public, quotas: [slow]}
   - {name: free, match: {path: /free}, upstream: echo, access: public}
 ";
@@ -185,6 +190,7 @@ impl Outage {
             ("healed, first second", self.healed, self.healed + Duration::from_secs(1)),
             ("healed, later", self.healed + Duration::from_secs(1), self.healed + far),
         ];
+
         for (phase, from, to) in phases {
             println!("{phase}");
             for route in ROUTES {
@@ -199,6 +205,7 @@ impl Outage {
                 println!("    {route:13} {}", counts.join(", "));
             }
         }
+
         let first = |route: &str| {
             let later = self.seen.iter().filter(|seen| seen.route == route && seen.sent > self.healed);
             later.filter(|seen| seen.is_admitted()).map(|seen| seen.answered).min()
@@ -268,6 +275,7 @@ impl Outage {
             }
             assert_timing!(self.between(route, settled, self.healed).count() > 0, "{route} was asked");
         };
+
         // With `deny`, every request is undecided. A stale view rejects tokens whatever the quota says,
         // unless the route allows them.
         all("public-deny", &["503 quota-undecided"]);
@@ -276,6 +284,7 @@ impl Outage {
         all("token-share", &["503 stale-view"]);
         all("public-share", &["200", "503 quota-undecided"]);
         all("stale-share", &["200", "503 quota-undecided"]);
+
         // Until its view lease expires, a node rejects from its replica (docs/internals/over-limit.md). The
         // load is within the limit, so a bucket is empty only if a stall has let its leases expire.
         for seen in self.seen.iter().filter(|seen| seen.sent > self.lost && seen.answered < self.healed) {
@@ -283,6 +292,7 @@ impl Outage {
             assert!(!is_rejected || seen.sent < settled, "a 429 without a view lease: {seen:?}");
             check_speed!(!is_rejected, "a bucket was empty when the quorum was lost: {seen:?}");
         }
+
         for seen in self.seen.iter().filter(|seen| seen.what.starts_with("503")) {
             assert_eq!(
                 seen.retry_after,
@@ -290,6 +300,7 @@ impl Outage {
                 "a token of a share of 10/s comes within the second: {seen:?}"
             );
         }
+
         // The share is used.
         for route in ["public-share", "stale-share"] {
             let given = self.admitted_alone(route);
@@ -390,8 +401,10 @@ fn a_node_that_rejects_requests_without_a_leader_reports_degraded() {
     let mut cluster = Cluster::start(3, DOCUMENT);
     let alone = cluster.leader();
     (0..3).filter(|node| *node != alone).for_each(|node| cluster.kill(node));
+
     // when it rejects its first request, well before it considers the quorum lost
     assert_eq!(what(&cluster.get(alone, "/slow-share/1", None)), "503 quota-undecided");
+
     // then it reports that
     let health = cluster.admin(alone, "/readyz").json();
     assert_eq!(health["components"]["quotas"]["status"], "degraded", "{health}");
@@ -416,6 +429,7 @@ fn a_node_that_fails_closed_and_restarts_alone_serves_its_last_revision_after_a_
     cluster.wait(0, "/readyz", "waiting for a leader", |answer| {
         answer.status == 503 && answer.body.contains("not confirmed by a leader")
     });
+
     // when it gets requests from startup on
     let first = wait_until("the port opens", || {
         // then its port is closed while it waits
@@ -423,6 +437,7 @@ fn a_node_that_fails_closed_and_restarts_alone_serves_its_last_revision_after_a_
             .try_get(0, "/free", None)
             .inspect_err(|error| assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused, "{error}"))
     });
+
     // and it serves the revision on its disk, no sooner than 30 s after startup
     assert_eq!(what(&first), "200");
     assert!(begun.elapsed() >= Duration::from_secs(30), "{:?}", begun.elapsed());
@@ -433,8 +448,10 @@ fn a_node_that_fails_closed_and_restarts_alone_serves_its_last_revision_after_a_
     let readyz = cluster.admin(0, "/readyz");
     let detail = readyz.json()["components"]["view"]["detail"].to_string();
     assert!(detail.contains("serving revision 1 from disk"), "{detail}");
+
     // and accepts no token
     assert_eq!(what(&cluster.get(0, "/token-share/1", Some(&token))), "503 stale-view");
+
     // and it recovers as soon as the others return
     cluster.start_node(1);
     cluster.start_node(2);

@@ -22,17 +22,20 @@ fn one_disk_of_three_recovers_the_configuration_and_quota_usage() {
     };
     let (done, message) = recover(&cluster, "--i-have-lost-the-majority");
     assert!(!done && message.contains("must be stopped"), "{message}");
+
     // when two disks are lost, one of which turns up again later
     (0..3).for_each(|index| cluster.kill(index));
     let data = cluster.folder.path().join("data");
     std::fs::remove_dir_all(data.join("node-1")).expect("removed");
     std::fs::rename(data.join("node-2"), data.join("lost")).expect("moved");
+
     // then recovery of the third requires confirmation
     let (done, message) = run(&cluster, &["cluster", "recover", "--config", "node-3.yaml"]);
     assert!(
         !done && message.contains("--inspect") && message.contains("--i-have-lost-the-majority"),
         "{message}"
     );
+
     // and it can be inspected
     let (done, message) = recover(&cluster, "--inspect");
     assert!(
@@ -40,6 +43,7 @@ fn one_disk_of_three_recovers_the_configuration_and_quota_usage() {
         "{message}"
     );
     assert_eq!(message.matches("voter").count(), 3, "{message}");
+
     // when it is recovered, and the nodes start
     let (done, message) = recover(&cluster, "--i-have-lost-the-majority");
     assert!(
@@ -60,16 +64,19 @@ fn one_disk_of_three_recovers_the_configuration_and_quota_usage() {
         });
         assert_eq!(cluster.status(index)["revision"], 2);
     }
+
     // then spent tokens stay spent
     let before = cluster.upstream.served();
     let after: Vec<u16> = (0..30).map(|n| cluster.decided(n % 3, "/hourly", &token).status).collect();
     let admitted = cluster.upstream.served() - before;
     assert!(admitted <= 6, "4 and {admitted} of 10 were admitted: {after:?}");
+
     // when the other old disk turns up again
     cluster.kill(1);
     std::fs::remove_dir_all(data.join("node-2")).expect("removed");
     std::fs::rename(data.join("lost"), data.join("node-2")).expect("moved");
     cluster.start_node(1);
+
     // then it is rejected, and its log says why and what to do
     cluster.wait(1, "/readyz", "unready", |answer| answer.status == 503);
     wait_until("the node logs what to do", || {
@@ -86,6 +93,7 @@ upstreams: {}
 quotas: {yearly: {key: route, limit: 10000, period: year}}
 routes: [{name: all, match: {path: /}, respond: {status: 200}, access: public, quotas: [yearly]}]
 ";
+
     // given a node that has served one request with a quorum, and 40 without
     let mut cluster = Cluster::start(3, FAIL_OPEN);
     let serve_one = |cluster: &Cluster| wait_until("a 200", || cluster.get(2, "/", None).status == 200);

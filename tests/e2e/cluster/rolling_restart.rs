@@ -157,7 +157,8 @@ fn client(balancer: &Balancer, token: &str, stop: &AtomicBool) -> (usize, Vec<St
 
 fn gateway() -> String {
     let quotas = "quotas:\n  lots: {key: tenant, limit: 100000/s}\n";
-    let routes = "routes:\n  - {name: lots, match: {path: /lots}, upstream: echo, access: {issuers: [dev], scopes: []}, \
+    let routes = "routes:\n  \
+                  - {name: lots, match: {path: /lots}, upstream: echo, access: {issuers: [dev], scopes: []}, \
                   quotas: [lots]}\n  - {name: free, match: {path: /free}, upstream: echo, access: public}\n";
     GATEWAY.replace("quotas:\n", quotas).replace("routes:\n", routes)
 }
@@ -183,6 +184,7 @@ fn a_rolling_restart_under_load_loses_no_request() {
                 wait_until("more requests are served", || balancer.served.load(SeqCst) >= enough);
             };
             serve_more();
+
             // when every node is restarted, one after the other
             for node in 0..3 {
                 let ended = cluster.terminate(node);
@@ -197,6 +199,7 @@ fn a_rolling_restart_under_load_loses_no_request() {
                 (count + more, [failed, worse].concat())
             })
         });
+
         // then none has failed
         let rate = count as f64 / begun.elapsed().as_secs_f64();
         println!("{} of {count} requests failed, at {rate:.0} a second", failed.len());
@@ -217,9 +220,11 @@ fn nodes_that_stop_together_do_not_wait_for_each_other() {
         let mut cluster = Cluster::start(3, &gateway());
         let token = cluster.token("acme", &[]);
         cluster.spend(30, "/lots", &token);
+
         // when all are told to stop
         (0..3).for_each(|node| cluster.signal(node, Signal::TERM));
         let ended: Vec<_> = (0..3).map(|node| cluster.wait_for_exit(node, |_| ())).collect();
+
         // then they exit normally, and no wait for a peer times out
         for (node, ended) in ended.iter().enumerate() {
             assert_eq!(ended.code(), Some(0), "{}", cluster.log(node));
@@ -239,17 +244,21 @@ fn a_draining_node_serves_until_a_second_signal() {
     wait_until("the health port reports it as ready", || ask("/readyz").body == "{\"status\":\"ready\"}");
     assert_eq!(ask("/readyz").status, 200);
     assert_eq!((ask("/readyz/tokens").status, ask("/v1/status").status), (200, 404));
+
     // when it is told to stop
     cluster.signal(0, Signal::TERM);
+
     // then it reports that it is not ready
     cluster.wait(0, "/readyz", "draining", |answer| answer.status == 503 && answer.body.contains("draining"));
     assert_eq!([ask("/livez").status, ask("/readyz").status, ask("/readyz/tokens").status], [200, 503, 503]);
+
     // and still serves, closing each connection after the response
     let head = "GET /free HTTP/1.1\r\nhost: api.example\r\n\r\n";
     let mut stream = TcpStream::connect(cluster.nodes[0].http).expect("it accepts connections");
     let answer = round_trip(&mut stream, head).expect("a response");
     assert!(answer.starts_with("HTTP/1.1 200 ") && answer.contains("connection: close"), "{answer}");
     assert_eq!(stream.read(&mut [0]).expect("the end"), 0);
+
     // and exits at once on a second signal
     cluster.signal(0, Signal::TERM);
     assert_eq!(cluster.wait_for_exit(0, |_| ()).code(), Some(0), "{}", cluster.log(0));

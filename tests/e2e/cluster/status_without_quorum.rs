@@ -31,10 +31,12 @@ fn status_reports_a_lost_quorum() {
         let output = wait_for_status(&cluster, node, 0);
         assert!(output.contains(&format!("leader    node-{}\n", leader + 1)), "{output}");
     }
+
     for survivor in [leader, (leader + 1) % 3] {
         // when two are killed
         let others: Vec<usize> = (0..3).filter(|node| *node != survivor).collect();
         others.iter().for_each(|node| cluster.kill(*node));
+
         // then the third reports no quorum, no leader, and the age of its view
         let output = wait_for_status(&cluster, survivor, 1);
         for part in
@@ -48,6 +50,7 @@ fn status_reports_a_lost_quorum() {
         assert!(json["leader"].is_null() && json["last_leader"]["name"].is_string(), "{json:#}");
         assert_eq!(metric(&cluster, survivor, "quorumgate_raft_has_leader"), "0");
         assert_eq!(metric(&cluster, survivor, "quorumgate_raft_is_leader"), "0");
+
         // and a configuration change fails with a definite outcome
         let applied = cluster.apply(GATEWAY);
         let output = String::from_utf8_lossy(&applied.stderr).into_owned();
@@ -56,6 +59,7 @@ fn status_reports_a_lost_quorum() {
             output.starts_with("quorumgate: not applied") && output.contains("nothing was changed"),
             "{output}"
         );
+
         // when the others are back, then the revision is unchanged
         others.iter().for_each(|node| cluster.start_node(*node));
         let output = wait_for_status(&cluster, survivor, 0);

@@ -1,7 +1,7 @@
 //! A node opens the data directories of older versions, which are kept in `tests/data/kept`.
 //!
-//! `KEEP=NAME cargo test --test e2e cluster::upgrades::` records a directory of the current version. Do so at a release,
-//! and not before: a recorded directory never changes, and an unreleased format still can.
+//! `KEEP=NAME cargo test --test e2e cluster::upgrades::` records a directory of the current version. Do so at
+//! a release, and not before: a recorded directory never changes, and an unreleased format still can.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -41,14 +41,17 @@ fn gateway() -> String {
 /// [`gateway`] with prepaid credit, a monthly quota and a concurrency limit on `/paid`.
 fn gateway_with_accounts() -> String {
     let quotas = "quotas:\n  credit: {key: tenant, limit: 50, period: never}\n  \
-                  monthly: {key: tenant, limit: 10000, period: month, time_zone: Europe/Berlin, keep_periods: 400}\n  \
-                  parallel: {key: tenant, concurrent: 20}\n  per-key: {key: client, limit: 100, period: day}\n";
+                  monthly: {key: tenant, limit: 10000, period: month, time_zone: Europe/Berlin, \
+                  keep_periods: 400}\n  \
+                  parallel: {key: tenant, concurrent: 20}\n  \
+                  per-key: {key: client, limit: 100, period: day}\n";
     let route = "  - {name: paid, match: {path: /paid}, upstream: echo, access: {issuers: [dev]}, \
                  quotas: [credit, monthly, parallel]}\n";
     gateway().replace("quotas:\n", quotas) + route
 }
 
-/// The fields of the usage that neither a crash nor the passing of time changes, once `used` adds up to `total`.
+/// The fields of the usage that neither a crash nor the passing of time changes, once `used` adds up to
+/// `total`.
 fn usage(cluster: &Cluster, total: u64) -> Vec<Value> {
     const PATH: &str = "/v1/usage?period=all";
     let rows = |list: &Value| {
@@ -149,6 +152,7 @@ fn change_endpoint_sets(cluster: &Cluster, name: &str) {
 /// Records a data directory of the current version.
 fn keep(name: &str) {
     let mut cluster = Cluster::start_with(1, &gateway_with_accounts(), SETTINGS);
+
     // The snapshot gets this usage, and the log gets more.
     cluster.spend(3, "/paid", &cluster.token("acme", &[]));
     ok(&cluster.run(&["quota", "grant", "credit", "--tenant", "acme", "10", "--id", "order-1"]));
@@ -156,6 +160,7 @@ fn keep(name: &str) {
     change_billing(&cluster, "initech");
     add_credentials(&cluster, "in-snapshot");
     change_endpoint_sets(&cluster, "in-snapshot");
+
     let mut done = vec![ok(&cluster.run(&["key", "create", "ci", "--tenant", "globex"]))];
     for args in [
         &["operator", "add", "anna", "--role", "owner"][..],
@@ -170,6 +175,7 @@ fn keep(name: &str) {
         }
         done.push(ok(&cluster.run(args)));
     }
+
     let data = cluster.folder.path().join("data/node-1");
     let has_snapshot = || {
         std::fs::read_dir(&data)
@@ -184,15 +190,18 @@ fn keep(name: &str) {
         ok(&cluster.run(&["key", "delete", "passing"]));
         false
     });
+
     ok(&cluster.run(&["cluster", "backup", BACKUP]));
     change_billing(&cluster, "umbrella");
     add_credentials(&cluster, "in-log");
     change_endpoint_sets(&cluster, "in-log");
     cluster.spend(4, "/hourly", &cluster.token("acme", &[]));
     cluster.spend(2, "/paid", &cluster.token("acme", &[]));
+
     let usage = usage(&cluster, 2 * 5);
     let known: BTreeMap<&str, Value> = KNOWN.iter().map(|path| (*path, told(&cluster, path))).collect();
     cluster.kill(0);
+
     let into = kept().join(name);
     assert!(!into.exists(), "{} is there already", into.display());
     copy(&data, &into.join("data"));
@@ -222,10 +231,12 @@ fn a_node_opens_the_data_of_every_older_version() {
 
     for version in versions {
         let version = version.expect("readable").path();
+
         // given a node on the disk that an older version left when it was killed
         let mut cluster = on_disk(&version);
         cluster.start_node(0);
         cluster.wait_until_ready();
+
         // then its responses match those of the older version
         let output = std::fs::read_to_string(version.join("said.json")).expect("it was kept");
         let output: Value = serde_json::from_str(&output).expect("JSON");
@@ -233,6 +244,7 @@ fn a_node_opens_the_data_of_every_older_version() {
             let now = told(&cluster, path);
             assert!(has_all(before, &now), "{}: {path}: {now:#}\nwanted {before:#}", version.display());
         }
+
         // and its key is valid, its log continues, and 4 of 5 tokens stay spent (one refills every 12
         // minutes)
         let has_accounts = output.get("usage").is_some();
@@ -253,11 +265,13 @@ fn a_node_opens_the_data_of_every_older_version() {
 
 #[test]
 fn the_data_and_the_backup_of_protocol_4_keep_their_usage() {
-    // given a node on the disk of a node that was killed after 5 requests, each charged to two calendar quotas
+    // given a node on the disk of a node that was killed after 5 requests, each charged to two calendar
+    // quotas
     let version = kept().join("protocol-4");
     let mut cluster = on_disk(&version);
     cluster.start_node(0);
     cluster.wait_until_ready();
+
     // then it has that usage, and continues from it
     let output = std::fs::read_to_string(version.join("said.json")).expect("it was kept");
     let output: Value = serde_json::from_str(&output).expect("JSON");
@@ -269,6 +283,7 @@ fn the_data_and_the_backup_of_protocol_4_keep_their_usage() {
         [row["used"].clone(), row["granted"].clone()]
     };
     assert_eq!(credit(usage(&cluster, 2 * 6)), ["6", "10"]);
+
     // and the backup from before the last 2 requests can be restored
     cluster.kill(0);
     std::fs::remove_dir_all(cluster.folder.path().join("data")).expect("removed");
@@ -280,6 +295,7 @@ fn the_data_and_the_backup_of_protocol_4_keep_their_usage() {
     cluster.start_node(0);
     cluster.wait_until_ready();
     assert_eq!(credit(usage(&cluster, 2 * 3)), ["3", "10"]);
+
     // and its rows say that usage may be missing
     assert_eq!(told(&cluster, "/v1/usage?quota=credit")["usage"][0]["incomplete"], true);
 }
@@ -287,19 +303,23 @@ fn the_data_and_the_backup_of_protocol_4_keep_their_usage() {
 #[test]
 fn a_downgrade_is_possible_until_the_protocol_switch() {
     let limited = ["tenant", "set", "acme", "--limit", "five-a-minute=1/min"];
+
     // given an upgraded node that is pinned to the previous protocol
     let mut cluster = on_disk(&kept().join("protocol-2"));
     cluster.edit_file(0, |text| text.replace("cluster:\n", "cluster:\n  protocol_max: 2\n"));
     cluster.start_node(0);
     cluster.wait_until_ready();
+
     // then it writes nothing that the previous version cannot read
     assert_fails(&cluster.run(&limited), "nodes of an older version do not support tenant records");
     assert_fails(&cluster.run(&["endpoint-set", "remove", "pods"]), "do not support endpoint sets");
+
     // when the pin is removed
     cluster.terminate(0);
     cluster.edit_file(0, |text| text.replace("  protocol_max: 2\n", ""));
     cluster.start_node(0);
     cluster.wait(0, "/readyz", "uses it", |_| cluster.run(&limited).status.success());
+
     // then a downgrade is refused with an explanation
     cluster.terminate(0);
     cluster.edit_file(0, |text| text.replace("cluster:\n", "cluster:\n  protocol_max: 2\n"));
@@ -328,11 +348,13 @@ fn a_configuration_of_the_first_release_keeps_forwarding_authorization() {
     let mut cluster = on_disk(&kept().join("4c30059"));
     cluster.start_node(0);
     cluster.wait_until_ready();
+
     // when it is shown and applied, then the upstream receives the header
     for revision in ["1", "2"] {
         apply_shown(&cluster, revision);
         assert!(forwards_authorization(&cluster), "revision {revision}");
     }
+
     // but not after the original file is applied, which lacks `forward_credential`
     ok(&cluster.apply(GATEWAY));
     assert!(!forwards_authorization(&cluster));

@@ -25,6 +25,7 @@ fn a_wiped_node_rejoins_from_a_snapshot_without_failing_requests() {
         };
         let before = id(&cluster);
         let applied = |cluster: &Cluster| cluster.status(others[0])["applied_index"].as_u64().unwrap_or(0);
+
         // when it restarts with an empty directory, under light load on the others
         let stop = AtomicBool::new(false);
         let tallies = std::thread::scope(|scope| {
@@ -59,6 +60,7 @@ fn a_wiped_node_rejoins_from_a_snapshot_without_failing_requests() {
             stop.store(true, Ordering::SeqCst);
             requests.into_iter().map(|thread| thread.join().expect("no panic")).collect::<Vec<_>>()
         });
+
         // then the node has a new Raft ID under its old name, and installed a snapshot
         let after = id(&cluster);
         assert!(
@@ -66,12 +68,14 @@ fn a_wiped_node_rejoins_from_a_snapshot_without_failing_requests() {
             "before {before:?}, after {after:?}"
         );
         cluster.wait_for_log(wiped, "installed a snapshot");
+
         // and it serves, and spent tokens stay spent
         assert_eq!(cluster.decided(wiped, "/many/1", &token).status, 200);
         let served = cluster.upstream.served();
         let statuses: Vec<u16> = (0..30).map(|n| cluster.decided(n % 3, "/hourly", &token).status).collect();
         let admitted = cluster.upstream.served() - served;
         assert!(admitted <= 6, "4 and {admitted} of 10 were admitted: {statuses:?}");
+
         // and not one request failed on the other nodes
         assert!(
             tallies.iter().flat_map(|it| it.keys()).all(|status| [200, 503].contains(status)),

@@ -27,10 +27,12 @@ fn a_raise_by_configuration_or_plan_adds_the_difference_at_once() {
         // given a tenant that has spent all of 5, and nodes that remember rejecting it
         let cluster = Cluster::start(3, &monthly(5));
         assert_left(&cluster, "acme", 5);
+
         // when the limit is raised to 20, then it has the difference, and a new tenant has everything
         assert!(ok(&cluster.apply(&monthly(20))).contains("revision 2 is active on every node"));
         assert_left(&cluster, "acme", 15);
         assert_left(&cluster, "globex", 20);
+
         // and the same holds for a plan
         ok(&cluster.run(&["tenant", "set", "acme", "--plan", "paid"]));
         assert_left(&cluster, "acme", 20);
@@ -46,11 +48,13 @@ fn a_rollback_neither_takes_tokens_nor_refills_a_bucket() {
         let cluster = Cluster::start(1, &monthly(30));
         cluster.spend(4, "/orders/1", &cluster.token("acme", &["orders:read"]));
         cluster.wait(0, "/v1/status", "without leases", |answer| answer.json()["leases"]["tokens"] == 0);
+
         // when a typo lowers the limit, or renames the quota, and each is rolled back
         for typo in [monthly(10), monthly(30).replace("five-a-minute", "another")] {
             ok(&cluster.apply(&typo));
             ok(&cluster.run(&["rollback", "1"]));
         }
+
         // then its remaining quota is unchanged
         assert_left(&cluster, "acme", 26);
     });
@@ -58,6 +62,7 @@ fn a_rollback_neither_takes_tokens_nor_refills_a_bucket() {
 
 #[test]
 fn a_configuration_with_five_errors_reports_all_five_and_changes_nothing() {
+    // given a configuration with five errors
     let cluster = Cluster::start(1, GATEWAY);
     let invalid = GATEWAY
         .replace("response_timeout: 1s", "response_timeout: soon")
@@ -65,7 +70,11 @@ fn a_configuration_with_five_errors_reports_all_five_and_changes_nothing() {
         .replace("algorithm: HS256", "algorithm: none")
         .replace("quotas: [ten-an-hour]", "quotas: [ten-a-day]")
         .replace("path: /rare", "path: rare");
+
+    // when it is applied
     let refused = cluster.apply(&invalid);
+
+    // then each error has its position, and the revision is unchanged
     let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(!refused.status.success(), "{stderr}");
     for found in ["soon", "lots", "none", "ten-a-day", "rare"] {
@@ -101,6 +110,7 @@ fn a_watched_directory_is_applied_when_its_yaml_or_a_key_file_changes() {
     std::fs::create_dir(&checkout).expect("created");
     key_of("node-1.pem");
     write(&text);
+
     let stderr = std::fs::File::create(folder.join("stderr")).expect("created");
     let mut watch = std::process::Command::new(env!("CARGO_BIN_EXE_quorumgate"));
     watch.args(["apply", "checkout", "--watch", "50ms", "--admin", &cluster.nodes[0].admin.to_string()]);
@@ -112,16 +122,19 @@ fn a_watched_directory_is_applied_when_its_yaml_or_a_key_file_changes() {
         let _ = watch.kill();
         let _ = watch.wait();
     });
+
     let is_at = |revision: u64| {
         cluster.wait(0, "/v1/status", "at the next revision", |answer| answer.json()["revision"] == revision);
     };
     is_at(2);
+
     // when it has an error, then that is reported once, and nothing changes
     write(&text.replace("limit: 5/min", "limit: lots"));
     let error_count = || {
         std::fs::read_to_string(folder.join("stderr")).expect("readable").matches("found \"lots\"").count()
     };
     wait_until("the error is reported", || error_count() != 0);
+
     // when it is fixed, and only the key file differs, then that is applied too
     write(&text);
     key_of("ca.pem");

@@ -1,11 +1,13 @@
-//! Warnings about a valid configuration reach the operator, and `--deny-warnings` keeps it from being applied.
+//! Warnings about a valid configuration reach the operator, and `--deny-warnings` keeps it from being
+//! applied.
 
 use crate::support::{Cluster, ok, quorumgate, request};
 
 const GATEWAY: &str = "upstreams: {echo: {endpoints: [\"http://127.0.0.1:1\"]}}
 routes:
   - {name: site, match: {path: /}, upstream: echo, access: public}
-  - {name: admin, match: {path: {regex: /v./admin/.*}}, priority: 1, upstream: echo, access: {api_keys: true, forward_credential: true}}
+  - {name: admin, match: {path: {regex: /v./admin/.*}}, priority: 1, upstream: echo, \
+     access: {api_keys: true, forward_credential: true}}
 ";
 
 #[test]
@@ -17,6 +19,7 @@ fn a_change_with_warnings_is_applied_unless_they_are_denied() {
     std::fs::write(folder.join("dead.yaml"), &dead).expect("written");
     std::fs::write(folder.join("stops.yaml"), GATEWAY.replace(", forward_credential: true", ""))
         .expect("written");
+
     // when warnings are denied, then each command fails, and nothing changes
     assert_eq!(quorumgate(folder, &["check", "dead.yaml", "--deny-warnings"]).status.code(), Some(1));
     for (file, warning) in [("dead.yaml", "dead.yaml:4:19: warning"), ("stops.yaml", "stops forwarding")] {
@@ -28,6 +31,7 @@ fn a_change_with_warnings_is_applied_unless_they_are_denied() {
     }
     ok(&cluster.run(&["apply", "gateway.yaml", "--deny-warnings"]));
     assert_eq!(cluster.status(0)["revision"], 1);
+
     // otherwise the CLI and the admin API report the warning once
     let applied = cluster.run(&["apply", "dead.yaml"]);
     assert!(ok(&applied).contains("revision 2"));
@@ -50,7 +54,8 @@ fn a_pipeline_without_the_secrets_can_deny_warnings() {
 fn warnings_of_the_cluster_of_a_contract_and_of_a_node_file_can_be_suppressed() {
     let cluster = Cluster::start(1, GATEWAY);
     let folder = cluster.folder.path();
-    let contract = "{openapi: 3.1.0, info: {title: a, version: '1'}, paths: {/a: {get: {parameters: [{name: a, in: query, schema: {type: object}}]}}}}";
+    let contract = "{openapi: 3.1.0, info: {title: a, version: '1'}, \
+                    paths: {/a: {get: {parameters: [{name: a, in: query, schema: {type: object}}]}}}}";
     std::fs::write(folder.join("api.yaml"), contract).expect("written");
     let with_contract = GATEWAY.replace("access: public", "access: public, contract: api")
         + "contracts: {api: {file: api.yaml}}\n";

@@ -60,6 +60,7 @@ fn a_rollout_reaches_every_node_without_a_revision_and_lets_requests_finish() {
         let first_node = cluster.nodes[0].http;
         let slow = std::thread::spawn(move || post(first_node, "/slow"));
         arrived.recv_timeout(TIMEOUT).expect("the request arrives");
+
         // when each step is written through another node, then the very next requests follow it
         let steps =
             [(vec![terminating.clone()], "old"), (vec![terminating, new.clone()], "new"), (vec![new], "new")];
@@ -69,6 +70,8 @@ fn a_rollout_reaches_every_node_without_a_revision_and_lets_requests_finish() {
                 assert_eq!(post(node.http, "/"), expected, "{endpoints:?}");
             }
         }
+
+        // and the request at the old pod finishes
         drop(release);
         assert_eq!(slow.join().expect("no panic"), "old");
         assert_eq!(cluster.status(0)["revision"], 1);
@@ -77,6 +80,7 @@ fn a_rollout_reaches_every_node_without_a_revision_and_lets_requests_finish() {
 
 #[test]
 fn a_missing_or_empty_set_gives_503_that_is_not_billed_and_a_backup_restores_the_set() {
+    // given a set that is missing, and then empty
     let mut cluster = Cluster::start(1, SHOP);
     let assert_unavailable = || {
         let response = until_decided(|| cluster.get(0, "/paid", None));
@@ -87,12 +91,14 @@ fn a_missing_or_empty_set_gives_503_that_is_not_billed_and_a_backup_restores_the
     assert_unavailable();
     set(&cluster, 0, &[]);
     assert_unavailable();
+
     // when it gets an endpoint, then the only credit is still there
     let endpoint = format!("{}@eu-1a", pod("a").address);
     ok(&cluster.run(&["endpoint-set", "set", "pods", &endpoint, &endpoint]));
     assert_eq!(until_decided(|| cluster.get(0, "/paid", None)).body, "a");
     assert_eq!(ok(&cluster.run(&["endpoint-set", "list"])), format!("pods\n  {endpoint}"));
     assert!(cluster.admin(0, "/v1/audit").body.contains("eu-1a"));
+
     // when it is removed after a backup, then a restore brings it back
     ok(&cluster.cluster(0, &["backup", "a.backup"]));
     let removed = cluster.run(&["endpoint-set", "remove", "pods"]);
@@ -111,6 +117,8 @@ fn writes_are_validated_as_a_whole_and_pages_list_every_set() {
     let cluster = Cluster::start(1, GATEWAY);
     let endpoints =
         |count| Vec::from_iter((1..u16::MAX).take(count).map(|port| SetEndpoint::ready(loopback(port))));
+
+    // when a write has one invalid set, then it is rejected
     for (name, invalid) in [
         ("Pods", json!([])),
         ("pods", json!([{"address": "localhost:80"}])),
@@ -122,6 +130,8 @@ fn writes_are_validated_as_a_whole_and_pages_list_every_set() {
         let response = write(&cluster, 0, &json!({"sets": {"good": [], name: invalid}}));
         assert_eq!(response.status, 422, "{response:?}");
     }
+
+    // when many sets are written, then the list has exactly those
     let names = Vec::from_iter((0..1_500).map(|number| format!("set-{number:04}")));
     let sizes = [SET_ENDPOINTS_MAX; 3].into_iter().chain(std::iter::repeat(1));
     for batch in

@@ -19,6 +19,7 @@ fn send(cluster: &Cluster, method: &str, path: &str, headers: &[(&str, &str)]) -
 #[test]
 fn paths_precedence_and_plugins_are_those_of_kong() {
     let cluster = start();
+
     for (path, forwarded) in [
         ("/", "/v2"),
         ("/x?a=1", "/v2/x?a=1"),
@@ -31,6 +32,7 @@ fn paths_precedence_and_plugins_are_those_of_kong() {
     ] {
         assert_eq!(send(&cluster, "GET", path, &[]).body.split(' ').nth(1), Some(forwarded), "{path}");
     }
+
     for (path, status) in [
         ("/orders", 401),
         ("/orders.json", 401),
@@ -42,15 +44,18 @@ fn paths_precedence_and_plugins_are_those_of_kong() {
         assert_eq!(send(&cluster, "GET", path, &[]).status, status, "{path}");
     }
     assert_ne!(send(&cluster, "GET", "/admin.php/%0A", &[]).status, 200);
+
     assert_eq!(
         send(&cluster, "GET", "/files/a", &[("x-stage", "TEST")]).status,
         403,
         "a header beats a longer path"
     );
     assert_eq!(send(&cluster, "POST", "/files/a", &[]).status, 413);
+
     let edited = send(&cluster, "GET", "/files/a", &[("x-debug", "1")]);
     assert!(edited.body.contains("x-team: shop") && !edited.body.contains("x-debug"), "{}", edited.body);
     assert_eq!(edited.header("x-frame-options"), Some("DENY"));
+
     let preflight = [("origin", "https://shop.example"), ("access-control-request-method", "DELETE")];
     assert_eq!(
         send(&cluster, "OPTIONS", "/orders", &preflight).header("access-control-allow-methods"),

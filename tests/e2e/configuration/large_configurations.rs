@@ -63,11 +63,13 @@ fn route_changes_neither_take_leased_tokens_nor_refill_a_bucket() {
         let token = cluster.token("acme", &[]);
         let start = std::time::Instant::now();
         let spent = cluster.hold_some_stock(0, &token);
+
         // when another route changes more often than the history has revisions
         for number in 0..40 {
             ok(&cluster.apply(&gateway.replace("/rare", &format!("/rare{number}"))));
             assert_eq!(cluster.decided(0, "/stock", &token).status, 200);
         }
+
         // then the tenant gets exactly its burst
         let total = spent + 40 + cluster.rest_of_stock(0, &token);
         let refilled = support::refilled(start, std::time::Duration::from_secs(60));

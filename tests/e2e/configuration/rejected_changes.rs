@@ -17,8 +17,10 @@ fn rejected_changes_report_the_reason_and_change_nothing() {
         let output = quorumgate(cluster.folder.path(), &args);
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
+
     // when a change expects another revision
     let (code, stderr) = apply("--expect", "9");
+
     // then it is rejected with the reason, under either name of the flag
     assert_eq!(code, Some(2), "{stderr}");
     let expected = "quorumgate: not applied (409 Conflict): The active revision is 1, not 9. ";

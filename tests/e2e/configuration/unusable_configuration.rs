@@ -44,7 +44,8 @@ const OPEN: &str = "  - {name: open, match: {path: /open}, upstream: echo, acces
 /// Adds an issuer with this key, and a route `/theirs` for its tokens.
 fn with_key(key: &str) -> String {
     let issuer = format!("issuers:\n  theirs: {{issuer: theirs, audiences: [quorumgate], keys: [{key}]}}\n");
-    let route = "  - {name: theirs, match: {path: /theirs}, upstream: echo, access: {issuers: [theirs], scopes: []}}\n";
+    let route = "  - {name: theirs, match: {path: /theirs}, upstream: echo, \
+                 access: {issuers: [theirs], scopes: []}}\n";
     GATEWAY.replace("issuers:\n", &issuer) + OPEN + route
 }
 
@@ -66,6 +67,7 @@ fn a_key_that_no_node_can_use_is_refused_before_it_is_proposed() {
         ("RS256", Some(P256.to_owned()), "another type of key"),
         ("ES256", None, "public key file theirs.pem"),
     ];
+
     for (algorithm, pem, message) in keys {
         // when a configuration names an invalid or missing key
         let file = cluster.folder.path().join("theirs.pem");
@@ -77,6 +79,7 @@ fn a_key_that_no_node_can_use_is_refused_before_it_is_proposed() {
             with_key(&format!("{{kid: k, algorithm: {algorithm}, public_key: {{file: theirs.pem}}}}"));
         let applied = cluster.apply(&document);
         let checked = quorumgate(cluster.folder.path(), &["check", "gateway.yaml"]);
+
         // then `apply` and `check` both reject it, with its position
         let line = document.lines().position(|line| line.contains("theirs.pem")).expect("it is there") + 1;
         for (output, ended) in
@@ -88,12 +91,14 @@ fn a_key_that_no_node_can_use_is_refused_before_it_is_proposed() {
                 "{message:?}: {output}"
             );
         }
+
         // and so does the admin API
         let written = std::fs::read_to_string(cluster.folder.path().join("gateway.yaml")).expect("readable");
         let posted = request(cluster.nodes[0].admin, "POST", "/v1/document", &[], &written).expect("it runs");
         assert!(posted.status == 422 && posted.body.contains("issuers.theirs.keys[0]"), "{posted:?}");
     }
     assert_eq!(cluster.status(0)["revision"], 1);
+
     // and a valid key is accepted, alone and in its certificate
     for good in [P256, CERTIFICATE] {
         std::fs::write(cluster.folder.path().join("theirs.pem"), good).expect("written");
@@ -118,11 +123,13 @@ fn a_node_that_lacks_a_secret_is_named_and_serves_the_rest_of_the_new_revision()
     let soon_closed = "  - {name: closed, match: {path: /closed}, upstream: echo, access: public}\n";
     let mut cluster = Cluster::start(3, &(GATEWAY.to_owned() + OPEN + soon_closed));
     assert_eq!(cluster.get(2, "/closed", None).status, 200);
+
     // when a configuration requires the first node's secret, and protects a route
     let closed = soon_closed.replace("access: public", "access: {issuers: [dev], scopes: []}");
     let document =
         with_key(&format!("{{kid: own, algorithm: HS256, secret: {{env: {OWN_SECRET}}}}}")) + &closed;
     let applied = cluster.apply(&document);
+
     // then it is applied, and the command names the nodes, the key and the reason, and fails
     let output = text(&applied.stdout);
     assert_eq!(applied.status.code(), Some(1), "{applied:?}");
@@ -132,6 +139,7 @@ fn a_node_that_lacks_a_secret_is_named_and_serves_the_rest_of_the_new_revision()
         assert!(output.contains(words), "{words:?} is missing in {output}");
     }
     assert!(!output.contains("node-1"), "{output}");
+
     let theirs = token_of(cluster.folder.path(), "node-1");
     let ours = cluster.token("acme", &[]);
     let served_by_the_new_one = |cluster: &Cluster, node: usize| {
@@ -144,6 +152,7 @@ fn a_node_that_lacks_a_secret_is_named_and_serves_the_rest_of_the_new_revision()
         assert!(node == 0 || answer.body.contains("incomplete-configuration"), "{answer:?}");
     };
     (0..3).for_each(|node| served_by_the_new_one(&cluster, node));
+
     // and the cluster status shows it
     let status = cluster.cluster(0, &["status"]);
     let output = text(&status.stdout);
@@ -154,14 +163,17 @@ fn a_node_that_lacks_a_secret_is_named_and_serves_the_rest_of_the_new_revision()
     let metrics = cluster.admin(2, "/metrics").body;
     assert!(metrics.contains("\nquorumgate_configuration_incomplete 1\n"), "{metrics}");
     assert!(metrics.contains("\nquorumgate_serving_revision 2\n"), "{metrics}");
+
     // when such a node starts again
     assert!(cluster.terminate(2).success());
     cluster.start_node(2);
     cluster.wait(2, "/readyz", "degraded", |answer| {
         answer.status == 200 && answer.json()["status"] == "degraded"
     });
+
     // then it serves the same
     served_by_the_new_one(&cluster, 2);
+
     // and a configuration that all can use is active everywhere
     let applied = cluster.apply(GATEWAY);
     assert!(text(&applied.stdout).contains("revision 3 is active on every node"), "{applied:?}");
@@ -184,6 +196,7 @@ fn a_protected_route_rejects_anonymous_requests_once_apply_has_returned() {
     for round in 0..10 {
         // when it is changed to require a token
         let applied = cluster.apply(&closed);
+
         // then no node admits an anonymous request from then on
         for _ in 0..3 {
             for node in 0..3 {

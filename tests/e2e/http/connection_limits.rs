@@ -52,6 +52,7 @@ fn under_a_low_hard_limit_storage_and_peers_keep_their_descriptors() {
     cluster.wait_for_log(0, "limits.connections_max is lowered");
     let node = &cluster.nodes[0];
     let _held = [hold(node.http, 600, b""), hold(node.admin, 40, b""), hold(node.peers, 300, b"")];
+
     // then it writes snapshots, admits a new member and serves a new client
     for number in 0..12 {
         ok(&cluster.run(&["key", "create", &format!("key-{number}"), "--tenant", "acme"]));
@@ -74,6 +75,7 @@ fn idle_upstream_connections_make_room_for_another_upstream() {
     let routes: String = (0..UPSTREAMS).map(route).collect();
     let mut cluster = Cluster::start_with(1, &format!("upstreams:\n{upstreams}routes:\n{routes}"), LIMITS);
     restart_with_ulimit(&mut cluster, "-n 256");
+
     // then each of them is reached
     for number in 0..UPSTREAMS {
         let response = cluster.get(0, &format!("/{number}"), None);
@@ -92,14 +94,19 @@ fn slow_clients_do_not_lock_others_out_of_any_listener() {
     cluster.edit_file(0, |text| {
         let admin = format!("admin: {{https: {{listen: \"{admin_https}\", {files}}}, ");
         let text = text.replace("admin: {", &admin).replace("limits: {", "limits: {connections_max: 50, ");
-        format!("{text}health: {{listen: \"{health}\"}}\nhttps: {{listen: \"{https}\", certificates: [{{{files}}}]}}\n")
+        format!(
+            "{text}health: {{listen: \"{health}\"}}\n\
+                 https: {{listen: \"{https}\", certificates: [{{{files}}}]}}\n"
+        )
     });
     cluster.start_node(0);
     cluster.wait_until_ready();
+
     // when each is full of connections that have sent one byte
     let node = &cluster.nodes[0];
     let _plain = [health, node.admin].map(|address| hold(address, 70, b"G"));
     let _tls = [https, admin_https].map(|address| hold(address, 70, b"\x16"));
+
     // then each still serves
     assert_eq!(request(health, "GET", "/readyz", &[], "").expect("a response").status, 200);
     assert_eq!(cluster.admin(0, "/readyz").status, 200);

@@ -1,4 +1,5 @@
-//! OpenAPI contracts: validation, report mode, publishing, breaking changes, and their place in the history and in backups.
+//! OpenAPI contracts: validation, report mode, publishing, breaking changes, and their place in the history
+//! and in backups.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -10,7 +11,8 @@ const EMPTY: &str = "{upstreams: {}, routes: []}";
 const GATEWAY: &str = "
 upstreams: {shop: {endpoints: 'http://@UPSTREAM@'}}
 issuers:
-  dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
+  dev: {issuer: quorumgate-dev, audiences: [quorumgate], \
+      keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
 quotas: {daily: {key: tenant, limit: 100, period: day}}
 contracts: {orders: {file: orders.yaml, publish: /v1/openapi.json}}
 routes:
@@ -33,7 +35,8 @@ paths:
   /orders:
     post:
       operationId: createOrder
-      requestBody: {{required: true, content: {{application/json: {{schema: {{properties: {{count: {{maximum: {maximum}}}}}}}}}}}}}
+      requestBody: {{required: true, \
+          content: {{application/json: {{schema: {{properties: {{count: {{maximum: {maximum}}}}}}}}}}}}}
   /reindex: {{post: {{x-internal: true, security: [{{oauth: [admin]}}]}}}}
 components: {{securitySchemes: {{oauth: {{type: oauth2}}}}}}"
     );
@@ -53,6 +56,7 @@ fn invalid_requests_are_rejected_before_they_are_charged_or_only_reported() {
     let service = Upstream::scripted(|_, request| Behavior::Respond("200 OK", request.to_owned()));
     write_contract(&cluster, 5);
     ok(&cluster.apply(&GATEWAY.replace("@UPSTREAM@", &service.address.to_string())));
+
     // when requests violate it, then none reaches the upstream
     let large = format!("\"{}\"", "x".repeat(2_000));
     let violations = [
@@ -68,10 +72,12 @@ fn invalid_requests_are_rejected_before_they_are_charged_or_only_reported() {
     assert_eq!(invalid.json()["errors"][0]["pointer"], "/count");
     assert_eq!(cluster.get(0, "/v1/orders", Some(&cluster.token("acme", &[]))).header("allow"), Some("POST"));
     assert_eq!(service.served(), 0);
+
     // and a valid one arrives unchanged, and costs what its operation does
     let valid = "{ \"count\":\t5.0 }";
     assert!(post(&cluster, 0, "acme", "/v1/orders", valid).body.ends_with(valid));
     assert_eq!(post(&cluster, 0, "acme", "/v1/orders", valid).status, 429);
+
     // and the published contract needs no token
     let published = cluster.get(0, "/v1/openapi.json", None).json();
     assert_eq!(published["servers"][0]["url"], format!("http://{}/v1", cluster.nodes[0].http));
@@ -85,6 +91,7 @@ fn invalid_requests_are_rejected_before_they_are_charged_or_only_reported() {
     for (path, body, _) in violations {
         assert_eq!(post(&cluster, 0, "globex", path, body).status, 200, "{path} {body}");
     }
+
     // and so is all of a chunked body that turns out to be too large
     let mut stream = TcpStream::connect(cluster.nodes[0].http).expect("it listens");
     stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
@@ -101,8 +108,12 @@ fn invalid_requests_are_rejected_before_they_are_charged_or_only_reported() {
     let mut response = String::new();
     stream.read_to_string(&mut response).expect("a response");
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+
     // and the violations name their operation and their tenant
-    let series = r#"quorumgate_tenant_contract_violations{contract="orders",operation="createOrder",tenant="globex"} 3"#;
+    let series = concat!(
+        "quorumgate_tenant_contract_violations",
+        r#"{contract="orders",operation="createOrder",tenant="globex"} 3"#
+    );
     cluster.wait(0, "/metrics", series, |metrics| metrics.body.contains(series));
     let explained = ok(&cluster.run(&["explain", "--tenant", "globex"]));
     assert!(
@@ -133,6 +144,7 @@ fn a_breaking_change_names_its_tenants_and_can_be_rolled_back_even_from_a_backup
     let status =
         |cluster: &Cluster, node| post(cluster, node, "acme", "/v1/orders", r#"{"count": 7}"#).status;
     assert_eq!(status(&cluster, leader), 200);
+
     // when the YAML alone is posted, then the contract stays
     let unchanged = request(follower, "POST", "/v1/config", &[], &gateway).expect("it listens");
     assert_eq!(unchanged.json()["changed"], false, "{unchanged:?}");
@@ -141,6 +153,7 @@ fn a_breaking_change_names_its_tenants_and_can_be_rolled_back_even_from_a_backup
     write_contract(&cluster, 5);
     assert!(ok(&run(&["plan", "gateway.yaml"])).contains("by: acme (1)"));
     assert_fails(&run(&["apply", "gateway.yaml"]), "409");
+
     // and as a canary, it affects only the canary's clients
     ok(&run(&["apply", "gateway.yaml", "--allow-breaking", "--canary", "0.0001%"]));
     assert_eq!([0, 1, 2].map(|node| status(&cluster, node)), [200; 3]);
@@ -189,7 +202,8 @@ paths:
   /token: {post: {requestBody: {content: {application/json: {schema: {const: 1}}}}}}
   '/token#refresh': {post: {requestBody: {content: {application/json: {schema: {const: 2}}}}}}
 components:
-  securitySchemes: {partner: {type: apiKey, in: header, name: x-api-key}, staff: {type: http, scheme: bearer}}";
+  securitySchemes: {partner: {type: apiKey, in: header, name: x-api-key}, \
+      staff: {type: http, scheme: bearer}}";
 
 #[test]
 fn each_operation_gets_the_credentials_and_the_settings_that_it_declares() {
@@ -215,6 +229,7 @@ fn each_operation_gets_the_credentials_and_the_settings_that_it_declares() {
     let send = |path: &str, headers: &[(&str, &str)], body: &str| {
         request(cluster.nodes[0].http, "POST", &format!("/v1{path}"), headers, body).expect("it listens")
     };
+
     // when they call each operation, then its requirements decide
     let padding = " ".repeat(20_000);
     for (path, headers, body, status) in [
@@ -234,6 +249,7 @@ fn each_operation_gets_the_credentials_and_the_settings_that_it_declares() {
     ] {
         assert_eq!(send(path, headers, body).status, status, "{path} {headers:?}");
     }
+
     // and the upstream gets only the credentials that the operation has used, with the identity of the first
     let anonymous = send("/health", &[forged, ("x-tenant", "forged")], "");
     assert!(anonymous.status == 200 && !anonymous.body.contains("forged"), "{}", anonymous.body);
@@ -275,13 +291,15 @@ fn on_a_transparent_route_no_spelling_avoids_the_contract() {
 info: {title: Files, version: '1'}
 paths:
   /files/{name}:
-    get: {parameters: [{name: name, in: path, required: true}, {name: X-Region, in: header, schema: {enum: [eu]}}]}
+    get: {parameters: [{name: name, in: path, required: true}, \
+        {name: X-Region, in: header, schema: {enum: [eu]}}]}
   /files/all/purge: {get: {}}";
     std::fs::write(cluster.folder.path().join("files.yaml"), contract).expect("written");
     ok(&cluster.apply(
         "upstreams: {a: {endpoints: 'http://@UPSTREAM@'}}
 contracts: {files: {file: files.yaml}}
-routes: [{name: r, match: {path: /}, upstream: a, access: public, profile: transparent, contract: {name: files, mode: enforce}}]",
+routes: [{name: r, match: {path: /}, upstream: a, access: public, profile: transparent, \
+    contract: {name: files, mode: enforce}}]",
     ));
     let headers = [("x_region", "us"), ("x_other", "1")];
     let get = |path| request(cluster.nodes[0].http, "GET", path, &headers, "").expect("it listens");
@@ -307,15 +325,18 @@ paths:
         - {name: org, in: path, required: true, schema: {type: string}}
         - {name: X-Org, in: header, required: true, schema: {type: integer}}";
     std::fs::write(cluster.folder.path().join("orders.yaml"), contract).expect("written");
-    ok(&cluster.apply("
+    ok(&cluster.apply(
+        "
 x-route: &route {upstream: shop, access: public, contract: {name: orders, mode: enforce}}
 upstreams: {shop: {endpoints: 'http://@UPSTREAM@'}}
 contracts: {orders: {file: orders.yaml}}
 routes:
   - {<<: *route, name: add, match: {path: /add}, headers: {request: {add: {x-org: '1'}}}}
   - {<<: *route, name: own, match: {path: /own}, headers: {request: {set: {x-org: {template: '{route}'}}}}}
-  - {<<: *route, name: url, match: {path: {template: '/url/{org}'}}, headers: {request: {set: {x-org: {template: '{org}'}}}}}
-"));
+  - {<<: *route, name: url, match: {path: {template: '/url/{org}'}}, \
+     headers: {request: {set: {x-org: {template: '{org}'}}}}}
+",
+    ));
 
     // then only a value that comes from the client, and reaches the upstream, can be rejected
     for (path, header, status) in [

@@ -6,7 +6,8 @@ use crate::support::{Cluster, Response, request, until_decided};
 const GATEWAY: &str = "
 upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"]}}
 issuers:
-  dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
+  dev: {issuer: quorumgate-dev, audiences: [quorumgate], \
+      keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
 quotas: {few: {key: tenant, limit: 1/1h}}
 routes:
   - name: shop
@@ -67,6 +68,7 @@ fn preflights_need_no_token_and_pages_can_read_errors() {
         assert_eq!(answer.header("access-control-allow-methods"), Some("PUT"));
         assert_eq!(answer.header("access-control-allow-headers"), Some("authorization"));
     }
+
     // but not for a method without a route
     assert_eq!(ask("OPTIONS", "/shop", &wants("DELETE")).header("access-control-allow-origin"), None);
 

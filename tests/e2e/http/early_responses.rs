@@ -31,15 +31,19 @@ fn an_early_response_reaches_a_client_that_is_still_sending() {
     let hasty = Upstream::responding_early("413 Payload Too Large\r\nretry-after: 7", "full");
     let upstreams = format!("upstreams:\n  hasty-one: {{endpoints: [\"http://{}\"]}}\n", hasty.address);
     let quotas = "quotas:\n  none-left: {key: route, limit: 1/1h}\n";
-    let routes = "routes:\n  - {name: spent, match: {path: /spent}, upstream: echo, access: public, quotas: [none-left]}\n  \
+    let routes = "routes:\n  \
+                  - {name: spent, match: {path: /spent}, upstream: echo, access: public, \
+                     quotas: [none-left]}\n  \
                   - {name: full, match: {path: /full}, upstream: hasty-one, access: public}\n";
     let gateway =
         GATEWAY.replace("upstreams:\n", &upstreams).replace("quotas:\n", quotas).replace("routes:\n", routes);
+
     // given a gateway, and a quota that is spent
     let cluster = Cluster::start(1, &gateway);
     let to = cluster.nodes[0].http;
     assert_eq!([(); 2].map(|()| until_decided(|| cluster.get(0, "/spent", None)).status), [200, 429]);
     let scopeless = format!("authorization: Bearer {}\r\n", cluster.token("acme", &[]));
+
     for (path, token, status, field) in [
         ("/many", "", 401, "www-authenticate: bearer"),
         ("/nowhere", "", 404, "x-request-id: "),
@@ -51,6 +55,7 @@ fn an_early_response_reaches_a_client_that_is_still_sending() {
             // when it gets five megabytes at once, or twenty kilobytes slowly
             let large = until_decided(|| upload(to, path, token, 5, 1_000_000, Duration::ZERO));
             let slow = until_decided(|| upload(to, path, token, 20, 1_000, Duration::from_millis(10)));
+
             // then the client sees why it is refused
             for answer in [large, slow] {
                 let is_whole = answer.starts_with(&format!("http/1.1 {status} ")) && answer.contains(field);
@@ -58,6 +63,7 @@ fn an_early_response_reaches_a_client_that_is_still_sending() {
             }
         }
     }
+
     // and one that is too large for this node
     let large = upload(to, "/full", "", 20, 1_000_000, Duration::ZERO);
     assert!(large.starts_with("http/1.1 413 ") && large.contains("body-too-large"), "{large}");

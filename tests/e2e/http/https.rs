@@ -33,7 +33,8 @@ routes:
 fn start() -> (Cluster, SocketAddr) {
     let secure = SocketAddr::from(([127, 0, 0, 1], port()));
     let settings = format!(
-        "https: {{listen: \"{secure}\", certificates: [{{certificate: pki/node-1.pem, key: pki/node-1.key}}], \
+        "https: {{listen: \"{secure}\", \
+         certificates: [{{certificate: pki/node-1.pem, key: pki/node-1.key}}], \
          client_ca: pki/ca.pem, client_certificate: optional}}\nlog: {{filter: \"info,quorumgate=debug\"}}\n"
     );
     (Cluster::start_with(1, OPEN, &settings), secure)
@@ -130,6 +131,7 @@ impl Transport {
 fn load(way: &Transport, begun: &AtomicUsize, stop: &AtomicBool) -> (usize, Vec<String>, Vec<Vec<u8>>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let (mut count, mut failed, mut seen) = (0, Vec::new(), Vec::new());
+
     runtime.block_on(async {
         let (mut old, _) = way.connect().await.expect("the node listens");
         while !stop.load(Ordering::SeqCst) {
@@ -151,6 +153,7 @@ fn load(way: &Transport, begun: &AtomicUsize, stop: &AtomicBool) -> (usize, Vec<
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     });
+
     (count, failed, seen)
 }
 
@@ -171,6 +174,7 @@ fn certificates_are_rotated_under_load_without_a_failed_request() {
         },
         Transport { name: "h2 over TLS", to: secure, is_http2: true, tls: Some(tls(folder, "h2", false)) },
     ];
+
     let (begun, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
     let swaps = 3;
     let loads = std::thread::scope(|scope| {
@@ -186,6 +190,7 @@ fn certificates_are_rotated_under_load_without_a_failed_request() {
             wait_until(&format!("certificate {swap} is loaded"), || {
                 cluster.log(0).matches(message).count() >= swap
             });
+
             // and there is an invalid file between two renewals
             let certificate = pem(folder, "node-1.pem");
             std::fs::write(folder.join("pki/node-1.pem"), "half a certif").expect("written");
@@ -195,16 +200,19 @@ fn certificates_are_rotated_under_load_without_a_failed_request() {
             });
             std::fs::write(folder.join("pki/node-1.pem"), certificate).expect("written");
         }
+
         std::thread::sleep(Duration::from_millis(200));
         stop.store(true, Ordering::SeqCst);
         threads.into_iter().map(|thread| thread.join().expect("no panic")).collect::<Vec<_>>()
     });
+
     // then nothing failed, and new connections saw each certificate
     for (way, (count, failed, seen)) in ways.iter().zip(&loads) {
         println!("{}: {count} requests, {} failed, {} certificates", way.name, failed.len(), seen.len());
         assert!(failed.is_empty() && *count > 20, "{failed:?}\n{}", cluster.log(0));
         assert_eq!(seen.len(), if way.tls.is_some() { swaps + 1 } else { 0 }, "{}", way.name);
     }
+
     // The two files are replaced one after the other, so a reload between them rejects the key.
     let log = cluster.log(0);
     let mut refused = log.lines().filter(|line| line.contains("rejected the new listener certificate files"));
@@ -226,6 +234,7 @@ fn upstreams_receive_the_scheme_and_the_verified_client_certificate() {
         })
     };
     let (known, unknown) = (ask(true), ask(false));
+
     // then the upstream receives the verified certificate, and never the forged header
     assert!(known.contains("x-forwarded-proto: https"), "{known}");
     assert!(known.contains("quorumgate-client-certificate: sha256="), "{known}");
@@ -234,6 +243,7 @@ fn upstreams_receive_the_scheme_and_the_verified_client_certificate() {
     let claims = [("quorumgate-client-certificate", "sha256=00")];
     let plain = support::request(cluster.nodes[0].http, "GET", "/open", &claims, "").expect("it is answered");
     assert!(!plain.body.contains("quorumgate-client-certificate"), "{}", plain.body);
+
     // and a connection to the wrong kind of port is closed and counted
     let mut lost = TcpStream::connect(secure).expect("it listens");
     lost.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").expect("open");
@@ -266,6 +276,7 @@ fn third_party_clients_are_served_over_every_transport() {
         let basic = ["-sS", "-i", "--max-time", "20", "--cacert", "pki/ca.pem", "--resolve", &to];
         tool(folder, "curl", &[&basic[..], args].concat())
     };
+
     let open = |base: &str| format!("{base}/open");
     let cases: [(&[&str], &str, &str); 6] = [
         (&["--http2"], &at, "HTTP/2 200"),
@@ -283,9 +294,11 @@ fn third_party_clients_are_served_over_every_transport() {
         let scheme = base.split(':').next().expect("a scheme");
         assert!(message.contains(&format!("x-forwarded-proto: {scheme}")), "{message}");
     }
+
     // and a redirect that names no scheme keeps the client's
     let moved = curl(&[&format!("{at}/moved")]);
     assert!(moved.contains("location: https://other.test/moved"), "{moved}");
+
     let connect = format!("127.0.0.1:{}", secure.port());
     let args =
         ["s_client", "-connect", &connect, "-servername", "node-1", "-CAfile", "pki/ca.pem", "-alpn", "h2"];
@@ -294,6 +307,7 @@ fn third_party_clients_are_served_over_every_transport() {
         message.contains("Verify return code: 0 (ok)") && message.contains("ALPN protocol: h2"),
         "{message}"
     );
+
     let message = tool(folder, "h2load", &["-n", "500", "-c", "5", "-m", "20", &open(&plain)]);
     assert!(message.contains("500 succeeded"), "{message}");
 }
@@ -312,7 +326,8 @@ fn the_expiry_of_the_listener_certificate_is_exported() {
 async fn named_listeners_have_their_own_routes_and_client_certificates() {
     let [public, shared, partners] = [(); 3].map(|()| support::loopback(port()));
     let settings = format!(
-        "https: {{listen: \"{public}\", certificates: [{{certificate: pki/node-1.pem, key: pki/node-1.key}}]}}\n\
+        "https: {{listen: \"{public}\", \
+         certificates: [{{certificate: pki/node-1.pem, key: pki/node-1.key}}]}}\n\
          listeners:\n  shared: {{listen: \"{shared}\", tls: true}}\n  \
          partners: {{listen: \"{partners}\", tls: true, client_ca: pki/ca.pem}}\n"
     );

@@ -24,7 +24,8 @@ fn service(paid: &Paid) -> Upstream {
 fn gateway(service: &Upstream) -> String {
     format!(
         "upstreams: {{bank: {{endpoints: [\"http://{}\"], response_timeout: 10s, body_idle_timeout: 1s}}}}\n\
-         routes:\n  - {{name: pay, match: {{path: /pay}}, upstream: bank, access: public, idempotency_keys: {{}}}}\n",
+         routes:\n  \
+         - {{name: pay, match: {{path: /pay}}, upstream: bank, access: public, idempotency_keys: {{}}}}\n",
         service.address
     )
 }
@@ -53,6 +54,7 @@ fn a_payment_is_executed_once_even_if_a_node_crashes() {
     let paid = Paid::default();
     let service = service(&paid);
     let mut cluster = Cluster::start(3, &gateway(&service));
+
     // when 100 duplicates arrive at once, then one is sent and the others get 409
     let found = wait_until("the payment is executed", || {
         let found = statuses(&pay(&cluster, "calm", "7 EUR"));
@@ -60,6 +62,7 @@ fn a_payment_is_executed_once_even_if_a_node_crashes() {
         if found.contains_key(&201) { Ok(found) } else { Err(found) }
     });
     assert!(found.keys().all(|status| [201, 409, 503].contains(status)), "{found:?}");
+
     // and later retries get the same receipt from any node, unless their body differs
     let later = wait_until("every node has the receipt", || {
         let later = pay(&cluster, "calm", "7 EUR");
@@ -85,6 +88,7 @@ fn a_payment_is_executed_once_even_if_a_node_crashes() {
         cluster.kill(victim);
         cluster.start_node(victim);
         cluster.wait_until_ready();
+
         // then it was sent at most once, and retries do not send it again
         for _ in 0..3 {
             pay(&cluster, &key, "7 EUR");

@@ -14,8 +14,8 @@ use crate::support::{Cluster, TIMEOUT, loopback, ok, port};
 
 const HOSTS: &str = "[a.test, b.test, '*.a.test', blog.a.test, shop.a.test]";
 
-/// A configuration with these listeners, each as its name, its port and further keys. Each responds with its name, and forwards
-/// `/echo`. The listeners of the node file respond with `node`.
+/// A configuration with these listeners, each as its name, its port and further keys. Each responds with its
+/// name, and forwards `/echo`. The listeners of the node file respond with `node`.
 fn gateway(listeners: &[(&str, u16, &str)]) -> String {
     let mut text = "upstreams: {echo: {endpoints: \"http://@UPSTREAM@\"}}\nroutes:\n\
                     - {name: node, match: {path: /}, access: public, respond: {status: 200, body: node}}\n\
@@ -23,8 +23,10 @@ fn gateway(listeners: &[(&str, u16, &str)]) -> String {
         .to_owned();
     for (name, ..) in listeners {
         text += &format!(
-            "- {{name: {name}-echo, match: {{path: /echo, listeners: {name}, hosts: {HOSTS}}}, access: public, upstream: echo}}\n\
-             - {{name: {name}, match: {{path: /, listeners: {name}, hosts: {HOSTS}}}, access: public, respond: {{status: 200, body: {name}}}}}\n"
+            "- {{name: {name}-echo, match: {{path: /echo, listeners: {name}, hosts: {HOSTS}}}, \
+             access: public, upstream: echo}}\n\
+             - {{name: {name}, match: {{path: /, listeners: {name}, hosts: {HOSTS}}}, access: public, \
+                respond: {{status: 200, body: {name}}}}}\n"
         );
     }
     let entries = listeners.iter().map(|(name, port, keys)| format!("{name}: {{port: {port}, {keys}}}"));
@@ -101,14 +103,17 @@ fn a_removed_listener_drains_and_the_others_keep_their_connections() {
     let mut unfinished = connect(reused);
     unfinished.write_all(b"GET / HTTP/1.1\r\n").expect("written");
     let mut busy = slow_request(&cluster, reused);
+
     // when one changes its hosts, and a new listener takes the port of the other
     let changed = ("kept", kept, "public_port: 80, hosts: {a.test: {}}");
     ok(&cluster.apply(&gateway(&[changed, ("new", reused, ""), ("added", added, "")])));
+
     // then all serve as soon as `apply` returns
     assert_serves(reused, "new");
     assert_serves(added, "added");
     assert_eq!(get(&mut lasting, "a.test").as_deref(), Some("kept"));
     assert_eq!(get(&mut lasting, "b.test").as_deref(), Some("404"));
+
     // and even after a rollback, the old connections only finish the requests that were already routed
     ok(&cluster.run(&["rollback", "1"]));
     assert_serves(reused, "old");
@@ -129,6 +134,7 @@ fn a_listener_that_cannot_open_is_reported_alone_and_retried() {
         start(&gateway(&[]), &format!("listeners: {{office: {{listen: \"127.0.0.1:{office}\"}}}}\n"));
     let other_program = TcpListener::bind(loopback(taken)).expect("the port is free");
     let http = cluster.nodes[0].http.port();
+
     // when listeners collide with both
     let applied = cluster.apply(&gateway(&[
         ("good", good, ""),
@@ -136,6 +142,7 @@ fn a_listener_that_cannot_open_is_reported_alone_and_retried() {
         ("shadow", http, ""),
         ("office", unused, ""),
     ]));
+
     // then each is reported, and the node stays ready, also after a restart
     assert!(!applied.status.success());
     restart(&mut cluster);
@@ -150,6 +157,7 @@ fn a_listener_that_cannot_open_is_reported_alone_and_retried() {
     assert_serves(http, "node");
     assert_serves(office, "node");
     assert!(is_closed(unused));
+
     // and the port is opened once it is free
     drop(other_program);
     cluster.wait(0, "/v1/status", "listening", |status| !status.body.contains("listeners.taken"));

@@ -1,4 +1,5 @@
-//! Which failures of a provider lead to a fallback and a cooldown, and which requests must stay where they are.
+//! Which failures of a provider lead to a fallback and a cooldown, and which requests must stay where they
+//! are.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -41,11 +42,12 @@ fn fail(request: &str, release: &OnceLock<()>) -> Behavior {
     let error = |status, error: Value| Behavior::Respond(status, json!({"error": error}).to_string());
     match body["model"].as_str().unwrap_or_default() {
         "silent" => Behavior::Hang,
-        "stalls" => {
-            Behavior::Stream(Box::new(|mut stream| {
-                stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n")
-            }))
-        }
+        "stalls" => Behavior::Stream(Box::new(|mut stream| {
+            stream.write_all(
+                b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\n\
+                    transfer-encoding: chunked\r\n\r\n",
+            )
+        })),
         "bad-key" => error("401 Unauthorized", json!({})),
         "no-credit" => error("400 Bad Request", json!({"message": "Your credit balance is too low."})),
         "html" => Behavior::Respond("200 OK", "<html>".to_owned()),

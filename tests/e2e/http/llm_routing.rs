@@ -1,4 +1,5 @@
-//! One route in front of several providers: where each model goes, when a fallback serves, and what is billed.
+//! One route in front of several providers: where each model goes, when a fallback serves, and what is
+//! billed.
 
 use std::sync::{Arc, Mutex};
 

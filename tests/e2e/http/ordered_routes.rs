@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 
 use crate::support::{Cluster, Response, loopback, port, request};
 
-/// A node with the listeners `web` (public port 80) and `alt` (8080), and a route on both for each `MATCH; OTHER KEYS`.
+/// A node with the listeners `web` (public port 80) and `alt` (8080), and a route on both for each
+/// `MATCH; OTHER KEYS`.
 fn start(routes: &[&str]) -> (Cluster, [SocketAddr; 2]) {
     let [web, alt] = [port(), port()];
     let mut text = format!(
@@ -63,9 +64,11 @@ fn the_upstream_receives_the_request_with_only_the_routes_changes() {
     let (cluster, [web, _]) = start(&[
         "path: /old/; upstream: echo, rewrite: {prefix: /new/}",
         "path: /strip; upstream: echo, rewrite: {prefix: /}",
-        "path: /edit; upstream: echo, headers: {request: {set: {Authorization: own}, add: {X-A: two}, remove: [X-B]}}",
+        "path: /edit; upstream: echo, headers: {request: {set: {Authorization: own}, add: {X-A: two}, \
+         remove: [X-B]}}",
         "path: /, hosts: 127.0.0.1, methods: PUT; upstream: echo",
     ]);
+
     for (sent, received) in [
         ("/old", "/new"),
         ("/old/", "/new/"),
@@ -78,15 +81,18 @@ fn the_upstream_receives_the_request_with_only_the_routes_changes() {
         let body = echoed(&get(web, sent, &[]));
         assert!(body.starts_with(&format!("GET {received} ")), "{sent}: {body}");
     }
+
     let headers =
         [("authorization", "Bearer abc"), ("cookie", "a=b"), ("x-a", "one"), ("x-b", "1"), ("x_b", "2")];
     let plain = echoed(&request(web, "PUT", "/", &headers, "").expect("the listener is open"));
     for (name, value) in headers.into_iter().chain([("host", web.to_string().as_str())]) {
         assert!(plain.contains(&format!("\n{name}: {value}\r")), "{name}: {plain}");
     }
+
     let edited = echoed(&get(web, "/edit", &headers));
     assert!(["authorization: own", "x-a: one\r\nx-a: two"].iter().all(|it| edited.contains(it)), "{edited}");
     assert!(!["Bearer", "x-b", "x_b"].iter().any(|it| edited.contains(it)), "{edited}");
+
     assert_eq!(get(web, "/", &[]).status, 404);
     assert_eq!(cluster.get(0, "/old", None).status, 404);
 }
@@ -94,8 +100,10 @@ fn the_upstream_receives_the_request_with_only_the_routes_changes() {
 #[test]
 fn an_invalid_backend_gives_500_or_unavailable_for_its_share() {
     let (_cluster, [web, _]) = start(&[
-        "path: /half; split: {by: request, branches: [{status: 500, weight: 1000000}, {upstream: echo, weight: 1000000}]}",
-        "path: /branch; split: {by: request, branches: [{upstream: echo, weight: 0}, {status: 500, weight: 1}]}",
+        "path: /half; split: {by: request, branches: [{status: 500, weight: 1000000}, \
+         {upstream: echo, weight: 1000000}]}",
+        "path: /branch; split: {by: request, branches: [{upstream: echo, weight: 0}, \
+         {status: 500, weight: 1}]}",
         "path: /rule; respond: {status: 500}",
     ]);
     let statuses = BTreeSet::from_iter((0..40).map(|_| get(web, "/half", &[]).status));

@@ -17,6 +17,7 @@ fn clients_see_no_errors_from_a_failing_endpoint() {
         let sicknesses: [fn(usize) -> Behavior; 4] =
             [|_| bad(), |_| Behavior::Close, |_| Behavior::Hang, half];
         for does in sicknesses {
+            // given one failing endpoint of three
             let (healthy, other) = (Upstream::scripted(|_, _| good()), Upstream::scripted(|_, _| good()));
             let failing = Upstream::scripted(move |number, _| does(number));
             let endpoints =
@@ -30,6 +31,8 @@ fn clients_see_no_errors_from_a_failing_endpoint() {
                  routes: [{{name: shop, match: {{path: /}}, upstream: shop, access: public}}]\n"
                 ),
             );
+
+            // when requests arrive until it is ejected
             let node = &cluster.nodes[0];
             let ask = |count: usize| {
                 for _ in 0..count {
@@ -44,6 +47,7 @@ fn clients_see_no_errors_from_a_failing_endpoint() {
                 ask(20);
                 answer.body.contains(&down)
             });
+
             // then it gets no more requests for a while
             let before = failing.served();
             ask(50);

@@ -27,7 +27,8 @@ fn document(guards: &[(String, &str)], open: &str, upstream: &str) -> String {
     );
     for (number, (path, hosts)) in guards.iter().enumerate() {
         text += &format!(
-            "- {{name: guard-{number}, match: {{path: {path}{hosts}}}, respond: {{status: {GUARDED}}}, access: public}}\n"
+            "- {{name: guard-{number}, match: {{path: {path}{hosts}}}, respond: {{status: {GUARDED}}}, \
+             access: public}}\n"
         );
     }
     text
@@ -64,6 +65,7 @@ fn no_spelling_gets_past_a_guard(profile: Profile) {
     guards.push(guard("{regex: '/caf%C3%A9/.*'}".to_owned()));
     guards.push(("/".to_owned(), ", hosts: [admin.example]"));
     let cluster = Cluster::start(1, &document(&guards, keys(profile, ""), ""));
+
     // when their paths are requested in other spellings, then none reaches the upstream
     let mut past = Vec::new();
     let mut expect = |path: &str, expected: &[u16]| {
@@ -72,6 +74,7 @@ fn no_spelling_gets_past_a_guard(profile: Profile) {
             past.push(format!("{path}: {found}"));
         }
     };
+
     for sign in SIGNS.chars() {
         // Some services treat the rest after a semicolon as a parameter, so the path is ambiguous.
         let expected = if sign == ';' { 400 } else { GUARDED };
@@ -80,6 +83,7 @@ fn no_spelling_gets_past_a_guard(profile: Profile) {
             expect(&format!("/evil/items{spelled}purge"), &[expected]);
         }
     }
+
     for path in ["/adm", "/adm/x", "/%61dm/x", "/adm;v=1/x", "/adm;/x", "/caf%C3%A9/x", "/caf%c3%a9/x"] {
         expect(path, &[GUARDED]);
     }
@@ -107,6 +111,7 @@ fn no_spelling_gets_past_a_guard(profile: Profile) {
     for path in ["/x;v=1/y", "/Admission/", "/Docs/Adm"] {
         expect(path, &[200]);
     }
+
     for host in
         ["admin.example", "admin.example.", "ADMIN.Example", "admin.example:80", "Admin.Example.:8080"]
     {
@@ -115,17 +120,21 @@ fn no_spelling_gets_past_a_guard(profile: Profile) {
             past.push(format!("{host}: {answer}"));
         }
     }
+
     assert!(past.is_empty(), "{past:#?}");
 }
 
 fn headers_that_a_service_could_confuse_with_others_are_dropped(profile: Profile) {
     let edits = ", headers: {request: {remove: [x-admin], set: {x-edge: eu-1}}}";
     let cluster = Cluster::start(1, &document(&[], edits, ""));
-    let sent = "GET /x HTTP/1.1\r\nhost: h\r\nX_Admin: 1\r\nX_Edge: spoof\r\nx-admin: 2\r\nX_Other: 3\r\nx-plain: 4\r\nX_Left: 9";
+    let sent = "GET /x HTTP/1.1\r\nhost: h\r\nX_Admin: 1\r\nX_Edge: spoof\r\nx-admin: 2\r\nX_Other: 3\r\n\
+                x-plain: 4\r\nX_Left: 9";
+
     // given a route with default settings, then none passes
     let seen = ask(&cluster, sent).to_ascii_lowercase();
     assert!(seen.contains("x-edge: eu-1") && seen.contains("x-plain: 4"), "{seen}");
     assert!(["x_admin", "x_edge", "x-admin", "x_other"].iter().all(|gone| !seen.contains(gone)), "{seen}");
+
     // and given one that accepts underscores, then those that the configuration does not use pass
     let applied = cluster.apply(&document(
         &[],
@@ -136,6 +145,7 @@ fn headers_that_a_service_could_confuse_with_others_are_dropped(profile: Profile
     let seen = ask(&cluster, sent).to_ascii_lowercase();
     assert!(seen.contains("x-edge: eu-1") && seen.contains("x_other: 3"), "{seen}");
     assert!(["x_admin", "x_edge", "x-admin", "x_left"].iter().all(|gone| !seen.contains(gone)), "{seen}");
+
     // but look-alikes of framing headers are still rejected
     for name in ["Content_Length", "X_Forwarded_For", "Quorumgate_Flags"] {
         let answer = ask(&cluster, &format!("GET /x HTTP/1.1\r\nhost: h\r\n{name}: 1"));
@@ -151,6 +161,7 @@ fn accepted_path_spellings_reach_the_upstream_unchanged(profile: Profile) {
         ", accept: [encoded-slashes, empty-segments, encoded-dots, encoded-backslashes, encoded-controls]",
     );
     let cluster = Cluster::start(1, &document(&guards, open, ", preserve_host: true"));
+
     for path in [
         "/@scope%2Fname",
         "/api/v4/projects/group%2fproject/issues",
@@ -164,6 +175,7 @@ fn accepted_path_spellings_reach_the_upstream_unchanged(profile: Profile) {
         assert!(answer.contains(&format!("GET {path}?a=%2F HTTP/1.1")), "{path}: {answer}");
         assert!(answer.contains("\\nhost: Registry.example:81"), "{path}: {answer}");
     }
+
     // then the guard applies to every path that a service could read as its own
     for path in [
         "/admin%2Fx",
@@ -176,6 +188,7 @@ fn accepted_path_spellings_reach_the_upstream_unchanged(profile: Profile) {
     ] {
         assert_ne!(status(&cluster, path), 200, "{path}");
     }
+
     // and without the setting all of it is refused
     let applied = cluster.apply(&document(&guards, "", ""));
     assert!(applied.status.success(), "{}", String::from_utf8_lossy(&applied.stderr));

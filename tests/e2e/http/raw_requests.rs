@@ -29,6 +29,7 @@ fn every_raw_request_has_its_expected_outcome_and_affects_no_other(profile: Prof
         let mut bench = Harness::start(profile);
         let corpus = raw::corpus(profile);
         assert!(corpus.len() >= 150, "{} cases", corpus.len());
+
         // when all are sent, then each has its expected outcome
         expect_all(&mut bench, &corpus, |sent| sent.len().max(1));
     });
@@ -61,6 +62,7 @@ fn a_wrong_expectation_is_reported() {
         // when something else is expected of it
         let case = Case { name: "wrong".to_owned(), sent: sent.clone(), half_close: false, expected };
         let wrong = bench.run(&case, 1000).join("\n");
+
         // then the mismatch is reported
         assert!(wrong.contains(complaint), "{complaint:?} is not in {wrong:?}");
     }
@@ -73,12 +75,14 @@ fn every_frame_sequence_has_its_expected_outcome_and_floods_leak_nothing(profile
         let (floods, others): (Vec<_>, Vec<_>) =
             sequences::corpus(profile).into_iter().partition(Sequence::is_flood);
         assert!(floods.len() >= 10 && others.len() >= 80, "{} and {}", floods.len(), others.len());
+
         // when all are sent, then each has its expected outcome
         let mut wrong = wrong_of(&mut bench, &others, A_FRAME);
         // Resource usage is read from /proc. Other systems check only the outcomes.
         let before = if cfg!(target_os = "linux") { Some(bench.held()) } else { None };
         wrong.extend(wrong_of(&mut bench, &floods, A_FRAME));
         assert_no_mismatch(&wrong);
+
         // and after the floods the node's resource usage is back to its baseline
         let Some(before) = before else { return };
         let after = support::poll(TIMEOUT, || {
@@ -165,6 +169,7 @@ fn a_wrong_expectation_of_frames_is_reported() {
         // when something else is expected of them
         let case = &sequence::read("wrong", &[sequences::OF_WRONG, expected].concat())[0];
         let wrong = bench.run_sequence(case, A_FRAME).join("\n");
+
         // then the mismatch is reported
         assert!(wrong.contains(complaint), "{complaint:?} is not in {wrong:?}");
     }
@@ -179,6 +184,7 @@ fn mutated_requests_reach_the_upstream_only_as_valid_messages_with_one_response_
         let bench = Harness::impatient(profile);
         let corpus = raw::corpus(profile);
         let good = b"GET /end HTTP/1.1\r\nhost: api.example\r\nconnection: close\r\n\r\n";
+
         let mut forwarded = 0;
         for round in 0..ROUNDS {
             // given mutated requests of the corpus, each followed by a valid one
@@ -189,12 +195,14 @@ fn mutated_requests_reach_the_upstream_only_as_valid_messages_with_one_response_
                     [mutated(&one.sent, &other.sent, &mut chance).as_slice(), good].concat()
                 })
                 .collect();
+
             // when all are sent
             let answers: Vec<usize> = std::thread::scope(|scope| {
                 let clients: Vec<_> =
                     damaged.iter().map(|bytes| scope.spawn(|| answers(&bench, bytes))).collect();
                 clients.into_iter().map(|client| client.join().expect("no panic")).collect()
             });
+
             // then the upstream received one valid message per response, and possibly truncated ones
             let events = bench.recorder().take();
             let odd: Vec<_> = events.iter().filter(|event| matches!(event, Event::Odd { .. })).collect();
@@ -221,6 +229,7 @@ const BEHIND_ALL: u32 = 1001;
 fn mutated_frames_reach_the_upstream_only_as_valid_messages(profile: Profile) {
     let bench = Harness::impatient(profile);
     let corpus: Vec<_> = sequences::corpus(profile).into_iter().filter(|case| !case.is_flood()).collect();
+
     let mut seen = 0;
     for round in 0..ROUNDS_OF_FRAMES {
         // given mutated sequences of the corpus, each followed by a valid request
@@ -236,6 +245,7 @@ fn mutated_frames_reach_the_upstream_only_as_valid_messages(profile: Profile) {
                 }
             })
             .collect();
+
         // when all are sent at once, until the node closes
         std::thread::scope(|scope| {
             for bytes in &damaged {
@@ -248,14 +258,17 @@ fn mutated_frames_reach_the_upstream_only_as_valid_messages(profile: Profile) {
                 });
             }
         });
+
         // then the upstream received valid messages, and possibly truncated ones
         let events = bench.recorder().take();
         let odd: Vec<_> = events.iter().filter(|event| matches!(event, Event::Odd { .. })).collect();
         assert!(odd.is_empty(), "round {round}: {odd:?}");
         seen += events.len();
     }
+
     assert!(seen >= 100, "{seen} messages came through");
     println!("{seen} messages came through");
+
     // and the node is healthy
     let good = b"GET /end HTTP/1.1\r\nhost: api.example\r\nconnection: close\r\n\r\n";
     let count = wait_until("a request beats the head timeout", || {

@@ -51,6 +51,7 @@ fn every_node_returns_the_documented_responses() {
         assert_eq!(cluster.decided(node, "/dead", &token).status, 502);
         assert_eq!(cluster.decided(node, "/many/slow", &token).status, 504);
     }
+
     // when the quota is spent
     let spent: Vec<u16> =
         (0..6).map(|number| cluster.decided(number % 3, "/orders/1", &token).status).collect();

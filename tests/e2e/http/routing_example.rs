@@ -74,6 +74,7 @@ fn routes_match_on_the_claims_of_valid_tokens_only() {
             assert!(came_from(&answer, &upstreams.gold), "{claims:?}");
             assert!(answer.header("ratelimit").is_some());
         }
+
         // and all others fall through to the public route: another plan, a forged token, no token
         let other = token(&cluster, "acme", &["plan=silver"]);
         let forged = format!("{}x", token(&cluster, "acme", &["plan=gold"]));
@@ -82,6 +83,7 @@ fn routes_match_on_the_claims_of_valid_tokens_only() {
             assert!(came_from(&answer, &cluster.upstream), "{headers:?}");
         }
     }
+
     // and without another route, an invalid token gets 401, and a valid one with other claims 404
     let only = upstreams.gateway().replace("match: {path: /shop}", "match: {path: /other}");
     cluster.activate(&only);
@@ -124,6 +126,7 @@ fn every_node_sends_a_partition_to_its_upstream() {
                 }
             }
         }
+
         // and with a header, unknown partitions go to the default
         for (region, upstream) in [("eu", &upstreams.eu), ("us", &upstreams.us), ("asia", &upstreams.us)] {
             assert!(
@@ -137,6 +140,7 @@ fn every_node_sends_a_partition_to_its_upstream() {
 #[test]
 fn a_mirror_gets_the_same_requests_and_neither_delays_nor_fails_them() {
     let upstreams = Upstreams::start();
+
     // given a mirror that does not respond during the test, and a quota that does not refill during it
     let gateway = upstreams.gateway().replace("timeout: 2s", &format!("timeout: {}s", SILENT.as_secs()));
     let cluster = Cluster::start(1, &gateway.replace("limit: 100/s", "limit: {rate: 1/h, burst: 100}"));
@@ -147,9 +151,11 @@ fn a_mirror_gets_the_same_requests_and_neither_delays_nor_fails_them() {
             request(cluster.nodes[0].http, "POST", "/search?q=1", &headers, body).expect("the node runs")
         })
     };
+
     // when requests are sent, one of them with a body above the mirror's limit
     let begin = Instant::now();
     let answers = ["first end", &format!("{} end", "x".repeat(1024)), "second end"].map(post);
+
     // then their own upstream responds, without waiting for the mirror
     assert!(begin.elapsed() < SILENT, "{:?}", begin.elapsed());
     for answer in &answers {
@@ -159,8 +165,10 @@ fn a_mirror_gets_the_same_requests_and_neither_delays_nor_fails_them() {
             answer.body
         );
     }
+
     // and the copies are not charged
     assert!(answers[2].header("ratelimit").is_some_and(|it| it.contains("r=97")), "{:?}", answers[2]);
+
     // and the mirror has seen the others, marked, with their bodies
     upstreams.shadow_release.get_or_init(|| ());
     let metrics = |outcome: &str, count: usize| {
@@ -187,6 +195,7 @@ fn versions_announce_their_sunset_return_410_after_it_and_list_their_callers() {
     let upstreams = Upstreams::start();
     let cluster = Cluster::start(1, &upstreams.gateway());
     let tokens = ["acme", "globex"].map(|tenant| token(&cluster, tenant, &[]));
+
     // when a version is past its sunset, then callers get 410 before authentication, with a link to the
     // successor
     let gone = ask(&cluster, 0, "/v0/orders", &[]);
@@ -196,6 +205,7 @@ fn versions_announce_their_sunset_return_410_after_it_and_list_their_callers() {
     );
     assert_eq!(gone.header("sunset"), Some("Fri, 01 Jan 2021 00:00:00 GMT"));
     assert_eq!(gone.header("link"), Some("<https://api.example/v1/orders>; rel=\"successor-version\""));
+
     // and a deprecated one is announced on every response
     for (bearer, count) in tokens.iter().zip([3, 1]) {
         for _ in 0..count {
@@ -210,6 +220,7 @@ fn versions_announce_their_sunset_return_410_after_it_and_list_their_callers() {
         }
     }
     assert!(ask(&cluster, 0, "/v1/orders", &[]).header("sunset").is_some(), "refusals tell it, too");
+
     // and others are chosen by header and by media type
     let by_header = ask(&cluster, 0, "/orders/1", &[("authorization", &tokens[0]), ("x-version", "2")]);
     assert!(came_from(&by_header, &cluster.upstream) && by_header.header("sunset").is_none());
@@ -221,12 +232,14 @@ fn versions_announce_their_sunset_return_410_after_it_and_list_their_callers() {
     ] {
         assert_eq!(ask(&cluster, 0, "/orders/1", &[("accept", accept)]).status, status, "{accept}");
     }
+
     // and operators see who calls what
     let message =
         quorumgate(cluster.folder.path(), &["versions", "--admin", &cluster.nodes[0].admin.to_string()]);
     let message = String::from_utf8_lossy(&message.stdout).into_owned();
     for line in [
-        "  orders-v1 v1: 4 requests, deprecated Thu, 01 Jan 2026 00:00:00 GMT, sunset Thu, 31 Dec 2099 12:00:00 GMT\n    acme: 3, the last on ",
+        "  orders-v1 v1: 4 requests, deprecated Thu, 01 Jan 2026 00:00:00 GMT, sunset Thu, \
+         31 Dec 2099 12:00:00 GMT\n    acme: 3, the last on ",
         "    globex: 1, the last on ",
         "  orders-v2 v2: 1 requests\n    acme: 1, ",
         "  orders-v3 v3: 2 requests\n    (no tenant): 2, ",
@@ -254,9 +267,11 @@ fn an_upstream_receives_the_enabled_flags_and_never_a_clients_header() {
             head.lines().filter_map(|line| line.strip_prefix("quorumgate-flags: ")).collect();
         found.join(" and ")
     };
+
     // when a tenant is named, or a tester names the flag
     let acme = token(&cluster, "acme", &[]);
     assert_eq!(message(0, &acme, &[]), "dark-mode, new-checkout");
+
     // then the percentage decides for all others, identically on every node and request
     let mut on = 0;
     for number in 0..60 {

@@ -5,7 +5,8 @@ use crate::support::{Behavior, Cluster, Upstream, ok, request};
 fn gateway(upstream: &Upstream) -> String {
     format!(
         "upstreams: {{big: {{endpoints: [\"http://{}\"]}}}}\nroutes:\n\
-         - {{name: flooded, match: {{path: /flooded}}, upstream: big, access: public, idempotency_keys: {{}}}}\n\
+         - {{name: flooded, match: {{path: /flooded}}, upstream: big, access: public, \
+            idempotency_keys: {{}}}}\n\
          - {{name: pay, match: {{path: /pay}}, upstream: big, access: public, idempotency_keys: {{}}}}\n",
         upstream.address
     )
@@ -18,6 +19,7 @@ fn a_full_share_of_the_idempotency_store_spares_others_raises_an_alert_and_can_b
     let post = |path: &str, key: &str| {
         request(cluster.nodes[0].http, "POST", path, &[("idempotency-key", key)], "x").expect("the node runs")
     };
+
     let share = r#"quorumgate_capacity_used{resource="idempotency_bytes",scope="top_share""#;
     // Shares need the newest protocol, which a new cluster switches to in its first moments.
     let mut probes = 0..;
@@ -25,14 +27,17 @@ fn a_full_share_of_the_idempotency_store_spares_others_raises_an_alert_and_can_b
         let probe = probes.next().filter(|probe| *probe < 500).expect("the cluster switches its protocol");
         post("/pay", &format!("probe-{probe}"));
     }
+
     // when one address fills its share on one route
     let rejected = (0..1_500).map(|number| post("/flooded", &number.to_string())).find(|it| it.status == 429);
     let rejected = rejected.expect("the share has a limit");
     assert_eq!(rejected.json()["type"], "urn:quorumgate:problem:too-many-idempotency-keys");
+
     // then other routes are served, and the alert names the route
     assert_eq!(post("/pay", "order").status, 200);
     let has_alert = |body: &str| body.contains(" on route flooded in idempotency_bytes");
     cluster.wait(0, "/v1/overview", "alerting", |response| has_alert(&response.body));
+
     // and a purge frees that route's records alone
     let printed = ok(&cluster.run(&["idempotency", "purge", "--route", "flooded"]));
     assert!(printed.starts_with("Idempotency records purged: 10"), "{printed}");

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use crate::support::*;
 
 const OF_EACH: usize = 200;
-const LIMITS: &str = "limits: {head_timeout: 2s, idle_timeout: 2s, body_idle_timeout: 2s, tls_handshake_timeout: 2s, \
+const LIMITS: &str = "limits: {head_timeout: 2s, idle_timeout: 2s, body_idle_timeout: 2s, \
+                      tls_handshake_timeout: 2s, \
                       connections_max: 4000}\n";
 /// As in [`LIMITS`].
 const HEAD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,8 +33,8 @@ struct Kind {
 }
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-/// A preface, and a POST of one stream whose body never comes: `:method: POST`, `:scheme: http`, `:path: /`, and a literal
-/// `:authority`.
+/// A preface, and a POST of one stream whose body never comes: `:method: POST`, `:scheme: http`, `:path: /`,
+/// and a literal `:authority`.
 const STREAM: &[u8] =
     b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\x08\x01\x04\0\0\0\x01\x83\x86\x84\x41\x03api";
 /// The beginning of a ClientHello.
@@ -95,6 +96,7 @@ fn hold_open(kind: &Kind, to: SocketAddr) -> (Duration, Duration) {
             client
         })
         .collect();
+
     let mut first = None;
     for turn in 0.. {
         assert!(begun.elapsed() < TIMEOUT, "{}: {} of {OF_EACH} are still open", kind.name, open.len());
@@ -116,6 +118,7 @@ fn hold_open(kind: &Kind, to: SocketAddr) -> (Duration, Duration) {
                 }
             }
         });
+
         if open.len() < OF_EACH {
             first.get_or_insert_with(|| begun.elapsed());
         }
@@ -123,6 +126,7 @@ fn hold_open(kind: &Kind, to: SocketAddr) -> (Duration, Duration) {
             break;
         }
     }
+
     (first.unwrap_or_default(), begun.elapsed())
 }
 
@@ -168,18 +172,22 @@ fn timed(cluster: &Cluster) -> Duration {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn slow_clients_are_closed_in_time_and_do_not_affect_others() {
     let gateway = format!(
-        "upstreams: {{service: {{endpoints: [\"http://{}\"], connections_max: 2000, connect_timeout: 60s, response_timeout: 60s}}}}\n\
+        "upstreams: {{service: {{endpoints: [\"http://{}\"], connections_max: 2000, connect_timeout: 60s, \
+         response_timeout: 60s}}}}\n\
          routes: [{{name: all, match: {{path: /}}, upstream: service, access: public}}]\n",
         upstream().address
     );
     let https = loopback(port());
     let settings = format!(
-        "https: {{listen: \"{https}\", certificates: [{{certificate: pki/node-1.pem, key: pki/node-1.key}}]}}\n{LIMITS}"
+        "https: {{listen: \"{https}\", \
+         certificates: [{{certificate: pki/node-1.pem, key: pki/node-1.key}}]}}\n{LIMITS}"
     );
+
     // given a node that serves
     let cluster = Cluster::start_with(1, &gateway, &settings);
     let calm: Vec<Duration> = (0..300).map(|_| timed(&cluster)).collect();
     let before = descriptors(&cluster);
+
     // when slow clients of all kinds connect, alongside normal traffic
     let over = AtomicBool::new(false);
     let during = Mutex::new(Vec::new());
@@ -207,6 +215,7 @@ fn slow_clients_are_closed_in_time_and_do_not_affect_others() {
             println!("{name}: {OF_EACH} closed, the first after {first:.1?}, the last after {last:.1?}");
         }
     });
+
     // then each was closed, no other request failed, and their resources are free
     let during = during.into_inner().expect("no panic");
     assert!(!during.is_empty(), "no other request was served");
@@ -224,8 +233,10 @@ fn slow_clients_are_closed_in_time_and_do_not_affect_others() {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn idle_connections_need_little_memory_and_give_it_back() {
     const CONNECTIONS: usize = 3000;
+
     // given a node that has served a request
-    let gateway = "upstreams: {}\nroutes: [{name: all, match: {path: /}, respond: {status: 200, body: ok}, access: public}]";
+    let gateway = "upstreams: {}\n\
+                   routes: [{name: all, match: {path: /}, respond: {status: 200, body: ok}, access: public}]";
     let cluster = Cluster::start_with(1, gateway, "limits: {idle_timeout: 600s, connections_max: 4000}\n");
     let ask = |mut client: &TcpStream| {
         client.write_all(b"GET / HTTP/1.1\r\nhost: api\r\n\r\n").expect("it is open");
@@ -244,8 +255,10 @@ fn idle_connections_need_little_memory_and_give_it_back() {
         });
         println!("{found} bytes for each connection");
     };
+
     // when many clients keep their connections open after a response
     let clients: Vec<TcpStream> = connections().take(CONNECTIONS).collect();
+
     // then each needs little memory, and is still served
     falls_to(8_000);
     clients.iter().for_each(ask);

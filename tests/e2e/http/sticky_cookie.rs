@@ -18,7 +18,8 @@ routes:
   - name: shop
     match: {{path: /}}
     access: public
-    split: {{by: request, branches: [{{upstream: shop, weight: 1}}, {{upstream: next, weight: {next_weight}}}]}}
+    split: {{by: request, branches: [{{upstream: shop, weight: 1}}, \
+        {{upstream: next, weight: {next_weight}}}]}}
 ",
         next.address
     )

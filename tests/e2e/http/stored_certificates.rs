@@ -30,6 +30,7 @@ fn an_added_certificate_is_served_at_once_is_restored_from_a_backup_and_never_sh
     let read = |file: &str| std::fs::read_to_string(folder.join(file)).expect("it was written");
     let is_served = || is_verified(&read("tls/ca.pem"), https, "a.test");
     assert!(!is_served());
+
     // when a file with a certificate and its key is added, twice
     std::fs::write(folder.join("both.pem"), read("tls/a.test.key") + &read("tls/a.test.pem"))
         .expect("written");
@@ -38,6 +39,7 @@ fn an_added_certificate_is_served_at_once_is_restored_from_a_backup_and_never_sh
     assert_fails(&add("shop", "tls/b.test.key"), "does not match");
     assert_fails(&add("acme:a.test", "both.pem"), "The name of a certificate");
     assert_eq!(ok(&add("shop", "both.pem")), ok(&add("shop", "both.pem")));
+
     // then it is served and audited, and its key is shown nowhere
     assert!(is_served());
     let list = ok(&cluster.run(&["certificate", "list"]));
@@ -47,11 +49,13 @@ fn an_added_certificate_is_served_at_once_is_restored_from_a_backup_and_never_sh
     assert!(shown[0].contains("PUT /v1/certificates/shop"));
     let shown = shown.concat() + &cluster.log(0);
     assert!(read("tls/a.test.key").lines().all(|line| !shown.contains(line)));
+
     // when it is removed after a backup
     ok(&cluster.cluster(0, &["backup", "a.backup"]));
     ok(&cluster.run(&["certificate", "remove", "shop"]));
     assert!(!is_served());
     assert_fails(&cluster.run(&["certificate", "remove", "shop"]), "There is no certificate");
+
     // then a restore brings it back
     cluster.kill(0);
     std::fs::remove_dir_all(folder.join("data")).expect("removed");

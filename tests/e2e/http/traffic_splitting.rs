@@ -14,7 +14,8 @@ upstreams:
   blue: {endpoints: [\"http://@UPSTREAM@\"]}
   green: {endpoints: [\"http://@GREEN@\"]}
 issuers:
-  dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
+  dev: {issuer: quorumgate-dev, audiences: [quorumgate], \
+      keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
 routes:
   - name: shop
     match: {path: /shop}
@@ -54,6 +55,7 @@ fn shifting_weights_under_load_fails_no_request() {
     let ((count, failed), steps) = std::thread::scope(|scope| {
         let _end = Defer(|| stop.store(true, Ordering::SeqCst));
         let load = scope.spawn(|| cluster.send_load("/shop/2", &tokens[0], &stop));
+
         // when successive revisions change green's weight
         let mut steps = BTreeMap::from([(0, (0, on_green(&cluster, &green, &tokens)))]);
         for (step, percent) in (1..).zip([5, 50, 100, 0]) {
@@ -63,9 +65,11 @@ fn shifting_weights_under_load_fails_no_request() {
         stop.store(true, Ordering::SeqCst);
         (load.join().expect("no panic"), steps)
     });
+
     // then no request failed
     assert!(count > failed.len(), "no request was served");
     assert_none_failed(&failed);
+
     // and green has its share of the tenants, within five standard deviations, and exactly at 0% and 100%
     for (percent, tenants) in steps.values() {
         let found = tenants.iter().filter(|it| **it).count();
@@ -77,6 +81,7 @@ fn shifting_weights_under_load_fails_no_request() {
         };
         assert!(bounds.contains(&found), "{percent} %: {found} of {TENANTS} tenants are on green");
     }
+
     // and no tenant left green while its weight grew
     for step in 1..=3 {
         let (before, after) = (&steps[&(step - 1)].1, &steps[&step].1);

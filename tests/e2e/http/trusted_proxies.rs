@@ -54,13 +54,16 @@ fn forwarded(answer: &str) -> &str {
 fn only_trusted_proxies_can_set_the_client_address() {
     let of_http = ", trusted_proxies: [127.0.0.2/32], proxy_protocol: {from: [127.0.0.3/32]}";
     let cluster = Cluster::start_with_http(1, GATEWAY, of_http, "");
+
     // forwarding headers count from a trusted proxy only
     assert_eq!(forwarded(&send_from(&cluster, UNTRUSTED, &get("/open", "10.1.1.1"))), "127.0.0.1");
     assert_eq!(forwarded(&send_from(&cluster, PROXY, &get("/open", "10.1.1.1"))), "10.1.1.1, 127.0.0.2");
+
     // routes match `sources` on the client address
     assert!(send_from(&cluster, UNTRUSTED, &get("/inner", "10.1.1.1")).starts_with("HTTP/1.1 404"));
     assert!(send_from(&cluster, PROXY, &get("/inner", "10.1.1.1")).starts_with("HTTP/1.1 200"));
     assert!(send_from(&cluster, PROXY, &get("/inner", "10.1.1.1, 192.0.2.7")).starts_with("HTTP/1.1 404"));
+
     // and so do quotas
     let statuses = |address: &str| {
         [(); 3]
@@ -68,6 +71,7 @@ fn only_trusted_proxies_can_set_the_client_address() {
     };
     assert_eq!(statuses("192.0.2.7"), ["200", "200", "429"]);
     assert_eq!(statuses("192.0.2.8"), ["200", "200", "429"]);
+
     // a load balancer can send either version of the PROXY protocol
     let first =
         [b"PROXY TCP4 192.0.2.9 127.0.0.1 4000 80\r\n".as_slice(), &get("/open", "10.1.1.1")].concat();
@@ -76,6 +80,7 @@ fn only_trusted_proxies_can_set_the_client_address() {
     second.extend([192, 0, 2, 10, 127, 0, 0, 1, 0x0f, 0xa0, 0, 80]);
     second.extend(get("/open", ""));
     assert_eq!(forwarded(&send_from(&cluster, BALANCER, &second)), "192.0.2.10");
+
     // it must send the header, and no other peer can
     assert_eq!(send_from(&cluster, BALANCER, &get("/open", "")), "");
     assert!(send_from(&cluster, UNTRUSTED, &first).starts_with("HTTP/1.1 400"));
@@ -88,7 +93,8 @@ fn dropping_the_script_name_of_a_proxy_logs_a_warning_until_the_route_sets_it() 
 upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"]}}
 route_defaults: {accept: [underscores]}
 routes:
-  - {name: shop, match: {path: /shop}, upstream: echo, access: public, headers: {request: {set: {script_name: /shop}}}}
+  - {name: shop, match: {path: /shop}, upstream: echo, access: public, \
+     headers: {request: {set: {script_name: /shop}}}}
   - {name: wiki, match: {path: /wiki}, upstream: echo, access: public}
 ";
     let cluster = Cluster::start_with_http(1, gateway, ", trusted_proxies: [127.0.0.2/32]", "");

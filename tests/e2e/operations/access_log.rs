@@ -19,10 +19,12 @@ fn every_request_is_logged_across_a_rotation() {
         let parsed = complete.map(|line| serde_json::from_str::<Value>(line).expect("a line is JSON"));
         parsed.filter(|line| line["status"] != 503).collect()
     };
+
     // when one request has a secret in its query, and another has no token
     cluster.decided(0, "/orders/1?page=2&api_key=abc", &token);
     until_decided(|| cluster.get(0, "/orders/1", None));
     cluster.wait(0, "/livez", "written down", |_| lines("access.log").len() == 2);
+
     // then each line has the caller, the request and the outcome
     let all = lines("access.log");
     let good = &all[0];
@@ -39,6 +41,7 @@ fn every_request_is_logged_across_a_rotation() {
     assert_eq!(good["endpoint"], cluster.upstream.address.to_string());
     assert_eq!((&all[1]["status"], &all[1]["tenant"]), (&401.into(), &Value::Null), "{}", all[1]);
     assert!(all[1]["reason"].is_string(), "{}", all[1]);
+
     // when the file is moved, then it is recreated and no line is lost
     std::fs::rename(&path, cluster.folder.path().join("access.log.1")).expect("it is there");
     cluster.wait(0, "/livez", "written anew", |_| {
@@ -48,6 +51,7 @@ fn every_request_is_logged_across_a_rotation() {
     until_decided(|| cluster.get(0, "/orders/3", None));
     cluster.terminate(0);
     assert_eq!(lines("access.log").last().map(|line| line["path"].clone()), Some("/orders/3".into()));
+
     // and an unusable path is reported at startup
     cluster.edit_file(0, |text| text.replace("file: access.log", "file: nowhere/access.log"));
     let refused = quorumgate(cluster.folder.path(), &["run", "--config", "node-1.yaml"]);
@@ -59,13 +63,15 @@ fn every_request_is_logged_across_a_rotation() {
 fn a_credential_in_a_query_reaches_neither_the_log_nor_explain() {
     // given a route that reads an imported API key from a parameter with an inconspicuous name
     let gateway = "upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"]}}\n\
-                   routes: [{name: a, match: {path: /a}, upstream: echo, access: {api_keys: true, credential_from: [{query: app}]}}]";
+                   routes: [{name: a, match: {path: /a}, upstream: echo, \
+                   access: {api_keys: true, credential_from: [{query: app}]}}]";
     let settings = "access_log: {file: access.log, query: true, format: combined}\nlog: {filter: debug}\n";
     let cluster = Cluster::start_with(1, gateway, settings);
     let key = "imported-from-another-gateway";
     let body = serde_json::json!({"name": "ci", "key": key}).to_string();
     let created = support::request(cluster.nodes[0].admin, "POST", "/v1/keys", &[], &body);
     assert_eq!(created.expect("the node runs").status, 200);
+
     // when it is sent to that route, to no route, and in a malformed request, each time in the Referer too
     let referer = format!("http://shop.test/?app={key}");
     let mut output = String::new();
@@ -77,6 +83,7 @@ fn a_credential_in_a_query_reaches_neither_the_log_nor_explain() {
         let id = response.header("x-request-id").expect("a request id");
         output += &cluster.admin(0, &format!("/v1/requests/{id}")).body;
     }
+
     // then only its value is missing
     let log = || std::fs::read_to_string(cluster.folder.path().join("access.log")).unwrap_or_default();
     cluster.wait(0, "/livez", "logged", |_| log().lines().count() == 3);
@@ -91,6 +98,7 @@ fn the_debug_log_shows_no_content_of_log_entries() {
                    routes: [{name: a, match: {path: /}, upstream: echo, access: public, \
                    headers: {request: {set: {x-token: for-the-upstream-only}}}}]";
     let cluster = Cluster::start_with(2, gateway, "log: {filter: debug}\n");
+
     // then neither it nor a key is logged: `Debug` would print a key as a list of 16 numbers
     for node in 0..2 {
         let log = cluster.log(node);
@@ -106,11 +114,13 @@ fn the_debug_log_shows_no_content_of_log_entries() {
 fn the_log_and_explain_name_the_usage_row_of_each_cost() {
     let gateway = "
 issuers:
-  dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
+  dev: {issuer: quorumgate-dev, audiences: [quorumgate], \
+      keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
 quotas: {credit: {key: tenant, unit: USD, limit: 100, period: never}}
 upstreams: {echo: {endpoints: 'http://@UPSTREAM@'}}
 routes:
-  - {name: fixed, match: {path: /fixed}, upstream: echo, access: {issuers: [dev]}, quotas: [{quota: credit, cost: 0.25}]}
+  - {name: fixed, match: {path: /fixed}, upstream: echo, access: {issuers: [dev]}, \
+     quotas: [{quota: credit, cost: 0.25}]}
   - name: unreported
     match: {path: /unreported}
     upstream: echo
@@ -118,14 +128,17 @@ routes:
     quotas: [{quota: credit, cost: {reserve: 2, settle: {header: x-cost}}}]
   - {name: usage, match: {path: /usage}, usage: true, access: {issuers: [dev]}}
 ";
+
     let mut cluster = Cluster::start_with(1, gateway, "access_log: {file: access.log}\n");
     let token = cluster.token("acme", &[]);
     let [fixed, _, usage] = ["/fixed", "/unreported", "/usage"].map(|path| cluster.decided(0, path, &token));
     let row = &usage.json()["usage"][0];
     assert_eq!([&row["used"], &row["lost"]], ["0.25", "2"]);
     let id = row["id"].as_str().expect("an ID");
+
     let explained = support::ok(&cluster.run(&["explain", fixed.header("x-request-id").expect("an ID")]));
     assert!(explained.contains(&format!("charged 0.25, in usage row {id}")), "{explained}");
+
     cluster.terminate(0);
     let log = std::fs::read_to_string(cluster.folder.path().join("access.log")).expect("a log");
     let billed =

@@ -1,4 +1,5 @@
-//! A message that an alert receiver or a trace collector rejects, or accepts slowly, does not block later ones.
+//! A message that an alert receiver or a trace collector rejects, or accepts slowly, does not block later
+//! ones.
 
 use std::time::Duration;
 
@@ -39,9 +40,11 @@ fn an_alert_that_is_rejected_failing_or_accepted_slowly_does_not_block_the_next(
     let all_have = |key: &str| receivers.iter().all(|receiver| receiver.count(key) > 0);
     cluster.get(0, "/first", None);
     cluster.wait(0, "/livez", "sending the first alert", |_| all_have("upstream/first"));
+
     // when a second alert fires
     ok(&cluster.apply(&with_unhealthy(&["first", "second"])));
     cluster.get(0, "/second", None);
+
     // then all get it, and only the server error is retried
     cluster.wait(0, "/livez", "sending the second alert", |_| all_have("upstream/second"));
     cluster.wait(0, "/livez", "retrying", |_| failing.count("upstream/first") > 1);

@@ -50,6 +50,7 @@ fn unreachable_node_alert_fires_and_resolves_despite_receiver_errors() {
     let url = format!("http://{}/hook", receiver.address);
     let settings = format!("alerts: [{{url: \"{url}\", secret: {{file: dev.secret}}}}]\n");
     let mut cluster = Cluster::start_with(3, GATEWAY, &settings);
+
     // when a follower is killed
     let gone = (cluster.leader() + 1) % 3;
     let has_alert = |status: &str| {
@@ -57,6 +58,7 @@ fn unreachable_node_alert_fires_and_resolves_despite_receiver_errors() {
         alerts(&received).iter().any(|alert| alert["key"] == key.as_str() && alert["status"] == status)
     };
     cluster.kill(gone);
+
     // then the alert fires, and is resolved after a restart
     let watcher = cluster.leader();
     cluster.wait(watcher, "/livez", "firing", |_| has_alert("firing"));
@@ -68,6 +70,7 @@ fn unreachable_node_alert_fires_and_resolves_despite_receiver_errors() {
 #[test]
 fn incident_reports_a_leader_crash_as_text_html_and_simulation_plan() {
     let mut cluster = Cluster::start(3, GATEWAY);
+
     // when the leader is killed, and started again once the others have noticed it
     let leader = cluster.leader();
     let watcher = (leader + 1) % 3;
@@ -86,6 +89,7 @@ fn incident_reports_a_leader_crash_as_text_html_and_simulation_plan() {
     cluster.wait(watcher, "/v1/events", "firing", has_event(false));
     cluster.start_node(leader);
     cluster.wait(watcher, "/v1/past", "resolved", has_event(true));
+
     // then any node reports it, also with the released flag names
     let output = ok(&cluster.run(&[
         "incident",
@@ -118,12 +122,15 @@ fn slo_alert_counts_the_requests_of_all_nodes() {
     let gateway = GATEWAY.replace("{name: dead,", "{name: dead, objectives: {availability: 99.9%},");
     let cluster = Cluster::start(3, &gateway);
     let token = cluster.token("acme", &[]);
+
     // when some requests fail at each node, and no node alone has seen enough of them
     for node in [0, 1, 2].repeat(4) {
         assert!(cluster.get(node, "/dead", Some(&token)).status >= 500);
     }
+
     // then every node reports the same alert
-    let expected = "Route dead is missing its availability SLO: 100% of requests failed in the last hour (error budget 0.1%)";
+    let expected = "Route dead is missing its availability SLO: 100% of requests failed in the last hour \
+                    (error budget 0.1%)";
     for node in [0, 1, 2] {
         cluster.wait(node, "/v1/overview", "names the route", |answer| {
             let alerts = answer.json()["troubles"].as_array().cloned().unwrap_or_default();
@@ -139,8 +146,10 @@ fn quota_usage_alert_fires_before_the_tenant_is_rate_limited() {
     // given a tenant with a burst of 100 and a rate of one per minute
     let cluster = Cluster::start(3, &gateway_with_stock());
     let token = cluster.token("acme", &[]);
+
     // when it has sent 90 of them, to all nodes
     cluster.spend(90, "/stock", &token);
+
     // then every node reports the alert
     for node in [0, 1, 2] {
         cluster.wait(node, "/v1/overview", "names the tenant", |answer| {

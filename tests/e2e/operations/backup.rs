@@ -14,7 +14,9 @@ use crate::support::{
 /// Prepaid credit has one period, so the test does not depend on the date.
 fn gateway() -> String {
     let quotas = "quotas:\n  credit: {key: tenant, limit: 100000, period: never}\n";
-    let routes = "routes:\n  - {name: paid, match: {path: /paid}, upstream: echo, access: {issuers: [dev]}, quotas: [credit]}\n";
+    let routes = "routes:\n  \
+                  - {name: paid, match: {path: /paid}, upstream: echo, access: {issuers: [dev]}, \
+                     quotas: [credit]}\n";
     GATEWAY.replace("quotas:\n", quotas).replace("routes:\n", routes)
 }
 
@@ -36,6 +38,7 @@ fn a_backup_under_load_restores_the_configuration_and_the_usage() {
         wait_for_usage(&cluster, 0, "acme", |used| used == 7);
         let busy = cluster.token("globex", &[]);
         let stop = AtomicBool::new(false);
+
         // when a follower is backed up
         let follower = (cluster.leader() + 1) % 3;
         let (sent, failed) = std::thread::scope(|scope| {
@@ -48,15 +51,18 @@ fn a_backup_under_load_restores_the_configuration_and_the_usage() {
             drop(stop_load);
             load.join().expect("no panic")
         });
+
         // then no request fails, the file is private, and the backup is audited
         assert_none_failed(&failed);
         let mode = std::fs::metadata(folder.join("a.backup")).expect("it was written").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         cluster
             .wait(follower, "/v1/audit", "audited", |response| response.body.contains("/v1/cluster/backup"));
+
         // and it is replaced only on request
         assert_fails(&cluster.cluster(follower, &["backup", "a.backup"]), "already exists");
         ok(&cluster.cluster(follower, &["backup", "a.backup", "--force"]));
+
         // and the calendar runs, and is not set back without a reason
         wait_until("node-3 reports its clock", || {
             ok(&cluster.cluster(follower, &["calendar"])).contains("clock      node-3")
@@ -68,6 +74,7 @@ fn a_backup_under_load_restores_the_configuration_and_the_usage() {
         assert_fails(&restore("a.backup"), "must be stopped");
         (0..3).for_each(|index| cluster.kill(index));
         assert_fails(&restore("a.backup"), "is not empty");
+
         // when all disks are lost, then a bad file is rejected and changes nothing
         std::fs::remove_dir_all(folder.join("data")).expect("removed");
         let good = std::fs::read(folder.join("a.backup")).expect("readable");
@@ -83,6 +90,7 @@ fn a_backup_under_load_restores_the_configuration_and_the_usage() {
             assert_fails(&restore("bad.backup"), expected);
             assert!(!folder.join("data").exists());
         }
+
         // and the good one becomes a cluster that the other nodes join, with the usage
         assert!(
             ok(&quorumgate(&folder, &["cluster", "restore", "a.backup", "--inspect"])).contains("intact")
@@ -116,6 +124,7 @@ fn a_streamed_restore_names_what_it_undoes_and_never_becomes_a_second_cluster() 
             child.stdin.take().expect("a pipe").write_all(&backup.stdout).expect("it reads everything");
             child.wait_with_output().expect("it exits")
         };
+
         // when a peer still runs, then nothing is restored
         cluster.kill(0);
         std::fs::rename(folder.join("data/node-1"), folder.join("old")).expect("moved");
@@ -124,6 +133,7 @@ fn a_streamed_restore_names_what_it_undoes_and_never_becomes_a_second_cluster() 
         let is_late = start.elapsed() >= Duration::from_secs(1);
         assert_timing!(!(forced.status.success() && is_late), "the query of node-2 timed out: {forced:?}");
         assert_fails(&forced, "node-2 is running as a member");
+
         // when it is restored on every stopped node, then the operator learns what comes back
         cluster.kill(1);
         std::fs::remove_dir_all(folder.join("data/node-2")).expect("removed");
@@ -134,6 +144,7 @@ fn a_streamed_restore_names_what_it_undoes_and_never_becomes_a_second_cluster() 
             "{output}"
         );
         assert!(ok(&restore(&["--config", "node-2.yaml"])).contains("API keys: kept, leaked"));
+
         // and only the first node starts
         cluster.start_node(0);
         cluster.wait(0, "/v1/audit", "recorded", |response| response.body.contains("cluster restore"));

@@ -49,7 +49,8 @@ fn response_body(request_line: &str) -> String {
         "GET /v1/versions" => json!(Versions { quorum: true, ..Versions::default() }),
         "GET /v1/requests" => json!(FailedRequests::default()),
         "GET /v1/requests/0" => json!({
-            "id": "0", "ended_ms": 1, "method": "GET", "address": "127.0.0.1", "attempts": 1, "status": 200, "limits": [], "head_us": 1,
+            "id": "0", "ended_ms": 1, "method": "GET", "address": "127.0.0.1", "attempts": 1, "status": 200,
+            "limits": [], "head_us": 1,
         }),
         "POST /v1/cluster/init" => json!({"node": "n"}),
         "POST /v1/cluster/leave" | "POST /v1/cluster/replace" => json!(OperationStarted {
@@ -57,9 +58,11 @@ fn response_body(request_line: &str) -> String {
             operation: None,
             finished: vec![FinishedOperation { id: 1, ..FinishedOperation::default() }],
         }),
-        // The required fields of all other responses, and one entry for each list that would otherwise print nothing.
+        // The required fields of all other responses, and one entry for each list that would otherwise print
+        // nothing.
         _ => json!({
-            "quorum": true, "revision": 1, "purged": 0, "revisions": [{"revision": 1}], "operators": [{}], "orders": [{}],
+            "quorum": true, "revision": 1, "purged": 0, "revisions": [{"revision": 1}], "operators": [{}],
+            "orders": [{}],
         }),
     };
     body.to_string()
@@ -107,9 +110,13 @@ fn every_command(check: impl Fn(&Path, &[&str]) -> Option<String>) {
     );
     write(
         "prices.json",
-        r#"{"a": {"litellm_provider": "openai", "mode": "embedding", "max_input_tokens": 9, "input_cost_per_token": 1e-6}}"#,
+        concat!(
+            r#"{"a": {"litellm_provider": "openai", "mode": "embedding", "#,
+            r#""max_input_tokens": 9, "input_cost_per_token": 1e-6}}"#
+        ),
     );
     write("dev.secret", &"s".repeat(32));
+
     let node = mock_node().to_string();
     let free = |_| support::loopback(support::port()).to_string();
     let [listen, admin] = [0, 1].map(free);
@@ -118,6 +125,7 @@ fn every_command(check: impl Fn(&Path, &[&str]) -> Option<String>) {
     let stopped = cluster.folder.path().join("node-1.yaml").display().to_string();
     let running = Cluster::start(1, GATEWAY);
     let real_node = running.nodes[0].admin.to_string();
+
     let commands: &[&[&str]] = &[
         &["check", "gateway.yaml"],
         &["check", "bad.yaml"],
@@ -215,6 +223,7 @@ fn every_command(check: impl Fn(&Path, &[&str]) -> Option<String>) {
         &["demo"],
         &["echo", "--listen", "127.0.0.1:0"],
     ];
+
     let mut missing = BTreeSet::new();
     leaves(&quorumgate::command::Cli::command(), "", &mut missing);
     missing.retain(|path| !SILENT.contains(&path.as_str()));
@@ -223,6 +232,7 @@ fn every_command(check: impl Fn(&Path, &[&str]) -> Option<String>) {
         found.extend(check(folder, args).map(|what| format!("{args:?}: {what}")));
         missing.retain(|path| !args.join(" ").starts_with(path));
     }
+
     assert!(found.is_empty(), "{}", found.join("\n"));
     assert!(missing.is_empty(), "not covered: {missing:?}");
 }
@@ -232,6 +242,7 @@ fn every_command_exits_silently_on_a_closed_pipe() {
     every_command(|folder, args| {
         // when it runs with a closed pipe
         let output = unread(folder, args);
+
         // then it prints no error, and exits as if killed by SIGPIPE
         let printed = String::from_utf8_lossy(&output.stderr).into_owned();
         let is_quiet = output.status.code() == Some(READER_GONE) && printed.is_empty();
@@ -248,6 +259,7 @@ fn every_command_prints_one_json_value_with_output_json() {
             let text = String::from_utf8_lossy(bytes).into_owned();
             text.lines().map(|line| serde_json::from_str(line).unwrap_or_default()).collect()
         };
+
         // then it prints one value on one line or, if it has no result, a JSON error
         let result = lines(&output.stdout);
         let errors = lines(&output.stderr);
@@ -276,20 +288,24 @@ fn an_output_that_cannot_be_written_is_an_error() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     std::fs::write(folder.path().join("gateway.yaml"), GATEWAY).expect("written");
     let full = std::fs::OpenOptions::new().write(true).open("/dev/full").expect("Linux has it");
+
     // when a command writes there
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorumgate"));
     command.args(["check", "gateway.yaml"]).current_dir(folder.path()).stdout(full);
     let output = command.output().expect("the binary was built");
+
     // then it reports the error
     let printed = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{printed}");
     assert!(printed.starts_with("quorumgate: Cannot write to standard output: No space left"), "{printed}");
+
     // and an error still sets the exit code if standard error is closed
     let (reader, writer) = std::io::pipe().expect("a pipe");
     drop(reader);
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorumgate"));
     command.args(["apply", "missing.yaml"]).current_dir(folder.path()).stderr(writer);
     assert_eq!(command.output().expect("the binary was built").status.code(), Some(2));
+
     // and an unreadable file does not prevent the others from being checked
     let checked = quorumgate(folder.path(), &["check", "missing.yaml", "gateway.yaml"]);
     let printed = String::from_utf8_lossy(&checked.stdout);

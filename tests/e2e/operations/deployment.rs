@@ -1,4 +1,5 @@
-//! What the Helm chart relies on: the startup probe, secrets and addresses that change one node at a time, and `apply --watch`.
+//! What the Helm chart relies on: the startup probe, secrets and addresses that change one node at a time,
+//! and `apply --watch`.
 
 use std::cell::RefCell;
 use std::fs;
@@ -29,6 +30,7 @@ fn a_secret_is_used_or_rotated_only_once_every_node_has_it() {
         cluster.edit_file(2, |text| text.replace("pki/", "../pki/").replace("data/", "../data/"));
         copy_to_third("node-3.yaml");
         cluster.nodes[2].file = folder.join("third/node-3.yaml");
+
         // when it lacks an active secret, then it holds up a rolling restart
         restart(&mut cluster, 2);
         wait_for_startup(&cluster, 2, 503, "node-3 cannot read the secret file dev.secret");
@@ -59,6 +61,7 @@ fn a_secret_is_used_or_rotated_only_once_every_node_has_it() {
         restart(&mut cluster, 1);
         wait_for_startup(&cluster, 1, 200, "configuration-incomplete");
         assert_eq!(cluster.status(0)["revision"], 2);
+
         // when all have it, then it becomes active
         copy_to_third("dev.secret");
         let token = cluster.token("acme", &[]);
@@ -113,6 +116,7 @@ fn a_watched_directory_reports_drift_and_its_initial_file_replaces_nothing() {
         });
     };
     wait_for_log("revision 1 stays active");
+
     // when its files are applied and rolled back, then that is drift
     let changed =
         fs::read_to_string(folder.join("gateway.yaml")).expect("readable").replace("5/min", "6/min");
@@ -121,9 +125,11 @@ fn a_watched_directory_reports_drift_and_its_initial_file_replaces_nothing() {
     ok(&cluster.run(&["rollback", "1"]));
     wait_for("/v1/overview", "shows a later change or rollback");
     wait_for("/metrics", "\nquorumgate_configuration_drift 1\n");
+
     // and it ends with a revision of the same content
     ok(&cluster.run(&["rollback", "2"]));
     wait_for("/metrics", "\nquorumgate_configuration_drift 0\n");
+
     // and invalid files are drift too
     fs::write(folder.join("watched/a.yaml"), "routes: 7").expect("written");
     wait_for("/v1/overview", "The files are invalid");

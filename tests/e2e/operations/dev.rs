@@ -52,6 +52,7 @@ fn dev_limits_a_service_from_its_first_minute() {
     // given a service, and one command
     let upstream = Upstream::start();
     let dev = Dev::start(upstream.address, &["--limit", "5/h"]);
+
     // when six requests arrive, then five are served and the sixth gets Retry-After
     assert_eq!([(); 6].map(|()| dev.status("GET", "/", "")), [200, 200, 200, 200, 200, 429]);
 }
@@ -62,6 +63,7 @@ fn dev_puts_a_budget_in_front_of_a_model_server() {
     let usage = r#"{"usage":{"prompt_tokens":290,"completion_tokens":10}}"#;
     let server = Upstream::responding(usage);
     let dev = Dev::start(server.address, &["--budget", "700", "--period", "never", "--model", "org/smol:1b"]);
+
     // when three requests arrive, then the third does not fit
     let body = r#"{"model":"org/smol:1b","max_tokens":10}"#;
     assert_eq!([(); 3].map(|()| dev.status("POST", "/v1/chat/completions", body)), [200, 200, 429]);

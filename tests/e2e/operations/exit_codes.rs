@@ -32,6 +32,7 @@ fn the_exit_code_reports_the_outcome_of_a_command() {
     let (open, other) = ([&route[..], &["/open"]].concat(), [&route[..], &["/other"]].concat());
     let at_node = |args: &[&str]| cluster.run(args);
     let here = |args: &[&str]| quorumgate(folder, args);
+
     let cases: [(i32, Run<'_>, &[&str], &str); 12] = [
         // when a command succeeds
         (0, &at_node, &["apply", "gateway.yaml"], ""),
@@ -49,6 +50,7 @@ fn the_exit_code_reports_the_outcome_of_a_command() {
         (2, &here, &["cluster", "status", "--admin", &unused_address], "the node is running"),
         (2, &here, &["token", "--tenant", "a", "--secret-file", "none"], "(--secret-file)"),
     ];
+
     for (code, run, args, advice) in cases {
         // then the code is the same for text and JSON output
         let ended = run(args);
@@ -62,12 +64,14 @@ fn the_exit_code_reports_the_outcome_of_a_command() {
             assert_eq!(message, format!("quorumgate: {why}\n"));
         }
     }
+
     // and an unreachable node does not hide the output of the others
     let alive = cluster.nodes[0].admin.to_string();
     let ended = here(&["upstreams", "--admin", &unused_address, "--admin", &alive]);
     let shown = String::from_utf8_lossy(&ended.stdout).into_owned();
     assert!(ended.status.code() == Some(2) && shown.contains("echo"), "{ended:?}");
     assert!(String::from_utf8_lossy(&ended.stderr).contains(&unused_address), "{ended:?}");
+
     // and an unknown command has the same code
     assert_eq!(here(&["status"]).status.code(), Some(2));
 }
@@ -85,8 +89,10 @@ fn colors_are_used_on_terminals_or_on_request() {
         assert!(!message.is_empty());
         message.contains(&0x1b)
     };
+
     // given a diagnostic, which is colored when that is forced
     assert!(is_coloured(&[("CLICOLOR_FORCE", "1")]));
+
     // then it has no colors in a pipe, or with NO_COLOR
     assert!(!is_coloured(&[]));
     assert!(!is_coloured(&[("CLICOLOR_FORCE", "1"), ("NO_COLOR", "1")]));
@@ -104,11 +110,13 @@ fn a_slow_call_prints_what_it_is_waiting_for() {
         .spawn()
         .expect("the binary was built");
     let (mut stream, _) = listener.accept().expect("it is asked");
+
     // when the command waits, then it names the call
     let mut message = String::new();
     let mut lines = BufReader::new(command.stderr.take().expect("it is piped"));
     lines.read_line(&mut message).expect("it can be read");
     assert_eq!(message, format!("GET http://{admin}/v1/revisions: waiting for the response …\n"));
+
     // and continues when the response arrives
     stream
         .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 29\r\n\r\n{\"revision\":1,\"revisions\":[]}")

@@ -1,4 +1,5 @@
-//! Every node explains a rejected request and reports cluster-wide statistics. Cross-origin pages cannot read them.
+//! Every node explains a rejected request and reports cluster-wide statistics. Cross-origin pages cannot read
+//! them.
 
 use crate::support::{Cluster, GATEWAY, request, wait_until};
 
@@ -6,12 +7,14 @@ use crate::support::{Cluster, GATEWAY, request, wait_until};
 fn every_node_explains_a_rate_limited_request() {
     let mut cluster = Cluster::start(3, GATEWAY);
     let stdout = |output: std::process::Output| String::from_utf8_lossy(&output.stdout).into_owned();
+
     // given a tenant over its limit at one node
     let token = cluster.token("acme", &["orders:read"]);
     let refused = (0..20).map(|_| cluster.decided(0, "/orders", &token)).find(|answer| answer.status == 429);
     let refused = refused.expect("the limit is five per minute");
     let id = refused.header("x-request-id").expect("every response has one").to_owned();
     assert_eq!(refused.json()["request_id"], id);
+
     // then the others explain it, with its tenant
     for node in [1, 2] {
         let record =
@@ -35,11 +38,13 @@ fn every_node_explains_a_rate_limited_request() {
     cluster.wait(2, "/v1/requests?tenant=acme&reason=over-quota", "listing the request", |list| {
         list.json()["requests"].as_array().is_some_and(|all| all.iter().any(|it| it["id"] == id.as_str()))
     });
+
     // and for an unknown ID, the error lists what each node holds
     wait_until("node-3 reports its records", || {
         let unknown = cluster.run(&["explain", &"0".repeat(32)]);
         String::from_utf8_lossy(&unknown.stderr).contains("node-3 has 0 records").then_some(()).ok_or(unknown)
     });
+
     // and a dead node does not block the overview
     cluster.kill(2);
     let all = cluster

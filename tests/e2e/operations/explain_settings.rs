@@ -1,4 +1,5 @@
-//! `explain` names the setting behind each rejection, aborted response and dropped header. Clients are not told.
+//! `explain` names the setting behind each rejection, aborted response and dropped header. Clients are not
+//! told.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -127,7 +128,8 @@ fn a_client_that_exceeds_a_limit_of_the_node_is_listed_without_its_request_id() 
 
 #[test]
 fn records_have_no_query_no_secret_segment_and_no_path_of_a_success() {
-    let gateway = "upstreams: {}\nroutes: [{name: share, match: {path: /share}, respond: {status: 200}, access: public}]";
+    let gateway = "upstreams: {}\n\
+                   routes: [{name: share, match: {path: /share}, respond: {status: 200}, access: public}]";
     let cluster = Cluster::start(1, gateway);
     for (request, expected) in [
         ("GET /hooks/hidden7Xq2Lm9Rt4Vb/send?page=hidden", "GET /hooks/.../send"),

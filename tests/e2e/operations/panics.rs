@@ -1,5 +1,5 @@
-//! Supervision: injects a panic into each actor and task of a node, and checks what is restarted and what clients see. Panics can
-//! be injected only in a build with debug assertions.
+//! Supervision: injects a panic into each actor and task of a node, and checks what is restarted and what
+//! clients see. Panics can be injected only in a build with debug assertions.
 
 use std::collections::BTreeMap;
 use std::net::TcpStream;
@@ -64,6 +64,7 @@ fn restartable_components_leave_the_node_serving() {
     cluster.spend(4, "/hourly", &token);
     let before = cluster.upstream.served();
     let mut others = 0;
+
     for part in ["quotas", "listener", "connection", "peer", "link", "routes", "routes-watch"] {
         for index in [cluster.leader(), (cluster.leader() + 1) % 3] {
             // when one component panics twice
@@ -80,6 +81,7 @@ fn restartable_components_leave_the_node_serving() {
                 let code = panic_in(&mut cluster, index, part, 2, &token);
                 assert_eq!(code, None, "{part} stopped the node\n{}", cluster.log(index));
             }
+
             // then the node is ready, and serves
             cluster.wait_until_ready();
             wait_until(&format!("the node serves after the panic of {part}"), || {
@@ -88,6 +90,7 @@ fn restartable_components_leave_the_node_serving() {
             others += cluster.upstream.served() - begun;
         }
     }
+
     // and no token of the hourly quota was spent twice
     let after: Vec<u16> = (0..30).map(|n| cluster.decided(n % 3, "/hourly", &token).status).collect();
     let admitted = cluster.upstream.served() - before - others;
@@ -108,12 +111,14 @@ fn restarting_the_auth_actor_or_a_background_job_loses_no_limit_and_no_configura
         let new_token = cluster.token(&format!("tenant-{round}"), &[]);
         assert_eq!(cluster.get(0, "/many", Some(&new_token)).status, 200, "{part}");
         assert!(cluster.apply(&GATEWAY.replace("100/s", &format!("{}/s", 200 + round))).status.success());
+
         // then the supervisor restarts it, and the revision is still active
         let message = format!("{part} was told to panic");
         let is_restart = |line: &str| line.contains("restarting it") && line.contains(&message);
         wait_until(&format!("{part} is restarted"), || cluster.log(0).lines().any(is_restart));
         assert_eq!(cluster.status(0)["revision"], round + 2, "{part}");
     }
+
     // and the tenant has exactly one token left
     cluster.spend(1, "/hourly", &token);
     assert_eq!(cluster.get(0, "/hourly", Some(&token)).status, 429);
@@ -133,6 +138,7 @@ fn a_panic_in_a_critical_component_exits_with_code_70() {
                 Some(70),
                 "{part}"
             );
+
             // then its node exits with the reason, and can be restarted
             assert_exit_names_panic(&cluster, index, part);
             cluster.start_node(index);
@@ -164,6 +170,7 @@ fn an_exhausted_restart_budget_exits_with_code_70() {
     for part in ["quotas", "listener"] {
         // when a component panics six times in a minute
         let code = panic_in(&mut cluster, 0, part, 6, &token).or_else(|| exit_code(&mut cluster, 0));
+
         // then its node exits
         assert_eq!(code, Some(70), "{part}\n{}", cluster.log(0));
         cluster.start_node(0);

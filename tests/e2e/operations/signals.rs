@@ -4,7 +4,9 @@ use rustix::process::Signal;
 
 use crate::support::{Cluster, loopback, ok, port, quorumgate};
 
-const GATEWAY: &str = "upstreams: {}\nroutes: [{name: all, match: {path: /}, respond: {status: 200, body: ok}, access: public}]";
+const GATEWAY: &str = "upstreams: {}\n\
+                       routes: [{name: all, match: {path: /}, respond: {status: 200, body: ok}, \
+                       access: public}]";
 
 #[test]
 fn sighup_reopens_the_access_log_and_reloads_certificates() {
@@ -17,11 +19,13 @@ fn sighup_reopens_the_access_log_and_reloads_certificates() {
     cluster.edit_file(0, |text| text.replace("admin: {", &admin));
     cluster.start_node(0);
     cluster.wait_until_ready();
+
     // when the log is rotated, the certificate is renewed, and the node gets SIGHUP
     let access_log = cluster.folder.path().join("access.log");
     std::fs::rename(&access_log, access_log.with_extension("1")).expect("the log exists");
     ok(&quorumgate(cluster.folder.path(), &["pki", "--renew", "--out", "pki", "node-1"]));
     cluster.signal(0, Signal::HUP);
+
     // then it keeps running with the new files
     cluster.wait(0, "/livez", "reloaded", |_| {
         let log = cluster.log(0);

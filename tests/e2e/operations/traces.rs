@@ -40,12 +40,14 @@ fn a_trace_joins_client_gateway_and_service() {
         assert_eq!(answer.status, 200);
         answer.header("x-request-id").expect("each has one").to_owned()
     };
+
     // when one client samples its trace, one does not, and one sends no traceparent
     get(Some(&format!("00-{TRACE}-{CLIENT}-01")));
     get(Some(&format!("00-{}-{CLIENT}-00", TRACE.replace('0', "1"))));
     let own = get(Some("00-nonsense"));
     let expected = |all: &[Value]| all.iter().filter(|span| span["kind"] == 2).count() == 2;
     cluster.wait(0, "/livez", "collected", |_| expected(&spans(&collector)));
+
     // then the gateway's span is a child of the client's, and the service's parent is the gateway's
     // attempt
     let all = spans(&collector);
@@ -71,6 +73,7 @@ fn a_trace_joins_client_gateway_and_service() {
     };
     let attempt = joined[4]["spanId"].as_str().expect("an id");
     assert_eq!(reported[0], format!("00-{TRACE}-{attempt}-01"));
+
     // and the second client's traceparent is unchanged, and the third request starts its own trace
     assert_eq!(reported[1], format!("00-{}-{CLIENT}-00", TRACE.replace('0', "1")));
     let own = own.replace('-', "");

@@ -9,12 +9,14 @@ use std::time::{Duration, SystemTime};
 use crate::support::{Behavior, Cluster, Response, TIMEOUT, Upstream, ok, read_head, wait_until};
 
 const ISSUERS: &str = "issuers:
-  dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}";
+  dev: {issuer: quorumgate-dev, audiences: [quorumgate], \
+      keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}";
 
 /// The highest limit that a test exhausts.
 const LIMIT_MAX: usize = 600;
 
-/// Sends requests through all nodes at once until each node reports the quota exhausted. Returns how many were admitted.
+/// Sends requests through all nodes at once until each node reports the quota exhausted. Returns how many
+/// were admitted.
 fn exhaust(cluster: &Cluster, token: &str) -> usize {
     let admitted = AtomicUsize::new(0);
     // Each admission at any node ends the wait, so the timeout applies only to a lack of progress.
@@ -73,7 +75,8 @@ quotas:
 plans: {{small: {{limits: {{monthly: 10}}}}, large: {{limits: {{monthly: 80}}}}}}
 tenants: {{one: {{limits: {{monthly: 1}}}}, many: {{limits: {{monthly: {LIMIT_MAX}}}}}}}
 routes:
-  - {{name: orders, match: {{path: /orders}}, upstream: echo, access: {{issuers: [dev]}}, quotas: [monthly, fast]}}
+  - {{name: orders, match: {{path: /orders}}, upstream: echo, access: {{issuers: [dev]}}, \
+     quotas: [monthly, fast]}}
   - {{name: usage, match: {{path: /usage}}, usage: true, access: {{issuers: [dev]}}}}
 ",
         zone_at_noon()
@@ -83,6 +86,7 @@ routes:
     for (tenant, limit) in [("one", 1), ("acme", 50), ("many", LIMIT_MAX)] {
         assert_eq!(exhaust(&cluster, &cluster.token(tenant, &[])), limit, "{tenant}");
     }
+
     // An upgrade applies at once, and a downgrade followed by an upgrade gives nothing extra.
     let token = cluster.token("acme", &[]);
     for (plan, more) in [("large", 30), ("small", 0), ("large", 0)] {
@@ -90,6 +94,7 @@ routes:
         assert_eq!(exhaust(&cluster, &token), more, "{plan}");
     }
     assert_eq!(cluster.upstream.served(), 1 + 80 + LIMIT_MAX);
+
     for node in 0..3 {
         wait_until("the tenant sees its own usage", || {
             let usage = cluster.decided(node, "/usage", &token).json();
@@ -106,7 +111,8 @@ fn stopping_all_nodes_takes_nothing_from_a_quota() {
         "upstreams: {{echo: {{endpoints: \"http://@UPSTREAM@\"}}}}
 {ISSUERS}
 quotas: {{monthly: {{key: tenant, limit: 100000, period: month, time_zone: {}}}}}
-routes: [{{name: orders, match: {{path: /orders}}, upstream: echo, access: {{issuers: [dev]}}, quotas: [monthly]}}]
+routes: [{{name: orders, match: {{path: /orders}}, upstream: echo, access: {{issuers: [dev]}}, \
+    quotas: [monthly]}}]
 ",
         zone_at_noon()
     );
@@ -145,11 +151,13 @@ impl StreamingUpstream {
         let streams_max = Arc::<AtomicUsize>::default();
         let open = streams.clone();
         let open_max = streams_max.clone();
+
         let serve = move |mut stream: TcpStream, is_websocket: bool| {
             let response = if is_websocket {
                 "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n"
             } else {
-                "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n1\r\n.\r\n"
+                "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n\
+                 1\r\n.\r\n"
             };
             let mut open = open.lock();
             // The gateway may have closed it already.
@@ -158,6 +166,7 @@ impl StreamingUpstream {
             open.push(stream);
             open_max.fetch_max(count_open(&mut open), SeqCst);
         };
+
         let server = Upstream::scripted(move |_, request| {
             let serve = serve.clone();
             let is_websocket = request.contains("websocket");
@@ -201,7 +210,8 @@ fn the_upstream_never_has_more_requests_than_the_concurrency_limit() {
 {ISSUERS}
 quotas: {{parallel: {{key: tenant, concurrent: 20}}}}
 routes:
-  - {{name: stream, match: {{path: /stream}}, upstream: streams, access: {{issuers: [dev]}}, quotas: [parallel],
+  - {{name: stream, match: {{path: /stream}}, upstream: streams, access: {{issuers: [dev]}}, \
+     quotas: [parallel],
      upgrades: [websocket], stream_idle_timeout: 10m}}
 ",
         upstream.address
@@ -209,6 +219,7 @@ routes:
     let mut cluster = Cluster::start(3, &gateway);
     let token = cluster.token("acme", &[]);
     let nodes: Vec<SocketAddr> = cluster.nodes.iter().map(|node| node.http).collect();
+
     // More clients than slots, which all vanish in the middle of their responses.
     let served = AtomicUsize::new(0);
     let is_done = AtomicBool::new(false);
@@ -226,6 +237,7 @@ routes:
         }
         wait_until("the slots have been reused", || served.load(SeqCst) >= 100);
     });
+
     // One node holds all slots, half of them with WebSockets.
     let victim = (cluster.leader() + 1) % 3;
     let survivor = nodes[(victim + 1) % 3];
@@ -234,6 +246,7 @@ routes:
     wait_until("another node rejects the 21st", || {
         try_open(survivor, &token, "").is_err_and(|rejection| rejection.contains("concurrency-exceeded"))
     });
+
     // Its slots come back after it is killed.
     cluster.kill(victim);
     drop(held);

@@ -1,16 +1,20 @@
-//! Five real nodes with a limit of fewer tokens than nodes, a tenant that shifts to one node, and a tenant far above its limit.
+//! Five real nodes with a limit of fewer tokens than nodes, a tenant that shifts to one node, and a tenant
+//! far above its limit.
 //!
-//! The limits refill slowly, so these tests count requests and need no spare CPU. The simulator's scenarios check utilization and
-//! latency in the same situations.
+//! The limits refill slowly, so these tests count requests and need no spare CPU. The simulator's scenarios
+//! check utilization and latency in the same situations.
 
 use crate::support::{Cluster, MayBeUndecided, gateway_with_stock, until_decided, wait_until};
 
 const NODES: usize = 5;
 
-/// [`gateway_with_stock`] with `/three`, which has a burst of 3 per tenant and refills one token per hour, as `/stock` does here.
+/// [`gateway_with_stock`] with `/three`, which has a burst of 3 per tenant and refills one token per hour, as
+/// `/stock` does here.
 fn start() -> Cluster {
     let quotas = "quotas:\n  three: {key: tenant, limit: {rate: 1/h, burst: 3}}\n";
-    let routes = "routes:\n  - {name: three, match: {path: /three}, upstream: echo, access: {issuers: [dev]}, quotas: [three]}\n";
+    let routes = "routes:\n  \
+                  - {name: three, match: {path: /three}, upstream: echo, access: {issuers: [dev]}, \
+                     quotas: [three]}\n";
     Cluster::start(
         NODES,
         &gateway_with_stock()
@@ -68,14 +72,17 @@ fn a_tenant_that_swings_to_one_node_finds_its_tokens_there() {
     // Only one node is certain to get a lease, because all leases of a slow bucket share one cap.
     let spent = cluster.hold_some_stock(1, &token) + NODES;
     cluster.spend(NODES, "/stock", &token);
+
     // when all further requests go to the first node
     let mut admitted = spent;
     wait_until("the burst is admitted", || {
         admitted += cluster.rest_of_stock(0, &token);
-        // A starved machine causes failovers. Each can cost the 2 tokens in leases, and that of a request in flight.
+        // A starved machine causes failovers. Each can cost the 2 tokens in leases, and that of a request in
+        // flight.
         let lost_max = 3 * (cluster.term(0) - first_term) as usize;
         if admitted + lost_max >= 100 { Ok(()) } else { Err(admitted) }
     });
+
     // then it gets the whole rest, and no more
     assert!(admitted <= 100, "{admitted} requests were admitted");
 }
@@ -83,11 +90,13 @@ fn a_tenant_that_swings_to_one_node_finds_its_tokens_there() {
 #[test]
 fn a_tenant_at_a_thousand_times_its_limit_does_not_grow_the_log_or_affect_others() {
     const FLOOD: usize = 3 * 1_000;
+
     // given a tenant that has used up its limit
     let cluster = start();
     let greedy = spend_three(&cluster, "greedy", 0);
     let log_entries = || cluster.status(0)["applied_index"].as_u64().expect("a number");
     let before = log_entries();
+
     // when it floods every node
     let rejected = |node| {
         let statuses = (0..FLOOD / NODES).map(|_| cluster.decided(node, "/three", &greedy).status);
@@ -95,10 +104,12 @@ fn a_tenant_at_a_thousand_times_its_limit_does_not_grow_the_log_or_affect_others
     };
     let rejected: usize = std::thread::scope(|scope| {
         let floods: Vec<_> = (0..NODES).map(|node| scope.spawn(move || rejected(node))).collect();
+
         // then another tenant of the same quota gets its whole limit meanwhile
         spend_three(&cluster, "calm", 0);
         floods.into_iter().map(|flood| flood.join().expect("no panic")).sum()
     });
+
     // and the rejections did not go through the log
     assert_eq!(rejected, FLOOD);
     let entries = log_entries() - before;

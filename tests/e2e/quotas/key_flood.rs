@@ -15,7 +15,8 @@ use crate::support::{self, Cluster, Defer, TIMEOUT, check_speed, wait_until};
 const DOCUMENT: &str = "
 upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"], connect_timeout: 60s, response_timeout: 60s}}
 issuers:
-  dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
+  dev: {issuer: quorumgate-dev, audiences: [quorumgate], \
+      keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
 quotas:
   per-address: {key: address, limit: 5/s}
   per-client: {key: [tenant, client], limit: 5/s}
@@ -66,6 +67,7 @@ fn a_flood_of_new_keys_harms_no_tenant_and_leaves_no_state() {
         let (over, minted) = (AtomicBool::new(false), AtomicU32::new(0));
         let (seen, flooded) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));
         let mut most = (0_u64, 0_u64);
+
         std::thread::scope(|scope| {
             let _end = Defer(|| over.store(true, SeqCst));
             for node in 0..3 {
@@ -78,6 +80,7 @@ fn a_flood_of_new_keys_harms_no_tenant_and_leaves_no_state() {
                     }
                 });
             }
+
             // when others send a flood, each request with an address or a client of its own
             for thread in 0..12 {
                 let (cluster, over, minted, flooded, secret) = (&cluster, &over, &minted, &flooded, &secret);
@@ -111,6 +114,7 @@ fn a_flood_of_new_keys_harms_no_tenant_and_leaves_no_state() {
                     }
                 });
             }
+
             // With few of the tenant's requests, a single undecided one would be over 2 %.
             for served in [50, 100, 150] {
                 wait_until("the tenant is served during the flood", || {
@@ -124,6 +128,7 @@ fn a_flood_of_new_keys_harms_no_tenant_and_leaves_no_state() {
             }
             over.store(true, SeqCst);
         });
+
         let (seen, flooded) = (seen.into_inner().expect("no panic"), flooded.into_inner().expect("no panic"));
         println!(
             "{} minted keys; at most {} cells on a node, {} buckets in the ledger",
@@ -131,11 +136,13 @@ fn a_flood_of_new_keys_harms_no_tenant_and_leaves_no_state() {
             most.0,
             most.1
         );
+
         // then each new key got its first token, and the tenant was never rejected
         println!("admitted {} of the flood, {} of {} of the tenant", good(&flooded), good(&seen), seen.len());
         assert!(seen.iter().all(|status| [200, 503].contains(status)), "{seen:?}");
         // A stall of this machine may leave one undecided.
         check_speed!(good(&seen) * 100 >= seen.len() * 98, "{seen:?}");
+
         // and afterwards the lease cells are dropped, and a few ordinary requests clean up the ledger
         wait_until("the state of the flood is dropped", || {
             let cells: Vec<u64> =

@@ -4,7 +4,10 @@ use serde_json::json;
 
 use crate::support::{self, Behavior, Cluster, Upstream, assert_fails, ok, until_decided};
 
-const COMPLETION: &str = r#"{"choices":[],"usage":{"prompt_tokens":900,"completion_tokens":100,"prompt_tokens_details":{"cached_tokens":900}}}"#;
+const COMPLETION: &str = concat!(
+    r#"{"choices":[],"usage":{"prompt_tokens":900,"completion_tokens":100,"#,
+    r#""prompt_tokens_details":{"cached_tokens":900}}}"#
+);
 
 /// A short request reserves less than the 1,000 tokens that it uses.
 const GATEWAY: &str = r#"

@@ -1,4 +1,5 @@
-//! A metered route with a provider's credential: what the provider receives, what is billed, and what operators see.
+//! A metered route with a provider's credential: what the provider receives, what is billed, and what
+//! operators see.
 
 use serde_json::{Value, json};
 
@@ -161,7 +162,8 @@ fn a_completion_is_billed_and_reported(setup: &Setup) {
     let line = log.lines().find(|line| line.contains("\"model\":\"small\"")).expect("a line");
     let line: Value = serde_json::from_str(line).expect("JSON");
     let expected = json!({
-        "model": "small", "input_tokens": 30, "cached_tokens": 20, "output_tokens": 5, "cost": "0.00009", "complete": true,
+        "model": "small", "input_tokens": 30, "cached_tokens": 20, "output_tokens": 5, "cost": "0.00009",
+        "complete": true,
     });
     assert_eq!(line["usage"], expected);
     let explained = setup.explain(&response);
@@ -170,7 +172,10 @@ fn a_completion_is_billed_and_reported(setup: &Setup) {
         "{explained}"
     );
     let metrics = setup.cluster.admin(0, "/metrics").body;
-    let labels = r#"route="chat",gen_ai_operation_name="chat",gen_ai_provider_name="openai",gen_ai_request_model="small""#;
+    let labels = concat!(
+        r#"route="chat",gen_ai_operation_name="chat","#,
+        r#"gen_ai_provider_name="openai",gen_ai_request_model="small""#
+    );
     for sample in [
         format!("gen_ai_client_token_usage_sum{{{labels},gen_ai_token_type=\"input\"}} 30"),
         format!("gen_ai_client_operation_duration_seconds_count{{{labels},error_type=\"\"}} 1"),

@@ -46,7 +46,8 @@ fn the_first_burst_is_whole_and_every_node_counts_it_down() {
     for spent in 1..=60 {
         let response = until_decided(|| cluster.get(spent % 3, "/hourly", None));
         assert_eq!(response.status, 200, "request {spent}: {response:?}");
-        // Each of the other nodes may have one token that this node's replica lacks, and a lease that it has not applied.
+        // Each of the other nodes may have one token that this node's replica lacks, and a lease that it has
+        // not applied.
         let most = 60 - spent + 4 + support::refilled(start, TOKEN_EVERY);
         assert!((60 - spent..=most).contains(&remaining(&response)), "request {spent}: {response:?}");
     }

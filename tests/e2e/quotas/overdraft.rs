@@ -1,4 +1,5 @@
-//! Budgets whose reservations are far larger than the costs: a batch, an outage of the provider, and a restart.
+//! Budgets whose reservations are far larger than the costs: a batch, an outage of the provider, and a
+//! restart.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

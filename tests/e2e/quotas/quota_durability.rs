@@ -1,6 +1,7 @@
 //! Quota usage survives the restart of every node, one at a time and all at once.
 //!
-//! `at_most: 10 in any 1h` is a bucket of 5 that gains 5 in an hour, so within these minutes it admits 5 and not one more.
+//! `at_most: 10 in any 1h` is a bucket of 5 that gains 5 in an hour, so within these minutes it admits 5 and
+//! not one more.
 
 use crate::support::{self, Cluster, GATEWAY, Response, assert_none_failed};
 
@@ -11,6 +12,7 @@ fn a_spent_quota_stays_spent_over_kills_of_every_node() {
         let mut cluster = Cluster::start(3, GATEWAY);
         let token = cluster.token("acme", &[]);
         cluster.spend(4, "/hourly", &token);
+
         // when every node is killed and started again, one by one
         for node in 0..3 {
             cluster.kill(node);
@@ -18,6 +20,7 @@ fn a_spent_quota_stays_spent_over_kills_of_every_node() {
             cluster.start_node(node);
             cluster.wait_until_ready();
         }
+
         // then all nodes together admit at most what the bucket had left; the leases of killed nodes count as
         // spent
         nine_more_admit_at_most_one(&cluster, &token);

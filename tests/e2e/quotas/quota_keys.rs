@@ -4,8 +4,10 @@ use crate::support::{Behavior, Cluster, Response, Upstream, ok, quorumgate, requ
 
 const ISSUERS: &str = "
 issuers:
-  dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
-  partner: {issuer: partner, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
+  dev: {issuer: quorumgate-dev, audiences: [quorumgate], \
+      keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
+  partner: {issuer: partner, audiences: [quorumgate], \
+      keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
 ";
 
 /// A GET to the first node, repeated while its quota is undecided.
@@ -57,21 +59,27 @@ quotas:
   source: {{key: {{header: x-forwarded-for}}, limit: 1/1d}}
   device: {{key: {{header: x-device}}, limit: 1/1d}}
 routes:
-  - {{name: user, match: {{path: /user}}, upstream: echo, access: public, quotas: [user], permission: {{upstream: auth, path: /, copy_headers: [x-user]}}}}
-  - {{name: app, match: {{path: /app}}, upstream: echo, access: {{issuers: [dev], tell_upstream: {{x-app: client}}}}, quotas: [app]}}
+  - {{name: user, match: {{path: /user}}, upstream: echo, access: public, quotas: [user], \
+     permission: {{upstream: auth, path: /, copy_headers: [x-user]}}}}
+  - {{name: app, match: {{path: /app}}, upstream: echo, \
+     access: {{issuers: [dev], tell_upstream: {{x-app: client}}}}, quotas: [app]}}
   - {{name: stripped, match: {{path: /stripped}}, upstream: echo, access: public, quotas: [app]}}
-  - {{name: group, match: {{path: /group}}, upstream: echo, access: public, quotas: [group], headers: {{request: {{set: {{x-group: a}}}}}}}}
+  - {{name: group, match: {{path: /group}}, upstream: echo, access: public, quotas: [group], \
+     headers: {{request: {{set: {{x-group: a}}}}}}}}
   - {{name: source, match: {{path: /source}}, upstream: echo, access: public, quotas: [source]}}
-  - {{name: device, match: {{path: /device}}, upstream: echo, access: public, quotas: [device], headers: {{request: {{remove: [x-device]}}}}}}
+  - {{name: device, match: {{path: /device}}, upstream: echo, access: public, quotas: [device], \
+     headers: {{request: {{remove: [x-device]}}}}}}
 ",
         auth.address
     );
     let cluster = Cluster::start(1, &gateway);
+
     // when a client sends two requests with different values of its own
     let twice = |path: &str, header: &str, credential: (&str, &str)| {
         ["ann", "bob"].map(|claimed| get(&cluster, path, &[credential, (header, claimed)]).status)
     };
     let anonymous = ("accept", "*/*");
+
     // then both are counted in one bucket, and other users have their own
     assert_eq!(twice("/stripped", "x-app", anonymous), [200, 429]);
     for user in ["ann", "bob"] {
@@ -81,12 +89,14 @@ routes:
     }
     assert_eq!(twice("/group", "x-group", anonymous), [200, 429]);
     assert_eq!(twice("/source", "x-forwarded-for", anonymous), [200, 429]);
+
     // and a header that the route only removes is still the client's
     assert_eq!(twice("/device", "x-device", anonymous), [200, 200]);
 }
 
 #[test]
 fn routing_decisions_do_not_read_a_clients_value_of_a_header_that_the_gateway_sets() {
+    // given routes that decide by headers that the gateway sets
     let auth = forward_auth();
     let [ann, bob] = ["ann", "bob"].map(named);
     let common = "access: public, permission: {upstream: auth, path: /, copy_headers: [x-user]}";
@@ -99,19 +109,25 @@ upstreams:
   both: {{endpoints: [\"http://{ann}\", \"http://{bob}\"], balance: {{hash: {{header: x-user}}}}}}
 flags: {{ann: {{header: x-user}}, bob: {{header: x-user}}}}
 routes:
-  - {{name: partition, match: {{path: /partition}}, partition: {{by: {{header: x-user}}, upstreams: {{ann: ann, bob: bob}}}}, {common}}}
+  - {{name: partition, match: {{path: /partition}}, partition: {{by: {{header: x-user}}, \
+     upstreams: {{ann: ann, bob: bob}}}}, {common}}}
   - {{name: split, match: {{path: /split}}, {common},
-     split: {{by: request, override: {{header: x-user}}, branches: [{{upstream: ann, weight: 0}}, {{upstream: bob, weight: 1}}]}}}}
+     split: {{by: request, override: {{header: x-user}}, branches: [{{upstream: ann, weight: 0}}, \
+         {{upstream: bob, weight: 1}}]}}}}
   - {{name: flags, match: {{path: /flags}}, upstream: ann, flags: [ann, bob], {common}}}
   - {{name: hash, match: {{path: /hash}}, upstream: both, {common}}}
-  - {{name: proxied, match: {{path: /internal, headers: {{x-forwarded-for: 10.0.0.1}}}}, upstream: ann, access: public}}
-  - {{name: mtls, match: {{path: /mtls, headers: {{quorumgate-client-certificate: {{present: true}}}}}}, upstream: ann, access: public}}
+  - {{name: proxied, match: {{path: /internal, headers: {{x-forwarded-for: 10.0.0.1}}}}, upstream: ann, \
+     access: public}}
+  - {{name: mtls, match: {{path: /mtls, headers: {{quorumgate-client-certificate: {{present: true}}}}}}, \
+     upstream: ann, access: public}}
 ",
         auth.address,
         ann = ann.address,
         bob = bob.address,
     );
     let cluster = Cluster::start(1, &gateway);
+
+    // when Ann claims to be another user, then she is still routed as Ann
     let as_ann =
         |path: &str, claimed: &str| get(&cluster, path, &[("cookie", "user=ann"), ("x-user", claimed)]).body;
     let upstream = |body: String| body.lines().next().unwrap_or_default().to_owned();
@@ -121,6 +137,8 @@ routes:
     assert!(flagged.contains("quorumgate-flags: ann\r\n"), "{flagged}");
     let endpoints: Vec<String> = (0..20).map(|n| upstream(as_ann("/hash", &format!("user-{n}")))).collect();
     assert!(endpoints.iter().all(|endpoint| *endpoint == endpoints[0]), "{endpoints:?}");
+
+    // and forged headers of the gateway match no route
     assert_eq!(get(&cluster, "/internal", &[("x-forwarded-for", "10.0.0.1")]).status, 404);
     assert_eq!(get(&cluster, "/mtls", &[("quorumgate-client-certificate", "sha256=00")]).status, 404);
 }
@@ -132,7 +150,8 @@ fn equal_client_names_share_a_bucket_until_protocol_4_and_each_keeps_what_was_sp
         "{ISSUERS}
 upstreams: {{echo: {{endpoints: [\"http://@UPSTREAM@\"]}}}}
 quotas: {{apps: {{key: client, limit: 5/1d}}}}
-routes: [{{name: api, match: {{path: /}}, upstream: echo, access: {{issuers: [dev, partner], api_keys: true}}, quotas: [apps]}}]
+routes: [{{name: api, match: {{path: /}}, upstream: echo, access: {{issuers: [dev, partner], \
+    api_keys: true}}, quotas: [apps]}}]
 "
     );
     let mut cluster = Cluster::start_with(1, &gateway, "  protocol_max: 3\n");
@@ -141,10 +160,13 @@ routes: [{{name: api, match: {{path: /}}, upstream: echo, access: {{issuers: [de
         ("authorization", bearer(&cluster, "partner", "ci")),
         ("x-api-key", ok(&cluster.run(&["key", "create", "ci"]))),
     ];
+
     // when each sends a request
     let spent = credentials.each_ref().map(|(name, value)| remaining(&get(&cluster, "/", &[(name, value)])));
+
     // then they share a bucket, as they do on nodes of the previous release
     assert_eq!(spent, [4, 3, 2]);
+
     // when the cluster switches to protocol 4
     cluster.terminate(0);
     cluster.edit_file(0, |text| text.replace("  protocol_max: 3\n", ""));
@@ -159,6 +181,7 @@ routes: [{{name: api, match: {{path: /}}, upstream: echo, access: {{issuers: [de
         });
         second == 4
     });
+
     // then each of them has the 2 tokens that were left
     for (name, value) in &credentials {
         assert_eq!([(); 3].map(|()| get(&cluster, "/", &[(name, value)]).status), [200, 200, 429], "{name}");
@@ -172,7 +195,8 @@ quotas:
   credit: {key: [tenant, client], limit: 0, period: never, wait: 10s}
   calls: {key: client, limit: 100, period: never, wait: 10s}
 routes:
-  - {name: paid, match: {path: /paid}, access: {api_keys: true}, quotas: [credit, calls], respond: {status: 200}}
+  - {name: paid, match: {path: /paid}, access: {api_keys: true}, quotas: [credit, calls], \
+     respond: {status: 200}}
 ";
     let cluster = Cluster::start(1, gateway);
     let run = |command: &str| cluster.run(&command.split(' ').collect::<Vec<_>>());

@@ -10,12 +10,14 @@ fn gateway(name: &str, renamed_from: Option<&str>) -> String {
         "# A comment.
 upstreams: {{echo: {{endpoints: \"http://@UPSTREAM@\"}}}}
 issuers:
-  dev: {{issuer: quorumgate-dev, audiences: [quorumgate], keys: [{{kid: dev, algorithm: HS256, secret: {{file: dev.secret}}}}]}}
+  dev: {{issuer: quorumgate-dev, audiences: [quorumgate], \
+      keys: [{{kid: dev, algorithm: HS256, secret: {{file: dev.secret}}}}]}}
 quotas:
   credit-{name}: {{key: tenant, limit: 0, period: never{credit}}}
   rate-{name}: {{key: tenant, limit: 1/d{rate}}}
 routes:
-  - {{name: credit, match: {{path: /credit}}, upstream: echo, access: {{issuers: dev}}, quotas: credit-{name}}}
+  - {{name: credit, match: {{path: /credit}}, upstream: echo, access: {{issuers: dev}}, \
+     quotas: credit-{name}}}
   - {{name: rate, match: {{path: /rate}}, upstream: echo, access: {{issuers: dev}}, quotas: rate-{name}}}
 "
     )

@@ -1,5 +1,5 @@
-//! The quota service charges the buckets and accounts of the gateway's routes, and admits no call that it cannot decide.
-//! `third_party/quota_service.py` tests it with real proxies.
+//! The quota service charges the buckets and accounts of the gateway's routes, and admits no call that it
+//! cannot decide. `third_party/quota_service.py` tests it with real proxies.
 
 use std::net::SocketAddr;
 
@@ -10,7 +10,8 @@ use crate::support::{Cluster, OWN_SECRET, Response, loopback, ok, own_secret, po
 
 const GATEWAY: &str = "
 issuers:
-  dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
+  dev: {issuer: quorumgate-dev, audiences: [quorumgate], \
+      keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
 quotas:
   hourly: {key: [tenant, client, route], limit: {rate: 1/h, burst: 5}, wait: 10s}
   by-address: {key: [address, {header: x-device}], limit: {rate: 1/h, burst: 1}, wait: 10s}
@@ -60,7 +61,8 @@ impl Service {
     fn start_with(gateway: &str, cluster_settings: &str) -> Self {
         let address = loopback(port());
         let settings = format!(
-            "{cluster_settings}quota_service: {{listen: '{address}', plaintext: true, tokens: [{{env: {OWN_SECRET}}}]}}\n"
+            "{cluster_settings}quota_service: {{listen: '{address}', plaintext: true, \
+             tokens: [{{env: {OWN_SECRET}}}]}}\n"
         );
         Self { cluster: Cluster::start_with(1, gateway, &settings), address, token: own_secret("node-1") }
     }
@@ -94,7 +96,8 @@ impl Service {
             .expect("a response")
     }
 
-    /// Calls `ShouldRateLimit` with one descriptor. Returns the `overall_code`, or the gRPC status of an error.
+    /// Calls `ShouldRateLimit` with one descriptor. Returns the `overall_code`, or the gRPC status of an
+    /// error.
     fn should_rate_limit(
         &self,
         token: &str,
@@ -316,6 +319,7 @@ fn a_call_with_an_idempotency_key_is_charged_once() {
     let call = |path, tenant, cost| {
         service.post(path, &[("idempotency-key", "job-1")], json!([entry("credit", tenant, cost)]))
     };
+
     // given a denial, which does not use up the key
     assert_eq!(call("/v1/check", "acme", 3.0).status, 429);
 

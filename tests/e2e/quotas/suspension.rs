@@ -8,13 +8,16 @@ use crate::support::{Cluster, TIMEOUT, ok, request};
 const GATEWAY: &str = "
 upstreams: {echo: {endpoints: 'http://@UPSTREAM@'}, chat: {endpoints: 'http://@CHAT@'}}
 issuers:
-  dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
+  dev: {issuer: quorumgate-dev, audiences: [quorumgate], \
+      keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
 quotas:
   credit: {key: tenant, limit: 1000, period: never}
   hourly: {key: tenant, limit: {rate: 1/h, burst: 2}}
 routes:
-  - {name: orders, match: {path: /orders}, upstream: echo, access: {issuers: [dev]}, quotas: [credit], idempotency_keys: {}}
-  - {name: search, match: {path: /search}, upstream: echo, access: {issuers: [dev]}, quotas: [{quota: hourly, cost: 2}]}
+  - {name: orders, match: {path: /orders}, upstream: echo, access: {issuers: [dev]}, quotas: [credit], \
+     idempotency_keys: {}}
+  - {name: search, match: {path: /search}, upstream: echo, access: {issuers: [dev]}, \
+     quotas: [{quota: hourly, cost: 2}]}
   - {name: chat, match: {path: /chat}, upstream: chat, access: {issuers: [dev]}, upgrades: [websocket]}
   - {name: usage, match: {path: /usage}, usage: true, access: {issuers: [dev]}}
 ";
@@ -57,8 +60,10 @@ fn a_suspended_tenant_can_only_read_its_usage_until_it_is_resumed() {
         || request(cluster.nodes[0].http, "POST", "/orders", &headers, "").expect("a response").status;
     assert_eq!(order(), 200);
     let (mut client, mut upstream) = open_websocket(&cluster, chat, &bearer);
+
     // when it is suspended
     ok(&cluster.run(&["tenant", "suspend", "acme", "--reason", "Invoice 17 is overdue."]));
+
     // then every node rejects it, on routes with and without quotas
     for (node, path) in [(2, "/orders"), (1, "/search"), (0, "/chat")] {
         let response = cluster.decided(node, path, &token);
@@ -73,12 +78,15 @@ fn a_suspended_tenant_can_only_read_its_usage_until_it_is_resumed() {
     let usage = cluster.decided(0, "/usage", &token).json();
     assert_eq!([&usage["usage"][0]["used"], &usage["suspended"]["reason"]], ["1", "Invoice 17 is overdue."]);
     assert_eq!(cluster.decided(1, "/orders", &cluster.token("globex", &[])).status, 200);
+
     // when it is resumed, then its rejected request has spent no token
     ok(&cluster.run(&["tenant", "resume", "acme"]));
     assert_eq!([1, 1].map(|node| cluster.decided(node, "/search", &token).status), [200, 429]);
+
     // and a record can exempt it from the exhausted rate limit
     ok(&cluster.run(&["tenant", "set", "acme", "--limit", "hourly=unlimited"]));
     assert_eq!([1, 2, 0].map(|node| cluster.decided(node, "/search", &token).status), [200; 3]);
+
     // whereas a burst below the cost gets an error that clients do not retry
     ok(&cluster.run(&["tenant", "set", "globex", "--limit", "hourly=1/h"]));
     let response = cluster.decided(0, "/search", &cluster.token("globex", &[]));

@@ -14,9 +14,11 @@ fn a_tenants_limit_is_changed_without_a_new_configuration() {
         let shown = cluster.admin(node, &format!("/v1/tenants/{tenant}")).json();
         shown["in_force"]["five-a-minute"].to_string()
     };
+
     // when two tenants get records
     ok(&cluster.run(&["tenant", "set", "acme", "--limit", "five-a-minute={rate: 1/min, burst: 2}"]));
     ok(&cluster.run(&["tenant", "set", "globex", "--plan", "gold"]));
+
     // then each node knows them once the command returns, and other tenants are unaffected
     for node in 0..3 {
         assert_eq!(limits(&cluster, node, "acme"), "{\"burst\":2,\"rate\":\"1/min\"}");
@@ -24,6 +26,7 @@ fn a_tenants_limit_is_changed_without_a_new_configuration() {
         assert_eq!(limits(&cluster, node, "other"), "\"5/min\"");
     }
     assert_eq!(cluster.status(0)["revision"], 1);
+
     // and adding a limit keeps the plan
     ok(&cluster.run(&["tenant", "set", "globex", "--limit", "plenty=7/s"]));
     let shown = ok(&cluster.run(&[
@@ -37,6 +40,7 @@ fn a_tenants_limit_is_changed_without_a_new_configuration() {
     ]));
     assert!(shown.contains("billing anchor 2026-01-31") && shown.contains("spend: 9.5"), "{shown}");
     assert_eq!(limits(&cluster, 0, "globex"), "\"30/min\"");
+
     // and applying a configuration that a record overrides prints a warning
     let other = gateway.replace("routes:\n", "tenants: {acme: {limits: {five-a-minute: 9/min}}}\nroutes:\n");
     let output = ok(&cluster.apply(&other));
@@ -45,6 +49,7 @@ fn a_tenants_limit_is_changed_without_a_new_configuration() {
     let token = cluster.token("acme", &["orders:read"]);
     let statuses = cluster.burst(6, "/orders", &token);
     assert!(statuses.get(&200).is_some_and(|admitted| *admitted <= 2), "{statuses:?}");
+
     // and invalid changes are rejected with a reason
     assert_fails(&cluster.run(&["tenant", "set", "acme", "--plan", "golden"]), "golden");
     assert_fails(&cluster.run(&["tenant", "set", "acme", "--limit", "five=1/s"]), "five");
@@ -52,16 +57,19 @@ fn a_tenants_limit_is_changed_without_a_new_configuration() {
     assert_fails(&cluster.run(&["tenant", "set", "acme"]), "Specify --plan, --limit or");
     assert_fails(&cluster.run(&["tenant", "remove", "unknown"]), "Tenant \"unknown\" has no record");
     assert_fails(&cluster.apply(GATEWAY), "Plan \"gold\" cannot be removed, because it is used by 1 tenant");
+
     // and the list can be imported
     let list = ok(&cluster.run(&["tenant", "list"]));
     assert_eq!(
         list,
-        "tenants:\n  \"acme\": {limits: {five-a-minute: {burst: 2, rate: 1/min}}}\n  \"globex\": {limits: {plenty: 7/s, spend: 9.5}, plan: gold, billing_anchor: 2026-01-31}"
+        "tenants:\n  \"acme\": {limits: {five-a-minute: {burst: 2, rate: 1/min}}}\n  \
+         \"globex\": {limits: {plenty: 7/s, spend: 9.5}, plan: gold, billing_anchor: 2026-01-31}"
     );
     ok(&cluster.run(&["tenant", "remove", "acme"]));
     assert_eq!(limits(&cluster, 1, "acme"), "\"5/min\"");
     std::fs::write(cluster.folder.path().join("tenants.yaml"), &list).expect("written");
     assert_eq!(ok(&cluster.run(&["tenant", "import", "tenants.yaml"])), "Tenants imported: 2");
+
     // and the records survive a restart of all nodes
     (0..3).for_each(|node| cluster.kill(node));
     (0..3).for_each(|node| cluster.start_node(node));
@@ -91,7 +99,8 @@ fn assert_concurrent_patches(cluster: &Cluster, path: &str, bodies: &[Value], ex
 
 #[test]
 fn simultaneous_updates_through_different_nodes_are_merged_or_rejected_but_never_lost() {
-    let gateway = "{upstreams: {}, routes: [], quotas: {q: {key: tenant, limit: 1, period: month}}, plans: {gold: {limits: {q: 2}}}}";
+    let gateway = "{upstreams: {}, routes: [], quotas: {q: {key: tenant, limit: 1, period: month}}, \
+                   plans: {gold: {limits: {q: 2}}}}";
     crate::support::retry_on_stall(|| {
         let cluster = Cluster::start(3, gateway);
         let path = "/v1/tenants/acme";
@@ -108,10 +117,12 @@ fn simultaneous_updates_through_different_nodes_are_merged_or_rejected_but_never
                 read()["record"],
                 json!({"plan": "gold", "limits": {"q": "5"}, "billing_anchor": "2026-01-31"})
             );
+
             // and of three updates of the same version, one succeeds
             let conditional = format!("{path}?expected={}", read()["version"].as_str().expect("a version"));
             let raises = [6, 6, 7].map(|limit| json!({"limits": {"q": limit}}));
             assert_concurrent_patches(&cluster, &conditional, &raises, [200, 409, 409]);
+
             // and null removes a setting
             let remove =
                 [json!({"plan": null}), json!({"limits": {"q": null}}), json!({"billing_anchor": null})];
@@ -163,8 +174,10 @@ fn an_import_keeps_settings_without_a_column_and_reports_those_that_it_removes()
             tenant(&cluster, &format!("import file{flags}"))
         };
         tenant(&cluster, "set acme --plan free --limit plenty=7/s --billing-anchor 2026-01-15");
+
         // A missing column changes nothing.
         assert_eq!(import("tenant,plan\nacme,gold\n", ""), "Tenants imported: 1");
+
         // Neither does a dry run.
         let output = import("tenants: {acme: {plan: gold}}", " --dry-run");
         assert_contains(&output, "removes the billing anchor of 1 tenant: acme (was 2026-01-15)");
@@ -180,9 +193,11 @@ fn an_import_keeps_settings_without_a_column_and_reports_those_that_it_removes()
             record(),
             json!({"plan": "gold", "limits": {"plenty": "7/s"}, "billing_anchor": "2026-01-15"})
         );
+
         // An empty cell removes its setting.
         assert_contains(&import("tenant,plenty\nacme,\n", ""), "acme (plenty was 7/s)");
         assert_eq!(record(), json!({"plan": "gold", "billing_anchor": "2026-01-15"}));
+
         assert_contains(&tenant(&cluster, "remove acme"), "warning: The change removes the plan");
         assert_eq!(import(&tenant(&cluster, "list"), ""), "Tenants imported: 0");
         let audit = ok(&cluster.run(&["audit"]));
@@ -198,17 +213,20 @@ fn a_suspension_and_a_scheduled_downgrade_are_visible_survive_an_import_and_can_
     tenant(&cluster, "set acme --plan gold");
     cluster.spend(2, "/many", &token);
     cluster.wait(0, "/v1/usage?tenant=acme", "usage is reported", |it| it.json()["usage"][0]["used"] == "2");
+
     // then only an immediate downgrade gets a warning
     assert_contains(&tenant(&cluster, "set acme --plan free --dry-run"), "monthly: 2 used of 1, 0 left");
     let output = tenant(&cluster, "set acme --plan free --at period-end");
     assert!(output.starts_with("acme, on the plan gold"), "{output}");
     assert_contains(&output, "-01T00:00:00Z, when the period of quota monthly ends");
+
     // when it is suspended
     assert_eq!(tenant(&cluster, "suspend acme --reason unpaid"), "Suspended tenant acme.");
     assert_contains(&tenant(&cluster, "suspend acmee"), "warning");
     assert_fails(&cluster.run(&["tenant", "suspend", "acme", "--reason", "a\nb"]), "one line");
     assert_contains(&cluster.get(0, "/many", Some(&token)).body, "unpaid");
     assert_contains(&ok(&cluster.run(&["audit"])), "POST /v1/tenants/acme/suspend reason=unpaid");
+
     // then importing the list changes nothing
     ok(&cluster.run(&["tenant", "set", "globex", "--limit", "monthly={included: 5, up_to: unlimited}"]));
     let output = tenant(&cluster, "set globex --limit plenty=unlimited --billing-anchor 2026-01-31T14:30Z");
@@ -220,6 +238,7 @@ fn a_suspension_and_a_scheduled_downgrade_are_visible_survive_an_import_and_can_
         tenant(&cluster, "import file");
         assert_eq!(tenant(&cluster, "list"), list);
     }
+
     // and both can be cancelled
     assert_eq!(tenant(&cluster, "resume acme"), "Resumed tenant acme.");
     let repeated = tenant(&cluster, "resume acme");
@@ -300,7 +319,8 @@ fn a_period_cannot_be_closed_before_the_upgrade_is_complete() {
 fn credit_pays_before_overage_or_its_grant_gets_a_warning() {
     for (order, overage) in [("overflow_after: included", "1"), ("", "3")] {
         let quotas = format!(
-            "quotas:\n  monthly: {{key: [tenant, route], limit: 1, period: month, overflow: credit, {order}}}\n  \
+            "quotas:\n  \
+             monthly: {{key: [tenant, route], limit: 1, period: month, overflow: credit, {order}}}\n  \
              credit: {{key: [tenant, route], limit: 0, period: never}}\n"
         );
         let cluster =

@@ -6,7 +6,8 @@
 //! > POST / …\r\n     bytes of the client; lines are joined, and only what is written is sent
 //! ! eof              then the client closes its side
 //! < 200 open         a response, and `open` or `close`; `none`: no response; `head`: it has no body;
-//!                    `perhaps`: it is optional; `cut`: no more than a beginning of the message reaches the upstream
+//!                    `perhaps`: it is optional;
+//!                    `cut`: no more than a beginning of the message reaches the upstream
 //! | GET / HTTP/1.1   what the upstream sees for it: request line, fields, an empty line, the body
 //! ```
 //! In bytes `\r`, `\n`, `\t`, `\0`, `\\`, `\xFF` are one byte each, and `\{300*ab}` is `ab` 300 times.
@@ -52,6 +53,7 @@ pub fn read(topic: &str, text: &str) -> Vec<Case> {
         let place = format!("{topic}:{}", number + 1);
         let (sign, rest) = line.split_at(line.len().min(1));
         let rest = rest.strip_prefix(' ').unwrap_or(rest);
+
         if sign == "=" {
             let name = format!("{topic}: {}", rest.trim_start_matches("= "));
             assert!(cases.iter().all(|case| case.name != name), "{place}: twice");
@@ -59,6 +61,7 @@ pub fn read(topic: &str, text: &str) -> Vec<Case> {
             has_why = false;
             continue;
         }
+
         let Some(case) = cases.last_mut() else {
             assert!(sign.is_empty() || sign == "#", "{place}: before the first case");
             continue;
@@ -81,6 +84,7 @@ pub fn read(topic: &str, text: &str) -> Vec<Case> {
             _ => panic!("{place}: {line}"),
         }
     }
+
     for case in &cases {
         assert!(!case.sent.is_empty() && !case.expected.is_empty(), "{}: incomplete", case.name);
     }
@@ -101,6 +105,7 @@ fn answer(text: &str, place: &str) -> Expected {
         may_lack: false,
         message: None,
     };
+
     for word in words {
         match word {
             "open" => expected.closes = false,
@@ -134,9 +139,11 @@ pub fn unescaped(text: &str, place: &str) -> Vec<u8> {
             }
             _ => panic!("{place}: what is \\{escape}"),
         };
+
         bytes.extend(known);
         rest = &escape[taken..];
     }
+
     bytes.extend_from_slice(rest.as_bytes());
     bytes
 }

@@ -186,6 +186,7 @@ fn frames_are_written_and_read_as_the_rfcs_print_them() {
     assert_eq!(Frame::read(&rest[..14]), None);
     let unknown = Frame::new(Kind::Other(0xee), ACK, 7, *b"x");
     assert_eq!(Frame::read(&unknown.bytes()), Some((unknown, 10)));
+
     // RFC 7541 C.1.2, C.2.1, C.2.4
     let mut number = Vec::new();
     integer(&mut number, 0, 5, 1337);
@@ -195,10 +196,12 @@ fn frames_are_written_and_read_as_the_rfcs_print_them() {
         b"\x40\x0acustom-key\x0dcustom-header"
     );
     assert_eq!(indexed(2), [0x82]);
+
     // RFC 7541 C.6.1, C.6.2
     assert_eq!(status(b"\x48\x82\x64\x02"), Some(302));
     assert_eq!(status(b"\x20\x48\x83\x64\x0e\xff"), Some(307));
     assert_eq!((status(&[0x88]), status(&[0x8d]), status(b"\x08\x03408")), (Some(200), Some(404), Some(408)));
+
     let request = Frame::request(1, END_STREAM, &[(":method", b"GET"), ("x\r\ny", b"a\r\nb: c")]);
     assert_eq!(request.flags, END_STREAM | END_HEADERS);
     assert_eq!(request.payload, b"\0\x07:method\x03GET\0\x04x\r\ny\x07a\r\nb: c");

@@ -56,22 +56,31 @@ impl Received {
     pub fn unexpected(&self, expected: &[Expected], next: u32) -> Vec<String> {
         let words: Vec<&Event> = expected.iter().flat_map(|it| &it.words).collect();
         let mut found = Vec::new();
+
         for (stream, answer) in self.answers.range(..next) {
             let is_of_a_flood =
                 answer.status == 200 && answer.body.windows(7).any(|window| window == b" /flood");
-            let known = |word: &&Event| matches!(word, Event::Status { status, stream: of } if (*status, of) == (answer.status, stream));
+            let known = |word: &&Event| match word {
+                Event::Status { status, stream: of } => *status == answer.status && of == stream,
+                _ => false,
+            };
             if !is_of_a_flood && !words.iter().any(known) {
                 found.push(format!("{} on stream {stream}: {}", answer.status, answer.body.escape_ascii()));
             }
         }
+
         for (stream, code) in &self.resets {
             // A server that has responded may reset the rest of the request.
             let is_over = *code == 0 && self.answers.get(stream).is_some_and(|answer| answer.ended);
-            let known = |word: &&Event| matches!(word, Event::Reset { stream: of, codes } if of == stream && codes.contains(code));
+            let known = |word: &&Event| match word {
+                Event::Reset { stream: of, codes } => of == stream && codes.contains(code),
+                _ => false,
+            };
             if !is_over && !words.iter().any(known) {
                 found.push(format!("a reset of stream {stream} with code {code}"));
             }
         }
+
         for code in &self.goaways {
             let known = |word: &&Event| matches!(word, Event::GoAway { codes } if codes.contains(code));
             if !words.iter().any(known) {
@@ -177,6 +186,7 @@ impl Http2Client {
             self.heard.plain = digits.and_then(|digits| digits.parse().ok());
             return;
         }
+
         let mut used = 0;
         while let Some((frame, length)) = Frame::read(&self.got[used..]) {
             used += length;
@@ -204,6 +214,7 @@ impl Http2Client {
                 _ => {}
             }
         }
+
         self.got.drain(..used);
     }
 }

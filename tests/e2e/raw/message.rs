@@ -39,6 +39,7 @@ pub fn read(bytes: &[u8]) -> Reading {
     let Some(head_end) = bytes.windows(4).position(|window| window == b"\r\n\r\n") else {
         return Reading::Part(None);
     };
+
     let (head, rest) = (&bytes[..head_end], &bytes[head_end + 4..]);
     let mut lines = split_lines(head).into_iter();
     let line = lines.next().unwrap_or_default();
@@ -47,6 +48,7 @@ pub fn read(bytes: &[u8]) -> Reading {
     {
         return Reading::Odd(why);
     }
+
     let values = |name: &str| -> Vec<&[u8]> {
         let begin = format!("{name}: ");
         fields.iter().filter_map(|field| field.strip_prefix(begin.as_bytes())).collect()
@@ -54,6 +56,7 @@ pub fn read(bytes: &[u8]) -> Reading {
     if values("host").len() != 1 {
         return Reading::Odd("not one host");
     }
+
     let body = match (values("content-length").as_slice(), values("transfer-encoding").as_slice()) {
         ([], []) => Ok((Vec::new(), Some(0))),
         ([length], []) => of_length(rest, length),

@@ -71,11 +71,13 @@ impl Recorder {
             if read == 0 {
                 break;
             }
+
             let began = bytes.is_empty();
             bytes.extend_from_slice(&piece[..read]);
             if began {
                 self.write(|book| book.unfinished += 1);
             }
+
             while !bytes.is_empty() {
                 match message::read(&bytes) {
                     Reading::Part(_) => break,
@@ -100,6 +102,7 @@ impl Recorder {
                 }
             }
         }
+
         if !bytes.is_empty() {
             let Reading::Part(part) = message::read(&bytes) else { unreachable!("else it was taken") };
             self.write(|book| {

@@ -11,10 +11,11 @@
 //! ^ raw \x00                  raw bytes instead of a frame
 //! * 1000 2 new                the last two frames 1000 times in total, on a `new` or the `same` stream
 //! ~ 1                         waits for the response on stream 1
-//! ! bare                      without the preface and SETTINGS at the start; `eof`: then the client closes its
-//!                             side; `full`: no more streams fit on the connection
+//! ! bare                      without the preface and SETTINGS at the start; `eof`: then the client closes
+//!                             its side; `full`: no more streams fit on the connection
 //! < 200 1                     the expected result, here for stream 1; `/` separates alternatives:
-//!                             `reset 1 CODE|CODE`, `goaway CODE|CODE`, `plain 400` (HTTP/1.1's), `close`, `alive`;
+//!                             `reset 1 CODE|CODE`, `goaway CODE|CODE`, `plain 400` (HTTP/1.1's), `close`,
+//!                             `alive`;
 //!                             `cut` last: no more than a beginning of the message reaches the upstream
 //! | GET / HTTP/1.1            what the upstream sees for it, as in requests of HTTP/1.1
 //! ```
@@ -224,6 +225,7 @@ pub fn read(topic: &str, text: &str) -> Vec<Sequence> {
         let place = format!("{topic}:{}", number + 1);
         let (sign, rest) = line.split_at(line.len().min(1));
         let rest = rest.strip_prefix(' ').unwrap_or(rest);
+
         if sign == "=" {
             let name = format!("{topic}: {}", rest.trim_start_matches("= "));
             assert!(all.iter().all(|it| it.name != name), "{place}: twice");
@@ -231,6 +233,7 @@ pub fn read(topic: &str, text: &str) -> Vec<Sequence> {
             has_why = false;
             continue;
         }
+
         let Some(it) = all.last_mut() else {
             assert!(sign.is_empty() || sign == "#", "{place}: before the first case");
             continue;
@@ -275,6 +278,7 @@ pub fn read(topic: &str, text: &str) -> Vec<Sequence> {
             _ => panic!("{place}: {line}"),
         }
     }
+
     for it in &all {
         assert!(!it.items.is_empty() && !it.expected.is_empty(), "{}: incomplete", it.name);
     }

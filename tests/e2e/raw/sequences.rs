@@ -44,6 +44,7 @@ impl Harness {
             }
             talk.join().expect("no panic")
         });
+
         let mut seen = Vec::new();
         for expected in &case.expected {
             let word = talk.heard.find(expected);
@@ -56,6 +57,7 @@ impl Harness {
                 wrong.extend(foreign(&talk.heard.answers[stream].body, &message.line));
             }
         }
+
         let is_over = case.half_close || case.ends(&talk);
         if is_over {
             talk.listen(|_| false);
@@ -68,6 +70,7 @@ impl Harness {
         if !case.is_flood() {
             wrong.extend(talk.heard.unexpected(&case.expected, case.next_stream()));
         }
+
         victims.push(self.victim(&mut Client::connect(to), &mut wrong));
         seen.extend(victims);
         wrong.extend(self.compare(&seen));

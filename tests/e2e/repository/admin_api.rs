@@ -1,4 +1,5 @@
-//! Runs the `curl` examples of the admin API reference in order, and compares the responses with the documented ones.
+//! Runs the `curl` examples of the admin API reference in order, and compares the responses with the
+//! documented ones.
 
 use std::fs;
 use std::process::Command;

@@ -5,7 +5,8 @@ use std::process::Command;
 
 use super::tidy::root;
 
-/// Stand-ins for the programs that the scripts call. `is-enabled` prints the state, and fails unless it is `enabled`.
+/// Stand-ins for the programs that the scripts call. `is-enabled` prints the state, and fails unless it is
+/// `enabled`.
 const STUBS: &str = r#"
 getent() { :; }
 install() { :; }
@@ -20,7 +21,8 @@ systemctl() {
 . "$script"
 "#;
 
-/// Runs a maintainer script while the unit is in `state`. Returns the `systemctl` commands that change the unit.
+/// Runs a maintainer script while the unit is in `state`. Returns the `systemctl` commands that change the
+/// unit.
 fn commands(script: &str, arguments: &[&str], state: &str) -> Vec<String> {
     let system = tempfile::tempdir().expect("a temporary directory");
     fs::create_dir_all(system.path().join("run/systemd/system")).expect("a directory");

@@ -1,8 +1,8 @@
-//! Everything that programs could rely on in a release is still there: commands and flags, configuration keys, admin API routes and
-//! fields, metrics and problem types.
+//! Everything that programs could rely on in a release is still there: commands and flags, configuration
+//! keys, admin API routes and fields, metrics and problem types.
 //!
-//! Each test lists one part of this build's surface and compares it with the lists in `data/released`. See `released.rs` for how a
-//! new release is recorded.
+//! Each test lists one part of this build's surface and compares it with the lists in `data/released`. See
+//! `released.rs` for how a new release is recorded.
 
 mod billing;
 mod flags;
@@ -108,7 +108,8 @@ fn add_fields(value: &Value, path: &str, found: &mut BTreeSet<String>) {
     }
 }
 
-/// Calls the admin API and adds the fields of a successful response. A release that lacks the route adds nothing.
+/// Calls the admin API and adds the fields of a successful response. A release that lacks the route adds
+/// nothing.
 fn call(cluster: &Cluster, route: &str, body: &str, found: &mut BTreeSet<String>) {
     let (method, target) = route.split_once(' ').expect("a method and a target");
     let mut headers = vec![("accept", "application/json")];
@@ -128,15 +129,17 @@ fn add_metrics(cluster: &Cluster, found: &mut BTreeSet<String>) {
     for line in cluster.admin(0, "/metrics").body.lines() {
         if let Some(declared) = line.strip_prefix("# TYPE ") {
             found.insert(declared.to_owned());
-        } else if let Some((name, labels)) = line.split_once('{').filter(|_| !line.starts_with('#')) {
+        } else if !line.starts_with('#')
+            && let Some((name, labels)) = line.split_once('{')
+        {
             let labels = labels.split('"').step_by(2).filter_map(|label| label.strip_suffix('='));
             found.extend(labels.map(|label| format!("{name} label {}", label.trim_start_matches(','))));
         }
     }
 }
 
-/// Reports and metrics lag behind the traffic. Repeats `observe` until it returns that nothing is missing, or for a fixed time when a
-/// release is recorded.
+/// Reports and metrics lag behind the traffic. Repeats `observe` until it returns that nothing is missing, or
+/// for a fixed time when a release is recorded.
 fn observe_until_complete(observe: impl FnMut() -> bool) {
     let timeout = if released::recording().is_some() { RECORD_FOR } else { TIMEOUT };
     // The caller reports what is missing.
@@ -144,12 +147,17 @@ fn observe_until_complete(observe: impl FnMut() -> bool) {
 }
 
 /// Routes whose traffic makes the metrics and reports of optional features appear.
-const FEATURES: &str = "  - {name: split, match: {path: /split}, split: {by: request, branches: [{upstream: echo, weight: 1}, {upstream: hasty, weight: 1}]}, access: public}
-  - {name: mirrored, match: {path: /mirrored}, upstream: echo, mirror: {upstream: hasty, share: 100%}, access: public}
-  - {name: old, match: {path: /old}, upstream: echo, access: {issuers: [dev], scopes: []}, lifecycle: {version: v1, deprecated: 2020-01-01}}
+const FEATURES: &str = "  - {name: split, match: {path: /split}, \
+                        split: {by: request, branches: [{upstream: echo, weight: 1}, \
+                        {upstream: hasty, weight: 1}]}, access: public}
+  - {name: mirrored, match: {path: /mirrored}, upstream: echo, mirror: {upstream: hasty, share: 100%}, \
+     access: public}
+  - {name: old, match: {path: /old}, upstream: echo, access: {issuers: [dev], scopes: []}, \
+     lifecycle: {version: v1, deprecated: 2020-01-01}}
 ";
 /// Rejected by 4c30059.
-const LATER_FEATURES: &str = "  - {name: watched, match: {path: /watched}, upstream: echo, access: public, objectives: {availability: 99%}}\n";
+const LATER_FEATURES: &str = "  - {name: watched, match: {path: /watched}, upstream: echo, access: public, \
+    objectives: {availability: 99%}}\n";
 
 /// Called last, because it stops a node.
 const LEAVE: &str = "POST /v1/cluster/leave";
@@ -180,6 +188,7 @@ fn released_response_fields_and_metrics_appear() {
     let cluster = Cluster::start(3, &gateway);
     let gateway = gateway.replace("@UPSTREAM@", &cluster.upstream.address.to_string());
     let changed = gateway.replace("100/s", "200/s");
+    let tenants = json!({"acme": {"limits": {"plenty": "50/s"}}, "gone": {"limits": {"plenty": "9/s"}}});
     let mut fields = BTreeSet::new();
     for (route, body) in [
         ("POST /v1/document?dry_run=true", changed.clone()),
@@ -187,12 +196,15 @@ fn released_response_fields_and_metrics_appear() {
         ("POST /v1/document/rollback?revision=1", String::new()),
         ("POST /v1/document?confirm_within=1h", gateway.replace("100/s", "300/s")),
         ("POST /v1/document/confirm", String::new()),
-        ("POST /v1/upstreams/nobody/drained", json!({"endpoint": "http://127.0.0.1:1", "drained": false}).to_string()),
+        (
+            "POST /v1/upstreams/nobody/drained",
+            json!({"endpoint": "http://127.0.0.1:1", "drained": false}).to_string(),
+        ),
         ("POST /v1/keys", json!({"name": "kept", "tenant": "acme", "scopes": ["read"]}).to_string()),
         ("POST /v1/keys", json!({"name": "gone"}).to_string()),
         ("POST /v1/keys/kept/rotate", json!({"overlap": "1h"}).to_string()),
         ("DELETE /v1/keys/gone", String::new()),
-        ("POST /v1/tenants", json!({"tenants": {"acme": {"limits": {"plenty": "50/s"}}, "gone": {"limits": {"plenty": "9/s"}}}}).to_string()),
+        ("POST /v1/tenants", json!({"tenants": tenants}).to_string()),
         ("DELETE /v1/tenants/gone", String::new()),
         ("POST /v1/revocations", json!({"subject": "mallory"}).to_string()),
         ("POST /v1/operators", json!({"name": "kept", "role": "owner"}).to_string()),
@@ -202,6 +214,7 @@ fn released_response_fields_and_metrics_appear() {
     ] {
         call(&cluster, route, &body, &mut fields);
     }
+
     // when clients send traffic, and reports and metrics catch up with it
     let token = cluster.token("acme", &["orders:read"]);
     let mut metrics = BTreeSet::new();
@@ -217,11 +230,13 @@ fn released_response_fields_and_metrics_appear() {
         missing.extend(released::missing(root(), "metrics", &metrics));
         released::recording().is_none() && missing.iter().all(|name| name.starts_with(LEAVE))
     });
+
     // It is rejected during an election.
     wait_until("the leave operation starts", || {
         call(&cluster, LEAVE, &json!({"node": "node-3"}).to_string(), &mut fields);
         fields.contains(LEAVE)
     });
+
     // then
     released::assert_kept(root(), "responses", &fields);
     released::assert_kept(root(), "metrics", &metrics);

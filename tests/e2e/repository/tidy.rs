@@ -5,7 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The order of the modules within a crate, lowest first. `*` stands for all other modules. The manifests order the crates.
+/// The order of the modules within a crate, lowest first. `*` stands for all other modules. The manifests
+/// order the crates.
 const LAYERS: &[(&str, &[&str])] = &[
     (
         "cluster/state",
@@ -117,7 +118,8 @@ fn replicated_state_stays_deterministic() {
     assert!(found.is_empty(), "not allowed there:\n{}", found.join("\n"));
 }
 
-/// `testing` modules are always compiled, because a feature would compile each crate once with and once without it.
+/// `testing` modules are always compiled, because a feature would compile each crate once with and once
+/// without it.
 #[test]
 fn only_tests_use_the_testing_modules() {
     let all = CRATES.iter().flat_map(|folder| sources(folder));
@@ -178,7 +180,8 @@ fn modules_import_only_lower_layers() {
 
 #[test]
 fn imports_are_found_in_paths_and_in_nested_lists() {
-    let text = "use crate::{a,\n    b::{x, y}};\nfn f() { crate::c::g() } // crate::d\n#[cfg(test)]\nmod tests { use crate::e; }";
+    let text = "use crate::{a,\n    b::{x, y}};\nfn f() { crate::c::g() } // crate::d\n#[cfg(test)]\n\
+                mod tests { use crate::e; }";
     assert_eq!(imports(production("a.rs", text)), ["a", "b", "c"]);
 }
 

@@ -49,6 +49,7 @@ impl Node {
             .map(|(other, address)| format!("    {other}: {address}\n"))
             .collect();
         let listed = if listed.is_empty() { listed } else { format!("  peers:\n{listed}") };
+
         // No load balancer needs time to notice a shutdown, unless the test sets its own limits.
         let limits = if settings.contains("limits:") { "" } else { "limits: {drain_delay: 0s}\n" };
         let text = format!(
@@ -57,6 +58,7 @@ impl Node {
              cluster:\n  listen: {peers}\n{listed}\
              \x20 tls: {{ca: pki/ca.pem, certificate: pki/{name}.pem, key: pki/{name}.key}}\n{settings}"
         );
+
         let file = folder.join(format!("{name}.yaml"));
         std::fs::write(&file, text).expect("written");
         Self { name: name.to_owned(), http, admin, peers, file, child: None }
@@ -77,7 +79,8 @@ impl Cluster {
         Self::start_with(count, gateway, "")
     }
 
-    /// Like [`Cluster::start`], for a test that an election would invalidate. Unless the run is strict, the leader may stall for seconds.
+    /// Like [`Cluster::start`], for a test that an election would invalidate. Unless the run is strict, the
+    /// leader may stall for seconds.
     pub fn start_with_stable_leader(count: usize, gateway: &str) -> Self {
         Self::start_with(count, gateway, if is_strict() { "" } else { "  election_timeout: 5s\n" })
     }
@@ -94,12 +97,14 @@ impl Cluster {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let upstream = Upstream::start();
         let names: Vec<String> = (1..=count).map(|number| format!("node-{number}")).collect();
+
         let mut args = vec!["pki", "--out", "pki"];
         args.extend(names.iter().map(String::as_str));
         let pki = quorumgate(folder.path(), &args);
         assert!(pki.status.success(), "{}", String::from_utf8_lossy(&pki.stderr));
         std::fs::write(folder.path().join("dev.secret"), "a-test-secret-that-protects-nothing-at-all\n")
             .expect("written");
+
         let addresses: Vec<[SocketAddr; 3]> =
             names.iter().map(|_| [(); 3].map(|()| loopback(port()))).collect();
         let others: Vec<(String, SocketAddr)> =
@@ -108,6 +113,7 @@ impl Cluster {
             Node::configure(folder.path(), name, *at, &others, http_keys, settings)
         };
         let nodes = names.iter().zip(&addresses).map(place).collect();
+
         let mut cluster = Self { nodes, upstream, folder };
         for index in 0..count {
             cluster.start_node(index);
@@ -115,6 +121,7 @@ impl Cluster {
         for index in 0..count {
             cluster.wait(index, "/livez", "live", |response| response.status == 200);
         }
+
         // A stalled peer makes the command fail before it creates anything.
         let initialized = wait_until("every peer responds to `cluster init`", || {
             let output = cluster.cluster(0, &["init"]);
@@ -130,6 +137,7 @@ impl Cluster {
                 members.len() == count && members.iter().all(|member| member["voter"] == true)
             });
         }
+
         cluster.activate(gateway);
         cluster.wait_until_ready();
         cluster
@@ -143,8 +151,8 @@ impl Cluster {
         index
     }
 
-    /// Writes the configuration of another node, with the first `peers` nodes as its peers and `settings` as in
-    /// [`Cluster::start_with`]. Returns its index.
+    /// Writes the configuration of another node, with the first `peers` nodes as its peers and `settings` as
+    /// in [`Cluster::start_with`]. Returns its index.
     pub fn configure_node(&mut self, peers: usize, settings: &str) -> usize {
         let name = format!("node-{}", self.nodes.len() + 1);
         let others: Vec<(String, SocketAddr)> =
@@ -506,26 +514,34 @@ upstreams:
   hasty: {endpoints: [\"http://@UPSTREAM@\"], response_timeout: 1s}
   nobody: {endpoints: [\"http://127.0.0.1:1\"], connect_timeout: 1s}
 issuers:
-  dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
+  dev: {issuer: quorumgate-dev, audiences: [quorumgate], \
+      keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
 quotas:
   five-a-minute: {key: tenant, limit: 5/min}
   one-in-thirty: {key: tenant, limit: 1/30s}
   ten-an-hour: {key: tenant, limit: {at_most: 10 in any 1h}}
   plenty: {key: tenant, limit: 100/s}
 routes:
-  - {name: orders, match: {path: /orders, methods: [GET]}, upstream: echo, access: {issuers: [dev], scopes: [\"orders:read\"]}, quotas: [five-a-minute]}
-  - {name: rare, match: {path: /rare}, upstream: echo, access: {issuers: [dev], scopes: []}, quotas: [one-in-thirty]}
-  - {name: hourly, match: {path: /hourly}, upstream: echo, access: {issuers: [dev], scopes: []}, quotas: [ten-an-hour]}
+  - {name: orders, match: {path: /orders, methods: [GET]}, upstream: echo, \
+     access: {issuers: [dev], scopes: [\"orders:read\"]}, quotas: [five-a-minute]}
+  - {name: rare, match: {path: /rare}, upstream: echo, access: {issuers: [dev], scopes: []}, \
+     quotas: [one-in-thirty]}
+  - {name: hourly, match: {path: /hourly}, upstream: echo, access: {issuers: [dev], scopes: []}, \
+     quotas: [ten-an-hour]}
   - {name: many, match: {path: /many}, upstream: echo, access: {issuers: [dev], scopes: []}, quotas: [plenty]}
-  - {name: late, match: {path: /many/slow}, upstream: hasty, access: {issuers: [dev], scopes: []}, quotas: [plenty]}
-  - {name: dead, match: {path: /dead}, upstream: nobody, access: {issuers: [dev], scopes: []}, quotas: [plenty]}
+  - {name: late, match: {path: /many/slow}, upstream: hasty, access: {issuers: [dev], scopes: []}, \
+     quotas: [plenty]}
+  - {name: dead, match: {path: /dead}, upstream: nobody, access: {issuers: [dev], scopes: []}, \
+     quotas: [plenty]}
 ";
 
 /// [`GATEWAY`] with `/stock`, which has a burst of 100 per tenant and refills one token every two minutes.
 /// It has no draws, and a lease holds at most 2.
 pub fn gateway_with_stock() -> String {
     let quotas = "quotas:\n  stock: {key: tenant, limit: {rate: 30/h, burst: 100}}\n";
-    let routes = "routes:\n  - {name: stock, match: {path: /stock}, upstream: echo, access: {issuers: [dev], scopes: []}, \
+    let routes = "routes:\n  \
+                  - {name: stock, match: {path: /stock}, upstream: echo, \
+                     access: {issuers: [dev], scopes: []}, \
                   quotas: [stock]}\n";
     GATEWAY.replace("quotas:\n", quotas).replace("routes:\n", routes)
 }

@@ -1,4 +1,5 @@
-//! Keeps tests independent of the machine's speed: checks of speed are optional, and a test that a stall has invalidated is repeated.
+//! Keeps tests independent of the machine's speed: checks of speed are optional, and a test that a stall has
+//! invalidated is repeated.
 
 use std::io::Write;
 use std::ops::RangeInclusive;
@@ -22,7 +23,8 @@ pub fn is_strict() -> bool {
     std::env::var("STRICT_TIMING").is_ok_and(|value| value == "1")
 }
 
-/// Like `assert!`, for a condition that the rest of the test needs and that a stall can break, such as the absence of an election.
+/// Like `assert!`, for a condition that the rest of the test needs and that a stall can break, such as the
+/// absence of an election.
 ///
 /// Never use it for an upper bound on admissions. It ends the attempt, so check such bounds first.
 macro_rules! assert_timing {
@@ -32,8 +34,8 @@ macro_rules! assert_timing {
 }
 pub(crate) use assert_timing;
 
-/// For a condition that needs a fast machine, such as a minimum utilization. It is an [`assert_timing`] if [`is_strict`]. Otherwise a
-/// violation is only printed, so the test must also wait for progress.
+/// For a condition that needs a fast machine, such as a minimum utilization. It is an [`assert_timing`] if
+/// [`is_strict`]. Otherwise a violation is only printed, so the test must also wait for progress.
 macro_rules! check_speed {
     ($holds:expr, $($message:tt)+) => {
         $crate::support::report_speed($holds, $crate::support::is_strict(), format_args!($($message)+))
@@ -60,8 +62,8 @@ pub fn assert_admitted(admitted: usize, expected: RangeInclusive<usize>) {
     );
 }
 
-/// `failures` has the response body or the error of each failed request. Undecided requests are a matter of speed, and
-/// every other failure is final.
+/// `failures` has the response body or the error of each failed request. Undecided requests are a matter of
+/// speed, and every other failure is final.
 #[track_caller]
 pub fn assert_none_failed(failures: &[String]) {
     let count = failures.len();

@@ -59,7 +59,8 @@ impl Upstream {
         Self::scripted(move |_, _| Behavior::Respond("200 OK", body.to_owned()))
     }
 
-    /// `script` receives each request's number, starting at 0, and its head with a body of `Content-Length` bytes.
+    /// `script` receives each request's number, starting at 0, and its head with a body of `Content-Length`
+    /// bytes.
     pub fn scripted(script: impl Fn(usize, &str) -> Behavior + Send + Sync + 'static) -> Self {
         Self::listen(Box::new(script), true)
     }

@@ -11,7 +11,8 @@ use crate::support::{Behavior, Cluster, Upstream, assert_fails, ok};
 const GATEWAY: &str = "
 upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"]}}
 issuers:
-  dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
+  dev: {issuer: quorumgate-dev, audiences: [quorumgate], \
+      keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
 quotas:
   credit: {key: tenant, limit: 4, period: never, notify_at: [50%, 100%], wait: 10s}
   per-key: {key: [tenant, client], limit: 1, period: never, wait: 10s}
@@ -129,6 +130,7 @@ fn a_billing_system_reads_usage_grants_credit_and_gets_webhooks() {
     assert!(audit.lines().any(is_grant), "{audit}");
     assert_eq!([0, 0].map(|node| cluster.decided(node, "/orders", &acme).status), [200, 429]);
     wait_for_credit(&cluster, 0, "acme", ["5", "1", "0"]);
+
     // and credit that is used up after a top-up reaches its thresholds again
     cluster.wait(0, "/livez", "notifying", |_| reached().len() >= 4);
 

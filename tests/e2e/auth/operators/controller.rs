@@ -25,7 +25,8 @@ impl Managed {
         let mut cluster = Cluster::start(1, GATEWAY);
         let controller_port = port();
         let setting = format!(
-            "controller: {{listen: 127.0.0.1:{controller_port}, certificate: pki/localhost.pem, key: pki/localhost.key, token_file: token}}, "
+            "controller: {{listen: 127.0.0.1:{controller_port}, certificate: pki/localhost.pem, \
+             key: pki/localhost.key, token_file: token}}, "
         );
         cluster.edit_file(0, |text| text.replace("admin: {", &format!("admin: {{{setting}")));
         let operator_port = enable_remote_admin(&mut cluster, "", "");
@@ -127,11 +128,13 @@ fn turning_the_controller_off_fails_the_check_and_lets_the_files_be_applied_agai
     );
     ok(&node.call(TOKEN, &["apply", "merged.yaml", "--if-changed"]));
     assert!(!node.verify("off"));
+
     // when it is turned off anyway
     node.cluster.terminate(0);
     node.cluster.edit_file(0, |text| text.replace(&node.setting, ""));
     node.cluster.start_node(0);
     node.cluster.wait_until_ready();
+
     // then no content counts as applied
     assert!(node.cluster.admin(0, "/v1/rollout").json()["content_id"].is_null());
     ok(&node.cluster.run(&["apply", "empty.yaml", "--if-changed"]));

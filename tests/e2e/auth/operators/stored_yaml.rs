@@ -36,7 +36,8 @@ fn a_plan_shows_changed_key_files_and_warns_of_a_dropped_credential() {
     let cluster = Cluster::start(1, GATEWAY);
     let write =
         |file: &str, text: &str| std::fs::write(cluster.folder.path().join(file), text).expect("written");
-    let issuer = "issuers:\n  other: {issuer: o, audiences: a, keys: [{algorithm: EdDSA, public_key: {file: o.jwk}}]}\n";
+    let issuer = "issuers:\n  \
+                  other: {issuer: o, audiences: a, keys: [{algorithm: EdDSA, public_key: {file: o.jwk}}]}\n";
     let gateway = GATEWAY.replace("issuers:\n", issuer);
     write("o.jwk", &Signer::new("first").public_jwk().to_string());
     ok(&cluster.apply(&gateway.replace("\"orders:read\"]", "\"orders:read\"], forward_credential: true")));

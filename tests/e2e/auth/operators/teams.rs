@@ -114,15 +114,18 @@ issuers: {main: {issuer: main, audiences: a, keys: [{algorithm: EdDSA, public_ke
     for file in [contract, key] {
         std::fs::remove_file(file).expect("removed");
     }
+
     // when the team edits what `show` prints
     let edited = ok(&teams.run(&pay, "", &["show"])).replace(":1\"", ":11\"");
     ok(&teams.run(&pay, &edited, &["plan", "team.yaml"]));
     let applied = teams.run(&pay, &edited, &["apply", "team.yaml"]);
+
     // then the cluster keeps both files, and says so
     ok(&applied);
     assert_eq!(String::from_utf8_lossy(&applied.stderr).matches("the cluster keeps the version").count(), 2);
     assert_eq!(ok(&teams.cluster.run(&["show"])), edited);
     assert_eq!(teams.cluster.get(0, "/shop/unknown", None).status, 404);
+
     // and a file that the cluster does not have is still an error
     for file in ["shop.yaml", "main.jwk"] {
         assert_fails(&teams.cluster.apply(&edited.replace(file, "misspelled")), "misspelled");

@@ -28,6 +28,7 @@ fn read_until(stream: &mut TcpStream, text: &str) -> String {
 
 #[test]
 fn no_event_passes_after_a_revocation_and_a_silent_stream_is_closed() {
+    // given open event streams of two tenants
     let upstream = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = upstream.local_addr().expect("an address");
     let gateway = GATEWAY.replace("@UPSTREAM@\"]}", "@UPSTREAM@\"], body_idle_timeout: 10min}");
@@ -45,9 +46,12 @@ fn no_event_passes_after_a_revocation_and_a_silent_stream_is_closed() {
         assert!(read_until(&mut client, "before").ends_with("before"));
         (client, server)
     };
+
     let mut silent = open_stream("acme");
     let mut spared = open_stream("other");
     let mut active = open_stream("acme");
+
+    // when one tenant is revoked, then only its streams are closed
     ok(&cluster.run(&["revoke", "--tenant", "acme"]));
     // The gateway may have closed the connection already.
     let _ = write!(active.1, "data: after\n\n");
@@ -86,7 +90,8 @@ fn a_revoked_subject_cannot_use_its_client_certificate() {
          client_ca: pki/ca.pem, client_certificate: optional}}\n"
     );
     let gateway = "upstreams: {echo: {endpoints: [\"http://@UPSTREAM@\"]}}\n\
-                   routes: [{name: mtls, match: {path: /mtls}, upstream: echo, access: {client_certificates: true}}]\n";
+                   routes: [{name: mtls, match: {path: /mtls}, upstream: echo, \
+                   access: {client_certificates: true}}]\n";
     let cluster = Cluster::start_with(1, gateway, &settings);
     ok(&cluster.run(&["revoke", "--subject", "another"]));
     assert_eq!(status_with_certificate(&cluster, port), "HTTP/1.1 200");

@@ -76,10 +76,13 @@ fn each_virtual_host_has_its_certificates_and_a_renewal_needs_no_revision() {
     let [any, other, wide, shop] =
         [("any", "127.0.0.1"), ("other", "b.test"), ("wide", "*.a.test"), ("shop", "*.a.test")]
             .map(|(name, host)| ca.store(&cluster, name, host));
+
     // when a listener names certificates
-    let keys = "tls: true, hosts: {'*': {certificates: [any, other]}, '*.a.test': {certificates: wide}, blog.a.test: {}, \
+    let keys = "tls: true, hosts: {'*': {certificates: [any, other]}, '*.a.test': {certificates: wide}, \
+                blog.a.test: {}, \
                 shop.a.test: {certificates: shop}}";
     ok(&cluster.apply(&gateway(&[("web", web, keys)])));
+
     // then the virtual host selects among them
     for (host, expected) in
         [("127.0.0.1", any), ("b.test", other), ("blog.a.test", wide), ("Shop.A.test", shop)]
@@ -89,12 +92,14 @@ fn each_virtual_host_has_its_certificates_and_a_renewal_needs_no_revision() {
     let mut shared = handshake(&ca.client(), web, "www.a.test").expect("a handshake");
     let renewed = ca.store(&cluster, "wide", "*.a.test");
     assert!(ca.served(web, "www.a.test") == Some(renewed));
+
     // and only hosts with the same certificates share a connection, unless it has no SNI
     for (host, expected) in [("blog.a.test:443", "web"), ("shop.a.test", "421"), ("www.a.test", "web")] {
         assert_eq!(get(&mut shared, host).as_deref(), Some(expected), "{host}");
     }
     let mut unnamed = handshake(&ca.client(), web, "127.0.0.1").expect("a handshake");
     assert_eq!(get(&mut unnamed, "shop.a.test").as_deref(), Some("web"));
+
     // and a removal is in effect at once, with a warning
     let removed = format!("{:?}", cluster.run(&["certificate", "remove", "shop"]));
     assert!(removed.contains("still name the certificate"), "{removed}");
@@ -103,12 +108,15 @@ fn each_virtual_host_has_its_certificates_and_a_renewal_needs_no_revision() {
 
 #[test]
 fn neither_a_certificate_nor_a_session_reaches_another_listener() {
+    // given a stored certificate
     let [https, first, second, foreign] = [port(), port(), port(), port()];
     let cluster =
         Cluster::start_with(1, &gateway(&[]), &format!("https: {{listen: \"127.0.0.1:{https}\"}}\n"));
     let ca = Ca::new();
     ca.store(&cluster, "wide", "*.a.test");
     assert!(ca.served(https, "shop.a.test").is_none());
+
+    // when two listeners name it, then no other listener serves it
     let keys = "tls: true, hosts: {shop.a.test: {certificates: wide}}";
     let misspelled = keys.replace("wide", "wdie");
     let applied = cluster.apply(&gateway(&[
@@ -120,6 +128,8 @@ fn neither_a_certificate_nor_a_session_reaches_another_listener() {
     for (port, host) in [(https, "shop.a.test"), (foreign, "shop.a.test"), (first, "blog.a.test")] {
         assert!(ca.served(port, host).is_none(), "{host}:{port}");
     }
+
+    // and a session is resumed only on its own listener
     let client = ca.client();
     let is_resumed = |port| {
         let mut stream = handshake(&client, port, "shop.a.test").expect("a handshake");

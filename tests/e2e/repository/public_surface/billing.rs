@@ -1,4 +1,5 @@
-//! The response fields and metrics of calendar quotas, concurrency limits, meters and contracts. The first two releases have none.
+//! The response fields and metrics of calendar quotas, concurrency limits, meters and contracts. The first
+//! two releases have none.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,8 @@ use crate::support::{self, Cluster, Upstream, ok, request};
 const GATEWAY: &str = "
 upstreams: {provider: {endpoints: 'http://@PROVIDER@'}}
 issuers:
-  dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
+  dev: {issuer: quorumgate-dev, audiences: [quorumgate], \
+      keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}
 models:
   small: {max_input_tokens: 1000, max_output_tokens: 100, per_million: {input: 2, cache_read: 1, output: 10}}
 quotas:
@@ -20,16 +22,19 @@ quotas:
   parallel: {key: tenant, concurrent: 5}
 contracts: {orders: {file: orders.yaml}}
 routes:
-  - {name: chat, match: {path: /v1}, upstream: provider, access: {issuers: [dev]}, quotas: [spend], meter: {api: openai-chat}}
+  - {name: chat, match: {path: /v1}, upstream: provider, access: {issuers: [dev]}, quotas: [spend], \
+     meter: {api: openai-chat}}
   - {name: once, match: {path: /once}, upstream: provider, access: {issuers: [dev]}, quotas: [once]}
-  - {name: orders, match: {path: /orders}, upstream: provider, access: {issuers: [dev]}, quotas: [trial, parallel],
+  - {name: orders, match: {path: /orders}, upstream: provider, access: {issuers: [dev]}, \
+     quotas: [trial, parallel],
      contract: {name: orders, mode: report}}
 ";
 const CONTRACT: &str = "
 openapi: 3.1.0
 info: {title: Orders, version: '1'}
 paths:
-  /orders: {post: {operationId: createOrder, requestBody: {content: {application/json: {schema: {required: [count]}}}}}}
+  /orders: {post: {operationId: createOrder, \
+      requestBody: {content: {application/json: {schema: {required: [count]}}}}}}
 ";
 const COMPLETION: &str =
     r#"{"usage":{"prompt_tokens":30,"completion_tokens":5,"prompt_tokens_details":{"cached_tokens":20}}}"#;
@@ -65,6 +70,7 @@ fn released_billing_fields_and_metrics_appear() {
     ] {
         call(&cluster, route, &body.to_string(), &mut fields);
     }
+
     // when a tenant uses them
     let authorization = format!("Bearer {}", cluster.token("acme", &[]));
     let headers = [("authorization", authorization.as_str()), ("content-type", "application/json")];
@@ -82,6 +88,7 @@ fn released_billing_fields_and_metrics_appear() {
             && released::missing(root(), "billing-responses", &fields).is_empty()
             && released::missing(root(), "billing-metrics", &metrics).is_empty()
     });
+
     // then
     released::assert_kept(root(), "billing-responses", &fields);
     released::assert_kept(root(), "billing-metrics", &metrics);

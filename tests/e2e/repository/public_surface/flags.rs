@@ -6,7 +6,8 @@ use std::process::Command;
 
 use super::released;
 
-/// Runs the program with `words` and `--help`, which does nothing but print. Returns standard output and standard error.
+/// Runs the program with `words` and `--help`, which does nothing but print. Returns standard output and
+/// standard error.
 fn help(program: &str, words: &str) -> String {
     let output =
         Command::new(program).args(words.split_whitespace()).arg("--help").output().expect("it was built");
@@ -36,7 +37,8 @@ fn add_documented(program: &str, command: &str, found: &mut BTreeSet<String>) {
     }
 }
 
-/// Checks that the program accepts all released commands and flags, including those that `--help` no longer lists.
+/// Checks that the program accepts all released commands and flags, including those that `--help` no longer
+/// lists.
 pub fn assert_accepted(root: &Path, part: &str, program: &str) {
     let mut found = BTreeSet::new();
     add_documented(program, "", &mut found);

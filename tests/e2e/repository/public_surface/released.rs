@@ -1,8 +1,8 @@
 //! The lists in `tests/data/released/RELEASE/PART.txt`: one name per line.
 //!
-//! `RECORD_RELEASE=NAME cargo test --workspace public_surface` records the lists of a new release. Recorded files never change, which
-//! `.ci/run` checks in the history. Record several times and keep the names that every run has: an alert on a busy machine adds
-//! fields that later runs would miss.
+//! `RECORD_RELEASE=NAME cargo test --workspace public_surface` records the lists of a new release. Recorded
+//! files never change, which `.ci/run` checks in the history. Record several times and keep the names that
+//! every run has: an alert on a busy machine adds fields that later runs would miss.
 
 use std::collections::BTreeSet;
 use std::path::Path;

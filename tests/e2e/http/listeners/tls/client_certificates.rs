@@ -25,8 +25,10 @@ routes:
     match: {path: /, listeners: web, hosts: [open.a.test, mtls.a.test]}
     access: public
     upstream: echo
-    headers: {request: {set: {x-client: {template: '{client_certificate_verify} {client_certificate_subject}'}}}}
-  - {name: tenants, match: {path: /, listeners: web, hosts: tenants.a.test}, access: {client_certificates: true}, upstream: echo}
+    headers: \
+        {request: {set: {x-client: {template: '{client_certificate_verify} {client_certificate_subject}'}}}}
+  - {name: tenants, match: {path: /, listeners: web, hosts: tenants.a.test}, \
+     access: {client_certificates: true}, upstream: echo}
 ";
     text.replace("@PORT@", &port.to_string()).replace("@CA@", &format!("{ca_pem:?}"))
 }
