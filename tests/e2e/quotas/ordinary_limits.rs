@@ -52,7 +52,8 @@ fn the_first_burst_is_whole_and_every_node_counts_it_down() {
         assert!((60 - spent..=most).contains(&remaining(&response)), "request {spent}: {response:?}");
     }
 
-    let more = (0..6).filter(|number| cluster.get(number % 3, "/hourly", None).status == 200).count();
+    let status = |node: usize| until_decided(|| cluster.get(node, "/hourly", None)).status;
+    let more = (0..6).filter(|number| status(number % 3) != 429).count();
     assert!(more <= support::refilled(start, TOKEN_EVERY), "{more} beyond the burst");
 }
 
