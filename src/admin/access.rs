@@ -1,8 +1,9 @@
-//! Access control of the admin API: authentication, role-based access control (RBAC), teams and the audit trail.
+//! Access control of the admin API: authentication, role-based access control (RBAC), teams and the audit
+//! trail.
 //!
-//! Every request passes [`authentication`], which identifies the [`Principal`] and checks its role against the matched operation,
-//! and then [`audit`], which records a change before its handler runs. Handlers call [`authorization`] for the rules that depend on
-//! the body.
+//! Every request passes [`authentication`], which identifies the [`Principal`] and checks its role against
+//! the matched operation, and then [`audit`], which records a change before its handler runs. Handlers call
+//! [`authorization`] for the rules that depend on the body.
 
 mod audit;
 pub mod authentication;

@@ -35,7 +35,8 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long an oversized body is discarded, so that a client that is still sending receives the error.
 const DISCARD_FOR: Duration = Duration::from_secs(5);
 
-/// The body fields that identify the target of a change and what it grants, in the order in which they are recorded. None is a secret.
+/// The body fields that identify the target of a change and what it grants, in the order in which they are
+/// recorded. None is a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Field {
@@ -119,10 +120,12 @@ async fn try_handle(
         };
     }
 
+    // The first rejection wins. It is returned only after it has been recorded with the body's fields.
     rejection = rejection.or_else(|| reject_undeclared(operation, &request));
     let (head, body) = request.into_parts();
     let limit = body_limit(operation, &head.headers, rejection.is_some());
     let body = read_body(body, limit, head.headers.contains_key(header::EXPECT)).await?;
+
     // The leader would reject both the change and its audit entry.
     if admin.replica.is_non_voter() && !operation.runs_on_non_voters {
         return Err(AdminRejection::forbidden(
@@ -137,7 +140,8 @@ async fn try_handle(
 
     let is_audited = match operation.audit {
         AuditRule::Always => true,
-        // Operators can use the controller's name, so this relies on `is_overwritten_by_controller` to reject them.
+        // Operators can use the controller's name, so this relies on `is_overwritten_by_controller` to reject
+        // them.
         AuditRule::ExceptController => admin.controller.is_none() || principal.name != controller::NAME,
         AuditRule::Never => false,
     };
@@ -154,6 +158,7 @@ async fn try_handle(
     if operation.body_content == BodyContent::Keys && rejection.is_none() {
         what += &describe_keys(&body);
     }
+
     // The handler rejects a body that does not parse.
     if operation.body_content == BodyContent::Revocation
         && principal.role < Role::Owner
@@ -170,31 +175,47 @@ async fn try_handle(
         entry.record_rejection(&rejection.detail).await;
         return Err(rejection);
     }
+
     let is_recorded = is_audited && !dry_run::is_valid(operation, &head.uri);
     if is_recorded {
         entry.record(None).await.map_err(unavailable)?;
     }
 
     let response = next.run(Request::from_parts(head, body.into())).await;
-    let status = response.status();
     let can_amend = is_recorded && admin.replica.view().protocol.supports(Feature::FairAuditTrail);
-    let rejection = response.extensions().get::<AdminRejection>().cloned();
+    let reason = reason_to_record(operation, &response, can_amend);
+    if let Some(reason) = reason {
+        entry.record_rejection(&reason).await;
+    }
+    Ok(response)
+}
+
+/// Why the handler rejected a request, if that belongs in the audit trail. `can_amend`: the request already
+/// has an entry, and the cluster can mark it as rejected.
+fn reason_to_record(operation: &Description, response: &Response, can_amend: bool) -> Option<String> {
+    let status = response.status();
+    let rejection = response.extensions().get::<AdminRejection>();
+    if let Some(rejection) = rejection
+        && status == StatusCode::FORBIDDEN
+    {
+        return Some(rejection.detail.clone());
+    }
+
     let is_rejected = match operation.audited_errors {
         AuditedErrors::Invalid => REJECTED.contains(&status),
         AuditedErrors::All | AuditedErrors::AllWithDetail => status.is_client_error(),
     };
+    if !can_amend || !is_rejected {
+        return None;
+    }
+
     match rejection {
-        Some(denied) if status == StatusCode::FORBIDDEN => entry.record_rejection(&denied.detail).await,
-        Some(failed)
-            if can_amend && is_rejected && operation.audited_errors == AuditedErrors::AllWithDetail =>
-        {
-            entry.record_rejection(&failed.detail).await;
+        Some(rejection) if operation.audited_errors == AuditedErrors::AllWithDetail => {
+            Some(rejection.detail.clone())
         }
         // Other error messages may quote a secret from the body.
-        _ if can_amend && is_rejected => entry.record_rejection(&status.to_string()).await,
-        _ => {}
+        _ => Some(status.to_string()),
     }
-    Ok(response)
 }
 
 /// Rejects a write that matches no operation, so that no handler can write without declared rules.
@@ -209,7 +230,8 @@ fn reject_undeclared(operation: &Description, request: &Request) -> Option<Admin
     Some(AdminRejection::new(StatusCode::METHOD_NOT_ALLOWED, detail))
 }
 
-/// The operation's limit, or less for a request that is already rejected and for a configuration without contracts.
+/// The operation's limit, or less for a request that is already rejected and for a configuration without
+/// contracts.
 fn body_limit(operation: &Description, headers: &HeaderMap, is_rejected: bool) -> usize {
     match operation.body_content {
         BodyContent::Configuration | BodyContent::Tenants if is_rejected => REJECTED_BYTES_MAX,
@@ -227,7 +249,8 @@ fn recorded_fields(content: BodyContent, body: &[u8]) -> Fields {
     }
 
     let mut fields: Fields = serde_json::from_slice(body).unwrap_or_default();
-    // `certificate` is the name in an operator's certificate. A client may mistake it for `chain`, and send a file that has the key too.
+    // `certificate` is the name in an operator's certificate. A client may mistake it for `chain`, and send a
+    // file that has the key too.
     if content != BodyContent::Operator {
         fields.remove(&Field::Certificate);
     }
@@ -283,7 +306,8 @@ struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// A random id keeps two requests of the same millisecond apart, so that rejecting one cannot mark the other.
+    /// A random id keeps two requests of the same millisecond apart, so that rejecting one cannot mark the
+    /// other.
     fn new(admin: &'a AdminState, principal: Principal, what: String) -> Self {
         let mut id = [0; 4];
         admin.world.rng.fill(&mut id);
@@ -314,32 +338,40 @@ impl<'a> Entry<'a> {
 /// Such as `POST /v1/keys name=ci tenant=acme`.
 fn describe(method: &Method, uri: &Uri, fields: &Fields) -> String {
     let mut what = format!("{} {}", shortened(method.as_str(), 16), shortened(uri.path(), PART_CHARS_MAX));
+
     let parameters = uri.query().unwrap_or_default().split('&').filter(|parameter| !parameter.is_empty());
     for (index, parameter) in parameters.take(PARAMETERS_MAX).enumerate() {
         what.push(if index == 0 { '?' } else { '&' });
         what += &shortened(parameter, PARAMETER_CHARS_MAX);
     }
+
     for (field, value) in fields {
-        let is_plain = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'"');
-        let value = match value {
-            _ if *field == Field::Unrecorded => continue,
-            Value::Null | Value::Bool(false)
-                if !matches!(field, Field::Drained | Field::Plan | Field::Anchor | Field::Models) =>
-            {
-                continue;
-            }
-            Value::Array(items) if items.is_empty() => continue,
-            // A whole JWT, sent instead of its ID.
-            Value::String(text) if *field == Field::Token && text.starts_with("eyJ") => {
-                "(redacted)".to_owned()
-            }
-            Value::String(text) if is_plain(text) => text.clone(),
-            value => value.to_string(),
-        };
+        let Some(value) = describe_value(*field, value) else { continue };
         let name = format!("{field:?}").to_lowercase();
         what += &format!(" {name}={}", shortened(&value, PART_CHARS_MAX));
     }
     what
+}
+
+/// `None` if the entry omits the field.
+fn describe_value(field: Field, value: &Value) -> Option<String> {
+    if field == Field::Unrecorded {
+        return None;
+    }
+
+    // In these fields, `null` or `false` changes a setting.
+    let can_be_cleared = matches!(field, Field::Drained | Field::Plan | Field::Anchor | Field::Models);
+    let is_plain = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'"');
+    match value {
+        Value::Null | Value::Bool(false) if !can_be_cleared => None,
+        Value::Array(items) if items.is_empty() => None,
+        // A whole JWT, sent instead of its ID.
+        Value::String(text) if field == Field::Token && text.starts_with("eyJ") => {
+            Some("(redacted)".to_owned())
+        }
+        Value::String(text) if is_plain(text) => Some(text.clone()),
+        value => Some(value.to_string()),
+    }
 }
 
 /// The number of tenants in an import, and the first ids.

@@ -1,7 +1,8 @@
 //! Authentication of admin API requests, and the role check.
 //!
-//! The loopback listener trusts its callers: they have the role owner and state their own name. The remote listener requires a bearer
-//! token, an OIDC token or a client certificate (mTLS). Both reject cross-site requests from browsers (CSRF, DNS rebinding).
+//! The loopback listener trusts its callers: they have the role owner and state their own name. The remote
+//! listener requires a bearer token, an OIDC token or a client certificate (mTLS). Both reject cross-site
+//! requests from browsers (CSRF, DNS rebinding).
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -37,11 +38,13 @@ enum CrossSite {
 #[derive(Debug, thiserror::Error)]
 enum Unauthenticated {
     #[error(
-        "No valid operator token. Send `Authorization: Bearer TOKEN`. To create a token, run `quorumgate operator add NAME` on a node."
+        "No valid operator token. Send `Authorization: Bearer TOKEN`. To create a token, run `quorumgate \
+         operator add NAME` on a node."
     )]
     NoToken,
     #[error(
-        "No valid operator token, and no operator has the certificate {0:?}. To add one, run `quorumgate operator add NAME` on a node."
+        "No valid operator token, and no operator has the certificate {0:?}. To add one, run `quorumgate \
+         operator add NAME` on a node."
     )]
     UnknownCertificate(String),
     #[error("The token cannot be verified, because there is no gateway configuration yet.")]
@@ -58,19 +61,20 @@ enum Unauthenticated {
 #[derive(Debug, thiserror::Error)]
 pub enum UnsuitableIssuer {
     #[error(
-        "Issuer \"{issuer}\" cannot authenticate operators, because route \"{route}\" accepts its tokens. Use an issuer that no route \
-         accepts, such as a separate realm."
+        "Issuer \"{issuer}\" cannot authenticate operators, because route \"{route}\" accepts its tokens. \
+         Use an issuer that no route accepts, such as a separate realm."
     )]
     AcceptedByRoute { issuer: IssuerName, route: String },
     #[error("Issuer \"{0}\" is not in the gateway configuration, or has no keys.")]
     NoKeys(IssuerName),
     #[error(
-        "Issuer \"{0}\" cannot authenticate operators, because it has a shared secret. Use an issuer with public keys."
+        "Issuer \"{0}\" cannot authenticate operators, because it has a shared secret. Use an issuer with \
+         public keys."
     )]
     SharedSecret(IssuerName),
     #[error(
-        "Issuer \"{0}\" cannot authenticate operators, because every tenant of the provider can issue its tokens. List your own in \
-         `allowed_tenants`."
+        "Issuer \"{0}\" cannot authenticate operators, because every tenant of the provider can issue its \
+         tokens. List your own in `allowed_tenants`."
     )]
     AnyTenant(IssuerName),
 }
@@ -105,6 +109,7 @@ pub async fn remote(
     if console::has(request.uri().path()) {
         return next.run(request).await;
     }
+
     let certificate = certificate.filter(|certificate| admin.world.clock.wall() < certificate.expires);
     if certificate.is_some() {
         // A browser presents its certificate regardless of which page makes the request.
@@ -113,6 +118,7 @@ pub async fn remote(
             return AdminRejection::forbidden(error).into_response();
         }
     }
+
     let principal = match authenticate(&admin, request.headers(), address, certificate.as_ref()).await {
         Ok(principal) => principal,
         Err(error) => {
@@ -120,6 +126,7 @@ pub async fn remote(
             return (challenge, AdminRejection::new(StatusCode::UNAUTHORIZED, error)).into_response();
         }
     };
+
     let operation = routes::matched(&request);
     let denied = check_role(&principal, operation).err().map(AdminRejection::forbidden);
     let denied = denied.or_else(|| controller::reject_other_writer(&admin, operation, request.uri()));
@@ -132,12 +139,16 @@ async fn authenticate(
     address: IpAddr,
     certificate: Option<&PeerCertificate>,
 ) -> Result<Principal, Unauthenticated> {
-    let certificate_name = certificate.and_then(PeerCertificate::operator).map(str::to_owned);
-    let mut hashes = Vec::from_iter(
-        certificate_name.clone().map(|name| credentials::hash(&ExternalCredential::Certificate(name))),
-    );
+    // The certificate, the token and each claim of a JWT may all identify an operator.
+    let mut hashes = Vec::new();
+    // Returned only if none of them does.
+    let mut failure = Unauthenticated::NoToken;
+    if let Some(name) = certificate.and_then(PeerCertificate::operator) {
+        hashes.push(credentials::hash(&ExternalCredential::Certificate(name.to_owned())));
+        failure = Unauthenticated::UnknownCertificate(name.to_owned());
+    }
+
     let mut subject = None;
-    let mut failure = certificate_name.map_or(Unauthenticated::NoToken, Unauthenticated::UnknownCertificate);
     match headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer ")) {
         Some(token) if api_key::may_be_api_key(token) => hashes.push(api_key::hash(token)),
         Some(token) => match verify_token(admin, token, address, certificate).await {
@@ -149,8 +160,10 @@ async fn authenticate(
         },
         None => {}
     }
+
     let keyring = admin.replica.view().keyring.clone();
     let operator = credentials::find(&keyring, &hashes, admin.world.clock.wall()).ok_or(failure)?;
+
     // A group claim maps many people to one operator, so the name includes the subject.
     let name = match (&operator.external, subject) {
         (Some(ExternalCredential::Claim { .. }), Some(subject)) => {
@@ -196,13 +209,17 @@ async fn verify_token(
         let sender = admin.tokens.verify_token(verifiers, token, certificate, admin.world.clock.wall());
         Ok::<_, Unauthenticated>((verifiers.since(), sender))
     };
+
     let (since, mut sender) = verify()?;
+    // The issuer may have rotated its keys since they were fetched.
     if sender == Err(AuthError::UnknownKey) && admin.new_keys.wait_for_new_keys(since, address.into()).await {
         sender = verify()?.1;
     }
     let sender = sender.map_err(Unauthenticated::Rejected)?;
+
     let facts = sender.token.as_ref().ok_or(Unauthenticated::ApiKey)?;
     check_issuer(admin, &facts.issuer)?;
+
     let hash = |claim: &str, value: &str| {
         credentials::hash(&ExternalCredential::Claim {
             issuer: facts.issuer.clone(),
@@ -217,8 +234,8 @@ async fn verify_token(
 
 /// Checks that the tokens of `issuer` may authenticate operators.
 ///
-/// An upstream sees the tokens that its routes accept, and could replay them here. Anyone who can change the gateway configuration
-/// can learn a shared secret, and could sign tokens with it.
+/// An upstream sees the tokens that its routes accept, and could replay them here. Anyone who can change the
+/// gateway configuration can learn a shared secret, and could sign tokens with it.
 pub fn check_issuer(admin: &AdminState, issuer: &IssuerName) -> Result<(), UnsuitableIssuer> {
     if let Some(route) = admin.routes.accepting(issuer) {
         return Err(UnsuitableIssuer::AcceptedByRoute { issuer: issuer.clone(), route: route.to_string() });
@@ -238,8 +255,8 @@ pub fn check_issuer(admin: &AdminState, issuer: &IssuerName) -> Result<(), Unsui
     Ok(())
 }
 
-/// A browser on this machine can reach the loopback listener from any page. `Origin` reveals a page of another site, and `Host`
-/// reveals one whose DNS name was rebound to this machine.
+/// A browser on this machine can reach the loopback listener from any page. `Origin` reveals a page of
+/// another site, and `Host` reveals one whose DNS name was rebound to this machine.
 fn check_loopback_site(headers: &HeaderMap) -> Result<(), CrossSite> {
     let host = header_text(headers, header::HOST).unwrap_or_default();
     let name = host
@@ -282,6 +299,7 @@ mod tests {
             }
             check_loopback_site(&headers).is_ok()
         };
+
         for (host, origin, expected) in [
             ("127.0.0.1:8201", None, true),
             ("[::1]:8201", None, true),
@@ -295,6 +313,7 @@ mod tests {
         ] {
             assert_eq!(is_accepted(host, origin), expected, "{host} {origin:?}");
         }
+
         let headers =
             HeaderMap::from_iter([(header::ORIGIN, "https://shop.example".parse().expect("a header value"))]);
         assert!(check_origin(&headers, "https://node-1.internal:9443").is_err());

@@ -1,4 +1,5 @@
-//! Authorization that depends on the contents of a request. The operation's [`api::Description`] covers the rest.
+//! Authorization that depends on the contents of a request. The operation's [`api::Description`] covers the
+//! rest.
 //!
 //! Only an owner may affect how operators log in, and the operator of a team is confined to that team.
 
@@ -27,18 +28,20 @@ pub enum AuthorizationError {
     #[error("Changing an issuer that operators log in with requires the role owner.")]
     LoginIssuerChanged,
     #[error(
-        "A route would accept the tokens that operators log in with, which would lock them out. This change requires the role owner."
+        "A route would accept the tokens that operators log in with, which would lock them out. This change \
+         requires the role owner."
     )]
     LoginIssuerAccepted,
     #[error(
-        "This revocation may cover the tokens of issuer \"{0}\", with which operators log in, so it needs the role owner. Limit it to \
-         another issuer with --issuer."
+        "This revocation may cover the tokens of issuer \"{0}\", with which operators log in, so it needs \
+         the role owner. Limit it to another issuer with --issuer."
     )]
     LoginRevoked(IssuerName),
     #[error("The configuration has a value that is not valid in a configuration file. Send it as YAML.")]
     NotExpressible,
     #[error(
-        "Another team or operator has a configuration on trial. Try again after it is confirmed or rolled back."
+        "Another team or operator has a configuration on trial. Try again after it is confirmed or rolled \
+         back."
     )]
     ForeignTrial,
     #[error("Team \"{0}\" has no configuration on trial.")]
@@ -46,8 +49,8 @@ pub enum AuthorizationError {
     #[error("Team \"{0}\" already has a configuration on trial. Confirm it, or apply without a trial.")]
     SecondTrial(TeamName),
     #[error(
-        "Team \"{team}\" may not start a trial of {}, because a trial blocks the changes of other teams. An owner can allow it with \
-         teams.{team}.trial_max.",
+        "Team \"{team}\" may not start a trial of {}, because a trial blocks the changes of other teams. An \
+         owner can allow it with teams.{team}.trial_max.",
         show_duration(*.length)
     )]
     TrialTooLong { team: TeamName, length: Duration },
@@ -61,11 +64,11 @@ impl From<AuthorizationError> for AdminRejection {
     }
 }
 
-/// Authorizes a change before the node reads any file or fetches any URL that it names. `document` is that of `source`, with its
-/// quotas resolved.
+/// Authorizes a change before the node reads any file or fetches any URL that it names. `document` is that of
+/// `source`, with its quotas resolved.
 ///
-/// Returns whether its YAML may be stored. It may not if it names another file for a key that the operator cannot change: the next
-/// owner who applies that YAML would load the key from there.
+/// Returns whether its YAML may be stored. It may not if it names another file for a key that the operator
+/// cannot change: the next owner who applies that YAML would load the key from there.
 pub fn check_unresolved(
     principal: &Principal,
     view: &View,
@@ -76,6 +79,8 @@ pub fn check_unresolved(
     if principal.role == Role::Owner {
         return Ok(true);
     }
+
+    // The files are not read yet, so assume that they hold the active keys and contracts.
     let active_files = if source.key_files().is_empty() {
         KeyFiles::new()
     } else {
@@ -87,18 +92,18 @@ pub fn check_unresolved(
         expected.copy_contract_hashes(active);
     }
     check_change(principal, view, &expected, lasting)?;
+
     // Canonical JSON bypasses the parsers of single values, on which the checks rely.
     if source.text().is_none() && source::verify(&config::export::to_yaml(&expected), &expected).is_none() {
         return Err(AuthorizationError::NotExpressible);
     }
+
     let login_issuers = credentials::login_issuers(&view.keyring, &expected);
     let is_protected = |name: &IssuerName| {
         principal.team.is_some() || login_issuers.iter().any(|issuer| issuer.name == *name)
     };
-    Ok(source
-        .key_files()
-        .iter()
-        .all(|(key, file)| !is_protected(&key.0) || active_files.get(key) == Some(file)))
+    let mut protected_files = source.key_files().iter().filter(|(key, _)| is_protected(&key.0));
+    Ok(protected_files.all(|(key, file)| active_files.get(key) == Some(file)))
 }
 
 fn scope_of(team: &TeamName, view: &View) -> Scope {
@@ -108,7 +113,8 @@ fn scope_of(team: &TeamName, view: &View) -> Scope {
     Scope::new(team, other_teams, &active)
 }
 
-/// A team's operator sees only the paths of the team's own routes, because redaction cannot recognize every secret.
+/// A team's operator sees only the paths of the team's own routes, because redaction cannot recognize every
+/// secret.
 pub fn hide_foreign_paths(principal: &Principal, view: &View, records: &mut [RequestRecord]) {
     let Some(team) = &principal.team else { return };
     let scope = scope_of(team, view);
@@ -129,16 +135,19 @@ pub fn check_change(
     if principal.role == Role::Owner {
         return Ok(());
     }
+
     let active = view.configuration.clone().unwrap_or_default();
     if let Some(team) = &principal.team {
         let scope = scope_of(team, view);
         check_trial(&scope, view, lasting)?;
         scope.check(&active, document)?;
     }
+
     let issuers = credentials::login_issuers(&view.keyring, document);
     if issuers != credentials::login_issuers(&view.keyring, &active) {
         return Err(AuthorizationError::LoginIssuerChanged);
     }
+
     let accepted_now = accepted_issuers(&active);
     let accepted = accepted_issuers(document);
     if issuers.iter().any(|issuer| accepted.contains(&issuer.name) && !accepted_now.contains(&issuer.name)) {

@@ -1,7 +1,8 @@
-//! Access control for the Kubernetes controller: its token, the operations that it may call, and those that only it may call.
+//! Access control for the Kubernetes controller: its token, the operations that it may call, and those that
+//! only it may call.
 //!
-//! The token is a file and not an operator in the replicated state, so it works before the first revision and after a restore. The
-//! controller generates it, so a node must start and serve without the file.
+//! The token is a file and not an operator in the replicated state, so it works before the first revision and
+//! after a restore. The controller generates it, so a node must start and serve without the file.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -96,7 +97,8 @@ fn read_token(world: &World, path: PathBuf) -> Result<Secret, SecretError> {
 /// The middleware of the controller's listener.
 pub async fn authenticate(State(admin): State<Arc<AdminState>>, request: Request, next: Next) -> Response {
     let Some(access) = admin.controller.as_ref().filter(|access| access.accepts(request.headers())) else {
-        let detail = "The token is not the one in this node's admin.controller.token_file. Kubernetes can take 90 s to update that file.";
+        let detail = "The token is not the one in this node's admin.controller.token_file. Kubernetes can \
+                      take 90 s to update that file.";
         let challenge = [(header::WWW_AUTHENTICATE, "Bearer")];
         return (challenge, AdminRejection::new(StatusCode::UNAUTHORIZED, detail)).into_response();
     };
@@ -104,7 +106,8 @@ pub async fn authenticate(State(admin): State<Arc<AdminState>>, request: Request
     let operation = routes::matched(&request);
     let denied = (!operation.is_open_to_controller).then(|| {
         AdminRejection::forbidden(
-            "The controller may only read the status, and manage the configuration, certificates and endpoint sets.",
+            "The controller may only read the status, and manage the configuration, certificates and \
+             endpoint sets.",
         )
     });
     // As the only writer, it must also be able to change the issuers that operators log in with.
@@ -112,16 +115,20 @@ pub async fn authenticate(State(admin): State<Arc<AdminState>>, request: Request
     audit::handle(&admin, operation, principal, denied, request, next).await
 }
 
-/// Rejects an operator's write that the controller would overwrite. The first revision is exempt, because a node without one is not
-/// ready.
+/// Rejects an operator's write that the controller would overwrite. The first revision is exempt, because a
+/// node without one is not ready.
 pub fn reject_other_writer(admin: &AdminState, operation: &Description, uri: &Uri) -> Option<AdminRejection> {
     admin.controller.as_ref()?;
+
     let is_first_revision = operation.body_content == BodyContent::Configuration
         && uri.query().is_some_and(|query| query.split('&').any(|parameter| parameter == "expected=0"));
-    (operation.is_overwritten_by_controller && !is_first_revision && !dry_run::is_valid(operation, uri)).then(|| {
-        AdminRejection::conflict(
-            "The Kubernetes controller manages this cluster's configuration, and would overwrite the change. Change routes and \
-             backends with kubectl. For other settings, change the chart's gateway.config, or run `helm rollback`.",
-        )
-    })
+    if !operation.is_overwritten_by_controller || is_first_revision || dry_run::is_valid(operation, uri) {
+        return None;
+    }
+
+    Some(AdminRejection::conflict(
+        "The Kubernetes controller manages this cluster's configuration, and would overwrite the change. \
+         Change routes and backends with kubectl. For other settings, change the chart's gateway.config, or \
+         run `helm rollback`.",
+    ))
 }

@@ -1,7 +1,8 @@
-//! Operator credentials: a bearer token, a client certificate, or a claim in the tokens of an identity provider.
+//! Operator credentials: a bearer token, a client certificate, or a claim in the tokens of an identity
+//! provider.
 //!
-//! The cluster stores a hash of each, as it does for API keys. An external credential is hashed with line breaks, which cannot occur
-//! in a header, so no client can present its text as a bearer token.
+//! The cluster stores a hash of each, as it does for API keys. An external credential is hashed with line
+//! breaks, which cannot occur in a header, so no client can present its text as a bearer token.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -30,7 +31,8 @@ pub enum InvalidCredential {
     Value(String),
 }
 
-/// The external credential of a new operator, or `None` for a bearer token. `claim` defaults to `sub=<operator>`.
+/// The external credential of a new operator, or `None` for a bearer token. `claim` defaults to
+/// `sub=<operator>`.
 pub fn parse(
     operator: &str,
     certificate: Option<String>,
@@ -50,6 +52,7 @@ pub fn parse(
         (None, None, Some(_)) => return Err(InvalidCredential::ClaimWithoutIssuer),
         (Some(_), ..) => return Err(InvalidCredential::TwoMethods),
     };
+
     let (ExternalCredential::Certificate(value) | ExternalCredential::Claim { value, .. }) = &credential;
     let text = credential.to_string();
     if value.is_empty() || text.len() > TEXT_BYTES_MAX || text.chars().any(char::is_control) {
@@ -66,7 +69,8 @@ pub fn hash(credential: &ExternalCredential) -> KeyHash {
     })
 }
 
-/// The operator that matches one of `hashes`. Among several, the highest role wins, then one without a team, then the first by name.
+/// The operator that matches one of `hashes`. Among several, the highest role wins, then one without a team,
+/// then the first by name.
 pub fn find(keyring: &Keyring, hashes: &[KeyHash], now: UnixMs) -> Option<Arc<Operator>> {
     hashes
         .iter()
@@ -91,7 +95,8 @@ pub fn token_logins(keyring: &Keyring) -> impl Iterator<Item = TokenLogin> {
     })
 }
 
-/// The issuers in `document` that authenticate operators. Changing one of them allows forging an operator's token.
+/// The issuers in `document` that authenticate operators. Changing one of them allows forging an operator's
+/// token.
 pub fn login_issuers<'c>(keyring: &Keyring, document: &'c GatewayConfiguration) -> Vec<&'c Issuer> {
     let names: BTreeSet<IssuerName> = token_logins(keyring).map(|login| login.issuer).collect();
     document.issuers.iter().filter(|issuer| names.contains(&issuer.name)).collect()
@@ -187,6 +192,7 @@ mod tests {
             let hashes: Vec<KeyHash> = credentials.iter().copied().map(hash).collect();
             find(&keyring, &hashes, NOW).map(|operator| operator.name.as_str().to_owned())
         };
+
         // then the order of the groups in a token does not matter
         assert_eq!(find(&[a, b, c, d, e]).as_deref(), Some("first"));
         assert_eq!(find(&[e, d, c, b, a]).as_deref(), Some("first"));

@@ -1,4 +1,5 @@
-//! Ensures that a request for a dry run never makes the change, even if it is misspelled or the operation has no dry run.
+//! Ensures that a request for a dry run never makes the change, even if it is misspelled or the operation has
+//! no dry run.
 
 use api::Description;
 use axum::extract::Query;
@@ -16,7 +17,8 @@ pub fn is_valid(operation: &Description, uri: &Uri) -> bool {
 /// Rejects a write that requests a dry run which its handler would not perform.
 pub fn reject_invalid(operation: &Description, uri: &Uri, body: &[u8]) -> Option<AdminRejection> {
     let is_in_query = parameters(uri).iter().any(|(_, value)| value != "false");
-    // Handlers reject unknown fields in a body, except in the `ConfigSource` that the CLI and the controller send.
+    // Handlers reject unknown fields in a body, except in the `ConfigSource` that the CLI and the controller
+    // send.
     let is_requested = is_in_query || (!operation.has_body && is_in_body(body));
     if !is_requested || is_valid(operation, uri) {
         return None;

@@ -1,7 +1,8 @@
 //! Confines the operators of a team to what the team owns or was granted.
 //!
-//! A team owns the names `TEAM` and `TEAM-…`, unless a team with a longer name does, and the paths below `/TEAM`. The section `teams` of
-//! the active configuration grants it more. Only what a change adds, modifies or removes is checked, so whatever an owner has set up stays valid.
+//! A team owns the names `TEAM` and `TEAM-…`, unless a team with a longer name does, and the paths below
+//! `/TEAM`. The section `teams` of the active configuration grants it more. Only what a change adds, modifies
+//! or removes is checked, so whatever an owner has set up stays valid.
 
 mod default_expressions;
 mod default_headers;
@@ -28,60 +29,66 @@ pub enum Violation {
     )]
     ForeignRoute { team: TeamName, route: RouteName },
     #[error(
-        "Team \"{team}\" may change only its own upstreams and routes. Is the file based on the active revision?"
+        "Team \"{team}\" may change only its own upstreams and routes. Is the file based on the active \
+         revision?"
     )]
     ForeignSection { team: TeamName },
     #[error(
-        "Route \"{route}\" is on a listener of the configuration, so only an owner can add, change, move or remove it."
+        "Route \"{route}\" is on a listener of the configuration, so only an owner can add, change, move or \
+         remove it."
     )]
     ConfiguredListener { route: RouteName },
     #[error("The path of route \"{route}\" must be below /{team}, and must not be a regular expression.")]
     ForeignPath { team: TeamName, route: RouteName },
     #[error(
-        "Route \"{route}\" would take requests from route \"{other}\". Narrow its path, hosts or methods, or lower its priority. An \
-         owner can grant a shared host with teams.{team}.hosts."
+        "Route \"{route}\" would take requests from route \"{other}\". Narrow its path, hosts or methods, or \
+         lower its priority. An owner can grant a shared host with teams.{team}.hosts."
     )]
     TakesRequests { team: TeamName, route: RouteName, other: RouteName },
     #[error(
-        "\"{user}\" refers to {name:?}, which team \"{team}\" does not own. An owner can grant it with teams.{team}.{section}."
+        "\"{user}\" refers to {name:?}, which team \"{team}\" does not own. An owner can grant it with \
+         teams.{team}.{section}."
     )]
     NotGranted { team: TeamName, user: String, section: &'static str, name: String },
     #[error(
-        "An owner has protected route \"{route}\" with {name:?}, so team \"{team}\" cannot change or delete the route, or take its \
-         requests. An owner can allow that with teams.{team}.{section}."
+        "An owner has protected route \"{route}\" with {name:?}, so team \"{team}\" cannot change or delete \
+         the route, or take its requests. An owner can allow that with teams.{team}.{section}."
     )]
     LockedRoute { team: TeamName, route: RouteName, section: &'static str, name: String },
     #[error(
-        "Route \"{route}\" uses the credential that an owner gave upstream \"{upstream}\", so it needs the `{key}` of the routes that \
-         an owner has set up for that credential. An owner can make this change, or list the upstream in teams.{team}.upstreams."
+        "Route \"{route}\" uses the credential that an owner gave upstream \"{upstream}\", so it needs the \
+         `{key}` of the routes that an owner has set up for that credential. An owner can make this change, \
+         or list the upstream in teams.{team}.upstreams."
     )]
     ExposesCredential { team: TeamName, route: RouteName, upstream: UpstreamName, key: &'static str },
     #[error(
-        "An endpoint of upstream \"{upstream}\" belongs to upstream \"{other}\". Use that upstream, with a grant from an owner."
+        "An endpoint of upstream \"{upstream}\" belongs to upstream \"{other}\". Use that upstream, with a \
+         grant from an owner."
     )]
     ForeignEndpoint { upstream: UpstreamName, other: UpstreamName },
     #[error(
-        "Upstream \"{upstream}\" runs the service of issuer \"{issuer}\", which can bill any tenant, so only an \
-         owner can change it."
+        "Upstream \"{upstream}\" runs the service of issuer \"{issuer}\", which can bill any tenant, so only \
+         an owner can change it."
     )]
     IssuerUpstream { upstream: UpstreamName, issuer: IssuerName },
     #[error(
-        "The endpoint set \"{set}\" does not belong to team \"{team}\". A team may use a set that is named after the team, unless an \
-         upstream outside the team uses that set."
+        "The endpoint set \"{set}\" does not belong to team \"{team}\". A team may use a set that is named \
+         after the team, unless an upstream outside the team uses that set."
     )]
     ForeignEndpointSet { team: TeamName, set: EndpointSetName },
     #[error(
-        "The endpoint {host:?} of upstream \"{upstream}\" is an ambiguous IP address. Write it as four decimal numbers."
+        "The endpoint {host:?} of upstream \"{upstream}\" is an ambiguous IP address. Write it as four \
+         decimal numbers."
     )]
     AmbiguousAddress { upstream: UpstreamName, host: String },
     #[error(
-        "Route \"{route}\" shares upstream \"{upstream}\" with other routes, so it must use the identity header {header:?} exactly as \
-         they do, or not at all."
+        "Route \"{route}\" shares upstream \"{upstream}\" with other routes, so it must use the identity \
+         header {header:?} exactly as they do, or not at all."
     )]
     IdentityHeader { route: RouteName, upstream: UpstreamName, header: String },
     #[error(
-        "Route \"{route}\" must keep the quota \"{quota}\" of `route_defaults`. Add it to the route's `quotas`. An owner can lift this \
-         with teams.{team}.quotas."
+        "Route \"{route}\" must keep the quota \"{quota}\" of `route_defaults`. Add it to the route's \
+         `quotas`. An owner can lift this with teams.{team}.quotas."
     )]
     DropsDefaultQuota { team: TeamName, route: RouteName, quota: QuotaName },
     #[error(
@@ -90,23 +97,23 @@ pub enum Violation {
     )]
     SkipsDefaultQuota { team: TeamName, route: RouteName, quota: QuotaName },
     #[error(
-        "Route \"{route}\" cannot change `refund_on`, because it charges the quota \"{quota}\" of `route_defaults`. An owner can \
-         allow that with teams.{team}.quotas."
+        "Route \"{route}\" cannot change `refund_on`, because it charges the quota \"{quota}\" of \
+         `route_defaults`. An owner can allow that with teams.{team}.quotas."
     )]
     RefundsDefaultQuota { team: TeamName, route: RouteName, quota: QuotaName },
     #[error(
-        "Route \"{route}\" cannot change the header {header:?}, because the quota \"{quota}\" of `route_defaults` counts by it. An \
-         owner can allow that with teams.{team}.quotas."
+        "Route \"{route}\" cannot change the header {header:?}, because the quota \"{quota}\" of \
+         `route_defaults` counts by it. An owner can allow that with teams.{team}.quotas."
     )]
     ChangesDefaultQuotaKey { team: TeamName, route: RouteName, quota: QuotaName, header: String },
     #[error(
-        "Route \"{route}\" cannot ignore or override what `route_defaults` does to the header {header:?}. An owner can allow that \
-         with teams.{team}.headers."
+        "Route \"{route}\" cannot ignore or override what `route_defaults` does to the header {header:?}. An \
+         owner can allow that with teams.{team}.headers."
     )]
     OverridesDefaultHeader { team: TeamName, route: RouteName, header: String },
     #[error(
-        "Route \"{route}\" cannot drop or redefine {name:?} in `{section}`, because `route_defaults` relies on \
-         it. An owner can allow that with teams.{team}.{section}."
+        "Route \"{route}\" cannot drop or redefine {name:?} in `{section}`, because `route_defaults` relies \
+         on it. An owner can allow that with teams.{team}.{section}."
     )]
     RedefinesDefault { team: TeamName, route: RouteName, section: &'static str, name: String },
     #[error(
@@ -189,7 +196,8 @@ impl Scope {
         let before = self.split(before);
         let mut after = self.split(after);
 
-        // Parsing extends an upstream's `ignore_profile` only while a transparent route uses it. That route may be the team's.
+        // Parsing extends an upstream's `ignore_profile` only while a transparent route uses it. That route
+        // may be the team's.
         for (old, new) in before.foreign.upstreams.iter().zip(&mut after.foreign.upstreams) {
             let is_implied = match (was_transparent.contains(&old.name), is_transparent.contains(&old.name)) {
                 (false, true) => old.ignore_profile.iter().all(|key| new.ignore_profile.contains(key)),
@@ -201,7 +209,8 @@ impl Scope {
             }
         }
 
-        // A change of the defaults is reported as such, and not as a change of the first route that inherits them.
+        // A change of the defaults is reported as such, and not as a change of the first route that inherits
+        // them.
         if before.foreign.route_defaults == after.foreign.route_defaults
             && before.foreign.quorum_loss == after.foreign.quorum_loss
             && let Some(route) = changed(&before.foreign.routes, &after.foreign.routes).first()
@@ -280,7 +289,8 @@ impl Split {
     }
 }
 
-/// On a listener of the configuration the first matching route wins, so a team may not even change their order.
+/// On a listener of the configuration the first matching route wins, so a team may not even change their
+/// order.
 fn check_listener_routes(
     before: &GatewayConfiguration,
     after: &GatewayConfiguration,

@@ -1,7 +1,8 @@
-//! Keeps a team from undoing the header edits of `route_defaults`, and from choosing the key of a default quota.
+//! Keeps a team from undoing the header edits of `route_defaults`, and from choosing the key of a default
+//! quota.
 //!
-//! Routes hold their effective edits, so one comparison covers `ignore_defaults`, `remove`, `set` and `add`. A route may keep an
-//! exception that it already has, as long as it matches the same requests.
+//! Routes hold their effective edits, so one comparison covers `ignore_defaults`, `remove`, `set` and `add`.
+//! A route may keep an exception that it already has, as long as it matches the same requests.
 
 use config::gateway::GatewayConfiguration;
 use config::headers::Headers;
@@ -69,7 +70,8 @@ impl RouteChange<'_> {
                 .all(|edits| HeaderEffect::on_request(edits, name).values != values)
     }
 
-    /// Whether the route fills the header from a source that neither its predecessor nor a foreign route uses.
+    /// Whether the route fills the header from a source that neither its predecessor nor a foreign route
+    /// uses.
     fn introduces_identity_header(&self, name: &str) -> bool {
         let known = || self.foreign.routes.iter().chain(self.old).flat_map(identity_headers);
         identity_headers(self.new)

@@ -1,8 +1,9 @@
 //! Whether a team's route would take requests from a foreign route, or from one that an owner has locked.
 //!
-//! The paths below `/TEAM` are the team's, so it may take them from a general fallback such as `/`. A foreign route is protected if its
-//! path begins with `/TEAM`, if it has a positive priority, or if it names a host that the team was not granted. Conditions on headers,
-//! queries, cookies, sources and claims are assumed to overlap.
+//! The paths below `/TEAM` are the team's, so it may take them from a general fallback such as `/`. A foreign
+//! route is protected if its path begins with `/TEAM`, if it has a positive priority, or if it names a host
+//! that the team was not granted. Conditions on headers, queries, cookies, sources and claims are assumed to
+//! overlap.
 
 use config::path::{Path, Segment};
 use config::path_normalization::decoded;
@@ -21,6 +22,7 @@ pub fn check(scope: &Scope, before: &Split, changed: &[&Route]) -> Result<(), Vi
     let own: Vec<Ranked<'_>> = before.routes.iter().map(Ranked::new).collect();
     let locked: Vec<&Ranked<'_>> =
         own.iter().filter(|old| check_unlocked(scope, old.route).is_err()).collect();
+
     for route in changed {
         let is_same_match = |old: &Route| old.matches == route.matches && old.priority == route.priority;
         if before.routes.iter().any(is_same_match) {
@@ -29,6 +31,9 @@ pub fn check(scope: &Scope, before: &Split, changed: &[&Route]) -> Result<(), Vi
         if matches!(route.matches.path, Path::Regex(_)) || !begins_with(&route.matches.path, team) {
             return Err(Violation::ForeignPath { team: scope.team(), route: route.name.clone() });
         }
+
+        // Another route loses nothing if it beats the new route, or if an old route of the team already takes
+        // all those requests from it.
         let new = Ranked::new(route);
         let covering: Vec<&Ranked<'_>> =
             own.iter().filter(|old| covers(&old.route.matches, &route.matches)).collect();
@@ -37,6 +42,7 @@ pub fn check(scope: &Scope, before: &Split, changed: &[&Route]) -> Result<(), Vi
                 && !other.always_beats(&new)
                 && !covering.iter().any(|old| old.always_beats(other))
         };
+
         if let Some(other) = locked.iter().copied().find(loses_requests) {
             return check_unlocked(scope, other.route);
         }

@@ -1,7 +1,8 @@
 //! Keeps a team from removing or bypassing the protections that an owner has set.
 //!
-//! The configuration does not record who wrote a setting. But a team cannot have written what it has no grant for, so two things are
-//! known to be an owner's: a route's reference to a foreign quota, issuer, contract or forward auth, and an upstream's credential.
+//! The configuration does not record who wrote a setting. But a team cannot have written what it has no grant
+//! for, so two things are known to be an owner's: a route's reference to a foreign quota, issuer, contract or
+//! forward auth, and an upstream's credential.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -107,7 +108,8 @@ pub fn check_issuer_upstreams(before: &Split, after: &Split) -> Result<(), Viola
     Ok(())
 }
 
-/// A route that sends an owner's credential must keep the protections of every route whose requests it could take over.
+/// A route that sends an owner's credential must keep the protections of every route whose requests it could
+/// take over.
 pub fn check_credentials(scope: &Scope, before: &Split, after: &Split) -> Result<(), Violation> {
     let granted = before.upstreams.iter().filter(|upstream| scope.grants.upstreams.contains(&upstream.name));
     let granted: BTreeSet<String> =

@@ -22,25 +22,32 @@ pub fn check_routes(
 ) -> Result<(), Violation> {
     let grants = &scope.grants;
     for route in routes {
-        let check = |section, name: &str, is_granted: bool| match is_granted || scope.owns(name) {
-            true => Ok(()),
-            false => Err(not_granted(scope, route.name.as_str(), section, name)),
+        let check = |section, name: &str, is_granted: bool| {
+            if is_granted || scope.owns(name) {
+                return Ok(());
+            }
+            Err(not_granted(scope, route.name.as_str(), section, name))
         };
+
         for name in destinations(route, foreign) {
             check("upstreams", name.as_str(), grants.upstreams.contains(name))?;
         }
+
         let quotas = || scope.own_charges(route).map(|charge| &charge.quota);
         let credits = quotas().filter_map(|name| foreign.quota(name.as_str())?.overflow.as_ref());
         for name in quotas().chain(credits) {
             check("quotas", name.as_str(), grants.quotas.contains(name))?;
         }
+
         for name in route.access.credentials().iter().flat_map(|access| &access.issuers) {
             check("issuers", name.as_str(), grants.issuers.contains(name))?;
         }
-        // On a shared host, the route would receive the sessions of that client, and could forward their tokens.
+        // On a shared host, the route would receive the sessions of that client, and could forward their
+        // tokens.
         if let Some(client) = route.access.credentials().and_then(|access| access.login_client.as_ref()) {
             check("login_clients", client, grants.login_clients.contains(client))?;
         }
+
         if let Some(contract) = &route.contract {
             check("contracts", contract.name.as_str(), grants.contracts.contains(&contract.name))?;
         }
@@ -65,36 +72,38 @@ pub fn destinations<'c>(
     route.upstreams_with_models(&foreign.models).chain(mirror).chain(forward_auth)
 }
 
-/// A team's upstream may not stand in for a foreign one, by its endpoints, its client certificate or its credential.
+/// A team's upstream may not stand in for a foreign one, by its endpoints, its client certificate or its
+/// credential.
 pub fn check_upstreams(scope: &Scope, before: &Split, after: &Split) -> Result<(), Violation> {
     let own_addresses: BTreeSet<Address> = before.upstreams.iter().flat_map(addresses).collect();
     let foreign_addresses: BTreeMap<Address, &UpstreamName> = (before.foreign.upstreams.iter())
         .flat_map(|upstream| addresses(upstream).map(|address| (address, &upstream.name)))
         .collect();
+
     let foreign_cas =
         before.foreign.upstreams.iter().filter_map(|upstream| upstream.tls.as_ref()?.ca.as_ref());
     let granted_files = foreign_cas.chain(&scope.grants.files).cloned();
     let allowed_files: BTreeSet<String> =
         before.upstreams.iter().flat_map(files).chain(granted_files).collect();
+
     for upstream in &after.upstreams {
-        let is_granted = |name: &String| scope.grants.files.contains(name);
-        let is_sent_as_before = |old: &Upstream| {
-            (&old.credential, &old.endpoints, &old.tls, &old.health_check)
-                == (&upstream.credential, &upstream.endpoints, &upstream.tls, &upstream.health_check)
-                && old.endpoint_set == upstream.endpoint_set
-                && old.quorum_loss_endpoint == upstream.quorum_loss_endpoint
-        };
-        let redirected = credential(upstream)
-            .filter(|name| !is_granted(name) && !before.upstreams.iter().any(is_sent_as_before));
-        if let Some(file) = files(upstream).find(|file| !allowed_files.contains(file)).or(redirected) {
+        if let Some(file) = files(upstream).find(|file| !allowed_files.contains(file)) {
             return Err(not_granted(scope, upstream.name.as_str(), "files", &file));
         }
+        if let Some(source) = credential(upstream)
+            && !scope.grants.files.contains(&source)
+            && !before.upstreams.iter().any(|old| sends_credential_alike(old, upstream))
+        {
+            return Err(not_granted(scope, upstream.name.as_str(), "files", &source));
+        }
+
         if let Some(set) = &upstream.endpoint_set
             && !own_addresses.contains(&set_address(set))
             && (!scope.owns(set.as_str()) || foreign_addresses.contains_key(&set_address(set)))
         {
             return Err(Violation::ForeignEndpointSet { team: scope.team(), set: set.clone() });
         }
+
         for endpoint in targets(upstream).filter(|endpoint| !own_addresses.contains(&address(endpoint))) {
             if let Some(other) = foreign_addresses.get(&address(&endpoint)) {
                 return Err(Violation::ForeignEndpoint {
@@ -106,6 +115,16 @@ pub fn check_upstreams(scope: &Scope, before: &Split, after: &Split) -> Result<(
         }
     }
     Ok(())
+}
+
+/// Whether both upstreams send the same credential to the same destinations.
+fn sends_credential_alike(old: &Upstream, new: &Upstream) -> bool {
+    old.credential == new.credential
+        && old.endpoints == new.endpoints
+        && old.tls == new.tls
+        && old.health_check == new.health_check
+        && old.endpoint_set == new.endpoint_set
+        && old.quorum_loss_endpoint == new.quorum_loss_endpoint
 }
 
 fn check_endpoint_host(scope: &Scope, upstream: &Upstream, host: &str) -> Result<(), Violation> {
@@ -143,7 +162,8 @@ fn files(upstream: &Upstream) -> impl Iterator<Item = String> {
     tls.cloned().chain(stored.map(|name| format!("certificate:{name}")))
 }
 
-/// Where an upstream's credential is read from. Without a grant, a team could have any secret sent to its own endpoint.
+/// Where an upstream's credential is read from. Without a grant, a team could have any secret sent to its own
+/// endpoint.
 pub fn credential(upstream: &Upstream) -> Option<String> {
     upstream.credential.as_ref().map(|credential| match &credential.source {
         SecretSource::File(file) => file.clone(),
@@ -219,8 +239,9 @@ fn trusted_headers<'c>(
     identity_headers(route).chain(service.into_iter().flat_map(copied_headers))
 }
 
-/// The gateway strips an identity header from all requests to a service, and the service trusts it. So on a service that foreign routes
-/// use too, a team may neither introduce such a header nor give one a value of its own.
+/// The gateway strips an identity header from all requests to a service, and the service trusts it. So on a
+/// service that foreign routes use too, a team may neither introduce such a header nor give one a value of
+/// its own.
 ///
 /// This also covers unchanged routes whose upstream has other endpoints now.
 pub fn check_identity_headers(before: &Split, after: &Split) -> Result<(), Violation> {
@@ -242,42 +263,57 @@ pub fn check_identity_headers(before: &Split, after: &Split) -> Result<(), Viola
 
 /// The team's routes that use a header differently than the foreign routes to the same foreign service do.
 fn identity_conflicts(split: &Split) -> Vec<(&RouteName, &UpstreamName, &String)> {
-    let mut by_upstream: BTreeMap<&UpstreamName, Vec<(&String, Origin<'_>)>> = BTreeMap::new();
-    for route in &split.foreign.routes {
-        for upstream in destinations(route, &split.foreign) {
-            let headers = by_upstream.entry(upstream).or_default();
-            for header in trusted_headers(route, &split.foreign) {
-                if !headers.contains(&header) {
-                    headers.push(header);
-                }
-            }
-        }
-    }
+    let trusted_by = trusted_headers_by_upstream(&split.foreign);
+
+    // Upstreams that have an address in common reach the same service.
     let mut foreign_at: BTreeMap<Address, Vec<&UpstreamName>> = BTreeMap::new();
-    for upstream in split.foreign.upstreams.iter().filter(|upstream| by_upstream.contains_key(&upstream.name))
+    for upstream in split.foreign.upstreams.iter().filter(|upstream| trusted_by.contains_key(&upstream.name))
     {
-        addresses(upstream).for_each(|address| foreign_at.entry(address).or_default().push(&upstream.name));
+        for address in addresses(upstream) {
+            foreign_at.entry(address).or_default().push(&upstream.name);
+        }
     }
     let mut shared_with: BTreeMap<&UpstreamName, BTreeSet<&UpstreamName>> = BTreeMap::new();
     for upstream in split.upstreams.iter().chain(&split.foreign.upstreams) {
         let others = addresses(upstream).filter_map(|address| foreign_at.get(&address)).flatten();
         shared_with.insert(&upstream.name, others.copied().collect());
     }
+
     let mut conflicts = Vec::new();
     for route in &split.routes {
         for upstream in destinations(route, &split.foreign) {
             let Some(others) = shared_with.get(upstream).filter(|others| !others.is_empty()) else {
                 continue;
             };
-            let trusted = || others.iter().flat_map(|other| &by_upstream[other]);
+
+            let trusted = || others.iter().flat_map(|other| &trusted_by[other]);
             let introduced = trusted_headers(route, &split.foreign)
                 .filter(|header| !trusted().any(|known| known == header));
             let edits = &route.headers.request;
             let constants = edits.set.keys().chain(edits.add.keys());
             let forged = constants.filter(|name| trusted().any(|(known, _)| is_same_header(known, name)));
+
             let headers = introduced.map(|(name, _)| name).chain(forged);
             conflicts.extend(headers.map(|header| (&route.name, upstream, header)));
         }
     }
     conflicts
+}
+
+/// The distinct [`trusted_headers`] of the routes to each upstream. An upstream without routes has no entry.
+fn trusted_headers_by_upstream(
+    foreign: &GatewayConfiguration,
+) -> BTreeMap<&UpstreamName, Vec<(&String, Origin<'_>)>> {
+    let mut by_upstream: BTreeMap<&UpstreamName, Vec<(&String, Origin<'_>)>> = BTreeMap::new();
+    for route in &foreign.routes {
+        for upstream in destinations(route, foreign) {
+            let headers = by_upstream.entry(upstream).or_default();
+            for header in trusted_headers(route, foreign) {
+                if !headers.contains(&header) {
+                    headers.push(header);
+                }
+            }
+        }
+    }
+    by_upstream
 }

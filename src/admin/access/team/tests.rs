@@ -177,7 +177,8 @@ fn every_foreign_reference_needs_a_grant() {
 
 #[test]
 fn foreign_credit_needs_a_grant_and_cannot_be_renamed() {
-    let quotas = "quotas: {credit: {key: all, limit: 0, period: never}, pay-day: {key: all, limit: 5, period: day, overflow: credit}, ";
+    let quotas = "quotas: {credit: {key: all, limit: 0, period: never}, pay-day: {key: all, limit: 5, \
+                  period: day, overflow: credit}, ";
     let route = "match: {path: /pay}, upstream: pay, access: public, quotas: pay-day";
     for (grants, expected) in [("", "refers to \"credit\""), ("quotas: credit", "")] {
         let before = with_grants(grants).replace("quotas: {", quotas);
@@ -228,6 +229,7 @@ fn a_team_cannot_redirect_a_credential_that_an_owner_gave_its_upstream() {
 fn an_upstream_cannot_stand_in_for_a_foreign_one() {
     let restricted =
         with_grants("endpoint_hosts: \"*.pay.internal\", endpoint_networks: 10.1.0.0/16, files: pay.pem");
+
     for (before, endpoint, expected) in [
         (ACTIVE, r#""http://10.0.0.1""#, "belongs to upstream \"shop\""),
         (ACTIVE, r#""http://[::ffff:10.0.0.1]:80""#, "belongs to upstream \"shop\""),
@@ -259,6 +261,7 @@ fn an_upstream_cannot_stand_in_for_a_foreign_one() {
 fn a_route_takes_no_requests_from_a_protected_route() {
     const TAKES: &str = "would take requests from route \"other\"";
     let granted = with_grants("hosts: api.test");
+
     for (other, new, expected) in [
         ("{path: /x}", "{path: /pay}, priority: 9", ""),
         ("{path: /x}", "{path: /payments}", "must be below /pay"),
@@ -331,7 +334,8 @@ fn removing_or_bypassing_a_foreign_protection_needs_its_grant() {
 }
 
 const PROVIDER: &str = r#"{endpoints: "http://10.0.0.7", credential: {env: KEY}}"#;
-const BUDGETED: &str = "- {name: pay-chat, match: {path: /pay/chat}, upstream: pay-llm, access: {api_keys: true}, quotas: [{quota: shop, cost: 2}]}\n";
+const BUDGETED: &str = "- {name: pay-chat, match: {path: /pay/chat}, upstream: pay-llm, access: {api_keys: \
+    true}, quotas: [{quota: shop, cost: 2}]}\n";
 
 fn with_provider(grants: &str) -> String {
     with_grants(grants).replace("upstreams:\n", &format!("upstreams:\n  pay-llm: {PROVIDER}\n"))
