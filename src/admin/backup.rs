@@ -24,8 +24,8 @@ pub async fn create(
         BackupError::InProgress => AdminRejection::conflict(error),
         BackupError::NoQuorum => AdminRejection::new(StatusCode::SERVICE_UNAVAILABLE, error),
     })?;
-    // A large backup can take longer than a response may, so the connection's deadline applies to each chunk. The replica
-    // limits the total time.
+    // A large backup can take longer than a response may, so the connection's deadline applies to each chunk.
+    // The replica limits the total time.
     let body = stream::poll_fn(move |cx| chunks.poll_recv(cx)).map(move |chunk| {
         connection.set_busy();
         connection.set_waiting();

@@ -38,8 +38,8 @@ pub async fn set_back(State(admin): State<Arc<AdminState>>) -> Result<Json<Calen
     })?;
     if !is_ahead(from, time) {
         return Err(AdminRejection::conflict(
-            "The calendar is not ahead of the voters' clocks, so nothing was changed. If a majority of the clocks is wrong, correct \
-             them first.",
+            "The calendar is not ahead of the voters' clocks, so nothing was changed. If a majority of the \
+             clocks is wrong, correct them first.",
         ));
     }
     let unconfirmed = admin.replica.set_calendar_back().await;

@@ -31,7 +31,8 @@ const NAMED_HOSTS_MAX: usize = 5;
 enum InvalidRequest {
     /// The parser's own message could quote the key.
     #[error(
-        "The body must be a JSON object with the strings `chain` and `key`, and optionally the booleans `force` and one of `default` and `listeners_only`."
+        "The body must be a JSON object with the strings `chain` and `key`, and optionally the booleans \
+         `force` and one of `default` and `listeners_only`."
     )]
     Body,
     #[error(transparent)]
@@ -45,19 +46,22 @@ pub async fn put(
 ) -> Result<Json<CertificateChanged>, AdminRejection> {
     let now = time::now(&admin).await?;
     let stored = admin.replica.view().certificates.clone();
-    let work = move || {
+    let check = move || {
         let request =
             serde_json::from_str(&body).map_err(|_| AdminRejection::invalid(InvalidRequest::Body))?;
         let certificate = validate(&name, &request, now).map_err(AdminRejection::invalid)?;
+
         let mut warnings = replacement::host_warnings(&stored, &certificate);
         let chain = replacement::check_chain(&stored, &certificate, request.force, now.earliest);
         warnings.extend(chain.map_err(AdminRejection::invalid)?);
         Ok((Arc::new(certificate), warnings))
     };
-    let (certificate, mut warnings) = admin.offload.run(Lane::Configuration, work).await?;
+    let (certificate, mut warnings) = admin.offload.run(Lane::Configuration, check).await?;
+
     if !certificate.hosts.is_empty() && listeners_with(&admin, &certificate.name).is_none() {
         warnings.extend(listener_warning(&admin));
     }
+
     // Proposed even if it seems unchanged, because this node's view may lag.
     let unconfirmed = commit(&admin, CertificateChange::Put(certificate.clone())).await?;
     let certificate = Inventory::of(&admin).info(&certificate);
@@ -105,27 +109,39 @@ pub fn acme_warnings(
     if before.acme == after.acme {
         return Vec::new();
     }
-    let [old, new] =
-        [before, after].map(|it| BTreeSet::from_iter(it.acme.iter().flat_map(|acme| &acme.hosts)));
-    let removed = some_of(old.difference(&new).copied()).map(|hosts| {
-        format!("ACME stops renewing the certificates of {hosts}. Until they expire, they are served only if no other certificate has the host.")
-    });
-    let [old_ca, new_ca] = [before, after].map(|it| it.acme.as_ref().map(|acme| acme.directory_url()));
-    let moved = some_of(old.intersection(&new).copied().filter(|_| old_ca != new_ca)).map(|hosts| {
-        format!("acme.directory changes, so the new CA's certificates replace those of {hosts}.")
-    });
-    let staging = match new_ca {
-        Some(ca) if ca.contains("staging") => staging_warning(admin, new.difference(&old).copied()),
-        _ => None,
-    };
-    let no_http = (!admin.serves_http).then(|| {
-        format!(
-            "{} has no HTTP listener for the CA's challenges. Set http.listen in its node file.",
-            admin.name
-        )
-    });
-    let listeners = no_http.into_iter().chain(listener_warning(admin)).filter(|_| !new.is_empty());
-    removed.into_iter().chain(moved).chain(staging).chain(listeners).collect()
+
+    let [old_hosts, new_hosts] = [before, after]
+        .map(|document| BTreeSet::from_iter(document.acme.iter().flat_map(|acme| &acme.hosts)));
+    let [old_ca, new_ca] =
+        [before, after].map(|document| document.acme.as_ref().map(|acme| acme.directory_url()));
+
+    let mut warnings = Vec::new();
+    if let Some(hosts) = some_of(old_hosts.difference(&new_hosts).copied()) {
+        warnings.push(format!(
+            "ACME stops renewing the certificates of {hosts}. Until they expire, they are served only if no \
+             other certificate has the host."
+        ));
+    }
+    if old_ca != new_ca
+        && let Some(hosts) = some_of(old_hosts.intersection(&new_hosts).copied())
+    {
+        warnings
+            .push(format!("acme.directory changes, so the new CA's certificates replace those of {hosts}."));
+    }
+    if new_ca.is_some_and(|ca| ca.contains("staging")) {
+        warnings.extend(staging_warning(admin, new_hosts.difference(&old_hosts).copied()));
+    }
+
+    if !new_hosts.is_empty() {
+        if !admin.serves_http {
+            warnings.push(format!(
+                "{} has no HTTP listener for the CA's challenges. Set http.listen in its node file.",
+                admin.name
+            ));
+        }
+        warnings.extend(listener_warning(admin));
+    }
+    warnings
 }
 
 fn staging_warning<'a>(admin: &AdminState, added: impl Iterator<Item = &'a String>) -> Option<String> {
@@ -135,7 +151,8 @@ fn staging_warning<'a>(admin: &AdminState, added: impl Iterator<Item = &'a Strin
     };
     let hosts = some_of(added.filter(has_other))?;
     Some(format!(
-        "Clients do not trust a staging CA, and its certificates will replace those of {hosts}. Try it on a host without users."
+        "Clients do not trust a staging CA, and its certificates will replace those of {hosts}. Try it on a \
+         host without users."
     ))
 }
 
@@ -157,9 +174,11 @@ pub async fn delete(
         && Schedule::of(&view).is_some_and(|schedule| schedule.lists(host))
     {
         return Err(AdminRejection::conflict(format!(
-            "Remove {host} from acme.hosts first. To replace its certificate, run `quorumgate certificate renew {host}`."
+            "Remove {host} from acme.hosts first. To replace its certificate, run `quorumgate certificate \
+             renew {host}`."
         )));
     }
+
     // Proposed even if it seems unknown, because this node's view may lag.
     let unconfirmed = commit(&admin, CertificateChange::Remove(name.clone())).await?;
     let removed = view.certificates.get(&name).ok_or_else(|| {
@@ -167,6 +186,7 @@ pub async fn delete(
             "There is no certificate {name:?}. `quorumgate certificate list` shows all names."
         ))
     })?;
+
     let warning = listeners_with(&admin, &name).map(|listeners| {
         format!("These listeners still name the certificate, so their handshakes may fail: {listeners}.")
     });
@@ -218,11 +238,15 @@ pub async fn list(
     let listed: BTreeSet<String> = hosts.map(|host| StoredCertificate::acme_name(host)).collect();
     let names = view.certificates.all().map(|certificate| &certificate.name).chain(&listed);
     let names: BTreeSet<&String> = names.filter(|name| Some(*name) > query.after.as_ref()).collect();
+
     let inventory = Inventory::of(&admin);
-    let describe = |name: &String| match schedule.as_ref().filter(|_| listed.contains(name)) {
-        Some(schedule) => Some(inventory.acme_info(schedule, StoredCertificate::acme_host(name)?)),
-        None => Some(inventory.info(view.certificates.get(name)?)),
+    let describe = |name: &String| match &schedule {
+        Some(schedule) if listed.contains(name) => {
+            Some(inventory.acme_info(schedule, StoredCertificate::acme_host(name)?))
+        }
+        _ => Some(inventory.info(view.certificates.get(name)?)),
     };
+
     let page_size = query.limit.unwrap_or_default().get();
     Json(CertificateList {
         is_more: names.len() > page_size,

@@ -41,7 +41,8 @@ pub fn is_parsed(headers: &HeaderMap) -> bool {
     headers.get(header::CONTENT_TYPE).is_some_and(|value| value == ConfigSource::MEDIA_TYPE)
 }
 
-/// A revision as YAML, or as a [`CanonicalConfig`](api::config::CanonicalConfig) for `Accept: application/json`.
+/// A revision as YAML, or as a [`CanonicalConfig`](api::config::CanonicalConfig) for
+/// `Accept: application/json`.
 pub async fn get(
     State(admin): State<Arc<AdminState>>,
     principal: Principal,
@@ -52,6 +53,7 @@ pub async fn get(
     let quorum = admin.quorum();
     let revision = stored(&view, query.revision)?;
     let number = revision.revision.0;
+
     let (content_type, body) = if prefers_json(&headers) {
         let to_json = move || {
             let wrap = |json: &str| format!(r#"{{"revision":{number},"document":{json}}}"#);
@@ -71,6 +73,7 @@ pub async fn get(
         };
         ("application/yaml", admin.offload.run(Lane::Configuration, to_yaml).await?)
     };
+
     let mut response = body.into_response();
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -82,7 +85,8 @@ pub async fn get(
     Ok(response)
 }
 
-/// The revision without the credentials of Kubernetes namespaces. `None`: it has none, or the operator may read them.
+/// The revision without the credentials of Kubernetes namespaces. `None`: it has none, or the operator may
+/// read them.
 fn redacted_for(
     principal: &Principal,
     revision: &StoredRevision,
@@ -134,27 +138,26 @@ pub async fn rollout(State(admin): State<Arc<AdminState>>) -> Json<Rollout> {
     // Read first, so that the view is at least as new as its confirmation.
     let quorum = admin.quorum().is_held();
     let view = admin.replica.view();
+
     let listeners = view.configuration.as_ref().map_or(0, |active| active.listeners.len());
     let mut notes = view.history.iter().rev().filter_map(|stored| stored.note.as_ref());
     let last_change = notes.find(|note| note.lasting != ChangeKind::KeyRefresh);
-    // Once the controller is turned off, `apply --if-changed` must replace its routes, whose endpoints are no longer updated.
+    // Once the controller is turned off, `apply --if-changed` must replace its routes, whose endpoints are no
+    // longer updated.
     let is_orphaned = admin.controller.is_none()
         && listeners > 0
         && last_change.is_some_and(|note| note.by == controller::NAME);
+
+    let voters = view.members.iter().filter(|member| member.voter);
     Json(Rollout {
         protocol: Some(view.protocol),
         quorum,
         revision: view.revision.0,
-        content_id: applied_content_id(&view).filter(|_| !is_orphaned),
+        content_id: if is_orphaned { None } else { applied_content_id(&view) },
         untracked: last_change.is_some_and(|note| !matches!(note.lasting, ChangeKind::Tracked(_))),
         listeners,
         controller: admin.controller.as_ref().map(|access| access.state(admin.world.clock.boot())),
-        voters: view
-            .members
-            .iter()
-            .filter(|member| member.voter)
-            .map(|member| member.name.to_string())
-            .collect(),
+        voters: voters.map(|member| member.name.to_string()).collect(),
     })
 }
 
@@ -178,7 +181,8 @@ pub async fn report_source(
     Ok(rollout(State(admin)).await)
 }
 
-/// The content ID of the files that the active revision came from. Its own differs from theirs if a node has resolved a rename.
+/// The content ID of the files that the active revision came from. Its own differs from theirs if a node has
+/// resolved a rename.
 fn active_content_id(view: &View) -> Option<String> {
     if last_tracked(&view.history).is_some_and(|(revision, _)| revision == view.revision) {
         return applied_content_id(view);
@@ -208,6 +212,7 @@ pub async fn apply(
     let is_parsed = is_parsed(&headers);
     // Plain YAML names key files on this node, but a team cannot change keys.
     let keeps_keys = is_parsed || principal.team.is_some();
+
     let view = admin.replica.view();
     let read = move || {
         let mut source = VerifiedSource::from_request(body, is_parsed)?;
@@ -218,6 +223,7 @@ pub async fn apply(
         Ok((source, warnings))
     };
     let (source, warnings) = admin.offload.run(Lane::Configuration, read).await?;
+
     let mut response = plan_or_apply(&admin, principal, source, options).await?;
     match &mut response.0 {
         ChangeResponse::Plan(plan) => plan.warnings.extend(warnings),
@@ -269,8 +275,8 @@ pub async fn confirm(
     // The leader may know a trial that this node does not know yet.
     let Some(since) = query.revision.map(Revision).or(view.trial.map(|trial| trial.since)) else {
         return Err(AdminRejection::conflict(
-            "No configuration is on trial. If the trial timed out, it was rolled back: check `quorumgate history`, and apply the \
-             change again.",
+            "No configuration is on trial. If the trial timed out, it was rolled back: check `quorumgate \
+             history`, and apply the change again.",
         ));
     };
     let applied = admin.replica.confirm(since).await;

@@ -1,8 +1,9 @@
 //! The HTTP/1.1 server behind the admin and health listeners.
 //!
-//! A connection is busy only while its handler runs. At all other times it waits for its client: during the TLS handshake, until a
-//! request is complete, while the response is sent, and between requests. Such a wait has a deadline that no trickle of bytes extends,
-//! and at the connection limit the connection can be evicted.
+//! A connection is busy only while its handler runs. At all other times it waits for its client: during the
+//! TLS handshake, until a request is complete, while the response is sent, and between requests. Such a wait
+//! has a deadline that no trickle of bytes extends, and at the connection limit the connection can be
+//! evicted.
 
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -33,8 +34,8 @@ use world::{Listener, Stream};
 
 /// For the head of a connection's first request.
 const FIRST_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// For a request body, and for a response together with the next request head. Longer than the console's event stream, and than
-/// Prometheus' default scrape interval.
+/// For a request body, and for a response together with the next request head. Longer than the console's
+/// event stream, and than Prometheus' default scrape interval.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(75);
 /// Closes a connection whose client does not read its response for this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -52,7 +53,8 @@ pub struct Peer {
 pub enum Transport {
     Plain,
     Tls(TlsAcceptor),
-    /// Load balancers that use the PROXY protocol may send its header. Some do so in health checks, and some do not.
+    /// Load balancers that use the PROXY protocol may send its header. Some do so in health checks, and some
+    /// do not.
     OptionalProxyHeader(Arc<Proxies>),
 }
 
@@ -74,6 +76,7 @@ pub async fn serve(
             }
         };
         panic_point("operators");
+
         let slot = limit.admit().await;
         let connection =
             serve_connection(stream, peer.ip(), transport.clone(), router.clone(), slot.activity().clone());
@@ -108,6 +111,7 @@ async fn serve_connection(
             Err(error) => return debug!(reason = error.slug(), "TLS handshake with the admin API failed"),
         },
     };
+
     let router = TowerToHyperService::new(router);
     let has_request = AtomicBool::new(false);
     let service = service_fn(|request: http::Request<Incoming>| {
@@ -123,6 +127,7 @@ async fn serve_connection(
             response
         }
     });
+
     let connection = http1::Builder::new().serve_connection(TokioIo::new(stream), service);
     tokio::select! {
         biased;

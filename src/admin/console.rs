@@ -1,4 +1,5 @@
-//! The console: a single-page web dashboard. Its files are static, and it calls the admin API like any other client.
+//! The console: a single-page web dashboard. Its files are static, and it calls the admin API like any other
+//! client.
 
 use axum::Router;
 use axum::http::{HeaderName, StatusCode, header};
@@ -37,10 +38,11 @@ const FILES: &[(&str, &str, &str)] = &[
     script!("usage.js"),
 ];
 
-const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; base-uri 'none'; \
-                      form-action 'none'; frame-ancestors 'none'";
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+    connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// Whether `path` is a file of the console. These need no authentication, because they contain the login form.
+/// Whether `path` is a file of the console. These need no authentication, because they contain the login
+/// form.
 pub fn has(path: &str) -> bool {
     FILES.iter().any(|(name, ..)| *name == path)
 }

@@ -20,7 +20,8 @@ use super::rejection::AdminRejection;
 #[derive(Debug, thiserror::Error)]
 enum DrainError {
     #[error(
-        "The active revision is unconfirmed, and this change would confirm it. Run `quorumgate confirm` or roll it back first."
+        "The active revision is unconfirmed, and this change would confirm it. Run `quorumgate confirm` or \
+         roll it back first."
     )]
     UnconfirmedRevision,
     #[error("Upstream {upstream:?} does not exist.")]
@@ -61,12 +62,14 @@ fn edit_config(
     if view.trial.is_some() {
         return Err(DrainError::UnconfirmedRevision);
     }
+
     let mut document = view.configuration.as_deref().cloned().unwrap_or_default();
     let upstream = document.upstreams.iter_mut().find(|upstream| upstream.name.as_str() == name);
     let upstream = upstream.ok_or_else(|| DrainError::UnknownUpstream { upstream: name.to_owned() })?;
     if upstream.endpoint_set.is_some() {
         return Err(DrainError::EndpointSet { upstream: name.to_owned() });
     }
+
     let scheme = if upstream.tls.is_some() { "https" } else { "http" };
     // `quorumgate upstreams` prints endpoints without a scheme.
     let url = if request.endpoint.contains("://") {
@@ -78,6 +81,7 @@ fn edit_config(
         url: url.clone(),
         expected: error.expected.to_string(),
     })?;
+
     let is_same = |other: &Endpoint| other.host == endpoint.host && other.port == endpoint.port;
     if !upstream.endpoints.iter().any(is_same) {
         return Err(DrainError::UnknownEndpoint {
@@ -85,18 +89,25 @@ fn edit_config(
             endpoint: request.endpoint.clone(),
         });
     }
+
     upstream.drained.retain(|other| !is_same(other));
     if request.drained {
         upstream.drained.push(endpoint);
     }
-    let to_url = |it: &Endpoint| match it.host.contains(':') {
-        true => format!("{scheme}://[{}]:{}", it.host, it.port),
-        false => format!("{scheme}://{}:{}", it.host, it.port),
+
+    // The same edit in the stored YAML keeps its comments and layout.
+    let to_url = |Endpoint { host, port, .. }: &Endpoint| {
+        if host.contains(':') {
+            format!("{scheme}://[{host}]:{port}")
+        } else {
+            format!("{scheme}://{host}:{port}")
+        }
     };
     let urls: Vec<String> = upstream.drained.iter().map(to_url).collect();
     let yaml = view.history.back().and_then(|stored| stored.note.as_ref()?.text.as_deref());
     let text = yaml.and_then(|yaml| config::edit::drain(yaml, &upstream.name, &urls));
-    let message =
-        format!("{} {name} {}", if request.drained { "drain" } else { "undrain" }, request.endpoint);
+
+    let action = if request.drained { "drain" } else { "undrain" };
+    let message = format!("{action} {name} {}", request.endpoint);
     Ok((ConfigSource { document, text, contracts: Vec::new() }, message))
 }

@@ -27,8 +27,8 @@ enum InvalidRequest {
     #[error("The name of an endpoint set is invalid: {0}.")]
     Name(#[from] BadName),
     #[error(
-        "The endpoint {address} of set {set} is invalid. It needs a unicast address without a scope, and a port other than 0. A zone \
-         has 1 to {ZONE_BYTES_MAX} ASCII characters, without spaces."
+        "The endpoint {address} of set {set} is invalid. It needs a unicast address without a scope, and a \
+         port other than 0. A zone has 1 to {ZONE_BYTES_MAX} ASCII characters, without spaces."
     )]
     Endpoint { set: EndpointSetName, address: SocketAddr },
     #[error(
@@ -43,10 +43,13 @@ pub async fn write(
 ) -> Result<Json<EndpointSetsWritten>, AdminRejection> {
     let wait = request.wait;
     let change = validate(request).map_err(AdminRejection::invalid)?;
+
     let view = admin.replica.view();
-    let configuration = view.configuration.as_ref().filter(|_| wait);
-    let warnings =
-        configuration.map(|it| write_warnings(&view.endpoint_sets, it, &change)).unwrap_or_default();
+    let warnings = match &view.configuration {
+        Some(configuration) if wait => write_warnings(&view.endpoint_sets, configuration, &change),
+        _ => Vec::new(),
+    };
+
     // Proposed even if it seems unchanged, because this node's view may lag.
     let applied = admin.replica.change_endpoint_sets(change, wait).await;
     let applied =
@@ -75,7 +78,8 @@ fn write_warnings(
     change: &EndpointSetsChange,
 ) -> Vec<String> {
     let used: BTreeSet<_> =
-        configuration.upstreams.iter().filter_map(|it| it.endpoint_set.as_ref()).collect();
+        configuration.upstreams.iter().filter_map(|upstream| upstream.endpoint_set.as_ref()).collect();
+
     let mut emptied = Vec::new();
     let mut unused = Vec::new();
     let mut unknown = Vec::new();
@@ -89,6 +93,7 @@ fn write_warnings(
             _ => {}
         }
     }
+
     let warnings = [
         some_of(emptied.iter()).map(|sets| format!("The upstreams that use {sets} now respond with 503.")),
         some_of(unused.iter()).map(|sets| format!("No upstream uses {sets} yet.")),
@@ -116,12 +121,16 @@ pub async fn list(
     let mut following: Vec<_> =
         stored.all().filter(|(name, _)| Some(name.as_str()) > query.after.as_deref()).collect();
     let count = following.len();
+
+    // Only the sets of this page need sorting.
     let page_size = query.limit.unwrap_or_default().get();
     if count > page_size {
         following.select_nth_unstable_by(page_size, |a, b| a.0.cmp(&b.0));
         following.truncate(page_size);
     }
     following.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+
+    // Large sets end the page early.
     let mut sets = Vec::new();
     let mut endpoint_count = 0;
     for (name, set) in following {

@@ -9,7 +9,8 @@ use world::UnixMs;
 
 use super::rejection::AdminRejection;
 
-/// A JSON request body, whatever its `Content-Type`. An empty body is read as `{}`, and an invalid one is rejected with 422.
+/// A JSON request body, whatever its `Content-Type`. An empty body is read as `{}`, and an invalid one is
+/// rejected with 422.
 pub struct JsonBody<T>(pub T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {

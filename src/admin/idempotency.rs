@@ -18,7 +18,8 @@ enum InvalidPurge {
     #[error("Select records by `tenant`, `client` or `route`, or else set `all`.")]
     NoSelection,
     #[error(
-        "`tenant` and `client` exclude each other: the records of a client with a tenant belong to the tenant."
+        "`tenant` and `client` exclude each other: the records of a client with a tenant belong to the \
+         tenant."
     )]
     TwoOwners,
 }

@@ -1,4 +1,5 @@
-//! `/v1/keys`: creates, imports, changes, rotates, lists and deletes API keys. A secret is returned only once.
+//! `/v1/keys`: creates, imports, changes, rotates, lists and deletes API keys. A secret is returned only
+//! once.
 
 mod import;
 mod rotation;
@@ -37,12 +38,15 @@ const SCOPES_BYTES_MAX: usize = 4 << 10;
 pub(crate) enum InvalidKey {
     #[error(transparent)]
     Name(#[from] BadName),
-    #[error("The name {0:?} is reserved: the name of an API key must not begin with {prefix:?}.", prefix = ApiKey::OPERATOR_PREFIX)]
+    #[error(
+        "The name {0:?} is reserved: the name of an API key must not begin with {prefix:?}.",
+        prefix = ApiKey::OPERATOR_PREFIX
+    )]
     ReservedName(String),
     /// Omits the text, which may be a real secret.
     #[error(
-        "An imported key must have {IMPORTED_BYTES_MIN} to {IMPORTED_BYTES_MAX} visible ASCII characters and must not look like a token (three parts joined by dots). \
-         This one has {len} bytes."
+        "An imported key must have {IMPORTED_BYTES_MIN} to {IMPORTED_BYTES_MAX} visible ASCII characters and \
+         must not look like a token (three parts joined by dots). This one has {len} bytes."
     )]
     Secret { len: usize },
     #[error(transparent)]
@@ -54,7 +58,8 @@ pub(crate) enum InvalidKey {
     )]
     Expiry(String),
     #[error(
-        "A key may have at most {SCOPES_MAX} scopes with {SCOPES_BYTES_MAX} bytes in total. This one has {count} with {bytes} bytes."
+        "A key may have at most {SCOPES_MAX} scopes with {SCOPES_BYTES_MAX} bytes in total. This one has \
+         {count} with {bytes} bytes."
     )]
     TooManyScopes { count: usize, bytes: usize },
     #[error("The scope {scope:?} is not valid: expected {expected}.")]
@@ -196,7 +201,8 @@ pub async fn delete(
     let unconfirmed = commit(&admin, KeyringChange::Delete(key_name)).await?;
     let Some(tenant) = known else {
         return Err(AdminRejection::not_found(format!(
-            "API key \"{name}\" does not exist, and no node accepts a key with this name. `quorumgate key list` shows all keys."
+            "API key \"{name}\" does not exist, and no node accepts a key with this name. `quorumgate key \
+             list` shows all keys."
         )));
     };
     let mut warnings = unspent_credit::warnings(&admin, name.clone(), tenant).await;

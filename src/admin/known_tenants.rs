@@ -1,4 +1,5 @@
-//! Detects misspelled tenants and clients. They need no record, so an unknown one is a warning and not an error.
+//! Detects misspelled tenants and clients. They need no record, so an unknown one is a warning and not an
+//! error.
 //!
 //! Both checks may visit all API keys and accounts, so they belong on a blocking thread.
 

@@ -1,4 +1,5 @@
-//! The admin API server: the listeners and router (`server`), access control (`access`), and one module per resource.
+//! The admin API server: the listeners and router (`server`), access control (`access`), and one module per
+//! resource.
 //!
 //! `routes` binds each handler to an operation of [`api`], which has the request and response types.
 
@@ -95,7 +96,8 @@ pub struct AdminState {
 }
 
 impl AdminState {
-    /// Call this before a check of the cluster's protocol, which would blame older nodes if there is no cluster.
+    /// Call this before a check of the cluster's protocol, which would blame older nodes if there is no
+    /// cluster.
     fn require_cluster(&self) -> Result<(), AdminRejection> {
         if self.replica.view().cluster_id.is_none() {
             return Err(AdminRejection::conflict(NO_CLUSTER));
@@ -103,7 +105,8 @@ impl AdminState {
         Ok(())
     }
 
-    /// When a majority last confirmed this node's view, which bounds the staleness of everything that it reports.
+    /// When a majority last confirmed this node's view, which bounds the staleness of everything that it
+    /// reports.
     fn quorum(&self) -> Quorum {
         self.replica.quorum(self.world.clock.boot())
     }

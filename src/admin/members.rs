@@ -69,8 +69,10 @@ pub fn membership(replica: &Replica, view: &View, report: Option<&Report>) -> Me
         .join_refusal()
         .map(JoinState::Refused)
         .or_else(|| replica.join_status().map(JoinState::Pending));
+
     match (report, view.operation.as_ref()) {
-        // A removed node gets no more reports from the leader. Its own removal is the last operation that it knows.
+        // A removed node gets no more reports from the leader. Its own removal is the last operation that it
+        // knows.
         (_, Some(removal)) if is_removed => MembershipStatus {
             operation: None,
             finished: std::iter::once(finished_in_view(removal, None)).chain(finished).collect(),

@@ -1,7 +1,8 @@
 //! Runs the CPU-heavy work of the admin API on blocking threads.
 //!
-//! The admin API shares its thread with health checks and quota decisions, and the blocking threads with the disk. Work whose cost
-//! grows with the configuration or the cluster's state therefore leaves that thread, and only a few pieces of it run at once.
+//! The admin API shares its thread with health checks and quota decisions, and the blocking threads with the
+//! disk. Work whose cost grows with the configuration or the cluster's state therefore leaves that thread,
+//! and only a few pieces of it run at once.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -19,7 +20,8 @@ use super::rejection::AdminRejection;
 use super::{AdminState, routes};
 
 const SLOTS_PER_LANE: usize = 2;
-/// How long a request waits for a slot. The listeners' connection limits bound the number of waiting requests.
+/// How long a request waits for a slot. The listeners' connection limits bound the number of waiting
+/// requests.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
 type AnyResult = Box<dyn Any + Send>;
@@ -71,7 +73,8 @@ impl Offload {
 }
 
 impl Slot {
-    /// Runs `work` on a blocking thread. The slot stays occupied until the work completes, even if the client disconnects.
+    /// Runs `work` on a blocking thread. The slot stays occupied until the work completes, even if the client
+    /// disconnects.
     pub async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let result = self.run_boxed(Box::new(move || Box::new(work()))).await;
         *result.downcast().expect("`work` returns a `T`")
@@ -93,7 +96,8 @@ impl Slot {
         }
     }
 
-    /// Runs `future` on a blocking thread until it first has to wait. Then frees the slot, and awaits the rest here.
+    /// Runs `future` on a blocking thread until it first has to wait. Then frees the slot, and awaits the
+    /// rest here.
     pub async fn start<T: Send + 'static>(self, future: impl Future<Output = T> + Send + 'static) -> T {
         let mut future = future.boxed();
         let polled = self.run(move || (&mut future).now_or_never().ok_or(future)).await;

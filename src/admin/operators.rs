@@ -28,7 +28,8 @@ enum OperatorError {
     #[error("Scopes can only be combined with the role provisioner.")]
     ScopesWithOtherRole,
     #[error(
-        "A configuration is on trial, and its rollback could restore other keys for the issuer. Confirm it or roll it back first."
+        "A configuration is on trial, and its rollback could restore other keys for the issuer. Confirm it \
+         or roll it back first."
     )]
     TrialInProgress,
     #[error("Nodes of an older version would accept the operator's token as an API key: {UPGRADE_ALL}")]
@@ -38,7 +39,8 @@ enum OperatorError {
     #[error("Operator \"{0}\" already exists. To replace it, run `quorumgate operator remove {0}` first.")]
     NameTaken(String),
     #[error(
-        "Operator \"{holder}\" already authenticates with {credential}. Run `quorumgate operator remove {holder}` first."
+        "Operator \"{holder}\" already authenticates with {credential}. Run `quorumgate operator remove \
+         {holder}` first."
     )]
     CredentialTaken { holder: String, credential: ExternalCredential },
     #[error("Operator \"{0}\" does not exist. `quorumgate operator list` shows all operators.")]

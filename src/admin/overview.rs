@@ -16,8 +16,8 @@ use super::access::Principal;
 use super::access::authorization::hide_foreign_paths;
 
 const STREAM_INTERVAL: Duration = Duration::from_secs(2);
-/// A stream closes after this time and the client reconnects. That authenticates the operator again, and happens before the
-/// listener closes the connection as idle.
+/// A stream closes after this time and the client reconnects. That authenticates the operator again, and
+/// happens before the listener closes the connection as idle.
 const STREAM_LIFETIME: Duration = Duration::from_secs(50);
 
 pub async fn show(
@@ -28,7 +28,8 @@ pub async fn show(
     Json(overview_for(&state, &principal, &query).await)
 }
 
-/// Sends the overview every two seconds, and immediately when the leader, the revision or the number of members changes.
+/// Sends the overview every two seconds, and immediately when the leader, the revision or the number of
+/// members changes.
 pub async fn live(
     State(state): State<Arc<AdminState>>,
     principal: Principal,
@@ -36,12 +37,15 @@ pub async fn live(
 ) -> Sse<impl Stream<Item = Result<Event, axum::Error>>> {
     let views = state.replica.views();
     let deadline = state.world.clock.boot().plus(STREAM_LIFETIME);
+
     let events = stream::unfold(
         (state, views, None, query, principal),
         move |(state, mut views, sent, query, principal)| async move {
             if state.world.clock.boot() >= deadline {
                 return None;
             }
+
+            // `sent` is the urgent state at the last event. The first event is sent without waiting.
             if sent.is_some() {
                 let mut tick = Box::pin(state.world.clock.sleep(STREAM_INTERVAL));
                 while sent == Some(urgent_state(&views.borrow_and_update())) {
@@ -52,6 +56,7 @@ pub async fn live(
                     }
                 }
             }
+
             let sent = Some(urgent_state(&views.borrow_and_update()));
             let event = Event::default().json_data(overview_for(&state, &principal, &query).await);
             Some((event, (state, views, sent, query, principal)))

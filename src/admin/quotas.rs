@@ -42,8 +42,8 @@ pub(super) enum QuotaError {
     #[error("Quota \"{0}\" does not exist. `quorumgate show` prints the configured quotas.")]
     Unknown(QuotaName),
     #[error(
-        "Quota \"{quota}\" is a {kind}. Only a quota with a `period` has grants and resets. To change a tenant's limit, use \
-         `quorumgate tenant set`."
+        "Quota \"{quota}\" is a {kind}. Only a quota with a `period` has grants and resets. To change a \
+         tenant's limit, use `quorumgate tenant set`."
     )]
     NoPeriod { quota: QuotaName, kind: &'static str },
     #[error("The ID must consist of 1 to {ID_CHARS_MAX} printable ASCII characters, without spaces.")]
@@ -52,7 +52,10 @@ pub(super) enum QuotaError {
     Amount { amount: String, unit: Unit, cause: BadAmount },
     #[error("The amount must be greater than 0.")]
     Zero,
-    #[error("Voiding a grant requires cluster protocol {protocol}: {UPGRADE_ALL}.", protocol = Feature::Billing.since())]
+    #[error(
+        "Voiding a grant requires cluster protocol {protocol}: {UPGRADE_ALL}.",
+        protocol = Feature::Billing.since()
+    )]
     OldProtocol,
     #[error(transparent)]
     Key(#[from] KeyError),
@@ -170,7 +173,8 @@ pub(super) fn configured_quota<'a>(view: &'a View, name: &QuotaName) -> Option<&
     quotas.iter().find(|it| it.name == *name).or_else(|| quotas.iter().find(|it| it.original_name() == name))
 }
 
-/// The calendar quotas with recorded usage that `name` selects, or all of them. That includes removed ones whose accounts are still kept.
+/// The calendar quotas with recorded usage that `name` selects, or all of them. That includes removed ones
+/// whose accounts are still kept.
 pub(super) fn calendar_quotas(
     view: &View,
     accounts: &Accounts,

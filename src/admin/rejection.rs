@@ -9,7 +9,8 @@ use state::proposal::ProposeError;
 
 use api::ProblemDetails;
 
-/// Becomes a problem document. The response also carries it as an extension, from which the audit trail takes the reason.
+/// Becomes a problem document. The response also carries it as an extension, from which the audit trail takes
+/// the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AdminRejection {
     pub status: StatusCode,
@@ -50,7 +51,8 @@ impl AdminRejection {
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, detail)
     }
 
-    /// A failed proposal: 409 if the cluster rejected it, 503 without a leader, and 504 with `if_unknown` if its outcome is unknown.
+    /// A failed proposal: 409 if the cluster rejected it, 503 without a leader, and 504 with `if_unknown` if
+    /// its outcome is unknown.
     pub fn proposal(error: &ProposeError, if_unknown: &str) -> Self {
         match error {
             ProposeError::Rejected(_) => Self::conflict(error),

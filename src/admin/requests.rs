@@ -28,11 +28,12 @@ pub async fn explain(
     Path(id): Path<String>,
 ) -> Result<Json<RequestRecord>, AdminRejection> {
     let digits = id.replace('-', "");
-    let Some(id) = u128::from_str_radix(&digits, 16).ok().filter(|_| digits.len() == 32) else {
+    let (32, Ok(id)) = (digits.len(), u128::from_str_radix(&digits, 16)) else {
         return Err(AdminRejection::invalid(format!(
             "{id:?} is not a request ID. Use the 32 hexadecimal digits of `x-request-id`."
         )));
     };
+
     let mut record =
         state.monitor.explain(id).await.map_err(|error| AdminRejection::new(StatusCode::NOT_FOUND, error))?;
     hide_foreign_paths(&principal, &state.replica.view(), std::slice::from_mut(&mut record));

@@ -82,10 +82,12 @@ fn to_change(
     if request.undo {
         return Ok(KeyringChange::Restore(revoked));
     }
+
     let is_affected = |issuer: &&Issuer| revoked.issuer.as_ref().is_none_or(|name| *name == issuer.name);
     let issuers: Vec<&Issuer> = document.issuers.iter().filter(is_affected).collect();
     // An identity provider's clock may be ahead by its leeway.
     let latest = later(now.latest, issuers.iter().map(|issuer| issuer.leeway).max().unwrap_or_default());
+
     let issued_until = match (&request.issued_until, &request.token) {
         (None, Some(_)) => UnixMs(u64::MAX),
         (None, None) => latest,
@@ -98,6 +100,7 @@ fn to_change(
             time
         }
     };
+
     let retention = optional_duration(request.keep.as_deref())?
         .unwrap_or_else(|| default_retention(document, &issuers, &revoked));
     Ok(KeyringChange::Revoke {
@@ -163,9 +166,12 @@ fn default_retention(
     }
 
     let lifetime = |issuer: &&Issuer| {
-        // Introspection may report a token without an expiry as active, and a login session may be refreshed indefinitely.
-        let is_bounded = issuer.introspection.is_none() && issuer.login.is_none();
-        Some(issuer.lifetime_max.filter(|_| is_bounded)? + issuer.leeway)
+        // Introspection may report a token without an expiry as active, and a login session may be refreshed
+        // indefinitely.
+        if issuer.introspection.is_some() || issuer.login.is_some() {
+            return None;
+        }
+        Some(issuer.lifetime_max? + issuer.leeway)
     };
     let lifetimes: Option<Vec<Duration>> =
         issuers.iter().filter(|issuer| issuer.service.is_none()).map(lifetime).collect();

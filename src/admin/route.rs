@@ -16,7 +16,8 @@ pub struct Route {
     pub handler: MethodRouter<Arc<AdminState>>,
 }
 
-/// Binds a handler that returns the operation's response type, as `Json<R>` or `(StatusCode, Json<R>)`, optionally in a `Result`.
+/// Binds a handler that returns the operation's response type, as `Json<R>` or `(StatusCode, Json<R>)`,
+/// optionally in a `Result`.
 pub fn route<Q: Query, B: Payload, R: Payload, T: 'static, Args>(
     operation: &Operation<Q, B, R>,
     handler: impl Handler<T, Arc<AdminState>> + Returns<R, Args>,
@@ -41,7 +42,8 @@ impl<R> Carries<R> for Json<R> {}
 impl<R> Carries<R> for (StatusCode, Json<R>) {}
 impl<R, T: Carries<R>, E> Carries<R> for Result<T, E> {}
 
-/// An async function whose output [`Carries`] an `R`. This keeps the OpenAPI document and the handlers in agreement.
+/// An async function whose output [`Carries`] an `R`. This keeps the OpenAPI document and the handlers in
+/// agreement.
 pub trait Returns<R, Args> {}
 
 macro_rules! returns {

@@ -1,4 +1,5 @@
-//! All operations of the admin API in one table. The router, the OpenAPI document and the reference page are generated from it.
+//! All operations of the admin API in one table. The router, the OpenAPI document and the reference page are
+//! generated from it.
 
 #[cfg(test)]
 mod reference;
@@ -18,8 +19,8 @@ use super::{
     keys, metrics, monitoring, operators, quotas, revocations, tenants, usage,
 };
 
-/// The rules for a request that matches no operation: a health check, the console, or an unknown path or method. Such a request
-/// reaches a handler only if it reads.
+/// The rules for a request that matches no operation: a health check, the console, or an unknown path or
+/// method. Such a request reaches a handler only if it reads.
 pub static UNDECLARED: Description =
     Operation::<NoQuery, EmptyBody, EmptyBody>::get("undeclared", "", "", Role::Viewer)
         .without_offload()

@@ -49,7 +49,8 @@ pub fn serve_remote(
     })
 }
 
-/// Serves the listener for the Kubernetes controller until dropped. It requires TLS and [`AdminState::controller`].
+/// Serves the listener for the Kubernetes controller until dropped. It requires TLS and
+/// [`AdminState::controller`].
 pub fn serve_controller(
     admin: Arc<AdminState>,
     listener: Box<dyn Listener>,
@@ -82,7 +83,8 @@ fn router(admin: &Arc<AdminState>) -> Router {
         .with_state(admin.clone())
 }
 
-/// Serves the health listener until dropped: readiness without the reasons, and with `settings.metrics` the metrics and the rollout state.
+/// Serves the health listener until dropped: readiness without the reasons, and with `settings.metrics` the
+/// metrics and the rollout state.
 pub fn serve_health(
     admin: Arc<AdminState>,
     listener: Box<dyn Listener>,

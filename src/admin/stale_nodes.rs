@@ -42,7 +42,8 @@ pub(super) async fn find(admin: &AdminState, unconfirmed: &[String]) -> (Vec<Sta
     (nodes.collect(), routes.collect())
 }
 
-/// A node that was cut off earlier still has the revision of that time, which may serve for longer than the active one.
+/// A node that was cut off earlier still has the revision of that time, which may serve for longer than the
+/// active one.
 fn replaced_routes(view: &View, now: UnixMs) -> BTreeMap<String, UnixMs> {
     let mut by_route = BTreeMap::new();
     for (revision, successor) in view.history.iter().zip(view.history.iter().skip(1)) {

@@ -19,10 +19,12 @@ pub async fn show(State(state): State<Arc<AdminState>>) -> Json<Status> {
     let stats = state.quota_manager.stats();
     let report = state.replica.members().await;
     let quorum = state.monitor.quorum();
+
     let last_leader = view.leader.map(|id| {
         let member = view.members.iter().find(|member| member.raft_id == id);
         LeaderIdentity { raft_id: id.0, name: member.map(|member| member.name.to_string()) }
     });
+
     Json(Status {
         node: NodeIdentity {
             name: state.name.to_string(),
@@ -34,7 +36,7 @@ pub async fn show(State(state): State<Arc<AdminState>>) -> Json<Status> {
         quorum_loss: view.configuration.as_ref().map(|configuration| quorum_loss(&state, configuration)),
         role: raft_role(&view, quorum),
         term: view.term,
-        leader: last_leader.clone().filter(|_| quorum.is_held()),
+        leader: if quorum.is_held() { last_leader.clone() } else { None },
         last_leader,
         applied_index: view.applied_index,
         revision: view.revision.0,
@@ -91,6 +93,7 @@ fn member_status(view: &View, member: &ViewMember, report: Option<&Report>) -> M
         ..MemberStatus::default()
     };
     let Some(report) = report else { return status };
+
     if Some(member.raft_id) == view.leader {
         status.matched = Some(report.last_index);
         status.silent_ms = Some(0);
@@ -100,6 +103,7 @@ fn member_status(view: &View, member: &ViewMember, report: Option<&Report>) -> M
         status.silent_ms = of_member(&report.silent);
     }
     status.lag = status.matched.map(|matched| report.last_index.saturating_sub(matched));
+
     if let Some(serving) = report.serving.iter().find(|serving| serving.node == raft_id) {
         status.serving_revision = Some(serving.revision);
         status.problem.clone_from(&serving.problem);

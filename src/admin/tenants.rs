@@ -1,7 +1,7 @@
 //! `/v1/tenants`: tenant records, suspensions and scheduled changes.
 //!
-//! A handler prepares a change against a [`TenantContext`], which validates it and finds its side effects without I/O. Unless the
-//! request is a dry run, the handler then proposes the change.
+//! A handler prepares a change against a [`TenantContext`], which validates it and finds its side effects
+//! without I/O. Unless the request is a dry run, the handler then proposes the change.
 
 mod closure;
 mod context;
@@ -191,8 +191,8 @@ pub async fn unschedule(
     let mut warnings = Vec::new();
     if admin.replica.view().tenants.get(&id) != before.get(&id) {
         warnings.push(format!(
-            "The settings of tenant \"{id}\" have just changed, so the cancellation may have been too late. Check them with \
-             `quorumgate tenant show`."
+            "The settings of tenant \"{id}\" have just changed, so the cancellation may have been too late. \
+             Check them with `quorumgate tenant show`."
         ));
     }
     Ok(Json(TenantStatusChanged { tenant, unchanged: false, warnings, unconfirmed }))

@@ -1,5 +1,5 @@
-//! The time that revocations and credentials are dated with. Every node acts on these dates, so they do not depend on the clock of the
-//! node that happens to handle the request.
+//! The time that revocations and credentials are dated with. Every node acts on these dates, so they do not
+//! depend on the clock of the node that happens to handle the request.
 
 use std::time::Duration;
 
@@ -37,7 +37,8 @@ pub async fn now(admin: &AdminState) -> Result<TimeRange, AdminRejection> {
     timeout(2 * FAILOVER_MAX, query).await.map_err(|_| unavailable())
 }
 
-/// The time at which a credential is issued. It errs on the early side, so that a later revocation covers the credential.
+/// The time at which a credential is issued. It errs on the early side, so that a later revocation covers the
+/// credential.
 ///
 /// - `expires`: whether an expiry is computed from it.
 pub async fn of_issue(admin: &AdminState, expires: bool) -> Result<UnixMs, AdminRejection> {
@@ -46,7 +47,7 @@ pub async fn of_issue(admin: &AdminState, expires: bool) -> Result<UnixMs, Admin
 }
 
 fn unavailable() -> AdminRejection {
-    let detail = "Nothing was changed, because no majority of the voters agrees on the time. `quorumgate cluster calendar` shows their \
-                  clocks. Correct them, or start the missing nodes.";
+    let detail = "Nothing was changed, because no majority of the voters agrees on the time. `quorumgate \
+                  cluster calendar` shows their clocks. Correct them, or start the missing nodes.";
     AdminRejection::new(StatusCode::SERVICE_UNAVAILABLE, detail)
 }

@@ -12,6 +12,7 @@ pub async fn list(State(state): State<Arc<AdminState>>) -> Json<Versions> {
     let view = state.replica.view();
     let quorum = state.monitor.quorum();
     let by_version = state.telemetry.callers();
+
     let routes = view.configuration.iter().flat_map(|config| &config.routes);
     let versions = routes.filter_map(|route| {
         let lifecycle = route.lifecycle.as_ref()?;
@@ -23,6 +24,7 @@ pub async fn list(State(state): State<Arc<AdminState>>) -> Json<Versions> {
             error_max: calls.over,
             last_ms: calls.last.0,
         });
+
         Some(VersionUsage {
             route: route.name.to_string(),
             version: lifecycle.version.to_string(),
@@ -33,6 +35,7 @@ pub async fn list(State(state): State<Arc<AdminState>>) -> Json<Versions> {
             callers: top.collect(),
         })
     });
+
     Json(Versions {
         node: state.name.to_string(),
         revision: view.revision.0,

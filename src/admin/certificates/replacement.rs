@@ -40,7 +40,9 @@ pub(super) fn check_chain(
         Some(defect) if works && !force => Err(BrokenChain { defect, working: previous.name.clone() }),
         Some(defect) => Ok(Some(defect.to_string())),
         None if new.chain.len() == 1 && previous.chain.len() > 1 => Ok(Some(
-            "Unlike the previous chain, this one has no intermediate certificate. Unless clients trust its issuer directly, add it again with the full chain.".to_owned(),
+            "Unlike the previous chain, this one has no intermediate certificate. Unless clients trust its \
+             issuer directly, add it again with the full chain."
+                .to_owned(),
         )),
         None => Ok(None),
     }
@@ -64,7 +66,10 @@ pub(super) fn host_warnings(stored: &StoredCertificates, new: &StoredCertificate
     let was_listeners_only = stored.get(&new.name).is_some_and(|previous| previous.hosts.is_empty());
     let newly_served = if was_listeners_only { some_of(new.hosts.iter()) } else { None };
     let widened = newly_served.map(|hosts| {
-        format!("The replaced certificate was only for `listeners`. The new one is also served on `https`, for {hosts}.")
+        format!(
+            "The replaced certificate was only for `listeners`. The new one is also served on `https`, for \
+             {hosts}."
+        )
     });
     dropped.into_iter().chain(shared).chain(widened).collect()
 }

@@ -1,8 +1,9 @@
-//! One change of the gateway configuration: authorizes it, resolves its keys, validates it, and proposes it to the cluster.
+//! One change of the gateway configuration: authorizes it, resolves its keys, validates it, and proposes it
+//! to the cluster.
 //!
-//! The checks run against the revision that this node knows. If another change is committed first, they run again.
+//! The checks run against the revision that this node knows. If another change is committed first, they run
+//! again.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,19 +65,23 @@ enum Conflict {
         "The change was not applied, because concurrent changes overtook it {ATTEMPTS_MAX} times. Try again."
     )]
     Overtaken,
-    #[error("The configuration uses {}, which nodes of an older version would ignore: {UPGRADE_ALL}", .0.join(", "))]
+    #[error(
+        "The configuration uses {}, which nodes of an older version would ignore: {UPGRADE_ALL}",
+        .0.join(", ")
+    )]
     UnsupportedKeys(Vec<String>),
     #[error("Nodes of an older version do not support `--if-changed` (content_id): {UPGRADE_ALL}")]
     UnsupportedContentId,
     #[error(transparent)]
     PlanInUse(#[from] tenants::PlanInUse),
     #[error(
-        "A canary cannot change quotas, plans or tenants, because they apply to all clients. Change them without a canary."
+        "A canary cannot change quotas, plans or tenants, because they apply to all clients. Change them \
+         without a canary."
     )]
     CanaryChangesLimits,
     #[error(
-        "The change would remove credit or past usage.\n{}\nTo apply it anyway, pass --allow-data-loss (in the admin API: \
-         allow_data_loss=true).",
+        "The change would remove credit or past usage.\n{}\nTo apply it anyway, pass --allow-data-loss (in \
+         the admin API: allow_data_loss=true).",
         .0.join("\n")
     )]
     LosesData(Vec<String>),
@@ -99,7 +104,8 @@ impl Change {
         let lasting = lasting(&options).map_err(AdminRejection::bad_request)?;
         if principal.team.is_some() && options.content_id.is_some() {
             return Err(AdminRejection::forbidden(
-                "An operator of a team cannot use `--if-changed` (content_id), because the cluster records only one content ID.",
+                "An operator of a team cannot use `--if-changed` (content_id), because the cluster records \
+                 only one content ID.",
             ));
         }
         Ok(Self { principal, source, options, lasting })
@@ -149,7 +155,8 @@ impl Change {
             warnings.extend(kept);
         }
         if !authorization::check_unresolved(&self.principal, view, &self.source, &document, self.lasting)? {
-            let warning = "Comments and layout are not stored, because the YAML names other public key files than the active revision.";
+            let warning = "Comments and layout are not stored, because the YAML names other public key files \
+                           than the active revision.";
             warnings.push(warning.to_owned());
             keeps_text = false;
         }
@@ -174,7 +181,8 @@ impl Change {
         matches!(self.lasting, ChangeKind::Trial { clients: Some(_), .. })
     }
 
-    /// Whether the revision that keys were taken from, or that the change was compared with, must still be active.
+    /// Whether the revision that keys were taken from, or that the change was compared with, must still be
+    /// active.
     fn needs_base(&self, view: &View) -> bool {
         let active = view.configuration.iter().flat_map(|active| &active.quotas);
         let mut quotas = self.source.document().quotas.iter().chain(active);
@@ -257,38 +265,40 @@ impl<'a> Attempts<'a> {
         {
             return Err(AdminRejection::conflict(ConfigChangeError::Stale { found: base, expected }));
         }
-        let known = self.admin.routes.load().map(|active| active.contracts.clone()).unwrap_or_default();
+
+        // Authorization comes before any file is read or any URL is fetched.
+        let active_contracts =
+            self.admin.routes.load().map(|active| active.contracts.clone()).unwrap_or_default();
         let authorize = {
             let change = Arc::clone(&self.change);
             let view = Arc::clone(&view);
             let accounts = Arc::clone(&self.admin.replica.accounts().borrow());
             move || {
                 let draft = change.draft(&view, &accounts)?;
-                let contracts = known.load(&draft.document, change.source.contracts(), &view.contracts);
+                let contracts =
+                    active_contracts.load(&draft.document, change.source.contracts(), &view.contracts);
                 Ok::<_, AdminRejection>((draft, contracts))
             }
         };
         let (mut draft, contracts) = slot.run(authorize).await?;
+
         let active = view.configuration.clone().unwrap_or_default();
         draft.warnings.extend(missing_sets_warning(&view.endpoint_sets, &draft.document));
         draft.warnings.extend(super::listeners::warnings(&active, &draft.document, &view.certificates));
         draft.warnings.extend(acme_warnings(self.admin, &active, &draft.document));
-        self.admin
-            .providers
-            .fill_published_keys(&view, &mut self.fetched)
-            .await
-            .map_err(AdminRejection::invalid)?;
+
+        let fetched = self.admin.providers.fill_published_keys(&view, &mut self.fetched).await;
+        fetched.map_err(AdminRejection::invalid)?;
         draft.document.issuers.clone_from(&self.fetched.issuers);
+
         // A node never proposes a configuration that it cannot use itself.
-        draft.document = self
-            .admin
-            .routes
-            .prepare(draft.document, contracts.clone())
-            .await
-            .map_err(AdminRejection::invalid)?;
+        let prepared = self.admin.routes.prepare(draft.document, contracts.clone()).await;
+        draft.document = prepared.map_err(AdminRejection::invalid)?;
+
         draft.warnings.extend(plan::listener_warnings(&draft.document, &self.admin.listeners));
         let now = self.admin.world.clock.wall();
         draft.warnings.extend(plan::time_zone_warnings(view.configuration.as_deref(), &draft.document, now));
+
         if self.change.options.require_secrets {
             let gaps = self.admin.monitor.secret_gaps(&view, &draft.document).await;
             if !gaps.is_empty() {
@@ -298,11 +308,13 @@ impl<'a> Attempts<'a> {
                 )));
             }
         }
+
         // Those steps can be slow, and tenants and operators change without a new revision.
         let view = self.admin.replica.view();
         if view.revision != base {
             return Ok(None);
         }
+
         let change = Arc::clone(&self.change);
         let accounts = Arc::clone(&self.admin.replica.accounts().borrow());
         let now = self.admin.world.clock.wall();
@@ -346,18 +358,25 @@ impl Checked {
             return Err(AdminRejection::conflict(Conflict::UnsupportedContentId));
         }
         authorization::check_change(&change.principal, &view, &document, change.lasting)?;
+
         let active = view.configuration.clone().unwrap_or_default();
         let losses = Losses::of(&active, &document, &view.tenants, &view.keyring, accounts);
         warnings.extend(losses.warnings());
         warnings.extend(plan::warnings(&active, &document));
-        let spelled =
-            change.source.text().filter(|_| keeps_text).map(|text| spell_for_protocol(text, view.protocol));
-        if matches!(spelled, Some(None)) {
-            let warning = "Comments and layout are not stored, because the YAML uses syntax that older nodes of this cluster cannot parse.";
-            warnings.push(warning.to_owned());
+
+        let mut text = None;
+        if keeps_text && let Some(source) = change.source.text() {
+            match spell_for_protocol(source, view.protocol) {
+                Some(spelled) if spelled.len() > RevisionNote::TEXT_BYTES_MAX => {}
+                Some(spelled) => text = Some(spelled.into_owned()),
+                None => {
+                    let warning = "Comments and layout are not stored, because the YAML uses syntax that \
+                                   older nodes of this cluster cannot parse.";
+                    warnings.push(warning.to_owned());
+                }
+            }
         }
-        let text =
-            spelled.flatten().filter(|text| text.len() <= RevisionNote::TEXT_BYTES_MAX).map(Cow::into_owned);
+
         let tenants_with_records = tenants::overridden_by_records(&view, &document);
         contracts::check_protocol(&view, &document, &contracts)?;
         let operations = contracts::changes(&view, &document, &contracts, now);
@@ -385,7 +404,8 @@ impl Checked {
     }
 }
 
-/// Checks `document` against the cluster's protocol version, its tenant records and, for a canary, the baseline revision.
+/// Checks `document` against the cluster's protocol version, its tenant records and, for a canary, the
+/// baseline revision.
 fn check_cluster_state(
     view: &View,
     document: &GatewayConfiguration,
@@ -422,30 +442,27 @@ async fn propose(
         checked;
     warnings.extend(contracts::summary(&operations));
     contracts::upload(admin, &slot, &view, contracts).await?;
+
+    let message = change.options.message.chars().filter(|char| !char.is_control());
     let note = RevisionNote {
         at: admin.world.clock.wall(),
         by: change.principal.name.clone(),
-        message: change
-            .options
-            .message
-            .chars()
-            .filter(|char| !char.is_control())
-            .take(MESSAGE_CHARS_MAX)
-            .collect(),
+        message: message.take(MESSAGE_CHARS_MAX).collect(),
         text,
         lasting: change.lasting,
     };
+
     let requested = change.options.expected.map(Revision);
     let expected = requested.or(change.needs_base(&view).then_some(view.revision));
     let previous = view.revision.0;
     let replica = admin.replica.clone();
+    let proposal = async move { replica.apply_configuration(Arc::new(document), expected, Some(note)).await };
+
     // The proposal starts by serializing the configuration, which belongs on a blocking thread.
-    match slot
-        .start(async move { replica.apply_configuration(Arc::new(document), expected, Some(note)).await })
-        .await
-    {
+    match slot.start(proposal).await {
         Ok(Applied { revision, unconfirmed, incomplete }) => {
-            // The first configuration opens the client listeners. Clients must be able to connect once this responds.
+            // The first configuration opens the client listeners. Clients must be able to connect once this
+            // responds.
             admin.probe.wait_until_open().await;
             let trial = admin.replica.view().trial.filter(|trial| trial.since <= revision);
             Ok(Some(ConfigApplied {
@@ -469,8 +486,8 @@ async fn propose(
         Err(error) => Err(AdminRejection::proposal(
             &error,
             &format!(
-                "Revision {previous} was active before. Once `quorumgate cluster status` shows a quorum, a higher revision means that \
-                 the change was made. It is safe to apply the configuration again."
+                "Revision {previous} was active before. Once `quorumgate cluster status` shows a quorum, a \
+                 higher revision means that the change was made. It is safe to apply the configuration again."
             ),
         )),
     }

@@ -1,4 +1,5 @@
-//! The OpenAPI contracts of a configuration change: which changes break clients, and storing the new documents.
+//! The OpenAPI contracts of a configuration change: which changes break clients, and storing the new
+//! documents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +21,8 @@ use crate::rejection::AdminRejection;
 /// The operations that the rejection of a breaking change describes.
 const DESCRIBED_MAX: usize = 20;
 
-/// Compares each active contract with its successors in `after`: the contract of the same name, and those that its routes switch to.
+/// Compares each active contract with its successors in `after`: the contract of the same name, and those
+/// that its routes switch to.
 pub fn changes(
     view: &View,
     after: &GatewayConfiguration,
@@ -28,45 +30,55 @@ pub fn changes(
     now: UnixMs,
 ) -> Vec<OperationChange> {
     let Some(before) = &view.configuration else { return Vec::new() };
-    let used: BTreeMap<_, _> =
-        after.routes.iter().filter_map(|it| Some((&it.name, &it.contract.as_ref()?.name))).collect();
-    let switched =
-        before.routes.iter().filter_map(|it| Some((&it.contract.as_ref()?.name, *used.get(&it.name)?)));
-    let pairs: BTreeSet<_> = before.contracts.iter().map(|it| (&it.name, &it.name)).chain(switched).collect();
-    let compare = |old: &Contract, new: &Contract| {
-        if (&old.sha256, &old.base) == (&new.sha256, &new.base) {
-            return None;
-        }
-        let old_document: Value = serde_json::from_str(&store::read(&view.contracts, old).ok()?).ok()?;
-        let new_document: Value = serde_json::from_str(&compiled.get(new).ok()?.text).ok()?;
-        let [old_api, new_api] =
-            [&old_document, &new_document].map(|it| Api::read(it, &mut Findings::default()));
-        let mut settings =
-            before.routes.iter().filter_map(|it| it.contract.as_ref()).filter(|it| it.name == old.name);
-        let options = diff::Options {
-            now_s: now.0 / 1_000,
-            sunsets: sunsets(before, old, &old_api),
-            tolerates_read_only: settings.any(|it| it.tolerate.contains(&Tolerance::ReadOnly)),
-        };
-        let changes = diff::compare(
-            &old_api,
-            base(old, &old_api.base()),
-            &new_api,
-            base(new, &new_api.base()),
-            &options,
-        );
-        Some(
-            changes
-                .into_iter()
-                .map(|changes| OperationChange::new(old.name.as_str(), changes))
-                .collect::<Vec<_>>(),
-        )
-    };
+
+    let contract_after: BTreeMap<_, _> =
+        after.routes.iter().filter_map(|route| Some((&route.name, &route.contract.as_ref()?.name))).collect();
+    let switched = before
+        .routes
+        .iter()
+        .filter_map(|route| Some((&route.contract.as_ref()?.name, *contract_after.get(&route.name)?)));
+    let same_name = before.contracts.iter().map(|contract| (&contract.name, &contract.name));
+    let pairs: BTreeSet<_> = same_name.chain(switched).collect();
+
     pairs
         .into_iter()
-        .filter_map(|(old, new)| compare(before.contract(old)?, after.contract(new)?))
+        .filter_map(|(old, new)| {
+            compare(view, before, before.contract(old)?, after.contract(new)?, compiled, now)
+        })
         .flatten()
         .collect()
+}
+
+/// The changes from `old`, a contract of `before`, to `new`. `None` if they are equal, or if a document is
+/// unavailable.
+fn compare(
+    view: &View,
+    before: &GatewayConfiguration,
+    old: &Contract,
+    new: &Contract,
+    compiled: &ContractSet,
+    now: UnixMs,
+) -> Option<Vec<OperationChange>> {
+    if (&old.sha256, &old.base) == (&new.sha256, &new.base) {
+        return None;
+    }
+
+    let old_document: Value = serde_json::from_str(&store::read(&view.contracts, old).ok()?).ok()?;
+    let new_document: Value = serde_json::from_str(&compiled.get(new).ok()?.text).ok()?;
+    let [old_api, new_api] =
+        [&old_document, &new_document].map(|document| Api::read(document, &mut Findings::default()));
+
+    let tolerates_read_only = before
+        .routes
+        .iter()
+        .filter_map(|route| route.contract.as_ref())
+        .any(|settings| settings.name == old.name && settings.tolerate.contains(&Tolerance::ReadOnly));
+    let options =
+        diff::Options { now_s: now.0 / 1_000, sunsets: sunsets(before, old, &old_api), tolerates_read_only };
+
+    let changes =
+        diff::compare(&old_api, base(old, &old_api.base()), &new_api, base(new, &new_api.base()), &options);
+    Some(changes.into_iter().map(|changes| OperationChange::new(old.name.as_str(), changes)).collect())
 }
 
 /// Rejects a document that some node of the cluster is too old to compile.
@@ -81,8 +93,8 @@ pub fn check_protocol(
         |it: &&Contract| !is_stored(it) && compiled.get(it).is_ok_and(|it| it.since_protocol > view.protocol);
     after.contracts.iter().find(is_too_new).map_or(Ok(()), |contract| {
         Err(AdminRejection::conflict(format!(
-            "Older nodes cannot read the document of contract {}, because it is not strictly valid OpenAPI 3.0 or 3.1. Finish the \
-             upgrade of the cluster first.",
+            "Older nodes cannot read the document of contract {}, because it is not strictly valid OpenAPI \
+             3.0 or 3.1. Finish the upgrade of the cluster first.",
             contract.name
         )))
     })
@@ -108,8 +120,8 @@ pub async fn rejection(admin: &AdminState, mut breaking: Vec<OperationChange>) -
         String::new()
     };
     AdminRejection::conflict(format!(
-        "The change would break API clients.\n{described}{rest}{warning}To apply it anyway, pass --allow-breaking (in the admin API: \
-         allow_breaking=true)."
+        "The change would break API clients.\n{described}{rest}{warning}To apply it anyway, pass \
+         --allow-breaking (in the admin API: allow_breaking=true)."
     ))
 }
 
@@ -135,6 +147,7 @@ pub async fn upload(
     if compiled.documents().all(|(hash, _)| view.contracts.chunks(hash).is_some()) {
         return Ok(());
     }
+
     let compress = move || {
         let new = compiled.documents().filter(|(hash, _)| view.contracts.chunks(hash).is_none());
         new.flat_map(|(_, text)| store::chunks(text)).collect::<Vec<_>>()

@@ -75,14 +75,16 @@ pub fn warnings(before: &GatewayConfiguration, after: &GatewayConfiguration) -> 
     warnings
 }
 
-/// Warns about routes that name a listener which this node lacks. `check` cannot know that, because it is in the node file.
+/// Warns about routes that name a listener which this node lacks. `check` cannot know that, because it is in
+/// the node file.
 pub fn listener_warnings(document: &GatewayConfiguration, known: &[String]) -> Vec<String> {
     let warning = |route: &Route| {
         let unknown = route.matches.listeners.iter().find(|name| {
             document.listener(name.as_str()).is_none() && known.iter().all(|it| it != name.as_str())
         })?;
         Some(format!(
-            "Route \"{}\" matches the listener \"{unknown}\", but this node has only: {}. Correct the name, or add the listener to the node files.",
+            "Route \"{}\" matches the listener \"{unknown}\", but this node has only: {}. Correct the name, \
+             or add the listener to the node files.",
             route.name,
             known.join(", ")
         ))
@@ -102,15 +104,17 @@ pub fn time_zone_warnings(
     let zones = after.quotas.iter().map(|quota| &quota.time_zone);
     let warning = |zone: &TimeZone| {
         Some(format!(
-            "Periods in {zone} follow its yearly rule, but local time differs from that rule on {}. On such days, periods do not start \
-             at local midnight. If they must match another system's periods, use UTC in both.",
+            "Periods in {zone} follow its yearly rule, but local time differs from that rule on {}. On such \
+             days, periods do not start at local midnight. If they must match another system's periods, use \
+             UTC in both.",
             zone.next_exception(minute)?
         ))
     };
     zones.filter(|zone| seen.insert((zone.name(), zone.rule()))).filter_map(warning).collect()
 }
 
-/// Warns if a rate limit or a concurrency limit changes its kind. The losses of a change cover calendar quotas.
+/// Warns if a rate limit or a concurrency limit changes its kind. The losses of a change cover calendar
+/// quotas.
 fn quota_warning(before: &Quota, after: &Quota) -> Option<String> {
     (before.period.is_none() && before.kind() != after.kind())
         .then(|| format!("Quota \"{}\" becomes another kind of quota. Its usage starts at 0.", after.name))
@@ -127,7 +131,8 @@ fn credential_warnings(before: &GatewayConfiguration, after: &GatewayConfigurati
         .filter(|route| forwards(route) == Some(false) && forwarding.contains(&route.name));
     let warning = |route: &Route| {
         format!(
-            "Route \"{}\" stops forwarding the Authorization header to its upstream. Set access.forward_credential: true to keep it.",
+            "Route \"{}\" stops forwarding the Authorization header to its upstream. Set \
+             access.forward_credential: true to keep it.",
             route.name
         )
     };
@@ -157,7 +162,8 @@ mod tests {
 
     #[test]
     fn a_misspelled_listener_is_reported() {
-        let text = "{upstreams: {}, routes: [{name: r, match: {path: /, listeners: [office]}, access: public, respond: {status: 200}}]}";
+        let text = "{upstreams: {}, routes: [{name: r, match: {path: /, listeners: [office]}, access: \
+                    public, respond: {status: 200}}]}";
         let document = config::gateway::parse(text).expect("valid").value;
         assert_eq!(listener_warnings(&document, &["office".to_owned()]), [""; 0]);
         assert!(listener_warnings(&document, &["http".to_owned()])[0].contains("has only: http."));

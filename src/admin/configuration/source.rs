@@ -1,7 +1,8 @@
 //! A gateway configuration together with the YAML that it was written in.
 //!
-//! Nodes authorize and serve the configuration, but operators review, edit and reapply the YAML. A [`VerifiedSource`] therefore holds YAML
-//! only if it parses to that very configuration. Everything that stores, shows or compares YAML goes through this type.
+//! Nodes authorize and serve the configuration, but operators review, edit and reapply the YAML. A
+//! [`VerifiedSource`] therefore holds YAML only if it parses to that very configuration. Everything that
+//! stores, shows or compares YAML goes through this type.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -20,7 +21,8 @@ use state::view::View;
 
 use crate::rejection::AdminRejection;
 
-/// The public key files that YAML names, by issuer and position of the key. The configuration has their contents instead.
+/// The public key files that YAML names, by issuer and position of the key. The configuration has their
+/// contents instead.
 pub type KeyFiles = BTreeMap<(IssuerName, usize), String>;
 
 #[derive(Debug, Default)]
@@ -35,7 +37,8 @@ pub struct VerifiedSource {
 }
 
 impl VerifiedSource {
-    /// Reads the body of `POST /v1/config`: [`ConfigSource`] as JSON if `is_parsed`, otherwise YAML or canonical JSON.
+    /// Reads the body of `POST /v1/config`: [`ConfigSource`] as JSON if `is_parsed`, otherwise YAML or
+    /// canonical JSON.
     pub fn from_request(body: String, is_parsed: bool) -> Result<Self, AdminRejection> {
         if is_parsed {
             let ConfigSource { document, text, contracts } =
@@ -196,7 +199,8 @@ fn compare(mut parsed: GatewayConfiguration, document: &GatewayConfiguration) ->
     (parsed == *document).then_some(files)
 }
 
-/// Copies what a node fills in from the issuers of the same names: published keys, secret fingerprints, and the contents of `files`.
+/// Copies what a node fills in from the issuers of the same names: published keys, secret fingerprints, and
+/// the contents of `files`.
 pub fn copy_resolved_keys(issuers: &mut [Issuer], resolved: &[Issuer], files: &KeyFiles) {
     for issuer in issuers {
         let Some(known) = resolved.iter().find(|known| known.name == issuer.name) else { continue };

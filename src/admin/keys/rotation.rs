@@ -36,8 +36,8 @@ pub async fn rotate(
     let duration = requested.unwrap_or_default();
     let now = time::of_issue(&admin, !duration.is_zero()).await?;
 
-    // A rotation that is dated at the end of the running overlap drops the previous secret, in every protocol version.
-    // It would fail if the key has expired by then.
+    // A rotation that is dated at the end of the running overlap drops the previous secret, in every protocol
+    // version. It would fail if the key has expired by then.
     let ends_overlap = request.again && requested == Some(Duration::ZERO);
     let dated = match running_overlap(&admin, &key_name, now) {
         Some(overlap) if ends_overlap && !overlap.outlasts_key => overlap.until,
@@ -76,10 +76,13 @@ fn running_overlap(admin: &AdminState, name: &KeyName, now: UnixMs) -> Option<Ov
 impl Overlap {
     fn warning(&self, name: &KeyName) -> String {
         if self.outlasts_key {
-            return "The previous secret is accepted until the key expires. If it has leaked, delete the key.".to_owned();
+            return "The previous secret is accepted until the key expires. If it has leaked, delete the \
+                    key."
+                .to_owned();
         }
         format!(
-            "The previous secret is accepted until {}. If it has leaked, run `quorumgate key rotate {name} --again --overlap 0s`.",
+            "The previous secret is accepted until {}. If it has leaked, run `quorumgate key rotate {name} \
+             --again --overlap 0s`.",
             rfc3339(self.until)
         )
     }

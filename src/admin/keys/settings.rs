@@ -18,11 +18,14 @@ use state::view::View;
 pub(super) enum InvalidSetting {
     #[error("Specify `limits` or `models`.")]
     Empty,
-    #[error("The gateway configuration has no {kind} {name:?}{}", .help.as_ref().map_or(".".to_owned(), |it| format!(": {it}")))]
+    #[error(
+        "The gateway configuration has no {kind} {name:?}{}",
+        .help.as_ref().map_or(".".to_owned(), |help| format!(": {help}"))
+    )]
     Unknown { kind: &'static str, name: String, help: Option<String> },
     #[error(
-        "Quota \"{0}\" does not count each API key as a whole, so a key cannot have its own limit in it. Use a quota with \
-         `key: [tenant, client]` or `key: client`."
+        "Quota \"{0}\" does not count each API key as a whole, so a key cannot have its own limit in it. Use \
+         a quota with `key: [tenant, client]` or `key: client`."
     )]
     NotPerClient(QuotaName),
     #[error("The limit for quota \"{quota}\" is not valid: {summary}")]
@@ -92,29 +95,37 @@ fn read_models(document: &GatewayConfiguration, names: &[String]) -> Result<Vec<
 pub(super) fn warnings(view: &View, tenant: Option<&TenantId>, settings: &KeySettings) -> Vec<String> {
     let Some(document) = &view.configuration else { return Vec::new() };
     let tenant = tenant.map(|id| view.tenants.effective(document, id)).unwrap_or_default();
+
     let mut warnings = Vec::new();
     for quota in &document.quotas {
         let Some((own, effective)) = settings.limit(quota).zip(settings.limit_override(quota, tenant)) else {
             continue;
         };
+
         let name = &quota.name;
         let bound = |limit: LimitValue| (limit.rate(), limit.amount().map(|amount| amount.finite()));
         if bound(own) != bound(effective) {
             warnings.push(format!(
-                "The key gets {effective} instead of {own} in quota {name}, because of its tenant's limit. Raise that with `quorumgate tenant set`."
+                "The key gets {effective} instead of {own} in quota {name}, because of its tenant's limit. \
+                 Raise that with `quorumgate tenant set`."
             ));
         }
-        let charges_it = |route: &Route| {
+
+        let charges_keys = |route: &Route| {
             route.access.credentials().is_some_and(|access| access.api_keys)
                 && route.charges.iter().any(|charge| charge.quota == *name)
         };
-        let is_credit = document.quotas.iter().any(|it| it.overflow.as_ref() == Some(name));
+        let is_credit = document.quotas.iter().any(|other| other.overflow.as_ref() == Some(name));
         if quota.mode == Mode::Shadow {
             warnings.push(format!("Quota {name} is in shadow mode, so the key's limit rejects nothing."));
-        } else if !is_credit && !document.routes.iter().any(charges_it) {
-            warnings.push(format!("No route that accepts API keys charges quota {name}. Add it to the `quotas` of the key's routes."));
+        } else if !is_credit && !document.routes.iter().any(charges_keys) {
+            warnings.push(format!(
+                "No route that accepts API keys charges quota {name}. Add it to the `quotas` of the key's \
+                 routes."
+            ));
         }
     }
+
     let denied = settings.models.iter().flatten().filter(|model| !tenant.allows_model(model));
     warnings.extend(denied.map(|model| {
         format!("The key cannot call model {model}, because its tenant's plan does not include it.")

@@ -30,19 +30,21 @@ pub(super) async fn warnings(admin: &AdminState, name: String, tenant: Option<Te
     if quotas.is_empty() {
         return Vec::new();
     }
+
     let (accounts, _) = latest_accounts(admin).await;
     let scan = move || {
         let is_of_key = |UsageRow { label, .. }: &UsageRow| {
             label.client() == Some(&name)
                 && label.origin() == Some(API_KEY)
-                && label.tenant().is_none_or(|it| Some(it) == tenant.as_ref().map(TenantId::as_str))
+                && label.tenant().is_none_or(|id| Some(id) == tenant.as_ref().map(TenantId::as_str))
         };
         let rows = accounts.usage_where(None, |id| quotas.contains(&id.key.limit) && !accounts.has_ended(id));
         let mut all = rows.filter(is_of_key).filter_map(|row| warning(&accounts, &name, &row));
+
         let mut warnings: Vec<_> = all.by_ref().take(DESCRIBED_MAX).collect();
-        match all.count() {
-            0 => {}
-            more => warnings.push(format!("The key has unspent credit in {more} more of its accounts.")),
+        let more = all.count();
+        if more > 0 {
+            warnings.push(format!("The key has unspent credit in {more} more of its accounts."));
         }
         Ok(warnings)
     };
@@ -54,9 +56,9 @@ fn warning(accounts: &Accounts, name: &str, row: &UsageRow) -> Option<String> {
     let unit = row.quota.unit;
     let route = row.label.route().map(|route| format!(" on route {route}")).unwrap_or_default();
     Some(format!(
-        "API key {name} leaves {} {unit} of unspent credit in quota {}{route}, which no other key can spend. To keep the credit, \
-         create a key with the same name and tenant. To move it, find its grants with `quorumgate quota grants`, void them, and \
-         grant the amount to another key.",
+        "API key {name} leaves {} {unit} of unspent credit in quota {}{route}, which no other key can spend. \
+         To keep the credit, create a key with the same name and tenant. To move it, find its grants with \
+         `quorumgate quota grants`, void them, and grant the amount to another key.",
         unit.unscale(left),
         row.quota.name,
     ))

@@ -1,4 +1,5 @@
-//! The amount of a grant. A billing system may have computed it with floats, but a real fraction is never rounded away.
+//! The amount of a grant. A billing system may have computed it with floats, but a real fraction is never
+//! rounded away.
 
 use config::amount::{BadAmount, Unit};
 

@@ -14,8 +14,8 @@ use api::usage::UsageKey;
 use quota::named_key::{CLAIM, KeyError, KeyResolver};
 use state::key::KeyScheme;
 
-/// A wrong key would credit an account that no request uses, so a route must be one that charges the quota. If there is
-/// none, the callers of the quota service choose the names of routes.
+/// A wrong key would credit an account that no request uses, so a route must be one that charges the quota.
+/// If there is none, the callers of the quota service choose the names of routes.
 pub fn resolve(
     configuration: &GatewayConfiguration,
     secret: &[u8; 16],
@@ -92,8 +92,10 @@ quotas:
   credit: {key: [tenant, client, route], limit: 0, period: never}
   per-team: {key: [{claim: team}, client], limit: 9, period: month}
 routes:
-  - {name: keys, match: {path: /keys}, upstream: a, access: {api_keys: true}, quotas: [total, per-key, per-team]}
-  - {name: tokens, match: {path: /tokens}, upstream: a, access: {issuers: [main]}, quotas: [per-key, per-team]}
+  - {name: keys, match: {path: /keys}, upstream: a, access: {api_keys: true}, quotas: [total, per-key, \
+     per-team]}
+  - {name: tokens, match: {path: /tokens}, upstream: a, access: {issuers: [main]}, quotas: [per-key, \
+     per-team]}
 ";
 
     fn resolved(quota: &str, key: Value) -> Result<(Key, Label), String> {

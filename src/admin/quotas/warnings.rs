@@ -37,7 +37,8 @@ pub fn used_id(accounts: &Accounts, account: AccountId, id: &str) -> Option<Stri
 pub fn no_effect(view: &View, row: &UsageRow) -> Option<String> {
     if let Some(tenant) = tenant_of(&row.label).filter(|it| view.tenants.suspension(it).is_some()) {
         return Some(format!(
-            "Tenant {tenant} is suspended, so its requests are rejected until you run `quorumgate tenant resume`."
+            "Tenant {tenant} is suspended, so its requests are rejected until you run `quorumgate tenant \
+             resume`."
         ));
     }
 
@@ -48,7 +49,8 @@ pub fn no_effect(view: &View, row: &UsageRow) -> Option<String> {
     Some("The key's limit is `unlimited`, so this changes neither what it can use nor its bill.".to_owned())
 }
 
-/// The key had used more than its limit and grants: as overage, by an overrun, or under an earlier, higher limit.
+/// The key had used more than its limit and grants: as overage, by an overrun, or under an earlier, higher
+/// limit.
 pub fn spent_at_once(grant: &GrantRow, before: &UsageRow) -> Option<String> {
     let covered = before.included.or(before.limit)?.saturating_add(before.granted);
     let excess = before.used.saturating_add(before.overage).saturating_sub(covered);
@@ -60,13 +62,14 @@ pub fn spent_at_once(grant: &GrantRow, before: &UsageRow) -> Option<String> {
     let advice = match excess.saturating_sub(before.overage) {
         0 => "That reduces the overage. If the grant was a mistake, invoice that amount by hand.".to_owned(),
         rest => format!(
-            "{} {unit} of that usage are not overage, as after a downgrade. Grant that much more, so that the customer does not pay for \
-             it twice.",
+            "{} {unit} of that usage are not overage, as after a downgrade. Grant that much more, so that \
+             the customer does not pay for it twice.",
             unit.unscale(rest)
         ),
     };
     Some(format!(
-        "The key had used {} {unit} more than its limit and grants, so {} of this grant are spent at once, and cannot be voided. {advice}",
+        "The key had used {} {unit} more than its limit and grants, so {} of this grant are spent at once, \
+         and cannot be voided. {advice}",
         unit.unscale(excess),
         unit.unscale(excess.min(grant.amount))
     ))
@@ -98,7 +101,8 @@ pub fn revived_credit(reset: &GrantRow) -> Option<String> {
 
     let unit = reset.quota.unit;
     Some(format!(
-        "The reset has given back {} {unit} of prepaid credit that was spent, and cannot be voided. To refund a part, use a grant.",
+        "The reset has given back {} {unit} of prepaid credit that was spent, and cannot be voided. To \
+         refund a part, use a grant.",
         unit.unscale(reset.amount)
     ))
 }
@@ -111,8 +115,9 @@ pub fn kept_after_void(grant: &GrantRow) -> Option<String> {
     let unit = grant.quota.unit;
     let left = unit.unscale(grant.left);
     Some(format!(
-        "The key keeps {left} {unit} of the grant, which nodes had reserved for its requests. Repeating the void does not \
-         remove that amount. To keep a tenant from spending it, run `quorumgate tenant suspend`."
+        "The key keeps {left} {unit} of the grant, which nodes had reserved for its requests. Repeating the \
+         void does not remove that amount. To keep a tenant from spending it, run `quorumgate tenant \
+         suspend`."
     ))
 }
 

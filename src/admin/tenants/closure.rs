@@ -33,8 +33,8 @@ pub(super) fn prepare(
         response.repeated = true;
         if closure.id.is_none() {
             response.warnings.push(
-                "An equal request closed the tenant's period within the last hour. To close the new period too, add `--id` \
-                 with a new ID."
+                "An equal request closed the tenant's period within the last hour. To close the new period \
+                 too, add `--id` with a new ID."
                     .to_owned(),
             );
         }
@@ -120,7 +120,8 @@ fn warnings(context: &TenantContext, closure: &PeriodClosure) -> Result<Vec<Stri
     let mut warnings = Vec::from_iter(unknown_tenant(&context.view, &context.accounts, &closure.tenant));
     if let Some(change) = due_change {
         warnings.push(format!(
-            "The change that was scheduled for the end of the period applies now: {}. Settings of this request override it.",
+            "The change that was scheduled for the end of the period applies now: {}. Settings of this \
+             request override it.",
             context.describe(change).change
         ));
     }
@@ -147,8 +148,8 @@ fn expiring_grants(context: &TenantContext, closure: &PeriodClosure) -> Vec<Stri
 
     let warnings = unspent.into_iter().map(|(quota, (unit, sum))| {
         format!(
-            "Unspent grants of {} {unit} in quota {quota} expire with the period. To carry them over, grant that amount again \
-             with `quorumgate quota grant`.",
+            "Unspent grants of {} {unit} in quota {quota} expire with the period. To carry them over, grant \
+             that amount again with `quorumgate quota grant`.",
             unit.unscale(sum)
         )
     });

@@ -62,7 +62,8 @@ impl TenantContext {
         self.view.secret.as_deref().copied().unwrap_or_default()
     }
 
-    /// The tenant's key if the quota is keyed by tenant alone. Otherwise, it has the periods of the tenant's keys, but no usage.
+    /// The tenant's key if the quota is keyed by tenant alone. Otherwise, it has the periods of the tenant's
+    /// keys, but no usage.
     pub fn key(&self, id: &TenantId, quota: &Quota) -> Key {
         let tenant = tenant_hash(&self.secret(), id.as_str());
         Key { limit: limit_id(quota), tenant, value: tenant }

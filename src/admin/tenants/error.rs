@@ -14,8 +14,8 @@ pub(super) enum TenantError {
     #[error("There is no gateway configuration yet. Apply one with the quotas and plans first.")]
     NoConfiguration,
     #[error(
-        "The tenants use plans or quotas that exist only in revision {0}, which is on trial. Confirm it first, because a rollback would \
-         remove them."
+        "The tenants use plans or quotas that exist only in revision {0}, which is on trial. Confirm it \
+         first, because a rollback would remove them."
     )]
     DependsOnTrial(u64),
     #[error("{0} need cluster protocol {protocol}: {UPGRADE_ALL}.", protocol = Feature::Billing.since())]
@@ -28,11 +28,13 @@ pub(super) enum TenantError {
     )]
     NotFound(TenantId),
     #[error(
-        "Tenant \"{0}\" has no scheduled change. Check with `quorumgate tenant show` whether it was already applied."
+        "Tenant \"{0}\" has no scheduled change. Check with `quorumgate tenant show` whether it was already \
+         applied."
     )]
     NotScheduled(TenantId),
     #[error(
-        "Specify `plan`, `limits` or `billing_anchor` for tenant \"{0}\". A tenant with the default limits needs no record: it exists once a key or token names it."
+        "Specify `plan`, `limits` or `billing_anchor` for tenant \"{0}\". A tenant with the default limits \
+         needs no record: it exists once a key or token names it."
     )]
     EmptyPatch(TenantId),
     #[error("Quota \"{0}\" is not in the gateway configuration.")]
@@ -52,11 +54,13 @@ pub(super) enum TenantError {
     )]
     NotInFuture { now: String },
     #[error(
-        "A change cannot be scheduled, because the cluster has no calendar. It keeps one once a quota has a `period`."
+        "A change cannot be scheduled, because the cluster has no calendar. It keeps one once a quota has a \
+         `period`."
     )]
     NoCalendar,
     #[error(
-        "The cluster's calendar has not started yet. Try again, or check the clocks with `quorumgate cluster calendar`."
+        "The cluster's calendar has not started yet. Try again, or check the clocks with `quorumgate cluster \
+         calendar`."
     )]
     CalendarPending,
     #[error(
@@ -68,12 +72,16 @@ pub(super) enum TenantError {
     #[error("A quota's period can only be selected for a change at `period-end`.")]
     UnusedPeriod,
     #[error(
-        "No monthly or yearly quota is keyed by tenant. To close the period of another quota, name it with `--quota`."
+        "No monthly or yearly quota is keyed by tenant. To close the period of another quota, name it with \
+         `--quota`."
     )]
     NoBillingPeriod,
     #[error("The ID must have 1 to {} bytes.", PeriodClosure::ID_BYTES_MAX)]
     BadClosureId,
-    #[error("Closed periods need cluster protocol {protocol}: {UPGRADE_ALL}.", protocol = Feature::Subscriptions.since())]
+    #[error(
+        "Closed periods need cluster protocol {protocol}: {UPGRADE_ALL}.",
+        protocol = Feature::Subscriptions.since()
+    )]
     ClosureUnsupported,
     #[error(
         "The period was closed, but this node has not applied that yet. Repeat the request to see the result."

@@ -1,7 +1,7 @@
 //! Finds what tenants lose by a change of their settings, and where the change does less than it seems to.
 //!
-//! Every kind of write is reduced to the settings before and after it, so that all of them report the same effects. Usage is what
-//! the nodes have reported so far.
+//! Every kind of write is reduced to the settings before and after it, so that all of them report the same
+//! effects. Usage is what the nodes have reported so far.
 
 use std::collections::BTreeMap;
 

@@ -175,8 +175,8 @@ fn removed_limits(
 
 /// Rejects settings that the cluster's protocol does not support.
 ///
-/// The replica checks each log entry, which is too late for a dry run or for an import with several entries. It also cannot tell
-/// that `unlimited` is meant for a rate limit.
+/// The replica checks each log entry, which is too late for a dry run or for an import with several entries.
+/// It also cannot tell that `unlimited` is meant for a rate limit.
 fn check_protocol(context: &TenantContext, tenant: &Tenant) -> Result<(), TenantError> {
     if context.view.protocol.supports(Feature::Billing) {
         return Ok(());

@@ -15,13 +15,13 @@ const OVERRIDDEN_MAX: usize = 20;
 #[derive(Debug, thiserror::Error)]
 pub enum PlanInUse {
     #[error(
-        "Plan \"{plan}\" cannot be removed, because it is used by {tenants} tenant record(s). Move them to another plan first; \
-         `quorumgate tenant list --plan {plan}` shows them."
+        "Plan \"{plan}\" cannot be removed, because it is used by {tenants} tenant record(s). Move them to \
+         another plan first; `quorumgate tenant list --plan {plan}` shows them."
     )]
     Records { plan: PlanName, tenants: usize },
     #[error(
-        "Plan \"{plan}\" cannot be removed, because {tenants} tenant(s) are scheduled to move to it. `quorumgate tenant list` shows \
-         them, and `quorumgate tenant unschedule` cancels a change."
+        "Plan \"{plan}\" cannot be removed, because {tenants} tenant(s) are scheduled to move to it. \
+         `quorumgate tenant list` shows them, and `quorumgate tenant unschedule` cancels a change."
     )]
     Scheduled { plan: PlanName, tenants: usize },
 }

@@ -53,8 +53,8 @@ fn at_period_end(
     let alternative = ends.iter().find(|(other, end)| has_billing_period(other) && *end != at);
     let warning = alternative.map(|(Quota { name: other, .. }, end)| {
         format!(
-            "The change follows the period of quota {}, but that of quota {other} ends at {}. To follow that one, add \
-             `--period-of {other}`.",
+            "The change follows the period of quota {}, but that of quota {other} ends at {}. To follow that \
+             one, add `--period-of {other}`.",
             quota.name,
             timestamp(*end)
         )

@@ -186,7 +186,8 @@ fn a_pending_change_is_reported_with_the_date_to_which_a_new_anchor_moves_it() {
 #[test]
 fn a_burst_below_the_cost_of_a_route_is_reported() {
     let mut fixture = Fixture::new(6, SELLING);
-    let route = "{name: r, match: {path: /}, respond: {status: 204}, access: {api_keys: true}, quotas: [{quota: rate, cost: 3}]}";
+    let route = "{name: r, match: {path: /}, respond: {status: 204}, access: {api_keys: true}, quotas: \
+                 [{quota: rate, cost: 3}]}";
     fixture.configure_routes(route, SELLING);
     assert_impacts(&fixture.set(json!({"limits": {"rate": "3/min"}})), &[]);
     let report = fixture.set(json!({"limits": {"rate": "2/min"}}));
@@ -206,7 +207,8 @@ fn an_own_limit_that_hides_the_new_plan_is_reported() {
 
 #[test]
 fn a_limit_of_zero_reports_grants_overflow_and_lost_credit() {
-    let quotas = "quotas: {clients: {key: [tenant, client], limit: 9, period: month}, credit: {key: tenant, limit: 5, period: never},
+    let quotas = "quotas: {clients: {key: [tenant, client], limit: 9, period: month}, credit: {key: tenant, \
+                  limit: 5, period: never},
       monthly: {key: tenant, limit: 9, period: month, overflow: credit}}";
     let mut fixture = Fixture::new(6, quotas);
     let context = fixture.context();

@@ -1,7 +1,8 @@
 //! Why the result of a usage query is not a complete bill. Pure.
 //!
-//! The rows alone cannot show that: a row is missing if it has expired, if a restore lost it, or if only a node that has not reported
-//! knows of it. So the selected periods are also derived from the calendar, and checked whether or not they have rows.
+//! The rows alone cannot show that: a row is missing if it has expired, if a restore lost it, or if only a
+//! node that has not reported knows of it. So the selected periods are also derived from the calendar, and
+//! checked whether or not they have rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -17,7 +18,8 @@ use super::Selection;
 use super::selection::{DAY, Periods};
 use crate::known_tenants::{hash_of, unknown_tenant};
 
-/// Only the first page visits all rows and tenants. Later pages check what may have changed since, such as an expiry.
+/// Only the first page visits all rows and tenants. Later pages check what may have changed since, such as an
+/// expiry.
 pub(super) fn warnings(
     selection: &Selection,
     view: &View,
@@ -58,7 +60,11 @@ pub(super) fn warnings(
         warnings.extend(unknown_tenant(view, accounts, tenant));
     }
     if is_first_page && selection.periods.can_be_complete() && !review.found.has_period {
-        warnings.push("No selected quota has such a period. A period is named after its first date, and `all` lists those that are kept.".to_owned());
+        warnings.push(
+            "No selected quota has such a period. A period is named after its first date, and `all` lists \
+             those that are kept."
+                .to_owned(),
+        );
     }
     warnings.extend(review.describe(view));
     warnings
@@ -205,32 +211,49 @@ impl Review<'_> {
         let mut warnings = Vec::new();
 
         for quota in found.unfinished.iter().map(name) {
-            warnings.push(format!("A selected period of quota {quota} has not ended yet. Export it later, or select `previous` or another quota."));
+            warnings.push(format!(
+                "A selected period of quota {quota} has not ended yet. Export it later, or select `previous` \
+                 or another quota."
+            ));
         }
         for (quota, until) in &found.expired {
-            warnings.push(format!("Periods of quota {} that ended by {} have expired, so their rows may be deleted. Raise `keep_periods` to keep more.", name(quota), time_of(*until)));
+            warnings.push(format!(
+                "Periods of quota {} that ended by {} have expired, so their rows may be deleted. Raise \
+                 `keep_periods` to keep more.",
+                name(quota),
+                time_of(*until)
+            ));
         }
         for quota in found.extended.iter().map(name) {
-            warnings.push(format!("A new billing anchor has extended the tenant's period of quota {quota}, so `previous` no longer selects the \
-                 period before it. Select that period by name."));
+            warnings.push(format!(
+                "A new billing anchor has extended the tenant's period of quota {quota}, so `previous` no \
+                 longer selects the period before it. Select that period by name."
+            ));
         }
 
         if found.last_end > self.accounts.settled_until() {
             let behind = self.accounts.settled_by_node().filter(|(_, until)| *until < found.last_end);
             let members = behind.filter_map(|(node, _)| view.members.iter().find(|it| it.raft_id == node));
             let nodes = Vec::from_iter(members.map(|member| member.name.as_str())).join(", ");
-            warnings.push(format!("Rows may be missing or too low, because these nodes have not reported a period that is over: {nodes}. Retry \
-                 in a few seconds. If a node is down, start it or remove it from the cluster."));
+            warnings.push(format!(
+                "Rows may be missing or too low, because these nodes have not reported a period that is \
+                 over: {nodes}. Retry in a few seconds. If a node is down, start it or remove it from the \
+                 cluster."
+            ));
         }
 
         if let Some((UsageRow { quota, key, period, .. }, count)) = &found.with_requests {
-            warnings.push(format!("Requests in progress keep {count} of the rows from becoming final, such as that of {key} in quota {quota}, \
-                 period {period}. Retry when they have completed."));
+            warnings.push(format!(
+                "Requests in progress keep {count} of the rows from becoming final, such as that of {key} in \
+                 quota {quota}, period {period}. Retry when they have completed."
+            ));
         }
 
         if let Some(from) = found.gap_from.map(time_of) {
-            warnings.push(format!("The cluster was restored or recovered, so usage after {from} may be missing, even whole rows. Compare the \
-                 bill with the access logs."));
+            warnings.push(format!(
+                "The cluster was restored or recovered, so usage after {from} may be missing, even whole \
+                 rows. Compare the bill with the access logs."
+            ));
         }
         warnings
     }

@@ -10,14 +10,15 @@ use state::accounts::{AccountId, Accounts, Minute};
 
 pub const DAY: Minute = 24 * 60;
 const HALF_A_DAY: Minute = DAY / 2;
-/// How many periods back the successor of a period is searched for. Only repeated changes of an anchor need more than one.
+/// How many periods back the successor of a period is searched for. Only repeated changes of an anchor need
+/// more than one.
 const SUCCESSORS_MAX: u32 = 32;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadQuery {
     #[error(
-        "{0:?} is not a period. Use `current`, `previous`, `all`, `never`, or a name such as 2026-01, 2026-01-31 or \
-         2026-01-31T14:00Z."
+        "{0:?} is not a period. Use `current`, `previous`, `all`, `never`, or a name such as 2026-01, \
+         2026-01-31 or 2026-01-31T14:00Z."
     )]
     Period(String),
     #[error("`after` must be the `next` of the previous page.")]
@@ -77,8 +78,8 @@ impl Periods {
         matches!(self, Self::Previous | Self::Named(_))
     }
 
-    /// A month is the previous one for a regular month after its end, even if a change of the billing anchor has made its successor
-    /// shorter or longer. So a monthly export sees each period exactly once.
+    /// A month is the previous one for a regular month after its end, even if a change of the billing anchor
+    /// has made its successor shorter or longer. So a monthly export sees each period exactly once.
     ///
     /// - `scheduled_end`: see [`scheduled_end_of_next`].
     pub fn include(
@@ -113,8 +114,8 @@ impl Periods {
     }
 }
 
-/// When the period after an account's was due to end, before any change of the billing anchor moved that. `None` if the tenant's
-/// periods have no such successor, as after a change of the anchor before protocol 6.
+/// When the period after an account's was due to end, before any change of the billing anchor moved that.
+/// `None` if the tenant's periods have no such successor, as after a change of the anchor before protocol 6.
 pub fn scheduled_end_of_next(accounts: &Accounts, id: AccountId) -> Option<Minute> {
     let end = accounts.bounds(id).end()?;
 
@@ -126,8 +127,8 @@ pub fn scheduled_end_of_next(accounts: &Accounts, id: AccountId) -> Option<Minut
     successor.end()
 }
 
-/// A closed month is a previous one for a whole month, although its successor is usually shorter. Otherwise, a monthly export
-/// would miss it.
+/// A closed month is a previous one for a whole month, although its successor is usually shorter. Otherwise,
+/// a monthly export would miss it.
 pub fn closed_is_previous_until(period: Period) -> Minute {
     let anchor = BillingAnchor::parse(&time_of(period.end)).ok();
     let regular = period.kind.at(period.end, &TimeZone::default(), anchor);
@@ -154,7 +155,8 @@ fn end_of_next(period: Period, zone: &TimeZone) -> Minute {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cursor {
     pub last: AccountId,
-    /// The calendar at the first page. `current` and `previous` keep their meaning if a period ends between two pages.
+    /// The calendar at the first page. `current` and `previous` keep their meaning if a period ends between
+    /// two pages.
     pub now: Minute,
     /// An earlier page of past periods was not complete.
     pub is_incomplete: bool,

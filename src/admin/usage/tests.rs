@@ -25,6 +25,7 @@ fn assert_incomplete(list: &UsageList, reason: &str) {
 fn an_empty_result_is_complete_only_if_no_row_can_be_missing() {
     let mut cluster =
         TestCluster::new(&format!("{MONTHLY}\ntenants: {{acme: {{billing_anchor: 2025-01-20}}}}"));
+
     for date in ["2026-01-20", "2026-02-01"] {
         cluster.advance(date);
         assert_incomplete(&get(&cluster, "period=previous"), "node-1");
@@ -32,6 +33,7 @@ fn an_empty_result_is_complete_only_if_no_row_can_be_missing() {
         assert!(get(&cluster, "period=previous").complete);
     }
     assert!(get(&cluster, "period=2026-01-01").complete);
+
     for (query, reason) in [
         ("period=2026-01", "has not ended"),
         ("period=2026-02-01", "has not ended"),
@@ -42,8 +44,10 @@ fn an_empty_result_is_complete_only_if_no_row_can_be_missing() {
     ] {
         assert_incomplete(&get(&cluster, query), reason);
     }
+
     let previous = request(&cluster, "period=previous").expect("a valid query");
     assert_incomplete(&previous.page(&cluster.view, cluster.accounts(), false), "no quorum");
+
     for list in ["period=current", "period=all"].map(|query| get(&cluster, query)) {
         assert!(!list.complete && list.warnings.is_empty(), "{list:?}");
     }
@@ -104,7 +108,9 @@ fn a_row_keeps_its_id_and_its_earlier_terms_through_a_rename_and_a_downgrade() {
         let row = get(&cluster, &format!("period=previous&quota={quota}")).usage.remove(0);
         assert_eq!([&row.id, &row.used, &row.overage], [&id, "10", "4"]);
         assert!(row.is_final && !row.shadow, "{row:?}");
-        let terms = serde_json::json!([{"plan": "pro", "limit": "50", "included": "10", "until": "2026-01-10T12:00:00Z", "billed": "14"}]);
+        let terms = serde_json::json!([
+            {"plan": "pro", "limit": "50", "included": "10", "until": "2026-01-10T12:00:00Z", "billed": "14"}
+        ]);
         assert_eq!(serde_json::json!(row.earlier_terms), terms);
     }
 }

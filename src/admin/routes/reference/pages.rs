@@ -57,13 +57,15 @@ pub(super) fn render(document: &Value) -> Vec<(String, String)> {
         index += &format!("\n## {title}\n\n{}", contents.replace("](#", &format!("]({file}#")));
         let page = format!(
             "# Admin API: {title}\n\n{GENERATED}\n\n{purpose}\n\n\
-             The [overview](../admin-api.md) covers authentication, errors and the configuration that the examples use.\n\n\
+             The [overview](../admin-api.md) covers authentication, errors and the configuration that the \
+             examples use.\n\n\
              {contents}{sections}"
         );
         pages.push((format!("docs/reference/{file}"), page));
     }
 
-    index += "\n## Errors\n\nErrors are problem documents (RFC 9457). After a 504, the change may or may not have been made.\n";
+    index += "\n## Errors\n\nErrors are problem documents (RFC 9457). After a 504, the change may or may not \
+              have been made.\n";
     index += &take_examples(&mut examples, "Errors");
     index += &schemas.body(&document["components"]["schemas"]["ProblemDetails"], false);
     pages.push(("docs/reference/admin-api.md".to_owned(), index));

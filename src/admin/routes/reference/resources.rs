@@ -21,8 +21,8 @@ pub(super) const RESOURCES: &[Resource] = &[
     Resource {
         name: "tenants",
         title: "Tenants",
-        purpose: "These operations set the plan and the limits of a tenant. `PATCH /v1/tenants/{id}` also creates a tenant record. \
-                  See [tenants](../../guides/tenants.md).",
+        purpose: "These operations set the plan and the limits of a tenant. `PATCH /v1/tenants/{id}` also \
+                  creates a tenant record. See [tenants](../../guides/tenants.md).",
         segments: &["tenants", "plans", "search"],
     },
     Resource {
@@ -42,8 +42,8 @@ pub(super) const RESOURCES: &[Resource] = &[
     Resource {
         name: "grants",
         title: "Grants",
-        purpose: "These operations add credit to a calendar quota, void a grant, or reset the quota. `{name}` is the name of the quota. \
-                  See [grants](../../guides/grants.md).",
+        purpose: "These operations add credit to a calendar quota, void a grant, or reset the quota. \
+                  `{name}` is the name of the quota. See [grants](../../guides/grants.md).",
         segments: &["quotas", "grants"],
     },
     Resource {
@@ -63,15 +63,15 @@ pub(super) const RESOURCES: &[Resource] = &[
     Resource {
         name: "routes",
         title: "Routes",
-        purpose: "These operations report the traffic of routes and API versions, and purge stored responses. \
-                  See [routing](../../guides/routing.md).",
+        purpose: "These operations report the traffic of routes and API versions, and purge stored \
+                  responses. See [routing](../../guides/routing.md).",
         segments: &["routes", "versions", "idempotency"],
     },
     Resource {
         name: "upstreams",
         title: "Upstreams",
-        purpose: "These operations report the health of endpoints, drain an endpoint, and replace endpoint sets. \
-                  See [load balancing](../../guides/load-balancing.md).",
+        purpose: "These operations report the health of endpoints, drain an endpoint, and replace endpoint \
+                  sets. See [load balancing](../../guides/load-balancing.md).",
         segments: &["upstreams", "endpoint-sets"],
     },
     Resource {
