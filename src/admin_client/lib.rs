@@ -148,8 +148,10 @@ impl AdminAddress {
             }
             Self::Remote(host, port) => (host, port),
         };
+
         let stream = TcpStream::connect((host, port)).await.map_err(Failure::Connect)?;
         stream.set_nodelay(true).map_err(Failure::Connect)?;
+
         let world = gateway_io::os::real();
         let ca = std::env::var("QUORUMGATE_CA").ok();
         let client = match std::env::var("QUORUMGATE_CERTIFICATE") {
@@ -161,6 +163,7 @@ impl AdminAddress {
         };
         let tls =
             UpstreamTls { ca, server_name: options.server_name.clone(), client, ..UpstreamTls::default() };
+
         let directory = std::env::current_dir().map_err(|error| Failure::Tls(error.into()))?;
         let connector = TlsClient::new(world, directory, tls, Protocol::Http1);
         connector.connect(Box::new(stream), host).await.map_err(|error| match error {
@@ -279,7 +282,9 @@ async fn report_if_slow<T>(label: &str, options: &ConnectOptions, work: impl Fut
     tokio::select! {
         biased;
         output = &mut work => return output,
-        () = tokio::time::sleep(REPORT_WAIT_AFTER), if !options.is_quiet => note!("{label}: waiting for the response …"),
+        () = tokio::time::sleep(REPORT_WAIT_AFTER), if !options.is_quiet => {
+            note!("{label}: waiting for the response …");
+        }
     }
     work.await
 }

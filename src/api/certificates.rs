@@ -78,9 +78,11 @@ pub struct CertificateInfo {
     pub expires_ms: Option<u64>,
     /// The CA that signed the server's certificate, such as `C=US, O=Let's Encrypt, CN=R11`.
     pub issuer: Option<String>,
-    /// The hosts for which this node serves another certificate, with the name or the file of that certificate.
+    /// The hosts for which this node serves another certificate, with the name or the file of that
+    /// certificate.
     pub superseded_by: BTreeMap<String, String>,
-    /// Whether it is from ACME, and its host or its CA is no longer configured. Every other valid certificate then takes precedence.
+    /// Whether it is from ACME, and its host or its CA is no longer configured. Every other valid certificate
+    /// then takes precedence.
     pub is_retired: bool,
     /// Null unless `acme.hosts` lists the host.
     pub acme: Option<AcmeStatus>,

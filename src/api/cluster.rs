@@ -113,7 +113,8 @@ pub struct LeaderIdentity {
     pub name: Option<String>,
 }
 
-/// A node's Raft role. A voter without a quorum is a `candidate`; a non-voter is a `learner`; a node outside any cluster has `none`.
+/// A node's Raft role. A voter without a quorum is a `candidate`; a non-voter is a `learner`; a node outside
+/// any cluster has `none`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum RaftRole {
@@ -169,7 +170,8 @@ pub struct MembershipStatus {
     /// Newest first.
     #[serde(rename = "ended")]
     pub finished: Vec<FinishedOperation>,
-    /// The last response to this node's join request, while it is joining. Starts with `refused: ` if it was rejected.
+    /// The last response to this node's join request, while it is joining. Starts with `refused: ` if it was
+    /// rejected.
     #[schemars(with = "Option<String>")]
     pub joining: Option<JoinState>,
 }
@@ -417,7 +419,8 @@ impl Readiness {
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct InitQuery {
-    /// Proceed even if a peer does not report its state, or another cluster's data is beside the data directory.
+    /// Proceed even if a peer does not report its state, or another cluster's data is beside the data
+    /// directory.
     pub force: bool,
     /// Respond with 503 while a peer is not running.
     pub require_peers: bool,

@@ -23,7 +23,8 @@ const SOURCE_BYTES_MAX: usize = YAML_BYTES_MAX + config::contract::Contract::TOT
 pub const GET_CONFIG: Operation<RevisionQuery, EmptyBody, ConfigYaml> = Operation::get(
     "getConfig",
     "/v1/config",
-    "Get the gateway configuration as YAML, or as JSON for `Accept: application/json`. The `ETag` is its revision.",
+    "Get the gateway configuration as YAML, or as JSON for `Accept: application/json`. The `ETag` is its \
+     revision.",
     Role::Viewer,
 )
 .alias("/v1/document")
@@ -33,7 +34,8 @@ pub const GET_CONFIG: Operation<RevisionQuery, EmptyBody, ConfigYaml> = Operatio
 pub const APPLY_CONFIG: Operation<ChangeOptions, ConfigSource, ChangeResponse> = Operation::post(
     "applyConfig",
     "/v1/config",
-    "Replace the gateway configuration. An invalid one changes nothing, and the response lists up to 100 errors.",
+    "Replace the gateway configuration. An invalid one changes nothing, and the response lists up to 100 \
+     errors.",
     Role::Operator,
 )
 .alias("/v1/document")
@@ -83,7 +85,8 @@ pub const ROLLOUT: Operation<NoQuery, EmptyBody, Rollout> = Operation::get(
 pub const REPORT_SOURCE: Operation<NoQuery, SourceReport, Rollout> = Operation::post(
     "reportSource",
     "/v1/rollout/source",
-    "Report the files of a deployment tool to this node, for the alert `config-drift`. It changes no replicated state, and is not audited.",
+    "Report the files of a deployment tool to this node, for the alert `config-drift`. It changes no \
+     replicated state, and is not audited.",
     Role::Operator,
 )
 .open_to_controller()
@@ -141,8 +144,8 @@ pub struct ChangeOptions {
     /// Serve the change to this percentage of clients until it is confirmed, such as `5%`.
     #[schemars(with = "Option<schema::Percent>")]
     pub canary: Option<String>,
-    /// 32 hexadecimal digits that identify the content. `GET /v1/rollout` returns the last one that was applied. Not allowed
-    /// for a trial.
+    /// 32 hexadecimal digits that identify the content. `GET /v1/rollout` returns the last one that was
+    /// applied. Not allowed for a trial.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = "^[0-9a-f]{32}$"))]
     pub content_id: Option<String>,
@@ -266,7 +269,10 @@ impl Payload for ConfigSource {
 }
 
 fn yaml_schema() -> Schema {
-    json_schema!({"type": ["object", "string"], "description": "A gateway configuration, as described by `gateway.schema.json`."})
+    json_schema!({
+        "type": ["object", "string"],
+        "description": "A gateway configuration, as described by `gateway.schema.json`.",
+    })
 }
 
 /// A revision as YAML.
@@ -463,9 +469,8 @@ mod tests {
     #[test]
     fn a_response_is_a_plan_only_if_it_lists_changes() {
         let decode = |json: &str| ChangeResponse::decode(json.as_bytes()).expect("a valid response");
-        assert!(
-            matches!(decode(r#"{"revision": 2, "changes": []}"#), ChangeResponse::Plan(plan) if plan.revision == 2)
-        );
+        let response = decode(r#"{"revision": 2, "changes": []}"#);
+        assert!(matches!(response, ChangeResponse::Plan(plan) if plan.revision == 2));
         assert!(matches!(decode(r#"{"revision": 2}"#), ChangeResponse::Applied(applied) if applied.changed));
     }
 }

@@ -79,8 +79,8 @@ impl From<&StoredEndpoint> for SetEndpoint {
     }
 }
 
-/// The form in which a set is stored and listed: sorted, with each address once. An address that is both ready and terminating is
-/// ready, because a new pod may have taken it over.
+/// The form in which a set is stored and listed: sorted, with each address once. An address that is both
+/// ready and terminating is ready, because a new pod may have taken it over.
 pub fn normalize(mut endpoints: Vec<SetEndpoint>) -> Vec<SetEndpoint> {
     for SetEndpoint { address, .. } in &mut endpoints {
         *address = SocketAddr::new(address.ip().to_canonical(), address.port());

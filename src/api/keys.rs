@@ -134,7 +134,8 @@ pub struct CreateKeyRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<schema::Sha256>")]
     pub sha256: Option<String>,
-    /// Accepts a `key` of fewer than 20 bytes, and changes nothing if the key exists with the same secret, tenant and scopes.
+    /// Accepts a `key` of fewer than 20 bytes, and changes nothing if the key exists with the same secret,
+    /// tenant and scopes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub migrate: bool,
     /// The key's own limits in quotas that are keyed by client, in the syntax of the gateway configuration.
@@ -211,7 +212,8 @@ pub struct RotateKeyRequest {
     /// How long the current secret is still accepted. Default: it expires at once.
     #[schemars(with = "Option<schema::Duration>")]
     pub overlap: Option<String>,
-    /// Replace the secret from the last rotation, for example because it was lost. The one before it keeps its overlap, unless `overlap` is `0s`.
+    /// Replace the secret from the last rotation, for example because it was lost. The one before it keeps
+    /// its overlap, unless `overlap` is `0s`.
     pub again: bool,
 }
 
@@ -223,7 +225,8 @@ pub struct KeySecret {
     pub name: String,
     /// The secret. The cluster stores only its hash. Empty if the request had `sha256`.
     pub key: String,
-    /// Limits and models that do not have their full effect, or how long the previous secret is still accepted.
+    /// Limits and models that do not have their full effect, or how long the previous secret is still
+    /// accepted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// Nodes that did not acknowledge the change.

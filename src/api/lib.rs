@@ -1,9 +1,11 @@
 //! Request and response types of the admin API, shared by the server, the CLI, alert rules and the simulator.
 //!
-//! Each endpoint is one [`Operation`] constant, which names its query, body and response types. The server binds a handler to it,
-//! a client builds a [`Call`] from it, and the OpenAPI document is derived from its types. Nothing here does I/O.
+//! Each endpoint is one [`Operation`] constant, which names its query, body and response types. The server
+//! binds a handler to it, a client builds a [`Call`] from it, and the OpenAPI document is derived from its
+//! types. Nothing here does I/O.
 //!
-//! A client may be newer than its node during a rolling upgrade, so a field that is added to a response needs a default.
+//! A client may be newer than its node during a rolling upgrade, so a field that is added to a response needs
+//! a default.
 
 pub mod backup;
 pub mod calendar;

@@ -1,4 +1,5 @@
-//! The cluster overview, alerts, events, request records, routes, tenants, upstream endpoints and API versions.
+//! The cluster overview, alerts, events, request records, routes, tenants, upstream endpoints and API
+//! versions.
 //!
 //! Nodes also exchange several of these types, so their JSON must stay readable by the previous release.
 

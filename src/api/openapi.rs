@@ -12,8 +12,8 @@ use serde_json::Value;
 
 use super::{Description, ProblemDetails, schema};
 
-const DESCRIPTION: &str = "The loopback listener needs no token. The response to a change is sent once the change is active on \
-                           every node; `unconfirmed` lists the nodes that did not acknowledge it.";
+const DESCRIPTION: &str = "The loopback listener needs no token. The response to a change is sent once the \
+    change is active on every node; `unconfirmed` lists the nodes that did not acknowledge it.";
 
 /// An OpenAPI 3.1 document.
 #[derive(Debug, Serialize)]
@@ -156,12 +156,14 @@ impl ObjectSchema {
 
 impl OpenApi {
     pub fn new(operations: impl IntoIterator<Item = Description>) -> Self {
-        let settings =
-            SchemaSettings::draft2020_12().with(|it| it.definitions_path = "/components/schemas".into());
-        let mut requests = settings.clone().with(|it| it.inline_subschemas = true).into_generator();
+        let settings = SchemaSettings::draft2020_12()
+            .with(|settings| settings.definitions_path = "/components/schemas".into());
+        let mut requests =
+            settings.clone().with(|settings| settings.inline_subschemas = true).into_generator();
         // Defaults only serve clients of older nodes. This version always sends the field.
         let without_defaults = RecursiveTransform(|schema: &mut Schema| drop(schema.remove("default")));
         let mut responses = settings.for_serialize().with_transform(without_defaults).into_generator();
+
         let mut paths: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
         for operation in operations {
             let method = operation.method.as_str().to_lowercase();
@@ -177,6 +179,7 @@ impl OpenApi {
             let object = describe(&operation, &mut requests, &mut responses);
             paths.entry(operation.path).or_default().insert(method, object);
         }
+
         let license = License { name: "Apache-2.0", identifier: "Apache-2.0" };
         Self {
             openapi: "3.1.0",
@@ -202,13 +205,21 @@ fn describe(
 ) -> OperationObject {
     let mut parameters = Vec::from_iter(path_parameter(operation.path, requests));
     parameters.extend((operation.query)(requests).iter().flat_map(query_parameters));
+
     let body = (operation.body)(requests);
     let is_required = body.iter().any(|(_, schema)| !ObjectSchema::of(schema).accepts_empty_body());
+    let request_body = if body.is_empty() {
+        None
+    } else {
+        Some(RequestBody { required: is_required, content: content(body) })
+    };
+
     let success = Response { description: "Success.", content: content((operation.response)(responses)) };
     let error = Response {
         description: "The request failed. After a 504, the change may still have been made.",
         content: content(vec![("application/problem+json", responses.subschema_for::<ProblemDetails>())]),
     };
+
     let alias = operation.alias.map(|alias| format!(" Also available as `{alias}`.")).unwrap_or_default();
     OperationObject {
         operation_id: operation.id.to_owned(),
@@ -216,8 +227,7 @@ fn describe(
         summary: operation.summary,
         description: format!("Requires the role `{}`.{alias}", operation.role),
         parameters,
-        request_body: (!body.is_empty())
-            .then(|| RequestBody { required: is_required, content: content(body) }),
+        request_body,
         responses: BTreeMap::from([
             (operation.status.as_str().to_owned(), success),
             ("default".to_owned(), error),

@@ -1,7 +1,8 @@
-//! The description of one admin API operation: its method, path and types, and the rules that the server enforces for it.
+//! The description of one admin API operation: its method, path and types, and the rules that the server
+//! enforces for it.
 //!
-//! The role is a required argument. The other rules have strict defaults: no dry run, a body of at most 64 KiB, audited, and closed to
-//! teams and to the Kubernetes controller.
+//! The role is a required argument. The other rules have strict defaults: no dry run, a body of at most 64
+//! KiB, audited, and closed to teams and to the Kubernetes controller.
 
 use std::marker::PhantomData;
 
@@ -78,9 +79,11 @@ pub enum AuditRule {
 pub enum AuditedErrors {
     /// 400, 403 and 422, which a handler returns before it proposes anything.
     Invalid,
-    /// Also conflicts and unknown names, so that a client that repeats them displaces no change that was made.
+    /// Also conflicts and unknown names, so that a client that repeats them displaces no change that was
+    /// made.
     All,
-    /// Like `All`, with the error message instead of the status. Only for messages that cannot quote a secret.
+    /// Like `All`, with the error message instead of the status. Only for messages that cannot quote a
+    /// secret.
     AllWithDetail,
 }
 
@@ -165,7 +168,8 @@ impl<Q: Query, B: Payload, R: Payload> Operation<Q, B, R> {
         Self { description, types: PhantomData }
     }
 
-    /// Also serves the operation under the path that it was released with. Clients call that one, because every release has it.
+    /// Also serves the operation under the path that it was released with. Clients call that one, because
+    /// every release has it.
     pub const fn alias(mut self, path: &'static str) -> Self {
         self.description.alias = Some(path);
         self

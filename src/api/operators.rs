@@ -1,4 +1,5 @@
-//! `/v1/operators`, `/v1/whoami` and `/v1/audit`: role-based access control (RBAC) of the admin API, and its audit trail.
+//! `/v1/operators`, `/v1/whoami` and `/v1/audit`: role-based access control (RBAC) of the admin API, and its
+//! audit trail.
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};

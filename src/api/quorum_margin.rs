@@ -4,7 +4,8 @@ use config::node::Severity;
 
 use crate::monitoring::{Alert, AlertRule, NodeOverview};
 
-/// `None` if a voter can stop safely, or if the quorum is already lost. A single voter never tolerates a failure, which is no news.
+/// `None` if a voter can stop safely, or if the quorum is already lost. A single voter never tolerates a
+/// failure, which is no news.
 pub fn warning(running: usize, voters: usize) -> Option<String> {
     (voters > 1 && running == voters / 2 + 1).then(|| {
         format!("{running} of {voters} voters are running: the cluster loses its quorum if one more stops")
@@ -14,7 +15,8 @@ pub fn warning(running: usize, voters: usize) -> Option<String> {
 pub fn alert(nodes: &[NodeOverview]) -> Option<Alert> {
     let voters = nodes.iter().filter(|node| node.voter == Some(true));
     let summary = warning(voters.clone().filter(|node| !node.is_unreachable()).count(), voters.count())?;
-    let remedy = "Before any restart, start the missing voters, add voters, or remove those that are gone with `quorumgate cluster leave`";
+    let remedy = "Before any restart, start the missing voters, add voters, or remove those that are gone \
+                  with `quorumgate cluster leave`";
     Some(Alert::new(AlertRule::QuorumMargin, "", Severity::Warning, &summary).with_detail(remedy))
 }
 

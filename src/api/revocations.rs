@@ -56,7 +56,8 @@ pub struct RevokeResponse {
     /// caller's new credentials until it is undone.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub blocked_issuers: Vec<String>,
-    /// Routes on which an unconfirmed node may still accept the tokens, because of `quorum_loss` or `serve_stale_for`.
+    /// Routes on which an unconfirmed node may still accept the tokens, because of `quorum_loss` or
+    /// `serve_stale_for`.
     pub still_accepted: Vec<StaleRoute>,
     /// The nodes that may still accept them.
     pub stale_nodes: Vec<StaleNode>,
@@ -85,7 +86,8 @@ impl StaleNode {
         };
         let until = crate::timestamp::rfc3339(world::UnixMs(until_ms.div_ceil(1000).saturating_mul(1000)));
         format!(
-            "{subject} may accept {credential} until {until}, because it fails open. To end that sooner, stop it or let it reconnect."
+            "{subject} may accept {credential} until {until}, because it fails open. To end that sooner, \
+             stop it or let it reconnect."
         )
     }
 }
@@ -113,7 +115,8 @@ pub struct RevocationInfo {
     pub kind: RevocationKind,
     /// The tenant, subject or token ID. Null for the kind `all`.
     pub of: Option<String>,
-    /// Tokens issued up to this time are revoked, in Unix milliseconds. Null if the issue time does not matter.
+    /// Tokens issued up to this time are revoked, in Unix milliseconds. Null if the issue time does not
+    /// matter.
     pub issued_until_ms: Option<u64>,
     /// Until when the revocation is retained, in Unix milliseconds.
     pub kept_until_ms: u64,

@@ -1,5 +1,5 @@
-//! `/v1/tenants`: tenant records, which assign a plan, per-tenant limits or a billing anchor outside the gateway configuration; and
-//! suspensions and scheduled changes.
+//! `/v1/tenants`: tenant records, which assign a plan, per-tenant limits or a billing anchor outside the
+//! gateway configuration; and suspensions and scheduled changes.
 
 mod change_time;
 mod close_period;
@@ -134,10 +134,12 @@ pub struct TenantsUpdateQuery {
 pub struct TenantUpdateQuery {
     /// Fail with 409 unless the tenant's settings have this `version`.
     pub expected: Option<String>,
-    /// Schedule the change for `period-end`, or for a time such as `2026-02-01T00:00:00Z`. It replaces the tenant's scheduled change.
+    /// Schedule the change for `period-end`, or for a time such as `2026-02-01T00:00:00Z`. It replaces the
+    /// tenant's scheduled change.
     #[schemars(with = "Option<schema::ChangeTime>")]
     pub at: Option<String>,
-    /// The quota whose period `period-end` refers to. Default: a monthly or yearly quota, or else the one with the longest period.
+    /// The quota whose period `period-end` refers to. Default: a monthly or yearly quota, or else the one
+    /// with the longest period.
     #[schemars(with = "Option<schema::Name>")]
     pub period_of: Option<QuotaName>,
     /// Report what would change, without changing anything.
@@ -244,14 +246,16 @@ pub struct TenantStatus {
     pub suspended: Option<TenantSuspension>,
     /// The change of the tenant's settings that is scheduled, if there is one.
     pub scheduled: Option<ScheduledTenantChange>,
-    /// The limits in the record whose quota was removed or no longer accepts them. They apply again after a rollback.
+    /// The limits in the record whose quota was removed or no longer accepts them. They apply again after a
+    /// rollback.
     pub ignored_limits: BTreeMap<String, QuotaLimit>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct TenantSuspension {
-    /// One line of up to 256 bytes, which the tenant's clients see. If omitted, a suspended tenant keeps its reason.
+    /// One line of up to 256 bytes, which the tenant's clients see. If omitted, a suspended tenant keeps its
+    /// reason.
     pub reason: Option<String>,
 }
 

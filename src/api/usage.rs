@@ -1,6 +1,7 @@
 //! `/v1/usage`: the usage of calendar quotas, and the body of usage webhooks.
 //!
-//! Amounts are decimal strings, because neither money nor 64-bit counts survive a conversion to floating point.
+//! Amounts are decimal strings, because neither money nor 64-bit counts survive a conversion to floating
+//! point.
 
 mod from_account;
 mod grants;
@@ -46,7 +47,8 @@ pub struct UsageQuery {
     /// Return only this quota. Its `renamed_from` also selects it.
     #[schemars(with = "Option<schema::Name>")]
     pub quota: Option<QuotaName>,
-    /// `current`, `previous`, `all`, the name of a period such as `2026-01-01`, a month such as `2026-01`, or a year. Default: `current`.
+    /// `current`, `previous`, `all`, the name of a period such as `2026-01-01`, a month such as `2026-01`, or
+    /// a year. Default: `current`.
     #[schemars(with = "Option<schema::Period>")]
     pub period: Option<String>,
     /// The `next` of the previous page.
@@ -54,7 +56,8 @@ pub struct UsageQuery {
     pub after: Option<String>,
     /// The maximum number of rows to return. Default: 1000.
     pub limit: Option<PageSize>,
-    /// With `usage`, return only the `limit` rows with the highest `used` plus `overage`, highest first. It requires `quota`.
+    /// With `usage`, return only the `limit` rows with the highest `used` plus `overage`, highest first. It
+    /// requires `quota`.
     pub sort: Option<UsageSort>,
 }
 
@@ -75,13 +78,14 @@ pub struct UsageList {
     pub next: Option<String>,
     /// False if the node could not confirm with a majority that its copy of the usage is up to date.
     pub quorum: bool,
-    /// Whether the rows of all pages together are a bill: all are final, and no usage can be missing. Always false for the
-    /// periods `current`, `all` and `never`. Check it on every page.
+    /// Whether the rows of all pages together are a bill: all are final, and no usage can be missing. Always
+    /// false for the periods `current`, `all` and `never`. Check it on every page.
     pub complete: bool,
-    /// Why usage may be missing or unfinished, and what to do. Later pages need not repeat those of the first.
+    /// Why usage may be missing or unfinished, and what to do. Later pages need not repeat those of the
+    /// first.
     pub warnings: Vec<String>,
-    /// Requests that quotas in shadow mode would have rejected in the last 5 to 10 minutes. Only on the first page of the
-    /// current period.
+    /// Requests that quotas in shadow mode would have rejected in the last 5 to 10 minutes. Only on the first
+    /// page of the current period.
     pub shadow: Vec<ShadowRejections>,
 }
 
@@ -96,7 +100,8 @@ pub struct UsageRow {
     pub key: UsageKey,
     /// `requests`, `tokens`, or a currency such as `USD`.
     pub unit: String,
-    /// Whether `overage` was booked in shadow mode. Without `overage`: whether the row is not final and its quota is in shadow mode.
+    /// Whether `overage` was booked in shadow mode. Without `overage`: whether the row is not final and its
+    /// quota is in shadow mode.
     pub shadow: bool,
     /// The name of the period: its first local date, its start in UTC for hours and minutes, or `never`.
     pub period: String,
@@ -110,7 +115,8 @@ pub struct UsageRow {
     pub limit: String,
     /// The included amount of a soft limit. Null for other limits.
     pub included: Option<String>,
-    /// The plans and limits that were replaced during the period, oldest first; at most the first and the last 15.
+    /// The plans and limits that were replaced during the period, oldest first; at most the first and the
+    /// last 15.
     pub earlier_terms: Vec<ReplacedTerms>,
     /// The sum of grants and resets.
     pub granted: String,
@@ -122,9 +128,11 @@ pub struct UsageRow {
     /// quota is used up are only in the credit's row. Omitted if 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub paid_by_credit: Option<String>,
-    /// Reservations whose real cost is unknown. They are not billed, and count against the limit unless they are waived.
+    /// Reservations whose real cost is unknown. They are not billed, and count against the limit unless they
+    /// are waived.
     pub lost: String,
-    /// The part of `lost` that does not count against the limit, because the upstream or the gateway failed. Absent if 0.
+    /// The part of `lost` that does not count against the limit, because the upstream or the gateway failed.
+    /// Absent if 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waived: Option<String>,
     /// What nodes hold for requests in progress, and for the next requests of a busy key. It is not deducted
@@ -133,7 +141,8 @@ pub struct UsageRow {
     pub reserved: Option<String>,
     /// An amount, or `unlimited`.
     pub remaining: String,
-    /// Whether the period is over and all nodes have reported the key's requests. Its amounts no longer change.
+    /// Whether the period is over and all nodes have reported the key's requests. Its amounts no longer
+    /// change.
     #[serde(rename = "final")]
     pub is_final: bool,
     /// Whether a restore or a recovery of the cluster may have lost usage of this period.
@@ -173,8 +182,8 @@ pub struct UsageKey {
     /// The client of a token, or the name of an API key or of a client certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client: Option<String>,
-    /// What authenticates the client: `api-key`, `certificate` or `issuer:NAME`. A request may omit it if the quota's routes
-    /// accept only one.
+    /// What authenticates the client: `api-key`, `certificate` or `issuer:NAME`. A request may omit it if the
+    /// quota's routes accept only one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub origin: Option<String>,
     /// The name of the route, if the quota counts by route.

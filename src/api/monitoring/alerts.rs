@@ -24,7 +24,8 @@ pub struct Alert {
     pub summary: String,
     /// Context and remedies, one sentence each.
     pub details: Vec<String>,
-    /// The value is between the thresholds for resolving and for firing: the alert keeps firing, but does not start to.
+    /// The value is between the thresholds for resolving and for firing: the alert keeps firing, but does not
+    /// start to.
     #[serde(skip)]
     pub is_fading: bool,
 }

@@ -38,7 +38,8 @@ impl NodeOverview {
 #[serde(default)]
 pub struct NodeState {
     pub status: NodeStatus,
-    /// One `component: detail` for each component that is not ready, or the reason why the node is unreachable.
+    /// One `component: detail` for each component that is not ready, or the reason why the node is
+    /// unreachable.
     pub problems: Vec<String>,
     /// The components that are not ready.
     pub failing_components: Vec<FailingComponent>,
@@ -202,7 +203,8 @@ pub struct TrafficPoint {
     pub rejected: u64,
     /// 5xx responses.
     pub failed: u64,
-    /// Median of the time to the response head. For each percentile, a 2-minute point has the worst of its 10-second points.
+    /// Median of the time to the response head. For each percentile, a 2-minute point has the worst of its
+    /// 10-second points.
     #[serde(default)]
     pub p50_us: u64,
     /// The 90th percentile of the time to the response head, in microseconds.

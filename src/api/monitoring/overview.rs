@@ -43,7 +43,8 @@ pub struct Overview {
     pub tenants: u64,
     /// The state and the traffic of each node.
     pub nodes: Vec<NodeOverview>,
-    /// Start of the window of `busiest`, `most_refused` and `routes`, in Unix milliseconds; 0 if there was no traffic.
+    /// Start of the window of `busiest`, `most_refused` and `routes`, in Unix milliseconds; 0 if there was no
+    /// traffic.
     pub from_ms: u64,
     /// The tenants with the most requests.
     pub busiest: TopTenants,
@@ -68,7 +69,8 @@ pub struct Overview {
     /// Current alerts, most severe first.
     #[serde(rename = "troubles")]
     pub alerts: Vec<Alert>,
-    /// The alerts by kind, most severe first. Tenants at their limits are left out, because the cluster works as configured.
+    /// The alerts by kind, most severe first. Tenants at their limits are left out, because the cluster works
+    /// as configured.
     #[serde(default)]
     pub problems: Vec<Problem>,
 }
@@ -127,7 +129,8 @@ pub struct TenantQuotaUsage {
     pub key: u64,
     /// How much of the limit is used, in percent.
     pub percent: u64,
-    /// True if `percent` measures the request rate, of which each node sees a part. False if it measures the bucket.
+    /// True if `percent` measures the request rate, of which each node sees a part. False if it measures the
+    /// bucket.
     #[serde(rename = "is_part")]
     pub is_rate: bool,
 }
@@ -186,7 +189,9 @@ pub struct QuotaOverview {
 fn quota_key_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "array",
-        "items": {"anyOf": [{"type": "string"}, {"type": "object", "additionalProperties": {"type": "string"}}]},
+        "items": {
+            "anyOf": [{"type": "string"}, {"type": "object", "additionalProperties": {"type": "string"}}],
+        },
     })
 }
 

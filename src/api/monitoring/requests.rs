@@ -103,8 +103,8 @@ impl From<StatusFilter> for String {
 /// Recent failed and rejected requests on all nodes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct FailedRequests {
-    /// At most 50, newest first. Each combination of tenant and status gets one entry before any gets a second. Without a
-    /// filter by tenant, status or reason, a tenant has at most three with status 429.
+    /// At most 50, newest first. Each combination of tenant and status gets one entry before any gets a
+    /// second. Without a filter by tenant, status or reason, a tenant has at most three with status 429.
     pub requests: Vec<RequestRecord>,
     /// Nodes that did not respond.
     #[serde(rename = "silent")]
@@ -126,11 +126,12 @@ pub struct RequestRecord {
     pub ended_ms: u64,
     /// The HTTP method.
     pub method: String,
-    /// Without the query, and with `...` in place of possible secrets. It is absent if the request has succeeded and no setting
-    /// has affected it, or if the operator belongs to another team than the route.
+    /// Without the query, and with `...` in place of possible secrets. It is absent if the request has
+    /// succeeded and no setting has affected it, or if the operator belongs to another team than the route.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
-    /// The settings that made the gateway reject the request, abort its response or drop a part of it. Causes come first.
+    /// The settings that made the gateway reject the request, abort its response or drop a part of it. Causes
+    /// come first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub settings: Vec<SettingEffect>,
     /// The client's IP address.
@@ -234,7 +235,8 @@ pub struct MeteredUsage {
     pub cached_tokens: u64,
     /// Includes reasoning tokens.
     pub output_tokens: u64,
-    /// A decimal string: the price of the tokens, or the value at a generic meter's pointer. Null if the model has no prices.
+    /// A decimal string: the price of the tokens, or the value at a generic meter's pointer. Null if the
+    /// model has no prices.
     pub cost: Option<String>,
     /// False if the final usage was missing or malformed.
     #[serde(rename = "complete")]

@@ -46,7 +46,8 @@ pub struct RouteList {
     pub unreachable: Vec<String>,
 }
 
-/// The traffic of one route. Percentiles are of the time to the response head, without requests that the gateway rejected.
+/// The traffic of one route. Percentiles are of the time to the response head, without requests that the
+/// gateway rejected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RouteTraffic {

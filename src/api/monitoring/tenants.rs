@@ -12,7 +12,8 @@ use crate::{EmptyBody, NoQuery, Operation, PageSize};
 pub const SEARCH_TENANTS: Operation<TenantSearchQuery, EmptyBody, TenantMatches> = Operation::get(
     "searchTenants",
     "/v1/search/tenants",
-    "Find tenants by the start of their ID, in tenant records, the configuration, API keys, usage and recent traffic.",
+    "Find tenants by the start of their ID, in tenant records, the configuration, API keys, usage and recent \
+     traffic.",
     Role::Viewer,
 );
 

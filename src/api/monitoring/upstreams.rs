@@ -62,14 +62,16 @@ pub struct EndpointStatus {
     pub in_flight: u32,
     /// Completed requests.
     pub requests: u64,
-    /// Requests that failed with a 5xx response, a timeout or a connection error, since the node's process started.
+    /// Requests that failed with a 5xx response, a timeout or a connection error, since the node's process
+    /// started.
     pub failures: u64,
     /// Moving average of the time to the response head.
     pub latency_us: u32,
 }
 
-/// `good`, `unasked` (no request yet), `standby` and `drained` are healthy. `failing-in-use` fails but still gets requests,
-/// because it is the last endpoint or the configuration forbids ejecting it. The other states are reasons for an ejection.
+/// `good`, `unasked` (no request yet), `standby` and `drained` are healthy. `failing-in-use` fails but still
+/// gets requests, because it is the last endpoint or the configuration forbids ejecting it. The other states
+/// are reasons for an ejection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum EndpointState {

@@ -9,13 +9,15 @@ use time::{OffsetDateTime, UtcOffset};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeTime {
     PeriodEnd,
-    /// Seconds are dropped, as in a billing anchor, so the end of a subscription's period matches the end of the quota's.
+    /// Seconds are dropped, as in a billing anchor, so the end of a subscription's period matches the end of
+    /// the quota's.
     At(Minute),
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "Cannot schedule a change for {0:?}. Use `period-end`, or a time with its offset from UTC, such as 2026-02-01T00:00Z."
+    "Cannot schedule a change for {0:?}. Use `period-end`, or a time with its offset from UTC, such as \
+     2026-02-01T00:00Z."
 )]
 pub struct BadChangeTime(String);
 

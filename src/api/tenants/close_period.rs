@@ -20,8 +20,8 @@ pub const CLOSE_PERIOD: Operation<DryRunQuery, ClosePeriod, PeriodsClosed> = Ope
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClosePeriod {
-    /// An idempotency key of up to 256 bytes, such as the ID of the billing system's event. Without it, a request that equals
-    /// the tenant's last one changes nothing for an hour.
+    /// An idempotency key of up to 256 bytes, such as the ID of the billing system's event. Without it, a
+    /// request that equals the tenant's last one changes nothing for an hour.
     #[schemars(length(min = 1, max = 256))]
     pub id: Option<String>,
     /// The quotas whose period ends. Default: all monthly and yearly quotas whose key includes the tenant.
@@ -55,6 +55,7 @@ pub struct ClosedQuotaPeriod {
     pub period: String,
     /// The next whole minute, as in RFC 3339. The period's rows become final shortly after it.
     pub period_end: String,
-    /// The `id` of the usage row, if the quota is keyed by tenant alone. A period without requests has no row.
+    /// The `id` of the usage row, if the quota is keyed by tenant alone. A period without requests has no
+    /// row.
     pub usage_id: Option<String>,
 }

@@ -1,4 +1,5 @@
-//! The side effects of a change of tenants. They are structured, so that a client can add them up over the requests of an import.
+//! The side effects of a change of tenants. They are structured, so that a client can add them up over the
+//! requests of an import.
 
 use std::fmt;
 
@@ -51,8 +52,8 @@ impl TenantImpactKind {
             Self::AnchorRemoved => ("removes the billing anchor of", RESTORE),
             Self::PeriodMoved => (
                 "moves the end of the billing period of",
-                "Usage and grants are kept until then, and the limit is not prorated. To start a new period now, use \
-                 `quorumgate tenant close-period`.",
+                "Usage and grants are kept until then, and the limit is not prorated. To start a new period \
+                 now, use `quorumgate tenant close-period`.",
             ),
             Self::PeriodRestarted => (
                 "starts a new period, with a usage of 0 and without grants, for",
@@ -60,16 +61,18 @@ impl TenantImpactKind {
             ),
             Self::UsageCarriedOver => (
                 "counts earlier usage against the new included amount of",
-                "That can cause overage. To start a subscription with a usage of 0, use `quorumgate tenant close-period`.",
+                "That can cause overage. To start a subscription with a usage of 0, use `quorumgate tenant \
+                 close-period`.",
             ),
             Self::GrantsConsumed => (
                 "consumes unspent grants of",
-                "Grants pay for the usage above the new limit. To keep them, use the previous limit, or cover that usage with \
-                 `quorumgate quota grant`.",
+                "Grants pay for the usage above the new limit. To keep them, use the previous limit, or \
+                 cover that usage with `quorumgate quota grant`.",
             ),
             Self::CreditReduced => (
                 "reduces the prepaid credit of",
-                "The limit of a quota with `period: never` is part of the balance. `quorumgate quota grant` adds credit.",
+                "The limit of a quota with `period: never` is part of the balance. `quorumgate quota grant` \
+                 adds credit.",
             ),
             Self::OverageReduced => (
                 "reduces the billable overage of",
@@ -77,12 +80,13 @@ impl TenantImpactKind {
             ),
             Self::PrepaidOverageReduced => (
                 "reduces the billable overage of",
-                "A quota with `period: never` has no final usage row. To bill the overage in full, invoice the amount shown here.",
+                "A quota with `period: never` has no final usage row. To bill the overage in full, invoice \
+                 the amount shown here.",
             ),
             Self::SoftLimitEnded => (
                 "ends a soft limit during the billing period of",
-                "Overage that nodes have not reported yet may not be billed. To bill it in full, make such a change with \
-                 `quorumgate tenant close-period` or `quorumgate tenant set --at period-end`.",
+                "Overage that nodes have not reported yet may not be billed. To bill it in full, make such a \
+                 change with `quorumgate tenant close-period` or `quorumgate tenant set --at period-end`.",
             ),
             Self::BelowUsage => (
                 "lowers a limit to or below the current usage of",

@@ -45,7 +45,8 @@ pub const LIST_GRANTS: Operation<GrantQuery, EmptyBody, GrantList> = Operation::
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GrantRequest {
-    /// The idempotency key, such as an order number. For 35 days, a repeated request with this ID grants nothing more.
+    /// The idempotency key, such as an order number. For 35 days, a repeated request with this ID grants
+    /// nothing more.
     #[schemars(with = "schema::GrantId")]
     pub id: String,
     /// A value for each part of the quota's key.
@@ -59,7 +60,8 @@ pub struct GrantRequest {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ResetRequest {
-    /// The idempotency key. For 35 days, a repeated request with this ID changes nothing. Default: a random one.
+    /// The idempotency key. For 35 days, a repeated request with this ID changes nothing. Default: a random
+    /// one.
     #[schemars(with = "Option<schema::GrantId>")]
     pub id: Option<String>,
     /// A value for each part of the quota's key.
