@@ -15,7 +15,7 @@ use router::policy::expressions::{Attributes, ComputedValues, Evaluation, RouteE
 use serde_json::{Map, Value};
 use state::keyring::TokenFacts;
 
-use super::Explanation;
+use super::explanation::Explanation;
 
 /// The arguments that expressions can read.
 pub(super) struct Sample<'a> {
@@ -129,8 +129,8 @@ impl Sample<'_> {
     }
 }
 
-/// With `reads_json`, a value that parses as JSON has that type. A repeated claim is a list, and `a.b` is also
-/// the member `b` of `a`.
+/// With `reads_json`, a value that parses as JSON has that type. A repeated claim is a list, and `a.b` is
+/// also the member `b` of `a`.
 fn typed(claims: &BTreeMap<String, Vec<String>>, reads_json: bool) -> Map<String, Value> {
     let parse = |text: &String| match serde_json::from_str::<Value>(text) {
         Ok(value) if reads_json => value,

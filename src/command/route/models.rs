@@ -21,14 +21,18 @@ pub(super) fn describe(
         Ok(Endpoint::ModelList { .. }) => return vec!["lists the models that the caller may use".to_owned()],
         Err(error) => return vec![format!("rejects the request with 404: {error}")],
     };
+
     let is_served = |model: &Model| meter.apis_of(model).any(|api| api == call.api);
     let line = |model: &Model| {
-        let upstreams = route.upstreams().filter(|_| model.upstream.is_none()).chain(&model.upstream);
-        let upstreams: Vec<&str> = upstreams.map(|name| name.as_str()).collect();
+        let upstreams: Vec<&str> = match &model.upstream {
+            Some(upstream) => vec![upstream.as_str()],
+            None => route.upstreams().map(|name| name.as_str()).collect(),
+        };
         let mut line = format!("sends {} to {}", model.name, upstreams.join(" or "));
         if let Some(name) = &model.provider_model {
             line += &format!(" as {name}");
         }
+
         for fallback in ModelMatch::of(model).fallbacks(&configuration.models) {
             if is_served(fallback.model) && !call.counts_tokens {
                 line += &format!(", then tries {}", fallback.name());
