@@ -1,6 +1,7 @@
 //! The command line, with one file per command.
 
 mod apply;
+mod batches;
 mod certificate;
 mod check;
 mod client;
@@ -56,10 +57,23 @@ use crate::command::error::{CommandError, CommandFailure};
 
 /// An API gateway cluster whose cluster-wide quotas are exact.
 #[derive(Debug, Parser)]
-#[command(version = VERSION.as_str(), about, propagate_version = true, arg_required_else_help = true, after_help = help::EXAMPLES)]
+#[command(
+    version = VERSION.as_str(),
+    about,
+    propagate_version = true,
+    arg_required_else_help = true,
+    after_help = help::EXAMPLES
+)]
 pub struct Cli {
     /// The output format. With `json`, errors are printed as {"error": "…"}.
-    #[arg(long, global = true, value_enum, default_value_t = Format::Text, value_name = "text|json", hide_possible_values = true)]
+    #[arg(
+        long,
+        global = true,
+        value_enum,
+        default_value_t = Format::Text,
+        value_name = "text|json",
+        hide_possible_values = true
+    )]
     pub output: Format,
     #[command(subcommand)]
     command: Command,
@@ -90,8 +104,9 @@ enum Command {
     Plan(apply::Plan),
     /// Try an outage on your own configuration and traffic.
     ///
-    /// Runs a simulated cluster on this machine, and shows what its customers would see. Exits with 3 if an expectation is not met or
-    /// no request is served, and with 1 if the gateway violates one of its invariants.
+    /// Runs a simulated cluster on this machine, and shows what its customers would see. Exits with 3 if an
+    /// expectation is not met or no request is served, and with 1 if the gateway violates one of its
+    /// invariants.
     Simulate(Box<simulate::Arguments>),
     /// Replace the cluster's gateway configuration.
     Apply(apply::Apply),
@@ -215,9 +230,11 @@ impl Cli {
         if format == Format::Json && has_no_result {
             return Err(UsageError::NoJsonOutput.into());
         }
+
         if !self.command.handles_signals() {
             run::signals::exit_as_pid_1().map_err(CommandError::io("install signal handlers"))?;
         }
+
         Ok(match self.command {
             Command::Run(command) => command.run().await?,
             Command::Check(command) => command.run(format)?,

@@ -68,7 +68,12 @@ enum KeyCommand {
         admin: AdminArgs,
     },
     /// Change the limits or models of an API key. Settings that are not given stay unchanged.
-    #[command(group = clap::ArgGroup::new("changes").args(["limits", "models", "cleared_limits", "clear_models"]).multiple(true).required(true))]
+    #[command(
+        group = clap::ArgGroup::new("changes")
+            .args(["limits", "models", "cleared_limits", "clear_models"])
+            .multiple(true)
+            .required(true)
+    )]
     Set {
         /// The name of the key.
         name: String,
@@ -98,7 +103,8 @@ enum KeyCommand {
         /// How long the current secret is still accepted.
         #[arg(long, default_value = "24h", value_name = "DURATION")]
         overlap: String,
-        /// Replace the secret from the last rotation, if it was lost. The one before it is still accepted, unless the overlap is `0s`.
+        /// Replace the secret from the last rotation, if it was lost. The one before it is still accepted,
+        /// unless the overlap is `0s`.
         #[arg(long)]
         again: bool,
         #[command(flatten)]
@@ -115,7 +121,8 @@ enum KeyCommand {
 
 #[derive(Debug, clap::Args)]
 struct SettingArgs {
-    /// The key's own limit in a quota that is keyed by client, such as `per-key=20` or `key-rate=10/s`. Can be repeated.
+    /// The key's own limit in a quota that is keyed by client, such as `per-key=20` or `key-rate=10/s`. Can
+    /// be repeated.
     #[arg(long = "limit", value_name = "QUOTA=LIMIT")]
     limits: Vec<String>,
     /// Restrict the key to this entry of `models`. Can be repeated, and replaces the previous list.
@@ -136,22 +143,18 @@ impl Key {
                 let limits = limit_changes(&settings.limits, &[])?;
                 let models = settings.models;
                 let key = from_stdin.then(read_secret).transpose()?;
-                create(
-                    admin,
-                    &CreateKeyRequest {
-                        name,
-                        tenant,
-                        scopes,
-                        valid_for,
-                        key,
-                        sha256,
-                        migrate: false,
-                        limits,
-                        models,
-                    },
-                    format,
-                )
-                .await
+                let request = CreateKeyRequest {
+                    name,
+                    tenant,
+                    scopes,
+                    valid_for,
+                    key,
+                    sha256,
+                    migrate: false,
+                    limits,
+                    models,
+                };
+                create(admin, &request, format).await
             }
             KeyCommand::Import { file, dry_run, admin } => {
                 import::run(admin, &Input::load(&file)?, dry_run, format).await
@@ -161,30 +164,13 @@ impl Key {
                     limits: limit_changes(&settings.limits, &cleared_limits)?,
                     models: if clear_models { Some(None) } else { settings.models.map(Some) },
                 };
-                let reply = admin.change(&UPDATE_KEY.with_body(&patch).path(&name)).await?;
-                print_reply(format, &reply, |_| format!("Changed API key {name}.\n"))?;
-                print_warnings(&reply.value.warnings);
-                Ok(report_unconfirmed(&reply.value.unconfirmed, "It may still use the previous settings."))
+                update(admin, &name, &patch, format).await
             }
             KeyCommand::List { tenant, admin } => list(admin, tenant.as_deref(), format).await,
             KeyCommand::Rotate { name, overlap, again, admin } => {
-                let is_revocation =
-                    config::units::parse_duration(&overlap).is_ok_and(|overlap| overlap.is_zero());
-                let report = if is_revocation { report_unconfirmed_revocation } else { report_unconfirmed };
-                let request = RotateKeyRequest { overlap: Some(overlap), again };
-                let reply = admin.change(&ROTATE_KEY.with_body(&request).path(&name)).await?;
-                print_reply(format, &reply, |rotated| format!("{}\n", rotated.key))?;
-                print_warnings(&reply.value.warnings);
-                Ok(report(&reply.value.unconfirmed, "It does not know the new secret yet."))
+                rotate(admin, &name, overlap, again, format).await
             }
-            KeyCommand::Delete { name, admin } => {
-                let reply = admin.change(&DELETE_KEY.call().path(&name)).await?;
-                print_reply(format, &reply, |_| format!("Deleted API key {name}.\n"))?;
-                print_warnings(&reply.value.warnings);
-                let consequence =
-                    "Until it reconnects, it accepts no API keys, except on routes that fail open.";
-                Ok(report_unconfirmed_revocation(&reply.value.unconfirmed, consequence))
-            }
+            KeyCommand::Delete { name, admin } => delete(admin, &name, format).await,
         }
     }
 }
@@ -211,6 +197,44 @@ async fn create(
         print_reply(format, &reply, |created| format!("{}\n", created.key))?;
     }
     Ok(report_unconfirmed(&reply.value.unconfirmed, "It does not know the key yet."))
+}
+
+async fn update(
+    admin: AdminArgs,
+    name: &str,
+    patch: &KeyPatch,
+    format: Format,
+) -> Result<ExitCode, CommandError> {
+    let reply = admin.change(&UPDATE_KEY.with_body(patch).path(name)).await?;
+    print_reply(format, &reply, |_| format!("Changed API key {name}.\n"))?;
+    print_warnings(&reply.value.warnings);
+    Ok(report_unconfirmed(&reply.value.unconfirmed, "It may still use the previous settings."))
+}
+
+async fn rotate(
+    admin: AdminArgs,
+    name: &str,
+    overlap: String,
+    again: bool,
+    format: Format,
+) -> Result<ExitCode, CommandError> {
+    let is_revocation = config::units::parse_duration(&overlap).is_ok_and(|overlap| overlap.is_zero());
+    let report = if is_revocation { report_unconfirmed_revocation } else { report_unconfirmed };
+
+    let request = RotateKeyRequest { overlap: Some(overlap), again };
+    let reply = admin.change(&ROTATE_KEY.with_body(&request).path(name)).await?;
+    print_reply(format, &reply, |rotated| format!("{}\n", rotated.key))?;
+    print_warnings(&reply.value.warnings);
+    Ok(report(&reply.value.unconfirmed, "It does not know the new secret yet."))
+}
+
+async fn delete(admin: AdminArgs, name: &str, format: Format) -> Result<ExitCode, CommandError> {
+    let reply = admin.change(&DELETE_KEY.call().path(name)).await?;
+    print_reply(format, &reply, |_| format!("Deleted API key {name}.\n"))?;
+    print_warnings(&reply.value.warnings);
+
+    let consequence = "Until it reconnects, it accepts no API keys, except on routes that fail open.";
+    Ok(report_unconfirmed_revocation(&reply.value.unconfirmed, consequence))
 }
 
 async fn list(admin: AdminArgs, tenant: Option<&str>, format: Format) -> Result<ExitCode, CommandError> {
@@ -274,7 +298,8 @@ mod tests {
         };
         assert_eq!(
             key_line(&key),
-            "ci  tenant acme  plan gold  scopes read,write  created Thu, 01 Jan 2026 00:00:00 GMT  last used never\n"
+            "ci  tenant acme  plan gold  scopes read,write  created Thu, 01 Jan 2026 00:00:00 GMT  last used \
+             never\n"
         );
     }
 

@@ -1,4 +1,5 @@
-//! `quorumgate tenant`: assigns plans, per-tenant limits and billing anchors, closes periods, and suspends tenants.
+//! `quorumgate tenant`: assigns plans, per-tenant limits and billing anchors, closes periods, and suspends
+//! tenants.
 
 mod close_period;
 mod import;
@@ -16,13 +17,12 @@ use api::tenants::{
     TenantSuspension, UNSCHEDULE_TENANT,
 };
 use clap::Subcommand;
-use config::printable;
-use gateway_io::note;
 use loader::input::Input;
 
 use super::client::{AdminArgs, print_reply, report_unconfirmed, report_unconfirmed_revocation};
 use super::error::CommandError;
 use super::print::Format;
+use super::usage::print_warnings;
 
 const IF_UNCONFIRMED: &str = "It may still use the previous limits.";
 
@@ -36,11 +36,11 @@ pub struct Tenant {
 enum TenantCommand {
     /// Set a tenant's plan, limits or billing anchor. Settings that are not given stay unchanged.
     Set(set::SetArgs),
-    /// End a tenant's billing period now, so that its usage becomes final and the next period starts at 0. A plan, limit or
-    /// billing anchor that is given applies from the next period. Safe to repeat.
+    /// End a tenant's billing period now, so that its usage becomes final and the next period starts at 0. A
+    /// plan, limit or billing anchor that is given applies from the next period. Safe to repeat.
     ClosePeriod(close_period::ClosePeriodArgs),
-    /// Import tenants from CSV with a header row such as `tenant,plan`, or from YAML with a `tenants` section. A missing CSV
-    /// column leaves its setting unchanged. A YAML entry replaces the whole record.
+    /// Import tenants from CSV with a header row such as `tenant,plan`, or from YAML with a `tenants`
+    /// section. A missing CSV column leaves its setting unchanged. A YAML entry replaces the whole record.
     Import {
         /// The file, or `-` for standard input.
         file: PathBuf,
@@ -50,7 +50,8 @@ enum TenantCommand {
         #[command(flatten)]
         admin: AdminArgs,
     },
-    /// List tenant records, in the format that `import` reads. Comments show suspensions and scheduled changes.
+    /// List tenant records, in the format that `import` reads. Comments show suspensions and scheduled
+    /// changes.
     List {
         /// List only the tenants on this plan.
         #[arg(long)]
@@ -118,29 +119,15 @@ impl Tenant {
                 change_status(admin, &call, "Suspended", report_unconfirmed_revocation, format).await
             }
             TenantCommand::Resume { tenant, admin } => {
-                change_status(
-                    admin,
-                    &RESUME_TENANT.call().path(&tenant),
-                    "Resumed",
-                    report_unconfirmed,
-                    format,
-                )
-                .await
+                let call = RESUME_TENANT.call().path(&tenant);
+                change_status(admin, &call, "Resumed", report_unconfirmed, format).await
             }
             TenantCommand::Unschedule { tenant, admin } => {
                 let call = UNSCHEDULE_TENANT.call().path(&tenant);
                 change_status(admin, &call, "Cancelled the scheduled change of", report_unconfirmed, format)
                     .await
             }
-            TenantCommand::Remove { tenant, admin } => {
-                let reply =
-                    admin.change(&DELETE_TENANT.with_query(&DryRunQuery::default()).path(&tenant)).await?;
-                warn(&reply.value.warnings);
-                print_reply(format, &reply, |_| {
-                    format!("Reset tenant {tenant} to the limits of the gateway configuration.\n")
-                })?;
-                Ok(report_unconfirmed(&reply.value.unconfirmed, IF_UNCONFIRMED))
-            }
+            TenantCommand::Remove { tenant, admin } => remove(admin, &tenant, format).await,
         }
     }
 }
@@ -153,7 +140,7 @@ async fn change_status(
     format: Format,
 ) -> Result<ExitCode, CommandError> {
     let reply = admin.change(call).await?;
-    warn(&reply.value.warnings);
+    print_warnings(&reply.value.warnings);
     print_reply(format, &reply, |status| {
         if status.unchanged {
             "Nothing was changed.\n".to_owned()
@@ -164,8 +151,11 @@ async fn change_status(
     Ok(report(&reply.value.unconfirmed, "It may still treat the tenant as before."))
 }
 
-fn warn(warnings: &[String]) {
-    for warning in warnings {
-        note!("warning: {}", printable::line(warning));
-    }
+async fn remove(admin: AdminArgs, tenant: &str, format: Format) -> Result<ExitCode, CommandError> {
+    let reply = admin.change(&DELETE_TENANT.with_query(&DryRunQuery::default()).path(tenant)).await?;
+    print_warnings(&reply.value.warnings);
+    print_reply(format, &reply, |_| {
+        format!("Reset tenant {tenant} to the limits of the gateway configuration.\n")
+    })?;
+    Ok(report_unconfirmed(&reply.value.unconfirmed, IF_UNCONFIRMED))
 }

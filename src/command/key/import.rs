@@ -6,10 +6,10 @@ use api::keys::{HashedKey, IMPORT_KEYS, KeyImport, KeysImported};
 use api::tenants::DryRunQuery;
 use http::StatusCode;
 use loader::input::Input;
-use serde_json::json;
 use state::view::UPGRADE_ALL;
 
 use super::key_file::{self, KeyFileError};
+use crate::command::batches;
 use crate::command::client::{self, AdminArgs, CHANGE_TIMEOUT, print_value, report_unconfirmed};
 use crate::command::error::{CommandError, CommandFailure};
 use crate::command::print::Format;
@@ -63,24 +63,8 @@ fn keys_without_tenant(keys: &[HashedKey]) -> Option<String> {
 }
 
 fn batches(keys: Vec<HashedKey>) -> Vec<KeyImport> {
-    let mut batches: Vec<KeyImport> = Vec::new();
-    let mut batch_bytes = 0;
-    for key in keys {
-        let bytes = json!(key).to_string().len();
-        match batches.last_mut() {
-            Some(batch)
-                if batch.keys.len() < KeyImport::KEYS_MAX && batch_bytes + bytes <= BATCH_BYTES_MAX =>
-            {
-                batch.keys.push(key);
-                batch_bytes += bytes;
-            }
-            _ => {
-                batches.push(KeyImport { keys: vec![key] });
-                batch_bytes = bytes;
-            }
-        }
-    }
-    batches
+    let batches = batches::split(keys, KeyImport::KEYS_MAX, BATCH_BYTES_MAX);
+    batches.into_iter().map(|keys| KeyImport { keys }).collect()
 }
 
 async fn validate(admin: AdminArgs, batches: &[KeyImport]) -> Result<KeysImported, CommandError> {
@@ -120,6 +104,7 @@ fn add(total: &mut KeysImported, batch: KeysImported) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn batches_stay_within_the_limits_of_a_request() {

@@ -6,20 +6,21 @@ use api::tenants::{CLOSE_PERIOD, ClosePeriod, ClosedQuotaPeriod, DryRunQuery, Pe
 use config::ids::QuotaName;
 
 use super::set::SettingArgs;
-use super::warn;
 use crate::command::client::{AdminArgs, print_reply, report_unconfirmed};
 use crate::command::error::CommandError;
 use crate::command::print::Format;
+use crate::command::usage::print_warnings;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ClosePeriodArgs {
     /// The tenant ID, as it appears in tokens.
     tenant: String,
-    /// An idempotency key, such as the ID of the billing system's event. Without it, repeating the tenant's last
-    /// `close-period` changes nothing for an hour.
+    /// An idempotency key, such as the ID of the billing system's event. Without it, repeating the tenant's
+    /// last `close-period` changes nothing for an hour.
     #[arg(long)]
     id: Option<String>,
-    /// Close the period of this quota. Can be repeated. Default: all monthly and yearly quotas whose key includes the tenant.
+    /// Close the period of this quota. Can be repeated. Default: all monthly and yearly quotas whose key
+    /// includes the tenant.
     #[arg(long = "quota", value_name = "QUOTA", value_parser = QuotaName::parse)]
     quotas: Vec<QuotaName>,
     #[command(flatten)]
@@ -39,7 +40,7 @@ impl ClosePeriodArgs {
 
         let reply =
             admin.change(&CLOSE_PERIOD.with(&DryRunQuery { dry_run }, &request).path(&tenant)).await?;
-        warn(&reply.value.warnings);
+        print_warnings(&reply.value.warnings);
         print_reply(format, &reply, |result| summary(&request, result, dry_run))?;
         Ok(report_unconfirmed(&reply.value.unconfirmed, "It may still bill requests to the closed period."))
     }

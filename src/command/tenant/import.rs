@@ -1,6 +1,7 @@
 //! `quorumgate tenant import`: validates a whole file, and then sends it in batches.
 //!
-//! YAML is also sent with `PATCH`, because an older node would ignore `dry_run` in a `POST` and make the change.
+//! YAML is also sent with `PATCH`, because an older node would ignore `dry_run` in a `POST` and make the
+//! change.
 
 use std::process::ExitCode;
 
@@ -11,14 +12,15 @@ use config::quota::Tenant;
 use config::tenants::{Columns, TenantFile};
 use gateway_io::note;
 use loader::input::Input;
-use serde_json::json;
 use state::tenants::{TenantRecord, TenantUpdate};
 
 use super::older_node::{self, UnsupportedFlag};
-use super::{IF_UNCONFIRMED, list, warn};
+use super::{IF_UNCONFIRMED, list};
+use crate::command::batches;
 use crate::command::client::{self, AdminArgs, CHANGE_TIMEOUT, print_value, report_unconfirmed};
 use crate::command::error::{CommandError, CommandFailure};
 use crate::command::print::{self, Format};
+use crate::command::usage::print_warnings;
 
 const BATCH_TENANTS_MAX: usize = 10_000;
 /// A node accepts bodies of up to 4 MiB.
@@ -50,16 +52,18 @@ pub(super) async fn run(
     if input.text.len() > FILE_BYTES_MAX {
         return Err(ImportError::FileTooLarge { name: input.name.clone(), len: input.text.len() }.into());
     }
+
     let active =
         client::send(admin.address, &GET_CONFIG.with_query(&RevisionQuery::default()), CHANGE_TIMEOUT).await;
     let active = active.map_err(ImportError::ConfigUnavailable)?.value;
     let active = config::gateway::parse(&active.0).map_err(|_| ImportError::ConfigUnsupported)?.value;
+
     let checked = config::tenants::parse_yaml_or_csv(&input.text, &active).map_err(|errors| {
         ImportError::Invalid { diagnostics: config::diagnostic::render(&input.name, &input.text, &errors) }
     })?;
     print::notice(&input.warnings);
     print::notice(&config::diagnostic::render(&input.name, &input.text, &checked.warnings));
-    warn(decomposed_ids(&checked.value.tenants).as_slice());
+    print_warnings(decomposed_ids(&checked.value.tenants).as_slice());
 
     let total = checked.value.tenants.len();
     let query = TenantsUpdateQuery { replace: checked.value.columns.is_none(), dry_run };
@@ -71,7 +75,7 @@ pub(super) async fn run(
             Ok(response) => add(&mut result, response),
             Err(source) if dry_run => return Err(source),
             Err(source) => {
-                warn(&result.warnings);
+                print_warnings(&result.warnings);
                 return Err(ImportError::Interrupted { set: result.set, total, source }.into());
             }
         }
@@ -79,7 +83,8 @@ pub(super) async fn run(
             note!("{} of {total}", result.set);
         }
     }
-    warn(&result.warnings);
+
+    print_warnings(&result.warnings);
     print_value(format, &result, |result| match dry_run {
         true => format!("Dry run: {} of {total} tenants would change.\n", result.changed),
         false => format!("Tenants imported: {total}\n"),
@@ -87,40 +92,24 @@ pub(super) async fn run(
     Ok(report_unconfirmed(&result.unconfirmed, IF_UNCONFIRMED))
 }
 
-/// A warning about IDs with combining accents, as macOS writes them. They look like the IDs in credentials, but rarely equal them.
+/// A warning about IDs with combining accents, as macOS writes them. They look like the IDs in credentials,
+/// but rarely equal them.
 fn decomposed_ids(tenants: &[Tenant]) -> Option<String> {
     let is_accent = |character| ('\u{300}'..='\u{36f}').contains(&character);
     let mut ids = tenants.iter().map(|tenant| tenant.id.as_str()).filter(|id| id.contains(is_accent));
     let first = ids.next()?;
     Some(format!(
-        "{} tenant ID(s), such as {first:?}, have an accent as a separate character. IDs are compared byte by byte, so convert the \
-         file to Unicode NFC unless the credentials use this form too.",
+        "{} tenant ID(s), such as {first:?}, have an accent as a separate character. IDs are compared byte \
+         by byte, so convert the file to Unicode NFC unless the credentials use this form too.",
         1 + ids.count()
     ))
 }
 
 fn batches(file: TenantFile) -> Vec<TenantPatches> {
     let columns = file.columns.unwrap_or_default();
-    let mut batches: Vec<TenantPatches> = Vec::new();
-    let mut batch_bytes = 0;
-    for tenant in file.tenants {
-        let id = tenant.id.to_string();
-        let patch = to_patch(tenant, &columns);
-        let bytes = json!([id, patch]).to_string().len();
-        match batches.last_mut() {
-            Some(batch)
-                if batch.tenants.len() < BATCH_TENANTS_MAX && batch_bytes + bytes <= BATCH_BYTES_MAX =>
-            {
-                batch.tenants.insert(id, patch);
-                batch_bytes += bytes;
-            }
-            _ => {
-                batches.push(TenantPatches::of_one(&id, patch));
-                batch_bytes = bytes;
-            }
-        }
-    }
-    batches
+    let patches = file.tenants.into_iter().map(|tenant| (tenant.id.to_string(), to_patch(tenant, &columns)));
+    let batches = batches::split(patches, BATCH_TENANTS_MAX, BATCH_BYTES_MAX);
+    batches.into_iter().map(|batch| TenantPatches { tenants: batch.into_iter().collect() }).collect()
 }
 
 /// An empty cell removes its setting.
@@ -152,6 +141,8 @@ async fn send(
     if query.dry_run {
         return Err(UnsupportedFlag("--dry-run").into());
     }
+
+    // An older node can only replace whole records, so the current settings are merged in here.
     if !query.replace {
         let mut current = list::fetch(admin, TenantQuery::default()).await?.tenants;
         for entry in &active.tenants {
@@ -180,6 +171,7 @@ fn add(total: &mut TenantsSet, batch: TenantsSet) {
 #[cfg(test)]
 mod tests {
     use config::ids::{QuotaName, TenantId};
+    use serde_json::json;
 
     use super::*;
 

@@ -1,4 +1,5 @@
-//! `quorumgate tenant list`. Its output can be imported, so everything that an import cannot set is in comments.
+//! `quorumgate tenant list`. Its output can be imported, so everything that an import cannot set is in
+//! comments.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;

@@ -1,4 +1,5 @@
-//! The fallback for a node that can only replace whole records: the CLI merges a change into the current settings.
+//! The fallback for a node that can only replace whole records: the CLI merges a change into the current
+//! settings.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,8 @@ pub(super) struct UnsupportedFlag(pub &'static str);
 
 impl CommandFailure for UnsupportedFlag {}
 
-/// Whether a `PATCH` failed because the node lacks the operation. Such a node rejects a large body before it checks the method.
+/// Whether a `PATCH` failed because the node lacks the operation. Such a node rejects a large body before it
+/// checks the method.
 pub(super) fn is_cause_of(error: &CommandError) -> bool {
     matches!(error.status(), Some(StatusCode::METHOD_NOT_ALLOWED | StatusCode::PAYLOAD_TOO_LARGE))
 }
@@ -30,14 +32,14 @@ pub(super) async fn replace(
     records: &TenantPatches,
 ) -> Result<Reply<TenantsSet>, CommandError> {
     note!(
-        "warning: the node runs an older version. It does not report removed settings, another billing anchor starts a new \
-         period, and a simultaneous change of the same tenant may be lost."
+        "warning: the node runs an older version. It does not report removed settings, another billing \
+         anchor starts a new period, and a simultaneous change of the same tenant may be lost."
     );
     admin.change(&SET_TENANTS.with(&DryRunQuery::default(), &records.to_import())).await
 }
 
-/// Adds the `current` settings that `patch` does not name. The node rejects limits for quotas that are not in `quotas`, or that have
-/// changed between a rate and an amount, so those are dropped.
+/// Adds the `current` settings that `patch` does not name. The node rejects limits for quotas that are not in
+/// `quotas`, or that have changed between a rate and an amount, so those are dropped.
 pub(super) fn merge(
     patch: &mut TenantPatch,
     current: &TenantSettings,

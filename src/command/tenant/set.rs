@@ -8,10 +8,11 @@ use config::ids::QuotaName;
 use config::yaml;
 
 use super::older_node::{self, UnsupportedFlag};
-use super::{IF_UNCONFIRMED, render, warn};
+use super::{IF_UNCONFIRMED, render};
 use crate::command::client::{self, AdminArgs, CHANGE_TIMEOUT, print_reply, report_unconfirmed};
 use crate::command::error::{CommandError, CommandFailure};
 use crate::command::print::Format;
+use crate::command::usage::print_warnings;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct SetArgs {
@@ -19,10 +20,12 @@ pub(super) struct SetArgs {
     tenant: String,
     #[command(flatten)]
     settings: SettingArgs,
-    /// Schedule the change for `period-end`, the end of the tenant's billing period, or for a time such as 2026-02-01T00:00Z.
+    /// Schedule the change for `period-end`, the end of the tenant's billing period, or for a time such as
+    /// 2026-02-01T00:00Z.
     #[arg(long, value_name = "WHEN")]
     at: Option<String>,
-    /// The quota whose period `--at period-end` follows. Default: a monthly or yearly quota, or else the one with the longest period.
+    /// The quota whose period `--at period-end` follows. Default: a monthly or yearly quota, or else the one
+    /// with the longest period.
     #[arg(long, value_name = "QUOTA", requires = "at", value_parser = QuotaName::parse)]
     period_of: Option<QuotaName>,
     /// Fail unless the tenant's settings have this version, which `tenant show` prints.
@@ -43,15 +46,18 @@ pub(super) struct SettingArgs {
     /// Remove the tenant's plan.
     #[arg(long, conflicts_with = "plan")]
     clear_plan: bool,
-    /// Override the limit of a quota, such as `monthly=50000`, `monthly={included: 10000, up_to: 50000}`, `per-tenant=500/s`,
-    /// `per-tenant={rate: 500/s, burst: 1000}` or `per-tenant=unlimited`. Can be repeated.
+    /// Override the limit of a quota, such as `monthly=50000`, `monthly={included: 10000, up_to: 50000}`,
+    /// `per-tenant=500/s`, `per-tenant={rate: 500/s, burst: 1000}` or `per-tenant=unlimited`. Can be
+    /// repeated.
     #[arg(long = "limit", value_name = "QUOTA=LIMIT")]
     limits: Vec<String>,
-    /// Remove the tenant's own limit for a quota, so that the plan's limit or the default applies. Can be repeated.
+    /// Remove the tenant's own limit for a quota, so that the plan's limit or the default applies. Can be
+    /// repeated.
     #[arg(long = "clear-limit", value_name = "QUOTA")]
     cleared_limits: Vec<String>,
-    /// Start the tenant's months and years at this date or time, such as 2026-01-31 or 2026-01-31T14:30Z. `none` starts them on the
-    /// 1st. The open period then ends when the new anchor next occurs. Only `close-period` resets its usage.
+    /// Start the tenant's months and years at this date or time, such as 2026-01-31 or 2026-01-31T14:30Z.
+    /// `none` starts them on the 1st. The open period then ends when the new anchor next occurs. Only
+    /// `close-period` resets its usage.
     #[arg(long, value_name = "DATE")]
     billing_anchor: Option<String>,
 }
@@ -65,8 +71,8 @@ pub enum SettingError {
     #[error("Quota {0} is given twice in --limit and --clear-limit.")]
     RepeatedLimit(String),
     #[error(
-        "Specify --plan, --limit or --billing-anchor, or remove a setting with --clear-plan or --clear-limit. To reset a tenant, use \
-         `quorumgate tenant remove`."
+        "Specify --plan, --limit or --billing-anchor, or remove a setting with --clear-plan or \
+         --clear-limit. To reset a tenant, use `quorumgate tenant remove`."
     )]
     NothingToSet,
 }
@@ -79,11 +85,14 @@ impl SetArgs {
         let mut patch = settings.to_patch()?;
         let query = TenantUpdateQuery { expected, at, period_of, dry_run };
         let get = GET_TENANT.call().path(&tenant);
+
         let reply = match admin.change(&UPDATE_TENANT.with(&query, &patch).path(&tenant)).await {
             Err(error) if older_node::is_cause_of(&error) => {
                 if query != TenantUpdateQuery::default() {
                     return Err(UnsupportedFlag("--expect-version, --at and --dry-run").into());
                 }
+
+                // An older node can only replace whole records, so the current settings are merged in here.
                 let before = client::send(admin.address, &get, CHANGE_TIMEOUT).await?.value;
                 let current = before.record.or(before.configured).unwrap_or_default();
                 older_node::merge(&mut patch, &current, &before.effective);
@@ -91,7 +100,8 @@ impl SetArgs {
             }
             reply => reply?,
         };
-        warn(&reply.value.warnings);
+
+        print_warnings(&reply.value.warnings);
         if dry_run {
             print_reply(format, &reply, |result| dry_run_summary(&tenant, result))?;
         } else {
