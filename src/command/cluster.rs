@@ -39,11 +39,13 @@ enum Action {
     Replace(replace::Replace),
     /// Show a node's view of the cluster. Exits with 1 if there is no quorum.
     Status(status::Status),
-    /// Check a node file, the voters or the applied configuration during a deployment. Exits with 1 if a check fails.
+    /// Check a node file, the voters or the applied configuration during a deployment. Exits with 1 if a
+    /// check fails.
     Verify(verify::Verify),
     /// Show the time that determines the periods of quotas, and the voters' clocks.
     Calendar(calendar::Calendar),
-    /// Write a consistent backup of the configuration, keys, tenants and usage while the cluster serves. Requires the owner role.
+    /// Write a consistent backup of the configuration, keys, tenants and usage while the cluster serves.
+    /// Requires the owner role.
     Backup(backup::Backup),
     /// Create a new cluster from a backup, in the empty data directory of a stopped node.
     ///

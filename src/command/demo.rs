@@ -41,16 +41,24 @@ pub struct Demo {
     /// The load to send.
     #[arg(long, value_name = "SCENARIO", default_value = "mixed")]
     scenario: Scenario,
-    /// Also check utilization, 503 responses and times, and send up to ten times the load. Needs an idle machine.
+    /// Also check utilization, 503 responses and times, and send up to ten times the load. Needs an idle
+    /// machine.
     #[arg(long)]
     strict: bool,
     /// The percentage of an ideal token bucket's admissions that each tenant must reach. Implies --strict.
-    #[arg(long, alias = "floor", value_name = "PERCENT", requires = "duration", value_parser = clap::value_parser!(u8).range(1..=99))]
+    #[arg(
+        long,
+        alias = "floor",
+        value_name = "PERCENT",
+        requires = "duration",
+        value_parser = clap::value_parser!(u8).range(1..=99)
+    )]
     min_utilization: Option<u8>,
     /// Kill a node with SIGKILL halfway through the load test, and restart it shortly afterwards.
     #[arg(long, value_name = "ROLE", requires = "duration")]
     kill: Option<Kill>,
-    /// Rehearse a rolling upgrade from this older binary to the running one. All nodes but the last are also rolled back once.
+    /// Rehearse a rolling upgrade from this older binary to the running one. All nodes but the last are also
+    /// rolled back once.
     #[arg(long, value_name = "BINARY", requires = "duration", conflicts_with = "kill")]
     upgrade_from: Option<PathBuf>,
     /// The number of nodes.
@@ -65,15 +73,19 @@ pub struct Demo {
 enum Scenario {
     /// Tenants above, at and below their limits, spread evenly and unevenly over the nodes.
     Mixed,
-    /// Limits with fewer tokens per second than nodes. Measures their utilization, and whether a node starves.
+    /// Limits with fewer tokens per second than nodes. Measures their utilization, and whether a node
+    /// starves.
     Tiny,
     /// Tenants whose traffic suddenly shifts to one node.
     Skew,
-    /// One tenant at 100 times its limit, or up to 1,000 times with --strict. Measures the effect on the Raft log and on other tenants.
+    /// One tenant at 100 times its limit, or up to 1,000 times with --strict. Measures the effect on the Raft
+    /// log and on other tenants.
     Overload,
-    /// A monthly quota is exhausted, the leader is killed and the plan is upgraded. Checks the bill. Takes no --duration.
+    /// A monthly quota is exhausted, the leader is killed and the plan is upgraded. Checks the bill. Takes
+    /// no --duration.
     Monthly,
-    /// With `quorum_loss`, all nodes but one are killed and the last one restarts. Checks the service and the bill. Takes no --duration.
+    /// With `quorum_loss`, all nodes but one are killed and the last one restarts. Checks the service and the
+    /// bill. Takes no --duration.
     Outage,
 }
 
@@ -108,7 +120,8 @@ impl Demo {
 
     pub async fn run(self) -> Result<ExitCode, CommandError> {
         self.validate()?;
-        // Each request in flight has a connection. If the limit stays too low, the verdict reports the failed connections.
+        // Each request in flight has a connection. If the limit stays too low, the verdict reports the failed
+        // connections.
         let _ = gateway_io::os::process::raise_descriptor_limit();
         let this = std::env::current_exe().map_err(CommandError::io("locate the running binary"))?;
         let old = self

@@ -24,7 +24,8 @@ pub struct Backup {
     /// Replace FILE if it exists, once the new backup is complete.
     #[arg(long)]
     force: bool,
-    /// Treat FILE as a directory: add a backup that is named after its time, and keep only this many backups of the cluster.
+    /// Treat FILE as a directory: add a backup that is named after its time, and keep only this many backups
+    /// of the cluster.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
     keep: Option<u16>,
     #[command(flatten)]
@@ -35,12 +36,16 @@ pub struct Backup {
 enum BackupFailure {
     #[error("{} already exists. Choose another name, or replace it with --force.", .0.display())]
     Exists(PathBuf),
-    #[error("{} is not a regular file. Name the file to write, or use --keep with a directory.", .0.display())]
+    #[error(
+        "{} is not a regular file. Name the file to write, or use --keep with a directory.",
+        .0.display()
+    )]
     NotFile(PathBuf),
     #[error("--keep needs an existing directory, but {} is none.", .0.display())]
     NotDirectory(PathBuf),
     #[error(
-        "Standard output is a terminal, which would damage the backup. Redirect it, and run this command without a TTY."
+        "Standard output is a terminal, which would damage the backup. Redirect it, and run this command \
+         without a TTY."
     )]
     Terminal,
     #[error("The download failed, so there is no new backup: {0}. Check the node's log, and try again.")]

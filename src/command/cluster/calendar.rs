@@ -10,7 +10,8 @@ use crate::command::print::{Format, date};
 
 #[derive(Debug, clap::Args)]
 pub struct Calendar {
-    /// Set a calendar that ran ahead back to the voters' clocks. Correct the clocks first. Requires the owner role.
+    /// Set a calendar that ran ahead back to the voters' clocks. Correct the clocks first. Requires the owner
+    /// role.
     #[arg(long)]
     set_back: bool,
     #[command(flatten)]

@@ -30,7 +30,8 @@ struct NodeErrors(Vec<CommandError>);
 impl CommandFailure for NodeErrors {}
 
 impl NodeList {
-    /// Prints every node's response; as JSON, in a list. If some nodes fail, prints the other responses and then fails.
+    /// Prints every node's response; as JSON, in a list. If some nodes fail, prints the other responses and
+    /// then fails.
     pub async fn show<R: Payload + DeserializeOwned>(
         &self,
         format: Format,

@@ -77,6 +77,7 @@ pub async fn run(
         Err(error) => return Err(error),
     };
     let id = started.id.ok_or(OperationError::MissingId)?;
+
     let mut membership =
         MembershipStatus { operation: started.operation, finished: started.finished, joining: None };
     let mut progress = ProgressPrinter::new(format);
@@ -86,9 +87,13 @@ pub async fn run(
             print::result(format, finished, "done\n")?;
             return Ok(ExitCode::SUCCESS);
         }
-        if let Some(operation) = membership.operation.as_ref().filter(|it| it.id == id && it.step.is_some()) {
+        if let Some(operation) = &membership.operation
+            && operation.id == id
+            && operation.step.is_some()
+        {
             progress.print(&describe(operation))?;
         }
+
         match client::send(node, &STATUS.call(), READ_TIMEOUT).await {
             Ok(status) => {
                 last_response = Instant::now();
@@ -99,6 +104,7 @@ pub async fn run(
             }
             Err(_) => {}
         }
+
         if Instant::now() >= deadline {
             return Err(OperationError::Timeout(timeout).into());
         }
@@ -106,7 +112,8 @@ pub async fn run(
     }
 }
 
-/// `None` while operation `id` has not finished. Nodes may have started other operations since, for example by joining.
+/// `None` while operation `id` has not finished. Nodes may have started other operations since, for example
+/// by joining.
 fn outcome(membership: &MembershipStatus, id: u64) -> Result<Option<&FinishedOperation>, OperationError> {
     if let Some(finished) = membership.finished.iter().find(|finished| finished.id == id) {
         return match &finished.result {

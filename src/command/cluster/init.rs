@@ -69,22 +69,28 @@ impl Init {
         // Read first, so that an invalid configuration does not leave an empty cluster behind.
         let overlays = OverlayArgs { overlays: self.overlays };
         let config = self.apply.map(|path| apply::read_configuration(&path, &overlays)).transpose()?;
+
+        // The node may still be starting.
         let deadline = Instant::now() + self.wait;
         while Instant::now() < deadline && client::send(node, &STATUS.call(), READ_TIMEOUT).await.is_err() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+
         let created = create(node, self.force, deadline).await?;
         if !created.unverified_peers.is_empty() {
             note!(
-                "warning: could not verify that these peers belong to no cluster: {}. If one does, there are now two clusters.",
+                "warning: could not verify that these peers belong to no cluster: {}. If one does, there are \
+                 now two clusters.",
                 created.unverified_peers.join(", ")
             );
         }
+
         let applied = match &config {
             Some(config) => Some(apply::apply(node, config, &apply::ChangeArgs::first()).await),
             None => None,
         };
         let applied = applied.transpose().map_err(InitError::NotApplied)?;
+
         let output = InitOutput { created, applied: applied.as_ref().map(|applied| &applied.reply.value) };
         let summary = applied.as_ref().map(|applied| format!("{}\n", applied.text)).unwrap_or_default();
         let text =
@@ -121,10 +127,16 @@ async fn create(
             },
         }
     };
+
+    wait_until_leader(node).await?;
+    Ok(created)
+}
+
+async fn wait_until_leader(node: AdminAddress) -> Result<(), CommandError> {
     let deadline = Instant::now() + READ_TIMEOUT;
     while Instant::now() < deadline {
         if client::send(node, &STATUS.call(), READ_TIMEOUT).await?.value.role == RaftRole::Leader {
-            return Ok(created);
+            return Ok(());
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

@@ -25,7 +25,8 @@ enum JoinError {
     #[error("The cluster refused to admit {node}: {reason}")]
     Refused { node: String, reason: String },
     #[error(
-        "The node did not join within {timeout:?}. Last state: {last}\nIt keeps trying; run this command again to follow it."
+        "The node did not join within {timeout:?}. Last state: {last}\nIt keeps trying; run this command \
+         again to follow it."
     )]
     Timeout { timeout: Duration, last: String },
 }
@@ -67,10 +68,15 @@ enum JoinProgress {
 
 fn progress(status: &Status) -> Result<JoinProgress, JoinError> {
     use JoinProgress::{Joined, Pending};
+
     let name = &status.node.name;
-    let operation =
-        status.membership.operation.as_ref().filter(|it| it.is_join_of(name) && it.step.is_some());
+    let operation = status
+        .membership
+        .operation
+        .as_ref()
+        .filter(|operation| operation.is_join_of(name) && operation.step.is_some());
     let is_non_voter = status.members.iter().any(|member| member.name == *name && member.non_voter);
+
     Ok(match (status.role, operation, &status.membership.joining) {
         (RaftRole::Leader, ..) => Joined(format!("{name} is a voter and the leader")),
         (_, Some(operation), _) => Pending(describe(operation)),
@@ -79,8 +85,8 @@ fn progress(status: &Status) -> Result<JoinProgress, JoinError> {
             Joined(format!("{name} is a non-voter"))
         }
         (RaftRole::Learner, _, None) if status.quorum => Joined(format!(
-            "{name} is a learner, because the cluster has the maximum number of voters. Promote it with `quorumgate cluster \
-             replace OLD {name}`."
+            "{name} is a learner, because the cluster has the maximum number of voters. Promote it with \
+             `quorumgate cluster replace OLD {name}`."
         )),
         (RaftRole::Candidate, _, None) => Pending(format!("{name} has been promoted, but has no quorum yet")),
         (.., Some(JoinState::Refused(reason))) => {

@@ -1,4 +1,5 @@
-//! `quorumgate cluster recover`: disaster recovery, which creates a new cluster from one data directory of the old one.
+//! `quorumgate cluster recover`: disaster recovery, which creates a new cluster from one data directory of
+//! the old one.
 
 use std::fs;
 use std::io::{self, Write};
@@ -32,12 +33,12 @@ pub struct Recover {
     config: PathBuf,
     #[command(flatten)]
     overlays: OverlayArgs,
-    /// Only show what the data directory holds. Run this on every surviving node, and recover the one with the highest last
-    /// entry: by term, then by index.
+    /// Only show what the data directory holds. Run this on every surviving node, and recover the one with
+    /// the highest last entry: by term, then by index.
     #[arg(long, conflicts_with = "confirmed")]
     inspect: bool,
-    /// Turn the data directory into a new single-node cluster, which the other nodes then join with empty data directories.
-    /// The old files are kept in a subdirectory.
+    /// Turn the data directory into a new single-node cluster, which the other nodes then join with empty
+    /// data directories. The old files are kept in a subdirectory.
     #[arg(long = "i-have-lost-the-majority")]
     confirmed: bool,
 }
@@ -47,10 +48,11 @@ enum RecoverError {
     #[error("The data directory {} does not exist, so there is nothing to recover.", .path.display())]
     NoDataDirectory { path: PathBuf },
     #[error(
-        "Recovery can lose data. If a majority of the nodes still have their disks, start those instead; a node with an empty \
-         data directory rejoins them.\nIf a majority of the disks is permanently lost, stop every node. On each surviving \
-         node, run\n  quorumgate cluster recover --config {config} --inspect\nThen, on the node with the highest last entry (by \
-         term, then by index), run\n  quorumgate cluster recover --config {config} --i-have-lost-the-majority"
+        "Recovery can lose data. If a majority of the nodes still have their disks, start those instead; a \
+         node with an empty data directory rejoins them.\nIf a majority of the disks is permanently lost, \
+         stop every node. On each surviving node, run\n  quorumgate cluster recover --config {config} \
+         --inspect\nThen, on the node with the highest last entry (by term, then by index), run\n  \
+         quorumgate cluster recover --config {config} --i-have-lost-the-majority"
     )]
     NotConfirmed { config: String },
     #[error("{}: {source}. Run this command again to complete the recovery.", .path.display())]
@@ -65,6 +67,7 @@ impl Recover {
         if !file.data.is_dir() {
             return Err(RecoverError::NoDataDirectory { path: file.data }.into());
         }
+
         if self.inspect {
             let inspection = cluster::recover::inspect(&real(), &file).await;
             let inspection = inspection.map_err(CommandError::other)?;
@@ -74,18 +77,21 @@ impl Recover {
         if !self.confirmed {
             return Err(RecoverError::NotConfirmed { config: self.config.display().to_string() }.into());
         }
+
         let staging = file.data.join(FOLDER);
         // Nothing is printed before the end, so that a closed pipe cannot interrupt the recovery.
-        let recovered =
-            if staging.join(IDENTITY).exists() { None } else { Some(prepare(&file, &staging).await?) };
+        let is_resumed = staging.join(IDENTITY).exists();
+        let recovered = if is_resumed { None } else { Some(prepare(&file, &staging).await?) };
+
         let world = real();
         let _lock = world.disk.lock(&file.data).map_err(CommandError::other)?;
         let backup = swap(&file.data, &staging)
             .map_err(|source| RecoverError::Interrupted { path: file.data.clone(), source })?;
+
         let output = RecoverOutput {
-            cluster_id: recovered.map(|it| hex(it.cluster_id)),
-            raft_id: recovered.map(|it| it.raft_id.0),
-            revision: recovered.map(|it| it.revision.0),
+            cluster_id: recovered.map(|recovered| hex(recovered.cluster_id)),
+            raft_id: recovered.map(|recovered| recovered.raft_id.0),
+            revision: recovered.map(|recovered| recovered.revision.0),
             backup: backup.display().to_string(),
         };
         print::result(format, &output, &render(&file, recovered, &output.backup))?;
@@ -109,7 +115,8 @@ fn render(file: &NodeFile, recovered: Option<Recovered>, backup: &str) -> String
     format!(
         "{result}\nOld files: {backup}\n\
          Next, start this node. Start the others with empty data directories; they join automatically.\n\
-         If another node has the file {JOURNAL}, keep only that file, so that its usage during the outage is billed too.\n\
+         If another node has the file {JOURNAL}, keep only that file, so that its usage during the outage is \
+         billed too.\n\
          Never start a node on another data directory of the old cluster again.\n"
     )
 }
@@ -191,7 +198,8 @@ impl InspectOutput {
     }
 }
 
-/// Writes the new cluster's files into the staging directory `staging`. The identity is written last, and marks them as complete.
+/// Writes the new cluster's files into the staging directory `staging`. The identity is written last, and
+/// marks them as complete.
 async fn prepare(file: &NodeFile, staging: &Path) -> Result<Recovered, CommandError> {
     create_staging_directory(&file.data, staging)
         .map_err(CommandError::io(format!("create {}", staging.display())))?;
@@ -212,8 +220,8 @@ fn create_staging_directory(data: &Path, staging: &Path) -> io::Result<()> {
     write(&staging.join(BACKUP_NAME), &format!("{BACKUP_PREFIX}{}", backups + 1))
 }
 
-/// Moves the old files to the backup directory and the new ones into their place. Resumable after a crash. The identity is moved
-/// last, and without it no node starts on the directory.
+/// Moves the old files to the backup directory and the new ones into their place. Resumable after a crash.
+/// The identity is moved last, and without it no node starts on the directory.
 fn swap(data: &Path, staging: &Path) -> io::Result<PathBuf> {
     let backup = data.join(backup_name(&staging.join(BACKUP_NAME))?);
     if !staging.join(BACKUP_DONE).exists() {
@@ -238,16 +246,16 @@ fn swap(data: &Path, staging: &Path) -> io::Result<PathBuf> {
     Ok(backup)
 }
 
-/// Reads the name of the backup directory. Any unexpected name is rejected, because it could name the data directory itself, or a path
-/// outside it.
+/// Reads the name of the backup directory. Any unexpected name is rejected, because it could name the data
+/// directory itself, or a path outside it.
 fn backup_name(path: &Path) -> io::Result<String> {
     let name = gateway_io::bounded_read::string(path)?;
     if name.strip_prefix(BACKUP_PREFIX).is_some_and(|number| number.parse::<u32>().is_ok()) {
         return Ok(name);
     }
     let text = format!(
-        "{} contains {name:?} instead of {BACKUP_PREFIX}NUMBER, so nothing was moved. Write into it the name of the \
-         subdirectory that holds the old files, or an unused name of that form",
+        "{} contains {name:?} instead of {BACKUP_PREFIX}NUMBER, so nothing was moved. Write into it the name \
+         of the subdirectory that holds the old files, or an unused name of that form",
         path.display()
     );
     Err(io::Error::new(io::ErrorKind::InvalidData, text))
@@ -311,8 +319,10 @@ mod tests {
             if done {
                 fill(&staging, &[(BACKUP_DONE, "")]);
             }
+
             // when it is run again
             swap(&data, &staging).expect("the swap succeeds");
+
             // then the new files are in place, and all old ones are in the backup
             for (name, text) in new {
                 assert_eq!(read(data.join(name)), text, "{backup} {done} {moved}");

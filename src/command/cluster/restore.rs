@@ -33,7 +33,8 @@ pub struct Restore {
     /// Only check that this version can restore the backup, and describe it.
     #[arg(long)]
     inspect: bool,
-    /// A data directory of the old cluster. List the changes to credentials, tenants and grants that the restore undoes.
+    /// A data directory of the old cluster. List the changes to credentials, tenants and grants that the
+    /// restore undoes.
     #[arg(long, value_name = "DIRECTORY")]
     compare: Option<PathBuf>,
     /// Restore even if a peer does not report whether it belongs to a cluster.
@@ -48,7 +49,11 @@ const LISTED_MAX: usize = 50;
 enum SourceError {
     #[error("Standard input is a terminal. Redirect the backup into this command, and run it without a TTY.")]
     Terminal,
-    #[error("{} is a directory. Name one of its backups, listed newest first:\n{}", .path.display(), .newest.join("\n"))]
+    #[error(
+        "{} is a directory. Name one of its backups, listed newest first:\n{}",
+        .path.display(),
+        .newest.join("\n")
+    )]
     Directory { path: PathBuf, newest: Vec<String> },
 }
 
@@ -74,10 +79,13 @@ struct RestoreOutput {
 
 impl Restore {
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
-        let config = self.config.as_ref().filter(|_| !self.inspect);
-        let node = config.map(|config| read_node_file(config, &self.overlays)).transpose()?;
+        let node = match &self.config {
+            Some(config) if !self.inspect => Some(read_node_file(config, &self.overlays)?),
+            _ => None,
+        };
         let decoded = read(&self.file)?;
         let backup = BackupSummary::new(&self.file, decoded.info.clone());
+
         let undone = match &self.compare {
             Some(data) => {
                 Some(undone::changes(decoded.state(), &decoded.read_later_state(&real(), data).await?))
@@ -85,17 +93,20 @@ impl Restore {
             None => None,
         };
         let losses = undone::describe(decoded.state(), undone.as_deref());
+
         let Some(node) = node else {
             let text = format!("The backup is intact.\n{}{losses}", backup.details());
             print::result(format, &InspectOutput { backup, undone }, &text)?;
             return Ok(ExitCode::SUCCESS);
         };
+
         let recovered = decoded.restore(&real(), &node, self.force).await?;
         let cluster_id = format!("{:032x}", recovered.cluster_id);
         let raft_id = recovered.raft_id.0;
         let text = format!(
             "{}Restored as cluster {cluster_id}. Only member: {} (Raft ID {raft_id})\n\
-             Next, start this node. Do not restore on the others: start them with empty data directories, and they join automatically.\n\
+             Next, start this node. Do not restore on the others: start them with empty data directories, \
+             and they join automatically.\n\
              {losses}",
             backup.details(),
             node.name,

@@ -71,14 +71,16 @@ fn render(status: &cluster::Status, nodes: &[NodeOverview]) -> String {
         Some(name) => format!("unknown (last: {name})"),
         None => "unknown".to_owned(),
     };
+    let is_non_voter =
+        status.members.iter().any(|member| member.non_voter && status.node.raft_id == Some(member.raft_id));
+    let role = if is_non_voter { "non-voter".to_owned() } else { status.role.to_string() };
+
     let mut out = String::new();
     let mut row = |label: &str, value: &str| out += &format!("{label:<9} {value}\n");
     row("cluster", status.node.cluster_id.as_deref().unwrap_or("-"));
-    let is_non_voter =
-        status.members.iter().any(|it| it.non_voter && status.node.raft_id == Some(it.raft_id));
-    let role = if is_non_voter { "non-voter".to_owned() } else { status.role.to_string() };
     row("node", &format!("{} ({role}), term {}", status.node.name, status.term));
     row("quorum", &quorum(status, nodes));
+
     if let Some(fault) = disk_fault(status) {
         row("disk", &format!("FAILED: {fault}"));
     }
@@ -91,13 +93,17 @@ fn render(status: &cluster::Status, nodes: &[NodeOverview]) -> String {
     if let Some(policy) = &status.quorum_loss {
         row("outage", &outage(policy));
     }
+
     row("leader", &leader);
     row("revision", &format!("{}{as_of}", status.revision));
     row("applied", &format!("{}{as_of}", status.applied_index));
     for member in &status.members {
         row("member", &member_row(status, member));
-        config_problems(member, status.revision).iter().for_each(|line| row("", line));
+        for line in &config_problems(member, status.revision) {
+            row("", line);
+        }
     }
+
     if let Some(operation) = &status.membership.operation {
         row("operation", &(describe(operation) + &as_of));
     }
@@ -125,19 +131,23 @@ fn quorum(status: &cluster::Status, nodes: &[NodeOverview]) -> String {
         Some(age_ms) if status.quorum => format!("yes, confirmed {} ago", age(age_ms)),
         _ if disk_fault(status).is_some() => "NO: this node cannot write to its disk".to_owned(),
         _ if has_expired => {
-            "NO: the other nodes reject this node's expired certificate; run `quorumgate pki --renew`".to_owned()
+            "NO: the other nodes reject this node's expired certificate; run `quorumgate pki --renew`"
+                .to_owned()
         }
         _ if status.role == RaftRole::None => match &status.membership.joining {
             Some(state) => format!("no: this node is joining a cluster: {state}"),
-            None => "no: this node is not a member of a cluster; create one with `quorumgate cluster init`, or list its nodes \
-                     as peers"
+            None => "no: this node is not a member of a cluster; create one with `quorumgate cluster init`, \
+                     or list its nodes as peers"
                 .to_owned(),
         },
         // The certificates of a cluster are usually issued together.
         _ if certificate_problem(status).is_some() => {
-            "NO: check that the other nodes are running, and that their certificates have not expired".to_owned()
+            "NO: check that the other nodes are running, and that their certificates have not expired"
+                .to_owned()
         }
-        Some(age_ms) => format!("NO: no majority has confirmed a leader for {}; start the missing nodes", age(age_ms)),
+        Some(age_ms) => {
+            format!("NO: no majority has confirmed a leader for {}; start the missing nodes", age(age_ms))
+        }
         None => "NO: no majority has confirmed a leader since this node started".to_owned(),
     }
 }
@@ -176,18 +186,22 @@ fn outage(policy: &QuorumLossStatus) -> String {
 }
 
 fn margin_warning(status: &cluster::Status) -> Option<String> {
+    if !status.quorum {
+        return None;
+    }
+
     let is_running = |member: &&MemberStatus| match member.silent_ms {
         Some(silent_ms) => silent_ms <= UNRESPONSIVE_AFTER_MS,
         None => member.is_reachable == Some(true),
     };
     let voters = status.members.iter().filter(|member| member.voter);
     quorum_margin::warning(voters.clone().filter(is_running).count(), voters.count())
-        .filter(|_| status.quorum)
 }
 
 fn member_row(status: &cluster::Status, member: &MemberStatus) -> String {
     let MemberStatus { name, raft_id, address, .. } = member;
     let is_self = status.node.raft_id == Some(*raft_id);
+
     let mut notes = Vec::new();
     // Only a leader reports these. Without a quorum it knows whom it hears from, but not whose log is ahead.
     match (member.silent_ms, member.lag) {
@@ -204,6 +218,7 @@ fn member_row(status: &cluster::Status, member: &MemberStatus) -> String {
     if status.leader.as_ref().is_some_and(|leader| leader.raft_id == *raft_id) {
         notes.push("leader".to_owned());
     }
+
     let kind = match member {
         MemberStatus { voter: true, .. } => "voter",
         MemberStatus { non_voter: true, .. } => "non-voter",

@@ -30,9 +30,15 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 #[command(group = clap::ArgGroup::new("check").required(true).multiple(true))]
 pub struct Verify {
     /// The health listener of a node, which needs `metrics: true`. Every address of the host is queried.
-    #[arg(long, value_name = "HOST:PORT", value_parser = config::node::parse_host_port, required_unless_present = "node_file")]
+    #[arg(
+        long,
+        value_name = "HOST:PORT",
+        value_parser = config::node::parse_host_port,
+        required_unless_present = "node_file"
+    )]
     health: Option<String>,
-    /// Fail if the cluster has a voter that is not in this comma-separated list. Passes if no member responds.
+    /// Fail if the cluster has a voter that is not in this comma-separated list. Passes if no member
+    /// responds.
     #[arg(long, value_name = "NODES", value_delimiter = ',', value_parser = node_name, group = "check")]
     voters: Vec<NodeName>,
     /// Fail unless `apply --if-changed` has last applied this gateway configuration.
@@ -41,10 +47,17 @@ pub struct Verify {
     /// Fail if turning the Kubernetes controller on or off would remove routes, or unless it is connected.
     #[arg(long, value_name = "CHECK", group = "check")]
     controller: Option<ControllerCheck>,
-    /// Instead of querying a cluster, fail if this node configuration is invalid. Unlike `check`, this needs no certificates.
-    #[arg(long, value_name = "FILE", group = "check", conflicts_with_all = ["health", "voters", "applied", "controller", "overlays"])]
+    /// Instead of querying a cluster, fail if this node configuration is invalid. Unlike `check`, this needs
+    /// no certificates.
+    #[arg(
+        long,
+        value_name = "FILE",
+        group = "check",
+        conflicts_with_all = ["health", "voters", "applied", "controller", "overlays"]
+    )]
     node_file: Option<PathBuf>,
-    /// A variable of --node-file that the deployment may create later. While it is unset, it is no error. Repeatable.
+    /// A variable of --node-file that the deployment may create later. While it is unset, it is no error.
+    /// Repeatable.
     #[arg(long = "optional-variable", value_name = "NAME", requires = "node_file")]
     optional_variables: Vec<String>,
     #[command(flatten)]
@@ -109,29 +122,31 @@ fn evaluate(rollout: Option<Rollout>, voters: &[NodeName], content_id: Option<&s
         let message = "No member of a cluster responded, so nothing was verified.".to_owned();
         return Verdict { passed: content_id.is_none(), message };
     };
+
     let is_listed = |name: &&String| voters.is_empty() || voters.iter().any(|voter| voter.as_str() == *name);
     let unlisted: BTreeSet<&String> = rollout.voters.iter().filter(|name| !is_listed(name)).collect();
     if !unlisted.is_empty() {
         let commands: String =
             unlisted.iter().map(|name| format!("\n  quorumgate cluster leave {name}")).collect();
         let message = format!(
-            "The cluster has voters that are not listed. A stopped voter still counts towards the quorum, so remove them first. \
-             Run this on a voter that stays:{commands}"
+            "The cluster has voters that are not listed. A stopped voter still counts towards the quorum, so \
+             remove them first. Run this on a voter that stays:{commands}"
         );
         return Verdict { passed: false, message };
     }
+
     if content_id.is_some() && rollout.content_id.as_deref() != content_id {
-        let message = match rollout.quorum {
-            true if rollout.controller.is_some() => {
-                "The configuration has not been applied. The controller's log has the reason."
-            }
-            true => {
-                "The configuration has not been applied. The output of `quorumgate apply --if-changed` has the reason."
-            }
-            false => "The configuration has not been applied, and the cluster has no quorum.",
+        let message = if !rollout.quorum {
+            "The configuration has not been applied, and the cluster has no quorum."
+        } else if rollout.controller.is_some() {
+            "The configuration has not been applied. The controller's log has the reason."
+        } else {
+            "The configuration has not been applied. The output of `quorumgate apply --if-changed` has the \
+             reason."
         };
         return Verdict { passed: false, message: message.to_owned() };
     }
+
     let message = format!("Verified: revision {}, voters {}.", rollout.revision, rollout.voters.join(", "));
     Verdict { passed: true, message }
 }

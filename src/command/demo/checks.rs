@@ -43,7 +43,8 @@ impl Checks {
     }
 }
 
-/// Breaks `text` between words into lines of at most [`COLUMNS_MAX`]. The first starts with `prefix`, and the others are indented as far.
+/// Breaks `text` between words into lines of at most [`COLUMNS_MAX`]. The first starts with `prefix`, and the
+/// others are indented as far.
 pub fn wrap(prefix: &str, text: &str) -> String {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split_whitespace() {

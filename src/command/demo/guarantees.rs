@@ -1,4 +1,5 @@
-//! The checks of every load test. They hold on a machine of any speed, because a slow cluster admits fewer requests, never more.
+//! The checks of every load test. They hold on a machine of any speed, because a slow cluster admits fewer
+//! requests, never more.
 
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use super::oracle::{check_bound, stamps};
 use super::workloads::{CLIENT_QUOTA, PER_CLIENT, TenantLoad, UNAUTHORIZED};
 use crate::command::echo::Recorded;
 
-/// Compares what the clients saw, `sent`, with what reached the upstream, `recorded`. The load began at `start_ns`.
+/// Compares what the clients saw, `sent`, with what reached the upstream, `recorded`. The load began at
+/// `start_ns`.
 pub fn check(tenants: &[TenantLoad], sent: &[RequestResult], recorded: &Recorded, start_ns: u64) -> Checks {
     let mut excesses = Vec::new();
     let mut uncharged = Vec::new();
@@ -50,7 +52,8 @@ pub fn check(tenants: &[TenantLoad], sent: &[RequestResult], recorded: &Recorded
     checks
 }
 
-/// Whether the tenant was served a whole burst, sent more than its limit, and got 429. Only such a tenant tests the bound.
+/// Whether the tenant was served a whole burst, sent more than its limit, and got 429. Only such a tenant
+/// tests the bound.
 fn has_reached_limit(tenant: &TenantLoad, requests: &[&RequestResult]) -> bool {
     let tally = Tally::of(requests.iter().copied());
     let arrivals: Vec<(u64, u64)> = requests.iter().map(|request| (request.sent_ns, 1)).collect();
@@ -58,7 +61,8 @@ fn has_reached_limit(tenant: &TenantLoad, requests: &[&RequestResult]) -> bool {
     tally.served as u64 >= tenant.limit.burst && has_sent_too_much && tally.rate_limited > 0
 }
 
-/// An error that a slow machine does not explain, with its node and its time on the clock of the progress lines.
+/// An error that a slow machine does not explain, with its node and its time on the clock of the progress
+/// lines.
 fn describe_error(tenant: &TenantLoad, request: &RequestResult, start_ns: u64) -> Option<String> {
     let error = match &request.outcome {
         Outcome::Failed(error) => error.trim_end(),

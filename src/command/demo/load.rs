@@ -53,8 +53,8 @@ impl Target {
         self.idle.lock().clear();
     }
 
-    /// Removes the node from rotation before a graceful shutdown, and waits for its requests. On a busy machine, one of them could
-    /// otherwise connect after the node has closed its port.
+    /// Removes the node from rotation before a graceful shutdown, and waits for its requests. On a busy
+    /// machine, one of them could otherwise connect after the node has closed its port.
     pub async fn drain(&self) {
         self.up.store(false, Ordering::SeqCst);
         self.wait_for_responses().await;
@@ -207,7 +207,8 @@ impl Load {
         evaluate(&self.sent.lock())
     }
 
-    /// Waits for the last responses. Returns all requests, and how many were not sent because too many were in flight.
+    /// Waits for the last responses. Returns all requests, and how many were not sent because too many were
+    /// in flight.
     pub async fn finish(self) -> (Vec<RequestResult>, u64) {
         for task in self.tasks {
             // Senders do not return errors. If one panics, requests are missing.
@@ -235,6 +236,7 @@ impl Sender {
         let start = Instant::now();
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+
         let mut number = 0;
         while start.elapsed() < *duration.lock() {
             ticks.tick().await;
@@ -242,43 +244,43 @@ impl Sender {
             while number * 1000 < at_ms * self.tenant.offered_per_s {
                 let first = self.tenant.spread.pick(number, at_ms, self.targets.len());
                 number += 1;
-                // Read the kill count before sending: on a busy machine, the node may be killed before the
-                // task runs.
-                let chosen =
-                    (0..self.targets.len()).map(|k| (first + k) % self.targets.len()).find_map(|node| {
-                        let target = &self.targets[node];
-                        let kills = target.kills.load(Ordering::SeqCst);
-                        target.up.load(Ordering::SeqCst).then_some((node, kills))
-                    });
-                let Some((node, kills)) = chosen else { continue };
+
+                let Some((node, kills)) = self.next_running_node(first) else { continue };
                 if self.targets[node].in_flight.fetch_add(1, Ordering::SeqCst) >= IN_FLIGHT_MAX {
                     self.targets[node].in_flight.fetch_sub(1, Ordering::SeqCst);
                     self.skipped.fetch_add(1, Ordering::SeqCst);
                     continue;
                 }
-                let sender = self.clone();
-                tokio::spawn(async move {
-                    let target = &sender.targets[node];
-                    let sent_ns = boot_ns();
-                    let exchange = exchange(target, sender.tenant.path, &sender.authorization);
-                    let outcome = match tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await {
-                        Ok(Ok(outcome)) => outcome,
-                        _ if target.kills.load(Ordering::SeqCst) != kills => Outcome::LostWithNode,
-                        Ok(Err(error)) => Outcome::Failed(error.to_string()),
-                        Err(_) => Outcome::Stalled,
-                    };
-                    let sent = RequestResult {
-                        tenant: sender.index,
-                        node,
-                        sent_ns,
-                        responded_ns: boot_ns(),
-                        outcome,
-                    };
-                    sender.sent.lock().push(sent);
-                    target.in_flight.fetch_sub(1, Ordering::SeqCst);
-                });
+                tokio::spawn(self.clone().send(node, kills));
             }
         }
+    }
+
+    /// The first running node, starting at `first`, and how often it has been killed. The count is read
+    /// before sending: on a busy machine, the node may be killed before the request's task runs.
+    fn next_running_node(&self, first: usize) -> Option<(usize, u64)> {
+        (0..self.targets.len()).map(|offset| (first + offset) % self.targets.len()).find_map(|node| {
+            let target = &self.targets[node];
+            let kills = target.kills.load(Ordering::SeqCst);
+            target.up.load(Ordering::SeqCst).then_some((node, kills))
+        })
+    }
+
+    /// Sends one request, which `in_flight` already counts, and records its result.
+    async fn send(self, node: usize, kills: u64) {
+        let target = &self.targets[node];
+        let sent_ns = boot_ns();
+        let exchange = exchange(target, self.tenant.path, &self.authorization);
+        let outcome = match tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await {
+            Ok(Ok(outcome)) => outcome,
+            _ if target.kills.load(Ordering::SeqCst) != kills => Outcome::LostWithNode,
+            Ok(Err(error)) => Outcome::Failed(error.to_string()),
+            Err(_) => Outcome::Stalled,
+        };
+
+        let result = RequestResult { tenant: self.index, node, sent_ns, responded_ns: boot_ns(), outcome };
+        self.sent.lock().push(result);
+        target.in_flight.fetch_sub(1, Ordering::SeqCst);
     }
 }
 

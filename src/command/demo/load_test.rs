@@ -39,8 +39,8 @@ pub enum Event<'a> {
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Sends `workload` to the cluster for `duration`, while `event` happens. If the cluster needs longer to recover from the event, the
-/// load continues.
+/// Sends `workload` to the cluster for `duration`, while `event` happens. If the cluster needs longer to
+/// recover from the event, the load continues.
 ///
 /// # Errors
 /// If the load could not be sent. A violated invariant is part of the verdict, not an error.
@@ -69,6 +69,7 @@ pub async fn run(
         failover: None,
         recoveries: Vec::new(),
     };
+
     match event {
         Event::None => {}
         Event::Kill(kill, program) => {
@@ -84,6 +85,7 @@ pub async fn run(
                 .await?;
         }
     }
+
     let duration = duration.max(test.start.elapsed());
     test.load.set_duration(duration);
     test.run_until(duration).await?;
@@ -92,6 +94,7 @@ pub async fn run(
     for node in &cluster.nodes {
         test.waits.scrape(node).await;
     }
+
     let observed = Observations {
         workload,
         nodes,
@@ -174,7 +177,8 @@ impl LoadTest {
         Ok(())
     }
 
-    /// Waits until `elapsed` after the start, and prints the totals at each multiple of [`PROGRESS_INTERVAL`].
+    /// Waits until `elapsed` after the start, and prints the totals at each multiple of
+    /// [`PROGRESS_INTERVAL`].
     async fn run_until(&self, elapsed: Duration) -> Result<(), CommandError> {
         loop {
             let next_s = (self.start.elapsed().as_secs() + 1).next_multiple_of(PROGRESS_INTERVAL.as_secs());

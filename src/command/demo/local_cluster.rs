@@ -16,7 +16,8 @@ use crate::command::error::CommandError;
 use crate::command::probe;
 use crate::command::token::SigningError;
 
-/// The longest wait for one event, such as an election or the start of a node. Only a broken cluster needs that long.
+/// The longest wait for one event, such as an election or the start of a node. Only a broken cluster needs
+/// that long.
 pub const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval at which the demo checks for such an event.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -100,7 +101,8 @@ pub struct LocalCluster {
 const SECRET: &str = "a-demo-secret-that-protects-nothing-at-all";
 
 impl LocalCluster {
-    /// Starts the upstream and `count` nodes that run `program`. The first node bootstraps the cluster, and the others join it.
+    /// Starts the upstream and `count` nodes that run `program`. The first node bootstraps the cluster, and
+    /// the others join it.
     pub async fn start(count: usize, gateway: &str, program: &Path) -> Result<Self, CommandError> {
         let folder = tempfile::Builder::new()
             .prefix("quorumgate-demo-")
@@ -184,10 +186,12 @@ impl LocalCluster {
         let node = &mut self.nodes[index];
         let name = node.name.clone();
         let Some(child) = &mut node.child else { return Ok(()) };
+
         if let Some(pid) = i32::try_from(child.id()).ok().and_then(rustix::process::Pid::from_raw) {
             let signalled = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
             signalled.map_err(std::io::Error::from).map_err(CommandError::io(format!("stop {name}")))?;
         }
+
         while Instant::now() < deadline {
             match child.try_wait().map_err(CommandError::io(format!("wait for {name}")))? {
                 Some(status) if status.success() => {
@@ -288,8 +292,8 @@ fn loopback(port: u16) -> SocketAddr {
 /// Ports that were free a moment ago. They lie below the ephemeral range, because a restarted node must get
 /// the same ports.
 ///
-/// A TCP port is unbound while its node is down. Each is therefore claimed by binding the UDP port of the same number, which
-/// other demos and the end-to-end tests respect.
+/// A TCP port is unbound while its node is down. Each is therefore claimed by binding the UDP port of the
+/// same number, which other demos and the end-to-end tests respect.
 fn claim_ports(count: usize) -> Result<(Vec<u16>, Vec<UdpSocket>), DemoError> {
     // Five nodes need 15 ports, so demos with adjacent process IDs start 16 ports apart.
     let first = 12_000 + u16::try_from(std::process::id() % 625 * 16).unwrap_or(0);

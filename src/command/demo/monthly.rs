@@ -1,5 +1,5 @@
-//! The monthly scenario: a customer exhausts a monthly quota, the leader is killed, the plan is upgraded, and the bill is compared
-//! with what the clients counted.
+//! The monthly scenario: a customer exhausts a monthly quota, the leader is killed, the plan is upgraded, and
+//! the bill is compared with what the clients counted.
 
 use std::path::Path;
 
@@ -37,7 +37,8 @@ pub fn gateway_configuration(today: &str) -> String {
         "upstreams:
   echo: {{endpoints: [\"http://@UPSTREAM@\"], connect_timeout: 60s, response_timeout: 60s}}
 issuers:
-  dev: {{issuer: quorumgate-dev, audiences: [quorumgate], keys: [{{kid: dev, algorithm: HS256, secret: {{file: dev.secret}}}}]}}
+  dev: {{issuer: quorumgate-dev, audiences: [quorumgate], keys: [{{kid: dev, algorithm: HS256, secret: \
+     {{file: dev.secret}}}}]}}
 quotas:
   monthly: {{key: tenant, limit: 0, period: month}}
 plans:
@@ -62,7 +63,8 @@ struct MonthlyVerdict {
 }
 
 impl MonthlyVerdict {
-    /// A node that stalls for long loses its draw as if it had crashed, so only `--strict` bounds what is lost.
+    /// A node that stalls for long loses its draw as if it had crashed, so only `--strict` bounds what is
+    /// lost.
     fn checks(&self, is_strict: bool) -> Checks {
         let &Self { served_on_free, lost_on_free, served_after_kill, served_on_gold, .. } = self;
         let served = served_on_free + served_after_kill + served_on_gold;
@@ -129,7 +131,8 @@ pub async fn run(
         .checks(is_strict))
 }
 
-/// Sends requests to all running nodes in parallel, until each client gets `quota-exhausted`. Returns how many were served.
+/// Sends requests to all running nodes in parallel, until each client gets `quota-exhausted`. Returns how
+/// many were served.
 async fn exhaust(cluster: &LocalCluster) -> Result<u64, CommandError> {
     let authorization = format!("Bearer {}", local_cluster::token(TENANT, "demo")?);
     let nodes = cluster.nodes.iter().filter(|node| node.is_up());

@@ -27,8 +27,8 @@ pub fn stamps(recorded: &Recorded, quota: &str, tenant: &str) -> Vec<(u64, u64)>
     requests.flat_map(|(_, stamps)| stamps.iter().copied()).collect()
 }
 
-/// Compares `admissions` (instant in ns, cost in tokens; any order) with the bound for `limit`, which includes the clock
-/// error.
+/// Compares `admissions` (instant in ns, cost in tokens; any order) with the bound for `limit`, which
+/// includes the clock error.
 pub fn check_bound(limit: Limit, admissions: &[(u64, u64)]) -> BoundCheck {
     let mut sorted = admissions.to_vec();
     sorted.sort_unstable();
@@ -48,9 +48,9 @@ pub fn check_bound(limit: Limit, admissions: &[(u64, u64)]) -> BoundCheck {
 
 /// The most tokens that the bound allows for these requests (instant in ns, equal costs), from `from_ns` on.
 ///
-/// An ideal bucket decides on each admitted request at the instant of its admission, because a request that waited can be paid by
-/// tokens that were refilled meanwhile. It starts with what the cluster had left at `from_ns`. So the cluster admits more than
-/// this only if it exceeds the bound.
+/// An ideal bucket decides on each admitted request at the instant of its admission, because a request that
+/// waited can be paid by tokens that were refilled meanwhile. It starts with what the cluster had left at
+/// `from_ns`. So the cluster admits more than this only if it exceeds the bound.
 pub fn perfect_admits(limit: Limit, admitted: &[(u64, u64)], rejected: &[(u64, u64)], from_ns: u64) -> u64 {
     let rejected = rejected.iter().filter(|(at_ns, _)| *at_ns >= from_ns);
     let mut sorted: Vec<_> = admitted.iter().chain(rejected).collect();

@@ -1,5 +1,5 @@
-//! The outage scenario: all nodes but one are killed, the last one restarts, and afterwards the bill is compared with what the client
-//! counted.
+//! The outage scenario: all nodes but one are killed, the last one restarts, and afterwards the bill is
+//! compared with what the client counted.
 
 use std::path::Path;
 use std::time::Duration;

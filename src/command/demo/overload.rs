@@ -1,5 +1,5 @@
-//! The overload scenario: one tenant sends 100 times its limit, or up to 1,000 times with `--strict`, while others stay within theirs.
-//! Measures the effect on the Raft log and on those tenants.
+//! The overload scenario: one tenant sends 100 times its limit, or up to 1,000 times with `--strict`, while
+//! others stay within theirs. Measures the effect on the Raft log and on those tenants.
 //!
 //! Three phases alternate, so that other load on this machine affects all of them:
 //!
@@ -9,9 +9,10 @@
 //! | `forbidden` | its limit | as many requests as in `overload`, to a route whose scope they lack (403) |
 //! | `overload` | far more | |
 //!
-//! Log growth in `overload` is compared with the higher of the other two phases, which differ only by noise. Latency is compared
-//! with `forbidden`, because nodes, upstream and clients share one machine, where any flood costs CPU time. A 403 costs the same as
-//! a 429 up to the quota step (head, route, token), so the remaining difference is due to the quota.
+//! Log growth in `overload` is compared with the higher of the other two phases, which differ only by noise.
+//! Latency is compared with `forbidden`, because nodes, upstream and clients share one machine, where any
+//! flood costs CPU time. A 403 costs the same as a 429 up to the quota step (head, route, token), so the
+//! remaining difference is due to the quota.
 
 use std::sync::Arc;
 use std::time::Duration;

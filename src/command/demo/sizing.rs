@@ -1,10 +1,12 @@
 //! Sizes the demo's load.
 //!
-//! Nodes, upstream and clients share one machine, which may be busy, and `cargo run` does not optimize them. A load that they
-//! cannot serve would measure the CPU instead of the quotas. So the demo divides the limits and the request rates by the same number:
-//! by [`LIGHT`], or with `--strict` by the smallest number that one node's measured throughput allows.
+//! Nodes, upstream and clients share one machine, which may be busy, and `cargo run` does not optimize them.
+//! A load that they cannot serve would measure the CPU instead of the quotas. So the demo divides the limits
+//! and the request rates by the same number: by [`LIGHT`], or with `--strict` by the smallest number that one
+//! node's measured throughput allows.
 //!
-//! The throughput of all nodes together would leave no reserve: while one node restarts, the next gets 80 % of an upgrade's load.
+//! The throughput of all nodes together would leave no reserve: while one node restarts, the next gets 80 %
+//! of an upgrade's load.
 
 use std::time::Duration;
 
@@ -20,7 +22,8 @@ use crate::command::error::CommandError;
 
 const MEASURE_FOR: Duration = Duration::from_secs(2);
 const CONNECTIONS: usize = 12;
-/// The load may use a third of the measured throughput. The rest is for lease traffic, elections and restarts.
+/// The load may use a third of the measured throughput. The rest is for lease traffic, elections and
+/// restarts.
 const HEADROOM: u64 = 3;
 /// The divisor of the default load.
 pub const LIGHT: u64 = 10;
@@ -38,14 +41,16 @@ pub async fn divisor(cluster: &LocalCluster, tenants: &[TenantLoad]) -> Result<u
     Ok(divisor)
 }
 
-/// Measures again after a failed test, and warns if the node has too little reserve for the load of `tenants`.
+/// Measures again after a failed test, and warns if the node has too little reserve for the load of
+/// `tenants`.
 pub async fn warn_if_too_slow(cluster: &LocalCluster, tenants: &[TenantLoad]) -> Result<(), CommandError> {
     let served_per_s = measure_throughput(cluster).await?;
     let needed_per_s = HEADROOM * tenants.iter().map(|tenant| tenant.offered_per_s).sum::<u64>();
     // A node that serves nothing is broken, not slow.
     if served_per_s > 0 && served_per_s < needed_per_s {
         say!(
-            "After the test, one node serves {served_per_s} requests per second, but this load needs {needed_per_s}.\n\
+            "After the test, one node serves {served_per_s} requests per second, but this load needs \
+             {needed_per_s}.\n\
              If other programs use the CPU, stop them and run the demo again."
         );
     }

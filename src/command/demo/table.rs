@@ -16,7 +16,8 @@ use crate::command::{print, probe};
 const EVERY: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Shows the table until Ctrl-C: redrawn in place on a terminal, a block of plain lines every ten seconds elsewhere.
+/// Shows the table until Ctrl-C: redrawn in place on a terminal, a block of plain lines every ten seconds
+/// elsewhere.
 ///
 /// # Errors
 /// If signal handlers cannot be installed, or standard output is closed.

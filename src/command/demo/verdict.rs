@@ -1,5 +1,5 @@
-//! Evaluates a load test. Utilization, 503 responses and the failover time depend on the machine, so they are figures, and checks only
-//! with `--strict`.
+//! Evaluates a load test. Utilization, 503 responses and the failover time depend on the machine, so they are
+//! figures, and checks only with `--strict`.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -144,7 +144,8 @@ impl<'a> Row<'a> {
         let stamps = stamps(observed.recorded, tenant.quota, tenant.name);
         let from_ns = observed.start_ns + ns(observed.workload.counted_from);
 
-        // A request that was lost with a killed node may never have reached a bucket, so it counts only if it has a stamp.
+        // A request that was lost with a killed node may never have reached a bucket, so it counts only if it
+        // has a stamp.
         let rejected =
             requests.iter().filter(|sent| !matches!(sent.outcome, Outcome::Served | Outcome::LostWithNode));
         let rejected: Vec<(u64, u64)> = rejected.map(|sent| (sent.sent_ns, 1)).collect();
@@ -160,7 +161,8 @@ impl<'a> Row<'a> {
 
     fn low_utilization(&self, observed: &Observations<'_>) -> Option<String> {
         let TenantLoad { name, limit, .. } = *self.tenant;
-        // The comparison is exact to one token. After a 429, a tenant can get another while each node still holds two.
+        // The comparison is exact to one token. After a 429, a tenant can get another while each node still
+        // holds two.
         let held =
             if self.tally.rate_limited > 0 { (2 * observed.nodes as u64).min(limit.burst / 2) } else { 0 };
         let floor = floor_per_mille(observed, limit);

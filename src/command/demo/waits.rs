@@ -18,7 +18,8 @@ pub struct Waits {
 }
 
 impl Waits {
-    /// Adds a node's counters. They restart with its process, so scrape each process once, just before it is stopped.
+    /// Adds a node's counters. They restart with its process, so scrape each process once, just before it is
+    /// stopped.
     pub async fn scrape(&mut self, node: &DemoNode) {
         match probe::metrics(node.admin, SCRAPE_TIMEOUT).await {
             Ok(metrics) => self.add(&metrics),

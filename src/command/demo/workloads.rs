@@ -63,8 +63,8 @@ pub struct TenantLoad {
 }
 
 impl TenantLoad {
-    /// The same tenant with a lighter load. A small limit stays, because its smallness is what it tests. If its tenant floods the
-    /// gateway, only the flood is divided.
+    /// The same tenant with a lighter load. A small limit stays, because its smallness is what it tests. If
+    /// its tenant floods the gateway, only the flood is divided.
     pub fn divided_by(self, divisor: u64) -> Self {
         let Limit { tokens, per_ns, burst } = self.limit;
         let offered_per_s = self.offered_per_s / divisor;
@@ -203,7 +203,8 @@ pub const WARM_UP: &str = "warm-up";
 
 /// The quota of most tenants.
 pub const QUOTA: &str = "per-tenant";
-/// The quota of a tenant that stays within a limit per minute. It is separate because waits are counted by quota.
+/// The quota of a tenant that stays within a limit per minute. It is separate because waits are counted by
+/// quota.
 const MINUTE_QUOTA: &str = "per-minute";
 
 /// Every request is also charged to this quota.
@@ -218,6 +219,7 @@ pub fn gateway_configuration(tenants: &[TenantLoad], wait: &str) -> String {
         .iter()
         .map(|tenant| format!("  {}: {{limits: {{{}: {}}}}}\n", tenant.name, tenant.quota, tenant.limit))
         .collect();
+
     format!(
         "upstreams:
   echo: {{endpoints: [\"http://@UPSTREAM@\"], connect_timeout: 60s, response_timeout: 60s}}
@@ -234,11 +236,15 @@ quotas:
   {WARM_UP}: {{key: tenant, limit: 1000000/s}}
 tenants:
 {tenants}routes:
-  - {{name: orders, match: {{path: /orders}}, upstream: echo, access: {{issuers: [dev], scopes: [\"orders:read\"], tell_upstream: {{{TENANT}: tenant}}}}, quotas: [{QUOTA}, {CLIENT_QUOTA}]}}
-  - {{name: reports, match: {{path: /reports}}, upstream: echo, access: {{issuers: [dev], scopes: [\"reports:read\"], tell_upstream: {{{TENANT}: tenant}}}}, quotas: [{MINUTE_QUOTA}, {CLIENT_QUOTA}]}}
-  - {{name: locked, match: {{path: /locked}}, upstream: echo, access: {{issuers: [dev], scopes: [\"never:granted\"]}}, quotas: [{QUOTA}, {CLIENT_QUOTA}]}}
+  - {{name: orders, match: {{path: /orders}}, upstream: echo, access: {{issuers: [dev], \
+     scopes: [\"orders:read\"], tell_upstream: {{{TENANT}: tenant}}}}, quotas: [{QUOTA}, {CLIENT_QUOTA}]}}
+  - {{name: reports, match: {{path: /reports}}, upstream: echo, access: {{issuers: [dev], \
+     scopes: [\"reports:read\"], tell_upstream: {{{TENANT}: tenant}}}}, quotas: [{MINUTE_QUOTA}, {CLIENT_QUOTA}]}}
+  - {{name: locked, match: {{path: /locked}}, upstream: echo, access: {{issuers: [dev], \
+     scopes: [\"never:granted\"]}}, quotas: [{QUOTA}, {CLIENT_QUOTA}]}}
   - {{name: open, match: {{path: /open}}, upstream: echo, access: public, quotas: [per-address]}}
-  - {{name: {WARM_UP}, match: {{path: /{WARM_UP}}}, upstream: echo, access: {{issuers: [dev], scopes: []}}, quotas: [{WARM_UP}]}}
+  - {{name: {WARM_UP}, match: {{path: /{WARM_UP}}}, upstream: echo, access: {{issuers: [dev], scopes: []}}, \
+     quotas: [{WARM_UP}]}}
 "
     )
 }

@@ -1,4 +1,5 @@
-//! A directory of scheduled backups. Each is named after its time and its cluster, as in `quorumgate-20260131T020000Z-5f3a9c1e.backup`.
+//! A directory of scheduled backups. Each is named after its time and its cluster, as in
+//! `quorumgate-20260131T020000Z-5f3a9c1e.backup`.
 
 use std::path::Path;
 use std::{fs, io};
@@ -29,8 +30,8 @@ pub fn list(directory: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Keeps `written` and the newest others of its cluster, `keep` in all. The backups of other clusters stay, so that a cluster that
-/// was reinstalled by mistake does not delete those of its predecessor.
+/// Keeps `written` and the newest others of its cluster, `keep` in all. The backups of other clusters stay,
+/// so that a cluster that was reinstalled by mistake does not delete those of its predecessor.
 pub fn prune(directory: &Path, written: &BackupInfo, keep: u16) -> io::Result<()> {
     let own = file_name(written);
     let suffix = suffix(written);

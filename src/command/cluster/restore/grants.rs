@@ -9,12 +9,13 @@ use super::command_line::flags;
 
 /// Oldest first, because grants are spent in that order.
 pub fn changes(backup: &Accounts, later: &Accounts) -> Vec<String> {
-    let mut known: BTreeMap<_, _> = backup.grants(None, |_| true).map(|row| (row.cursor, row)).collect();
+    let mut in_backup: BTreeMap<_, _> = backup.grants(None, |_| true).map(|row| (row.cursor, row)).collect();
     let mut lines = Vec::new();
+
     for row in later.grants(None, |_| true) {
         let grant = Grant::new(&row, later);
         // An ID can be used again once it is forgotten.
-        let change = match known.remove(&row.cursor).filter(|old| old.applied_at >= row.applied_at) {
+        let change = match in_backup.remove(&row.cursor).filter(|old| old.applied_at >= row.applied_at) {
             Some(old) if old.voided.is_some() || row.voided.is_none() => continue,
             Some(_) if grant.expired => "was voided, and its period has ended: correct the bill".to_owned(),
             Some(_) => format!("was voided: {}", command("void", &grant)),
@@ -31,7 +32,9 @@ pub fn changes(backup: &Accounts, later: &Accounts) -> Vec<String> {
         };
         lines.push((row.applied_at, format!("{} {change}", subject(&grant))));
     }
-    for row in known.values().filter(|row| row.left > 0 && !later.has_ended(row.account)) {
+
+    // The grants that remain are only in the backup.
+    for row in in_backup.values().filter(|row| row.left > 0 && !later.has_ended(row.account)) {
         let grant = Grant::new(row, backup);
         let line = format!(
             "{} is no longer on record. If it was spent or voided: {}",
@@ -40,6 +43,7 @@ pub fn changes(backup: &Accounts, later: &Accounts) -> Vec<String> {
         );
         lines.push((row.applied_at, line));
     }
+
     lines.sort();
     lines.into_iter().map(|(_, line)| line).collect()
 }

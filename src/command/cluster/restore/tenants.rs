@@ -41,7 +41,8 @@ pub fn closed_periods(backup: &State, later: &State) -> BTreeSet<String> {
     lines.collect()
 }
 
-/// Changed records and scheduled changes. The commands assume that the later configuration has been applied again.
+/// Changed records and scheduled changes. The commands assume that the later configuration has been applied
+/// again.
 pub fn settings(backup: &State, later: &State) -> Vec<String> {
     let Some(configuration) = later.configuration() else { return Vec::new() };
     let before = backup.tenants();
@@ -49,9 +50,11 @@ pub fn settings(backup: &State, later: &State) -> Vec<String> {
     let names = later_quota_names(backup, later);
     let mut ids = with_status(before, after);
     ids.extend(after.all().map(|record| &record.id));
+
     let mut lines = Vec::new();
     for id in ids {
         let set = format!("quorumgate tenant set {}", quote(id));
+
         // The restored cluster applies a change that is due, even if it was cancelled after the backup.
         let due = before.scheduled(id).filter(|change| Some(change.at) <= later.accounts().calendar());
         let restored = match due {
@@ -63,7 +66,8 @@ pub fn settings(backup: &State, later: &State) -> Vec<String> {
         if !changed.is_empty() && !is_removed {
             lines.push(format!("tenant {id} was changed: {set}{changed}"));
         }
-        let pending = before.scheduled(id).filter(|_| due.is_none());
+
+        let pending = if due.is_some() { None } else { before.scheduled(id) };
         match after.scheduled(id) {
             scheduled if scheduled == pending => {}
             Some(change) => lines.push(format!(

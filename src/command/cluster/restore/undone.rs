@@ -15,32 +15,7 @@ const CHANGES_MAX: usize = 200;
 
 /// One line for each change between `backup` and `later`, in the order in which to repeat them.
 pub fn changes(backup: &State, later: &State) -> Vec<String> {
-    let before = backup.keyring();
-    let after = later.keyring();
-    let mut lines = Vec::new();
-    for key in before.keys().filter(|key| key.operator().is_none()) {
-        let change = match after.key(&key.name) {
-            None => "deleted",
-            Some(now) if now.expires != key.expires && now.created == key.created => "revoked",
-            Some(now) if now.hash != key.hash => "rotated or replaced",
-            Some(_) => continue,
-        };
-        lines.push(format!("API key {} was {change}", key.name));
-    }
-    for operator in before.operators() {
-        let change = match after.operator(&operator.name) {
-            None => "removed",
-            Some(now) if now != operator => "replaced",
-            Some(_) => continue,
-        };
-        lines.push(format!("operator {} was {change}", operator.name.as_str()));
-    }
-    let known: BTreeMap<_, _> = before.revocations().map(|(target, until, _)| (target, until)).collect();
-    let revoked = after.revocations().filter(|(target, until, _)| known.get(target) < Some(until));
-    lines.extend(revoked.map(|(target, ..)| revocation(target)));
-    if before.cookie_key() != after.cookie_key() {
-        lines.push("the cookie key was rotated".to_owned());
-    }
+    let mut lines = credentials(backup, later);
     let removed = backup.tenants().all().filter(|record| later.tenants().get(&record.id).is_none());
     lines.extend(removed.map(|record| format!("the record of tenant {} was removed", record.id)));
     if backup.configuration() != later.configuration() {
@@ -51,10 +26,46 @@ pub fn changes(backup: &State, later: &State) -> Vec<String> {
         lines.push("endpoint sets were changed".to_owned());
     }
     lines.sort();
+
+    // These depend on their order, so they are not sorted.
     lines.extend(tenants::suspensions(backup.tenants(), later.tenants()));
     lines.extend(tenants::closed_periods(backup, later));
     lines.extend(grants::changes(backup.accounts(), later.accounts()));
     lines.extend(tenants::settings(backup, later));
+    lines
+}
+
+/// The changes of API keys, operators, revocations and the cookie key.
+fn credentials(backup: &State, later: &State) -> Vec<String> {
+    let before = backup.keyring();
+    let after = later.keyring();
+    let mut lines = Vec::new();
+
+    for key in before.keys().filter(|key| key.operator().is_none()) {
+        let change = match after.key(&key.name) {
+            None => "deleted",
+            Some(now) if now.expires != key.expires && now.created == key.created => "revoked",
+            Some(now) if now.hash != key.hash => "rotated or replaced",
+            Some(_) => continue,
+        };
+        lines.push(format!("API key {} was {change}", key.name));
+    }
+
+    for operator in before.operators() {
+        let change = match after.operator(&operator.name) {
+            None => "removed",
+            Some(now) if now != operator => "replaced",
+            Some(_) => continue,
+        };
+        lines.push(format!("operator {} was {change}", operator.name.as_str()));
+    }
+
+    let known: BTreeMap<_, _> = before.revocations().map(|(target, until, _)| (target, until)).collect();
+    let revoked = after.revocations().filter(|(target, until, _)| known.get(target) < Some(until));
+    lines.extend(revoked.map(|(target, ..)| revocation(target)));
+    if before.cookie_key() != after.cookie_key() {
+        lines.push("the cookie key was rotated".to_owned());
+    }
     lines
 }
 
@@ -82,12 +93,15 @@ fn revocation(target: &RevocationTarget) -> String {
 /// The warning for the operator. Without `changes`, it names the credentials that may have been deleted.
 pub fn describe(backup: &State, changes: Option<&[String]>) -> String {
     let keyring = backup.keyring();
+    let api_keys = keyring.keys().filter(|key| key.operator().is_none());
+
     let details = match changes {
         Some([]) => {
             "No credential was deleted, rotated or revoked since, and no tenant or grant changed.".to_owned()
         }
         Some(changes) if changes.len() > CHANGES_MAX => format!(
-            "Repeat these changes:\n  {}\n  and {} more. To list all, run this command with --inspect --output json.",
+            "Repeat these changes:\n  {}\n  and {} more. To list all, run this command with --inspect \
+             --output json.",
             changes[..CHANGES_MAX].join("\n  "),
             changes.len() - CHANGES_MAX,
         ),
@@ -97,9 +111,7 @@ pub fn describe(backup: &State, changes: Option<&[String]>) -> String {
              These credentials come back even if they were deleted or rotated since:\n  \
              API keys: {}\n  operators: {}\n\
              For the exact changes, use --inspect --compare with a data directory of the old cluster.",
-            names(
-                keyring.keys().filter(|key| key.operator().is_none()).map(|key| key.name.as_str()).collect()
-            ),
+            names(api_keys.map(|key| key.name.as_str()).collect()),
             names(keyring.operators().iter().map(|operator| operator.name.as_str()).collect()),
         ),
     };

@@ -1,4 +1,5 @@
-//! `cluster verify --controller`: keeps a release from removing routes by turning the Kubernetes controller on or off.
+//! `cluster verify --controller`: keeps a release from removing routes by turning the Kubernetes controller
+//! on or off.
 
 use api::config::{ControllerState, Rollout};
 
@@ -12,14 +13,15 @@ pub(super) enum ControllerCheck {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ControllerError {
     #[error(
-        "This release turns the controller off, which deletes the Services and routes of all its Gateways and Ingresses. Set \
-         controller.enabled=true. To turn it off anyway, upgrade with controller.allowRouteLoss=true."
+        "This release turns the controller off, which deletes the Services and routes of all its Gateways \
+         and Ingresses. Set controller.enabled=true. To turn it off anyway, upgrade with \
+         controller.allowRouteLoss=true."
     )]
     InUse,
     #[error(
-        "The controller would replace revision {0}, which did not come from this release's gateway.config. First put the output of \
-         `quorumgate show` into gateway.config, in an upgrade without the controller. To replace the revision anyway, set \
-         controller.allowRouteLoss=true."
+        "The controller would replace revision {0}, which did not come from this release's gateway.config. \
+         First put the output of `quorumgate show` into gateway.config, in an upgrade without the \
+         controller. To replace the revision anyway, set controller.allowRouteLoss=true."
     )]
     WouldReplace(u64),
     #[error("The controller has not connected to the cluster. Its log has the reason.")]

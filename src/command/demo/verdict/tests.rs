@@ -32,6 +32,7 @@ impl Run {
             failover: None,
             recoveries: Vec::new(),
         };
+
         for (index, tenant) in tenants.iter().enumerate() {
             let mut bucket = PerfectBucket::full(tenant.limit, 0);
             for number in 0..SECONDS * tenant.offered_per_s {
@@ -49,6 +50,7 @@ impl Run {
                     None if bucket.admit(sent_ns, 1) => Outcome::Served,
                     None => Outcome::OverQuota,
                 };
+
                 if request.outcome == Outcome::Served {
                     run.charges(tenant.quota, tenant.name).push((sent_ns, 1));
                     run.charges(CLIENT_QUOTA, tenant.name).push((sent_ns, 1));
@@ -91,7 +93,8 @@ impl Run {
         }
     }
 
-    /// Asserts whether it passes by default and with `--strict`, and that the strict output contains `expected`.
+    /// Asserts whether it passes by default and with `--strict`, and that the strict output contains
+    /// `expected`.
     #[track_caller]
     fn assert_verdict(&self, passes: [bool; 2], expected: &str) {
         let workload = &Workload { tenants: &self.tenants, ..self.criteria };
