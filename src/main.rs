@@ -13,8 +13,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const BLOCKING_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 const RELEASE_MEMORY_EVERY: Duration = Duration::from_secs(5);
-/// Freed blocks of this size return to the operating system at once. A revision with 5,000 routes frees several, which would otherwise
-/// pile up during frequent changes. Releasing all blocks at once would cost a large response a page fault per 8 kB.
+/// Freed blocks of this size return to the operating system at once. A revision with 5,000 routes frees
+/// several, which would otherwise pile up during frequent changes. Releasing all blocks at once would cost a
+/// large response a page fault per 8 kB.
 const RELEASE_AT_ONCE_KIB: c_long = 1 << 10;
 
 /// Returns free memory to the operating system. The allocator only does so by itself while it is busy.

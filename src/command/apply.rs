@@ -44,11 +44,17 @@ pub struct Apply {
     /// Print what would change, without changing anything. The same as `plan`.
     #[arg(long)]
     dry_run: bool,
-    /// Keep running, poll FILE at this interval (such as 10s), and apply it whenever it changes. Useful for GitOps, where another
-    /// process updates a checkout.
-    #[arg(long, value_name = "DURATION", value_parser = config::units::parse_duration, conflicts_with_all = ["dry_run", "expected"])]
+    /// Keep running, poll FILE at this interval (such as 10s), and apply it whenever it changes. Useful for
+    /// GitOps, where another process updates a checkout.
+    #[arg(
+        long,
+        value_name = "DURATION",
+        value_parser = config::units::parse_duration,
+        conflicts_with_all = ["dry_run", "expected"]
+    )]
     watch: Option<Duration>,
-    /// Do nothing if this flag has last applied the same content, even if that was rolled back or replaced since.
+    /// Do nothing if this flag has last applied the same content, even if that was rolled back or replaced
+    /// since.
     #[arg(long, conflicts_with_all = ["dry_run", "expected", "confirm_within", "canary"])]
     if_changed: bool,
     /// While the watched directory has no configuration, apply this file to a cluster that has none either.
@@ -109,8 +115,9 @@ pub struct ChangeArgs {
     /// Roll back automatically unless `quorumgate confirm` is run within this time, such as 2m.
     #[arg(long, value_name = "TIME")]
     pub confirm_within: Option<String>,
-    /// Serve the change to this percentage of clients, such as 5%, until `quorumgate confirm` promotes it. It is rolled back
-    /// automatically if its error rate exceeds the baseline's, or if it is not confirmed within an hour (or --confirm-within).
+    /// Serve the change to this percentage of clients, such as 5%, until `quorumgate confirm` promotes it. It
+    /// is rolled back automatically if its error rate exceeds the baseline's, or if it is not confirmed
+    /// within an hour (or --confirm-within).
     #[arg(long, value_name = "PERCENT")]
     pub canary: Option<String>,
     /// Apply the change even if it breaks the clients of an OpenAPI contract. A rollback always may.
@@ -148,7 +155,11 @@ impl ChangeArgs {
 enum ApplyError {
     #[error(transparent)]
     Load(#[from] LoadError),
-    #[error("There are warnings, and --deny-warnings is set. Nothing was changed.\n{}\n{}", .0.trim_end(), suppression::HELP)]
+    #[error(
+        "There are warnings, and --deny-warnings is set. Nothing was changed.\n{}\n{}",
+        .0.trim_end(),
+        suppression::HELP
+    )]
     Warnings(String),
     #[error("--watch requires a file or a directory, not standard input.")]
     WatchingStdin,
@@ -159,7 +170,8 @@ enum ApplyError {
     #[error("not applied ({status}): {source}")]
     Rejected { status: StatusCode, source: CommandError },
     #[error(
-        "The configuration may or may not have been applied: {0}\n`quorumgate history` shows the active revision."
+        "The configuration may or may not have been applied: {0}\n`quorumgate history` shows the active \
+         revision."
     )]
     OutcomeUnknown(CommandError),
 }
@@ -173,17 +185,12 @@ impl Plan {
 }
 
 impl Apply {
-    /// The exit code is 1 if the configuration was applied, but a node reports that it cannot serve all of it.
+    /// The exit code is 1 if the configuration was applied, but a node reports that it cannot serve all of
+    /// it.
     pub async fn run(self, format: Format) -> Result<ExitCode, CommandError> {
         if let Some(interval) = self.watch {
-            if self
-                .source
-                .overlays
-                .overlays
-                .iter()
-                .chain([&self.source.file])
-                .any(|path| path == Path::new("-"))
-            {
+            let is_stdin = |path: &PathBuf| path == Path::new("-");
+            if is_stdin(&self.source.file) || self.source.overlays.overlays.iter().any(is_stdin) {
                 return Err(ApplyError::WatchingStdin.into());
             }
             return tokio::select! {
@@ -194,9 +201,11 @@ impl Apply {
                 result = self.watch(interval, format) => result,
             };
         }
+
         if self.dry_run {
             return plan(self.admin.address, &self.source, format).await;
         }
+
         // The content ID covers the contents of all files.
         let loaded = if self.if_changed {
             self.source.load()?
@@ -233,18 +242,25 @@ impl Apply {
         if_changed::apply_initial(self.admin.address, &source, &self.options).await?.print(format)
     }
 
-    /// Applies every change. An error or warning is printed once, and does not stop the command; a closed standard output does.
+    /// Applies every change. An error or warning is printed once, and does not stop the command; a closed
+    /// standard output does.
     async fn watch(self, interval: Duration, format: Format) -> Result<ExitCode, CommandError> {
         let mut applied = None;
         let mut last_warnings = String::new();
         let mut last_error = None;
         let mut is_initialized = false;
+
         loop {
             let loaded = self.load_debounced(applied.as_ref()).await;
             let is_empty = matches!(&loaded, Err(ApplyError::Load(error)) if error.is_empty_directory());
-            let initial = self.initial.as_deref().filter(|_| is_empty);
-            let report = (self.report_drift && initial.is_none())
-                .then(|| loaded.as_ref().ok().map(|loaded| content_id(&loaded.source.document)));
+            // `--initial` stands in for a directory that has no files yet.
+            let initial = if is_empty { self.initial.as_deref() } else { None };
+            let reports_drift = self.report_drift && initial.is_none();
+            let source_id = match &loaded {
+                Ok(loaded) if reports_drift => Some(content_id(&loaded.source.document)),
+                _ => None,
+            };
+
             let mut error = match loaded {
                 Ok(loaded) if applied.as_ref() == Some(&loaded.source) => None,
                 Ok(Loaded { source, warnings }) => {
@@ -271,13 +287,16 @@ impl Apply {
                     }
                 },
             };
-            if let Some(content_id) = report
-                && let Err(failure) =
-                    if_changed::report_source(self.admin.address, content_id, interval).await
+
+            if reports_drift
+                && let Err(failure) = if_changed::report_source(self.admin.address, source_id, interval).await
             {
                 error.get_or_insert_with(|| format!("cannot report drift: {failure}"));
             }
-            if let Some(message) = error.as_ref().filter(|_| error != last_error) {
+
+            if error != last_error
+                && let Some(message) = &error
+            {
                 print::error(format, message.trim_end());
             }
             last_error = error;
@@ -359,7 +378,8 @@ fn print_warnings(warnings: &[String]) {
 fn overridden_lines(tenants: &[String]) -> String {
     let line = |tenant| {
         format!(
-            "\nThis has no effect on tenant {tenant}, whose record overrides it. `quorumgate tenant remove '{tenant}'` deletes the record."
+            "\nThis has no effect on tenant {tenant}, whose record overrides it. `quorumgate tenant remove \
+             '{tenant}'` deletes the record."
         )
     };
     tenants.iter().map(line).collect()
@@ -414,22 +434,28 @@ fn summary(applied: &ConfigApplied) -> String {
     } else {
         text += &format!("revision {revision} is applied, but some nodes do not serve all of it:");
     }
+
     for node in &applied.unconfirmed {
         text += &format!(
-            "\n  {node} has not confirmed it, and may be down or partitioned. Until it does, it serves its previous public routes and \
-             routes that fail open, with their previous access rules. Other requests with tokens get 503."
+            "\n  {node} has not confirmed it, and may be down or partitioned. Until it does, it serves its \
+             previous public routes and routes that fail open, with their previous access rules. Other \
+             requests with tokens get 503."
         );
     }
     for (node, reasons) in &applied.incomplete {
         text += &format!(
             "\n  {node} returns 503 to requests that need the following, until it is fixed on that node:"
         );
-        reasons.lines().for_each(|line| text += &format!("\n    {line}"));
+        for line in reasons.lines() {
+            text += &format!("\n    {line}");
+        }
     }
+
     if let Some(previous) = applied.back_to {
         let canary = if applied.canary { " as a canary" } else { "" };
         text += &format!(
-            "\nIt is on trial{canary}, and rolls back to revision {previous} unless you run `quorumgate confirm`."
+            "\nIt is on trial{canary}, and rolls back to revision {previous} unless you run `quorumgate \
+             confirm`."
         );
     }
     text + &overridden_lines(&applied.tenants_with_records)
@@ -444,7 +470,8 @@ pub async fn apply(
     send(node.into(), &api::config::apply(source, options.to_options())).await
 }
 
-/// Sends a call that changes the configuration, and prints the cluster's warnings. An error says whether the change may have been made.
+/// Sends a call that changes the configuration, and prints the cluster's warnings. An error says whether the
+/// change may have been made.
 pub async fn send(node: AdminAddress, call: &Call<ConfigApplied>) -> Result<ApplyOutcome, CommandError> {
     let reply =
         client::send(node, call, CHANGE_TIMEOUT).await.map_err(|error| match (error.status(), &error) {

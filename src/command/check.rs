@@ -111,6 +111,8 @@ fn validate_node(file: &Path, folder: &Path, name: &str, text: &str) -> Validati
     if let Err(diagnostic) = run::check_log(&node.log) {
         return Validation::Invalid { errors: render(name, text, &[diagnostic]) };
     }
+
+    // Unusable certificates of the cluster and of the client listeners are errors.
     let world = gateway_io::os::real();
     let error_at = |path: &str, error: &dyn std::fmt::Display| {
         render_at(name, text, Severity::Error, path, &error.to_string())
@@ -129,6 +131,8 @@ fn validate_node(file: &Path, folder: &Path, name: &str, text: &str) -> Validati
             errors += &error_at(&format!("listeners.{listener}.client_ca"), &error);
         }
     }
+
+    // Those of the other listeners are warnings.
     let suppressions = Suppressions::read(text, &[]);
     let mut warnings = render(name, text, &suppressions.apply(checked.warnings));
     let quota_service = node.quota_service.as_ref().and_then(|service| service.https());

@@ -99,8 +99,8 @@ pub async fn send<R: Payload>(
     Ok(call.decode(head.status, body)?)
 }
 
-/// Warns about each node that did not acknowledge a change. The change is committed, so the exit code is 0. `consequence` is a
-/// sentence about what such a node does meanwhile.
+/// Warns about each node that did not acknowledge a change. The change is committed, so the exit code is 0.
+/// `consequence` is a sentence about what such a node does meanwhile.
 pub fn report_unconfirmed(nodes: &[String], consequence: &str) -> ExitCode {
     for node in nodes {
         note!("{node} has not confirmed it, and may be down or partitioned. {consequence}");
@@ -108,13 +108,15 @@ pub fn report_unconfirmed(nodes: &[String], consequence: &str) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Like [`report_unconfirmed`] for a change that withdraws access. The exit code is 1 if a node may still grant that access.
+/// Like [`report_unconfirmed`] for a change that withdraws access. The exit code is 1 if a node may still
+/// grant that access.
 pub fn report_unconfirmed_revocation(nodes: &[String], consequence: &str) -> ExitCode {
     report_unconfirmed(nodes, consequence);
     if nodes.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Prints a response: as the JSON that the node sent, or as the text that `render` makes of a copy with escaped strings.
+/// Prints a response: as the JSON that the node sent, or as the text that `render` makes of a copy with
+/// escaped strings.
 ///
 /// # Errors
 /// If standard output cannot be written.

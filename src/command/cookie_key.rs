@@ -16,7 +16,8 @@ pub struct CookieKey {
 
 #[derive(Debug, clap::Subcommand)]
 enum Action {
-    /// Replace the key on every node. All users have to log in again; quotas are not affected. Requires the owner role.
+    /// Replace the key on every node. All users have to log in again; quotas are not affected. Requires the
+    /// owner role.
     Rotate(AdminArgs),
 }
 

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use ::openapi::import;
 use config::gateway::GatewayConfiguration;
 use config::meter::Api;
+use config::node::NodeFile;
 use gateway_io::say;
 use loader::Loaded;
 use loader::input::Input;
@@ -36,16 +37,19 @@ pub struct Dev {
     /// The URL of your service, such as `http://127.0.0.1:3000`.
     #[arg(long, value_name = "URL", required_unless_present_any = ["openapi", "config"])]
     upstream: Option<String>,
-    /// A gateway configuration to serve, instead of one that the other flags describe. It is reloaded when it changes.
+    /// A gateway configuration to serve, instead of one that the other flags describe. It is reloaded when it
+    /// changes.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["upstream", "openapi", "limit", "budget"])]
     config: Option<PathBuf>,
-    /// An OpenAPI document to enforce and publish, as configured by `openapi import`. Without --upstream, its first server is used.
+    /// An OpenAPI document to enforce and publish, as configured by `openapi import`. Without --upstream, its
+    /// first server is used.
     #[arg(long, value_name = "FILE", conflicts_with = "budget")]
     openapi: Option<String>,
     /// The rate limit per client address, such as `100/s` or `5/min`. Without it, there is none.
     #[arg(long, value_name = "RATE")]
     limit: Option<String>,
-    /// Set `route_defaults.profile`. `transparent` passes requests through, with their `Host`, WebSockets, large bodies and slow responses.
+    /// Set `route_defaults.profile`. `transparent` passes requests through, with their `Host`, WebSockets,
+    /// large bodies and slow responses.
     #[arg(long, value_parser = ["strict", "transparent"], conflicts_with = "budget")]
     profile: Option<String>,
     /// A token budget for a model server with OpenAI's or Anthropic's API. All clients share it.
@@ -83,23 +87,9 @@ impl Dev {
             .prefix("quorumgate-dev-")
             .tempdir()
             .map_err(CommandError::io("create a temporary directory"))?;
-        let node_text = format!(
-            "name: dev\ndata: data\ncluster: {{listen: \"{}\", plaintext: true}}\n\
-             http: {{listen: \"{}\"}}\nadmin: {{listen: \"{}\"}}\n\
-             limits: {{drain_delay: 0s}}\nlog: {{filter: warn}}\n",
-            free_address()?,
-            self.listen,
-            self.admin
-        );
-        let mut file = run::parse_node_file(&node_text, folder.path())
-            .map_err(|diagnostics| ConfigError::invalid("dev", &node_text, &diagnostics))?
-            .value;
-        if let Some(input) = input {
-            // Secret files are beside the configuration.
-            let folder = std::path::absolute(input.folder.join("."));
-            file.folder = folder.map_err(CommandError::io("find the directory of the configuration"))?;
-        }
+        let file = self.node_file(folder.path(), input)?;
         run::log_to_stderr(&file.log)?;
+
         let set_up = async {
             wait_until_live(self.admin).await?;
             cluster::bootstrap(self.admin).await?;
@@ -119,6 +109,7 @@ impl Dev {
             }
             Ok::<(), CommandError>(())
         };
+
         // There are no certificates to reload, so SIGHUP terminates it like any other foreground command.
         let (_, reloads) = tokio::sync::watch::channel(());
         let node = run::node(file, reloads);
@@ -131,6 +122,28 @@ impl Dev {
                 Ok(node.await)
             }
         }
+    }
+
+    /// The configuration of a node that keeps its data in `folder`.
+    fn node_file(&self, folder: &Path, input: Option<Input>) -> Result<NodeFile, CommandError> {
+        let node_text = format!(
+            "name: dev\ndata: data\ncluster: {{listen: \"{}\", plaintext: true}}\n\
+             http: {{listen: \"{}\"}}\nadmin: {{listen: \"{}\"}}\n\
+             limits: {{drain_delay: 0s}}\nlog: {{filter: warn}}\n",
+            free_address()?,
+            self.listen,
+            self.admin
+        );
+        let mut file = run::parse_node_file(&node_text, folder)
+            .map_err(|diagnostics| ConfigError::invalid("dev", &node_text, &diagnostics))?
+            .value;
+
+        if let Some(input) = input {
+            // Secret files are beside the configuration.
+            let folder = std::path::absolute(input.folder.join("."));
+            file.folder = folder.map_err(CommandError::io("find the directory of the configuration"))?;
+        }
+        Ok(file)
     }
 
     fn summary(&self) -> String {
@@ -180,6 +193,7 @@ impl Dev {
             "upstreams:\n  service: {{endpoints: [{:?}]}}\n",
             self.upstream.as_deref().unwrap_or_default()
         );
+
         if self.limit.is_some() || self.budget.is_some() {
             text += "quotas:\n";
         }
@@ -195,9 +209,11 @@ impl Dev {
             );
             quotas.push("budget");
         }
+
         let route = |name: &str, path: &str, meter: &str| {
             format!(
-                "  - {{name: {name}, match: {{path: {path}}}, upstream: service, access: public, quotas: [{}]{meter}}}\n",
+                "  - {{name: {name}, match: {{path: {path}}}, upstream: service, access: public, quotas: \
+                 [{}]{meter}}}\n",
                 quotas.join(", ")
             )
         };
@@ -208,7 +224,9 @@ impl Dev {
         for (api, path) in METERED_ROUTES {
             text += &route(api.as_str(), path, &format!(", meter: {{api: {}}}", api.as_str()));
         }
-        // Every local server reads `max_tokens`, and Ollama reads nothing else. OpenAI's reasoning models reject it.
+
+        // Every local server reads `max_tokens`, and Ollama reads nothing else. OpenAI's reasoning models
+        // reject it.
         let is_provider = self.upstream.as_ref().is_some_and(|url| url.starts_with("https://"));
         let max_tokens_field = if is_provider { "" } else { ", max_tokens_field: max_tokens" };
         text += "models:\n";
@@ -295,7 +313,8 @@ mod tests {
 
     #[test]
     fn no_certificate_is_ordered_for_a_gateway_file() {
-        let text = "acme: {hosts: [shop.example.com], directory: 'https://127.0.0.1:1/dir'}\nupstreams: {}\nroutes: []\n";
+        let text = "acme: {hosts: [shop.example.com], directory: 'https://127.0.0.1:1/dir'}\n\
+                    upstreams: {}\nroutes: []\n";
         let input = Input {
             name: "gateway.yaml".into(),
             folder: PathBuf::new(),

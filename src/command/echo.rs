@@ -63,6 +63,7 @@ impl Recorder {
     fn record(&self, headers: &HeaderMap) {
         let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let mut inner = self.inner.lock();
+
         let (Some(at_ns), Some(charges)) =
             (text("quorumgate-admitted-ns").and_then(|value| value.parse().ok()), text("quorumgate-charges"))
         else {
@@ -79,6 +80,7 @@ impl Recorder {
         {
             return;
         }
+
         let tenant = text(TENANT).unwrap_or_default();
         for charge in charges.split(',') {
             if let Some((bucket, cost)) = parse_charge(charge, tenant) {
@@ -144,20 +146,22 @@ async fn respond(
     recorder.record(request.headers());
     let (head, body) = request.into_parts();
     let received = body.collect().await.map(|body| body.to_bytes().len()).unwrap_or(0);
-    let number = |name: &str| -> Option<u64> {
+
+    let query_number = |name: &str| -> Option<u64> {
         let pairs = head.uri.query()?.split('&');
         pairs.filter_map(|pair| pair.split_once('=')).find(|(key, _)| *key == name)?.1.parse().ok()
     };
     let path = head.uri.path();
     if path.ends_with("/slow") {
-        tokio::time::sleep(Duration::from_millis(number("ms").unwrap_or(5_000).min(60_000))).await;
+        tokio::time::sleep(Duration::from_millis(query_number("ms").unwrap_or(5_000).min(60_000))).await;
     }
-    let status = match number("code") {
+    let status = match query_number("code") {
         Some(code) if path.ends_with("/status") => {
             u16::try_from(code).ok().and_then(|code| StatusCode::from_u16(code).ok())
         }
         _ => None,
     };
+
     let headers: BTreeMap<&str, String> = head
         .headers
         .iter()
@@ -171,10 +175,11 @@ async fn respond(
         "body_bytes": received,
         "headers": headers,
     });
+
     let mut response = Response::new(Full::new(Bytes::from(format!("{text}\n"))));
     *response.status_mut() = status.unwrap_or(StatusCode::OK);
     response.headers_mut().insert(hyper::header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    if let Some(cost) = number("cost") {
+    if let Some(cost) = query_number("cost") {
         response.headers_mut().insert("x-cost", cost.into());
     }
     Ok(response)

@@ -27,7 +27,11 @@ enum EndpointSetCommand {
         /// The set's name.
         name: String,
         /// Ready endpoints, as `IP:PORT` or `IP:PORT@ZONE`.
-        #[arg(value_name = "ENDPOINT", value_parser = parse_endpoint, required_unless_present = "terminating")]
+        #[arg(
+            value_name = "ENDPOINT",
+            value_parser = parse_endpoint,
+            required_unless_present = "terminating"
+        )]
         ready: Vec<SetEndpoint>,
         /// An endpoint that is used only while no other is available. Repeatable.
         #[arg(long, value_name = "ENDPOINT", value_parser = parse_endpoint)]

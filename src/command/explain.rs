@@ -20,7 +20,8 @@ const EXPLAINED_MAX: usize = 10;
 
 #[derive(Debug, clap::Args)]
 pub struct Explain {
-    /// The request ID, from the `x-request-id` response header. Without it, the most recent failed and rejected requests are explained.
+    /// The request ID, from the `x-request-id` response header. Without it, the most recent failed and
+    /// rejected requests are explained.
     request: Option<String>,
     /// Explain this tenant's most recent failed and rejected requests instead.
     #[arg(long, value_parser = tenant_id, conflicts_with = "request")]
@@ -88,7 +89,10 @@ fn setting_lines(
 fn usage_line(usage: &MeteredUsage) -> String {
     let MeteredUsage { input_tokens, cached_tokens, output_tokens, .. } = usage;
     let tokens = usage.model.as_ref().map(|model| {
-        format!("model {model}, {input_tokens} input tokens ({cached_tokens} cached), {output_tokens} output tokens")
+        format!(
+            "model {model}, {input_tokens} input tokens ({cached_tokens} cached), {output_tokens} output \
+             tokens"
+        )
     });
     let cost = usage.cost.as_ref().map(|cost| format!("cost {cost}"));
     let incomplete = (!usage.is_complete).then(|| "no final usage was reported".to_owned());
@@ -100,6 +104,7 @@ fn explain(record: &RequestRecord) -> String {
     let optional = |prefix: &str, value: &Option<String>| {
         value.as_ref().map(|value| format!("{prefix}{value}")).unwrap_or_default()
     };
+
     let path = record.path.as_deref().unwrap_or("request");
     let mut lines = vec![
         format!("{method} {path} answered with {status} by {node} on {}", print::date(record.ended_ms)),
@@ -115,33 +120,38 @@ fn explain(record: &RequestRecord) -> String {
             None => "no route".to_owned(),
         },
     ];
+
     if let Some(reason) = &record.reason {
         lines.push(format!("{reason}{}", optional(": ", &record.why)));
     }
     lines.extend(record.settings.iter().map(setting_lines));
-    let reported = record.violation.as_ref().filter(|_| record.violation != record.why);
-    lines.extend(
-        reported.map(|violation| format!("violates the contract, which is in report mode: {violation}")),
-    );
-    for it in &record.limits {
+    if record.violation != record.why
+        && let Some(violation) = &record.violation
+    {
+        lines.push(format!("violates the contract, which is in report mode: {violation}"));
+    }
+
+    for limit in &record.limits {
         lines.push(format!(
             "quota {}: {}, {} left, retry in {}",
-            it.quota,
-            it.limit,
-            it.left,
-            retry_delay(it.retry_after_ms)
+            limit.quota,
+            limit.limit,
+            limit.left,
+            retry_delay(limit.retry_after_ms)
         ));
     }
     let shadow = record.shadow_rejections.iter();
     lines.extend(shadow.map(|quota| format!("quota {quota} would have rejected it, but is in shadow mode")));
     lines.extend(record.usage.as_ref().map(usage_line));
     lines.extend(record.charges.iter().map(charge_line));
+
     if let Some(upstream) = &record.upstream {
         let fallback = if *attempts == 0 { "no endpoint reached" } else { "endpoint unknown" };
         let endpoint = record.endpoint.as_deref().unwrap_or(fallback);
         let waited = millis(record.upstream_us.unwrap_or(0));
         lines.push(format!("upstream {upstream}, {endpoint}, attempts {attempts}, waited {waited}"));
     }
+
     let event = if *status == CLIENT_CLOSED_REQUEST { "client disconnected" } else { "response started" };
     lines.push(format!("{event} after {}", millis(record.head_us)));
     lines.extend(record.advice.as_ref().map(|advice| format!("what to do: {advice}")));
@@ -157,10 +167,12 @@ mod tests {
     #[test]
     fn rate_limited_request_is_explained_with_its_quota_and_advice() {
         let record = json!({
-            "id": "0", "node": "node-2", "ended_ms": 1_767_225_600_000_u64, "method": "GET", "address": "10.0.0.1", "route": "orders",
-            "revision": 7, "tenant": "acme", "client": null, "upstream": null, "endpoint": null, "attempts": 0, "status": 429,
+            "id": "0", "node": "node-2", "ended_ms": 1_767_225_600_000_u64, "method": "GET",
+            "address": "10.0.0.1", "route": "orders", "revision": 7, "tenant": "acme", "client": null,
+            "upstream": null, "endpoint": null, "attempts": 0, "status": 429,
             "reason": "over-quota", "why": "The quota is exhausted.", "head_us": 120, "upstream_us": null,
-            "limits": [{"quota": "daily", "limit": "100/d", "left": 0, "retry_after_ms": 4_979_084}], "advice": "Raise the limit.",
+            "limits": [{"quota": "daily", "limit": "100/d", "left": 0, "retry_after_ms": 4_979_084}],
+            "advice": "Raise the limit.",
         });
         let expected = "GET request answered with 429 by node-2 on Thu, 01 Jan 2026 00:00:00 GMT
   from 10.0.0.1, tenant acme

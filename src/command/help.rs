@@ -1,4 +1,5 @@
-//! The top-level `--help`, with commands grouped by task. clap itself can only list subcommands under one heading.
+//! The top-level `--help`, with commands grouped by task. clap itself can only list subcommands under one
+//! heading.
 
 use clap::builder::StyledStr;
 

@@ -17,7 +17,8 @@ pub struct Idempotency {
 
 #[derive(Debug, clap::Subcommand)]
 enum Action {
-    /// Delete stored responses to free the store. A request that is repeated after that reaches its upstream again.
+    /// Delete stored responses to free the store. A request that is repeated after that reaches its upstream
+    /// again.
     Purge(Purge),
 }
 

@@ -32,7 +32,8 @@ enum ImportSource {
         /// Store the consumers' API keys in the cluster, instead of printing the configuration.
         #[arg(long)]
         create_keys: bool,
-        /// Make the routes accept only the API keys of this file's workspace. Use it both with and without --create-keys.
+        /// Make the routes accept only the API keys of this file's workspace. Use it both with and
+        /// without --create-keys.
         #[arg(long)]
         isolate_workspace: bool,
         #[command(flatten)]
@@ -81,10 +82,12 @@ impl Import {
                     print_warnings(&imported);
                     return store_keys(keys, admin, format).await;
                 }
+
                 print_conversion(&imported, format)?;
                 if !keys.is_empty() {
                     note!(
-                        "API keys are not part of a configuration. To store them in the cluster, repeat this with --create-keys."
+                        "API keys are not part of a configuration. To store them in the cluster, repeat this \
+                         with --create-keys."
                     );
                 }
             }
@@ -95,12 +98,10 @@ impl Import {
             ImportSource::Litellm { file, prices, providers } => {
                 let read = |path: &Path| read_with(path, SourceFile::parse_like_python);
                 let prices = prices.as_deref().map(read).transpose()?;
-                print_conversion(
-                    &litellm::import(&read(&file)?, prices.as_ref(), &providers, |name| {
-                        std::env::var(name).ok()
-                    })?,
-                    format,
-                )?;
+                let imported = litellm::import(&read(&file)?, prices.as_ref(), &providers, |name| {
+                    std::env::var(name).ok()
+                })?;
+                print_conversion(&imported, format)?;
             }
         }
         Ok(ExitCode::SUCCESS)
@@ -146,6 +147,7 @@ async fn store_keys(
     let total = keys.len();
     let mut report = KeyReport::default();
     let mut unconfirmed = BTreeSet::new();
+
     for ImportedKey { name, tenant, scopes, secret, ttl_s } in keys {
         let request = CreateKeyRequest {
             name: name.clone(),
@@ -156,17 +158,13 @@ async fn store_keys(
             migrate: true,
             ..CreateKeyRequest::default()
         };
+
         match admin.change(&CREATE_KEY.with_body(&request)).await {
             Ok(reply) => {
                 unconfirmed.extend(reply.value.unconfirmed);
                 report.stored.push(name);
             }
-            Err(error)
-                if matches!(
-                    error.status(),
-                    Some(StatusCode::BAD_REQUEST | StatusCode::CONFLICT | StatusCode::UNPROCESSABLE_ENTITY)
-                ) =>
-            {
+            Err(error) if concerns_one_key(&error) => {
                 note!("API key {name} was not stored: {error}");
                 report.rejected.push(name);
             }
@@ -179,7 +177,15 @@ async fn store_keys(
             }
         }
     }
+
     print::result(format, &report, &format!("Stored {} of {total} API keys.\n", report.stored.len()))?;
     let code = report_unconfirmed(&Vec::from_iter(unconfirmed), "It does not know all keys yet.");
     Ok(if report.rejected.is_empty() { code } else { ExitCode::FAILURE })
+}
+
+fn concerns_one_key(error: &CommandError) -> bool {
+    matches!(
+        error.status(),
+        Some(StatusCode::BAD_REQUEST | StatusCode::CONFLICT | StatusCode::UNPROCESSABLE_ENTITY)
+    )
 }

@@ -1,4 +1,5 @@
-//! `quorumgate incident`: the cluster's timeline for a time range, as text, as an HTML report, or as a simulation plan.
+//! `quorumgate incident`: the cluster's timeline for a time range, as text, as an HTML report, or as a
+//! simulation plan.
 
 mod report;
 mod sim_plan;
@@ -22,7 +23,8 @@ use crate::command::error::{CommandError, CommandFailure};
 
 #[derive(Debug, clap::Args)]
 pub struct Incident {
-    /// Start of the time range: a duration before now, such as `40min`, or a time such as `2026-12-24T03:10:00Z`.
+    /// Start of the time range: a duration before now, such as `40min`, or a time such as
+    /// `2026-12-24T03:10:00Z`.
     #[arg(long, default_value = "1h", value_name = "TIME")]
     from: String,
     /// End of the time range, in the same format. Default: now.
@@ -41,7 +43,8 @@ pub struct Incident {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum TimeRangeError {
     #[error(
-        "{text:?} is not a time. Use a duration before now, such as 40min, or a time such as 2026-12-24T03:10:00Z."
+        "{text:?} is not a time. Use a duration before now, such as 40min, or a time such as \
+         2026-12-24T03:10:00Z."
     )]
     InvalidTime { text: String },
     #[error("--from ({from}) must be earlier than --to ({to}).")]
@@ -109,7 +112,9 @@ fn missing_nodes(events: &Events) -> String {
 
 fn render(events: &Events) -> String {
     match timeline(events).as_slice() {
-        [] => "No events in this time range. Nodes keep events in memory for 24 hours, and lose them on restart.\n".to_owned(),
+        [] => "No events in this time range. Nodes keep events in memory for 24 hours, and lose them on \
+               restart.\n"
+            .to_owned(),
         lines => lines.iter().map(|line| format!("{}  {}\n", time_of_day(line.at_ms), line.text)).collect(),
     }
 }
@@ -139,6 +144,7 @@ impl TimelineLine {
             Some(seconds) => format!("{} min", seconds / 60),
             None => "ongoing".to_owned(),
         };
+
         let (severity, text) = match &event.kind {
             EventKind::NodeStarted { node } => (Severity::Info, format!("{node} started")),
             EventKind::LeaderElected { node, term } => {
@@ -186,8 +192,10 @@ mod tests {
 
     pub fn events() -> Events {
         let alert = |key: &str, severity: &str, at_ms: u64, ended_ms: u64| {
-            json!({"kind": "trouble", "key": key, "severity": severity, "what": format!("{key} <is> wrong"), "details": [],
-                "at_ms": at_ms, "ended_ms": ended_ms})
+            json!({
+                "kind": "trouble", "key": key, "severity": severity, "what": format!("{key} <is> wrong"),
+                "details": [], "at_ms": at_ms, "ended_ms": ended_ms,
+            })
         };
         let events = json!({
             "from_ms": 0, "to_ms": 600_000, "nodes": ["a", "b", "c"], "silent": ["c"],

@@ -1,7 +1,8 @@
 //! Keeps the module paths of earlier releases working in `log.filter`.
 //!
-//! `quorumgate::upstream=debug` selected the lines that `quorumgate_proxy::upstream` logs now. So the filter gets one more
-//! directive for each moved module, with the level that the filter gives to the module's old path.
+//! `quorumgate::upstream=debug` selected the lines that `quorumgate_proxy::upstream` logs now. So the filter
+//! gets one more directive for each moved module, with the level that the filter gives to the module's old
+//! path.
 
 use tracing::level_filters::LevelFilter;
 
@@ -164,6 +165,7 @@ mod tests {
         });
         let unmoved = ["quorumgate::command::run", "quorumgate::history", "quorumgate_cluster::raft", "h2"];
         let modules: Vec<_> = modules.chain(unmoved.map(|path| (path.to_owned(), path.to_owned()))).collect();
+
         let targets = modules.iter().map(|(old, _)| old.as_str());
         for target in targets.chain(["quorumgate"]).chain(prefixes.iter().copied()) {
             for filter in
@@ -171,6 +173,7 @@ mod tests {
             {
                 let translated: Targets = with_current_paths(&filter).parse().expect("a valid filter");
                 let original: Targets = filter.parse().expect("a valid filter");
+
                 for (old, new) in &modules {
                     for level in [Level::ERROR, Level::INFO, Level::DEBUG] {
                         let expected = original.would_enable(old, &level);

@@ -24,9 +24,11 @@ pub struct Openapi {
 enum Action {
     /// Print a gateway configuration that enforces an OpenAPI document.
     ///
-    /// The upstream comes from `servers`, and the route's access from the security schemes. Comments mark what to review.
+    /// The upstream comes from `servers`, and the route's access from the security schemes. Comments mark
+    /// what to review.
     Import {
-        /// An OpenAPI 3 or Swagger 2.0 document, in YAML or JSON. The configuration refers to it by this path.
+        /// An OpenAPI 3 or Swagger 2.0 document, in YAML or JSON. The configuration refers to it by this
+        /// path.
         file: String,
         /// The URL of your service. Default: the first of `servers`.
         #[arg(long, value_name = "URL")]

@@ -20,7 +20,8 @@ pub struct Operator {
 
 #[derive(Debug, clap::Subcommand)]
 enum OperatorCommand {
-    /// Add an operator who may use the remote admin API. Without --certificate or --issuer, prints a token, which is shown only once.
+    /// Add an operator who may use the remote admin API. Without --certificate or --issuer, prints a token,
+    /// which is shown only once.
     Add {
         /// The name of the operator.
         name: String,
@@ -32,17 +33,20 @@ enum OperatorCommand {
         /// The time until access expires, such as 90d. By default it never expires.
         #[arg(long, value_name = "DURATION")]
         valid_for: Option<String>,
-        /// Restrict changes to upstreams and routes named TEAM or TEAM-…, with paths below /TEAM. The `teams` section of the gateway
-        /// configuration can grant more.
+        /// Restrict changes to upstreams and routes named TEAM or TEAM-…, with paths below /TEAM. The `teams`
+        /// section of the gateway configuration can grant more.
         #[arg(long)]
         team: Option<String>,
-        /// Authenticate with a client certificate (mTLS) that has this email address, URI, DNS name or common name.
+        /// Authenticate with a client certificate (mTLS) that has this email address, URI, DNS name or common
+        /// name.
         #[arg(long, value_name = "NAME", conflicts_with = "issuer")]
         certificate: Option<String>,
-        /// Authenticate with OIDC tokens of this issuer from the gateway configuration. No route may accept them.
+        /// Authenticate with OIDC tokens of this issuer from the gateway configuration. No route may accept
+        /// them.
         #[arg(long)]
         issuer: Option<String>,
-        /// The claim that these tokens must have, such as groups=platform-team. By default, `sub` must equal NAME.
+        /// The claim that these tokens must have, such as groups=platform-team. By default, `sub` must equal
+        /// NAME.
         #[arg(long, requires = "issuer")]
         claim: Option<String>,
         /// A scope that a provisioner may give to API keys. Can be repeated.
@@ -96,6 +100,7 @@ impl Operator {
                 let request =
                     AddOperatorRequest { name, role, valid_for, team, certificate, issuer, claim, scopes };
                 let reply = admin.change(&ADD_OPERATOR.with_body(&request)).await?;
+
                 print_reply(format, &reply, |added| match &added.with {
                     Some(credential) => format!("{} logs in with {credential}\n", request.name),
                     None => format!("{}\n", added.token.as_deref().unwrap_or_default()),
@@ -157,7 +162,8 @@ mod tests {
             with: Some("certificate anna@example.com".to_owned()),
             ..anna
         };
-        let line = "anna                  owner        never expires  team shop  with certificate anna@example.com\n";
+        let line = "anna                  owner        never expires  team shop  with certificate \
+                    anna@example.com\n";
         assert_eq!(operator_line(&anna), line);
         let rejected = AuditRecord {
             at_ms: 0,

@@ -57,8 +57,14 @@ pub(super) struct Pki {
     /// Also issue the certificate that all non-voters share, as non-voter.pem and non-voter.key.
     #[arg(long)]
     non_voter: bool,
-    /// Print a Kubernetes Secret of this name, with one new certificate for all the nodes. Only the CA is kept in the directory.
-    #[arg(long, value_name = "NAME", value_parser = secret::parse_name, conflicts_with_all = ["renew", "skip_existing"])]
+    /// Print a Kubernetes Secret of this name, with one new certificate for all the nodes. Only the CA is
+    /// kept in the directory.
+    #[arg(
+        long,
+        value_name = "NAME",
+        value_parser = secret::parse_name,
+        conflicts_with_all = ["renew", "skip_existing"]
+    )]
     secret: Option<String>,
     /// Write a folder for each of these DNS names or IP addresses, with the host's node file and certificate.
     /// NODE=HOST also sets the name of its node.
@@ -66,7 +72,11 @@ pub(super) struct Pki {
     #[arg(conflicts_with_all = ["nodes", "non_voter", "secret"])]
     hosts: Vec<hosts::Host>,
     /// Node names, as in the node configurations.
-    #[arg(required_unless_present_any = ["non_voter", "hosts"], value_name = "NODE", value_parser = super::node_name)]
+    #[arg(
+        required_unless_present_any = ["non_voter", "hosts"],
+        value_name = "NODE",
+        value_parser = super::node_name
+    )]
     nodes: Vec<NodeName>,
 }
 
@@ -76,11 +86,13 @@ impl Pki {
         if self.non_voter {
             nodes.push(NodeName::parse(NON_VOTER_FILES).expect("a valid name"));
         }
+
         if let Some(name) = &self.secret {
             let secret = secret::issue(name, &out, &nodes).map_err(CommandError::io("issue certificates"))?;
             print::result(format, &secret, &format!("{secret:#}\n"))?;
             return Ok(ExitCode::SUCCESS);
         }
+
         if self.skip_existing {
             nodes.retain(|node| !has(&out, node));
         }
@@ -91,6 +103,7 @@ impl Pki {
             listed => hosts::create(&out, listed, self.skip_existing),
         };
         let written = written.map_err(CommandError::io("issue certificates"))?;
+
         let files: Vec<String> = written.files.iter().map(|file| file.display().to_string()).collect();
         let text: String = files.iter().map(|file| format!("{file}\n")).collect();
         print::result(format, &FileList { files }, &text)?;
@@ -145,7 +158,8 @@ pub fn renew(dir: &Path, nodes: &[NodeName]) -> io::Result<IssuedFiles> {
     let ca = existing_ca(dir)?;
     if let Some(node) = nodes.iter().find(|node| !paths(dir, node)[0].exists()) {
         let text = format!(
-            "{} has no {node}.pem to renew. Omit `--renew` to create it, or use `--hosts` for a host's folder.",
+            "{} has no {node}.pem to renew. Omit `--renew` to create it, or use `--hosts` for a host's \
+             folder.",
             dir.display()
         );
         return Err(io::Error::new(io::ErrorKind::NotFound, text));
@@ -196,8 +210,9 @@ fn check(nodes: &[NodeName]) -> io::Result<()> {
         }
         if !is_dns_name(node.as_str()) {
             return invalid(format!(
-                "node name {node} is not a DNS name, so it cannot appear in a certificate. Labels must have 1 to 63 characters \
-                 and must not start or end with '-', and the last label must not be a number. For IP addresses, use `--hosts`."
+                "node name {node} is not a DNS name, so it cannot appear in a certificate. Labels must have \
+                 1 to 63 characters and must not start or end with '-', and the last label must not be a \
+                 number. For IP addresses, use `--hosts`."
             ));
         }
     }
@@ -376,10 +391,12 @@ mod tests {
         // given an empty folder
         let dir = tempfile::tempdir().expect("a temporary directory");
         let dir = dir.path().join("pki");
+
         // when certificates are issued for two nodes, and later for a third
         let first = write_pki(&dir, &names(&["node-1", "node-2"])).expect("written");
         let ca = fs::read(dir.join("ca.pem")).expect("written");
         let later = write_pki(&dir, &names(&["node-3"])).expect("written");
+
         // then all are valid, the CA is unchanged, and only the owner can read the keys
         for name in ["node-1", "node-2", "node-3"] {
             usable(&dir, name).expect("usable");
@@ -391,6 +408,7 @@ mod tests {
             .into();
         assert_eq!(modes["ca.key"], MODE_SECRET);
         assert_eq!(modes["node-3.key"], MODE_SECRET);
+
         // and nothing is overwritten
         let again = write_pki(&dir, &names(&["node-4", "node-3"])).expect_err("it exists");
         assert_eq!(again.kind(), io::ErrorKind::AlreadyExists);
@@ -407,8 +425,10 @@ mod tests {
         let read = |file: &str| fs::read(dir.join(file)).expect("it is there");
         let before = ["ca.pem", "node-1.pem", "node-1.key", "node-2.pem"].map(read);
         fs::write(dir.join("node-1.key.new"), "left by an interrupted renewal").expect("written");
+
         // when one is renewed
         let written = renew(dir, &names(&["node-1"])).expect("renewed");
+
         // then its files are new and can be used, and nothing else was touched
         let after = ["ca.pem", "node-1.pem", "node-1.key", "node-2.pem"].map(read);
         let same: Vec<bool> = before.iter().zip(&after).map(|(before, after)| before == after).collect();
@@ -419,6 +439,7 @@ mod tests {
         let mode = fs::metadata(dir.join("node-1.key")).expect("written").permissions().mode();
         assert_eq!(mode & 0o777, MODE_SECRET);
         assert!(!dir.join("node-1.key.new").exists());
+
         // and a node without a certificate has nothing to renew
         let message = renew(dir, &names(&["node-2", "node-3"])).expect_err("no node-3").to_string();
         assert!(message.contains("has no node-3.pem to renew"), "{message}");

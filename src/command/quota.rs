@@ -31,7 +31,8 @@ enum QuotaCommand {
         /// The amount in the quota's unit, such as 1000 or 2.50.
         #[arg(allow_negative_numbers = true)]
         amount: String,
-        /// The idempotency key, such as an order number. For 35 days, repeating the command grants nothing more.
+        /// The idempotency key, such as an order number. For 35 days, repeating the command grants nothing
+        /// more.
         #[arg(long)]
         id: String,
         #[command(flatten)]
@@ -76,7 +77,8 @@ struct KeyArgs {
     /// The client of a token, or the name of an API key or certificate, if the quota's key has one.
     #[arg(long)]
     client: Option<String>,
-    /// What authenticates the client: api-key, certificate or issuer:NAME. Required if the quota's routes accept several.
+    /// What authenticates the client: api-key, certificate or issuer:NAME. Required if the quota's routes
+    /// accept several.
     #[arg(long)]
     origin: Option<String>,
     /// The route, if the quota's key has one.

@@ -15,7 +15,8 @@ const INTRODUCTION: &str = "\
 
 <!-- Generated from src/command. To update: WRITE_SCHEMAS=1 cargo test --lib command::reference -->
 
-`quorumgate COMMAND --help` prints the same information. Earlier names of flags still work; see [aliases](aliases.md).
+`quorumgate COMMAND --help` prints the same information. Earlier names of flags still work; see \
+[aliases](aliases.md).
 ";
 
 /// clap strips the final period from help texts.
@@ -26,8 +27,8 @@ fn sentence(text: Option<&StyledStr>) -> String {
 
 fn row(argument: &Arg) -> String {
     let takes_value = argument.get_action().takes_values();
-    let value =
-        argument.get_value_names().filter(|_| takes_value).map(|names| format!("<{}>", names.join("> <")));
+    let value_names = if takes_value { argument.get_value_names() } else { None };
+    let value = value_names.map(|names| format!("<{}>", names.join("> <")));
     let short = argument.get_short().map(|short| format!("-{short},"));
     let long = argument.get_long().map(|long| format!("--{long}"));
     let name = [short, long, value].into_iter().flatten().collect::<Vec<_>>().join(" ");
@@ -43,7 +44,7 @@ fn row(argument: &Arg) -> String {
     if argument.is_required_set() {
         parts.push("<br>Required.".to_owned());
     }
-    if let Some(default) = argument.get_default_values().first().filter(|_| takes_value) {
+    if takes_value && let Some(default) = argument.get_default_values().first() {
         parts.push(format!("<br>Default: `{}`.", default.display()));
     }
     if let Some(variable) = argument.get_env() {

@@ -1,4 +1,5 @@
-//! `quorumgate history`, `show`, `diff`, `rollback` and `confirm`: the recent revisions of the gateway configuration.
+//! `quorumgate history`, `show`, `diff`, `rollback` and `confirm`: the recent revisions of the gateway
+//! configuration.
 
 use std::process::ExitCode;
 
@@ -93,12 +94,18 @@ impl Show {
                 .filter(|active| *active > 0),
             given => given,
         };
+
         let result = ShowResult { text: fetch_yaml(node, revision).await?, revision };
         // The escaped copy would have no line breaks.
         print_value(format, &result, |_| result.text.clone())?;
-        if let Some(active) = revision.filter(|_| self.revision.is_none() && format == Format::Text) {
+
+        if self.revision.is_none()
+            && format == Format::Text
+            && let Some(active) = revision
+        {
             note!(
-                "This is revision {active}. Apply an edited copy with `--expect-revision {active}`, so that it overwrites no later change."
+                "This is revision {active}. Apply an edited copy with `--expect-revision {active}`, so that \
+                 it overwrites no later change."
             );
         }
         Ok(ExitCode::SUCCESS)
@@ -163,10 +170,12 @@ fn history_lines(list: &RevisionList) -> String {
     let or_dash = |text: &Option<String>| {
         text.clone().filter(|text| !text.is_empty()).unwrap_or_else(|| "-".to_owned())
     };
+
     let mut lines = String::new();
     if !list.quorum {
         lines += "This node has no quorum, so the list may be out of date.\n";
     }
+
     for revision in &list.revisions {
         let date = revision.at_ms.map_or("-".to_owned(), print::date);
         lines += &format!(
@@ -175,6 +184,7 @@ fn history_lines(list: &RevisionList) -> String {
             or_dash(&revision.by),
             or_dash(&revision.message)
         );
+
         if let Some(trial) = list.trial.filter(|trial| trial.since == revision.revision) {
             let deadline = trial.ends_ms.map(|ms| format!(" on {}", print::date(ms))).unwrap_or_default();
             lines += &format!(
@@ -194,7 +204,8 @@ mod tests {
 
     #[test]
     fn the_history_has_a_line_per_revision_and_the_deadline_of_a_trial() {
-        let list = json!({"revision": 2, "quorum": true, "trial": {"since": 2, "back_to": 1, "ends_ms": 120_000},
+        let list = json!({"revision": 2, "quorum": true,
+            "trial": {"since": 2, "back_to": 1, "ends_ms": 120_000},
             "revisions": [{"revision": 2, "at_ms": 0, "by": "anna", "message": "more for acme"},
                           {"revision": 1, "at_ms": null, "by": null, "message": null}]});
         let expected = "    2  Thu, 01 Jan 1970 00:00:00 GMT  anna          more for acme

@@ -16,7 +16,11 @@ use crate::command::error::{CommandError, CommandFailure};
 #[command(group = clap::ArgGroup::new("what").required(true).multiple(true))]
 pub struct Revoke {
     /// Revoke the token with this ID (`jti`).
-    #[arg(long, group = "what", conflicts_with_all = ["subject", "tenant", "token_from_stdin", "issued_until"])]
+    #[arg(
+        long,
+        group = "what",
+        conflicts_with_all = ["subject", "tenant", "token_from_stdin", "issued_until"]
+    )]
     token: Option<String>,
     /// Revoke the token that is read from standard input.
     #[arg(long, group = "what", conflicts_with_all = ["subject", "tenant", "issued_until"])]
@@ -27,15 +31,17 @@ pub struct Revoke {
     /// Revoke all tokens, login sessions, API keys and client certificates of this tenant.
     #[arg(long, group = "what")]
     tenant: Option<String>,
-    /// Revoke only tokens of this issuer from the gateway configuration, and no API keys or certificates. On its own, revokes all
-    /// of its tokens.
+    /// Revoke only tokens of this issuer from the gateway configuration, and no API keys or certificates. On
+    /// its own, revokes all of its tokens.
     #[arg(long, group = "what")]
     issuer: Option<String>,
-    /// Revoke only tokens issued up to this time, such as 2026-12-31T12:00:00Z. Defaults to now, plus the issuer's leeway.
+    /// Revoke only tokens issued up to this time, such as 2026-12-31T12:00:00Z. Defaults to now, plus the
+    /// issuer's leeway.
     #[arg(long, value_name = "TIME")]
     issued_until: Option<String>,
-    /// How long to retain the revocation, which must cover the lifetime of the tokens. Defaults to the issuers' `lifetime_max`, to
-    /// 366 days if an issuer has none, or to 10 years if client certificates or an auth service are affected.
+    /// How long to retain the revocation, which must cover the lifetime of the tokens. Defaults to the
+    /// issuers' `lifetime_max`, to 366 days if an issuer has none, or to 10 years if client certificates or
+    /// an auth service are affected.
     #[arg(long, value_name = "DURATION")]
     keep: Option<String>,
     /// Remove the revocation, so that the tokens are accepted again. API keys stay revoked.
@@ -57,25 +63,27 @@ impl Revoke {
         let Self { mut token, token_from_stdin, subject, tenant, issuer, issued_until, keep, undo, admin } =
             self;
         if token_from_stdin {
-            token = Some(token_id(
-                &gateway_io::bounded_read::stdin().map_err(CommandError::io("read standard input"))?,
-            )?);
+            let text = gateway_io::bounded_read::stdin().map_err(CommandError::io("read standard input"))?;
+            token = Some(token_id(&text)?);
         }
-        let text = match (&issuer, &tenant, &subject) {
+
+        let confirmation = match (&issuer, &tenant, &subject) {
             _ if undo => "Removed the revocation. The tokens are accepted again.\n",
             (None, Some(_), _) => "Revoked the tenant's tokens, API keys and client certificates.\n",
             (None, None, Some(_)) => "Revoked the subject's tokens and client certificates.\n",
             _ => "Revoked the tokens.\n",
         };
         let request = RevokeRequest { issuer, tenant, subject, token, issued_until, keep, undo };
+
         let clock = gateway_io::os::real().clock;
         let sent_ms = clock.wall().0;
         let reply = admin.change(&REVOKE.with_body(&request)).await?;
-        print_reply(format, &reply, |_| text.to_owned())?;
+        print_reply(format, &reply, |_| confirmation.to_owned())?;
+
         for issuer in &reply.value.blocked_issuers {
             note!(
-                "warning: Issuer \"{issuer}\" is an auth service, so new credentials of this caller are rejected \
-                 too. To accept them again, repeat this command with --undo."
+                "warning: Issuer \"{issuer}\" is an auth service, so new credentials of this caller are \
+                 rejected too. To accept them again, repeat this command with --undo."
             );
         }
         let depends_on_clocks = !undo && request.token.is_none() && request.issued_until.is_none();
@@ -85,6 +93,7 @@ impl Revoke {
         {
             note!("warning: {warning}");
         }
+
         let consequence = "Until it reconnects, it accepts no tokens, except on routes that fail open.";
         if undo {
             return Ok(report_unconfirmed(&reply.value.unconfirmed, consequence));
@@ -114,9 +123,11 @@ fn warn_of_stale_nodes(response: &RevokeResponse) {
 fn clock_warning(at_ms: u64, sent_ms: u64, received_ms: u64) -> Option<String> {
     const TOLERANCE_MS: u64 = 10_000;
     let consequence = if sent_ms.saturating_sub(at_ms) > TOLERANCE_MS {
-        "behind this machine's clock. Tokens issued since then are NOT revoked. Correct the clocks, and revoke again."
+        "behind this machine's clock. Tokens issued since then are NOT revoked. Correct the clocks, and \
+         revoke again."
     } else if at_ms.saturating_sub(received_ms) > TOLERANCE_MS {
-        "ahead of this machine's clock. New tokens are rejected until then. Correct the clocks, use --undo, and revoke again."
+        "ahead of this machine's clock. New tokens are rejected until then. Correct the clocks, use --undo, \
+         and revoke again."
     } else {
         return None;
     };

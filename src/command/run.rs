@@ -76,11 +76,13 @@ pub async fn node(file: NodeFile, reloads: watch::Receiver<()>) -> ExitCode {
     if let Err(error) = gateway_io::os::process::raise_descriptor_limit() {
         tracing::warn!(%error, "cannot raise the limit on open files");
     }
+
     let result = match file.access_log.as_ref().map(access_log::start) {
         Some(Err(error)) => Err(access_log_failure(error)),
         _ => node::run(gateway_io::os::real(), file, shutdowns, reloads, systemd::notify_started).await,
     };
     access_log::flush();
+
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

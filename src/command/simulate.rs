@@ -1,6 +1,7 @@
 //! `quorumgate simulate` hands its arguments to `quorumgate-simulation`.
 //!
-//! The simulator is a second binary because it replaces the clock and the random numbers of its whole process.
+//! The simulator is a second binary because it replaces the clock and the random numbers of its whole
+//! process.
 
 mod arguments;
 
@@ -18,8 +19,8 @@ const SIMULATOR: &str = "quorumgate-simulation";
 #[derive(Debug, thiserror::Error)]
 pub enum SimulatorError {
     #[error(
-        "This command needs the program {SIMULATOR}, beside quorumgate or on the PATH. The Debian package includes it. In a clone of \
-         the repository, run `cargo install --locked --path simulation`."
+        "This command needs the program {SIMULATOR}, beside quorumgate or on the PATH. The Debian package \
+         includes it. In a clone of the repository, run `cargo install --locked --path simulation`."
     )]
     Missing,
     #[error(
@@ -52,7 +53,8 @@ pub fn exec() -> SimulatorError {
     let own_version = env!("CARGO_PKG_VERSION");
     if version != format!("{SIMULATOR} {own_version}") {
         note!(
-            "warning: {version} simulates its own version of the gateway, not {own_version}. Install both from the same release."
+            "warning: {version} simulates its own version of the gateway, not {own_version}. Install both \
+             from the same release."
         );
     }
 

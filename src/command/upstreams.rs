@@ -56,7 +56,8 @@ fn endpoint_row(endpoint: &EndpointStatus) -> String {
         .map_or_else(|| state.to_string(), |seconds| format!("{state} for {seconds} s"));
     let latency_ms = f64::from(endpoint.latency_us) / 1_000.0;
     format!(
-        "    {address:<28} {state:<24} {requests} requests, {failures} failed, {in_flight} in flight, {latency_ms:.1} ms\n"
+        "    {address:<28} {state:<24} {requests} requests, {failures} failed, {in_flight} in flight, \
+         {latency_ms:.1} ms\n"
     )
 }
 

@@ -23,7 +23,8 @@ pub struct Usage {
     /// Show only this quota.
     #[arg(long, value_parser = quota_name)]
     quota: Option<QuotaName>,
-    /// `current`, `previous`, `all`, the name of a period such as 2026-01-01, a month such as 2026-01, or a year.
+    /// `current`, `previous`, `all`, the name of a period such as 2026-01-01, a month such as 2026-01, or a
+    /// year.
     #[arg(long, default_value = "current")]
     period: String,
     /// Print CSV. A key that a spreadsheet would evaluate or convert gets a leading apostrophe.
@@ -53,6 +54,7 @@ impl Usage {
         if self.csv && format == Format::Json {
             return Err(TwoFormats.into());
         }
+
         let list = self.fetch().await?;
         match format {
             Format::Json => print::result(format, &list, "")?,
@@ -63,15 +65,17 @@ impl Usage {
             Format::Text => print::output(&table::render(&list))?,
         }
         print_warnings(&list.warnings);
+
         let is_bill = !["current", "all", "never"].contains(&self.period.as_str());
         // A node of an earlier release sends neither `complete` nor `warnings`.
-        let open = list.usage.iter().filter(|row| !row.is_final).count();
+        let open_rows = list.usage.iter().filter(|row| !row.is_final).count();
         if list.warnings.is_empty() && !list.quorum {
             note!("warning: The node has no quorum, so rows may be missing or out of date.");
-        } else if list.warnings.is_empty() && open > 0 && (is_bill || self.csv) {
-            note!("warning: Rows that are not final, and can still change: {open}.");
+        } else if list.warnings.is_empty() && open_rows > 0 && (is_bill || self.csv) {
+            note!("warning: Rows that are not final, and can still change: {open_rows}.");
         }
-        let is_incomplete = !list.quorum || (is_bill && (open > 0 || !list.warnings.is_empty()));
+
+        let is_incomplete = !list.quorum || (is_bill && (open_rows > 0 || !list.warnings.is_empty()));
         if is_incomplete && !self.allow_incomplete {
             note!("The output is not a complete bill. Pass --allow-incomplete to accept it.");
             return Ok(ExitCode::FAILURE);
@@ -87,6 +91,7 @@ impl Usage {
             period: Some(self.period.clone()),
             ..UsageQuery::default()
         };
+
         let mut all = UsageList { quorum: true, complete: true, ..UsageList::default() };
         loop {
             let page =
@@ -100,11 +105,13 @@ impl Usage {
                     all.warnings.push(warning);
                 }
             }
+
             query.after = page.next;
             if query.after.is_none() {
                 break;
             }
         }
+
         all.usage
             .sort_by(|a, b| (&a.quota, &a.key, &a.period_start).cmp(&(&b.quota, &b.key, &b.period_start)));
         Ok(all)
@@ -131,7 +138,8 @@ pub(super) fn remaining(row: &UsageRow) -> String {
 #[cfg(test)]
 fn example_row(tenant: &str) -> UsageRow {
     let row = serde_json::json!({
-        "id": "5f0c", "quota": "monthly", "key": {"tenant": tenant}, "unit": "requests", "period": "2026-01-01",
+        "id": "5f0c", "quota": "monthly", "key": {"tenant": tenant}, "unit": "requests",
+        "period": "2026-01-01",
         "period_start": "2026-01-01T00:00:00Z", "period_end": "2026-02-01T00:00:00Z",
         "limit": "100", "granted": "5", "used": "70", "overage": "0", "lost": "3", "remaining": "32",
     });

@@ -29,6 +29,7 @@ fn render(response: &monitoring::Versions, top: usize) -> String {
         out += &format!(": no quorum, so revision {} and its versions may be out of date", response.revision);
     }
     out.push('\n');
+
     for version in &response.versions {
         out += &format!("  {} {}: {} requests", version.route, version.version, version.requests);
         for (label, at_s) in [("deprecated", version.deprecated_s), ("sunset", version.sunset_s)] {
@@ -37,6 +38,7 @@ fn render(response: &monitoring::Versions, top: usize) -> String {
             }
         }
         out.push('\n');
+
         for caller in version.callers.iter().take(top) {
             out += &format!("    {}: {}", caller.tenant.as_deref().unwrap_or("(no tenant)"), caller.requests);
             if caller.error_max > 0 {

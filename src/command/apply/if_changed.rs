@@ -1,6 +1,8 @@
-//! `apply --if-changed`: applies each content once, however often and from however many places the command runs.
+//! `apply --if-changed`: applies each content once, however often and from however many places the command
+//! runs.
 //!
-//! The cluster records the ID of the content, so a restarted deployment tool does not undo a rollback or a manual change.
+//! The cluster records the ID of the content, so a restarted deployment tool does not undo a rollback or a
+//! manual change.
 
 use std::time::Duration;
 
@@ -37,7 +39,8 @@ pub(super) async fn apply(command: &Apply, source: &ConfigSource) -> Result<Appl
     }
 }
 
-/// Applies `source` only as the first revision. It records no content ID, so it never takes the place of deployed content.
+/// Applies `source` only as the first revision. It records no content ID, so it never takes the place of
+/// deployed content.
 pub(super) async fn apply_initial(
     node: AdminAddress,
     source: &ConfigSource,

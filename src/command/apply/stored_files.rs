@@ -1,7 +1,7 @@
 //! Contracts and public key files that this machine lacks, but the cluster has.
 //!
-//! `show` prints the YAML without the files that it names. An edited copy is therefore sent without their contents, and the node takes
-//! them from the active revision.
+//! `show` prints the YAML without the files that it names. An edited copy is therefore sent without their
+//! contents, and the node takes them from the active revision.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,8 @@ use loader::input::Input;
 use crate::command::client::AdminAddress;
 use crate::command::revisions::fetch_yaml;
 
-/// One warning for each file that does not exist, and that the active revision names in the same place. Empty if the node is unreachable.
+/// One warning for each file that does not exist, and that the active revision names in the same place. Empty
+/// if the node is unreachable.
 pub(super) async fn find(node: AdminAddress, input: &Input) -> Vec<Unusable> {
     let mut missing = named_files(&input.text);
     missing.retain(|(_, file)| matches!(input.folder.join(file).try_exists(), Ok(false)));

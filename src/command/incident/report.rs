@@ -22,7 +22,8 @@ pub fn render(events: &Events, failed_requests: &[RequestRecord]) -> String {
     };
     let missing = if events.unreachable.is_empty() { String::new() } else { note(&missing_nodes(events)) };
     format!(
-        "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">\n\
+        "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><meta name=\"viewport\" \
+         content=\"width=device-width\">\n\
          <title>Incident report</title>\n<style>{STYLE}</style>\n\
          <header><h1>Incident report</h1><span class=\"soft\">{} to {}</span></header>\n<main>\n\
          <section><h2>Timeline</h2>{}{missing}</section>\n\
@@ -45,7 +46,8 @@ fn note(text: &str) -> String {
 fn table(columns: &[&str], rows: &str) -> String {
     let head = columns.join("</th><th>");
     format!(
-        "<div class=\"wide\"><table><thead><tr><th>{head}</th></tr></thead><tbody>\n{rows}</tbody></table></div>"
+        "<div class=\"wide\"><table><thead><tr><th>{head}</th></tr></thead><tbody>\n\
+         {rows}</tbody></table></div>"
     )
 }
 
@@ -66,8 +68,8 @@ fn request_row(record: &RequestRecord) -> String {
     let [reason, route, tenant] =
         [&record.reason, &record.route, &record.tenant].map(|it| escape(it.as_deref().unwrap_or_default()));
     format!(
-        "<tr><td>{}</td><td>{}</td><td>{reason}</td><td class=\"name\">{route}</td><td class=\"name\">{tenant}</td>\
-         <td><code>{}</code></td></tr>\n",
+        "<tr><td>{}</td><td>{}</td><td>{reason}</td><td class=\"name\">{route}</td>\
+         <td class=\"name\">{tenant}</td><td><code>{}</code></td></tr>\n",
         time_of_day(record.ended_ms),
         record.status,
         escape(&record.id),

@@ -1,4 +1,5 @@
-//! Converts an incident's timeline into a simulation plan. Events that the simulator cannot reproduce become comments.
+//! Converts an incident's timeline into a simulation plan. Events that the simulator cannot reproduce become
+//! comments.
 
 use api::monitoring::{Alert, AlertRule, EventKind, Events, TimelineEvent};
 use config::node::Severity;
@@ -12,7 +13,8 @@ const FAULT_DURATION_MIN_MS: u64 = 100;
 const WARM_UP_MS: u64 = 3_000;
 /// Fault-free time after the last fault, in which the simulator checks that the cluster recovers.
 const RECOVERY_MS: u64 = 15_000;
-/// An alert reports a failure at most this long after it began. Also the assumed duration of an unresolved fault.
+/// An alert reports a failure at most this long after it began. Also the assumed duration of an unresolved
+/// fault.
 const DETECTION_DELAY_MS: u64 = 15_000;
 /// The assumed time from a leader's failure to the election of its successor.
 const ELECTION_DELAY_MS: u64 = 200;
@@ -48,14 +50,16 @@ pub fn render(events: &Events, configs: &[String]) -> String {
             }
         }
     }
+
     // The simulator applies the first configuration before its clients start.
     let changes = events.revisions.iter().skip(usize::from(events.revision_before.is_none()));
-    faults.extend(changes.map(|it| Fault {
-        at_ms: it.at_ms.unwrap_or(0),
+    faults.extend(changes.map(|revision| Fault {
+        at_ms: revision.at_ms.unwrap_or(0),
         duration_ms: None,
         action: "revision".to_owned(),
     }));
     faults.sort();
+
     let start_ms = faults.first().map_or(0, |fault| fault.at_ms.saturating_sub(WARM_UP_MS));
     let end_ms =
         faults.iter().map(|fault| fault.at_ms + fault.duration_ms.unwrap_or(0)).max().unwrap_or(start_ms);
@@ -73,6 +77,7 @@ pub fn render(events: &Events, configs: &[String]) -> String {
     if !skipped.is_empty() {
         plan += &format!("# The simulator cannot reproduce these events:\n{skipped}");
     }
+
     plan += &format!("for: {}\n", seconds(end_ms - start_ms + RECOVERY_MS));
     plan += &format!("calm: {}\n", seconds(RECOVERY_MS));
     plan += &format!("nodes: {}\n", events.nodes.len().max(1));
@@ -81,6 +86,7 @@ pub fn render(events: &Events, configs: &[String]) -> String {
         let duration = fault.duration_ms.map(|ms| format!(" for {}", seconds(ms))).unwrap_or_default();
         plan += &format!("  - at {} {}{duration}\n", seconds(fault.at_ms - start_ms), fault.action);
     }
+
     plan += "gateway:\n";
     for config in configs {
         plan += "  - |\n";
@@ -89,7 +95,8 @@ pub fn render(events: &Events, configs: &[String]) -> String {
     plan
 }
 
-/// The nodes that become `node-1`, `node-2` and so on. The timeline lists them in the order in which they joined.
+/// The nodes that become `node-1`, `node-2` and so on. The timeline lists them in the order in which they
+/// joined.
 fn simulated_order(events: &Events) -> Vec<&str> {
     let mut names: Vec<&str> = events.nodes.iter().map(String::as_str).collect();
     names.sort_unstable();
@@ -120,7 +127,8 @@ fn fault_of(events: &Events, event: &TimelineEvent, alert: &Alert) -> Option<Fau
     }
 }
 
-/// A crash if the node restarted during the alert, and a partition otherwise. `None` if the node is no longer a member.
+/// A crash if the node restarted during the alert, and a partition otherwise. `None` if the node is no longer
+/// a member.
 fn node_failure(events: &Events, alert: &TimelineEvent, name: &str, end_ms: u64) -> Option<Fault> {
     let number = simulated_order(events).iter().position(|node| *node == name)? + 1;
     // If another node was elected shortly before the alert, that election dates the failure more precisely.

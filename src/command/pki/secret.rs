@@ -1,6 +1,8 @@
-//! `quorumgate pki --secret`: one certificate for several nodes, as a Kubernetes Secret with the keys that cert-manager uses.
+//! `quorumgate pki --secret`: one certificate for several nodes, as a Kubernetes Secret with the keys that
+//! cert-manager uses.
 //!
-//! The pods of a StatefulSet all mount the same Secret, so separate keys would not isolate them from each other.
+//! The pods of a StatefulSet all mount the same Secret, so separate keys would not isolate them from each
+//! other.
 
 use std::io;
 use std::path::Path;
@@ -34,6 +36,7 @@ pub(super) fn issue(name: &str, dir: &Path, nodes: &[NodeName]) -> io::Result<Va
         let message = "voters and non-voters cannot share a certificate. Print one Secret for each.";
         return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
     }
+
     let (ca, created) = open_ca(dir)?;
     if !created.is_empty() {
         note!(
@@ -41,6 +44,7 @@ pub(super) fn issue(name: &str, dir: &Path, nodes: &[NodeName]) -> io::Result<Va
             dir.display()
         );
     }
+
     let (certificate, key) = make_certificate(nodes, NODE_DAYS, &ca).map_err(generation_failed)?;
     Ok(json!({
         "apiVersion": "v1",

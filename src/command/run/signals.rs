@@ -6,7 +6,8 @@
 //! | `SIGHUP`, `SIGUSR1` | reopen the access log and reload all certificates |
 //! | `SIGUSR2`, `SIGXFSZ` | ignored |
 //!
-//! A node's handlers are installed before these functions return, so that a signal during startup does not kill the process.
+//! A node's handlers are installed before these functions return, so that a signal during startup does not
+//! kill the process.
 
 use std::io;
 
@@ -37,7 +38,8 @@ pub fn reloads() -> io::Result<watch::Receiver<()>> {
             tls_client::reload();
             sender.send_replace(());
             tracing::info!(
-                "reopening the access log and reloading certificates; the node configuration is only read at startup"
+                "reopening the access log and reloading certificates; the node configuration is only read at \
+                 startup"
             );
         })?;
     }
@@ -51,8 +53,9 @@ pub fn ignore_others() -> io::Result<()> {
     [file_size, SignalKind::user_defined2()].into_iter().try_for_each(|kind| signal(kind).map(drop))
 }
 
-/// Lets `SIGTERM` and Ctrl-C end a command that has no handlers, even as PID 1 of a container, to which the kernel delivers no
-/// signal without one. The handler has a thread of its own, because the command may be blocked on its input.
+/// Lets `SIGTERM` and Ctrl-C end a command that has no handlers, even as PID 1 of a container, to which the
+/// kernel delivers no signal without one. The handler has a thread of its own, because the command may be
+/// blocked on its input.
 pub fn exit_as_pid_1() -> io::Result<()> {
     if std::process::id() != 1 {
         return Ok(());
@@ -66,7 +69,8 @@ pub fn exit_as_pid_1() -> io::Result<()> {
     std::thread::Builder::new().name("signals".to_owned()).spawn(exit).map(drop)
 }
 
-/// Like [`terminated`], but also returns when the terminal closes. For a command that must stop the nodes that it started, which survive `SIGHUP`.
+/// Like [`terminated`], but also returns when the terminal closes. For a command that must stop the nodes
+/// that it started, which survive `SIGHUP`.
 pub async fn interrupted() -> io::Result<()> {
     let mut hangup = signal(SignalKind::hangup())?;
     tokio::select! {

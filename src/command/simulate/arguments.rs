@@ -1,4 +1,5 @@
-//! The arguments of `quorumgate simulate`. The simulator includes this file too, so that both programs accept the same.
+//! The arguments of `quorumgate simulate`. The simulator includes this file too, so that both programs accept
+//! the same.
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -19,34 +20,70 @@ pub struct Arguments {
     #[arg(long, value_name = "FILE", num_args = 1..)]
     pub traffic: Vec<PathBuf>,
     /// Reduce the traffic of the logs to this many requests per second.
-    #[arg(long, value_name = "COUNT", default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    #[arg(
+        long,
+        value_name = "COUNT",
+        default_value_t = 200,
+        value_parser = clap::value_parser!(u32).range(1..=10_000)
+    )]
     pub max_rate: u32,
     /// The output of `quorumgate tenant list`, with the plans and limits of tenants.
     #[arg(long, value_name = "FILE")]
     pub tenants: Option<PathBuf>,
-    /// A fault such as "kill leader for 10s" or "at 20s isolate node-1 node-2 for 1m". Repeatable. Default: five standard outages.
+    /// A fault such as "kill leader for 10s" or "at 20s isolate node-1 node-2 for 1m". Repeatable. Default:
+    /// five standard outages.
     #[arg(long = "fault", value_name = "FAULT")]
     pub faults: Vec<String>,
     /// The number of nodes.
-    #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=7))]
+    #[arg(
+        long,
+        value_name = "COUNT",
+        default_value_t = 3,
+        value_parser = clap::value_parser!(u8).range(1..=7)
+    )]
     pub nodes: u8,
-    /// The load balancer's health check. A second one applies while no node passes the first. Default: /readyz/tokens, then /readyz.
-    #[arg(long = "health-check", value_name = "PATH", value_parser = ["/readyz/tokens", "/readyz", "/readyz/startup", "/livez"])]
+    /// The load balancer's health check. A second one applies while no node passes the first. Default:
+    /// /readyz/tokens, then /readyz.
+    #[arg(
+        long = "health-check",
+        value_name = "PATH",
+        value_parser = ["/readyz/tokens", "/readyz", "/readyz/startup", "/livez"]
+    )]
     pub health_checks: Vec<String>,
     /// The interval of the health checks.
-    #[arg(long = "check-interval", value_name = "DURATION", default_value = "1s", value_parser = check_interval)]
+    #[arg(
+        long = "check-interval",
+        value_name = "DURATION",
+        default_value = "1s",
+        value_parser = check_interval
+    )]
     pub check_interval_ms: u64,
     /// How many failed health checks remove a node.
-    #[arg(long, value_name = "COUNT", default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=10))]
+    #[arg(
+        long,
+        value_name = "COUNT",
+        default_value_t = 2,
+        value_parser = clap::value_parser!(u64).range(1..=10)
+    )]
     pub check_failures: u64,
     /// How often the load balancer tries the next node for a request that cannot connect.
-    #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u64).range(0..=10))]
+    #[arg(
+        long,
+        value_name = "COUNT",
+        default_value_t = 3,
+        value_parser = clap::value_parser!(u64).range(0..=10)
+    )]
     pub connect_retries: u64,
     /// The `limits.drain_delay` of your node files.
     #[arg(long = "drain-delay", value_name = "DURATION", default_value = "5s", value_parser = drain_delay)]
     pub drain_delay_ms: u64,
     /// Run each outage with this many seeds, and show the worst.
-    #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=100))]
+    #[arg(
+        long,
+        value_name = "COUNT",
+        default_value_t = 3,
+        value_parser = clap::value_parser!(u64).range(1..=100)
+    )]
     pub seeds: u64,
     /// A file with bounds that each outage must meet, such as `expect: [{served: at least 99%}]`.
     #[arg(long, value_name = "FILE")]

@@ -1,7 +1,8 @@
 //! Usage as CSV that is safe to open in a spreadsheet.
 //!
-//! Customers choose their IDs and claims. A spreadsheet runs a cell such as `=1+1` as a formula (CSV injection), and turns
-//! `007` into 7 and `1-2` into a date, even in quotes. Only such cells get an apostrophe, so ordinary IDs stay as they are.
+//! Customers choose their IDs and claims. A spreadsheet runs a cell such as `=1+1` as a formula (CSV
+//! injection), and turns `007` into 7 and `1-2` into a date, even in quotes. Only such cells get an
+//! apostrophe, so ordinary IDs stay as they are.
 
 use std::borrow::Cow;
 
@@ -60,16 +61,19 @@ pub fn render(rows: &[UsageRow], layout: Layout) -> Result<String, csv::Error> {
     let text = |cell: &str| if layout.verbatim { cell.to_owned() } else { as_text(cell).into_owned() };
     let mut bytes = Vec::new();
     let mut writer = Writer::from_writer(&mut bytes);
+
     let columns: &[&str] = if layout.by_model { &MODEL_COLUMNS } else { &AMOUNT_COLUMNS };
     let appended: &[&str] = if layout.by_model { &[] } else { &APPENDED_AMOUNT_COLUMNS };
     let key_model = rows.iter().any(|row| row.key.model.is_some()).then_some("key_model");
     writer.write_record(
         KEY_COLUMNS.iter().chain(columns).chain(&LAST_COLUMNS).chain(&key_model).chain(appended),
     )?;
+
     for row in rows {
         let key = key_cells(row, &text);
         let mut last = Vec::from(last_cells(row, &text));
         last.extend(key_model.map(|_| text(row.key.model.as_deref().unwrap_or_default())));
+
         if layout.by_model {
             for (model, billed) in &row.models {
                 writer.write_record(key.iter().chain([&text(model), billed]).chain(&last))?;
@@ -88,6 +92,7 @@ pub fn render(rows: &[UsageRow], layout: Layout) -> Result<String, csv::Error> {
             )?;
         }
     }
+
     writer.flush()?;
     drop(writer);
     Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -244,6 +249,7 @@ mod tests {
         let key = "quota,tenant,client,origin,route,claims,period,period_start,period_end,unit";
         let last = "final,id,plan,included,incomplete,earlier_terms,shadow";
         let period = "2026-01-01,2026-01-01T00:00:00Z,2026-02-01T00:00:00Z,requests";
+
         assert_eq!(
             lines(Layout::default()),
             [
@@ -255,6 +261,7 @@ mod tests {
                 ),
             ]
         );
+
         assert_eq!(
             lines(Layout { by_model: true, verbatim: true }),
             [

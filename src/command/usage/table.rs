@@ -77,8 +77,8 @@ fn table(rows: &[UsageRow]) -> String {
     align(&lines, AMOUNTS)
 }
 
-/// Aligns the columns with `amounts` to the right, and the others to the left. The first line has the headings. A column without
-/// any value is left out.
+/// Aligns the columns with `amounts` to the right, and the others to the left. The first line has the
+/// headings. A column without any value is left out.
 pub fn align<const N: usize>(lines: &[[String; N]], amounts: Range<usize>) -> String {
     let width = |column: usize| {
         lines.iter().map(|line| printable::line(&line[column]).chars().count()).max().unwrap_or(0)
@@ -105,6 +105,7 @@ fn cells(row: &UsageRow) -> Line {
     let waived = row.waived.clone().unwrap_or_default();
     let reserved = row.reserved.clone().unwrap_or_default();
     let UsageRow { quota, period, unit, limit, granted, used, overage, lost, remaining, .. } = row;
+
     [
         quota,
         &key,
