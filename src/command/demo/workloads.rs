@@ -239,7 +239,8 @@ tenants:
   - {{name: orders, match: {{path: /orders}}, upstream: echo, access: {{issuers: [dev], \
      scopes: [\"orders:read\"], tell_upstream: {{{TENANT}: tenant}}}}, quotas: [{QUOTA}, {CLIENT_QUOTA}]}}
   - {{name: reports, match: {{path: /reports}}, upstream: echo, access: {{issuers: [dev], \
-     scopes: [\"reports:read\"], tell_upstream: {{{TENANT}: tenant}}}}, quotas: [{MINUTE_QUOTA}, {CLIENT_QUOTA}]}}
+     scopes: [\"reports:read\"], tell_upstream: {{{TENANT}: tenant}}}}, \
+     quotas: [{MINUTE_QUOTA}, {CLIENT_QUOTA}]}}
   - {{name: locked, match: {{path: /locked}}, upstream: echo, access: {{issuers: [dev], \
      scopes: [\"never:granted\"]}}, quotas: [{QUOTA}, {CLIENT_QUOTA}]}}
   - {{name: open, match: {{path: /open}}, upstream: echo, access: public, quotas: [per-address]}}

@@ -103,8 +103,9 @@ fn add(total: &mut KeysImported, batch: KeysImported) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn batches_stay_within_the_limits_of_a_request() {
