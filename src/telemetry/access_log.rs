@@ -112,8 +112,10 @@ impl Lines {
     fn write(&self, mut output: Output) {
         let mut text = Vec::new();
         let mut is_warned = false;
+
         loop {
             std::thread::sleep(WRITE_INTERVAL);
+
             // Finish a partial write first, so that no line is torn.
             if text.is_empty() {
                 output.reopen_if_rotated();
@@ -121,6 +123,7 @@ impl Lines {
                 self.is_idle.store(queue.is_empty(), Ordering::Release);
                 std::mem::swap(&mut *queue, &mut text);
             }
+
             match write_some(&mut output.to, &mut text) {
                 Ok(()) => {
                     let lines = DROPPED_BILLED.swap(0, Ordering::Relaxed);
@@ -133,10 +136,14 @@ impl Lines {
                     is_warned = false;
                     self.is_idle.store(true, Ordering::Release);
                 }
-                Err(error) if !std::mem::replace(&mut is_warned, true) => {
-                    tracing::warn!(%error, "cannot write the access log; lines are queued, and dropped when the queue is full");
+                Err(_) if is_warned => {}
+                Err(error) => {
+                    is_warned = true;
+                    tracing::warn!(
+                        %error,
+                        "cannot write the access log; lines are queued, and dropped when the queue is full"
+                    );
                 }
-                Err(_) => {}
             }
         }
     }
@@ -185,7 +192,10 @@ impl ExchangeObserver for AccessLog {
                 && is_billed(exchange)
             {
                 SAMPLING_WARNING.call_once(|| {
-                    tracing::warn!("`access_log.sample_rate` omits billed requests; set it to 100% to check bills against the log");
+                    tracing::warn!(
+                        "`access_log.sample_rate` omits billed requests; set it to 100% to check bills \
+                         against the log"
+                    );
                 });
             }
             return;
@@ -241,7 +251,11 @@ impl Output {
     fn reopen_if_rotated(&mut self) {
         let is_forced = REOPEN.swap(false, Ordering::AcqRel);
         let is_due = is_forced || self.checked_at.elapsed() >= ROTATION_CHECK_INTERVAL;
-        let Some(path) = self.path.as_ref().filter(|_| is_due) else { return };
+        if !is_due {
+            return;
+        }
+        let Some(path) = &self.path else { return };
+
         let current = std::fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
         if is_forced || current != self.file {
             match Self::open(self.path.clone()) {

@@ -1,5 +1,5 @@
-//! Logs each exchange at `debug`, and a rate-limited warning for rejections that are not the client's fault, and for
-//! dropped CGI variables of a front proxy.
+//! Logs each exchange at `debug`, and a rate-limited warning for rejections that are not the client's fault,
+//! and for dropped CGI variables of a front proxy.
 
 use config::ids::{RouteName, TenantId, UpstreamName};
 use message::rejection::Fault;
@@ -24,8 +24,8 @@ impl DebugLog {
         Self { world, warnings: Mutex::default() }
     }
 
-    /// A front proxy may set `SCRIPT_NAME` to mount an application under a prefix. The header is dropped even then,
-    /// because a cloud load balancer also forwards the one that a client sends.
+    /// A front proxy may set `SCRIPT_NAME` to mount an application under a prefix. The header is dropped even
+    /// then, because a cloud load balancer also forwards the one that a client sends.
     #[cold]
     fn warn_of_dropped_variables(&self, exchange: &Exchange, dropped: &Dropped) {
         let caller = &exchange.arrival.caller;
@@ -74,9 +74,9 @@ impl ExchangeObserver for DebugLog {
         macro_rules! line {
             ($level:ident, $message:literal) => {
                 $level!(
-                    %id, %trace, %peer, %method, route, tenant, upstream, endpoint, attempts = attempts.count, status,
-                    reason = exchange.reason(), rejection, suppressed, admitted_us, upstream_us, head_us, total_us,
-                    request_bytes, request_body, response_bytes, $message
+                    %id, %trace, %peer, %method, route, tenant, upstream, endpoint, attempts = attempts.count,
+                    status, reason = exchange.reason(), rejection, suppressed, admitted_us, upstream_us,
+                    head_us, total_us, request_bytes, request_body, response_bytes, $message
                 )
             };
         }

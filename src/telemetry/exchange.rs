@@ -1,7 +1,7 @@
 //! The record of one exchange: a request and its response.
 //!
-//! The pipeline fills it in. When the response body ends, the [`ExchangeObserver`]s (metrics, access log, traces) and
-//! the hooks of [`Exchange::on_end`] each see it exactly once.
+//! The pipeline fills it in. When the response body ends, the [`ExchangeObserver`]s (metrics, access log,
+//! traces) and the hooks of [`Exchange::on_end`] each see it exactly once.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -89,7 +89,8 @@ pub struct Exchange {
     pub trace: RequestId,
     /// The `Origin` header, for CORS.
     pub origin: Option<HeaderValue>,
-    /// The target and `Host` of a request with an `Origin`. They select the CORS policy if it is rejected before routing.
+    /// The target and `Host` of a request with an `Origin`. They select the CORS policy if it is rejected
+    /// before routing.
     pub cors_target: Option<(http::Uri, Option<HeaderValue>)>,
     /// `None`: the client accepts none of the route's codings, or the route does not compress.
     pub accepted_coding: Option<Box<AcceptedCoding>>,
@@ -105,7 +106,8 @@ pub struct Exchange {
     pub variables: Option<Arc<Variables>>,
     /// `None`: the route is public, or the request has no credential that the gateway knows.
     pub identity: Option<Arc<Identity>>,
-    /// Whether the authentication step has rejected the request. `identity` then only names the credential's holder.
+    /// Whether the authentication step has rejected the request. `identity` then only names the credential's
+    /// holder.
     pub is_identity_rejected: bool,
     /// Extends `WWW-Authenticate` if the credential is missing or rejected.
     pub challenge: Option<Box<Challenge>>,
@@ -221,19 +223,20 @@ impl ResponseEnd {
 
 impl Exchange {
     pub fn begin(
-        around: Arc<Observers>,
+        observers: Arc<Observers>,
         arrival: Arrival,
         method: Method,
         headers: &HeaderMap,
         present: HeaderSet,
         request_end: RequestEnd,
     ) -> Box<Self> {
-        let trace = around.traces.as_ref().map(|traces| traces.begin(headers, &arrival));
+        let trace = observers.traces.as_ref().map(|traces| traces.begin(headers, &arrival));
         let context =
             if present.has(HeaderSet::TRACE_CONTEXT) { trace_context::context(headers) } else { None };
+
         Box::new(Self {
-            keyring_checked_at: around.keyring_changed_at.load(Ordering::Acquire),
-            observers: around,
+            keyring_checked_at: observers.keyring_changed_at.load(Ordering::Acquire),
+            observers,
             are_listeners_notified: false,
             end_hooks: Vec::new(),
             trace: RequestId(context.map_or(arrival.id.0, |context| context.trace)),
@@ -281,11 +284,12 @@ impl Exchange {
         }
     }
 
-    /// Registers a hook that runs exactly once, when the exchange ends: its response body has completed or failed,
-    /// the client has disconnected (also before there was a response), or its tunnel has closed.
+    /// Registers a hook that runs exactly once, when the exchange ends: its response body has completed or
+    /// failed, the client has disconnected (also before there was a response), or its tunnel has closed.
     ///
-    /// Hooks run after the listeners, in the order of their registration, and must not block. They are skipped only
-    /// while the thread unwinds from a panic. An exchange without hooks allocates nothing for them.
+    /// Hooks run after the listeners, in the order of their registration, and must not block. They are
+    /// skipped only while the thread unwinds from a panic. An exchange without hooks allocates nothing for
+    /// them.
     pub fn on_end(&mut self, hook: impl FnOnce(&Self) + Send + Sync + 'static) {
         self.end_hooks.push(Box::new(hook));
     }
@@ -307,8 +311,8 @@ impl Exchange {
         self.cors_target = None;
     }
 
-    /// Reports a failure that does not count as a request in metrics and logs: the gateway has closed a tunnel, or
-    /// has rejected a head that it could not parse.
+    /// Reports a failure that does not count as a request in metrics and logs: the gateway has closed a
+    /// tunnel, or has rejected a head that it could not parse.
     pub fn report_abort(&mut self) {
         self.are_listeners_notified = true;
         self.observers.listeners.iter().for_each(|listener| listener.aborted(self));
@@ -385,11 +389,15 @@ impl Exchange {
     pub fn is_revoked(&self) -> bool {
         // A suspended tenant may read its usage.
         let is_usage = self.rule.as_ref().is_some_and(|rule| rule.usage.is_some());
-        let accepted = self.identity.as_ref().filter(|_| !self.is_identity_rejected && !is_usage);
-        accepted.is_some_and(|identity| !(self.observers.is_credential_valid)(identity))
+        if self.is_identity_rejected || is_usage {
+            return false;
+        }
+
+        self.identity.as_ref().is_some_and(|identity| !(self.observers.is_credential_valid)(identity))
     }
 
-    /// Whether API keys or revocations have changed since the request arrived or since the last call. One atomic load.
+    /// Whether API keys or revocations have changed since the request arrived or since the last call. One
+    /// atomic load.
     pub fn has_keyring_changed(&mut self) -> bool {
         let changed_at = self.observers.keyring_changed_at.load(Ordering::Acquire);
         std::mem::replace(&mut self.keyring_checked_at, changed_at) != changed_at
@@ -422,7 +430,8 @@ impl Exchange {
 
     /// The selected upstream, if the route chooses among several.
     pub fn branch(&self) -> Option<&UpstreamName> {
-        self.upstream().filter(|_| self.rule.as_ref().is_some_and(|rule| rule.choice.is_some()))
+        let has_choice = self.rule.as_ref().is_some_and(|rule| rule.choice.is_some());
+        if has_choice { self.upstream() } else { None }
     }
 
     pub fn tenant(&self) -> Option<&TenantId> {
@@ -459,13 +468,15 @@ impl Drop for Exchange {
         if std::thread::panicking() {
             return;
         }
+
         self.settle_interruption();
         if self.status == 0 {
             self.status = CLIENT_LEFT;
             self.head_after = self.arrival.at.elapsed();
-            let admitted = self.admitted_after.filter(|_| self.upstream_index.is_some());
+            let admitted = if self.upstream_index.is_some() { self.admitted_after } else { None };
             self.attempts.waited = admitted.map(|admitted| self.head_after.saturating_sub(admitted));
         }
+
         self.notify_listeners();
         for hook in std::mem::take(&mut self.end_hooks) {
             hook(self);

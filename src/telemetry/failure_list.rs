@@ -1,7 +1,8 @@
 //! Selects the records for a list of failed and rejected requests. Pure.
 //!
-//! A list of only the newest would consist of the 429s of whichever tenant is over its limit. So each combination of
-//! caller and status gets one row before any gets a second. Threads, nodes and the cluster all select in this way.
+//! A list of only the newest would consist of the 429s of whichever tenant is over its limit. So each
+//! combination of caller and status gets one row before any gets a second. Threads, nodes and the cluster all
+//! select in this way.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

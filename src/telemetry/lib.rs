@@ -1,7 +1,8 @@
 //! Observes completed exchanges: counters, top tenants, request records, access logs and traces.
 //!
-//! Each data-plane thread has its own recorder, and readers merge them. The thread locks its recorder for each response and readers
-//! do so rarely, so the lock is almost never contended. `control::metrics` exports the counters to Prometheus.
+//! Each data-plane thread has its own recorder, and readers merge them. The thread locks its recorder for
+//! each response and readers do so rarely, so the lock is almost never contended. `control::metrics` exports
+//! the counters to Prometheus.
 
 pub mod access_log;
 pub mod canary;
@@ -74,12 +75,17 @@ pub fn observers(
     tenants: Arc<TenantCache>,
     traces: Option<Arc<Tracer>>,
 ) -> Arc<Observers> {
-    let tokens = tokens.clone();
-    let clock = world.clock.clone();
     let mut listeners: Vec<Arc<dyn ExchangeObserver>> =
         vec![recorder.clone(), Arc::new(DebugLog::new(world.clone())), Arc::new(AccessLog(world.clone()))];
-    listeners.extend(recent.map(|recent| recent as Arc<dyn ExchangeObserver>));
-    listeners.extend(traces.clone().map(|traces| traces as Arc<dyn ExchangeObserver>));
+    if let Some(recent) = recent {
+        listeners.push(recent);
+    }
+    if let Some(traces) = &traces {
+        listeners.push(traces.clone());
+    }
+
+    let tokens = tokens.clone();
+    let clock = world.clock.clone();
     Arc::new(Observers {
         drain_deadline: Default::default(),
         listeners,
@@ -104,7 +110,8 @@ impl Telemetry {
         recorder
     }
 
-    /// Registers a store of recent activity for one data-plane thread, with at limit `records_max` request records.
+    /// Registers a store of recent activity for one data-plane thread, with at limit `records_max` request
+    /// records.
     pub fn recent(&self, world: &World, records_max: usize, node: NodeSettings) -> Arc<RecentActivity> {
         let recent = Arc::new(RecentActivity::new(world.clone(), records_max, node));
         self.recents.lock().push(recent.clone());
@@ -226,7 +233,8 @@ impl Telemetry {
         self.tally().callers
     }
 
-    /// The counts of OpenAPI operations, with the callers that `is_wanted` selects by contract, `operationId` and calls.
+    /// The counts of OpenAPI operations, with the callers that `is_wanted` selects by contract, `operationId`
+    /// and calls.
     pub fn operations(&self, is_wanted: &dyn Fn(&ContractName, &str, &Calls) -> bool) -> OperationCounts {
         let mut sum = OperationCounts::default();
         self.recents.lock().iter().for_each(|recent| sum.add(&recent.operations.lock(), is_wanted));

@@ -1,4 +1,5 @@
-//! The usage of metered requests, in the terms of OpenTelemetry's conventions for generative AI (version 1.41).
+//! The usage of metered requests, in the terms of OpenTelemetry's conventions for generative AI (version
+//! 1.41).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +27,8 @@ const BOUNDS: usize = 14;
 const SERIES_MAX: usize = 200;
 const UNPRICED_TOOL_WINDOW: Duration = Duration::from_secs(3_600);
 
-/// The usage that the response to a metered request has reported. `None`: it was not admitted, or its route has no meter.
+/// The usage that the response to a metered request has reported. `None`: it was not admitted, or its route
+/// has no meter.
 pub fn usage(exchange: &Exchange) -> Option<MeteredUsage> {
     let (model, measurement) = exchange.metered()?;
     Some(MeteredUsage {
@@ -180,6 +182,7 @@ impl ModelCalls {
                 self.stats(exchange, call.api, model.into()).durations_ms.entry(error).or_default();
             durations.record(&DURATION_BOUNDS_MS, attempt.duration.as_millis() as u64);
         }
+
         let stats = self.stats(exchange, call.api, Arc::clone(call.model));
         let measurement = call.measurement;
         if call.has_usage() {
@@ -189,12 +192,10 @@ impl ModelCalls {
             stats.cost_billionths += u128::from(measurement.cost.money.unwrap_or(0));
         }
         for &(tool, count) in &measurement.unpriced_tool_calls {
-            stats
-                .unpriced_tools
-                .entry(tool)
-                .or_default()
-                .add(&UnpricedCalls { count, last_at: Some(Instant::now()) });
+            let calls = UnpricedCalls { count, last_at: Some(Instant::now()) };
+            stats.unpriced_tools.entry(tool).or_default().add(&calls);
         }
+
         let error = exchange.reason().unwrap_or(match exchange.status {
             500.. => "5xx",
             400.. => "4xx",

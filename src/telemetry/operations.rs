@@ -1,4 +1,5 @@
-//! Calls and contract violations by OpenAPI operation and tenant, since the node started. Pure; the time is an argument.
+//! Calls and contract violations by OpenAPI operation and tenant, since the node started. Pure; the time is
+//! an argument.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -98,7 +99,8 @@ impl OperationCounts {
         }
     }
 
-    /// Adds the counts of `other`, with only the callers that `is_wanted` selects. The thread of `other` waits meanwhile.
+    /// Adds the counts of `other`, with only the callers that `is_wanted` selects. The thread of `other`
+    /// waits meanwhile.
     pub(super) fn add(&mut self, other: &Self, is_wanted: &dyn Fn(&ContractName, &str, &Calls) -> bool) {
         for (key, stats) in &other.by_operation {
             let sum = self.by_operation.entry(key.clone()).or_default();

@@ -9,7 +9,8 @@ use super::records::Records;
 use super::settings::NodeSettings;
 use super::top_tenants::RollingWindows;
 
-/// Top tenants and route latencies of the last minutes, request records of the last hour, and the callers of operations.
+/// Top tenants and route latencies of the last minutes, request records of the last hour, and the callers of
+/// operations.
 pub struct RecentActivity {
     world: World,
     pub(super) held: Mutex<(RollingWindows, Records)>,

@@ -46,9 +46,10 @@ impl ExchangeObserver for Recorder {
         if let Some(call) = ModelCall::of(exchange) {
             self.tally.lock().model_calls.record(exchange, &call);
         }
-        if let Some(tried) = &exchange.cohort {
-            self.trial.lock().count(tried, exchange.status);
+        if let Some(cohort) = &exchange.cohort {
+            self.trial.lock().count(cohort, exchange.status);
         }
+
         let mut tally = self.tally.lock();
         if let Some(settlement) = &exchange.settlement {
             settlement.cost_errors(|quota, reason| {
@@ -60,13 +61,14 @@ impl ExchangeObserver for Recorder {
             let class = (exchange.route().cloned(), exchange.status / 100, rejection);
             *tally.classes.entry(class).or_default() += 1;
         }
+
+        let objectives = match &exchange.rule {
+            Some(rule) if !exchange.is_rejected() => rule.route.slo.as_ref(),
+            _ => None,
+        };
         tally.record(&ResponseSample {
             route: exchange.route(),
-            objectives: exchange
-                .rule
-                .as_ref()
-                .filter(|_| !exchange.is_rejected())
-                .and_then(|rule| rule.route.slo.as_ref()),
+            objectives,
             method: &exchange.method,
             status: exchange.status,
             branch: exchange.branch(),
@@ -126,7 +128,8 @@ fn method_label(method: &Method) -> &'static str {
     KNOWN.into_iter().find(|known| *known == method.as_str()).unwrap_or(OTHER_METHOD)
 }
 
-/// The bucket bounds for the time to the response head: those that OpenTelemetry recommends, plus two shorter ones.
+/// The bucket bounds for the time to the response head: those that OpenTelemetry recommends, plus two shorter
+/// ones.
 pub const DURATION_BOUNDS_US: [u64; 16] = [
     1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 75_000, 100_000, 250_000, 500_000, 750_000, 1_000_000,
     2_500_000, 5_000_000, 7_500_000, 10_000_000,
@@ -152,10 +155,11 @@ pub struct Tally {
     pub connections_failed: BTreeMap<&'static str, u64>,
     /// Bounded by `ResponseLabels::LEN_MAX` per thread.
     pub responses: BTreeMap<ResponseLabels, DurationBuckets>,
-    /// The counts that `responses` had for forgotten routes, with coarse labels. Only the totals include them.
+    /// The counts that `responses` had for forgotten routes, with coarse labels. Only the totals include
+    /// them.
     pub forgotten: BTreeMap<ResponseLabels, u64>,
-    /// Responses by route, status class and `Rejection::slug`. This map and the following ones are bounded by the
-    /// routes of recent revisions.
+    /// Responses by route, status class and `Rejection::slug`. This map and the following ones are bounded by
+    /// the routes of recent revisions.
     pub classes: BTreeMap<(Option<RouteName>, u16, Option<&'static str>), u64>,
     /// Late costs that were missing or invalid.
     pub cost_errors: BTreeMap<(QuotaName, &'static str), u64>,
@@ -233,7 +237,8 @@ impl Recorder {
         self.received.load(Ordering::Relaxed)
     }
 
-    /// Records a turn of the thread's event loop. `busy_for` is the time since the thread last had no backlog.
+    /// Records a turn of the thread's event loop. `busy_for` is the time since the thread last had no
+    /// backlog.
     pub fn record_turn(
         &self,
         lag: Duration,
@@ -366,12 +371,13 @@ impl Recorder {
         sum.tunnels_opened += self.tunnels_opened.load(Ordering::Relaxed);
         sum.tunnel_up_bytes += self.tunnel_up_bytes.load(Ordering::Relaxed);
         sum.tunnel_down_bytes += self.tunnel_down_bytes.load(Ordering::Relaxed);
+
         let tally = self.tally.lock();
         for (reason, count) in &tally.connections_failed {
             *sum.connections_failed.entry(reason).or_default() += count;
         }
-        for (outcome, timed) in &tally.responses {
-            sum.responses.entry(outcome.clone()).or_default().add(timed);
+        for (outcome, durations) in &tally.responses {
+            sum.responses.entry(outcome.clone()).or_default().add(durations);
         }
         for (outcome, count) in &tally.forgotten {
             *sum.forgotten.entry(outcome.clone()).or_default() += count;
@@ -382,6 +388,7 @@ impl Recorder {
         for (error, count) in &tally.cost_errors {
             *sum.cost_errors.entry(error.clone()).or_default() += count;
         }
+
         for (route, branches) in &tally.branches {
             for (branch, counts) in branches {
                 let sums = sum.branch(route, branch);
@@ -393,8 +400,11 @@ impl Recorder {
         }
         for (route, outcomes) in &tally.mirrors {
             let sums = sum.mirror(route);
-            outcomes.iter().for_each(|(outcome, count)| *sums.entry(outcome).or_default() += count);
+            for (outcome, count) in outcomes {
+                *sums.entry(outcome).or_default() += count;
+            }
         }
+
         sum.objectives.add(&tally.objectives);
         sum.model_calls.add(&tally.model_calls);
         sum.upstream.add(&tally.upstream);
@@ -453,12 +463,13 @@ impl Tally {
 
     pub fn summary(&self) -> RequestTotals {
         let count = |is_counted: &dyn Fn(&ResponseLabels) -> bool| {
-            let all =
-                self.responses.iter().map(|(outcome, timed)| (outcome, &timed.count)).chain(&self.forgotten);
+            let current = self.responses.iter().map(|(outcome, durations)| (outcome, &durations.count));
+            let all = current.chain(&self.forgotten);
             all.filter(|(outcome, _)| is_counted(outcome)).map(|(_, count)| count).sum::<u64>()
         };
         let class = |class: u16| count(&|outcome| outcome.status / 100 == class);
         let rejection = |slug: &str| count(&|outcome| outcome.rejection == Some(slug));
+
         RequestTotals {
             received: self.received,
             answered_2xx: class(2),

@@ -192,8 +192,19 @@ impl<R> Ring<R> {
             self.skipped += 1;
             return false;
         }
-        while let Some(Entry { owner, .. }) =
-            self.next_to_evict(now).and_then(|number| self.records.remove(&number))
+
+        self.make_room(now);
+        self.next += 1;
+        self.holdings.add(&owner, 1);
+        self.by_owner.entry(owner.clone()).or_default().push_back(self.next);
+        self.records.insert(self.next, Entry { owner, at: now, record: record() });
+        true
+    }
+
+    /// Evicts the expired records, and one more if the ring is still full.
+    fn make_room(&mut self, now: UnixMs) {
+        while let Some(number) = self.next_to_evict(now)
+            && let Some(Entry { owner, .. }) = self.records.remove(&number)
         {
             self.holdings.release(&owner, 1);
             match self.by_owner.get_mut(&owner) {
@@ -206,11 +217,6 @@ impl<R> Ring<R> {
                 _ => drop(self.by_owner.remove(&owner)),
             }
         }
-        self.next += 1;
-        self.holdings.add(&owner, 1);
-        self.by_owner.entry(owner.clone()).or_default().push_back(self.next);
-        self.records.insert(self.next, Entry { owner, at: now, record: record() });
-        true
     }
 
     /// Rate-limits new records: a burst of a quarter of the capacity, and the rest spread over an hour.
@@ -235,13 +241,32 @@ impl<R> Ring<R> {
         if now.0.saturating_sub(kept.at.0) > RETENTION_MS {
             return Some(*oldest);
         }
-        let (largest, _) = self.holdings.largest().filter(|_| self.records.len() >= self.capacity)?;
+        if self.records.len() < self.capacity {
+            return None;
+        }
+
+        let (largest, _) = self.holdings.largest()?;
         self.by_owner.get(largest)?.front().copied()
     }
 }
 
 fn truncate(text: &str) -> Box<str> {
     text.chars().take(TEXT_CHARS_MAX).collect()
+}
+
+impl Charge {
+    fn to_api(&self) -> QuotaCharge {
+        let unscaled = |scaled: u64| self.unit.unscale(scaled).to_string();
+        QuotaCharge {
+            quota: self.quota.to_string(),
+            unit: self.unit.to_string(),
+            reserved: unscaled(self.reserved),
+            used: unscaled(self.used),
+            lost: unscaled(self.lost),
+            waived: if self.waived > 0 { Some(unscaled(self.waived)) } else { None },
+            usage_id: self.account.map(AccountId::row_id),
+        }
+    }
 }
 
 impl Record {
@@ -252,7 +277,7 @@ impl Record {
 
     fn of(exchange: &Exchange, node: &NodeSettings, has_failed: bool, now: UnixMs) -> Self {
         let settings = settings::effects(exchange, node);
-        let path = (has_failed || !settings.is_empty()).then(|| exchange.path.redacted());
+        let path = if has_failed || !settings.is_empty() { Some(exchange.path.redacted()) } else { None };
         let why = exchange.rejection.as_ref().map(|rejection| match rejection {
             // Its message has the path without redaction.
             Rejection::NoRoute { .. } => "no route matches the request".into(),
@@ -267,6 +292,8 @@ impl Record {
             Charge { quota: quota.clone(), account, unit, reserved, used, lost, waived }
         };
         let validation = exchange.validation.as_deref();
+        let violation = validation.and_then(|validation| validation.violation.as_ref());
+
         Self {
             id: exchange.arrival.id,
             trace: exchange.trace,
@@ -276,10 +303,10 @@ impl Record {
             settings: settings.into(),
             address: exchange.arrival.caller.peer.ip(),
             route: exchange.rule.as_ref().map(|rule| (rule.route.name.clone(), rule.newest_revision())),
-            operation: validation.and_then(|it| it.operation.clone()),
-            violation: validation.and_then(|it| it.violation.as_ref()).map(|it| truncate(&it.detail)),
+            operation: validation.and_then(|validation| validation.operation.clone()),
+            violation: violation.map(|violation| truncate(&violation.detail)),
             tenant: exchange.tenant().cloned(),
-            client: exchange.identity.as_ref().and_then(|who| who.client.clone()),
+            client: exchange.identity.as_ref().and_then(|identity| identity.client.clone()),
             upstream: exchange.upstream().cloned(),
             endpoint: exchange.attempts.endpoint.clone(),
             attempts: exchange.attempts.count,
@@ -305,19 +332,7 @@ impl Record {
             left: violation.status.left,
             retry_after_ms: violation.retry_after.as_millis() as u64,
         };
-        let charge = |Charge { quota, account, unit, reserved, used, lost, waived }: &Charge| {
-            let [reserved, used, lost] =
-                [reserved, used, lost].map(|scaled| unit.unscale(*scaled).to_string());
-            QuotaCharge {
-                quota: quota.to_string(),
-                unit: unit.to_string(),
-                reserved,
-                used,
-                lost,
-                waived: (*waived > 0).then(|| unit.unscale(*waived).to_string()),
-                usage_id: account.map(AccountId::row_id),
-            }
-        };
+
         RequestRecord {
             id: self.id.to_string(),
             trace: self.trace.to_string(),
@@ -342,7 +357,7 @@ impl Record {
             limits: self.violated.iter().map(exhausted).collect(),
             rejected_by: self.rejected_by.iter().map(ToString::to_string).collect(),
             shadow_rejections: self.shadow_rejections.iter().map(ToString::to_string).collect(),
-            charges: self.charges.iter().map(charge).collect(),
+            charges: self.charges.iter().map(Charge::to_api).collect(),
             usage: self.usage.as_deref().cloned(),
             admitted_us: self.admitted_after.map(us),
             upstream_us: self.upstream_waited.map(us),
@@ -390,8 +405,8 @@ mod tests {
     fn a_flood_fills_a_quarter_at_once_and_the_rest_over_an_hour() {
         let mut ring = ring(400);
         let mut take = |minute: u64| {
-            let admitted = (0..1_000).filter(|_| ring.admits(UnixMs(3_600_000 + minute * 60_000)));
-            admitted.count()
+            let arrivals = std::iter::repeat_n(UnixMs(3_600_000 + minute * 60_000), 1_000);
+            arrivals.filter(|now| ring.admits(*now)).count()
         };
         assert_eq!(take(0), 101);
         assert_eq!((1..60).map(&mut take).sum::<usize>(), 295);

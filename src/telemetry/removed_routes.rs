@@ -1,7 +1,7 @@
 //! Drops the counters of routes that have left the configuration.
 //!
-//! Preview environments create and delete routes all day. Their series would grow without bound, and use up the label sets of the
-//! request duration histogram.
+//! Preview environments create and delete routes all day. Their series would grow without bound, and use up
+//! the label sets of the request duration histogram.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,7 +25,8 @@ impl Telemetry {
         }
     }
 
-    /// Forgets those of `removed` that have not returned. Returns the routes that were removed since the last sweep.
+    /// Forgets those of `removed` that have not returned. Returns the routes that were removed since the last
+    /// sweep.
     fn sweep(&self, active: &BTreeSet<RouteName>, removed: &BTreeSet<RouteName>) -> BTreeSet<RouteName> {
         let expired = removed - active;
         // Held throughout, so that no reader subtracts a snapshot from counters that have restarted.
@@ -44,6 +45,7 @@ mod tests {
 
     #[test]
     fn a_removed_route_loses_its_series_at_the_second_sweep_and_totals_do_not_fall() {
+        // given three routes with one response each
         let telemetry = Telemetry::new();
         let recorder = telemetry.recorder();
         let [kept, gone, restored] =
@@ -60,10 +62,15 @@ mod tests {
                 upstream: None,
             });
         }
-        let series =
-            || telemetry.tally().responses.into_keys().filter_map(|it| it.route).collect::<BTreeSet<_>>();
+        let series = || {
+            telemetry.tally().responses.into_keys().filter_map(|labels| labels.route).collect::<BTreeSet<_>>()
+        };
+
+        // when two are removed, then the first sweep keeps their series
         let removed = telemetry.sweep(&[kept.clone()].into(), &BTreeSet::new());
         assert_eq!(series().len(), 3);
+
+        // when one of them returns, then the second sweep drops only the other
         let active = [kept, restored].into();
         assert!(telemetry.sweep(&active, &removed).is_empty());
         assert_eq!(series(), active);

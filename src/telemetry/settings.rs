@@ -1,7 +1,8 @@
 //! Names the settings that made the gateway reject a request, abort its response or drop a part of it. Pure.
 //!
-//! The pipeline only records facts, such as the length of the timeout that expired. They become keys and values when
-//! a record is stored, so a request without a record pays nothing. The values are those of the request's revision.
+//! The pipeline only records facts, such as the length of the timeout that expired. They become keys and
+//! values when a record is stored, so a request without a record pays nothing. The values are those of the
+//! request's revision.
 
 mod drops;
 mod grpc_web;
@@ -68,7 +69,8 @@ struct Context<'e> {
 }
 
 impl Context<'_> {
-    /// The match is exhaustive, so that a new kind of rejection cannot be left without its setting by accident.
+    /// The match is exhaustive, so that a new kind of rejection cannot be left without its setting by
+    /// accident.
     fn rejected(&self, rejection: &Rejection) -> Vec<SettingEffect> {
         let cause = match rejection {
             Rejection::Fallback { why, .. } => return self.rejected(why),

@@ -30,7 +30,7 @@ impl SloCounters {
         if objectives.availability.is_some() {
             add_counts(&mut counts[0], [1, has_failed.into()]);
         }
-        if let Some(latency) = objectives.latency.as_ref().filter(|_| !has_failed) {
+        if !has_failed && let Some(latency) = &objectives.latency {
             add_counts(&mut counts[1], [1, (elapsed > latency.within).into()]);
         }
     }

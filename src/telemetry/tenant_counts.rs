@@ -98,8 +98,8 @@ impl TenantCounts {
         self.total
     }
 
-    /// Up to [`TenantCounts::LEN_MAX`] tenants in descending order of calls, and an upper bound on the calls of
-    /// any other tenant.
+    /// Up to [`TenantCounts::LEN_MAX`] tenants in descending order of calls, and an upper bound on the calls
+    /// of any other tenant.
     pub fn top(&self) -> (Vec<(Option<&TenantId>, CountEstimate)>, u64) {
         let mut all: Vec<_> = self.calls.iter().map(|(tenant, calls)| (tenant.as_ref(), *calls)).collect();
         all.sort_by_key(|(tenant, calls)| (std::cmp::Reverse(calls.count), *tenant));
@@ -166,9 +166,13 @@ mod tests {
         /// A few frequent tenants and many rare ones, over several threads.
         #[test]
         fn counts_are_upper_bounds_within_their_reported_error(
-            calls in proptest::collection::vec((0..3_usize, prop_oneof![0..20_usize, 0..9_000_usize]), 0..20_000),
+            calls in proptest::collection::vec(
+                (0..3_usize, prop_oneof![0..20_usize, 0..9_000_usize]),
+                0..20_000,
+            ),
             is_cut: bool
         ) {
+            // given the counts of three threads
             let mut threads = vec![TenantCounts::default(); 3];
             let mut exact: BTreeMap<Option<TenantId>, u64> = BTreeMap::new();
             for (at, (thread, number)) in calls.iter().enumerate() {
@@ -177,13 +181,18 @@ mod tests {
             }
             for thread in &threads {
                 prop_assert!(thread.calls.len() <= 2 * TenantCounts::LEN_MAX);
-                prop_assert!(thread.floor * TenantCounts::LEN_MAX as u64 <= thread.total, "{} of {}", thread.floor, thread.total);
+                let is_floor_bounded = thread.floor * TenantCounts::LEN_MAX as u64 <= thread.total;
+                prop_assert!(is_floor_bounded, "{} of {}", thread.floor, thread.total);
             }
+
+            // when they are merged
             let mut sum = TenantCounts::default();
             threads.iter().for_each(|thread| sum.merge(thread));
             if is_cut {
                 sum.truncate();
             }
+
+            // then each exact count is within the reported bounds
             prop_assert_eq!(sum.total(), calls.len() as u64);
             for (caller, count) in &exact {
                 match sum.calls.get(caller) {
@@ -191,6 +200,7 @@ mod tests {
                     None => prop_assert!(*count <= sum.floor),
                 }
             }
+
             // and the same holds for the top list
             let (top, others) = sum.top();
             let shown: BTreeMap<_, _> = top.into_iter().collect();

@@ -1,5 +1,5 @@
-//! Top tenants by requests and by rate-limited requests, and latency and errors per route, over the last 5 to 10
-//! minutes. Pure; the time is an argument.
+//! Top tenants by requests and by rate-limited requests, and latency and errors per route, over the last 5 to
+//! 10 minutes. Pure; the time is an argument.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -120,7 +120,8 @@ impl Window {
     ) {
         let route = route.cloned();
         let has_room = self.errors.len() < ROUTES_MAX || self.errors.contains_key(&route);
-        let errors = self.errors.entry(route.filter(|_| has_room)).or_default();
+        let errors = self.errors.entry(if has_room { route } else { None }).or_default();
+
         errors.untimed += u64::from(!is_timed);
         match status {
             429 => {

@@ -8,8 +8,8 @@
 //!   quotas          all other quotas, including the wait for a lease
 //!   GET             one per attempt; the parent of the upstream's spans
 //! ```
-//! Sampling follows the client's trace context if there is one, and is probabilistic otherwise. Clients can force sampling for 100
-//! requests per second; beyond that, their requests are sampled probabilistically too.
+//! Sampling follows the client's trace context if there is one, and is probabilistic otherwise. Clients can
+//! force sampling for 100 requests per second; beyond that, their requests are sampled probabilistically too.
 
 mod export;
 mod spans;

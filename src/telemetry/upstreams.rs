@@ -1,4 +1,5 @@
-//! What monitoring reads from the upstream side of the proxy. It is a trait, so that neither crate depends on the other.
+//! What monitoring reads from the upstream side of the proxy. It is a trait, so that neither crate depends on
+//! the other.
 
 use api::monitoring::ModelCooldown;
 use config::ids::UpstreamName;
@@ -54,8 +55,9 @@ pub struct ReportedEndpoint {
 /// The health and load of one address.
 #[derive(Clone, Copy, Debug, serde::Serialize)]
 pub struct EndpointReport {
-    /// `good`, `unasked` (not tried or checked yet), `standby`, `drained`, `failing-in-use` (it fails constantly, but is
-    /// the last endpoint or the configuration forbids ejecting it), or the reason for its ejection.
+    /// `good`, `unasked` (not tried or checked yet), `standby`, `drained`, `failing-in-use` (it fails
+    /// constantly, but is the last endpoint or the configuration forbids ejecting it), or the reason for its
+    /// ejection.
     pub state: &'static str,
     /// The duration of the current ejection.
     pub since_s: Option<u64>,

@@ -1,7 +1,7 @@
 //! The lag of one worker thread, and whether it is overloaded. Pure.
 //!
-//! A burst, or one pause of the process, is no overload. Time that the worker is behind adds to a balance, and other time is
-//! subtracted from it.
+//! A burst, or one pause of the process, is no overload. Time that the worker is behind adds to a balance,
+//! and other time is subtracted from it.
 
 use std::time::Duration;
 

@@ -1,6 +1,7 @@
 //! Encodes an exchange as one line of the access log, in JSON or in the combined format.
 //!
-//! This runs on the worker thread for every request, so a usual line needs neither an allocation nor `std::fmt`.
+//! This runs on the worker thread for every request, so a usual line needs neither an allocation nor
+//! `std::fmt`.
 
 use std::borrow::Cow;
 use std::io::Write as _;
@@ -81,7 +82,8 @@ impl Entry<'_> {
         json.field("head_us", us(exchange.head_after));
         json.field("total_us", us(exchange.arrival.at.elapsed()));
 
-        if let Some(id) = exchange.variables.as_ref().and_then(|it| it.kept_request_id.as_ref()) {
+        if let Some(id) = exchange.variables.as_ref().and_then(|variables| variables.kept_request_id.as_ref())
+        {
             json.field("proxy_request_id", id.to_str().ok());
         }
         if let Some(validation) = &exchange.validation {
@@ -172,8 +174,8 @@ fn header_or_dash(value: Option<&HeaderValue>) -> &[u8] {
     value.map_or(b"-".as_slice(), HeaderValue::as_bytes)
 }
 
-/// Appends fields to a JSON object that already has one. serde_json would scan the constant names for characters to
-/// escape on every line. The methods are inlined, so that each name is copied as a constant.
+/// Appends fields to a JSON object that already has one. serde_json would scan the constant names for
+/// characters to escape on every line. The methods are inlined, so that each name is copied as a constant.
 struct JsonFields<'l>(&'l mut Vec<u8>);
 
 impl JsonFields<'_> {
@@ -353,7 +355,8 @@ mod tests {
         let (start, total_us) = line.rsplit_once(':').expect("a field");
         let expected = concat!(
             r#"{"time":"2026-12-23T22:17:55.023Z","id":"00000000000000000000000000000001","#,
-            r#""trace":"00000000000000000000000000000001","address":"192.0.2.1","tenant":null,"client":null,"#,
+            r#""trace":"00000000000000000000000000000001","address":"192.0.2.1","#,
+            r#""tenant":null,"client":null,"#,
             r#""method":"GET","host":"a\"b","path":"/orders","route":null,"upstream":null,"endpoint":null,"#,
             r#""attempts":0,"status":200,"reason":null,"request_bytes":0,"response_bytes":100,"#,
             r#""admitted_us":null,"upstream_us":null,"head_us":0,"total_us""#,
@@ -372,7 +375,8 @@ mod tests {
         let forwarded = Target { version: Version::HTTP_10, ..target() };
         assert_eq!(
             line_of(forwarded, "::1".parse().ok(), AccessLogFormat::Combined, true),
-            "::1 - - [23/Dec/2026:22:17:55 +0000] \"GET /orders?page=2 HTTP/1.0\" 200 100 \"/cart?step=1\" \"-\"\n"
+            "::1 - - [23/Dec/2026:22:17:55 +0000] \"GET /orders?page=2 HTTP/1.0\" 200 100 \"/cart?step=1\" \
+             \"-\"\n"
         );
     }
 

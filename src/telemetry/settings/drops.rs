@@ -1,5 +1,5 @@
-//! Names the settings that have removed or replaced a header. The values of headers are not recorded, except for the
-//! protocol of an upgrade.
+//! Names the settings that have removed or replaced a header. The values of headers are not recorded, except
+//! for the protocol of an upgrade.
 
 use api::monitoring::SettingEffect;
 use config::route::{Accept, Route};
@@ -60,8 +60,9 @@ impl Dropped {
             return None;
         }
         Some(format!(
-            "The gateway dropped the request headers {}, which a server may read as CGI variables. If the upstream \
-             needs one, set it in the route's `headers.request.set`. Otherwise list it in `headers.request.remove`.",
+            "The gateway dropped the request headers {}, which a server may read as CGI variables. If the \
+             upstream needs one, set it in the route's `headers.request.set`. Otherwise list it in \
+             `headers.request.remove`.",
             list(&self.variables)
         ))
     }
@@ -152,7 +153,8 @@ impl Context<'_> {
         if matches!(status, 400 | 403 | 421) && !self.profile.preserves_host(upstream) && !rewrites_host {
             let setting = Setting::of_upstream(upstream, "preserve_host", false);
             effects.push(setting.note(
-                "The upstream received its own address as `Host`. That can fail a check of the host, the origin or a signature.",
+                "The upstream received its own address as `Host`. That can fail a check of the host, the \
+                 origin or a signature.",
             ));
         }
         if matches!(status, 401 | 403)

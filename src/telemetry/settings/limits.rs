@@ -86,7 +86,10 @@ impl Context<'_> {
         }
 
         if let Some(rule) = &self.exchange.rule
-            && rule.expressions.as_ref().is_some_and(|it| it.json_bytes_max() == Some(bytes_max))
+            && rule
+                .expressions
+                .as_ref()
+                .is_some_and(|expressions| expressions.json_bytes_max() == Some(bytes_max))
         {
             let value = format!("reads request.json, up to {value}");
             let cause = Setting::new(format!("routes.{}", rule.route.name), value).cause(effect);
@@ -97,7 +100,7 @@ impl Context<'_> {
 
         if let Some(rule) = &self.exchange.rule
             && let Some(service) =
-                rule.auth_services().find(|it| it.settings.body_bytes_max == Some(bytes_max))
+                rule.auth_services().find(|service| service.settings.body_bytes_max == Some(bytes_max))
         {
             return Some(
                 Setting::of_auth_service(&rule.route, service, "body_bytes_max", value).exceeded(effect),
@@ -174,7 +177,8 @@ impl Context<'_> {
             if waited == self.profile.response_timeout(upstream) {
                 let cause = Setting::of_upstream(upstream, "response_timeout", value).cause(EFFECT);
                 return Some(cause.with_remedy(
-                    "If the upstream needs longer, raise its `response_timeout`, or set `timeout` on the route.",
+                    "If the upstream needs longer, raise its `response_timeout`, or set `timeout` on the \
+                     route.",
                 ));
             }
         }

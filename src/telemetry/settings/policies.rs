@@ -119,7 +119,10 @@ pub(super) fn route_mismatch(mismatch: &RouteMismatch) -> SettingEffect {
             .cause("The requested protocol is not in this list.")
             .with_remedy("Add the protocol, such as `websocket`, to the route's `upgrades`."),
         MismatchedSetting::Path(path) => setting("match.path", path)
-            .cause("An upstream could read the request's path as one of this route, whose policies it would bypass.")
+            .cause(
+                "An upstream could read the request's path as one of this route, whose policies it would \
+                 bypass.",
+            )
             .with_remedy("`quorumgate route explain` shows the other interpretation of the path."),
     }
 }

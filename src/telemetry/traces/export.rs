@@ -1,4 +1,5 @@
-//! The OTLP/HTTP exporter: a bounded queue of spans, sent in batches. It retries as the collector's responses direct.
+//! The OTLP/HTTP exporter: a bounded queue of spans, sent in batches. It retries as the collector's responses
+//! direct.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

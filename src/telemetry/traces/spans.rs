@@ -1,4 +1,5 @@
-//! Encodes a finished trace as OTLP/JSON spans that follow OpenTelemetry's semantic conventions for HTTP. Pure.
+//! Encodes a finished trace as OTLP/JSON spans that follow OpenTelemetry's semantic conventions for HTTP.
+//! Pure.
 
 use std::time::Duration;
 
@@ -34,14 +35,21 @@ struct Span {
     error: Option<String>,
 }
 
-/// The server span, followed by its children. `ended_ns` is the current Unix time.
-pub fn encode(trace: &Trace, exchange: &Exchange, ended_ns: u128) -> Vec<Value> {
-    let elapsed = trace.started.elapsed();
-    let started_ns = ended_ns.saturating_sub(elapsed.as_nanos());
-    let encode = |span: Span, id: u64, parent: Option<u64>, started: Duration, ended: Duration| {
+/// Encodes the spans of one trace.
+struct SpanEncoder<'t> {
+    trace: &'t Trace,
+    /// The Unix time at which the trace started.
+    started_ns: u128,
+}
+
+impl SpanEncoder<'_> {
+    /// `started` and `ended` count from the start of the trace.
+    fn encode(&self, span: Span, id: u64, parent: Option<u64>, started: Duration, ended: Duration) -> Value {
+        let Self { trace, started_ns } = *self;
         let Span { name, kind, attributes: mut all, error } = span;
         let is_error = error.is_some();
         all.push(("error.type", error.map(Value::from)));
+
         let mut span = json!({
             "traceId": format!("{:032x}", trace.id),
             "spanId": format!("{id:016x}"),
@@ -58,9 +66,18 @@ pub fn encode(trace: &Trace, exchange: &Exchange, ended_ns: u128) -> Vec<Value> 
             span["status"] = json!({ "code": ERROR });
         }
         span
-    };
+    }
+}
+
+/// The server span, followed by its children. `ended_ns` is the current Unix time.
+pub fn encode(trace: &Trace, exchange: &Exchange, ended_ns: u128) -> Vec<Value> {
+    let elapsed = trace.started.elapsed();
+    let encoder = SpanEncoder { trace, started_ns: ended_ns.saturating_sub(elapsed.as_nanos()) };
+
     let server = trace.server_span();
-    let mut spans = vec![encode(server_span(trace, exchange), server, trace.parent, Duration::ZERO, elapsed)];
+    let mut spans =
+        vec![encoder.encode(server_span(trace, exchange), server, trace.parent, Duration::ZERO, elapsed)];
+
     let mut attempts = 0;
     for step in &trace.steps {
         let mut ended = step.ended;
@@ -72,7 +89,9 @@ pub fn encode(trace: &Trace, exchange: &Exchange, ended_ns: u128) -> Vec<Value> 
                 attempts += 1;
                 let mut span = client_span(attempt, exchange.upstream(), attempts - 1);
                 // Earlier attempts of a metered request were never sent.
-                if let Some(call) = ModelCall::of(exchange).filter(|_| attempts == exchange.attempts.count) {
+                if attempts == exchange.attempts.count
+                    && let Some(call) = ModelCall::of(exchange)
+                {
                     describe_model_call(&mut span, &call);
                     // The model generates until the response body ends.
                     ended = None;
@@ -80,7 +99,7 @@ pub fn encode(trace: &Trace, exchange: &Exchange, ended_ns: u128) -> Vec<Value> 
                 span
             }
         };
-        spans.push(encode(span, step.span, Some(server), step.started, ended.unwrap_or(elapsed)));
+        spans.push(encoder.encode(span, step.span, Some(server), step.started, ended.unwrap_or(elapsed)));
     }
     spans
 }
@@ -91,6 +110,7 @@ fn server_span(trace: &Trace, exchange: &Exchange) -> Span {
     if let Some(route) = route {
         name = format!("{name} {route}");
     }
+
     let peer = exchange.arrival.caller.peer;
     let client = exchange.identity.as_ref().and_then(|identity| identity.client.as_deref());
     attributes.extend([
@@ -104,6 +124,7 @@ fn server_span(trace: &Trace, exchange: &Exchange) -> Span {
         ("quorumgate.tenant", exchange.tenant().map(TenantId::as_str).map(Value::from)),
         ("quorumgate.client", client.map(Value::from)),
     ]);
+
     if let Some(request) = &trace.request {
         let host = request.host.as_ref();
         attributes.extend([
@@ -116,10 +137,15 @@ fn server_span(trace: &Trace, exchange: &Exchange) -> Span {
             ("user_agent.original", request.user_agent.as_deref().map(Value::from)),
         ]);
     }
+
     // For a server, a 4xx is the client's error.
     let has_failed = exchange.status >= 500 || exchange.end == ResponseEnd::UpstreamCut;
-    let reason = || exchange.reason().map_or_else(|| exchange.status.to_string(), str::to_owned);
-    Span { name, kind: SERVER, attributes, error: has_failed.then(reason) }
+    let error = if has_failed {
+        Some(exchange.reason().map_or_else(|| exchange.status.to_string(), str::to_owned))
+    } else {
+        None
+    };
+    Span { name, kind: SERVER, attributes, error }
 }
 
 fn client_span(attempt: &Attempt, upstream: Option<&UpstreamName>, resends: u32) -> Span {

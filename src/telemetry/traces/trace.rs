@@ -1,4 +1,5 @@
-//! The trace of one request while it is being handled: its context, and the steps and upstream attempts so far.
+//! The trace of one request while it is being handled: its context, and the steps and upstream attempts so
+//! far.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -177,22 +178,25 @@ impl Trace {
         if !self.is_sampled && self.parent.is_some() {
             return;
         }
+
         let span = self.next_span();
         let context =
             Context { trace: self.id, parent: span, is_sampled: self.is_sampled, is_random: self.is_random };
         trace_context::set(request.headers_mut(), context);
-        if self.is_sampled {
-            self.end_attempt(None);
-            let kind = StepKind::Attempt(Box::new(Attempt {
-                method: request.method().clone(),
-                scheme,
-                endpoint: Arc::clone(endpoint),
-                host: host.and_then(authority),
-                path: truncate(request.uri().path()),
-                result: None,
-            }));
-            self.steps.push(Step { kind, span, started: self.started.elapsed(), ended: None });
+        if !self.is_sampled {
+            return;
         }
+
+        self.end_attempt(None);
+        let kind = StepKind::Attempt(Box::new(Attempt {
+            method: request.method().clone(),
+            scheme,
+            endpoint: Arc::clone(endpoint),
+            host: host.and_then(authority),
+            path: truncate(request.uri().path()),
+            result: None,
+        }));
+        self.steps.push(Step { kind, span, started: self.started.elapsed(), ended: None });
     }
 
     /// Finishes the last attempt, unless it has finished already. Without a status, it counts as cancelled.
@@ -216,7 +220,10 @@ impl Trace {
 }
 
 fn authority(host: &HeaderValue) -> Option<Authority> {
-    Authority::try_from(host.as_bytes()).ok().filter(|_| host.len() <= ATTRIBUTE_CHARS_MAX)
+    if host.len() > ATTRIBUTE_CHARS_MAX {
+        return None;
+    }
+    Authority::try_from(host.as_bytes()).ok()
 }
 
 pub(super) fn truncate(text: &str) -> String {
