@@ -1,12 +1,14 @@
 //! Reads whole files and standard input, up to a size limit.
 //!
-//! A regular file is rejected by its size, without being read. Pipes and devices are read until they exceed the limit.
+//! A regular file is rejected by its size, without being read. Pipes and devices are read until they exceed
+//! the limit.
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// The limit for every file that is read whole. It is that of a configuration file; secrets and PEM files are far smaller.
+/// The limit for every file that is read whole. It is that of a configuration file; secrets and PEM files are
+/// far smaller.
 pub const BYTES_MAX: usize = config::yaml::FILE_BYTES_MAX;
 
 /// The contents of a file.

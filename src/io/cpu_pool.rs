@@ -1,8 +1,10 @@
-//! Runs CPU-heavy work of requests off the worker threads, so that one large body does not delay the other requests of its worker.
+//! Runs CPU-heavy work of requests off the worker threads, so that one large body does not delay the other
+//! requests of its worker.
 //!
-//! A job cannot be preempted, so fairness comes from admission. Each owner has a lane that admits jobs for at most half of the threads, and
-//! only those jobs queue for a thread. Owners therefore take turns, however many jobs each has waiting. A visitor's job passes its own lane
-//! and then its route's, so that a crowd gets no more turns than a tenant.
+//! A job cannot be preempted, so fairness comes from admission. Each owner has a lane that admits jobs for at
+//! most half of the threads, and only those jobs queue for a thread. Owners therefore take turns, however
+//! many jobs each has waiting. A visitor's job passes its own lane and then its route's, so that a crowd gets
+//! no more turns than a tenant.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -72,7 +74,8 @@ struct Job {
 }
 
 impl CpuPool {
-    /// Runs `work` when it is `owner`'s turn. If the caller is cancelled, work that has started keeps its thread until it ends.
+    /// Runs `work` when it is `owner`'s turn. If the caller is cancelled, work that has started keeps its
+    /// thread until it ends.
     ///
     /// # Errors
     /// [`Busy`].
@@ -87,15 +90,18 @@ impl CpuPool {
             (Arc::new(Semaphore::new(count)), count / 2)
         });
         let job = self.enqueue(owner, *share)?;
+
         let permits = async {
             let turn = Arc::clone(&job.turns).acquire_owned().await.ok()?;
             let route_turn = match &job.route_turns {
                 Some(turns) => Some(Arc::clone(turns).acquire_owned().await.ok()?),
                 None => None,
             };
-            Some((Arc::clone(threads).acquire_owned().await.ok()?, route_turn, turn))
+            let thread = Arc::clone(threads).acquire_owned().await.ok()?;
+            Some((thread, route_turn, turn))
         };
         let permits = tokio::time::timeout(WAIT_MAX, permits).await.ok().flatten().ok_or(Busy)?;
+
         let (sender, receiver) = oneshot::channel();
         let work = move || {
             drop(sender.send(work()));

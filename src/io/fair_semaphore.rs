@@ -2,15 +2,17 @@
 //!
 //! Every permit belongs to an owner, usually a [`Owner`]. There are two ways to get one:
 //!
-//! - [`FairSemaphore::acquire`] waits in a bounded queue. A lone owner can use every permit and the whole queue.
-//!   Under contention, a released permit goes to the waiting owner that holds the fewest, and a full queue makes
-//!   room by dropping the newest waiter of the owner with the most waiters. Permits are never preempted.
+//! - [`FairSemaphore::acquire`] waits in a bounded queue. A lone owner can use every permit and the whole
+//!   queue. Under contention, a released permit goes to the waiting owner that holds the fewest, and a full
+//!   queue makes room by dropping the newest waiter of the owner with the most waiters. Permits are never
+//!   preempted.
 //! - [`FairSemaphore::try_acquire_share`] is for limits without a queue. It applies the share rule of
 //!   [`world::capacity`], which keeps permits free for other owners.
 //!
 //! In the queue, the visitors of a route compete with other owners as one, and among themselves by address.
 //!
-//! While most permits are free, a permit only remembers its owner. Owners are looked up and counted once that matters.
+//! While most permits are free, a permit only remembers its owner. Owners are looked up and counted once that
+//! matters.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::{self, Display};
@@ -156,7 +158,8 @@ impl<O: PermitOwner> FairSemaphore<O> {
         self.take(&mut state, slot)
     }
 
-    /// Takes a permit only while `owner` holds fewer than are free, so one owner gets at most half (rounded up).
+    /// Takes a permit only while `owner` holds fewer than are free, so one owner gets at most half (rounded
+    /// up).
     pub fn try_acquire_share(&self, owner: &O) -> Option<Permit<O>> {
         let mut state = self.0.lock();
         state.count_holders();
@@ -360,7 +363,8 @@ impl<O> State<O> {
 impl<O> Drop for Permit<O> {
     fn drop(&mut self) {
         let next = self.state.lock().release(self.index);
-        // Sent without the lock: if the waiter was cancelled in the meantime, the permit is dropped here again.
+        // Sent without the lock: if the waiter was cancelled in the meantime, the permit is dropped here
+        // again.
         if let Some((index, sender)) = next {
             drop(sender.send(Self { state: Arc::clone(&self.state), index }));
         }

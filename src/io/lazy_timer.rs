@@ -1,4 +1,5 @@
-//! A timer for a deadline that moves later far more often than it is reached, such as the timeout of each request on a connection.
+//! A timer for a deadline that moves later far more often than it is reached, such as the timeout of each
+//! request on a connection.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};

@@ -1,5 +1,5 @@
-//! The operating system's implementation of `World`, and the I/O building blocks that the proxy, the control plane and
-//! the CLI share.
+//! The operating system's implementation of `World`, and the I/O building blocks that the proxy, the control
+//! plane and the CLI share.
 
 pub mod bounded_read;
 pub mod cpu_pool;

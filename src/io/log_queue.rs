@@ -1,6 +1,7 @@
 //! A bounded queue in front of standard error, so that a log collector that stops reading blocks no request.
 //!
-//! Threads enqueue whole lines, and a dedicated thread writes them. While the queue is full, new lines are dropped and counted.
+//! Threads enqueue whole lines, and a dedicated thread writes them. While the queue is full, new lines are
+//! dropped and counted.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, Write};
@@ -36,7 +37,8 @@ impl Write for QueuedStderr {
     }
 }
 
-/// Starts the writer thread, and queues panic messages too. Call it once, and call [`flush`] before the process exits.
+/// Starts the writer thread, and queues panic messages too. Call it once, and call [`flush`] before the
+/// process exits.
 ///
 /// # Errors
 /// If the thread cannot be started.
@@ -112,7 +114,8 @@ impl LogQueue {
         self.queued.notify_one();
     }
 
-    /// Waits for lines and writes them. Returns the number of dropped lines to warn about, once the output has caught up.
+    /// Waits for lines and writes them. Returns the number of dropped lines to warn about, once the output
+    /// has caught up.
     fn write_batch(&self, output: &mut impl Write) -> u64 {
         let mut state = self.state.lock();
         self.queued.wait_while(&mut state, |state| state.lines.is_empty());

@@ -1,5 +1,6 @@
-//! The HTTP client for services other than upstreams: identity providers, ACME CAs, OTLP collectors and alert webhooks. Each call uses a new
-//! connection, and is bounded in time and response size. See `docs/operate/outbound-calls.md`.
+//! The HTTP client for services other than upstreams: identity providers, ACME CAs, OTLP collectors and alert
+//! webhooks. Each call uses a new connection, and is bounded in time and response size. See
+//! `docs/operate/outbound-calls.md`.
 
 pub mod credentials;
 mod proxy;
@@ -40,7 +41,8 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Kubernetes serves its JWKS only as `application/jwk-set+json`.
 const ACCEPTED_DOCUMENTS: &str = "application/json, application/jwk-set+json, */*;q=0.1";
 
-/// A failed call. The message contains the whole URL; pass it through [`WebUrl::without_secrets`] if the path may be secret.
+/// A failed call. The message contains the whole URL; pass it through [`WebUrl::without_secrets`] if the path
+/// may be secret.
 #[derive(Debug, thiserror::Error)]
 #[error("{url}: {cause}")]
 pub struct OutboundError {
@@ -110,8 +112,8 @@ impl HttpClient {
         require_ok(service.url, (response.status(), response.into_body()))
     }
 
-    /// Posts JSON with additional `headers`, and returns the response, whatever its status. `limit` is the timeout of the whole
-    /// call.
+    /// Posts JSON with additional `headers`, and returns the response, whatever its status. `limit` is the
+    /// timeout of the whole call.
     pub async fn post(
         &self,
         service: Service<'_>,
@@ -193,20 +195,25 @@ impl HttpClient {
     ) -> Result<Response<Bytes>, Cause> {
         let proxy = Proxy::for_url(url, self.world.disk.as_ref())?;
         let stream = self.connect(url, ca, proxy.as_ref()).await?;
+
         let mut target = url.path.clone();
         // Without a tunnel, the proxy reads the request itself.
-        if let Some(proxy) = proxy.filter(|_| !url.is_secure) {
+        if let Some(proxy) = proxy
+            && !url.is_secure
+        {
             target.insert_str(0, &url.origin());
-            request
-                .headers_mut()
-                .extend(proxy.authorization.map(|value| (header::PROXY_AUTHORIZATION, value)));
+            if let Some(authorization) = proxy.authorization {
+                request.headers_mut().insert(header::PROXY_AUTHORIZATION, authorization);
+            }
         }
         *request.uri_mut() = target.parse::<http::Uri>().map_err(http::Error::from)?;
         let host = HeaderValue::from_str(url.authority()).map_err(http::Error::from)?;
         request.headers_mut().insert(header::HOST, host);
+
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         // The task exits when `sender` is dropped. Its errors surface through the response.
         tokio::spawn(async move { drop(connection.await) });
+
         let (head, body) = sender.send_request(request).await?.into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(Cause::Body)?;
         Ok(Response::from_parts(head, body.to_bytes()))

@@ -1,7 +1,7 @@
 //! The PROXY protocol, versions 1 and 2: a TCP proxy announces the address of its client.
 //!
-//! The header comes before everything else, even TLS. It is required from the sources listed in the node configuration, and not
-//! accepted from others. On the health port, it is optional for those sources.
+//! The header comes before everything else, even TLS. It is required from the sources listed in the node
+//! configuration, and not accepted from others. On the health port, it is optional for those sources.
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -62,7 +62,8 @@ pub async fn read_header(
     timeout(deadline, read).await.unwrap_or(Err("proxy-header-late"))
 }
 
-/// Discards the header if `stream` begins with one. Any other bytes are replayed. The caller must limit the wait.
+/// Discards the header if `stream` begins with one. Any other bytes are replayed. The caller must limit the
+/// wait.
 ///
 /// # Errors
 /// If the stream fails, or closes before its first bytes are conclusive.
@@ -106,6 +107,7 @@ fn parse_line(bytes: &[u8]) -> Parsed {
     if bytes.last() != Some(&b'\n') {
         return if bytes.len() < LINE_BYTES_MAX { Parsed::More(1) } else { Parsed::Bad };
     }
+
     let line = bytes.strip_suffix(b"\r\n").and_then(|line| std::str::from_utf8(line).ok());
     let Some(line) = line.filter(|line| !line.contains(['\r', '\n'])) else { return Parsed::Bad };
     let mut words = line.split(' ').skip(1);
@@ -115,6 +117,7 @@ fn parse_line(bytes: &[u8]) -> Parsed {
     }
     let words: Vec<&str> = words.collect();
     let [source, target, source_port, target_port] = words[..] else { return Parsed::Bad };
+
     let is_of_family = |address: &IpAddr| match family {
         Some("TCP4") => address.is_ipv4(),
         Some("TCP6") => address.is_ipv6(),
@@ -133,18 +136,22 @@ fn parse_binary(bytes: &[u8]) -> Parsed {
     if bytes.len() < HEAD_BYTES {
         return Parsed::More(HEAD_BYTES - bytes.len());
     }
+
     let command = bytes[12];
     let family = bytes[13];
     let length = usize::from(u16::from_be_bytes([bytes[14], bytes[15]]));
     if length > REST_BYTES_MAX || !matches!(command, LOCAL | PROXY) {
         return Parsed::Bad;
     }
+
     let rest = &bytes[HEAD_BYTES..];
     if rest.len() < length {
         return Parsed::More(length - rest.len());
     }
+
+    // The layout is: source address, target address, source port, target port.
     let port = |at: usize| Some(u16::from_be_bytes(*rest.get(at..)?.first_chunk()?));
-    let source = match (command, family) {
+    let source: Option<(IpAddr, u16)> = match (command, family) {
         (LOCAL, _) => return Parsed::Done(None),
         (_, TCP4) if length >= 12 => {
             rest.first_chunk::<4>().zip(port(8)).map(|(ip, port)| (Ipv4Addr::from(*ip).into(), port))
@@ -155,7 +162,10 @@ fn parse_binary(bytes: &[u8]) -> Parsed {
         (_, UNSPECIFIED | UNIX) => return Parsed::Done(None),
         _ => None,
     };
-    source.map_or(Parsed::Bad, |(ip, port): (IpAddr, u16)| Parsed::Done(Some(SocketAddr::new(ip, port))))
+    match source {
+        Some((ip, port)) => Parsed::Done(Some(SocketAddr::new(ip, port))),
+        None => Parsed::Bad,
+    }
 }
 
 /// Version and command.
@@ -264,7 +274,13 @@ mod tests {
     proptest! {
             #[test]
             fn parsing_any_bytes_terminates(
-                start in prop::sample::select(vec![b"".to_vec(), b"PROXY ".to_vec(), b"PROXY TCP4 1.1.1.1 ".to_vec(), SIGNATURE.to_vec(), tcp4()]),
+                start in prop::sample::select(vec![
+                    b"".to_vec(),
+                    b"PROXY ".to_vec(),
+                    b"PROXY TCP4 1.1.1.1 ".to_vec(),
+                    SIGNATURE.to_vec(),
+                    tcp4(),
+                ]),
                 rest in prop::collection::vec(any::<u8>(), 0..200),
             ) {
                 let bytes = [start, rest].concat();

@@ -1,4 +1,5 @@
-//! Byte streams of clients, upstreams and the admin API: timeouts, minimum rates, connection limits and the TLS client.
+//! Byte streams of clients, upstreams and the admin API: timeouts, minimum rates, connection limits and the
+//! TLS client.
 
 pub mod connection_limit;
 pub mod cork;

@@ -8,7 +8,8 @@ use config::node::MemoryLimit;
 /// cgroup v1 shows "unlimited" as a number close to 2^63.
 const UNLIMITED_BYTES: u64 = 1 << 62;
 
-/// The lowest limit of this process's cgroup and its ancestors, in cgroup v1 or v2. Unlimited if none can be read.
+/// The lowest limit of this process's cgroup and its ancestors, in cgroup v1 or v2. Unlimited if none can be
+/// read.
 pub fn memory_limit() -> MemoryLimit {
     let memberships = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let limits = memberships.lines().filter_map(|line| lowest_limit(Path::new("/sys/fs/cgroup"), line));
@@ -26,7 +27,8 @@ fn lowest_limit(root: &Path, membership: &str) -> Option<u64> {
         return None;
     };
 
-    // A container may see the host's path, while its own group is mounted as the root. The root is the last ancestor.
+    // A container may see the host's path, while its own group is mounted as the root. The root is the last
+    // ancestor.
     let groups = Path::new(path.trim_start_matches('/')).ancestors();
     groups
         .filter_map(|group| fs::read_to_string(root.join(controllers).join(group).join(file)).ok())

@@ -106,27 +106,23 @@ impl Disk for Files {
     fn lock(&self, dir: &Path) -> io::Result<Box<dyn Send + Sync>> {
         let dir = std::path::absolute(dir)?;
         make_dir(&dir)?;
+
         let path = dir.join(LOCK_FILE);
         let mut file = open_or_create(&path)?;
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
-                let mut holder = String::new();
-                // Only used in the message. The holder may not have written its process ID yet.
-                let _ = file.read_to_string(&mut holder);
-                let holder = match holder.trim() {
-                    "" => "another process".to_owned(),
-                    pid => format!("process {pid}"),
-                };
-                let text = format!("{} is held by {holder}", dir.display());
+                let text = format!("{} is held by {}", dir.display(), lock_holder(&mut file));
                 return Err(io::Error::new(io::ErrorKind::WouldBlock, text));
             }
             Err(TryLockError::Error(error)) => return Err(error),
         }
+
         remove_drafts(&dir)?;
         file.set_len(0)?;
         // A node may start on a full disk, and only the message above needs the process ID.
         let _ = writeln!(file, "{}", std::process::id());
+
         *self.root.lock() = dir;
         Ok(Box::new(LockGuard { _file: file }))
     }
@@ -248,4 +244,15 @@ fn make_dir(dir: &Path) -> io::Result<()> {
 
 fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
+}
+
+/// Names the process that holds a lock file, for an error message.
+fn lock_holder(file: &mut File) -> String {
+    let mut content = String::new();
+    // The holder may not have written its process ID yet.
+    let _ = file.read_to_string(&mut content);
+    match content.trim() {
+        "" => "another process".to_owned(),
+        pid => format!("process {pid}"),
+    }
 }

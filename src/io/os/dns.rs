@@ -128,32 +128,42 @@ impl Resolver {
 }
 
 async fn query_server(server: SocketAddr, name: &str, kind: TYPE) -> io::Result<Vec<RData<'static>>> {
+    const HEADER_BYTES: usize = 12;
+    /// The TC flag, in the third byte of the header.
+    const TRUNCATED: u8 = 0x02;
+
     let mut id = [0; 2];
     Kernel.fill(&mut id);
-    let mut query = Packet::new_query(u16::from_be_bytes(id));
-    query.set_flags(PacketFlag::RECURSION_DESIRED);
-    let name = Name::new(name).map_err(io::Error::other)?;
-    query.questions.push(Question::new(name, QTYPE::TYPE(kind), QCLASS::CLASS(CLASS::IN), false));
-    let query = query.build_bytes_vec().map_err(io::Error::other)?;
+    let query = encode_query(u16::from_be_bytes(id), name, kind)?;
+
     let any: IpAddr =
         if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(server).await?;
     socket.send(&query).await?;
+
     let mut response = vec![0; 4096];
     loop {
         let length = socket.recv(&mut response).await?;
         // Checking the query ID means that a spoofer must guess it as well as the port.
-        if length >= 12 && response[..2] == id {
+        if length >= HEADER_BYTES && response[..2] == id {
             response.truncate(length);
             break;
         }
     }
-    const TRUNCATED: u8 = 0x02;
+
     if response[2] & TRUNCATED != 0 {
         response = query_over_tcp(server, &query).await?;
     }
     records(&response, kind)
+}
+
+fn encode_query(id: u16, name: &str, kind: TYPE) -> io::Result<Vec<u8>> {
+    let name = Name::new(name).map_err(io::Error::other)?;
+    let mut query = Packet::new_query(id);
+    query.set_flags(PacketFlag::RECURSION_DESIRED);
+    query.questions.push(Question::new(name, QTYPE::TYPE(kind), QCLASS::CLASS(CLASS::IN), false));
+    query.build_bytes_vec().map_err(io::Error::other)
 }
 
 /// Repeats a query over TCP after a truncated response.

@@ -25,8 +25,8 @@ use super::{dns, platform};
 /// Connections that the kernel queues until they are accepted.
 const BACKLOG: i32 = 1024;
 
-/// TCP keepalive of outgoing connections. It keeps a quiet stream alive in NAT gateways and firewalls, and detects a
-/// host that has vanished within a minute.
+/// TCP keepalive of outgoing connections. It keeps a quiet stream alive in NAT gateways and firewalls, and
+/// detects a host that has vanished within a minute.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(30))
     .with_interval(Duration::from_secs(10))
@@ -161,8 +161,9 @@ impl Sockets {
         if let Some(sharers) = shared.get(&address).and_then(Weak::upgrade) {
             return listen(socket(address, true)?, Some(sharers));
         }
-        // The first listener on this address binds it without SO_REUSEPORT once. Otherwise a second process of the same user
-        // would silently get a part of our connections. So a taken port is an error, and port 0 becomes a number.
+        // The first listener on this address binds it without SO_REUSEPORT once. Otherwise a second process
+        // of the same user would silently get a part of our connections. So a taken port is an error, and
+        // port 0 becomes a number.
         let probe = socket(address, false)?;
         let address = local(&probe)?;
         drop(probe);
@@ -210,7 +211,8 @@ fn with_context(subject: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{subject}: {error}"))
 }
 
-/// A listening socket. It belongs to the runtime that first accepts from it, which may not be the one that bound it.
+/// A listening socket. It belongs to the runtime that first accepts from it, which may not be the one that
+/// bound it.
 struct ListeningSocket {
     unregistered: Option<std::net::TcpListener>,
     listener: Option<TcpListener>,

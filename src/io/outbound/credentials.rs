@@ -1,6 +1,7 @@
 //! Turns configured credentials into request headers.
 //!
-//! The secrets are read for each call, because some rotate: the kubelet replaces a service account token every hour.
+//! The secrets are read for each call, because some rotate: the kubelet replaces a service account token
+//! every hour.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -42,23 +43,25 @@ pub fn headers(
     folder: &Path,
     disk: &dyn Disk,
 ) -> Result<HeaderMap, CredentialsError> {
-    let value = |source: &SecretSource, encode: &dyn Fn(&[u8]) -> Vec<u8>| {
+    let read_header = |source: &SecretSource, encode: &dyn Fn(&[u8]) -> Vec<u8>| {
         sensitive_value(&encode(&read(source, folder, disk)?), source)
     };
+
     let mut headers = HeaderMap::new();
     for (name, source) in &credentials.headers {
         let header = HeaderName::try_from(name).map_err(|_| CredentialsError::HeaderName(name.clone()))?;
-        headers.insert(header, value(source, &|secret| secret.to_vec())?);
+        headers.insert(header, read_header(source, &|secret| secret.to_vec())?);
     }
+
     if let Some(source) = &credentials.bearer_token {
-        headers.insert(AUTHORIZATION, value(source, &|token| [b"Bearer ".as_slice(), token].concat())?);
+        headers.insert(AUTHORIZATION, read_header(source, &|token| [b"Bearer ".as_slice(), token].concat())?);
     }
     if let Some(BasicAuth { username, password }) = &credentials.basic_auth {
         let encode = |password: &[u8]| {
             let pair = [username.as_bytes(), b":".as_slice(), password].concat();
             format!("Basic {}", STANDARD.encode(pair)).into_bytes()
         };
-        headers.insert(AUTHORIZATION, value(password, &encode)?);
+        headers.insert(AUTHORIZATION, read_header(password, &encode)?);
     }
     Ok(headers)
 }

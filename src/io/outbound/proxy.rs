@@ -1,7 +1,7 @@
 //! Forward proxies for outbound calls: `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
 //!
-//! As in curl, `NO_PROXY` alone decides which hosts are called directly. If it is unset, loopback is: on the proxy, it would name
-//! another host.
+//! As in curl, `NO_PROXY` alone decides which hosts are called directly. If it is unset, loopback is: on the
+//! proxy, it would name another host.
 
 use std::io;
 use std::net::IpAddr;
@@ -85,7 +85,8 @@ impl Proxy {
             request = request.header(header::PROXY_AUTHORIZATION, authorization);
         }
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        // The task exits at the upgrade, or when the request is dropped. Its errors surface through the response.
+        // The task exits at the upgrade, or when the request is dropped. Its errors surface through the
+        // response.
         tokio::spawn(async move { drop(connection.with_upgrades().await) });
         let response = sender.send_request(request.body(Empty::<Bytes>::new())?).await?;
         if !response.status().is_success() {
@@ -109,7 +110,8 @@ fn host_and_port(WebUrl { host, port, .. }: &WebUrl) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// Whether `NO_PROXY` lists the URL's host. The matcher knows curl's syntax; Go's `*.domain` and `host:port` are translated.
+/// Whether `NO_PROXY` lists the URL's host. The matcher knows curl's syntax; Go's `*.domain` and `host:port`
+/// are translated.
 fn is_exempt(url: &WebUrl, no_proxy: &str) -> bool {
     let port = format!(":{}", url.port);
     let mut entries = Vec::new();

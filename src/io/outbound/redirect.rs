@@ -1,7 +1,7 @@
 //! Which redirects an outbound call follows. Pure.
 //!
-//! Only those within the origin: another host must receive neither the credentials nor the trust that the operator gave to
-//! the configured one.
+//! Only those within the origin: another host must receive neither the credentials nor the trust that the
+//! operator gave to the configured one.
 
 use config::web_url::WebUrl;
 use http::{HeaderValue, Method, StatusCode};
@@ -19,7 +19,8 @@ pub enum RedirectError {
     TooMany,
 }
 
-/// Whether the request is repeated at the `Location`. After 301, 302 or 303, a POST would become a GET and lose its body.
+/// Whether the request is repeated at the `Location`. After 301, 302 or 303, a POST would become a GET and
+/// lose its body.
 pub fn is_followed(method: &Method, status: StatusCode) -> bool {
     matches!(status.as_u16(), 307 | 308) || (method == Method::GET && matches!(status.as_u16(), 301..=303))
 }

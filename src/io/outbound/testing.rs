@@ -1,4 +1,5 @@
-//! Scripted HTTP servers at the other end of in-memory pipes, for the unit tests of this crate and of those above it.
+//! Scripted HTTP servers at the other end of in-memory pipes, for the unit tests of this crate and of those
+//! above it.
 
 use std::collections::VecDeque;
 use std::io;

@@ -9,8 +9,8 @@ use crate::proxy_protocol::read_header;
 
 const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 
-/// Checks that an accepted header is consumed to its last byte and no further, and that the address is the one that it
-/// contains.
+/// Checks that an accepted header is consumed to its last byte and no further, and that the address is the
+/// one that it contains.
 ///
 /// # Panics
 /// If a property does not hold.

@@ -1,11 +1,12 @@
 //! Limits the open connections of a listener without letting idle or slow clients lock others out.
 //!
-//! When the limit is reached, a new connection evicts one that has been waiting for its client for a long time: for a PROXY header, a
-//! TLS handshake, a request head, or the next request.
+//! When the limit is reached, a new connection evicts one that has been waiting for its client for a long
+//! time: for a PROXY header, a TLS handshake, a request head, or the next request.
 //!
-//! A single address may use every slot, as a load balancer does. But if there is no such connection to evict and one address
-//! holds more than half of the slots, a connection from another address evicts one of that address, even with a request in
-//! progress. Connections without an owner, such as those of trusted proxies, are never evicted during a request.
+//! A single address may use every slot, as a load balancer does. But if there is no such connection to evict
+//! and one address holds more than half of the slots, a connection from another address evicts one of that
+//! address, even with a request in progress. Connections without an owner, such as those of trusted proxies,
+//! are never evicted during a request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -20,9 +21,11 @@ use world::capacity::{Holdings, Usage};
 
 use super::client_address::ClientAddress;
 
-/// No connection is evicted before it has waited this long, so that a burst of new clients does not evict itself.
+/// No connection is evicted before it has waited this long, so that a burst of new clients does not evict
+/// itself.
 pub const EVICTABLE_AFTER: Duration = Duration::from_millis(250);
-/// How long a new connection waits for a slot to be released. The evicted connection may run on another thread.
+/// How long a new connection waits for a slot to be released. The evicted connection may run on another
+/// thread.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(50);
 /// Connections that one eviction compares. The next one continues behind them.
 const SAMPLE_SIZE: usize = 64;
@@ -87,7 +90,8 @@ impl ConnectionLimit {
         }
     }
 
-    /// Lowers the limit by `count` until the permit is dropped. `None` if less than half of the slots would remain free.
+    /// Lowers the limit by `count` until the permit is dropped. `None` if less than half of the slots would
+    /// remain free.
     pub fn try_reserve(&self, count: u32) -> Option<OwnedSemaphorePermit> {
         if self.permits.available_permits() < self.connections_max / 2 + count as usize {
             return None;
@@ -142,18 +146,22 @@ impl ConnectionLimit {
     fn evict(&self, now: Instant) -> bool {
         let mut open = self.open.lock();
         let OpenConnections { by_id, cursor, .. } = &mut *open;
+
         let sample = by_id.range(*cursor..).chain(by_id.range(..*cursor)).take(SAMPLE_SIZE);
         let candidates = sample.filter_map(|(id, (activity, _))| {
             *cursor = id + 1;
             let state = activity.0.lock();
-            let since = state.waiting_since.filter(|_| !state.is_evicted)?;
-            (since + EVICTABLE_AFTER <= now).then_some((since, activity))
+            let since = state.waiting_since?;
+            let is_evictable = !state.is_evicted && since + EVICTABLE_AFTER <= now;
+            if is_evictable { Some((since, activity)) } else { None }
         });
+
         candidates.min_by_key(|(since, _)| *since).is_some_and(|(since, activity)| activity.evict(since))
     }
 
-    /// Evicts a connection of the address that holds more than half of the slots, if `newcomer` holds at least two fewer.
-    /// Prefers a connection without a request in progress, then the newest. Returns whether there was one.
+    /// Evicts a connection of the address that holds more than half of the slots, if `newcomer` holds at
+    /// least two fewer. Prefers a connection without a request in progress, then the newest. Returns whether
+    /// there was one.
     fn evict_from_majority(&self, newcomer: Option<ClientAddress>) -> bool {
         let open = self.open.lock();
         let Some((majority, held)) = open.by_owner.largest() else { return false };
@@ -170,7 +178,8 @@ impl ConnectionLimit {
 }
 
 impl Slot {
-    /// The connection's task keeps this up to date, and closes the connection when [`Activity::evicted`] returns.
+    /// The connection's task keeps this up to date, and closes the connection when [`Activity::evicted`]
+    /// returns.
     pub fn activity(&self) -> &Arc<Activity> {
         &self.activity
     }
@@ -186,7 +195,8 @@ impl Drop for Slot {
 }
 
 impl Activity {
-    /// A request is in progress. Cancels an eviction for idleness that the connection's task has not acted on yet.
+    /// A request is in progress. Cancels an eviction for idleness that the connection's task has not acted on
+    /// yet.
     pub fn set_busy(&self) {
         let mut state = self.0.lock();
         state.waiting_since = None;
@@ -203,7 +213,8 @@ impl Activity {
         self.0.lock().waiting_since
     }
 
-    /// Returns when the connection must close. Poll the connection first, so that a request that has just arrived is served.
+    /// Returns when the connection must close. Poll the connection first, so that a request that has just
+    /// arrived is served.
     pub fn evicted(&self) -> impl Future<Output = ()> + Send + '_ {
         poll_fn(|cx| {
             let mut state = self.0.lock();

@@ -60,7 +60,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for ReadAhead<S> {
         let count = buf.remaining().min(self.bytes.len());
         buf.put_slice(&self.bytes.split_to(count));
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
-        // Returned together with any bytes that have arrived since, because a second read would make hyper double its buffer.
+        // Returned together with any bytes that have arrived since, because a second read would make hyper
+        // double its buffer.
         if count > 0 && read.is_pending() { Poll::Ready(Ok(())) } else { read }
     }
 }

@@ -1,8 +1,9 @@
 //! The TLS and mTLS client for upstreams, outbound calls and the CLI.
 //!
 //! Server certificates are verified, by default against the system's CA file and the world's wall
-//! clock. A new connection re-reads the certificate files if they were last checked more than 10 s ago, so renewed files
-//! are picked up. If the files become unreadable or the disk hangs, the previous configuration stays in use.
+//! clock. A new connection re-reads the certificate files if they were last checked more than 10 s ago, so
+//! renewed files are picked up. If the files become unreadable or the disk hangs, the previous configuration
+//! stays in use.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -62,7 +63,10 @@ pub enum TlsClientError {
     NoHttp2,
     #[error("TLS file {}: there is no such file; install it on every node", path.display())]
     MissingFile { path: PathBuf },
-    #[error("no system CA bundle exists at {}; set `ca`, or install ca-certificates", SYSTEM_CA_FILES.join(", "))]
+    #[error(
+        "no system CA bundle exists at {}; set `ca`, or install ca-certificates",
+        SYSTEM_CA_FILES.join(", ")
+    )]
     NoSystemCa,
     #[error("TLS file {file}: {source}")]
     Read { file: String, source: io::Error },

@@ -1,5 +1,5 @@
-//! Sends a small vectored write, such as a response head with a short body, as one buffer. `send` takes a shorter path through
-//! the kernel than `writev`, which saves more than the copy costs.
+//! Sends a small vectored write, such as a response head with a short body, as one buffer. `send` takes a
+//! shorter path through the kernel than `writev`, which saves more than the copy costs.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

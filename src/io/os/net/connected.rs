@@ -1,9 +1,9 @@
 //! A connected TCP socket, whose writes complete at the pace at which the peer reads.
 //!
-//! Linux reports a full socket as writable only when a third of its send buffer is free. With 4 MiB and a peer that reads
-//! 40 kB/s, that takes 35 s, so every idle timeout above the socket would expire. `send` succeeds as soon as there is any
-//! room, so a blocked write is also retried on a timer. Unlike a smaller buffer or `TCP_NOTSENT_LOWAT`, this does not make a
-//! fast transfer block more often.
+//! Linux reports a full socket as writable only when a third of its send buffer is free. With 4 MiB and a
+//! peer that reads 40 kB/s, that takes 35 s, so every idle timeout above the socket would expire. `send`
+//! succeeds as soon as there is any room, so a blocked write is also retried on a timer. Unlike a smaller
+//! buffer or `TCP_NOTSENT_LOWAT`, this does not make a fast transfer block more often.
 //!
 //! [Corked](crate::stream::cork) writes are sent with `MSG_MORE`.
 
@@ -26,7 +26,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct ConnectedSocket {
     stream: TcpStream,
-    /// When to retry a blocked write. It stays expired until the send buffer is full again, so that all free room is used.
+    /// When to retry a blocked write. It stays expired until the send buffer is full again, so that all free
+    /// room is used.
     retry: Option<Pin<Box<Sleep>>>,
 }
 

@@ -1,7 +1,7 @@
 //! Accepts any server certificate, for upstreams with `verify: false`.
 //!
-//! A signature by an unverified key proves nothing, so it is not checked either. That also admits the X.509 v1 certificates and short
-//! keys that some servers generate for themselves.
+//! A signature by an unverified key proves nothing, so it is not checked either. That also admits the X.509
+//! v1 certificates and short keys that some servers generate for themselves.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Verifies a server's certificate against a CA file.
 //!
-//! Beyond WebPKI, a certificate that is itself in the file is trusted, as in OpenSSL and Go. WebPKI alone rejects the output of
-//! `openssl req -x509`, because it is marked as a CA.
+//! Beyond WebPKI, a certificate that is itself in the file is trusted, as in OpenSSL and Go. WebPKI alone
+//! rejects the output of `openssl req -x509`, because it is marked as a CA.
 
 use std::sync::Arc;
 
