@@ -2,14 +2,17 @@
 //!
 //! A request reads the published [`Cache`] and sends a message only on a miss:
 //!
-//! - A JWT or API key is verified on the request's own thread. The result is queued for the cache, and the request does not
-//!   wait. Verification takes 3 to 60 µs of CPU; in the actor, one client's flood of invalid tokens would delay every request.
-//! - An opaque token is sent to the actor, which makes one provider call for all concurrent requests with that token.
+//! - A JWT or API key is verified on the request's own thread. The result is queued for the cache, and the
+//!   request does not wait. Verification takes 3 to 60 µs of CPU; in the actor, one client's flood of invalid
+//!   tokens would delay every request.
+//! - An opaque token is sent to the actor, which makes one provider call for all concurrent requests with
+//!   that token.
 //!
-//! The mailbox is bounded: an introspection request takes a permit first, and all queued cache entries share one message.
+//! The mailbox is bounded: an introspection request takes a permit first, and all queued cache entries share
+//! one message.
 //!
-//! The cache and the permits belong to the handle, so they survive a restart. Introspections in progress fail with 503, and
-//! the negative cache starts empty.
+//! The cache and the permits belong to the handle, so they survive a restart. Introspections in progress fail
+//! with 503, and the negative cache starts empty.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -236,28 +239,28 @@ impl State {
         if let Some(waiters) = self.in_progress.get_mut(&query.key()) {
             return waiters.push(waiter);
         }
+
         let now = self.clock.wall();
         // Another request's call may have finished since this one missed the cache.
         if let Some(cached) = self.cached(&query).filter(|cached| cached.is_fresh(now)) {
             return self.respond(&query, Ok(cached), vec![waiter]);
         }
-        let provider = match self
-            .rejected
-            .check(&query.hash, now)
-            .and_then(|()| query.verifiers.introspection_endpoint())
-        {
+
+        let not_rejected = self.rejected.check(&query.hash, now);
+        let provider = match not_rejected.and_then(|()| query.verifiers.introspection_endpoint()) {
             Ok(provider) => provider.clone(),
             Err(rejection) => return self.respond(&query, Err(rejection), vec![waiter]),
         };
+
         self.in_progress.insert(query.key(), vec![waiter]);
         let calls = self.handle.calls.clone();
         let providers = self.providers.clone();
         self.spawn("introspection", me.clone(), async move {
             let outcome = match timeout(CALL_QUEUE_TIMEOUT, calls.acquire(&client)).await {
-                Ok(Ok(_permit)) => {
-                    let response = providers.introspect(&provider, &query.token).await;
-                    response.map_or_else(CallOutcome::Failed, CallOutcome::Response)
-                }
+                Ok(Ok(_permit)) => match providers.introspect(&provider, &query.token).await {
+                    Ok(body) => CallOutcome::Response(body),
+                    Err(error) => CallOutcome::Failed(error),
+                },
                 _ => CallOutcome::Overloaded,
             };
             // The actor may have exited already.
@@ -284,9 +287,11 @@ impl State {
                 }
                 stale_result(self.cached(query), now)
             }
-            // No stale result: a client that keeps all permits busy must not extend the life of a revoked token.
+            // No stale result: a client that keeps all permits busy must not extend the life of a revoked
+            // token.
             CallOutcome::Overloaded => Err(AuthError::ProviderUnavailable),
         };
+
         let waiters = self.in_progress.remove(&query.key()).unwrap_or_default();
         self.respond(query, result, waiters);
     }
@@ -295,7 +300,8 @@ impl State {
     fn respond(&mut self, query: &Query, mut result: Result<Verified, AuthError>, waiters: Vec<Waiter>) {
         let now = self.clock.wall();
         let keyring = (self.handle.keyring.load)();
-        let update = match &result {
+
+        let to_cache = match &result {
             Ok(verified) if verified.identity.token.as_ref().is_some_and(|token| keyring.revokes(token)) => {
                 self.rejected.insert(query.hash, now);
                 result = Err(AuthError::Revoked);
@@ -308,12 +314,11 @@ impl State {
             }
             Err(_) => None,
         };
-        if let Some(verified) = update {
-            self.writer.insert(
-                Entry::new(&query.token, query.verifiers.since(), verified, keyring.changed_at()),
-                now,
-            );
+        if let Some(verified) = to_cache {
+            let entry = Entry::new(&query.token, query.verifiers.since(), verified, keyring.changed_at());
+            self.writer.insert(entry, now);
         }
+
         for waiter in waiters {
             // The request may have been cancelled.
             let _ = waiter.reply.send(result.clone());

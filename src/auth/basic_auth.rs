@@ -1,8 +1,9 @@
 //! HTTP Basic authentication against the users of a route.
 //!
-//! A password hash takes up to a second, and any client can request one. So a node computes one hash at a time, off the worker
-//! threads, and pauses after a wrong password for as long as that hash took: guessing can use half of one core. Routes and client
-//! addresses take turns. Each user's correct password is cached as a digest, so a user who has logged in never waits.
+//! A password hash takes up to a second, and any client can request one. So a node computes one hash at a
+//! time, off the worker threads, and pauses after a wrong password for as long as that hash took: guessing
+//! can use half of one core. Routes and client addresses take turns. Each user's correct password is cached
+//! as a digest, so a user who has logged in never waits.
 
 mod password_hash;
 
@@ -22,7 +23,8 @@ use crate::{AuthError, Authenticator, Credential, CredentialRule, Identity, call
 
 /// The limit of `htpasswd`. The time of some schemes grows with the length.
 const PASSWORD_BYTES_MAX: usize = 255;
-/// With one permit, a [`FairSemaphore`] would serve in order of arrival. With two, an address that holds one yields the other.
+/// With one permit, a [`FairSemaphore`] would serve in order of arrival. With two, an address that holds one
+/// yields the other.
 const TURNS: usize = 2;
 const WAITING_MAX: usize = 256;
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -106,7 +108,8 @@ impl Default for HashQueue {
 }
 
 impl CredentialRule {
-    /// Authenticates a user of `basic_auth` from the cache. `None`: the credential is a token, or may be an API key.
+    /// Authenticates a user of `basic_auth` from the cache. `None`: the credential is a token, or may be an
+    /// API key.
     pub fn authenticate_user(&self, credential: &Credential<'_>) -> Option<Result<Arc<Identity>, AuthError>> {
         let user = self.basic_auth.as_ref()?.users.get(credential.user.as_deref()?);
         if user.is_none() && self.api_keys {
@@ -121,7 +124,8 @@ impl CredentialRule {
 }
 
 impl Authenticator {
-    /// Hashes a password that [`CredentialRule::authenticate_user`] did not find in the cache, and caches it if it is correct.
+    /// Hashes a password that [`CredentialRule::authenticate_user`] did not find in the cache, and caches it
+    /// if it is correct.
     ///
     /// # Errors
     /// [`AuthError::TooManyPasswords`].
@@ -135,7 +139,8 @@ impl Authenticator {
         if credential.text.len() > PASSWORD_BYTES_MAX {
             return Ok(());
         }
-        // An unknown name takes the time of another user's hash, so that the response time does not reveal the users.
+        // An unknown name takes the time of another user's hash, so that the response time does not reveal
+        // the users.
         let known = credential.user.as_deref().and_then(|name| rule.users.get(name));
         let is_known = known.is_some();
         let Some(user) = known.or_else(|| rule.users.values().next()).cloned() else { return Ok(()) };

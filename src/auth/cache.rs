@@ -1,13 +1,14 @@
 //! The token cache: verified JWTs, API keys and introspection results.
 //!
-//! A hit costs one lookup in a lock-free concurrent map, keyed by the last bytes of the signature, and one comparison of the
-//! whole token: if two tokens share these bytes, the other one is a miss. Only verified tokens are stored, so invalid ones
-//! cannot fill the map. Times, issuer, scopes and claims are checked on every hit: the cache only saves the signature check
-//! and the parsing.
+//! A hit costs one lookup in a lock-free concurrent map, keyed by the last bytes of the signature, and one
+//! comparison of the whole token: if two tokens share these bytes, the other one is a miss. Only verified
+//! tokens are stored, so invalid ones cannot fill the map. Times, issuer, scopes and claims are checked on
+//! every hit: the cache only saves the signature check and the parsing.
 //!
-//! The auth actor is the only writer. Eviction uses the CLOCK algorithm: an entry that was used since the hand last passed
-//! stays for another round. An owner that holds half of a full cache evicts no live entry of another owner. While
-//! the cache has room, the hand drops only expired tokens, so that memory follows the number of valid ones.
+//! The auth actor is the only writer. Eviction uses the CLOCK algorithm: an entry that was used since the
+//! hand last passed stays for another round. An owner that holds half of a full cache evicts no live entry of
+//! another owner. While the cache has room, the hand drops only expired tokens, so that memory follows the
+//! number of valid ones.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -122,8 +123,8 @@ impl Cache {
         self.entries_max > 0
     }
 
-    /// The result of verifying exactly this token with the verifiers of revision `since`, and the keyring version against
-    /// which it was checked. The caller checks the token's validity period.
+    /// The result of verifying exactly this token with the verifiers of revision `since`, and the keyring
+    /// version against which it was checked. The caller checks the token's validity period.
     pub fn get(&self, token: &str, since: Revision) -> Option<(Verified, u64)> {
         let found = self.get_uncounted(token, since);
         let counter = if found.is_some() { &self.hits } else { &self.misses };

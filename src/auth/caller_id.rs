@@ -1,7 +1,7 @@
 //! The identity of a caller, as every cache and replay keys it. Pure.
 //!
-//! Two requests have the same caller if they agree in authentication method, issuer, subject, tenant, client, forward-auth
-//! result and host. A caller stays the same when its token is renewed or its API key is rotated.
+//! Two requests have the same caller if they agree in authentication method, issuer, subject, tenant, client,
+//! forward-auth result and host. A caller stays the same when its token is renewed or its API key is rotated.
 
 use aws_lc_rs::digest::{Context, SHA256};
 use http::{HeaderName, HeaderValue};
@@ -59,6 +59,7 @@ impl CallerId {
             Some(identity) if identity.is_basic_user => "basic-auth",
             Some(_) => "certificate",
         };
+
         let names = [
             Some(method),
             token.map(|token| token.issuer.as_str()),
@@ -70,16 +71,18 @@ impl CallerId {
         let mut parts: Vec<&[u8]> = names.iter().map(|name| name.unwrap_or_default().as_bytes()).collect();
         let pseudonym = identity.and_then(|identity| identity.pseudonym.as_deref());
         parts.push(pseudonym.map_or(&[], |pseudonym| &pseudonym[..]));
+
         let mut is_anonymous = identity.is_none();
         for (name, value) in forward_auth {
             is_anonymous &= value.is_empty();
             parts.extend([name.as_str().as_bytes(), value.as_bytes()]);
         }
+
         Self { digest: hash(&parts), is_anonymous }
     }
 
-    /// Whether neither a verified credential nor a forward-auth result names the caller. All anonymous callers of a host have
-    /// the same id, so a cache has to separate them by something else.
+    /// Whether neither a verified credential nor a forward-auth result names the caller. All anonymous
+    /// callers of a host have the same id, so a cache has to separate them by something else.
     pub fn is_anonymous(&self) -> bool {
         self.is_anonymous
     }
@@ -92,8 +95,8 @@ impl CallerId {
 
 /// Stands in for the subject of a token without `sub`.
 ///
-/// If the claims name the token's holder, it is derived from those that survive a renewal. Otherwise nothing shows that two
-/// tokens have the same holder, and each token is a caller of its own.
+/// If the claims name the token's holder, it is derived from those that survive a renewal. Otherwise nothing
+/// shows that two tokens have the same holder, and each token is a caller of its own.
 ///
 /// - `has_client`: whether the token has the issuer's client claim.
 pub(super) fn pseudonym(claims: &Map<String, Value>, has_client: bool, token: &str) -> [u8; 32] {
@@ -145,6 +148,7 @@ mod tests {
 
     #[test]
     fn every_part_of_the_identity_separates_callers() {
+        // given callers that differ in one part each
         let user = bearer(json!({"sub": "ann"}));
         let mut of_other_issuer = user.clone();
         of_other_issuer.token.as_mut().expect("a token").issuer = IssuerName::parse("other").expect("a name");
@@ -153,6 +157,8 @@ mod tests {
         let api_key = Identity { key: Some(KeyHash([1; 32])), ..certificate.clone() };
         let header = HeaderName::from_static("x-user");
         let authorized = |user| CallerId::new(None, [(&header, &HeaderValue::from_static(user))], "api.test");
+
+        // when their IDs are derived
         let ids = [
             id(&user),
             id(&of_other_issuer),
@@ -165,6 +171,8 @@ mod tests {
             authorized("bob"),
             CallerId::new(None, [], "api.test"),
         ];
+
+        // then all differ, and only the last is anonymous
         for (index, id) in ids.iter().enumerate() {
             assert!(!ids[..index].contains(id), "caller {index} equals an earlier one");
             assert_eq!(id.is_anonymous(), index == ids.len() - 1);

@@ -38,7 +38,8 @@ pub enum AuthError {
         /// For the log.
         reason: &'static str,
     },
-    /// The token's algorithm or type is not accepted: 401. The client needs another kind of token, so it gets the reason.
+    /// The token's algorithm or type is not accepted: 401. The client needs another kind of token, so it gets
+    /// the reason.
     #[error("unsupported token: {reason}")]
     Unsupported { reason: &'static str },
     /// The token's key is not in the provider's JWKS, as far as this node knows: 401.
@@ -75,7 +76,10 @@ pub enum AuthError {
         wanted: Arc<[Box<str>]>,
     },
     /// The credential is valid, but lacks a claim by which a quota of the route is keyed: 403.
-    #[error("a quota of this route is keyed by {}, which the credential lacks", claim.as_ref().map_or("tenant".to_owned(), |claim| format!("the claim {claim:?}")))]
+    #[error(
+        "a quota of this route is keyed by {}, which the credential lacks",
+        claim.as_ref().map_or("tenant".to_owned(), |claim| format!("the claim {claim:?}"))
+    )]
     MissingClaim {
         /// The claim's name in the issuer's configuration. `None`: the credential is an API key or a
         /// certificate without a tenant.

@@ -1,7 +1,8 @@
-//! OAuth 2.0 token introspection (RFC 7662): what a provider's response, or its absence, means for a token. Pure.
+//! OAuth 2.0 token introspection (RFC 7662): what a provider's response, or its absence, means for a token.
+//! Pure.
 //!
-//! Rejected tokens are remembered for a short time (negative caching), so that a client that retries with an invalid token
-//! does not cause a provider call per request. The [auth actor](super::actor) makes the calls.
+//! Rejected tokens are remembered for a short time (negative caching), so that a client that retries with an
+//! invalid token does not cause a provider call per request. The [auth actor](super::actor) makes the calls.
 
 use std::collections::BTreeMap;
 

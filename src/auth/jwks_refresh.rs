@@ -1,4 +1,5 @@
-//! On-demand JWKS refresh: a request whose token has an unknown `kid` triggers a refresh, and waits briefly for the new keys.
+//! On-demand JWKS refresh: a request whose token has an unknown `kid` triggers a refresh, and waits briefly
+//! for the new keys.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -66,8 +67,8 @@ impl JwksRefresh {
         Self { has_failed, ..self }
     }
 
-    /// The rejection of a token whose key is still unknown after the wait. While the JWKS of one of `issuers` cannot be
-    /// fetched, the token may be valid, and a 401 would make its client discard it.
+    /// The rejection of a token whose key is still unknown after the wait. While the JWKS of one of `issuers`
+    /// cannot be fetched, the token may be valid, and a 401 would make its client discard it.
     pub fn rejection(&self, issuers: &[IssuerName]) -> AuthError {
         if issuers.iter().any(&self.has_failed) {
             AuthError::ProviderUnavailable

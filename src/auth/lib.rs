@@ -243,8 +243,8 @@ impl Authenticator {
         Ok(identity)
     }
 
-    /// Whose credential [`Self::authenticate`] has rejected with `error`, for logs and metrics. It grants nothing. `None`: the
-    /// credential is unknown, or its signature is not valid.
+    /// Whose credential [`Self::authenticate`] has rejected with `error`, for logs and metrics. It grants
+    /// nothing. `None`: the credential is unknown, or its signature is not valid.
     pub fn holder_of_rejected(
         &self,
         rule: &CredentialRule,
@@ -460,7 +460,8 @@ fn api_key_name<'i>(identity: &'i Identity, user: Option<&str>) -> Result<&'i Ar
 const TOKEN_AS_PASSWORD: AuthError =
     AuthError::Malformed { reason: "Basic authentication requires an API key, not a token" };
 
-/// The result of verifying a request's credential before its route was known. It does not grant access to any route.
+/// The result of verifying a request's credential before its route was known. It does not grant access to any
+/// route.
 #[derive(Debug)]
 pub struct Verification {
     /// The revision of the verifiers.
@@ -521,7 +522,8 @@ impl Verification {
 }
 
 impl CredentialRule {
-    /// Whether the route accepts this identity's kind: tokens of its issuer, API keys, or client certificates.
+    /// Whether the route accepts this identity's kind: tokens of its issuer, API keys, or client
+    /// certificates.
     pub fn accepts_kind_of(&self, identity: &Identity) -> bool {
         match (&identity.token, &identity.key) {
             (Some(token), _) => self.issuers.contains(&token.issuer),

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! request without a session → redirect to the provider, with a cookie for the pending login
-//! callback with a code      → the gateway exchanges it for tokens, validates them, and stores them in session cookies
+//! callback with a code      → the gateway exchanges it for tokens, validates them, and stores them in
+//!                             session cookies
 //! expired session           → the leader renews it once, and all requests on all nodes share the result
 //! ```
 //!

@@ -1,4 +1,5 @@
-//! The quota keys of one identity, so that a cached credential is hashed once per quota and not once per request.
+//! The quota keys of one identity, so that a cached credential is hashed once per quota and not once per
+//! request.
 
 use std::sync::OnceLock;
 
@@ -7,8 +8,8 @@ use state::ids::Key;
 /// Further keys are computed for each request. This bounds the memory of a cached credential.
 const KEYS_MAX: usize = 8;
 
-/// An append-only list that is read without a lock. It is not part of the identity's value: a clone is empty, and all
-/// caches are equal.
+/// An append-only list that is read without a lock. It is not part of the identity's value: a clone is empty,
+/// and all caches are equal.
 #[derive(Debug, Default)]
 pub struct QuotaKeyCache(OnceLock<Box<CachedKey>>);
 

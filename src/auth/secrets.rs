@@ -19,7 +19,8 @@ use super::jwt::key::KeyError;
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
     #[error(
-        "the secret has {bytes} bytes, but at least {} are required; generate one with `openssl rand -hex 32`",
+        "the secret has {bytes} bytes, but at least {} are required; generate one with \
+         `openssl rand -hex 32`",
         Secret::LEN_BYTES_MIN
     )]
     TooShort { bytes: usize },
@@ -66,8 +67,9 @@ enum PublicFileCause {
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret {
     bytes: Vec<u8>,
-    /// The file without its last LF, if that differs from `bytes` by a CR, blank lines, a byte order mark or its encoding. Stored
-    /// fingerprints are of this form, and a signer that reads the same file may use it as its key.
+    /// The file without its last LF, if that differs from `bytes` by a CR, blank lines, a byte order mark or
+    /// its encoding. Stored fingerprints are of this form, and a signer that reads the same file may use it
+    /// as its key.
     verbatim: Option<Vec<u8>>,
 }
 
@@ -178,8 +180,8 @@ fn environment(name: &str) -> Option<Vec<u8>> {
     std::env::var_os(name).map(std::ffi::OsString::into_encoded_bytes)
 }
 
-/// Writes the fingerprints of all secrets into a gateway configuration; old ones are replaced. `read` reads a secret. Returns
-/// the secrets that cannot be read.
+/// Writes the fingerprints of all secrets into a gateway configuration; old ones are replaced. `read` reads a
+/// secret. Returns the secrets that cannot be read.
 pub fn fill_fingerprints(
     document: &mut GatewayConfiguration,
     mut read: impl FnMut(&SecretSource) -> Result<Secret, SecretError>,
@@ -207,8 +209,8 @@ pub fn resolve_public_files(
     })
 }
 
-/// The first public key or certificate of a PEM file, without the text around it (RFC 7468 section 2). Of any other file, all
-/// of its text.
+/// The first public key or certificate of a PEM file, without the text around it (RFC 7468 section 2). Of any
+/// other file, all of its text.
 fn public_part(file: &[u8]) -> String {
     // Unchanged, so that it equals what earlier revisions have stored.
     if let Some(text) = std::str::from_utf8(file).ok().filter(|text| KeyMaterial::is_public_pem(text)) {

@@ -35,7 +35,8 @@ impl ServiceTokens {
         Ok(Self { tokens: ArcSwap::from_pointee(load(world, file)?), networks })
     }
 
-    /// Whether a call from this address with this token may proceed. Without tokens and networks, TLS alone authenticates callers.
+    /// Whether a call from this address with this token may proceed. Without tokens and networks, TLS alone
+    /// authenticates callers.
     pub fn accepts(&self, address: IpAddr, presented: Option<&[u8]>) -> bool {
         let tokens = self.tokens.load();
         let is_equal = |token: &Secret| {
@@ -46,7 +47,8 @@ impl ServiceTokens {
         is_allowed && (tokens.is_empty() || tokens.iter().any(is_equal))
     }
 
-    /// Follows changes of the token files until it is dropped. While one is invalid, the previous tokens stay active.
+    /// Follows changes of the token files until it is dropped. While one is invalid, the previous tokens stay
+    /// active.
     pub async fn reload_forever(&self, world: &World, file: &Arc<NodeFile>) {
         let mut has_warned = false;
         loop {

@@ -76,7 +76,8 @@ impl Site {
             "upstreams: {{}}\nroutes: []\nissuers: {{main: {{issuer: 'https://id.example', {issuer}, \
              keys: [{{kid: k, algorithm: HS256, secret: {{env: KEY}}}}], \
              login: {{client_id: web, scopes: [read], authorization_endpoint: 'https://id.example/in?a=b', \
-             token_endpoint: 'https://id.example/token', end_session_endpoint: 'https://id.example/out'{separator}{login}}}}}}}"
+             token_endpoint: 'https://id.example/token', \
+             end_session_endpoint: 'https://id.example/out'{separator}{login}}}}}}}"
         );
         let mut document = config::gateway::parse(&text).expect("a valid configuration").value;
         assert_eq!(fill_fingerprints(&mut document, |_| Ok(secret())), []);

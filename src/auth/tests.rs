@@ -252,7 +252,8 @@ proptest! {
             let Ok(value) = HeaderValue::from_bytes(&value) else { continue };
             let mut headers = HeaderMap::new();
             headers.insert(header::AUTHORIZATION, value);
-            prop_assert!(authenticate(&tokens, &AccessRule::Credential(rule()), &headers, None, NOW).is_err());
+            let access = AccessRule::Credential(rule());
+            prop_assert!(authenticate(&tokens, &access, &headers, None, NOW).is_err());
         }
     }
 }
@@ -328,11 +329,14 @@ impl Cluster {
 
 #[test]
 fn an_api_key_is_accepted_until_it_expires_or_is_deleted() {
+    // given a key with a tenant and an expiry, and a key with neither
     let cluster = Cluster::new();
     cluster.make("ci", Some("acme"), Some(UnixMs(NOW.0 + 1_000)));
     cluster.make("bare", None, None);
     let with_keys = || CredentialRule { api_keys: true, ..rule() };
     let request = |rule, value, now| request(&cluster.tokens, rule, value, now);
+
+    // then the first is accepted as a bearer token and as a password
     for value in ["Bearer qg_ci", "Basic Y2k6cWdfY2k="] {
         let identity = request(with_keys(), value, NOW).expect("valid").expect("known");
         assert_eq!(
@@ -340,6 +344,7 @@ fn an_api_key_is_accepted_until_it_expires_or_is_deleted() {
             (Some("ci"), Some("acme"))
         );
     }
+
     // the Basic user name must be the key's name
     assert!(matches!(request(with_keys(), "Basic eDpxZ19jaQ==", NOW), Err(AuthError::Invalid { .. })));
     assert!(
@@ -350,6 +355,7 @@ fn an_api_key_is_accepted_until_it_expires_or_is_deleted() {
     assert_eq!(request(with_keys(), "Bearer qg_bare", NOW), Err(AuthError::MissingClaim { claim: None }));
     assert_eq!(cluster.tokens.api_key_usage().last_used("ci"), Some(UnixMs(NOW.0 - NOW.0 % 60_000)));
     assert_eq!(request(with_keys(), "Bearer qg_ci", UnixMs(NOW.0 + 1_000)), Err(AuthError::Expired));
+
     // when it is deleted, then the next request is rejected, though the key was in the cache
     cluster.change(KeyringChange::Delete(KeyName::parse("ci").expect("a name")));
     assert!(matches!(request(with_keys(), "Bearer qg_ci", NOW), Err(AuthError::Invalid { .. })));
@@ -490,18 +496,21 @@ issuers:
   ours:
     issuer: https://id.example
     audiences: [api]
-    introspection: {url: \"https://id.example/request\", client_id: gateway, client_secret: {file: s}, stale_for: 1min}
+    introspection: {url: \"https://id.example/request\", client_id: gateway, client_secret: {file: s}, \
+      stale_for: 1min}
 routes: [{name: a, match: {path: /}, upstream: a, access: {issuers: [ours]}}]
 ";
         let document = config::gateway::parse(text).expect("a good configuration").value;
         let (verifiers, problems) = Verifiers::compile(Revision(1), &document.issuers, |_| Ok(secret()));
         assert!(problems.is_empty() && verifiers.is_fully_usable());
+
         let provider = Arc::new(MockProvider {
             response: Mutex::new(Some(json!({"active": true, "aud": "api", "sub": "ann"}))),
             latency: Mutex::new(Duration::from_millis(1)),
             calls: AtomicU64::new(0),
             refresh_starts: tokio::sync::Semaphore::new(0),
         });
+
         let clock = world::testing::TestWorld::new().world().clock;
         let rule = CredentialRule {
             verifiers: Arc::new(verifiers),

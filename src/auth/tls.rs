@@ -1,8 +1,8 @@
 //! TLS termination and mTLS for clients: takes a raw stream, and returns the decrypted stream, the negotiated
 //! protocol and the client's certificate.
 //!
-//! Sessions are resumed with tickets of this process, but not if client certificates are used, because a resumed session
-//! would skip their verification.
+//! Sessions are resumed with tickets of this process, but not if client certificates are used, because a
+//! resumed session would skip their verification.
 
 pub mod chain;
 pub mod client_certificates;
@@ -189,8 +189,8 @@ impl TlsAcceptor {
         self.paced_handshake(stream, || None).await
     }
 
-    /// Like [`Self::handshake`], but awaits what `delay` returns between the ClientHello and the key exchange. A client that has
-    /// left by then costs no signature.
+    /// Like [`Self::handshake`], but awaits what `delay` returns between the ClientHello and the key
+    /// exchange. A client that has left by then costs no signature.
     ///
     /// # Errors
     /// If it fails, times out, or is evicted.
@@ -216,7 +216,9 @@ impl TlsAcceptor {
             }
             tokio::select! {
                 biased;
-                handshake = StartHandshake::from_parts(hello, stream).into_stream(server) => handshake.map_err(failed),
+                handshake = StartHandshake::from_parts(hello, stream).into_stream(server) => {
+                    handshake.map_err(failed)
+                }
                 () = slot.evicted() => Err(HandshakeError::Evicted),
             }
         };
@@ -255,18 +257,21 @@ const HELLO_BYTES_MAX: usize = 16 << 10;
 /// Reads a complete ClientHello.
 async fn read_client_hello(stream: &mut Box<dyn Stream>) -> io::Result<Accepted> {
     let mut acceptor = Acceptor::default();
-    let mut left = HELLO_BYTES_MAX;
+    let mut bytes_left = HELLO_BYTES_MAX;
     let mut buffer = [0; 1 << 10];
+
     loop {
         let count = stream.read(&mut buffer).await?;
         if count == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        left = left.checked_sub(count).ok_or(io::ErrorKind::FileTooLarge)?;
+        bytes_left = bytes_left.checked_sub(count).ok_or(io::ErrorKind::FileTooLarge)?;
+
         let mut bytes = &buffer[..count];
         while !bytes.is_empty() {
             acceptor.read_tls(&mut bytes)?;
         }
+
         match acceptor.accept() {
             Ok(Some(hello)) => return Ok(hello),
             Ok(None) => {}
@@ -288,29 +293,18 @@ fn failed(error: io::Error) -> HandshakeError {
     }
 }
 
-/// Extracts the identity from a verified certificate, and the header value for upstreams:
-/// `sha256=HEX;cn=NAME;dns=NAME,NAME`. Names with characters other than letters, digits, `.`, `-`, `_`, `*`,
-/// `@` and spaces are omitted, so that no name can imitate another part.
+/// Extracts the identity from a verified certificate, and the header value for upstreams.
 fn parse_client_certificate(chain: &[CertificateDer<'static>]) -> Option<PeerCertificate> {
     let certificate = chain.first()?;
-    let plain = |name: &&str| {
-        let is_plain = |b: u8| b.is_ascii_alphanumeric() || b".-_*@ ".contains(&b);
-        (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_plain)
-    };
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let common = parsed.subject().iter_common_name().find_map(|name| name.as_str().ok()).filter(plain);
-    let names = dns_names(&parsed);
     let digest = digest::digest(&digest::SHA256, certificate);
-    let mut text = String::from("sha256=");
-    // Writing to a String cannot fail.
-    let _ = digest.as_ref().iter().try_for_each(|byte| write!(text, "{byte:02x}"));
-    if let Some(name) = common {
-        text += &format!(";cn={name}");
-    }
-    let names: Vec<&str> = names.into_iter().filter(plain).take(NAMES_MAX).collect();
-    if !names.is_empty() {
-        text += &format!(";dns={}", names.join(","));
-    }
+
+    let common_name = parsed.subject().iter_common_name().find_map(|name| name.as_str().ok());
+    let common_name = common_name.filter(|name| is_plain_name(name));
+    let names: Vec<&str> =
+        dns_names(&parsed).into_iter().filter(|name| is_plain_name(name)).take(NAMES_MAX).collect();
+    let description = describe_certificate(digest.as_ref(), common_name, &names);
+
     let organisation = parsed.subject().iter_organization().find_map(|name| name.as_str().ok());
     let uri = alternative_name(&parsed, |name| match name {
         GeneralName::URI(name) => Some(*name),
@@ -321,9 +315,10 @@ fn parse_client_certificate(chain: &[CertificateDer<'static>]) -> Option<PeerCer
         _ => None,
     });
     // Such as `spiffe://shop.internal/billing`.
-    let name = uri.or(names.first().copied()).or(common);
+    let name = uri.or(names.first().copied()).or(common_name);
+
     Some(PeerCertificate {
-        description: HeaderValue::try_from(text).ok()?,
+        description: HeaderValue::try_from(description).ok()?,
         thumbprint: digest.as_ref().try_into().ok()?,
         identity: name
             .map(|name| certificate::identity(name, organisation, unix_ms(parsed.validity().not_before))),
@@ -331,6 +326,27 @@ fn parse_client_certificate(chain: &[CertificateDer<'static>]) -> Option<PeerCer
         chain: Arc::new(ClientChain::new(&parsed, chain)),
         expires: unix_ms(parsed.validity().not_after),
     })
+}
+
+/// Only such names are described to upstreams, so that no name can imitate another part of the description.
+fn is_plain_name(name: &str) -> bool {
+    let is_plain = |b: u8| b.is_ascii_alphanumeric() || b".-_*@ ".contains(&b);
+    (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_plain)
+}
+
+/// The header value for upstreams: `sha256=HEX;cn=NAME;dns=NAME,NAME`.
+fn describe_certificate(thumbprint: &[u8], common_name: Option<&str>, names: &[&str]) -> String {
+    let mut text = String::from("sha256=");
+    // Writing to a String cannot fail.
+    let _ = thumbprint.iter().try_for_each(|byte| write!(text, "{byte:02x}"));
+
+    if let Some(name) = common_name {
+        text += &format!(";cn={name}");
+    }
+    if !names.is_empty() {
+        text += &format!(";dns={}", names.join(","));
+    }
+    text
 }
 
 fn unix_ms(time: x509_parser::time::ASN1Time) -> UnixMs {
@@ -386,11 +402,13 @@ pub(crate) fn compile(
         let key = private_key_pem(key).map_err(|error| file_error(&paths.key, error))?;
         let key =
             PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| file_error(&paths.key, error))?;
-        let (names, until) = read(&paths.certificate, &chain[0])?;
-        expiries.insert(paths.certificate.clone(), until);
+
+        let (names, expires) = read(&paths.certificate, &chain[0])?;
+        expiries.insert(paths.certificate.clone(), expires);
         if let Some(defect) = chain::file_defect(&chain, previous, clock.wall()) {
             tracing::warn!(file = %paths.certificate.display(), "{defect}");
         }
+
         let key = CertifiedKey::from_der(chain, key, &provider);
         let key = key.map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => {
@@ -398,35 +416,36 @@ pub(crate) fn compile(
             }
             error => file_error(&paths.key, error),
         })?;
-        files.add(
-            names,
-            FileCertificate { path: paths.certificate.clone(), expires: until, key: Arc::new(key) },
-        );
+        let certificate = FileCertificate { path: paths.certificate.clone(), expires, key: Arc::new(key) };
+        files.add(names, certificate);
     }
 
     let files = Arc::new(files);
-    let names = CertificateResolver {
+    let resolver = CertificateResolver {
         files: files.clone(),
         stored: stored.clone(),
         is_strict: file.strict,
         clock: clock.clone(),
     };
+
     let builder = server_builder(provider.clone(), file.min_version, clock)?;
     let mut server = match (&file.client_ca, &pem.client_ca) {
         (Some(path), Some(pem)) => {
             let verifier = verifier(path, pem, file.client_certificate, provider)?;
-            let mut server = builder.with_client_cert_verifier(verifier).with_cert_resolver(Arc::new(names));
+            let mut server =
+                builder.with_client_cert_verifier(verifier).with_cert_resolver(Arc::new(resolver));
             server.session_storage = Arc::new(NoServerSessionStorage {});
             server.send_tls13_tickets = 0;
             server
         }
         _ => {
-            let mut server = builder.with_no_client_auth().with_cert_resolver(Arc::new(names));
+            let mut server = builder.with_no_client_auth().with_cert_resolver(Arc::new(resolver));
             server.ticketer = tickets.clone();
             server
         }
     };
     server.alpn_protocols = vec![H2.to_vec(), HTTP11.to_vec()];
+
     let expires = expiries.values().copied().min().unwrap_or(UnixMs(u64::MAX));
     Ok(ActiveTls { server: Arc::new(server), expires, expiries, files })
 }

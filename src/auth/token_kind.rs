@@ -1,7 +1,7 @@
 //! Recognizes the kind of a token by the claims with which providers mark it. Pure.
 //!
-//! No standard claim does this. Keycloak uses `typ`; Amazon Cognito and Ory Hydra use `token_use`; some introspection
-//! endpoints put the kind into `token_type`, where RFC 7662 expects a value such as `Bearer`.
+//! No standard claim does this. Keycloak uses `typ`; Amazon Cognito and Ory Hydra use `token_use`; some
+//! introspection endpoints put the kind into `token_type`, where RFC 7662 expects a value such as `Bearer`.
 
 use serde_json::{Map, Value};
 
@@ -19,8 +19,9 @@ pub(super) enum TokenKind {
 impl TokenKind {
     /// The kind of a signed token.
     ///
-    /// - `has_login`: whether the gateway logs users in at the issuer. Without a login, Cognito's ID tokens count as access
-    ///   tokens: only they have an `aud`, and APIs behind Cognito are commonly called with them.
+    /// - `has_login`: whether the gateway logs users in at the issuer. Without a login, Cognito's ID tokens
+    ///   count as access tokens: only they have an `aud`, and APIs behind Cognito are commonly called with
+    ///   them.
     pub(super) fn of_jwt(claims: &Map<String, Value>, has_login: bool) -> Self {
         match (Self::marked(claims, "typ"), Self::marked(claims, "token_use")) {
             (Self::Access, Self::Id) if !has_login => Self::Access,

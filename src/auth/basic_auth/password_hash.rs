@@ -45,7 +45,8 @@ fn matches_sha_crypt(hash: &str, password: &[u8]) -> bool {
     encodes_to(&bytes, expected)
 }
 
-/// SHA-crypt's byte order. Each group has a byte from each third of the digest, and is rotated one step more than the group before.
+/// SHA-crypt's byte order. Each group has a byte from each third of the digest, and is rotated one step more
+/// than the group before.
 fn interleave(digest: &[u8], rotate: fn(&mut [u8], usize)) -> Vec<u8> {
     let third = digest.len() / 3;
     let groups = (0..third).flat_map(|index| {
@@ -77,7 +78,8 @@ fn encodes_to(bytes: &[u8], expected: &str) -> bool {
     verify_slices_are_equal(&actual, expected.as_bytes()).is_ok()
 }
 
-/// The default of `htpasswd`. RustCrypto has MD5, but not these rounds over it. `setting` is the hash up to the end of its salt.
+/// The default of `htpasswd`. RustCrypto has MD5, but not these rounds over it. `setting` is the hash up to
+/// the end of its salt.
 fn md5_crypt(password: &[u8], setting: &[u8], salt: &[u8]) -> [u8; 16] {
     let alternate = Md5::digest([password, salt, password].concat());
     let mut input = [password, setting].concat();
@@ -115,10 +117,12 @@ mod tests {
             "$apr1$OMaZ7UsG$ZcHT826ewp8G6QG77nq6L0",
             "$1$86v/peby$o7G9K4vJmZ2W27OgqAeZP0",
             "$5$khTzuhFV2BKRVOdc$EA.yAibWs6odAslnXjT5j3k9yYXJlP8gV.pHzFf7U/0",
-            "$6$tlvloI8tlKoH2qAl$gyHMv5SwNbQ3R7slWsPT9SghwQmknH0T4.ZpNDPThDwjCNzausSrBtwhu1MwkerC44lW1ftqcRZLl6uJDc9O70",
+            "$6$tlvloI8tlKoH2qAl$\
+             gyHMv5SwNbQ3R7slWsPT9SghwQmknH0T4.ZpNDPThDwjCNzausSrBtwhu1MwkerC44lW1ftqcRZLl6uJDc9O70",
             "$5$rounds=1000$abc$NthHLSLeSQbOo6i1u7M4eZF967japSK8mVKayKlxvQC",
             "$5$my_salt-1$DqrVKadDHZBiM3CVElMbxoog3NjJYJ5wG9R3Gdi/iY6",
-            "$6$my_salt-1$7sPAin8f3qyG0.LdYr5fKmGHAaUA6p7xlZHVUyVmgt3aXIO18VsTjRvxxzDmM/yb/2SvQ1N4BEdHd0O0vZWTg1",
+            "$6$my_salt-1$\
+             7sPAin8f3qyG0.LdYr5fKmGHAaUA6p7xlZHVUyVmgt3aXIO18VsTjRvxxzDmM/yb/2SvQ1N4BEdHd0O0vZWTg1",
             "$5$rounds=1000$a_b!$CM8djePzK02bZ5tOydTpwMs6vW0uBPMLcAeBIi0jOW2",
             "{SHA}zNktil/Z2OZYj1TuhevHHchq4k8=",
             "{SSHA}A/5cQkqVM8cebKuFEAUgVuo77i9zYWx0",

@@ -11,8 +11,8 @@ use crate::error::AuthError;
 
 pub type Claims = Map<String, Value>;
 
-/// Looks up a claim by its exact name, which may be a URL, or else by a dotted path such as `realm_access.roles`. The
-/// names in a path may have dots of their own, as in `kubernetes.io.namespace`.
+/// Looks up a claim by its exact name, which may be a URL, or else by a dotted path such as
+/// `realm_access.roles`. The names in a path may have dots of their own, as in `kubernetes.io.namespace`.
 pub(super) fn find<'a>(claims: &'a Claims, name: &str) -> Option<&'a Value> {
     claims.get(name).or_else(|| {
         name.match_indices('.')
@@ -40,8 +40,8 @@ pub fn all(token: &str) -> Vec<(String, Box<[Box<str>]>)> {
     all
 }
 
-/// The one name that a claim holds: a string, an integer, a list of one of these, or an object that describes one named
-/// thing, such as Keycloak's `{"acme": {"id": 7}}`.
+/// The one name that a claim holds: a string, an integer, a list of one of these, or an object that describes
+/// one named thing, such as Keycloak's `{"acme": {"id": 7}}`.
 pub(super) fn identifier(value: &Value) -> Option<Cow<'_, str>> {
     match value {
         Value::Array(list) if list.len() == 1 => identifier(&list[0]),
@@ -54,8 +54,8 @@ pub(super) fn identifier(value: &Value) -> Option<Cow<'_, str>> {
     }
 }
 
-/// The values that routes compare and forward: the elements of a list, the names in a set, or else the claim itself.
-/// Anything but a string is written as JSON, and `null` is no value.
+/// The values that routes compare and forward: the elements of a list, the names in a set, or else the claim
+/// itself. Anything but a string is written as JSON, and `null` is no value.
 pub(super) fn values(claim: &Value) -> Box<[Box<str>]> {
     match claim {
         Value::Null => Box::default(),
@@ -69,7 +69,8 @@ pub(super) fn values(claim: &Value) -> Box<[Box<str>]> {
     }
 }
 
-/// Whether an object is a set of names, each with a flag or with details: `{"admin": true}`, `{"admin": {"org": 7}}`.
+/// Whether an object is a set of names, each with a flag or with details: `{"admin": true}`,
+/// `{"admin": {"org": 7}}`.
 fn is_set(members: &Claims) -> bool {
     members.values().all(|value| value.is_object() || value.is_boolean())
 }
@@ -104,7 +105,8 @@ pub(super) fn bound_thumbprint(confirmation: &Value) -> Result<Box<[u8; 32]>, Au
     })
 }
 
-/// A NumericDate (RFC 7519 section 2) in Unix ms. Accepts only numbers from 0 to 2^53 s; `round` rounds fractions of a ms.
+/// A NumericDate (RFC 7519 section 2) in Unix ms. Accepts only numbers from 0 to 2^53 s; `round` rounds
+/// fractions of a ms.
 pub(super) fn date(
     claims: &Claims,
     name: &str,

@@ -1,7 +1,7 @@
 //! Fuzz target for tokens and their JSON. `tests/fuzz` runs it under libFuzzer.
 //!
-//! The input is read as a compact token, as a key set, and as a header and claims with a line feed between them. The target
-//! signs those, so that the fuzzer gets past the signature.
+//! The input is read as a compact token, as a key set, and as a header and claims with a line feed between
+//! them. The target signs those, so that the fuzzer gets past the signature.
 
 use std::sync::LazyLock;
 
@@ -34,8 +34,8 @@ static VERIFIERS: LazyLock<Verifiers> = LazyLock::new(|| {
     verifiers.keeping(["plan", "org.roles"])
 });
 
-/// Checks that the strict JSON parser agrees with serde_json except on duplicate members, that a token has one encoding, and
-/// that an accepted token has the right algorithm, issuer, audience and times.
+/// Checks that the strict JSON parser agrees with serde_json except on duplicate members, that a token has
+/// one encoding, and that an accepted token has the right algorithm, issuer, audience and times.
 ///
 /// # Panics
 /// If a property does not hold.
@@ -61,9 +61,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let header = json!({"alg": "HS256", "kid": "k", "typ": "JWT"}).to_string();
     let minimal = json!({"iss": ISSUER, "aud": "api", "exp": NOW_S + 60}).to_string();
     let full = json!({
-        "iss": ISSUER, "aud": ["other", "api"], "sub": "client", "tenant": "acme", "scope": "read write", "jti": "1",
-        "iat": NOW_S - 60, "nbf": 1.5e9, "exp": NOW_S + 60, "plan": ["gold", 1, null], "org": {"roles": "a\u{1}\"é"},
-        "cnf": {"x5t#S256": URL_SAFE_NO_PAD.encode([7; 32])},
+        "iss": ISSUER, "aud": ["other", "api"], "sub": "client", "tenant": "acme", "scope": "read write",
+        "jti": "1", "iat": NOW_S - 60, "nbf": 1.5e9, "exp": NOW_S + 60, "plan": ["gold", 1, null],
+        "org": {"roles": "a\u{1}\"é"}, "cnf": {"x5t#S256": URL_SAFE_NO_PAD.encode([7; 32])},
     });
     let number = |len| URL_SAFE_NO_PAD.encode(vec![0xc5; len]);
     let key_set = |key: Value| json!({"keys": [key]}).to_string();
@@ -100,7 +100,8 @@ fn check_accepted(header: &str, claims: &str) {
 }
 
 fn check_json(text: &[u8]) {
-    // serde_json keeps the last of several members with one name, so its value then has fewer members than the text.
+    // serde_json keeps the last of several members with one name, so its value then has fewer members than
+    // the text.
     let lenient = serde_json::from_slice::<Value>(text).ok();
     let expected = lenient.filter(|value| value.is_object() && members(value) == name_separators(text));
     assert_eq!(json::object(text).map(Value::Object), expected);

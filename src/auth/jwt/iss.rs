@@ -1,7 +1,8 @@
 //! Which `iss` claims belong to an issuer. Pure.
 //!
-//! Usually that is one exact string. Microsoft Entra ID has one `iss` per tenant and signs all of them with the same keys,
-//! so its issuer is a template with `{tenantid}`, and `allowed_tenants` decides which tenants are accepted.
+//! Usually that is one exact string. Microsoft Entra ID has one `iss` per tenant and signs all of them with
+//! the same keys, so its issuer is a template with `{tenantid}`, and `allowed_tenants` decides which tenants
+//! are accepted.
 
 use config::identity::{ANY_TENANT, Issuer, TENANT_PLACEHOLDER};
 use serde_json::Value;
@@ -41,8 +42,8 @@ pub(super) fn check(issuer: &Issuer, claims: &Claims) -> Result<(), AuthError> {
     Ok(())
 }
 
-/// Whether a key whose JWK has the member `issuer` may sign these claims. Entra's common JWKS includes keys that are valid
-/// for one tenant only. The member is not standard, so it is ignored for other issuers.
+/// Whether a key whose JWK has the member `issuer` may sign these claims. Entra's common JWKS includes keys
+/// that are valid for one tenant only. The member is not standard, so it is ignored for other issuers.
 pub(super) fn allows_key(issuer: &Issuer, claims: &Claims, key_issuer: &str) -> bool {
     let iss = claims.get("iss").and_then(Value::as_str).unwrap_or_default();
     tenant(issuer, iss).is_none_or(|tenant| key_issuer.replace(TENANT_PLACEHOLDER, tenant) == iss)

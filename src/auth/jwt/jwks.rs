@@ -18,7 +18,8 @@ pub enum MetadataError {
     #[error("invalid OpenID provider metadata: {0}")]
     Malformed(#[from] serde_json::Error),
     #[error(
-        "the provider's metadata has the issuer {found:?}, but {configured:?} is configured; set `issuer` to the provider's value"
+        "the provider's metadata has the issuer {found:?}, but {configured:?} is configured; set `issuer` \
+         to the provider's value"
     )]
     IssuerMismatch { found: String, configured: String },
     #[error("found {member} {found:?}, expected {expected}")]
@@ -31,7 +32,10 @@ pub enum MetadataError {
 pub enum JwksError {
     #[error("invalid JWKS: {0}")]
     Malformed(#[from] serde_json::Error),
-    #[error("the JWKS has no usable signature key{}", skipped.iter().map(|key| format!("; {key}")).collect::<String>())]
+    #[error(
+        "the JWKS has no usable signature key{}",
+        skipped.iter().map(|key| format!("; {key}")).collect::<String>()
+    )]
     NoUsableKey { skipped: Vec<SkippedKey> },
 }
 
@@ -54,6 +58,37 @@ struct Metadata {
     /// A list of strings. Any other value is ignored, because most issuers need only the keys.
     #[serde(default)]
     token_endpoint_auth_methods_supported: serde_json::Value,
+}
+
+impl Metadata {
+    /// Parses the URL in `member`. It must use HTTPS if the issuer does.
+    fn url(&self, member: &'static str, text: &str) -> Result<WebUrl, MetadataError> {
+        let url = WebUrl::parse(text).map_err(|error| MetadataError::InvalidUrl {
+            member,
+            found: text.to_owned(),
+            expected: error.expected.to_string(),
+        })?;
+        if self.issuer.starts_with("https://") && !url.is_secure {
+            return Err(MetadataError::InsecureUrl { member, found: text.to_owned() });
+        }
+        Ok(url)
+    }
+
+    /// Most issuers need only the keys, so an invalid login endpoint is not an error.
+    fn login_endpoints(&self) -> Option<LoginEndpoints> {
+        let methods = self.token_endpoint_auth_methods_supported.as_array();
+        let offers =
+            |method: &str| methods.is_some_and(|methods| methods.iter().any(|offered| offered == method));
+        let requires_post = offers("client_secret_post") && !offers("client_secret_basic");
+
+        let endpoint = |member, text: &Option<String>| self.url(member, text.as_ref()?).ok();
+        Some(LoginEndpoints {
+            authorization: endpoint("authorization_endpoint", &self.authorization_endpoint)?,
+            token: endpoint("token_endpoint", &self.token_endpoint)?,
+            end_session: endpoint("end_session_endpoint", &self.end_session_endpoint),
+            auth_method: if requires_post { Some(ClientAuthMethod::ClientSecretPost) } else { None },
+        })
+    }
 }
 
 /// The URL of an issuer's discovery metadata.
@@ -80,33 +115,8 @@ pub fn metadata(text: &[u8], issuer: &str) -> Result<(WebUrl, Option<LoginEndpoi
     if found.issuer != issuer {
         return Err(MetadataError::IssuerMismatch { found: found.issuer, configured: issuer.to_owned() });
     }
-    let url = |member: &'static str, text: &str| {
-        let url = WebUrl::parse(text).map_err(|error| MetadataError::InvalidUrl {
-            member,
-            found: text.to_owned(),
-            expected: error.expected.to_string(),
-        })?;
-        if issuer.starts_with("https://") && !url.is_secure {
-            return Err(MetadataError::InsecureUrl { member, found: text.to_owned() });
-        }
-        Ok(url)
-    };
-    // Most issuers need only the keys, so an invalid login endpoint is not an error.
-    let endpoint = |name, text: &Option<String>| url(name, text.as_ref()?).ok();
-    let endpoints = endpoint("authorization_endpoint", &found.authorization_endpoint)
-        .zip(endpoint("token_endpoint", &found.token_endpoint));
-    let end_session = endpoint("end_session_endpoint", &found.end_session_endpoint);
-    let methods = found.token_endpoint_auth_methods_supported.as_array();
-    let offers = |method: &str| methods.is_some_and(|methods| methods.iter().any(|it| it == method));
-    let auth_method = (offers("client_secret_post") && !offers("client_secret_basic"))
-        .then_some(ClientAuthMethod::ClientSecretPost);
-    let endpoints = endpoints.map(|(authorization, token)| LoginEndpoints {
-        authorization,
-        token,
-        end_session,
-        auth_method,
-    });
-    Ok((url("jwks_uri", &found.jwks_uri)?, endpoints))
+
+    Ok((found.url("jwks_uri", &found.jwks_uri)?, found.login_endpoints()))
 }
 
 /// A JSON Web Key. Members that do not matter here are ignored.
@@ -190,17 +200,37 @@ fn key_of_certificate(pem: &str) -> Option<Vec<u8>> {
 /// `None`: it is not a signature key.
 fn key_of(jwk: &Jwk) -> Result<Option<Key>, KeyError> {
     let is_for_signatures = jwk.purpose.as_deref().is_none_or(|purpose| purpose == "sig")
-        && jwk.key_ops.as_ref().is_none_or(|uses| uses.iter().any(|it| it == "verify"));
+        && jwk.key_ops.as_ref().is_none_or(|uses| uses.iter().any(|operation| operation == "verify"));
     if !is_for_signatures {
         return Ok(None);
     }
+
+    let (default, pem) = public_pem(jwk)?;
+    let algorithm = match jwk.alg.as_deref() {
+        None => default,
+        Some(name) => Algorithm::by_name(name)
+            .filter(|algorithm| *algorithm == default || (algorithm.is_rsa() && default.is_rsa()))
+            .ok_or_else(|| KeyError::AlgorithmMismatch { alg: name.to_owned(), kty: jwk.kty.clone() })?,
+    };
+    VerifyKey::public(algorithm, &pem)?;
+
+    let members = JwkMembers {
+        any_algorithm: jwk.alg.is_none() && algorithm.is_rsa(),
+        issuer: jwk.issuer.as_ref().and_then(|issuer| issuer.as_str()).map(str::to_owned),
+    };
+    Ok(Some(Key { kid: jwk.kid.clone(), algorithm, material: KeyMaterial::PublicPem(pem), jwk: members }))
+}
+
+/// The default algorithm for the key's type, and the key in PEM.
+fn public_pem(jwk: &Jwk) -> Result<(Algorithm, String), KeyError> {
     let number = |member: &'static str, value: &Option<String>| {
         let text = value.as_deref().ok_or(KeyError::MissingMember { member })?;
         // RFC 7518 requires base64url, but some providers publish plain base64.
         let text = text.trim_end_matches('=').replace('+', "-").replace('/', "_");
         URL_SAFE_NO_PAD.decode(text).map_err(|_| KeyError::NotBase64 { member })
     };
-    let (default, pem) = match (jwk.kty.as_str(), jwk.crv.as_deref()) {
+
+    Ok(match (jwk.kty.as_str(), jwk.crv.as_deref()) {
         ("RSA", _) => {
             let numbers = [integer(&number("n", &jwk.n)?), integer(&number("e", &jwk.e)?)].concat();
             (Algorithm::RS256, pem("RSA PUBLIC KEY", &element(0x30, &numbers)))
@@ -215,19 +245,7 @@ fn key_of(jwk: &Jwk) -> Result<Option<Key>, KeyError> {
             (Algorithm::EdDSA, pem("PUBLIC KEY", &[&ED25519, number("x", &jwk.x)?.as_slice()].concat()))
         }
         _ => return Err(KeyError::UnsupportedType { kty: jwk.kty.clone(), crv: jwk.crv.clone() }),
-    };
-    let algorithm = match jwk.alg.as_deref() {
-        None => default,
-        Some(name) => Algorithm::by_name(name)
-            .filter(|algorithm| *algorithm == default || (algorithm.is_rsa() && default.is_rsa()))
-            .ok_or_else(|| KeyError::AlgorithmMismatch { alg: name.to_owned(), kty: jwk.kty.clone() })?,
-    };
-    VerifyKey::public(algorithm, &pem)?;
-    let members = JwkMembers {
-        any_algorithm: jwk.alg.is_none() && algorithm.is_rsa(),
-        issuer: jwk.issuer.as_ref().and_then(|issuer| issuer.as_str()).map(str::to_owned),
-    };
-    Ok(Some(Key { kid: jwk.kid.clone(), algorithm, material: KeyMaterial::PublicPem(pem), jwk: members }))
+    })
 }
 
 /// The DER prefix of a SubjectPublicKeyInfo (RFC 5280 section 4.1), for each key type.

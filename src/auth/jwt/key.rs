@@ -41,7 +41,10 @@ pub enum KeyError {
     MissingMember { member: &'static str },
     #[error("`{member}` of the JWK is not base64url")]
     NotBase64 { member: &'static str },
-    #[error("unsupported key type {kty}{}", crv.as_ref().map(|crv| format!(" with curve {crv}")).unwrap_or_default())]
+    #[error(
+        "unsupported key type {kty}{}",
+        crv.as_ref().map(|crv| format!(" with curve {crv}")).unwrap_or_default()
+    )]
     UnsupportedType { kty: String, crv: Option<String> },
     #[error("the algorithm {alg:?} cannot be used with a key of type {kty}")]
     AlgorithmMismatch { alg: String, kty: String },
@@ -76,10 +79,11 @@ impl VerifyKey {
     /// If it is malformed, weak, or of another type than `algorithm` requires.
     pub fn public(algorithm: Algorithm, pem: &str) -> Result<Self, KeyError> {
         assert!(algorithm != Algorithm::HS256, "a public key must never serve as a shared secret");
+
         let pem = pem.trim();
-        let plain = pem.starts_with("-----BEGIN PUBLIC KEY-----");
-        let pkcs1 = algorithm.is_rsa() && pem.starts_with("-----BEGIN RSA PUBLIC KEY-----");
-        if !plain && !pkcs1 {
+        let is_spki = pem.starts_with("-----BEGIN PUBLIC KEY-----");
+        let is_pkcs1 = algorithm.is_rsa() && pem.starts_with("-----BEGIN RSA PUBLIC KEY-----");
+        if !is_spki && !is_pkcs1 {
             let hint = if pem.starts_with("-----BEGIN CERTIFICATE-----") {
                 "`openssl x509 -pubkey -noout -in FILE` extracts it from a certificate"
             } else {
@@ -87,6 +91,7 @@ impl VerifyKey {
             };
             return Err(KeyError::NotPublicPem { found: describe(pem), hint });
         }
+
         let wrong_type = |_| KeyError::WrongType { algorithm };
         let text = pem.as_bytes();
         let key = match algorithm {
@@ -95,9 +100,16 @@ impl VerifyKey {
             _ => DecodingKey::from_rsa_pem(text),
         }
         .map_err(wrong_type)?;
-        let bytes = key.try_get_as_bytes().map_err(wrong_type)?;
+
+        Self::check_public(algorithm, key.try_get_as_bytes().map_err(wrong_type)?)?;
+        Ok(Self { algorithm, key })
+    }
+
+    /// Checks that `bytes` are a point on the algorithm's curve, or an RSA key that is not weak.
+    fn check_public(algorithm: Algorithm, bytes: &[u8]) -> Result<(), KeyError> {
+        // An uncompressed point starts with the byte 4.
         let is_point = |len_bytes| bytes.len() == len_bytes && bytes[0] == 4;
-        let usable = match algorithm {
+        let is_usable = match algorithm {
             Algorithm::ES256 => is_point(65) && ParsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, bytes).is_ok(),
             Algorithm::ES384 => is_point(97) && ParsedPublicKey::new(&ECDSA_P384_SHA384_FIXED, bytes).is_ok(),
             Algorithm::EdDSA => bytes.len() == 32 && ParsedPublicKey::new(&ED25519, bytes).is_ok(),
@@ -106,14 +118,15 @@ impl VerifyKey {
                 ParsedPublicKey::new(&RSA_PKCS1_2048_8192_SHA256, bytes).is_ok()
             }
         };
-        if !usable {
-            return Err(match algorithm {
-                Algorithm::ES256 => KeyError::NotOnCurve { curve: "P-256" },
-                Algorithm::ES384 => KeyError::NotOnCurve { curve: "P-384" },
-                _ => KeyError::Invalid { algorithm },
-            });
+        if is_usable {
+            return Ok(());
         }
-        Ok(Self { algorithm, key })
+
+        Err(match algorithm {
+            Algorithm::ES256 => KeyError::NotOnCurve { curve: "P-256" },
+            Algorithm::ES384 => KeyError::NotOnCurve { curve: "P-384" },
+            _ => KeyError::Invalid { algorithm },
+        })
     }
 
     /// This key once for each algorithm of its type. Only RSA has several.

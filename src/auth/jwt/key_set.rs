@@ -20,7 +20,8 @@ enum LoadError {
     #[error("the configuration has no fingerprint for this secret; apply it again")]
     NoFingerprint,
     #[error(
-        "{}: found a secret with fingerprint {found}, expected {expected}; give every node the same secret, or apply the configuration again",
+        "{}: found a secret with fingerprint {found}, expected {expected}; give every node the same secret, \
+         or apply the configuration again",
         secrets::describe(location)
     )]
     FingerprintMismatch { location: SecretSource, found: String, expected: String },
@@ -112,11 +113,19 @@ impl KeySet {
         if algorithm.is_symmetric() && !self.entries.iter().any(|entry| entry.algorithm.is_symmetric()) {
             return Err(KeyMismatch::Algorithm);
         }
-        let has_kid = self.entries.iter().any(|entry| entry.kid == *kid);
+
+        // A key with the token's `kid` excludes the others. If there is none, a token without a `kid` tries
+        // all keys.
+        let is_kid_known = self.entries.iter().any(|entry| entry.kid == *kid);
         let ignores_kid = self.is_published || self.entries.iter().all(|entry| entry.kid.is_none());
         let candidates = self.entries.iter().filter(|entry| {
-            if has_kid { entry.kid == *kid } else { kid.is_none() || (entry.kid.is_none() && ignores_kid) }
+            if is_kid_known {
+                entry.kid == *kid
+            } else {
+                kid.is_none() || (entry.kid.is_none() && ignores_kid)
+            }
         });
+
         let mut mismatch = match candidates.clone().next() {
             Some(_) => KeyMismatch::Algorithm,
             None => KeyMismatch::UnknownKey,
@@ -126,13 +135,15 @@ impl KeySet {
                 Some(key) if entry.issuer.as_deref().is_none_or(&is_for_issuer) && key.verifies(token) => {
                     return Ok(());
                 }
+                // The key that this node could not load may have been the right one.
                 Some(_) if mismatch == KeyMismatch::Unusable => {}
                 Some(_) => mismatch = KeyMismatch::Signature,
                 None => mismatch = KeyMismatch::Unusable,
             }
         }
+
         // Without a matching `kid`, a new key looks like a wrong signature.
-        let may_be_new = self.is_published && !(has_kid && kid.is_some());
+        let may_be_new = self.is_published && !(is_kid_known && kid.is_some());
         Err(if may_be_new && mismatch != KeyMismatch::Unusable { KeyMismatch::UnknownKey } else { mismatch })
     }
 }
@@ -141,23 +152,26 @@ fn load(
     key: &Key,
     secret: &mut impl FnMut(&SecretSource) -> Result<Secret, SecretError>,
 ) -> Result<Vec<VerifyKey>, LoadError> {
-    let symmetric = key.algorithm == Algorithm::HS256;
+    let is_symmetric = key.algorithm == Algorithm::HS256;
     match &key.material {
-        KeyMaterial::Secret { source, fingerprint } if symmetric => {
+        KeyMaterial::Secret { source, fingerprint } if is_symmetric => {
             let secret = secret(source)?.into_signing_key(source)?;
             let expected = fingerprint.clone().ok_or(LoadError::NoFingerprint)?;
             let found = secret.fingerprint();
             if found != expected {
                 return Err(LoadError::FingerprintMismatch { location: source.clone(), found, expected });
             }
+
             let verbatim = secret.verbatim();
             Ok(std::iter::once(&secret).chain(&verbatim).map(VerifyKey::secret).collect())
         }
-        KeyMaterial::PublicPem(pem) if !symmetric => {
+        KeyMaterial::PublicPem(pem) if !is_symmetric => {
             let loaded = VerifyKey::public(key.algorithm, pem)?;
             Ok(if key.jwk.any_algorithm { loaded.for_every_algorithm() } else { vec![loaded] })
         }
-        KeyMaterial::PublicFile(file) if !symmetric => Err(LoadError::UnresolvedFile { file: file.clone() }),
+        KeyMaterial::PublicFile(file) if !is_symmetric => {
+            Err(LoadError::UnresolvedFile { file: file.clone() })
+        }
         KeyMaterial::Secret { .. } | KeyMaterial::PublicPem(_) | KeyMaterial::PublicFile(_) => {
             Err(LoadError::WrongMaterial { algorithm: key.algorithm })
         }

@@ -1,5 +1,6 @@
-//! Invalid and weak keys, one test per class: short secrets, weak RSA keys, points that are not on their curve, a type or an
-//! algorithm that does not fit the key, keys for another purpose, and symmetric keys in a key set.
+//! Invalid and weak keys, one test per class: short secrets, weak RSA keys, points that are not on their
+//! curve, a type or an algorithm that does not fit the key, keys for another purpose, and symmetric keys in a
+//! key set.
 
 use config::identity::Algorithm;
 use num_bigint::BigUint;
@@ -65,7 +66,8 @@ fn an_rsa_exponent_that_is_one_or_even_is_rejected() {
 
 #[test]
 fn an_rsa_modulus_with_the_roca_structure_is_rejected() {
-    // The flawed generator makes primes of the form k·M + (65537^a mod M), where M is a product of the first primes.
+    // The flawed generator makes primes of the form k·M + (65537^a mod M), where M is a product of the first
+    // primes.
     let primes = (2..=701_u32).filter(|number| (2..*number).all(|divisor| !number.is_multiple_of(divisor)));
     let primorial: BigUint = primes.map(BigUint::from).product();
     let factor = |exponent: u32| {

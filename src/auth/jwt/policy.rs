@@ -55,8 +55,8 @@ fn invalid(reason: &'static str) -> AuthError {
 }
 
 impl Policy {
-    /// Whether a credential goes to this issuer's introspection endpoint: an opaque token, or one of its own JWTs if it has no
-    /// keys. The algorithm and type of such a JWT are for the provider to check.
+    /// Whether a credential goes to this issuer's introspection endpoint: an opaque token, or one of its own
+    /// JWTs if it has no keys. The algorithm and type of such a JWT are for the provider to check.
     pub(super) fn introspects(&self, token: &str) -> bool {
         if !looks_like_jwt(token) {
             return !api_key::has_prefix(token);
@@ -76,24 +76,28 @@ impl Policy {
         if !self.accepts_type(token.header.typ.as_deref()) {
             return Err(AuthError::Unsupported { reason: "the token's type (typ) is not accepted" });
         }
-        let signed = self.check_signature(token, claims);
-        if signed == Err(AuthError::UnknownKey) {
+
+        let signature_check = self.check_signature(token, claims);
+        if signature_check == Err(AuthError::UnknownKey) {
             // An expired token, or one for another audience, must not trigger a JWKS refresh.
             self.check_audience(find(claims, &self.issuer.audience_claim))?;
             self.times(claims)?.check(now)?;
         }
-        signed?;
+        signature_check?;
+
         self.check_audience(find(claims, &self.issuer.audience_claim))?;
         if claims.get("sub").is_some_and(|sub| sub.as_str().is_none_or(str::is_empty)) {
             return Err(invalid("sub is empty or not a string"));
         }
         let times = self.times(claims)?;
+
         let kind = TokenKind::of_jwt(claims, self.issuer.login.is_some());
         if kind == TokenKind::Other {
             return Err(AuthError::Unsupported {
                 reason: "a refresh token or a logout token is not an access token",
             });
         }
+
         let identity =
             Identity { is_id_token: kind == TokenKind::Id, ..self.identity(token.signed, claims, kept)? };
         Ok(Verified { identity: Arc::new(identity), times, introspected: None })
@@ -168,6 +172,7 @@ impl Policy {
         if !TokenKind::is_introspected_access_token(claims) {
             return Err(invalid("introspection reports that the token is not an access token"));
         }
+
         if claims.contains_key("iss") || iss::is_template(&self.issuer) {
             iss::check(&self.issuer, claims)?;
         }
@@ -175,31 +180,30 @@ impl Policy {
         let times =
             if claims.contains_key("exp") { self.times(claims)? } else { self.times_without_exp(claims)? };
         times.check(now)?;
-        let answered = self.issuer.introspection.as_ref().map(|introspection| {
+
+        let introspected = self.issuer.introspection.as_ref().map(|introspection| {
             let later = |time: UnixMs, wait: Duration| UnixMs(time.0.saturating_add(wait.as_millis() as u64));
-            let again_at = later(now, introspection.cache_for);
-            IntrospectionLifetime {
-                refresh_at: again_at,
-                stale_until: later(again_at, introspection.stale_for),
-            }
+            let refresh_at = later(now, introspection.cache_for);
+            IntrospectionLifetime { refresh_at, stale_until: later(refresh_at, introspection.stale_for) }
         });
-        Ok(Verified {
-            identity: Arc::new(self.identity(token, claims, kept)?),
-            times,
-            introspected: answered,
-        })
+        let identity = Arc::new(self.identity(token, claims, kept)?);
+        Ok(Verified { identity, times, introspected })
     }
 
     /// - `token_text`: identifies the token if its claims do not name its holder.
     fn identity(&self, token_text: &str, claims: &Claims, kept: &[Box<str>]) -> Result<Identity, AuthError> {
-        let text = |name: &str| find(claims, name).and_then(identifier);
         let token = self.facts(claims)?;
         let tenant = token.tenant.clone();
-        let client: Option<Arc<str>> =
-            text(&self.client_claim).filter(|client| !client.is_empty()).map(Arc::from);
+        let client = find(claims, &self.client_claim).and_then(identifier);
+        let client: Option<Arc<str>> = client.filter(|client| !client.is_empty()).map(Arc::from);
+
         let has_subject = token.subject.as_deref().is_some_and(|subject| !subject.is_empty());
-        let pseudonym =
-            (!has_subject).then(|| Box::new(caller_id::pseudonym(claims, client.is_some(), token_text)));
+        let pseudonym = if has_subject {
+            None
+        } else {
+            Some(Box::new(caller_id::pseudonym(claims, client.is_some(), token_text)))
+        };
+
         Ok(Identity {
             is_basic_user: false,
             token: Some(Box::new(token)),
@@ -279,7 +283,8 @@ impl Policy {
         Ok(Validity { from: UnixMs(from), until: UnixMs(exp.saturating_add(self.leeway_ms)) })
     }
 
-    /// An introspection response need not have `exp`. Its `nbf` and `iat` still apply, and so does `lifetime_max`.
+    /// An introspection response need not have `exp`. Its `nbf` and `iat` still apply, and so does
+    /// `lifetime_max`.
     fn times_without_exp(&self, claims: &Claims) -> Result<Validity, AuthError> {
         let nbf = date(claims, "nbf", f64::ceil)?;
         let iat = date(claims, "iat", f64::ceil)?;

@@ -5,8 +5,8 @@ use super::key::KeyError;
 /// The minimum modulus size, in bits (RFC 7518 section 3.3).
 pub(super) const MODULUS_BITS_MIN: usize = 2048;
 
-/// Primes that reveal keys of the flawed generator of CVE-2017-15361: for each prime p, their modulus is a power of 65537 mod
-/// p. A good modulus has this property by chance with a probability below 2⁻²⁷.
+/// Primes that reveal keys of the flawed generator of CVE-2017-15361: for each prime p, their modulus is a
+/// power of 65537 mod p. A good modulus has this property by chance with a probability below 2⁻²⁷.
 const ROCA_PRIMES: [u32; 38] = [
     3, 5, 7, 11, 13, 17, 19, 23, 29, 31, 37, 41, 43, 47, 53, 59, 61, 67, 71, 73, 79, 83, 89, 97, 101, 103,
     107, 109, 113, 127, 131, 137, 139, 149, 151, 157, 163, 167,

@@ -1,9 +1,11 @@
-//! Invalid signatures, one test per class. Each test also verifies the valid token from which it derives its cases.
+//! Invalid signatures, one test per class. Each test also verifies the valid token from which it derives its
+//! cases.
 //!
-//! - All algorithms: modified or missing parts, JSON serialization, invalid base64url, wrong signature length, another key or
-//!   algorithm, `none`, an embedded key, a public key as HMAC secret.
+//! - All algorithms: modified or missing parts, JSON serialization, invalid base64url, wrong signature
+//!   length, another key or algorithm, `none`, an embedded key, a public key as HMAC secret.
 //! - RSA: signatures out of range, malformed PKCS #1 v1.5 padding and DigestInfo, malformed PSS encoding.
-//! - ECDSA and EdDSA: scalars that are zero, trivial or not reduced, and DER in place of the fixed-length form.
+//! - ECDSA and EdDSA: scalars that are zero, trivial or not reduced, and DER in place of the fixed-length
+//!   form.
 
 use aws_lc_rs::digest::{self, SHA256, SHA384, SHA512};
 use config::identity::Algorithm;
@@ -209,6 +211,7 @@ fn malformed_der(tag: u8, content: &[u8]) -> Vec<Vec<u8>> {
     let len = u8::try_from(content.len()).expect("short");
     let valid = der(tag, content);
     let with_length = |length: &[u8]| [&[tag], length, content].concat();
+
     vec![
         // Long form, leading zero, off by one, overflow of 32 and 64 bits, huge, indefinite.
         with_length(&[0x81, len]),
@@ -339,17 +342,22 @@ fn malformed_pss_encodings_are_rejected() {
         |pss| pss.trailer = 0xcc,
         |pss| pss.mask_hash = &digest::SHA1_FOR_LEGACY_USE_ONLY,
     ];
+
     for (algorithm, hash) in
         [(Algorithm::PS256, &SHA256), (Algorithm::PS384, &SHA384), (Algorithm::PS512, &SHA512)]
     {
+        // given an encoding that is accepted
         let fixture = Fixture::new(algorithm);
         let valid = Pss::new(hash, &fixture.input);
         assert!(fixture.accepts_signature(&RSA.sign_padded(&valid.encode())), "{algorithm:?}");
+
+        // when one part changes, then the signature is rejected
         for change in changes {
             let mut pss = valid.clone();
             change(&mut pss);
             fixture.assert_rejects_signature(&RSA.sign_padded(&pss.encode()));
         }
+
         // The top bit, the masked salt and the hash.
         for at in [0, RsaKey::LEN_BYTES - hash.output_len() - 2, RsaKey::LEN_BYTES - 2] {
             let mut encoded = valid.encode();

@@ -134,7 +134,8 @@ impl Signer {
             PrivateKey::Ecdsa(pair) => {
                 let point = &pair.public_key().as_ref()[1..];
                 let (x, y) = point.split_at(point.len() / 2);
-                json!({"kty": "EC", "crv": format!("P-{}", x.len() * 8), "x": base64url(x), "y": base64url(y)})
+                let curve = format!("P-{}", x.len() * 8);
+                json!({"kty": "EC", "crv": curve, "x": base64url(x), "y": base64url(y)})
             }
             PrivateKey::Ed25519(pair) => {
                 json!({"kty": "OKP", "crv": "Ed25519", "x": base64url(pair.public_key())})

@@ -1,8 +1,9 @@
 //! Parses a token's text before anything in it is trusted. Pure.
 //!
-//! Accepts only the compact form (RFC 7515 section 7.1): three parts in base64url without padding, whose unused bits are
-//! zero. The signature library parses headers too leniently (for one, it accepts unknown critical extensions). So the header
-//! is parsed here, and the library only gets bytes, a key, and the algorithm that belongs to the *key*.
+//! Accepts only the compact form (RFC 7515 section 7.1): three parts in base64url without padding, whose
+//! unused bits are zero. The signature library parses headers too leniently (for one, it accepts unknown
+//! critical extensions). So the header is parsed here, and the library only gets bytes, a key, and the
+//! algorithm that belongs to the *key*.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -48,7 +49,8 @@ impl std::fmt::Debug for Unverified<'_> {
     }
 }
 
-/// Whether `text` has three parts, of which the first is a JSON object. Any other token is opaque, whatever dots it has.
+/// Whether `text` has three parts, of which the first is a JSON object. Any other token is opaque, whatever
+/// dots it has.
 pub fn looks_like_jwt(text: &str) -> bool {
     has_header_and_parts(text, 3)
 }
@@ -57,7 +59,8 @@ fn has_header_and_parts(text: &str, count: usize) -> bool {
     text.splitn(count + 1, '.').count() == count && json_part(text, 0).is_some()
 }
 
-/// What about a token that cannot be parsed is valid by its standard, but not supported. `None`: it is malformed.
+/// What about a token that cannot be parsed is valid by its standard, but not supported. `None`: it is
+/// malformed.
 pub(super) fn unsupported_feature(text: &str) -> Option<&'static str> {
     if has_header_and_parts(text, 5) {
         return Some("encrypted tokens (JWE) are not supported");
@@ -116,8 +119,9 @@ fn part(text: &str) -> Result<Vec<u8>, MalformedToken> {
 }
 
 impl Header {
-    /// Members that would change what is signed, or require something that is not supported. Those that carry or locate a key
-    /// (`jku`, `jwk`, `x5u`, `x5c`) are ignored instead: some providers send them, and only the issuer's keys are ever used.
+    /// Members that would change what is signed, or require something that is not supported. Those that carry
+    /// or locate a key (`jku`, `jwk`, `x5u`, `x5c`) are ignored instead: some providers send them, and only
+    /// the issuer's keys are ever used.
     const FORBIDDEN: [&'static str; 4] = ["crit", "b64", "zip", "enc"];
 
     fn parse(text: &[u8]) -> Result<Self, MalformedToken> {

@@ -26,7 +26,8 @@ const LEEWAY_MS_MAX: u128 = 30_000;
 /// All issuers of one revision, with their keys. `Debug` shows no secrets.
 #[derive(Debug)]
 pub struct Verifiers {
-    /// The first revision with exactly these issuers and keys. Tokens that were verified since then stay cached.
+    /// The first revision with exactly these issuers and keys. Tokens that were verified since then stay
+    /// cached.
     since: Revision,
     /// By `iss`, which is unique in a gateway configuration.
     by_iss: BTreeMap<Box<str>, Policy>,
@@ -47,33 +48,9 @@ impl Verifiers {
         let mut by_iss: BTreeMap<Box<str>, Policy> = BTreeMap::new();
         let mut services = Vec::new();
         let mut problems = Vec::new();
+
         for issuer in issuers {
-            let keys = KeySet::load(issuer, &mut secret, &mut problems);
-            let mut report =
-                |key, why| problems.push(Unusable { path: format!("issuers.{}.{key}", issuer.name), why });
-            if issuer.leeway.as_millis() > LEEWAY_MS_MAX {
-                report("leeway", format!("found {:?}, expected at most 30s", issuer.leeway));
-            }
-            let provider = issuer.introspection.as_ref().and_then(|introspection| {
-                let secret = secret(&introspection.client_secret);
-                let secret =
-                    secret.map_err(|error| report("introspection.client_secret", error.to_string())).ok()?;
-                Some(Arc::new(IntrospectionEndpoint {
-                    introspection: introspection.clone(),
-                    secret,
-                    ca: issuer.ca.clone(),
-                }))
-            });
-            let logins = compile_logins(issuer, &mut secret, &mut problems);
-            let policy = Policy {
-                provider,
-                logins,
-                leeway_ms: issuer.leeway.as_millis().min(LEEWAY_MS_MAX) as u64,
-                keys,
-                tenant_claim: issuer.tenant_claim.as_str().into(),
-                client_claim: issuer.client_claim.as_str().into(),
-                issuer: issuer.clone(),
-            };
+            let policy = Self::compile_policy(issuer, &mut secret, &mut problems);
             if issuer.service.is_some() {
                 services.push(policy);
             } else if let Some(duplicate) = by_iss.get_mut(issuer.issuer.as_str()) {
@@ -85,7 +62,47 @@ impl Verifiers {
                 by_iss.insert(Box::from(issuer.issuer.as_str()), policy);
             }
         }
+
         (Self { since, by_iss, services, kept: Box::new([]) }, problems)
+    }
+
+    /// Loads one issuer's keys and client secrets. Adds what this node cannot use to `problems`.
+    fn compile_policy(
+        issuer: &Issuer,
+        secret: &mut impl FnMut(&SecretSource) -> Result<Secret, SecretError>,
+        problems: &mut Vec<Unusable>,
+    ) -> Policy {
+        let keys = KeySet::load(issuer, &mut *secret, problems);
+
+        let mut report =
+            |key, why| problems.push(Unusable { path: format!("issuers.{}.{key}", issuer.name), why });
+        if issuer.leeway.as_millis() > LEEWAY_MS_MAX {
+            report("leeway", format!("found {:?}, expected at most 30s", issuer.leeway));
+        }
+
+        let mut provider = None;
+        if let Some(introspection) = &issuer.introspection {
+            match secret(&introspection.client_secret) {
+                Ok(secret) => {
+                    provider = Some(Arc::new(IntrospectionEndpoint {
+                        introspection: introspection.clone(),
+                        secret,
+                        ca: issuer.ca.clone(),
+                    }));
+                }
+                Err(error) => report("introspection.client_secret", error.to_string()),
+            }
+        }
+
+        Policy {
+            provider,
+            logins: compile_logins(issuer, secret, problems),
+            leeway_ms: issuer.leeway.as_millis().min(LEEWAY_MS_MAX) as u64,
+            keys,
+            tenant_claim: issuer.tenant_claim.as_str().into(),
+            client_claim: issuer.client_claim.as_str().into(),
+            issuer: issuer.clone(),
+        }
     }
 
     /// Whether this node can use every key and secret.
@@ -174,8 +191,8 @@ impl Verifiers {
         Self { kept: claims.into_iter().map(Box::from).collect(), ..self }
     }
 
-    /// Identifies the keys: equal for verifiers with equal keys, and for no others. Decides whether a cached token is still
-    /// verified.
+    /// Identifies the keys: equal for verifiers with equal keys, and for no others. Decides whether a cached
+    /// token is still verified.
     pub fn since(&self) -> Revision {
         self.since
     }
@@ -221,7 +238,8 @@ impl Verifiers {
         self.policy_of(&claims)?.verify(&token, &claims, &self.kept, now)
     }
 
-    /// The `iss` is not verified yet. It only selects the policy, and one of that issuer's keys must have signed the token.
+    /// The `iss` is not verified yet. It only selects the policy, and one of that issuer's keys must have
+    /// signed the token.
     fn policy_of(&self, claims: &Claims) -> Result<&Policy, AuthError> {
         let iss = claims.get("iss").and_then(Value::as_str);
         let iss = iss.ok_or(AuthError::Invalid { reason: "iss is missing or not a string" })?;

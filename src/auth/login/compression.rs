@@ -1,7 +1,7 @@
 //! Compresses JSON that contains JWTs, so that large sessions fit into cookies. Pure.
 //!
-//! Base64 hides repetition from DEFLATE, within a token and between the ID token and the access token. JWT payloads are
-//! therefore decoded first, and encoded again after decompression.
+//! Base64 hides repetition from DEFLATE, within a token and between the ID token and the access token. JWT
+//! payloads are therefore decoded first, and encoded again after decompression.
 
 use std::io::{Read, Write};
 

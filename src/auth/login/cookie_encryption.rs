@@ -1,4 +1,5 @@
-//! Cookie encryption for login sessions: AES-256-GCM, with a key per value that HMAC-SHA256 derives from the cluster's cookie key.
+//! Cookie encryption for login sessions: AES-256-GCM, with a key per value that HMAC-SHA256 derives from the
+//! cluster's cookie key.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::hmac;

@@ -1,6 +1,7 @@
 //! Validates ID tokens (OpenID Connect Core, sections 3.1.3.7 and 12.2). Pure.
 //!
-//! An issuer's `audiences`, `audience_claim`, `types` and `lifetime_max` describe its access tokens, and do not apply here.
+//! An issuer's `audiences`, `audience_claim`, `types` and `lifetime_max` describe its access tokens, and do
+//! not apply here.
 
 use serde_json::{Map, Value};
 use world::UnixMs;

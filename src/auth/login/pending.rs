@@ -1,8 +1,9 @@
 //! Logins that wait for the provider's callback.
 //!
-//! Each login has its own cookie, because tabs that start at the same time do not see each other's cookies. The cookie is
-//! small: its encryption binds it to the client and the `state`, from which the nonce and the PKCE verifier are derived. A long
-//! return URL goes into one of two shared cookies. If another tab overwrites that, the login returns to the URL's path.
+//! Each login has its own cookie, because tabs that start at the same time do not see each other's cookies.
+//! The cookie is small: its encryption binds it to the client and the `state`, from which the nonce and the
+//! PKCE verifier are derived. A long return URL goes into one of two shared cookies. If another tab
+//! overwrites that, the login returns to the URL's path.
 
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
@@ -69,24 +70,32 @@ impl Login {
             let stored = Stored { target: target.to_owned(), at: world.clock.wall() };
             cipher.encrypt(&self.purpose(&state), &stored, world.rng.as_ref())
         };
+
+        // The login's own cookie holds as much of the return URL as fits: all of it, its path, or `/`.
         let path = visit.target.split('?').next().unwrap_or("/");
-        let inline = [visit.target.as_str(), path].into_iter().find(|it| it.len() <= INLINE_TARGET_BYTES_MAX);
-        let mut new = vec![visit.cookie(&cookie_name(&state), &encrypt(inline.unwrap_or("/")), MAX_AGE)];
+        let inline =
+            [visit.target.as_str(), path].into_iter().find(|target| target.len() <= INLINE_TARGET_BYTES_MAX);
+        let mut login_cookies =
+            vec![visit.cookie(&cookie_name(&state), &encrypt(inline.unwrap_or("/")), MAX_AGE)];
+
+        // A longer URL also goes into one of the two shared cookies, if possible an unused one.
         if visit.target.len() > INLINE_TARGET_BYTES_MAX {
             let value = encrypt(&visit.target);
             let preferred = usize::from(random[0] % 2);
             let is_taken = |slot: usize| sent.iter().any(|(name, _)| *name == TARGET_COOKIES[slot]);
             let slot = if is_taken(preferred) { 1 - preferred } else { preferred };
             if value.len() <= COOKIE_VALUE_BYTES_MAX {
-                new.push(visit.cookie(TARGET_COOKIES[slot], &value, MAX_AGE));
+                login_cookies.push(visit.cookie(TARGET_COOKIES[slot], &value, MAX_AGE));
             }
         }
+
         // The session that the request may carry was rejected, and would only take up room.
         let stale =
             Session::cookie_names(&self.id).filter(|stale| sent.iter().any(|(name, _)| name == stale));
         let mut cookies: Vec<String> = stale.map(|name| visit.delete_cookie(&name)).collect();
-        cookies.extend(evict(&sent, PENDING_BYTES_MAX.saturating_sub(size(&new)), visit));
-        cookies.extend(new);
+        cookies.extend(evict(&sent, PENDING_BYTES_MAX.saturating_sub(size(&login_cookies)), visit));
+        cookies.extend(login_cookies);
+
         (self.authorization_url(cipher, &state, visit), cookies)
     }
 
@@ -151,8 +160,8 @@ impl PendingLogin {
         ])
     }
 
-    /// Adds to the `Set-Cookie` values of the new `session` those that delete this login's cookies, and as many of other
-    /// logins as the session needs room for.
+    /// Adds to the `Set-Cookie` values of the new `session` those that delete this login's cookies, and as
+    /// many of other logins as the session needs room for.
     ///
     /// - `sent`: the request's `Cookie` headers.
     pub fn finish(
@@ -188,7 +197,8 @@ fn size(cookies: &[String]) -> usize {
     cookies.iter().map(String::len).sum()
 }
 
-/// The names and sizes of the gateway's cookies in a request. Browsers send the oldest first (RFC 6265 section 5.4).
+/// The names and sizes of the gateway's cookies in a request. Browsers send the oldest first (RFC 6265
+/// section 5.4).
 fn gateway_cookies<'h>(headers: &'h [HeaderValue], visit: &RequestedUrl) -> Vec<(&'h str, usize)> {
     let pairs = headers.iter().flat_map(|header| header.as_bytes().split(|byte| *byte == b';'));
     let cookie = |pair: &'h [u8]| {
@@ -199,7 +209,8 @@ fn gateway_cookies<'h>(headers: &'h [HeaderValue], visit: &RequestedUrl) -> Vec<
     pairs.filter_map(cookie).collect()
 }
 
-/// The `Set-Cookie` values that delete the oldest cookies of pending logins, until the others fit into `room` bytes.
+/// The `Set-Cookie` values that delete the oldest cookies of pending logins, until the others fit into `room`
+/// bytes.
 fn evict(sent: &[(&str, usize)], room: usize, visit: &RequestedUrl) -> Vec<String> {
     /// Bounds the response. The next login deletes more.
     const DELETIONS_MAX: usize = 32;

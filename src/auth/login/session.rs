@@ -1,7 +1,7 @@
 //! Login sessions. Pure.
 //!
-//! The ID token says who the user is. The access token and the granted scopes say what the user may do. Tokens are validated
-//! when the provider issues them; after that, the cookie's encryption vouches for them.
+//! The ID token says who the user is. The access token and the granted scopes say what the user may do.
+//! Tokens are validated when the provider issues them; after that, the cookie's encryption vouches for them.
 
 use std::sync::Arc;
 
@@ -16,10 +16,11 @@ use crate::{AuthError, Authenticator, CredentialRule, Identity, Verifiers};
 
 /// The lifetime of a renewed session for which the provider states none.
 const DEFAULT_LIFETIME_MS: u64 = 5 * 60_000;
-/// A session is renewed this long before its access token expires, so that the token is still valid at the upstream. At most a
-/// tenth of the lifetime.
+/// A session is renewed this long before its access token expires, so that the token is still valid at the
+/// upstream. At most a tenth of the lifetime.
 const RENEWAL_MARGIN_MS: u64 = 10_000;
-/// Claims that an access token does not override: they identify the user and the login, or bind the access token alone.
+/// Claims that an access token does not override: they identify the user and the login, or bind the access
+/// token alone.
 const ID_TOKEN_CLAIMS: [&str; 8] = ["iss", "sub", "aud", "exp", "nbf", "iat", "jti", "cnf"];
 
 /// A logged-in user.
@@ -38,7 +39,8 @@ pub struct Session {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Grant {
     access_token: Option<String>,
-    /// Whether the access token is a JWT that the issuer's settings accept. Otherwise it is opaque to the gateway.
+    /// Whether the access token is a JWT that the issuer's settings accept. Otherwise it is opaque to the
+    /// gateway.
     has_claims: bool,
     /// Space-separated.
     scopes: String,
@@ -68,9 +70,11 @@ impl Grant {
                 false
             }
         };
-        let verified =
+        let verified_claims =
             response.access_token.as_deref().filter(is_accepted).and_then(|token| claims(token).ok());
-        let exp = verified.as_ref().and_then(|claims| claims.get("exp").and_then(Value::as_u64));
+
+        // The shorter of the two stated lifetimes applies.
+        let exp = verified_claims.as_ref().and_then(|claims| claims.get("exp").and_then(Value::as_u64));
         let lifetimes_ms = [
             response.expires_in_s.map(|seconds| seconds.saturating_mul(1_000)),
             exp.map(|exp| exp.saturating_mul(1_000).saturating_sub(now.0)),
@@ -78,9 +82,10 @@ impl Grant {
         let outlives_id_token = response.id_token.is_none();
         let lifetime_ms = lifetimes_ms.into_iter().flatten().filter(|ms| *ms > 0).min();
         let lifetime_ms = lifetime_ms.or(outlives_id_token.then_some(DEFAULT_LIFETIME_MS));
+
         Self {
             access_token: response.access_token.clone(),
-            has_claims: verified.is_some(),
+            has_claims: verified_claims.is_some(),
             scopes: response.scopes.as_deref().unwrap_or(scopes).to_owned(),
             expires: lifetime_ms.map(|ms| UnixMs(now.0.saturating_add(ms - RENEWAL_MARGIN_MS.min(ms / 10)))),
             outlives_id_token,
@@ -182,7 +187,8 @@ impl Authenticator {
     /// - `forwarded`: the token that the upstream may receive.
     ///
     /// # Errors
-    /// [`AuthError::Expired`] only if the session belongs to `login` and is not revoked, so that it may be renewed.
+    /// [`AuthError::Expired`] only if the session belongs to `login` and is not revoked, so that it may be
+    /// renewed.
     pub fn authenticate_session(
         &self,
         rule: &CredentialRule,

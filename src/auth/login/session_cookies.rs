@@ -25,8 +25,8 @@ impl Session {
         cipher.decrypt(&purpose(login), &all?)
     }
 
-    /// The `Set-Cookie` values that store the session. An opaque access token is dropped if it does not fit. Extra chunks
-    /// left from a longer session are ignored.
+    /// The `Set-Cookie` values that store the session. An opaque access token is dropped if it does not fit.
+    /// Extra chunks left from a longer session are ignored.
     ///
     /// # Errors
     /// [`LoginError::TooLarge`].
@@ -44,9 +44,16 @@ impl Session {
         }
         if text.len() > bytes_max {
             let bytes = text.len();
-            tracing::warn!(%login, bytes, bytes_max, "the session is too large for cookies; reduce the tokens' claims");
+            tracing::warn!(
+                %login,
+                bytes,
+                bytes_max,
+                "the session is too large for cookies; reduce the tokens' claims"
+            );
             return Err(LoginError::TooLarge);
         }
+
+        // The first cookie starts with the number of chunks.
         let chunks = text.as_bytes().chunks(COOKIE_VALUE_BYTES_MAX);
         let count = chunks.len();
         let cookie = |(index, chunk): (usize, &[u8])| {
@@ -67,8 +74,8 @@ impl Session {
     }
 }
 
-/// Binds a session to its client, because an ID token without `azp` may list several clients in `aud`. The default client's
-/// purpose is that of earlier releases.
+/// Binds a session to its client, because an ID token without `azp` may list several clients in `aud`. The
+/// default client's purpose is that of earlier releases.
 fn purpose(login: &LoginId) -> String {
     if login.client.is_some() { format!("session {login}") } else { "session".to_owned() }
 }

@@ -1,9 +1,10 @@
-//! Calls to a provider's token endpoint: the authorization code exchange, and session renewal with a refresh token.
+//! Calls to a provider's token endpoint: the authorization code exchange, and session renewal with a refresh
+//! token.
 //!
-//! Many providers accept a refresh token only once, and revoke the session if they see it again. The requests of one page may
-//! reach several nodes, so the leader performs all renewals and keeps their results for a minute. Other nodes poll it: a call
-//! that waited for a slow provider would occupy the peer connection's control lane. A node that cannot reach a leader renews
-//! the session itself.
+//! Many providers accept a refresh token only once, and revoke the session if they see it again. The requests
+//! of one page may reach several nodes, so the leader performs all renewals and keeps their results for a
+//! minute. Other nodes poll it: a call that waited for a slow provider would occupy the peer connection's
+//! control lane. A node that cannot reach a leader renews the session itself.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -36,7 +37,8 @@ const QUEUE_MAX: usize = 4_096;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of remembered renewals from which expired ones are removed.
 const PRUNE_AT: usize = 1_000;
-/// How long a renewal's result is reused. A browser may have sent more requests before it received the new cookies.
+/// How long a renewal's result is reused. A browser may have sent more requests before it received the new
+/// cookies.
 const RENEWED_TTL: Duration = Duration::from_secs(60);
 const FAILED_TTL: Duration = Duration::from_secs(2);
 /// Concurrent queries to the leader.
@@ -109,8 +111,8 @@ struct Renewals {
     pruned_len: usize,
 }
 
-/// When a renewal finished, and its result. All requests that carry the old session share it. It continues if the request that
-/// started it is cancelled, because the refresh token may already be spent.
+/// When a renewal finished, and its result. All requests that carry the old session share it. It continues if
+/// the request that started it is cancelled, because the refresh token may already be spent.
 type Renewal = Shared<BoxFuture<'static, (BootNs, Result<TokenResponse, LoginError>)>>;
 
 impl TokenEndpoint {
@@ -151,7 +153,8 @@ impl TokenEndpoint {
     /// Gets new tokens for an expired session. Concurrent requests with that session share one call.
     ///
     /// # Errors
-    /// [`AuthError::Expired`] if the session has no refresh token, or if the provider rejects it or is unavailable.
+    /// [`AuthError::Expired`] if the session has no refresh token, or if the provider rejects it or is
+    /// unavailable.
     pub async fn renew_session(
         self: &Arc<Self>,
         login: &Arc<Login>,
@@ -170,7 +173,8 @@ impl TokenEndpoint {
         Ok(self.renewal(login, request, true).await.1?)
     }
 
-    /// Starts another node's renewal unless it is known, and returns its progress. `None`: this node lacks the login.
+    /// Starts another node's renewal unless it is known, and returns its progress. `None`: this node lacks
+    /// the login.
     pub fn serve_renewal(
         self: &Arc<Self>,
         verifiers: &Verifiers,
@@ -203,26 +207,41 @@ impl TokenEndpoint {
                 now < at.plus(if result.is_ok() { RENEWED_TTL } else { FAILED_TTL })
             })
         };
+
         let mut renewals = self.renewals.lock();
         if renewals.by_session.len() >= PRUNE_AT.max(2 * renewals.pruned_len) {
             renewals.by_session.retain(|_, renewal| is_current(renewal));
             renewals.pruned_len = renewals.by_session.len();
         }
-        if let Some(renewal) = renewals.by_session.get(&request.session).filter(|it| is_current(it)) {
+        if let Some(renewal) = renewals.by_session.get(&request.session)
+            && is_current(renewal)
+        {
             return renewal.clone();
         }
+
         let session = request.session;
+        let renewal = self.spawn_renewal(login, request, may_delegate);
+        renewals.by_session.insert(session, renewal.clone());
+        renewal
+    }
+
+    /// Renews in a task, so that a cancelled request does not cancel the renewal.
+    fn spawn_renewal(
+        self: &Arc<Self>,
+        login: &Arc<Login>,
+        request: RenewalRequest,
+        may_delegate: bool,
+    ) -> Renewal {
         let endpoint = Arc::clone(self);
         let login = Arc::clone(login);
         let task = tokio::spawn(async move {
             let result = endpoint.renew(&login, &request, may_delegate).await;
             (endpoint.world.clock.boot(), result)
         });
+
         let result: BoxFuture<'static, _> =
             Box::pin(async move { task.await.unwrap_or((BootNs(0), Err(LoginError::Unavailable))) });
-        let renewal = result.shared();
-        renewals.by_session.insert(session, renewal.clone());
-        renewal
+        result.shared()
     }
 
     async fn renew(
@@ -232,12 +251,14 @@ impl TokenEndpoint {
         may_delegate: bool,
     ) -> Result<TokenResponse, LoginError> {
         let _permit = acquire(&self.renewal_permits, request.client.into()).await?;
-        if let Some(leader) = self.leader.as_ref().filter(|_| may_delegate) {
+
+        if may_delegate && let Some(leader) = &self.leader {
             let delegated = timeout(LEADER_TIMEOUT, self.poll_leader(leader, request)).await;
             if let Some(result) = delegated.map_err(|_| LoginError::Unavailable)? {
                 return result;
             }
         }
+
         let form = form(&[("grant_type", "refresh_token"), ("refresh_token", &request.refresh_token)]);
         self.call(login, form, Presented::RefreshToken(&request.refresh_token)).await
     }

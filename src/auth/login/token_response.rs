@@ -69,6 +69,7 @@ impl TokenResponse {
     ) -> Result<Self, Failure> {
         // The parser's message is dropped, because it may quote a token.
         let body: Body = serde_json::from_slice(body).unwrap_or_default();
+
         let token = |token: &Option<String>| token.clone().filter(|token| !token.is_empty());
         let response = Self {
             id_token: token(&body.id_token),
@@ -84,6 +85,8 @@ impl TokenResponse {
             },
             received_at: now,
         };
+
+        // Only the response to a renewal may omit the ID token.
         let is_complete = response.id_token.is_some()
             || (matches!(presented, Presented::RefreshToken(_)) && response.access_token.is_some());
         if status.is_success() && is_complete { Ok(response) } else { Err(failure(status, &body, presented)) }
@@ -127,7 +130,10 @@ mod tests {
 
     #[test]
     fn nonstandard_types_and_empty_tokens_are_tolerated() {
-        let body = r#"{"access_token": "a", "id_token": "", "refresh_token": null, "expires_in": "60", "scope": ["x", "y"]}"#;
+        let body = concat!(
+            r#"{"access_token": "a", "id_token": "", "refresh_token": null, "#,
+            r#""expires_in": "60", "scope": ["x", "y"]}"#
+        );
         let expected = TokenResponse {
             access_token: Some("a".into()),
             expires_in_s: Some(60),

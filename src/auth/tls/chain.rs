@@ -1,7 +1,8 @@
 //! Finds certificate chains that clients will reject. Pure.
 //!
-//! The roots that clients trust are unknown, so only the step from the server's certificate to its issuer is checked.
-//! Later certificates may be cross-signatures that clients skip, and the order is free (RFC 8446, section 4.4.2).
+//! The roots that clients trust are unknown, so only the step from the server's certificate to its issuer is
+//! checked. Later certificates may be cross-signatures that clients skip, and the order is free (RFC 8446,
+//! section 4.4.2).
 
 use config::encoding::normalize_pem;
 use rustls::pki_types::CertificateDer;
@@ -18,16 +19,19 @@ const PUBLIC_POLICY_PREFIX: &str = "2.23.140.1.";
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChainDefect {
     #[error(
-        "The chain lacks the intermediate certificate {0:?}, so clients will reject it. Use the CA's full chain, such as fullchain.pem."
+        "The chain lacks the intermediate certificate {0:?}, so clients will reject it. Use the CA's full \
+         chain, such as fullchain.pem."
     )]
     MissingIntermediate(String),
     #[error(
-        "The intermediate certificate {0:?} has expired, so clients will reject the chain. Get the current one from the CA."
+        "The intermediate certificate {0:?} has expired, so clients will reject the chain. Get the current \
+         one from the CA."
     )]
     ExpiredIntermediate(String),
 }
 
-/// Checks a chain in DER. `previous` is the chain that it replaces, which can show that the issuer is not a root.
+/// Checks a chain in DER. `previous` is the chain that it replaces, which can show that the issuer is not a
+/// root.
 pub fn defect<'a>(
     chain: impl IntoIterator<Item = &'a [u8]>,
     previous: impl IntoIterator<Item = &'a [u8]>,

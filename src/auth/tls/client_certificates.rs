@@ -1,8 +1,9 @@
 //! The client certificates of a virtual host.
 //!
-//! The handshake requests a certificate of the host's CA, but each request is checked against the active settings. So a new CA or
-//! revocation list also applies to open connections. Such a certificate has no [`Identity`](crate::Identity): the owner of a host
-//! chooses its CA, and could otherwise issue itself the name of any tenant.
+//! The handshake requests a certificate of the host's CA, but each request is checked against the active
+//! settings. So a new CA or revocation list also applies to open connections. Such a certificate has no
+//! [`Identity`](crate::Identity): the owner of a host chooses its CA, and could otherwise issue itself the
+//! name of any tenant.
 
 use std::sync::Arc;
 use std::time::Duration;

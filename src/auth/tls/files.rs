@@ -77,29 +77,35 @@ impl CertificateStore {
         self.active.subscribe()
     }
 
-    /// Reloads the files until it is dropped: periodically, and whenever `reloads` changes. A slow disk never causes two reloads at once.
+    /// Reloads the files until it is dropped: periodically, and whenever `reloads` changes. A slow disk never
+    /// causes two reloads at once.
     pub async fn reload_forever(&mut self, reloads: &mut watch::Receiver<()>) {
         let clock = self.reloader.world.clock.clone();
         let mut last_error = None;
         let mut warned_at = None;
+
         loop {
             let now = clock.wall();
             let boot = clock.boot();
-            let is_due = warned_at.is_none_or(|at| boot.since(at) >= WARN_INTERVAL.as_nanos() as u64);
+            let may_warn = warned_at.is_none_or(|at| boot.since(at) >= WARN_INTERVAL.as_nanos() as u64);
             let left_ms = self.active.borrow().expires.0.saturating_sub(now.0);
-            if is_due && left_ms < EXPIRES_SOON_MS {
+            if may_warn && left_ms < EXPIRES_SOON_MS {
                 let hours = left_ms / (60 * 60 * 1000);
                 warn!(
                     hours,
-                    "a listener certificate expires soon or has expired; renew it, and the node will reload the files"
+                    "a listener certificate expires soon or has expired; renew it, and the node will reload \
+                     the files"
                 );
                 warned_at = Some(boot);
             }
+
             tokio::select! {
                 biased;
                 Ok(()) = reloads.changed() => last_error = None,
                 () = clock.sleep(RELOAD_INTERVAL) => {}
             }
+
+            // The same error is logged only once, unless the operator requested the reload.
             let error = self.reload().await.err().map(|error| error.to_string());
             if let Some(reason) = &error
                 && last_error != error

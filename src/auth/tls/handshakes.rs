@@ -38,13 +38,16 @@ impl Held {
     /// Takes one of `max` slots. The error is the time at which the oldest handshake can be evicted.
     fn take(&mut self, max: usize, now: Instant) -> Result<(u64, oneshot::Receiver<()>), Instant> {
         let oldest = self.by_age.first_key_value().map(|(_, (since, _))| *since);
-        if let Some(since) = oldest.filter(|_| self.by_age.len() >= max) {
+        if self.by_age.len() >= max
+            && let Some(since) = oldest
+        {
             let due = since + HELD_MIN;
             if now < due {
                 return Err(due);
             }
             self.by_age.pop_first();
         }
+
         let (keep, evicted) = oneshot::channel();
         let number = self.next;
         self.next += 1;
@@ -116,14 +119,17 @@ mod tests {
         sleep(Duration::from_millis(100)).await;
         let mut second = slots.take().await;
         let evicted = |slot: &mut HandshakeSlot| slot.evicted().now_or_never().is_some();
+
         // when a third client arrives, then it waits until it can evict the first
         let begin = Instant::now();
         let third = slots.take().await;
         assert_eq!(begin.elapsed(), HELD_MIN - Duration::from_millis(100));
         assert!(evicted(&mut first) && !evicted(&mut second));
+
         // and the evicted slot is not released a second time
         drop(first);
         assert!(slots.take().now_or_never().is_none());
+
         // when a slot is released, then it is taken immediately
         let begin = Instant::now();
         let release = async {

@@ -1,7 +1,8 @@
-//! The order in which certificates are offered for a server name. Pure. Handshakes and `certificate list` share it.
+//! The order in which certificates are offered for a server name. Pure. Handshakes and `certificate list`
+//! share it.
 //!
-//! An exact name precedes a wildcard, and for each of them the cluster's certificates precede the node's files. A
-//! certificate that is retired or has expired follows all others.
+//! An exact name precedes a wildcard, and for each of them the cluster's certificates precede the node's
+//! files. A certificate that is retired or has expired follows all others.
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;

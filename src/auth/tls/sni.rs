@@ -1,4 +1,5 @@
-//! Gives rustls the certificate for a client's server name (SNI). The default certificates apply only if none has that name.
+//! Gives rustls the certificate for a client's server name (SNI). The default certificates apply only if none
+//! has that name.
 
 use std::sync::{Arc, OnceLock};
 

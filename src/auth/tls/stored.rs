@@ -1,7 +1,8 @@
-//! The certificates that the cluster stores: their validation before they are proposed, and their use in handshakes.
+//! The certificates that the cluster stores: their validation before they are proposed, and their use in
+//! handshakes.
 //!
-//! A key is parsed at its first handshake, so a node with 10,000 certificates starts as fast as one without, and a change is in
-//! effect as soon as the node has applied it.
+//! A key is parsed at its first handshake, so a node with 10,000 certificates starts as fast as one without,
+//! and a change is in effect as soon as the node has applied it.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::RangeInclusive;
@@ -39,11 +40,13 @@ pub enum InvalidCertificate {
     #[error("The certificate cannot be used for TLS: {0}.")]
     Unusable(String),
     #[error(
-        "The name of a certificate must be 1 to {CERTIFICATE_NAME_BYTES_MAX} of a-z, 0-9, '-', '_' and '.', beginning with a letter or a digit."
+        "The name of a certificate must be 1 to {CERTIFICATE_NAME_BYTES_MAX} of a-z, 0-9, '-', '_' and '.', \
+         beginning with a letter or a digit."
     )]
     Name,
     #[error(
-        "The certificate has no DNS name among its subject alternative names, so it can only be added as the default."
+        "The certificate has no DNS name among its subject alternative names, so it can only be added as \
+         the default."
     )]
     NoHosts,
     #[error("The certificate chain is too large. Remove the certificates that clients do not need.")]
@@ -65,7 +68,8 @@ fn rfc3339(at: UnixMs) -> String {
 /// How far the clock of a CA may be ahead.
 const NOT_BEFORE_LEEWAY_MS: u64 = 60_000;
 
-/// Which clients of the node file's listeners get a certificate. A listener of the gateway configuration may name any certificate.
+/// Which clients of the node file's listeners get a certificate. A listener of the gateway configuration may
+/// name any certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CertificateScope {
     /// Those whose server name it has.
@@ -76,7 +80,8 @@ pub enum CertificateScope {
     ListenersOnly,
 }
 
-/// All checks of a certificate that an operator adds. `chain` and `key` are in PEM, and `now` spans the clocks of the cluster.
+/// All checks of a certificate that an operator adds. `chain` and `key` are in PEM, and `now` spans the
+/// clocks of the cluster.
 pub fn validate(
     name: &str,
     chain: &str,
@@ -87,6 +92,7 @@ pub fn validate(
     if !is_certificate_name(name) {
         return Err(InvalidCertificate::Name);
     }
+
     let mut certificate = parse(name.to_owned(), chain, parse_key(key)?)?;
     match scope {
         CertificateScope::OwnHosts if certificate.hosts.is_empty() => {
@@ -96,6 +102,7 @@ pub fn validate(
         CertificateScope::Default => certificate.hosts.push(StoredCertificate::ANY_HOST.to_owned()),
         CertificateScope::ListenersOnly => certificate.hosts.clear(),
     }
+
     if !CertificateChange::Put(Arc::new(certificate.clone())).is_within_limits() {
         Err(InvalidCertificate::TooLarge)
     } else if certificate.not_after < *now.start() {

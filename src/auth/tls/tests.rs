@@ -85,23 +85,22 @@ async fn shake(
 ) -> (Result<(bool, Option<String>), HandshakeError>, Result<(), String>) {
     let (ours, theirs) = tokio::io::duplex(1 << 16);
     let name = ServerName::try_from(name.to_owned()).expect("a name");
+
     let connect = async {
         let mut stream =
             TlsConnector::from(Arc::new(client)).connect(name, ours).await.map_err(|e| e.to_string())?;
         // In TLS 1.3, the client's handshake ends before the server has verified its certificate.
         tokio::io::AsyncReadExt::read(&mut stream, &mut [0]).await.map(drop).map_err(|e| e.to_string())
     };
-    let (listener, client) = tokio::join!(
-        async {
-            let secured = listening.handshake(Box::new(theirs)).await?;
-            let certificate = secured.certificate.map(|it| it.description.to_str().expect("text").to_owned());
-            let mut stream = secured.stream;
-            tokio::io::AsyncWriteExt::shutdown(&mut stream).await.map_err(HandshakeError::Handshake)?;
-            Ok((secured.is_http2, certificate))
-        },
-        connect
-    );
-    (listener, client)
+    let accept = async {
+        let secured = listening.handshake(Box::new(theirs)).await?;
+        let certificate = secured.certificate.map(|peer| peer.description.to_str().expect("text").to_owned());
+        let mut stream = secured.stream;
+        tokio::io::AsyncWriteExt::shutdown(&mut stream).await.map_err(HandshakeError::Handshake)?;
+        Ok((secured.is_http2, certificate))
+    };
+
+    tokio::join!(accept, connect)
 }
 
 #[tokio::test(start_paused = true)]
@@ -161,6 +160,7 @@ async fn mtls_accepts_only_certificates_of_the_configured_ca() {
     let optional = listening(&mtls);
     let outcome =
         async |listening, identity| shake(listening, client(dir.path(), identity), "a.test").await.0;
+
     // then the certificate is described
     for listening in [&required, &optional] {
         let (_, certificate) = outcome(listening, Some("caller")).await.expect("accepted");
@@ -173,6 +173,7 @@ async fn mtls_accepts_only_certificates_of_the_configured_ca() {
     }
     assert!(outcome(&required, None).await.is_err());
     assert_eq!(outcome(&optional, None).await.expect("it is optional").1, None);
+
     // and a certificate of another CA is rejected
     let mut untrusted = client(dir.path(), None);
     untrusted.client_auth_cert_resolver = client(foreign.path(), Some("caller")).client_auth_cert_resolver;
@@ -247,12 +248,14 @@ async fn stalled_handshakes_do_not_lock_out_other_clients() {
         handshakes.push(tokio::spawn(async move { listening.handshake(Box::new(stream)).await.err() }));
     }
     tokio::time::sleep(Duration::from_millis(1)).await;
+
     // when others connect, then each waits at most a second for the slot of a stalled client
     let begin = tokio::time::Instant::now();
     for _ in 0..3 {
         assert_eq!(shake(&listening, client(dir.path(), None), "a.test").await.1, Ok(()));
     }
     assert!(begin.elapsed() <= Duration::from_secs(1), "{:?}", begin.elapsed());
+
     let mut slugs = Vec::new();
     for handshakes in handshakes {
         slugs.push(handshakes.await.expect("no panic").expect("it failed").slug());
@@ -293,6 +296,7 @@ async fn a_valid_stored_certificate_precedes_a_file_with_an_equally_specific_nam
     let founder =
         Member { name: config::ids::NodeName::parse("n1").expect("a name"), address: String::new() };
     state.apply(1, 1, &Command::Bootstrap { cluster_id: 1, secret: SecretKey::new([1; 16]), founder });
+
     for name in ["a.shop.test", "b.shop.test", "*.shop.test", "other.test"] {
         let read = |extension| {
             std::fs::read_to_string(in_cluster.path().join(format!("{name}.{extension}"))).expect("written")
@@ -308,6 +312,8 @@ async fn a_valid_stored_certificate_precedes_a_file_with_an_equally_specific_nam
     }
     let view = View { certificates: state.certificates().clone(), ..View::default() };
     let keys = StoredKeys::new(tokio::sync::watch::channel(Arc::new(view)).1);
+
+    // when a listener has both sets, then each name gets the certificate of the expected CA
     for strict in [false, true] {
         let files =
             HttpsFile { strict, ..file(on_node.path(), &["a.shop.test", "b.shop.test", "c.shop.test"]) };

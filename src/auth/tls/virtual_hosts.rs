@@ -1,5 +1,5 @@
-//! TLS for the listeners of the gateway configuration. Each virtual host names its stored certificates, so the names inside a
-//! certificate never attract the clients of another host.
+//! TLS for the listeners of the gateway configuration. Each virtual host names its stored certificates, so
+//! the names inside a certificate never attract the clients of another host.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -148,7 +148,8 @@ impl std::fmt::Debug for VirtualHostResolver {
 }
 
 impl ResolvesServerCert for VirtualHostResolver {
-    /// Of the certificates whose signature scheme the client supports, prefers one with the server name, then a valid one.
+    /// Of the certificates whose signature scheme the client supports, prefers one with the server name, then
+    /// a valid one.
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let host = host_of(&hello);
         let now = self.clock.wall();

@@ -71,8 +71,10 @@ fn only_the_claims_that_routes_use_are_kept() {
     ] {
         claims[name] = value;
     }
+
     // when a token has them
     let identity = keeping.verify(&token(&claims), NOW).expect("a valid token").identity;
+
     // then their values are kept
     assert!(identity.has("plan", "gold") && identity.has("regions", "us") && identity.has("mixed", "a"));
     assert_eq!(
@@ -81,6 +83,7 @@ fn only_the_claims_that_routes_use_are_kept() {
     );
     assert!(!identity.has("plan", "Gold") && !identity.has("level", "3.0") && !identity.has("absent", ""));
     assert!(!identity.claims.contains_key("other"));
+
     // and expressions get them with their types
     assert!(identity.typed_claims.keys().eq(identity.claims.keys()));
     assert_eq!(identity.typed_claims["level"], claims["level"]);
@@ -311,6 +314,7 @@ fn a_sessions_granted_scopes_do_not_stand_in_for_a_permissions_claim() {
 
 #[test]
 fn nested_claims_are_found_and_integers_are_read_as_strings() {
+    // given an issuer whose settings name nested claims
     let issuer = Issuer {
         tenant_claim: "org.id".into(),
         client_claim: "https://id.example/app".into(),
@@ -319,6 +323,8 @@ fn nested_claims_are_found_and_integers_are_read_as_strings() {
         ..issuer()
     };
     let policy = verifiers(issuer).keeping(["realm_access.roles"]);
+
+    // when a token has them
     let mut claims = claims();
     claims.as_object_mut().expect("an object").retain(|name, _| !matches!(name.as_str(), "aud" | "sub"));
     claims["client_id"] = json!("api");
@@ -327,9 +333,13 @@ fn nested_claims_are_found_and_integers_are_read_as_strings() {
     claims["resource_access"] = json!({"shop": {"roles": ["read", "write"]}});
     claims["realm_access"] = json!({"roles": ["admin"]});
     let identity = policy.verify(&token(&claims), NOW).expect("a valid token").identity;
+
+    // then the identity has their values
     assert_eq!(identity.tenant.as_ref().map(TenantId::as_str), Some("4711"));
     assert_eq!((identity.client.as_deref(), identity.scopes.join(" ")), (Some("app-1"), "read write".into()));
     assert!(identity.has("realm_access.roles", "admin"));
+
+    // and the list of all claims names them by their paths
     let all = crate::jwt::claims::all(&token(&claims));
     let texts = |name: &str| all.iter().find(|(claim, _)| claim == name).map(|(_, texts)| texts.join(" "));
     assert_eq!(texts("org.id").as_deref(), Some("4711"));
@@ -344,64 +354,88 @@ fn documented() -> [(&'static str, Value, &'static str, &'static str); 9] {
     [
         (
             "Keycloak",
-            json!({"iss": "https://id.example/realms/shop", "aud": ["api", "account"], "typ": "Bearer", "azp": "app", "acr": "1",
-                "realm_access": {"roles": ["clerk"]}, "scope": "openid email", "organization": {"acme": {"id": "7"}}}),
+            json!({
+                "iss": "https://id.example/realms/shop", "aud": ["api", "account"], "typ": "Bearer",
+                "azp": "app", "acr": "1", "realm_access": {"roles": ["clerk"]}, "scope": "openid email",
+                "organization": {"acme": {"id": "7"}}
+            }),
             "acme",
             "app",
         ),
         (
             "Auth0",
-            json!({"iss": "https://shop.eu.auth0.com/", "sub": "auth0|5f7c8ec7", "aud": ["api", "https://shop.eu.auth0.com/userinfo"],
-                "azp": "app", "scope": "openid", "org_id": "org_1"}),
+            json!({
+                "iss": "https://shop.eu.auth0.com/", "sub": "auth0|5f7c8ec7",
+                "aud": ["api", "https://shop.eu.auth0.com/userinfo"], "azp": "app", "scope": "openid",
+                "org_id": "org_1"
+            }),
             "org_1",
             "app",
         ),
         (
             "Entra ID",
-            json!({"iss": "https://login.microsoftonline.com/72f988bf/v2.0", "aud": "api", "sub": "AAAA", "azp": "app", "azpacr": "1",
-                "oid": "0000", "tid": "72f988bf", "scp": "orders.read", "ver": "2.0", "uti": "x"}),
+            json!({
+                "iss": "https://login.microsoftonline.com/72f988bf/v2.0", "aud": "api", "sub": "AAAA",
+                "azp": "app", "azpacr": "1", "oid": "0000", "tid": "72f988bf", "scp": "orders.read",
+                "ver": "2.0", "uti": "x"
+            }),
             "72f988bf",
             "app",
         ),
         (
             "Entra ID v1.0",
-            json!({"iss": "https://sts.windows.net/72f988bf/", "aud": "api", "sub": "AAAA", "appid": "app", "tid": "72f988bf",
-                "roles": ["orders.read"], "ver": "1.0"}),
+            json!({
+                "iss": "https://sts.windows.net/72f988bf/", "aud": "api", "sub": "AAAA", "appid": "app",
+                "tid": "72f988bf", "roles": ["orders.read"], "ver": "1.0"
+            }),
             "72f988bf",
             "app",
         ),
         (
             "Kubernetes",
-            json!({"iss": "https://kubernetes.default.svc", "aud": ["api"], "sub": "system:serviceaccount:shop:cart",
-                "kubernetes.io": {"namespace": "shop", "serviceaccount": {"name": "cart", "uid": "1"}}}),
+            json!({
+                "iss": "https://kubernetes.default.svc", "aud": ["api"],
+                "sub": "system:serviceaccount:shop:cart",
+                "kubernetes.io": {"namespace": "shop", "serviceaccount": {"name": "cart", "uid": "1"}}
+            }),
             "shop",
             "system:serviceaccount:shop:cart",
         ),
         (
             "Okta",
-            json!({"ver": 1, "jti": "AT.1", "iss": "https://shop.okta.com/oauth2/default", "aud": "api", "cid": "app", "uid": "00u1",
-                "scp": ["openid"], "sub": "anna@example.com"}),
+            json!({
+                "ver": 1, "jti": "AT.1", "iss": "https://shop.okta.com/oauth2/default", "aud": "api",
+                "cid": "app", "uid": "00u1", "scp": ["openid"], "sub": "anna@example.com"
+            }),
             "",
             "app",
         ),
         (
             "Cognito",
-            json!({"iss": "https://cognito-idp.eu-west-1.amazonaws.com/eu-west-1_a", "sub": "aaaa", "client_id": "api", "token_use": "access",
-                "scope": "orders/read", "auth_time": NOW_S - 60, "username": "anna", "event_id": "b"}),
+            json!({
+                "iss": "https://cognito-idp.eu-west-1.amazonaws.com/eu-west-1_a", "sub": "aaaa",
+                "client_id": "api", "token_use": "access", "scope": "orders/read", "auth_time": NOW_S - 60,
+                "username": "anna", "event_id": "b"
+            }),
             "",
             "api",
         ),
         (
             "Google",
-            json!({"iss": "https://accounts.google.com", "azp": "api", "aud": "api", "sub": "1107", "hd": "example.com", "email": "a@example.com",
-                "email_verified": true, "at_hash": "x"}),
+            json!({
+                "iss": "https://accounts.google.com", "azp": "api", "aud": "api", "sub": "1107",
+                "hd": "example.com", "email": "a@example.com", "email_verified": true, "at_hash": "x"
+            }),
             "example.com",
             "1107",
         ),
         (
             "Firebase",
-            json!({"iss": "https://securetoken.google.com/shop", "aud": "api", "sub": "u1", "user_id": "u1", "auth_time": NOW_S - 60,
-                "firebase": {"identities": {}, "sign_in_provider": "password", "tenant": "acme-1"}}),
+            json!({
+                "iss": "https://securetoken.google.com/shop", "aud": "api", "sub": "u1", "user_id": "u1",
+                "auth_time": NOW_S - 60,
+                "firebase": {"identities": {}, "sign_in_provider": "password", "tenant": "acme-1"}
+            }),
             "acme-1",
             "u1",
         ),
@@ -419,7 +453,8 @@ fn tokens_of_known_providers_are_accepted_with_the_settings_that_the_reference_h
             row.split('`').filter(|text| text.contains("_claim: ")).map(|text| format!(", {text}")).collect();
         let iss = claims["iss"].as_str().expect("it has one").to_owned();
         let text = format!(
-            "upstreams: {{}}\nissuers: {{ours: {{issuer: \"{iss}\", audiences: [api]{settings}}}}}\nroutes:\n  \
+            "upstreams: {{}}\n\
+             issuers: {{ours: {{issuer: \"{iss}\", audiences: [api]{settings}}}}}\nroutes:\n  \
              - {{name: a, match: {{path: /}}, respond: {{status: 200}}, access: {{issuers: [ours]}}}}"
         );
         let parsed =
@@ -518,7 +553,11 @@ proptest! {
     }
 
     #[test]
-    fn no_claims_make_the_policy_panic(name in "exp|nbf|iat|aud|iss|sub|scope|tenant", number: f64, text in ".{0,20}") {
+    fn no_claims_make_the_policy_panic(
+        name in "exp|nbf|iat|aud|iss|sub|scope|tenant",
+        number: f64,
+        text in ".{0,20}"
+    ) {
         let _ = with(&name, json!(number));
         let _ = with(&name, json!(text));
         let _ = with(&name, json!([text, number]));
