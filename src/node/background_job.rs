@@ -1,6 +1,7 @@
 //! The actor that runs one background job: a future that is not expected to complete.
 //!
-//! The actor polls the future itself. A panic is therefore a failure of the actor, and killing the actor cancels the job.
+//! The actor polls the future itself. A panic is therefore a failure of the actor, and killing the actor
+//! cancels the job.
 
 use std::sync::Arc;
 

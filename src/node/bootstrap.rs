@@ -1,7 +1,8 @@
 //! Unattended bootstrap: the node that `cluster.bootstrap` names creates the cluster.
 //!
-//! An empty data directory does not prove that there is no cluster, because the node may have lost its disk. So every peer must
-//! confirm that it belongs to none. A peer that is down or silent blocks the bootstrap for as long as it takes.
+//! An empty data directory does not prove that there is no cluster, because the node may have lost its disk.
+//! So every peer must confirm that it belongs to none. A peer that is down or silent blocks the bootstrap for
+//! as long as it takes.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Divides the process's file descriptors among the parts of a node, so that no amount of traffic leaves storage or peers without one.
+//! Divides the process's file descriptors among the parts of a node, so that no amount of traffic leaves
+//! storage or peers without one.
 
 use std::time::Duration;
 
@@ -31,7 +32,8 @@ pub struct DescriptorBudget {
     pub clients: usize,
     /// Per admin listener, and for the health port.
     pub admin: usize,
-    /// Descriptors for the listeners of the gateway configuration. Further listeners take the slots of `clients`.
+    /// Descriptors for the listeners of the gateway configuration. Further listeners take the slots of
+    /// `clients`.
     pub listeners: usize,
     /// Per data-plane thread, to upstreams.
     upstreams_per_thread: usize,
@@ -42,8 +44,8 @@ pub struct DescriptorBudget {
 /// The limit leaves no descriptors for traffic.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the limit of {limit} open files is too low for {threads} worker threads. Raise the hard limit (`ulimit -Hn`, or `LimitNOFILE` \
-     of systemd), or lower `http.workers`"
+    "the limit of {limit} open files is too low for {threads} worker threads. Raise the hard limit \
+     (`ulimit -Hn`, or `LimitNOFILE` of systemd), or lower `http.workers`"
 )]
 pub struct LimitTooLow {
     limit: u64,
@@ -61,7 +63,8 @@ impl DescriptorBudget {
         let budget = Self::new(available, threads, configured);
         let budget = budget.map_err(|error| Fatal::Setup(error.to_string()))?;
         let effective = budget.clients;
-        let message = "limits.connections_max is lowered to fit the limit on open files; raise the hard limit (`ulimit -Hn`)";
+        let message = "limits.connections_max is lowered to fit the limit on open files; raise the hard \
+            limit (`ulimit -Hn`)";
         if effective < configured as usize / 2 {
             warn!(configured, effective, open_files_max, "{message}");
         } else if effective < configured as usize {

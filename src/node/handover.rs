@@ -21,12 +21,14 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause after a write to the journal, in which further changes gather.
 const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// With `quorum_loss`, requests stop waiting for a write to the journal after this time. It is shorter than their timeout.
+/// With `quorum_loss`, requests stop waiting for a write to the journal after this time. It is shorter than
+/// their timeout.
 const WRITE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The journal's file is closed after this time without a change.
 const CLOSE_AFTER: Duration = Duration::from_secs(30);
 
-/// Passes what earlier processes have left to the services, before those start. Returns the job that writes the journal.
+/// Passes what earlier processes have left to the services, before those start. Returns the job that writes
+/// the journal.
 pub async fn restore(services: &Services) -> Result<Child, Fatal> {
     let world = &services.world;
     match RecordFile::LAST_REPORTS.load(world).await {
@@ -46,8 +48,8 @@ pub async fn restore(services: &Services) -> Result<Child, Fatal> {
     let journal = JournalFile::new(world.clone());
     let records = journal.load().await.map_err(|error| {
         Fatal::Storage(format!(
-            "cannot read {}: {error}. It holds the usage that this node admitted without a quorum. To start without billing that \
-             usage, delete the file",
+            "cannot read {}: {error}. It holds the usage that this node admitted without a quorum. To start \
+             without billing that usage, delete the file",
             services.file.data.join(journal_file::FILE).display()
         ))
     })?;
@@ -64,11 +66,13 @@ async fn write_journal(accounts: &AccountManager, replica: &Replica, journal: &m
         let changes = match timeout(CLOSE_AFTER, accounts.next_journal_write()).await {
             Ok(changes) => changes,
             Err(_) => {
+                // The journal is idle, so its file is closed until the next change.
                 watch_disk(accounts, replica, journal.close()).await;
                 accounts.set_journal_in_memory(false);
                 accounts.next_journal_write().await
             }
         };
+
         match watch_disk(accounts, replica, journal.write(changes)).await {
             Ok(()) => {
                 accounts.on_journal_written();
@@ -81,7 +85,10 @@ async fn write_journal(accounts: &AccountManager, replica: &Replica, journal: &m
             }
             Err(error) => {
                 accounts.set_journal_in_memory(false);
-                warn!(%error, "cannot write to the data directory; calendar quotas return 503 until that is possible");
+                warn!(
+                    %error,
+                    "cannot write to the data directory; calendar quotas return 503 until that is possible"
+                );
                 sleep(RETRY_INTERVAL).await;
             }
         }
@@ -109,7 +116,8 @@ fn keep_usage_in_memory(accounts: &AccountManager, reason: &str) {
     if !accounts.set_journal_in_memory(true) {
         warn!(
             reason,
-            "usage from local shares stays in memory until the disk works; it is not billed if this node stops before then"
+            "usage from local shares stays in memory until the disk works; it is not billed if this node \
+             stops before then"
         );
     }
 }
@@ -137,8 +145,8 @@ async fn save_last_reports(services: &Services) {
     let Some(reports) = services.accounts.take_last_reports() else { return };
     if services.file.is_non_voter() {
         return warn!(
-            "no quorum: {CONSEQUENCE}. Stop non-voters before the voters. Usage from local shares is billed only if a node starts \
-             with this data directory again"
+            "no quorum: {CONSEQUENCE}. Stop non-voters before the voters. Usage from local shares is billed \
+             only if a node starts with this data directory again"
         );
     }
     match RecordFile::LAST_REPORTS.store(&services.world, &reports).await {

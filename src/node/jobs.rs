@@ -53,23 +53,23 @@ pub fn admin_listeners(
     let connections_max = descriptors.admin / if sockets.controller.is_some() { 2 } else { 1 };
     let mut jobs =
         vec![critical_job("admin-api", admin::serve(state.clone(), sockets.local, connections_max))];
+
     if let Some((socket, files)) = sockets.controller.zip(certificates.controller.as_ref()) {
         let tls = files.acceptor(file.limits.tls_handshakes_max, file.limits.tls_handshake_timeout);
         let serve = admin::serve_controller(state.clone(), socket, tls, connections_max);
         jobs.push(critical_job("admin-api-controller", serve));
     }
+
     if let Some((socket, files)) = sockets.https.zip(certificates.admin.as_ref()) {
         let tls = files.acceptor(file.limits.tls_handshakes_max, file.limits.tls_handshake_timeout);
-        jobs.push(critical_job(
-            "admin-api-https",
-            admin::serve_remote(state.clone(), socket, tls, descriptors.admin),
-        ));
+        let serve = admin::serve_remote(state.clone(), socket, tls, descriptors.admin);
+        jobs.push(critical_job("admin-api-https", serve));
     }
+
     if let Some((socket, settings)) = sockets.health.zip(file.health.clone()) {
-        jobs.push(critical_job(
-            "health-endpoint",
-            admin::serve_health(state.clone(), socket, settings, Proxies::new(&file.http), descriptors.admin),
-        ));
+        let proxies = Proxies::new(&file.http);
+        let serve = admin::serve_health(state.clone(), socket, settings, proxies, descriptors.admin);
+        jobs.push(critical_job("health-endpoint", serve));
     }
     jobs
 }
@@ -89,12 +89,14 @@ pub fn certificate_reload(
             std::future::pending().await
         })
     })];
+
     if services.file.quota_service.as_ref().is_some_and(|service| !service.tokens.is_empty()) {
         let state = (certificates.service_tokens, services.clone());
         jobs.push(job("quota-service-tokens", state, |(tokens, services)| {
             Box::pin(tokens.reload_forever(&services.world, &services.file))
         }));
     }
+
     let named = certificates.mutual_tls.into_values().map(|files| ("listener-certificates", Some(files)));
     let built_in = [
         ("https-certificates", certificates.clients),
@@ -112,11 +114,17 @@ pub fn certificate_reload(
     jobs
 }
 
-/// Alerts, usage webhooks, traffic and usage history, trace export, and the responses to other nodes' queries.
-pub fn monitoring(services: &Services, receivers: Receivers, looks: mpsc::Receiver<PeerQuery>) -> Vec<Child> {
+/// Alerts, usage webhooks, traffic and usage history, trace export, and the responses to other nodes'
+/// queries.
+pub fn monitoring(
+    services: &Services,
+    receivers: Receivers,
+    queries: mpsc::Receiver<PeerQuery>,
+) -> Vec<Child> {
     let monitor = &services.admin.monitor;
     let evaluator = Evaluator::new(monitor.clone(), receivers.alerts, services.file.folder.clone());
     let notifier = UsageNotifier::new(monitor.clone(), receivers.usage, services.file.folder.clone());
+
     let mut jobs = vec![
         job("traffic-history", services.clone(), |services| {
             Box::pin(services.telemetry.history().sample_periodically(&services.telemetry, &services.world))
@@ -129,8 +137,9 @@ pub fn monitoring(services: &Services, receivers: Receivers, looks: mpsc::Receiv
         }),
         job("machine-samples", monitor.clone(), |monitor| monitor.clone().sample_machine_periodically()),
         job("outages", monitor.clone(), |monitor| monitor.record_outages()),
-        job("peer-queries", (monitor.clone(), looks), |(monitor, looks)| monitor.serve_peers(looks)),
+        job("peer-queries", (monitor.clone(), queries), |(monitor, queries)| monitor.serve_peers(queries)),
     ];
+
     // Only a voter can be the leader that sends them. Each evaluation also queries every member.
     if !services.file.is_non_voter() {
         jobs.push(job("alerts", evaluator, |evaluator| evaluator.run()));

@@ -56,18 +56,20 @@ use self::worker::WorkerError;
 /// How long a node that receives a stop signal during its start still waits for its disk.
 const START_TIMEOUT_AFTER_STOP: Duration = Duration::from_secs(10);
 
-/// Runs one node until it is stopped or removed from its cluster. It then finishes the requests in flight, returns its leases
-/// and transfers leadership. The client ports open when the node is ready; until then, connections are refused.
+/// Runs one node until it is stopped or removed from its cluster. It then finishes the requests in flight,
+/// returns its leases and transfers leadership. The client ports open when the node is ready; until then,
+/// connections are refused.
 ///
 /// A non-voter that was removed for its silence starts over, and joins as a new member.
 ///
-/// - `stop`: the number of stop signals received. After the first, the node reports that it is not ready and keeps serving
-///   for `limits.drain_delay`. The second ends that delay.
+/// - `stop`: the number of stop signals received. After the first, the node reports that it is not ready and
+///   keeps serving for `limits.drain_delay`. The second ends that delay.
 /// - `reloads`: changes when the certificate files must be reloaded immediately.
 /// - `on_started`: called once the node has bound its ports and opened its data, even without a quorum.
 ///
 /// # Errors
-/// If the node cannot start or continue. The process must then exit; it can be restarted with the same data directory.
+/// If the node cannot start or continue. The process must then exit; it can be restarted with the same data
+/// directory.
 pub fn run(
     world: World,
     file: NodeFile,
@@ -141,7 +143,7 @@ async fn run_as_member(
     let stopping = Arc::<AtomicBool>::default();
     let ports = ClientPorts::reserve(&world, &file, &certificates, &stopping)?;
 
-    let Started { replica, pushes, peer_queries: looks, fatal } = tokio::select! {
+    let Started { replica, pushes, peer_queries, fatal } = tokio::select! {
         biased;
         started = Replica::start(world.clone(), file.clone()) => started?,
         () = async { stop_signals(&stop, 1).await; world.clock.sleep(START_TIMEOUT_AFTER_STOP).await } => {
@@ -149,18 +151,20 @@ async fn run_as_member(
             return Ok(Exit::Stopped);
         }
     };
+
     let stored_keys = StoredKeys::new(replica.views());
     certificates.serve_stored(&stored_keys);
     let tls = SharedTls::new(&file, stored_keys, world.clock.clone());
     let services = Services::new(world, file, descriptors, replica, pushes, certificates.listeners());
     let journal_writer = handover::restore(&services).await?;
     let listeners = ListenerManager::new(&services, tls, &ports, &stopping);
+
     let mut children = jobs::actors(&services);
     children.push(journal_writer);
     children.push(jobs::listener_manager(listeners.clone()));
     children.extend(jobs::admin_listeners(&services, admin_sockets, &certificates));
     children.extend(jobs::certificate_reload(&services, certificates, &reloads));
-    children.extend(jobs::monitoring(&services, receivers, looks));
+    children.extend(jobs::monitoring(&services, receivers, peer_queries));
     children.extend(jobs::housekeeping(&services));
     children.extend(bootstrap::job(&services));
     let supervisor = Supervisor::start(services.world.clock.clone(), children).await;
@@ -206,6 +210,7 @@ impl Node {
     async fn serve(&mut self, ports: &ClientPorts) -> Result<(), Fatal> {
         let probe = self.services.probe.clone();
         let mut ready = pin!(probe.wait_until_serviceable().fuse());
+
         loop {
             tokio::select! {
                 biased;
@@ -224,6 +229,8 @@ impl Node {
                 }
                 () = &mut ready => {}
             }
+
+            // Only `ready` gets here, and it completes only once.
             self.start_workers(ports)?;
             self.listeners.open().await;
             probe.data_plane(DataPlane::Open);
@@ -234,7 +241,13 @@ impl Node {
         let Services { world, file, .. } = &self.services;
         for (number, sockets) in ports.open(world, worker_count(world, file))?.into_iter().enumerate() {
             for socket in &sockets {
-                info!(node = %file.name, worker = number, address = %socket.address(), tls = socket.is_tls(), "listening");
+                info!(
+                    node = %file.name,
+                    worker = number,
+                    address = %socket.address(),
+                    tls = socket.is_tls(),
+                    "listening"
+                );
             }
             let configured = self.listeners.subscribe(number);
             self.workers.spawn(worker::spawn(

@@ -1,7 +1,8 @@
 //! Opens and closes the listeners of the gateway configuration, and publishes their sockets to the workers.
 //!
-//! The route manager's report of an activated revision passes through this job on its way to the replica. So a node reports a
-//! revision only after it has tried to open the revision's listeners, and the report lists those that failed.
+//! The route manager's report of an activated revision passes through this job on its way to the replica. So
+//! a node reports a revision only after it has tried to open the revision's listeners, and the report lists
+//! those that failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -70,7 +71,8 @@ pub struct ListenerManager {
 
 #[derive(Default)]
 struct State {
-    /// A removed listener stays until its sockets are closed. With `SO_REUSEPORT`, a successor would share its clients.
+    /// A removed listener stays until its sockets are closed. With `SO_REUSEPORT`, a successor would share
+    /// its clients.
     by_port: BTreeMap<u16, BoundListener>,
     next_number: u64,
     failures: Vec<ListenerFailure>,
@@ -160,18 +162,19 @@ impl ListenerManager {
 
     async fn close_removed(&self, state: &mut State, wanted: &[ListenerId]) {
         let wanted = BTreeSet::from_iter(wanted);
-        let mut ports = Vec::new();
+        let mut removed_ports = Vec::new();
         for (port, bound) in &state.by_port {
             if bound.is_removed() || !wanted.contains(&bound.port.id) {
                 bound.port.is_removed.store(true, Ordering::Relaxed);
                 for worker in &self.workers {
                     worker.send_if_modified(|sockets| sockets.remove(&bound.number).is_some());
                 }
-                ports.push(*port);
+                removed_ports.push(*port);
             }
         }
-        let closed = async {
-            for port in ports {
+
+        let close_all = async {
+            for port in removed_ports {
                 let bound = &state.by_port[&port];
                 for socket in &bound.sockets {
                     socket.close().await;
@@ -181,7 +184,7 @@ impl ListenerManager {
             }
         };
         // The next update closes the rest.
-        let _ = timeout(CLOSE_TIMEOUT, closed).await;
+        let _ = timeout(CLOSE_TIMEOUT, close_all).await;
     }
 
     fn open_missing(&self, state: &mut State, wanted: Vec<ListenerId>) {

@@ -1,4 +1,5 @@
-//! Connects the data plane to the Raft replica. The data plane knows only the traits, so it builds without Raft.
+//! Connects the data plane to the Raft replica. The data plane knows only the traits, so it builds without
+//! Raft.
 
 use std::sync::Arc;
 

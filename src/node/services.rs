@@ -77,6 +77,7 @@ impl Services {
         let accounts = AccountManager::new(&world, Arc::new(ReplicatedLedger(replica.clone())), &file.limits);
         let freshness = freshness(&world, &replica);
         let telemetry = Telemetry::new();
+
         let probe = Probe::new(
             world.clone(),
             replica.clone(),
@@ -87,11 +88,13 @@ impl Services {
             file.cluster.advertise.as_str().into(),
         )
         .with_workers(telemetry.clone());
+
         let endpoints = AllEndpoints::in_zone(file.zone.as_deref())
             .following(Arc::new(routes.clone()))
             .with_sets(replica.views());
         let stale_cache = StaleCache::new(file.limits.last_good_bytes_max);
         let capacity = SharedCapacity::new(file.memory);
+
         let sources = monitor::Sources {
             name: file.name.clone(),
             folder: file.folder.clone(),

@@ -1,4 +1,5 @@
-//! Graceful shutdown: drain the connections, return the leases, leave the cluster if requested, and transfer leadership.
+//! Graceful shutdown: drain the connections, return the leases, leave the cluster if requested, and transfer
+//! leadership.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,7 +17,8 @@ use super::{Node, handover, replica_failure, stop_signals};
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a leaving node that has drained waits for its removal.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the admin API of a removed node stays open, so that a client that follows the removal sees it complete.
+/// How long the admin API of a removed node stays open, so that a client that follows the removal sees it
+/// complete.
 const ADMIN_LINGER: Duration = Duration::from_secs(1);
 /// Upper bound of the drain timeout when the node has failed.
 const FAILED_DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -34,9 +36,11 @@ impl Node {
             Ok(()) => info!(node = %file.name, "stopping"),
             Err(why) => error!(node = %file.name, %why, "stopping"),
         }
+
         self.services.probe.data_plane(DataPlane::Draining);
         self.stopping.store(true, Ordering::Relaxed);
         self.services.replica.set_stopping();
+
         if served.is_ok() {
             let drain_start = Instant::now() + file.limits.drain_delay;
             self.keep_accepting().await;
@@ -46,13 +50,16 @@ impl Node {
         } else {
             self.drain_workers(file.limits.drain_timeout.min(FAILED_DRAIN_TIMEOUT)).await;
         }
+
         let leave_state = *self.leave_states.borrow();
-        // A failed replica cannot reach the leader, and the leader ignores a removed node. Their leases count as spent.
+        // A failed replica cannot reach the leader, and the leader ignores a removed node. Their leases count
+        // as spent.
         let may_report = self.fatal.borrow().is_none() && leave_state != LeaveState::Removed;
         if may_report {
             self.return_leases().await;
         }
         handover::save(&self.services, may_report).await;
+
         let removed = match leave_state {
             LeaveState::No => Ok(()),
             LeaveState::Draining | LeaveState::Removed => self.wait_for_removal().await,
@@ -64,14 +71,18 @@ impl Node {
             // The last spans are dropped if the collector does not respond in time.
             let _ = timeout(STEP_TIMEOUT, traces.flush(1)).await;
         }
-        // A replica failure takes precedence: the services that depend on the replica may have failed just before it reported.
+
+        // A replica failure takes precedence: the services that depend on the replica may have failed just
+        // before it reported.
         let failed = self.fatal.borrow().clone().map_or(Ok(()), Err);
         failed.and(served).and(removed)
     }
 
-    /// Keeps accepting connections for `limits.drain_delay`, so that load balancers can notice that the node is not ready.
+    /// Keeps accepting connections for `limits.drain_delay`, so that load balancers can notice that the node
+    /// is not ready.
     ///
-    /// The clients of a cluster's only member have no other node, so it also accepts while long requests finish.
+    /// The clients of a cluster's only member have no other node, so it also accepts while long requests
+    /// finish.
     async fn keep_accepting(&mut self) {
         if self.workers.is_empty() {
             return;
@@ -105,7 +116,10 @@ impl Node {
         self.drain.send_replace(Some(drain_timeout));
         let drained = async { while self.workers.join_next().await.is_some() {} };
         if timeout(drain_timeout + STEP_TIMEOUT, drained).await.is_err() {
-            warn!(node = %self.services.file.name, "worker threads did not finish draining; closing their connections");
+            warn!(
+                node = %self.services.file.name,
+                "worker threads did not finish draining; closing their connections"
+            );
         }
     }
 
@@ -116,7 +130,9 @@ impl Node {
             biased;
             ((), ()) = returned => {}
             () = self.services.replica.majority_stops() => {
-                info!("a majority of the nodes is stopping; leased tokens cannot be returned and count as spent");
+                info!(
+                    "a majority of the nodes is stopping; leased tokens cannot be returned and count as spent"
+                );
             }
             () = async {}, if self.services.freshness.has_no_quorum() => {}
             () = sleep(STEP_TIMEOUT) => warn!("returning the leases timed out; leased tokens count as spent"),
@@ -137,8 +153,9 @@ impl Node {
             }
             () = sleep(REMOVAL_TIMEOUT) => {
                 return Err(Fatal::Internal(format!(
-                    "not removed from the cluster within {REMOVAL_TIMEOUT:?}. Check that a majority of the other nodes is \
-                     running, and restart this node: it remains a member until the removal completes"
+                    "not removed from the cluster within {REMOVAL_TIMEOUT:?}. Check that a majority of the \
+                     other nodes is running, and restart this node: it remains a member until the removal \
+                     completes"
                 )));
             }
         }

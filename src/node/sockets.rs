@@ -65,7 +65,7 @@ impl Certificates {
             let files = https.map(|https| CertificateStore::read(world, https)).transpose();
             files.map_err(|error| Fatal::Setup(format!("{setting}: {error}")))
         };
-        let service = file.quota_service.as_ref().and_then(QuotaServiceFile::https);
+
         let tokens = ServiceTokens::read(world, file);
         let clients = read("https.certificates", file.https.as_ref())?;
         let mut mutual_tls = BTreeMap::new();
@@ -73,19 +73,16 @@ impl Certificates {
             let store = read(&format!("listeners.{name}"), Some(&https))?;
             mutual_tls.extend(store.map(|store| (name.clone(), store)));
         }
-        Ok(Self {
-            clients,
-            mutual_tls,
-            admin: read("admin.https", file.admin_https.as_ref())?,
-            controller: read(
-                "admin.controller",
-                file.admin_controller.as_ref().map(ControllerFile::https).as_ref(),
-            )?,
-            quota_service: read("quota_service.tls", service.as_ref())?,
-            service_tokens: tokens
-                .map_err(|error| Fatal::Setup(format!("quota_service.tokens: {error}")))?
-                .into(),
-        })
+
+        let admin = read("admin.https", file.admin_https.as_ref())?;
+        let controller_https = file.admin_controller.as_ref().map(ControllerFile::https);
+        let controller = read("admin.controller", controller_https.as_ref())?;
+
+        let service_https = file.quota_service.as_ref().and_then(QuotaServiceFile::https);
+        let quota_service = read("quota_service.tls", service_https.as_ref())?;
+        let tokens = tokens.map_err(|error| Fatal::Setup(format!("quota_service.tokens: {error}")))?;
+
+        Ok(Self { clients, mutual_tls, admin, controller, quota_service, service_tokens: tokens.into() })
     }
 
     /// Only the client listeners serve the certificates that the cluster stores.
@@ -104,14 +101,15 @@ impl Certificates {
     }
 }
 
-/// The client ports and the port of the quota service: reserved at startup, and opened when the node is ready.
+/// The client ports and the port of the quota service: reserved at startup, and opened when the node is
+/// ready.
 pub struct ClientPorts(Vec<Port>);
 
 struct Port {
     /// The key in the node configuration.
     setting: String,
     reserved: Reserved,
-    entrance: PortSettings,
+    port_settings: PortSettings,
 }
 
 impl ClientPorts {
@@ -123,35 +121,40 @@ impl ClientPorts {
         stopping: &Arc<AtomicBool>,
     ) -> Result<Self, Fatal> {
         let limits = &file.limits;
-        let tls = |files: &CertificateStore| {
+        let acceptor = |files: &CertificateStore| {
             files.acceptor(limits.tls_handshakes_max, limits.tls_handshake_timeout)
         };
         let proxies = Arc::new(Proxies::new(&file.http));
         let plain = PortSettings { proxies, stopping: stopping.clone(), ..PortSettings::default() };
-        let secure = PortSettings { tls: certificates.clients.as_ref().map(tls), ..plain.clone() };
+        let secure = PortSettings { tls: certificates.clients.as_ref().map(acceptor), ..plain.clone() };
         let service = PortSettings {
-            tls: certificates.quota_service.as_ref().map(tls),
+            tls: certificates.quota_service.as_ref().map(acceptor),
             quota_service: Some(Arc::clone(&certificates.service_tokens)),
             ..plain.clone()
         };
+
         let named = file.listeners.iter().map(|(name, listener)| {
-            let shared = || secure.tls.clone().filter(|_| listener.tls);
-            let tls = certificates.mutual_tls.get(name).map(tls).or_else(shared);
-            let entrance = PortSettings { name: Some(name.clone()), tls, ..plain.clone() };
-            (format!("listeners.{name}"), Some(listener.listen), entrance)
+            let tls = match certificates.mutual_tls.get(name) {
+                Some(files) => Some(acceptor(files)),
+                None if listener.tls => secure.tls.clone(),
+                None => None,
+            };
+            let port_settings = PortSettings { name: Some(name.clone()), tls, ..plain.clone() };
+            (format!("listeners.{name}"), Some(listener.listen), port_settings)
         });
         let built_in = [
             ("http".to_owned(), file.http.listen, plain.clone()),
             ("https".to_owned(), file.https.as_ref().map(|https| https.listen), secure.clone()),
             ("quota_service".to_owned(), file.quota_service.as_ref().map(|service| service.listen), service),
         ];
+
         let mut ports = Vec::new();
-        for (section, address, entrance) in built_in.into_iter().chain(named) {
-            let setting = format!("{section}.listen");
+        for (section, address, port_settings) in built_in.into_iter().chain(named) {
             let Some(address) = address else { continue };
+            let setting = format!("{section}.listen");
             let reserved =
                 world.net.reserve(address).map_err(|error| Fatal::listen(&setting, address, &error))?;
-            ports.push(Port { setting, reserved, entrance });
+            ports.push(Port { setting, reserved, port_settings });
         }
         Ok(Self(ports))
     }
@@ -170,7 +173,7 @@ impl ClientPorts {
                 .net
                 .bind(address, share)
                 .map_err(|error| Fatal::listen(&port.setting, address, &error))?;
-            Ok(ListenSocket::new(socket, port.entrance.clone()))
+            Ok(ListenSocket::new(socket, port.port_settings.clone()))
         };
         (0..workers).map(|_| self.0.iter().map(open).collect()).collect()
     }

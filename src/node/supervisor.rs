@@ -1,4 +1,5 @@
-//! The root supervisor of a node's control plane. It restarts a failed child without touching the others (one-for-one).
+//! The root supervisor of a node's control plane. It restarts a failed child without touching the others
+//! (one-for-one).
 //!
 //! Each child has its own restart budget. When that is exhausted, the supervisor fails and the node exits.
 

@@ -1,6 +1,8 @@
-//! One data-plane thread: the supervisor of its listeners, with the thread's upstream connection pool and metrics recorder.
+//! One data-plane thread: the supervisor of its listeners, with the thread's upstream connection pool and
+//! metrics recorder.
 //!
-//! The ports of the node file share one listener actor. Each listener of the gateway configuration has its own, so that it can drain alone.
+//! The ports of the node file share one listener actor. Each listener of the gateway configuration has its
+//! own, so that it can drain alone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,8 +52,8 @@ pub enum WorkerError {
     Exited,
 }
 
-/// Starts worker `number` on a thread of its own. When `drain` yields the drain timeout, the worker finishes its connections
-/// and exits.
+/// Starts worker `number` on a thread of its own. When `drain` yields the drain timeout, the worker finishes
+/// its connections and exits.
 pub fn spawn(
     services: &Services,
     number: usize,
@@ -104,11 +106,17 @@ async fn run(
         tokio::select! {
             biased;
             // An error means that the node has stopped: drain without waiting.
-            drain = drain.wait_for(Option::is_some) => break drain.ok().and_then(|timeout| *timeout).unwrap_or_default(),
+            drain = drain.wait_for(Option::is_some) => {
+                break drain.ok().and_then(|timeout| *timeout).unwrap_or_default();
+            }
             error = &mut failure => return Err(error.unwrap_or(WorkerError::Exited)),
-            Some(Err(error)) = pacing.join_next() => return Err(WorkerError::Panicked { message: error.to_string() }),
+            Some(Err(error)) = pacing.join_next() => {
+                return Err(WorkerError::Panicked { message: error.to_string() });
+            }
             // If the supervisor has exited, `failure` reports it.
-            Ok(()) = configured.changed() => drop(supervisor.cast(Msg::Configure(configured.borrow_and_update().clone()))),
+            Ok(()) = configured.changed() => {
+                drop(supervisor.cast(Msg::Configure(configured.borrow_and_update().clone())));
+            }
         }
     };
     // From now on, the node opens no listener.
@@ -123,16 +131,18 @@ async fn run(
 fn gateway(services: Services, recorder: Arc<Recorder>, pacer: Arc<Pacer>) -> Gateway {
     let world = &services.worker_world;
     let file = &services.file;
+
     let pool =
         Pool::new(services.descriptors.for_upstreams(world), file.folder.clone(), services.endpoints.clone());
     pool.present_stored(StoredKeys::new(services.replica.views()));
     let workers = worker_count(world, file);
     let large_buffers_max = large_buffers::permits_per_worker(file.memory, workers);
     pool.allow_large_reads(large_buffers_max);
+
     let records_max = file.limits.records_max as usize / usize::from(workers);
     let recent = services.telemetry.recent(world, records_max, telemetry::settings::NodeSettings::of(file));
     let tenants = Arc::new(TenantCache::new(services.replica.views()));
-    let around = telemetry::observers(
+    let observers = telemetry::observers(
         world,
         &recorder,
         Some(recent),
@@ -140,10 +150,12 @@ fn gateway(services: Services, recorder: Arc<Recorder>, pacer: Arc<Pacer>) -> Ga
         tenants.clone(),
         services.traces.clone(),
     );
+
     let mirrors = Mirrors::new(file.limits.mirrors_max, pool.clone(), recorder.clone());
     let forward_auth = CachingForwardAuth::new(pool.clone());
     let detached = Arc::<DetachedRequests>::default();
     services.capacity.register(&pool, &mirrors, &forward_auth, detached.permits());
+
     Gateway {
         limits: file.limits.clone(),
         stamp_admissions: file.stamp_admissions,
@@ -173,7 +185,7 @@ fn gateway(services: Services, recorder: Arc<Recorder>, pacer: Arc<Pacer>) -> Ga
         detached,
         pool,
         stale_cache: services.stale_cache,
-        observers: around,
+        observers,
         recorder,
         ids: RequestIds::new(world),
     }
