@@ -1,9 +1,9 @@
 //! The Prometheus metrics registry behind `GET /metrics`.
 //!
 //! Nothing on the request path writes to the registry. Each worker thread counts in its own
-//! [`Recorder`](telemetry::Recorder), and other components keep their own state. A scrape reads a snapshot of each, and
-//! `prometheus-client` encodes the result. The registry is per scrape and not global, so that the simulator can run many nodes in
-//! one process.
+//! [`Recorder`](telemetry::Recorder), and other components keep their own state. A scrape reads a snapshot of
+//! each, and `prometheus-client` encodes the result. The registry is per scrape and not global, so that the
+//! simulator can run many nodes in one process.
 //!
 //! To add a metric, declare it in `catalog.rs` and set it in the file for its source.
 
@@ -81,12 +81,14 @@ pub struct ErrorBudget {
 pub fn render(sources: &Sources<'_>) -> String {
     let clock = &sources.world.clock;
     let mut scrape = Scrape::default();
+
     let tally = sources.telemetry.tally();
     traffic::collect(&mut scrape, &tally);
     workers::collect(&mut scrape, &sources.telemetry.worker_loads());
     models::collect(&mut scrape, &tally.model_calls);
     operations::collect(&mut scrape, sources.telemetry, sources.names_tenants);
     replication::collect(&mut scrape, sources);
+
     let configuration = sources.replica.view().configuration.clone().unwrap_or_default();
     quotas::collect(
         &mut scrape,
@@ -96,26 +98,27 @@ pub fn render(sources: &Sources<'_>) -> String {
     );
     usage::collect(&mut scrape, &sources.period_totals, sources.billing_delays);
     tenants::collect(&mut scrape, &sources.telemetry.recent_window(clock.wall()), sources.names_tenants);
+
     endpoints::collect(&mut scrape, sources.upstreams, clock.boot());
     capacity::collect(&mut scrape, &sources.capacities);
     let budgets = scrape.family(&catalog::SLO_ERROR_BUDGET);
     for budget in &sources.error_budgets {
         budgets.add(&[budget.route.as_str(), budget.objective], budget.allowed);
     }
+
     let certificates = scrape.family(&catalog::LISTENER_CERTIFICATE_EXPIRES);
     for ListenerCertificate { listener, file, expires_in_s } in &sources.listener_certificates {
         certificates.add(&[listener.as_str(), file.as_str()], *expires_in_s);
     }
-    certificates::collect(
-        &mut scrape,
-        &CertificateReport::of(&sources.replica.view(), clock.wall()),
-        clock.wall(),
-    );
+    let report = CertificateReport::of(&sources.replica.view(), clock.wall());
+    certificates::collect(&mut scrape, &report, clock.wall());
+
     scrape.set(&catalog::ALERTS_DROPPED, sources.alerts_dropped);
     let webhooks = scrape.family(&catalog::USAGE_WEBHOOKS);
     for (outcome, count) in ["delivered", "dropped", "failed"].into_iter().zip(sources.usage_webhooks) {
         webhooks.add(&[outcome], count);
     }
+
     machine::collect(&mut scrape, &sources.machine);
     process::collect(&mut scrape, &gateway_io::os::process::usage());
     scrape.encode()

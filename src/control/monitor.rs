@@ -1,8 +1,8 @@
 //! Cluster monitoring: health checks, alert rules, notification, the event timeline, SLOs and capacity.
 //!
-//! Monitoring needs no external system and no replicated state. Each node reports on itself, and any node builds the cluster-wide
-//! picture by querying its peers (`fan_out.rs`). Every node evaluates the alert rules and keeps a timeline; only the leader sends
-//! notifications ([`Evaluator`]).
+//! Monitoring needs no external system and no replicated state. Each node reports on itself, and any node
+//! builds the cluster-wide picture by querying its peers (`fan_out.rs`). Every node evaluates the alert rules
+//! and keeps a timeline; only the leader sends notifications ([`Evaluator`]).
 
 mod alert_rules;
 mod billing_backlog;
@@ -149,18 +149,19 @@ impl Monitor {
     pub fn render_metrics(&self, names_tenants: bool) -> String {
         let node = &self.node;
         let view = node.replica.view();
+
         let capacities = self.capacities().map(|(resource, usage)| metrics::Capacity {
             resource: resource.name,
             rejects_when_full: !resource.evicts(),
             usage,
         });
-        let error_budgets = view.configuration.iter().flat_map(|config| slo::error_budgets(config)).map(
-            |(route, index, allowed)| metrics::ErrorBudget {
-                route: route.name.clone(),
-                objective: NAMES[index],
-                allowed,
-            },
-        );
+        let error_budgets = view.configuration.iter().flat_map(|config| slo::error_budgets(config));
+        let error_budgets = error_budgets.map(|(route, index, allowed)| metrics::ErrorBudget {
+            route: route.name.clone(),
+            objective: NAMES[index],
+            allowed,
+        });
+
         metrics::render(&metrics::Sources {
             world: &node.world,
             replica: &node.replica,

@@ -1,4 +1,5 @@
-//! The name, type, labels and meaning of every metric. `docs/reference/metrics.md` is generated from this catalog.
+//! The name, type, labels and meaning of every metric. `docs/reference/metrics.md` is generated from this
+//! catalog.
 //!
 //! Names and labels are released: scrapers, dashboards and alert rules depend on them.
 
@@ -13,8 +14,8 @@ pub(super) struct Metric {
     pub(super) help: &'static str,
 }
 
-/// Declares a constant for each metric, and `SECTIONS` for the reference page. The optional second string of an entry is
-/// Markdown that appears only on that page.
+/// Declares a constant for each metric, and `SECTIONS` for the reference page. The optional second string of
+/// an entry is Markdown that appears only on that page.
 macro_rules! catalog {
     ($($title:literal {
         $($constant:ident: $kind:ident $name:literal $labels:tt $help:literal $($notes:literal)?;)*
@@ -40,12 +41,14 @@ catalog! {
             "Responses by route, status class and rejection reason."
             "`class` is `1xx` to `5xx`. `refusal` is the problem type if the gateway rejected the \
             request, otherwise empty. `route` is empty if no route matched.";
-        REQUEST_DURATION: Histogram "http_server_request_duration_seconds" ["http_request_method", "http_response_status_code", "http_route", "error_type"]
+        REQUEST_DURATION: Histogram "http_server_request_duration_seconds"
+            ["http_request_method", "http_response_status_code", "http_route", "error_type"]
             "Time from the request headers to the response headers."
-            "Named after the OpenTelemetry convention. `error_type` is the problem type, the reason why \
-            the response was cut short (`upstream-cut`, `client-left`, `revoked`, `slot-expired`), or a 5xx status. Each \
-            worker thread tracks 1,000 label sets. Further ones are counted with an empty route, the \
-            method `_OTHER` and the status rounded down to a multiple of 100. Buckets: 1 ms to 10 s.";
+            "Named after the OpenTelemetry convention. `error_type` is the problem type, the reason why the \
+             response was cut short (`upstream-cut`, `client-left`, `revoked`, `slot-expired`), or a 5xx \
+             status. Each worker thread tracks 1,000 label sets. Further ones are counted with an empty \
+             route, the method `_OTHER` and the status rounded down to a multiple of 100. Buckets: 1 ms to \
+             10 s.";
         UPSTREAM_DURATION: Histogram "quorumgate_upstream_duration_seconds" []
             "Time from forwarding a request until the upstream's response headers arrive or the gateway \
             gives up."
@@ -67,7 +70,8 @@ catalog! {
     "Connections" {
         WORKER_LAG: Gauge "quorumgate_worker_lag_seconds" ["worker"]
             "How long work that is ready waits for a worker thread."
-            "The duration of a turn of its event loop, or the wait of its oldest HTTP/2 stream. A peak is kept for one second.";
+            "The duration of a turn of its event loop, or the wait of its oldest HTTP/2 stream. A peak is \
+             kept for one second.";
         WORKER_OVERLOADED: Gauge "quorumgate_worker_overloaded" ["worker"]
             "1 if a worker thread has been behind its work for 10 s, otherwise 0.";
         CONNECTIONS: Gauge "quorumgate_connections" []
@@ -114,7 +118,8 @@ catalog! {
         QUOTA_LOCAL_SHARE: Counter "quorumgate_quota_local_share_total" ["quota"]
             "Requests admitted from this node's local share while no leader was reachable.";
         QUOTA_WAITS: Counter "quorumgate_quota_waits_total" ["quota"]
-            "Requests that waited for the cluster before this node could decide on them, for quotas of all kinds."
+            "Requests that waited for the cluster before this node could decide on them, for quotas of all \
+             kinds."
             "A request counts once for each quota that it lacked, whether or not it was admitted.";
         QUOTA_WAIT_DURATION: Histogram "quorumgate_quota_wait_seconds" ["quota"]
             "Time that requests waited for the cluster."
@@ -140,9 +145,11 @@ catalog! {
     "Calendar quotas and concurrency limits" {
         QUOTA_SETTLED: Counter "quorumgate_quota_settled_total" ["quota", "unit", "part"]
             "Amounts that this node has settled in a calendar quota."
-            "`part` is `billed` or `lost`. What a crash loses appears only in `quorumgate_quota_period_amount`.";
+            "`part` is `billed` or `lost`. What a crash loses appears only in \
+             `quorumgate_quota_period_amount`.";
         QUOTA_PERIOD_WAIVED: Gauge "quorumgate_quota_period_waived" ["quota", "unit"]
-            "Lost reservations of the current periods that do not count against their limits, in the whole cluster."
+            "Lost reservations of the current periods that do not count against their limits, in the whole \
+             cluster."
             "An upstream or a node failed during these requests. The upstream may still charge for them.";
         QUOTA_COST_ERRORS: Counter "quorumgate_quota_cost_errors_total" ["quota", "reason"]
             "Requests whose cost the upstream did not report. Their reservations are lost."
@@ -166,20 +173,26 @@ catalog! {
     }
 
     "Language models" {
-        MODEL_TOKENS: Histogram "gen_ai_client_token_usage" ["route", "gen_ai_operation_name", "gen_ai_provider_name", "gen_ai_request_model", "gen_ai_token_type"]
+        MODEL_TOKENS: Histogram "gen_ai_client_token_usage"
+            ["route", "gen_ai_operation_name", "gen_ai_provider_name", "gen_ai_request_model",
+             "gen_ai_token_type"]
             "Tokens per metered request, as the provider reported them."
             "Named after the OpenTelemetry convention. `gen_ai_token_type` is `input`, which includes cached \
             tokens, or `output`. Each worker thread tracks 200 pairs of route and model. Further ones are \
             counted with both labels empty.";
-        MODEL_DURATION: Histogram "gen_ai_client_operation_duration_seconds" ["route", "gen_ai_operation_name", "gen_ai_provider_name", "gen_ai_request_model", "error_type"]
+        MODEL_DURATION: Histogram "gen_ai_client_operation_duration_seconds"
+            ["route", "gen_ai_operation_name", "gen_ai_provider_name", "gen_ai_request_model", "error_type"]
             "Time from the admission of a metered request to the end of its response."
             "Named after the OpenTelemetry convention. `error_type` is the problem type, the reason why \
             the response was cut short, `4xx`, `5xx` or `usage-missing`. Buckets: 10 ms to 82 s.";
-        MODEL_CACHED_TOKENS: Counter "quorumgate_model_cached_tokens_total" ["route", "gen_ai_operation_name", "gen_ai_provider_name", "gen_ai_request_model"]
+        MODEL_CACHED_TOKENS: Counter "quorumgate_model_cached_tokens_total"
+            ["route", "gen_ai_operation_name", "gen_ai_provider_name", "gen_ai_request_model"]
             "Input tokens that the provider read from its prompt cache.";
-        MODEL_UNPRICED_TOOL_CALLS: Counter "quorumgate_model_unpriced_tool_calls_total" ["route", "gen_ai_operation_name", "gen_ai_provider_name", "gen_ai_request_model", "tool"]
+        MODEL_UNPRICED_TOOL_CALLS: Counter "quorumgate_model_unpriced_tool_calls_total"
+            ["route", "gen_ai_operation_name", "gen_ai_provider_name", "gen_ai_request_model", "tool"]
             "Calls of a provider's tool that were not billed, because the model has no price for it.";
-        MODEL_COST: Counter "quorumgate_model_cost_total" ["route", "gen_ai_operation_name", "gen_ai_provider_name", "gen_ai_request_model"]
+        MODEL_COST: Counter "quorumgate_model_cost_total"
+            ["route", "gen_ai_operation_name", "gen_ai_provider_name", "gen_ai_request_model"]
             "Cost of the reported tokens, in the currency of the model's prices."
             "For billing, use `quorumgate usage`, which is exact.";
     }
@@ -188,11 +201,14 @@ catalog! {
         OPERATION_REQUESTS: Counter "quorumgate_operation_requests_total" ["contract", "operation", "class"]
             "Requests that reached validation, by `operationId` and status class."
             "`operation` is empty for a request that matches none.";
-        CONTRACT_VIOLATIONS: Counter "quorumgate_contract_violations_total" ["contract", "operation", "reason", "mode"]
+        CONTRACT_VIOLATIONS: Counter "quorumgate_contract_violations_total"
+            ["contract", "operation", "reason", "mode"]
             "Requests that violate their contract, by problem type."
             "Those with the mode `report` were forwarded.";
-        TENANT_CONTRACT_VIOLATIONS: Gauge "quorumgate_tenant_contract_violations" ["contract", "operation", "tenant"]
-            "Contract violations since the node started, for the 100 pairs of operation and tenant with the most."
+        TENANT_CONTRACT_VIOLATIONS: Gauge "quorumgate_tenant_contract_violations"
+            ["contract", "operation", "tenant"]
+            "Contract violations since the node started, for the 100 pairs of operation and tenant with the \
+             most."
             "The health listener exports it only if `health.tenant_metrics` is set.";
     }
 
@@ -242,7 +258,8 @@ catalog! {
             "Entries in this node's Raft log.";
         LOG_WRITE_DURATION: Histogram "quorumgate_log_write_duration_seconds" []
             "Time to write a batch to this node's Raft log, including fsync."
-            "A request that needs a new lease waits for a write on a majority of the voters. Buckets: 1 ms to 10 s.";
+            "A request that needs a new lease waits for a write on a majority of the voters. Buckets: 1 ms \
+             to 10 s.";
         LOG_WRITE_PENDING: Gauge "quorumgate_log_write_pending_seconds" []
             "How long the Raft log write in progress has taken, or 0."
             "It keeps rising while an fsync hangs.";
@@ -275,7 +292,8 @@ catalog! {
             "ACME hosts without a certificate.";
         ACME_HOSTS_FAILING: Gauge "quorumgate_acme_hosts_failing" []
             "ACME hosts whose last order or renewal failed.";
-        LISTENER_CERTIFICATE_EXPIRES: Gauge "quorumgate_listener_certificate_expires_seconds" ["listener", "certificate"]
+        LISTENER_CERTIFICATE_EXPIRES: Gauge "quorumgate_listener_certificate_expires_seconds"
+            ["listener", "certificate"]
             "Time until a certificate of a TLS listener expires, or 0 if it has expired."
             "`listener` is `https`, `admin` or `quota-service`, and `certificate` is the file.";
         PEER_REJECTIONS: Counter "quorumgate_peer_refusals_total" ["reason"]
@@ -291,7 +309,8 @@ catalog! {
         SERVING_REVISION: Gauge "quorumgate_serving_revision" []
             "Configuration revision that this node serves, or 0 if there is none yet.";
         CONFIG_DRIFT: Gauge "quorumgate_configuration_drift" []
-            "1 if the active revision differs from the files that `apply --report-drift` watches, such as the Helm chart's ConfigMap.";
+            "1 if the active revision differs from the files that `apply --report-drift` watches, such as \
+             the Helm chart's ConfigMap.";
         CONFIG_INCOMPLETE: Gauge "quorumgate_configuration_incomplete" []
             "1 if this node cannot use part of the gateway configuration. Its status gives the reason.";
     }
@@ -318,7 +337,8 @@ catalog! {
             within a day.";
         USAGE_WEBHOOKS: Counter "quorumgate_usage_webhooks_total" ["outcome"]
             "Attempts by this node to deliver a usage webhook."
-            "`outcome` is `delivered`, `dropped` (the receiver rejected the content) or `failed` (it is retried).";
+            "`outcome` is `delivered`, `dropped` (the receiver rejected the content) or `failed` (it is \
+             retried).";
         USAGE_WEBHOOKS_PENDING: Gauge "quorumgate_usage_webhooks_pending" []
             "Usage webhooks that are due and not delivered, in the whole cluster."
             "Updated at least once per minute.";

@@ -15,6 +15,7 @@ pub(super) fn collect(scrape: &mut Scrape, calls: &ModelCalls) {
             );
         }
     }
+
     let durations = scrape.family(&catalog::MODEL_DURATION);
     for (labels, stats) in &calls.0 {
         for (error, counts) in &stats.durations_ms {
@@ -24,16 +25,19 @@ pub(super) fn collect(scrape: &mut Scrape, calls: &ModelCalls) {
             );
         }
     }
+
     let cached = scrape.family(&catalog::MODEL_CACHED_TOKENS);
     for (labels, stats) in &calls.0 {
         cached.add(&values(labels), stats.cached_tokens);
     }
+
     let unpriced = scrape.family(&catalog::MODEL_UNPRICED_TOOL_CALLS);
     for (labels, stats) in &calls.0 {
         for (tool, calls) in &stats.unpriced_tools {
             unpriced.add(&[&values(labels)[..], &[*tool]].concat(), calls.count);
         }
     }
+
     let cost = scrape.family(&catalog::MODEL_COST);
     for (labels, stats) in &calls.0 {
         cost.add(&values(labels), stats.cost_billionths as f64 / 1e9);

@@ -17,13 +17,14 @@ pub(super) fn collect(scrape: &mut Scrape, telemetry: &Telemetry, names_tenants:
         let all = counts.by_operation.iter();
         all.map(|((contract, id), stats)| (contract.as_str(), id.as_deref().unwrap_or_default(), stats))
     };
+
     let requests = scrape.family(&catalog::OPERATION_REQUESTS);
     for (contract, id, stats) in all() {
-        stats
-            .classes
-            .iter()
-            .for_each(|(class, count)| requests.add(&[contract, id, &format!("{class}xx")], *count));
+        for (class, count) in &stats.classes {
+            requests.add(&[contract, id, &format!("{class}xx")], *count);
+        }
     }
+
     let violations = scrape.family(&catalog::CONTRACT_VIOLATIONS);
     let mut by_tenant = Vec::new();
     for (contract, id, stats) in all() {
@@ -31,13 +32,14 @@ pub(super) fn collect(scrape: &mut Scrape, telemetry: &Telemetry, names_tenants:
             violations.add(&[contract, id, reason, if *is_enforced { "enforce" } else { "report" }], *count);
         }
         for (tenant, calls) in &stats.callers {
-            by_tenant.push((
-                Reverse(calls.violations),
-                [contract, id, tenant.as_ref().map_or("", TenantId::as_str)],
-            ));
+            let tenant = tenant.as_ref().map_or("", TenantId::as_str);
+            by_tenant.push((Reverse(calls.violations), [contract, id, tenant]));
         }
     }
+
     by_tenant.sort_unstable();
     let tenants = scrape.family(&catalog::TENANT_CONTRACT_VIOLATIONS);
-    by_tenant.iter().take(TENANT_SERIES_MAX).for_each(|(Reverse(count), labels)| tenants.add(labels, *count));
+    for (Reverse(count), labels) in by_tenant.iter().take(TENANT_SERIES_MAX) {
+        tenants.add(labels, *count);
+    }
 }

@@ -90,7 +90,8 @@ fn add_decisions(scrape: &mut Scrape, quotas: &[QuotaDecisions]) {
 }
 
 fn add_waits(scrape: &mut Scrape, buckets: &Stats, accounts: &AccountStats) {
-    // A quota that has changed from a rate limit to another kind is in both, and its accounts replace its buckets.
+    // A quota that has changed from a rate limit to another kind is in both, and its accounts replace its
+    // buckets.
     let mut quotas: BTreeMap<_, _> = buckets.quotas.iter().map(|(name, quota)| (name, quota.waits)).collect();
     for name in accounts.quotas.keys() {
         quotas.insert(name, accounts.waits.get(name).copied().unwrap_or_default());

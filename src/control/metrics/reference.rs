@@ -11,10 +11,13 @@ use super::catalog::SECTIONS;
 const INTRODUCTION: &str = "\
 # Metrics
 
-<!-- Generated from src/control/metrics/catalog.rs. To update: WRITE_SCHEMAS=1 cargo test -p quorumgate-control metrics::reference -->
+<!-- Generated from src/control/metrics/catalog.rs. \
+To update: WRITE_SCHEMAS=1 cargo test -p quorumgate-control metrics::reference -->
 
-Every node exports Prometheus metrics (text format 0.0.4) at `GET /metrics` on the admin API, and on the health listener if
-`health.metrics` is set. Counters start at zero when the process starts. The series of a removed route disappear
+Every node exports Prometheus metrics (text format 0.0.4) at `GET /metrics` on the admin API, \
+and on the health listener if
+`health.metrics` is set. Counters start at zero when the process starts. \
+The series of a removed route disappear
 after 5 to 10 minutes. Values describe the scraped node, so scrape every
 node. See [monitoring](../operate/monitoring.md) for alert rules and a Grafana dashboard.
 ";

@@ -87,8 +87,8 @@ impl Scrape {
         registry.register_collector(Box::new(self));
         let mut text = String::new();
         prometheus_text::encode(&mut text, &registry).expect("writing to a String cannot fail");
-        // The encoder writes bounds below 0.0001 with an exponent. To Prometheus 2 that is a different series from the released
-        // one. The pattern cannot match inside a label value, where quotes are escaped.
+        // The encoder writes bounds below 0.0001 with an exponent. To Prometheus 2 that is a different series
+        // from the released one. The pattern cannot match inside a label value, where quotes are escaped.
         text.replace(r#"{le="5e-05"}"#, r#"{le="0.00005"}"#)
     }
 }

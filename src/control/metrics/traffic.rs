@@ -25,15 +25,18 @@ pub(super) fn collect(scrape: &mut Scrape, tally: &Tally) {
 fn requests(scrape: &mut Scrape, tally: &Tally) {
     scrape.set(&catalog::REQUESTS_RECEIVED, tally.received);
     scrape.set(&catalog::REQUESTS_ADMITTED, tally.admitted);
+
     let responses = scrape.family(&catalog::RESPONSES);
     for ((route, class, rejection), count) in &tally.classes {
         let route = route.as_ref().map_or("", |route| route.as_str());
         responses.add(&[route, &format!("{class}xx"), rejection.unwrap_or("")], *count);
     }
+
     let cost_errors = scrape.family(&catalog::QUOTA_COST_ERRORS);
     for ((quota, reason), count) in &tally.cost_errors {
         cost_errors.add(&[quota.as_str(), reason], *count);
     }
+
     let split = scrape.family(&catalog::SPLIT_RESPONSES);
     for (route, branches) in &tally.branches {
         for (upstream, counts) in branches {
@@ -42,10 +45,12 @@ fn requests(scrape: &mut Scrape, tally: &Tally) {
             }
         }
     }
+
     let versions = scrape.family(&catalog::VERSION_REQUESTS);
     for ((route, version), callers) in &tally.callers {
         versions.add(&[route.as_str(), version.as_str()], callers.total());
     }
+
     let mirrored = scrape.family(&catalog::MIRRORED_REQUESTS);
     for (route, outcomes) in &tally.mirrors {
         for (outcome, count) in outcomes {
@@ -152,6 +157,7 @@ mod tests {
     fn splits_mirrors_tunnels_and_failed_connections_are_exported() {
         let route = RouteName::parse("v1").expect("a name");
         let blue = config::ids::UpstreamName::parse("blue").expect("a name");
+
         let text = render(&Tally {
             branches: [(route.clone(), [(blue, [0, 0, 2, 0, 0, 0])].into())].into(),
             mirrors: [(route, [("answered", 3)].into())].into(),
@@ -162,6 +168,7 @@ mod tests {
             tunnel_down_bytes: 9,
             ..Telemetry::new().tally()
         });
+
         for line in [
             r#"quorumgate_split_requests_answered_total{route="v1",upstream="blue",class="2xx"} 2"#,
             r#"quorumgate_mirrored_requests_total{route="v1",outcome="answered"} 3"#,
@@ -171,11 +178,7 @@ mod tests {
             r#"quorumgate_tunnel_bytes_total{from="client"} 8"#,
             r#"quorumgate_tunnel_bytes_total{from="upstream"} 9"#,
         ] {
-            assert!(
-                text.lines().any(|exported| exported == line),
-                "{line} is missing in
-{text}"
-            );
+            assert!(text.lines().any(|exported| exported == line), "{line} is missing in\n{text}");
         }
     }
 
@@ -201,16 +204,21 @@ mod tests {
             recorder.received();
             recorder.responded(&answer(&orders, 429, Some("over-quota")));
         }
+
         // when they are read
         let summary = telemetry.summary();
+
         // then the sums are reported
         assert_eq!((summary.received, summary.answered_2xx, summary.answered_4xx), (4, 2, 2));
         assert_eq!((summary.admitted, summary.refused_over_quota, summary.connections), (2, 2, 2));
         let text = render(&telemetry.tally());
         for line in [
-            "http_server_request_duration_seconds_bucket{http_request_method=\"GET\",http_response_status_code=\"200\",http_route=\"orders\",error_type=\"\",le=\"0.005\"} 2",
-            "http_server_request_duration_seconds_count{http_request_method=\"GET\",http_response_status_code=\"429\",http_route=\"orders\",error_type=\"over-quota\"} 2",
-            "http_server_request_duration_seconds_sum{http_request_method=\"GET\",http_response_status_code=\"200\",http_route=\"orders\",error_type=\"\"} 0.00608",
+            "http_server_request_duration_seconds_bucket{http_request_method=\"GET\",\
+             http_response_status_code=\"200\",http_route=\"orders\",error_type=\"\",le=\"0.005\"} 2",
+            "http_server_request_duration_seconds_count{http_request_method=\"GET\",\
+             http_response_status_code=\"429\",http_route=\"orders\",error_type=\"over-quota\"} 2",
+            "http_server_request_duration_seconds_sum{http_request_method=\"GET\",\
+             http_response_status_code=\"200\",http_route=\"orders\",error_type=\"\"} 0.00608",
             "quorumgate_split_requests_answered_total{route=\"split\",upstream=\"green\",class=\"5xx\"} 2",
             "quorumgate_objective_requests_total{route=\"split\",objective=\"availability\"} 2",
             "quorumgate_objective_missed_total{route=\"split\",objective=\"availability\"} 2",
@@ -235,7 +243,8 @@ mod tests {
         }
         let tally = telemetry.tally();
         let text = render(&telemetry.tally());
-        let rest = "http_server_request_duration_seconds_count{http_request_method=\"_OTHER\",http_response_status_code=\"200\",http_route=\"\",error_type=\"\"} 2000";
+        let rest = "http_server_request_duration_seconds_count{http_request_method=\"_OTHER\",\
+            http_response_status_code=\"200\",http_route=\"\",error_type=\"\"} 2000";
         assert!(text.lines().any(|line| line == rest), "{rest} is missing");
         assert_eq!((tally.responses.len(), tally.summary().answered_2xx), (1_001, 3_000));
     }

@@ -1,4 +1,5 @@
-//! The built-in alert rules, as pure functions of a snapshot of the cluster. See `docs/operate/monitoring.md`.
+//! The built-in alert rules, as pure functions of a snapshot of the cluster. See
+//! `docs/operate/monitoring.md`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +22,8 @@ use crate::certificate_report::CertificateReport;
 
 /// The error-rate alert fires above this percentage of 5xx responses.
 const ERROR_PERCENT_MAX: f64 = 1.0;
-/// The error-rate and SLO alerts need this many bad requests, so that a few failures at low traffic do not fire them.
+/// The error-rate and SLO alerts need this many bad requests, so that a few failures at low traffic do not
+/// fire them.
 const BAD_REQUESTS_MIN: u64 = 10;
 /// A tenant alert fires above this many rate-limited requests in the last 5 to 10 minutes.
 const RATE_LIMITED_MAX: u64 = 20;
@@ -30,7 +32,8 @@ const MISSED_FRACTION_MAX: f64 = 0.9;
 /// Endpoints that one alert lists, and rate-limited tenants that get an alert.
 const LISTED_MAX: usize = 4;
 
-/// A multiwindow burn-rate rule, as in Google's SRE Workbook. It fires if both windows burn the error budget at `rate`.
+/// A multiwindow burn-rate rule, as in Google's SRE Workbook. It fires if both windows burn the error budget
+/// at `rate`.
 struct BurnRate {
     severity: Severity,
     rate: f64,
@@ -97,11 +100,13 @@ pub fn evaluate(snapshot: &ClusterSnapshot) -> Vec<Alert> {
     alerts.extend_from_slice(&snapshot.waived_costs);
     alerts.extend(snapshot.certificates.alerts());
     alerts.extend(nodes.iter().flat_map(machine::alerts));
+
     alerts.sort_by_key(|alert| Reverse(alert.severity));
     alerts
 }
 
-/// Groups alerts, which are sorted by severity, by their kind. A tenant at its limit is not a problem of the cluster.
+/// Groups alerts, which are sorted by severity, by their kind. A tenant at its limit is not a problem of the
+/// cluster.
 pub fn problems(alerts: &[Alert]) -> Vec<Problem> {
     let mut problems: Vec<Problem> = Vec::new();
     for alert in alerts.iter().filter(|alert| alert.rule() != Some(AlertRule::TenantQuota)) {
@@ -134,16 +139,22 @@ fn unreachable_nodes(nodes: &[NodeOverview]) -> Vec<Alert> {
     // The leader removes an unreachable non-voter.
     let voters = nodes.iter().filter(|node| !node.non_voter);
     let mut alerts: Vec<Alert> = voters.clone().filter(|node| node.is_unreachable()).map(alert).collect();
+
     let remaining = plural(voters.count() - alerts.len(), "node");
-    if let Some(last) = alerts.last_mut().filter(|_| without_quorum(nodes).is_empty()) {
+    if without_quorum(nodes).is_empty()
+        && let Some(last) = alerts.last_mut()
+    {
         last.details.push(format!("The cluster still has a quorum with {remaining}"));
     }
     alerts
 }
 
-/// Only a leader that a majority has confirmed gives a node a quorum, so one such node proves that the cluster has one.
+/// Only a leader that a majority has confirmed gives a node a quorum, so one such node proves that the
+/// cluster has one.
 fn no_quorum(nodes: &[NodeOverview]) -> Vec<Alert> {
-    const EFFECT: &str = "changes are rejected, and routes with authentication or quotas will soon return 503 unless they fail open";
+    const EFFECT: &str = "changes are rejected, and routes with authentication or quotas will soon return \
+        503 unless they fail open";
+
     let reporters = without_quorum(nodes);
     if reporters.is_empty() || nodes.iter().any(|node| node.state.quorum == Some(true)) {
         let alert = |name: &str| {
@@ -154,6 +165,7 @@ fn no_quorum(nodes: &[NodeOverview]) -> Vec<Alert> {
         };
         return reporters.into_iter().map(alert).collect();
     }
+
     let reporters = reporters.join(", ");
     let voters = nodes.iter().filter(|node| node.voter == Some(true));
     let unreachable = voters.clone().filter(|node| node.is_unreachable()).count();
@@ -166,10 +178,9 @@ fn no_quorum(nodes: &[NodeOverview]) -> Vec<Alert> {
     } else {
         ("The cluster has no quorum".to_owned(), format!("Reported by {reporters}"))
     };
-    vec![
-        Alert::new(AlertRule::NoQuorum, "", Severity::Critical, &format!("{subject}: {EFFECT}"))
-            .with_detail(detail),
-    ]
+
+    let summary = format!("{subject}: {EFFECT}");
+    vec![Alert::new(AlertRule::NoQuorum, "", Severity::Critical, &summary).with_detail(detail)]
 }
 
 fn split_brain(nodes: &[NodeOverview]) -> Option<Alert> {
@@ -251,7 +262,8 @@ fn slo_burn_rate(slo: &SloStatus) -> Option<Alert> {
             None => "failed".to_owned(),
         };
         let summary = format!(
-            "Route {route} is missing its {objective} SLO: {} of requests {symptom} in the last {} (error budget {})",
+            "Route {route} is missing its {objective} SLO: {} of requests {symptom} in the last {} (error \
+             budget {})",
             percent(long.missed_fraction()),
             rule.long_window_name,
             percent(slo.error_budget),
@@ -523,14 +535,15 @@ mod tests {
     #[test]
     fn slo_alert_fires_when_both_windows_burn_the_error_budget() {
         let fast = [[1_000, 50], [6_000, 200], [12_000, 252], [72_000, 252]];
-        let summary = "Route orders is missing its availability SLO: 2.1% of requests failed in the last hour (error budget 0.1%)";
+        let summary = "Route orders is missing its availability SLO: 2.1% of requests failed in the last \
+            hour (error budget 0.1%)";
         let expected = Alert::new(AlertRule::SloBurnRate, "orders/availability", Severity::Critical, summary);
         assert_eq!(expected.key, "objective/orders/availability");
         assert_eq!(slo_alert(0.001, None, fast), Some(expected));
 
         let slow = [[1_000, 9], [6_000, 42], [12_000, 84], [72_000, 480]];
-        let summary = "Route orders is missing its latency SLO: 0.6667% of requests took longer than 300ms in the last 6 hours \
-                       (error budget 0.1%)";
+        let summary = "Route orders is missing its latency SLO: 0.6667% of requests took longer than 300ms \
+            in the last 6 hours (error budget 0.1%)";
         let expected = Alert::new(AlertRule::SloBurnRate, "orders/latency", Severity::Warning, summary);
         assert_eq!(slo_alert(0.001, Some(300), slow), Some(expected));
 

@@ -1,6 +1,8 @@
-//! What keeps usage from reaching the billing system: periods that are over but not final, and undelivered webhooks. Pure.
+//! What keeps usage from reaching the billing system: periods that are over but not final, and undelivered
+//! webhooks. Pure.
 //!
-//! It is sampled on a blocking thread together with the usage, so alert rules and metrics scrapes only read the result.
+//! It is sampled on a blocking thread together with the usage, so alert rules and metrics scrapes only read
+//! the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -86,15 +88,19 @@ impl PendingWebhooks {
 
         if self.expiring > 0 {
             alert.severity = Severity::Critical;
-            alert.details.push(format!("Unannounced final rows that will be deleted: {}. Export them with `quorumgate usage --period all`, or raise \
-                 `keep_periods`", self.expiring));
+            alert.details.push(format!(
+                "Unannounced final rows that will be deleted: {}. Export them with \
+                 `quorumgate usage --period all`, or raise `keep_periods`",
+                self.expiring
+            ));
         }
         Some(alert)
     }
 }
 
 impl BillingBacklog {
-    /// The sample that follows this one. It visits all accounts, but builds rows only for those that are delayed.
+    /// The sample that follows this one. It visits all accounts, but builds rows only for those that are
+    /// delayed.
     pub fn next(&self, view: &View, accounts: &Accounts, now: BootNs) -> Self {
         let minute = accounts.calendar().unwrap_or(0);
         let since = |end: Minute| Some(Duration::from_secs(u64::from(minute.checked_sub(end)?) * 60));

@@ -18,11 +18,13 @@ pub fn recent_jump(accounts: &Accounts) -> Option<CalendarJump> {
 
 pub(super) fn alert(jump: CalendarJump) -> Alert {
     let step = show_duration(Duration::from_millis(jump.to_ms.saturating_sub(jump.from_ms)));
-    Alert::new(AlertRule::CalendarJump, "", Severity::Warning, &format!("The quota calendar jumped ahead by {step}"))
+    let summary = format!("The quota calendar jumped ahead by {step}");
+    Alert::new(AlertRule::CalendarJump, "", Severity::Warning, &summary)
         .with_detail("This is expected if the cluster was down for that long, or was restored from a backup")
         .with_detail(
-            "Otherwise most of the voters' clocks were wrong. Correct them, and run `quorumgate cluster calendar --set-back` \
-             within a day, before the usage of earlier periods expires",
+            "Otherwise most of the voters' clocks were wrong. Correct them, and run \
+             `quorumgate cluster calendar --set-back` within a day, before the usage of earlier periods \
+             expires",
         )
 }
 

@@ -1,4 +1,5 @@
-//! Capacity of the bounded resources that all tenants share, and the alert that fires when one is nearly full.
+//! Capacity of the bounded resources that all tenants share, and the alert that fires when one is nearly
+//! full.
 
 use std::collections::BTreeMap;
 
@@ -136,7 +137,8 @@ const RESOURCES: &[Resource] = &[
     Resource {
         name: "long_lived_connections",
         remedy: Some(
-            "Raise the upstream's `long_lived_max` or the limit on open files, or shorten `stream_idle_timeout`",
+            "Raise the upstream's `long_lived_max` or the limit on open files, or shorten \
+             `stream_idle_timeout`",
         ),
         usage: |node, _| node.upstreams.usage(UpstreamResource::LongLivedConnections),
     },
@@ -153,7 +155,8 @@ const RESOURCES: &[Resource] = &[
     Resource {
         name: "metered_body_bytes",
         remedy: Some(
-            "Lower `body_bytes_max` of meters and contracts, or add a concurrency limit or a quota by address",
+            "Lower `body_bytes_max` of meters and contracts, or add a concurrency limit or a quota by \
+             address",
         ),
         usage: |node, _| node.upstreams.usage(UpstreamResource::BufferedBodies),
     },
@@ -213,34 +216,33 @@ impl Monitor {
 
 /// An alert for each resource, and each share of one, that is nearly full on any node.
 pub(super) fn alerts<'a>(nodes: impl Iterator<Item = &'a BTreeMap<String, ResourceUsage>>) -> Vec<Alert> {
+    // For each subject, the percentage and the alert of the node on which it is fullest.
     let mut fullest = BTreeMap::<String, (u64, Alert)>::new();
     for (name, usage) in nodes.flatten() {
         let resource = RESOURCES.iter().find(|resource| resource.name == name);
         let Some(remedy) = resource.and_then(|resource| resource.remedy) else { continue };
+
         let mut check = |subject: String, description: String, used: u64, limit: u64, when_full: Severity| {
             let percent = (used.saturating_mul(100) / limit.max(1)).min(100);
-            if percent < RESOLVE_PERCENT
-                || fullest.get(&subject).is_some_and(|(highest, _)| *highest >= percent)
-            {
+            let is_fullest = fullest.get(&subject).is_none_or(|(highest, _)| percent > *highest);
+            if percent < RESOLVE_PERCENT || !is_fullest {
                 return;
             }
+
             let severity = if percent == 100 { when_full } else { Severity::Warning };
             let summary = format!("{description} is {percent}% full ({used} of {limit})");
             let alert = Alert::new(AlertRule::Capacity, &subject, severity, &summary).with_detail(remedy);
             fullest.insert(subject, (percent, Alert { is_fading: percent < ALERT_PERCENT, ..alert }));
         };
-        check(
-            name.clone(),
-            format!("The shared resource {name}"),
-            usage.used,
-            usage.limit,
-            Severity::Critical,
-        );
+
+        let description = format!("The shared resource {name}");
+        check(name.clone(), description, usage.used, usage.limit, Severity::Critical);
         if let Some(top) = &usage.top {
             let description = format!("The share of {} in {name}", top.owner);
             check(format!("{name}/share"), description, top.used, top.limit, Severity::Warning);
         }
     }
+
     fullest.into_values().map(|(_, alert)| alert).collect()
 }
 

@@ -56,23 +56,31 @@ pub fn alerts(node: &NodeOverview) -> Vec<Alert> {
         let alert = Alert::new(AlertRule::CertificateExpiry, name, severity, &summary);
         alerts.push(alert.with_detail("Renew it with `quorumgate pki --renew`"));
     }
+
     let mut expiring = BTreeMap::<&str, Vec<&ListenerCertificate>>::new();
-    for certificate in node.state.listener_certificates.iter().filter(|it| it.expires_in_s < REMAINING_S_MIN)
-    {
-        expiring.entry(&certificate.listener).or_default().push(certificate);
+    for certificate in &node.state.listener_certificates {
+        if certificate.expires_in_s < REMAINING_S_MIN {
+            expiring.entry(&certificate.listener).or_default().push(certificate);
+        }
     }
     for (listener, certificates) in expiring {
-        let seconds = certificates.iter().map(|it| it.expires_in_s).min().unwrap_or_default();
-        let severity = if seconds == 0 { Severity::Critical } else { Severity::Warning };
-        let summary = format!("A certificate of the {listener} listener of {name} {}", expiry(seconds));
-        let mut alert =
-            Alert::new(AlertRule::CertificateExpiry, &format!("{name}/{listener}"), severity, &summary);
-        alert
-            .details
-            .extend(certificates.iter().map(|it| format!("{} {}", it.file, expiry(it.expires_in_s))));
-        alerts.push(alert.with_detail("Replace the certificate and its key; the node reloads them"));
+        alerts.push(listener_alert(name, listener, &certificates));
     }
     alerts
+}
+
+/// The alert for the expiring `certificates` of one listener of the node `name`.
+fn listener_alert(name: &str, listener: &str, certificates: &[&ListenerCertificate]) -> Alert {
+    let seconds = certificates.iter().map(|certificate| certificate.expires_in_s).min().unwrap_or_default();
+    let severity = if seconds == 0 { Severity::Critical } else { Severity::Warning };
+    let summary = format!("A certificate of the {listener} listener of {name} {}", expiry(seconds));
+
+    let mut alert =
+        Alert::new(AlertRule::CertificateExpiry, &format!("{name}/{listener}"), severity, &summary);
+    for certificate in certificates {
+        alert.details.push(format!("{} {}", certificate.file, expiry(certificate.expires_in_s)));
+    }
+    alert.with_detail("Replace the certificate and its key; the node reloads them")
 }
 
 fn expiry(seconds: u64) -> String {

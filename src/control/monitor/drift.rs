@@ -1,6 +1,7 @@
 //! Configuration drift: the active revision differs from the files that `apply --watch --report-drift` reads.
 //!
-//! Only that command can see the files, so it reports their content ID to its node. A report expires, so the alert ends with the command.
+//! Only that command can see the files, so it reports their content ID to its node. A report expires, so the
+//! alert ends with the command.
 
 use std::time::Duration;
 
@@ -36,7 +37,8 @@ struct Observation {
 }
 
 impl DriftTracker {
-    /// `active` and `applied` are the content IDs of the active revision and of the last `apply --if-changed`.
+    /// `active` and `applied` are the content IDs of the active revision and of the last
+    /// `apply --if-changed`.
     pub fn observe(
         &mut self,
         report: &SourceReport,
@@ -67,9 +69,13 @@ pub(super) fn alert(nodes: &[NodeOverview]) -> Option<Alert> {
     let (node, drift) = nodes.iter().find_map(|node| Some((&node.name, node.state.config_drift?)))?;
     let detail = match drift {
         ConfigDrift::Invalid => format!("The files are invalid; see the output of `apply --watch` on {node}"),
-        ConfigDrift::NotApplied => format!("The files were not applied; see the output of `apply --watch` on {node}"),
+        ConfigDrift::NotApplied => {
+            format!("The files were not applied; see the output of `apply --watch` on {node}")
+        }
         ConfigDrift::Overridden => {
-            "`quorumgate history` shows a later change or rollback, which the next change of the files will undo".to_owned()
+            "`quorumgate history` shows a later change or rollback, which the next change of the files will \
+             undo"
+                .to_owned()
         }
     };
     let summary = "The active revision differs from the deployed configuration files";

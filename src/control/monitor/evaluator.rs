@@ -1,5 +1,5 @@
-//! The monitor loop: evaluates the alert rules every five seconds, debounces the results, records them in the timeline and hands
-//! them to the alert receivers.
+//! The monitor loop: evaluates the alert rules every five seconds, debounces the results, records them in the
+//! timeline and hands them to the alert receivers.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -48,7 +48,8 @@ impl Evaluator {
         Self { monitor, receivers, caller, debouncer: Mutex::default() }
     }
 
-    /// Runs until dropped. Firing alerts and queued notifications are kept in `self`, so they survive a restart of this future.
+    /// Runs until dropped. Firing alerts and queued notifications are kept in `self`, so they survive a
+    /// restart of this future.
     pub fn run(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let deliveries = join_all(self.receivers.iter().map(|receiver| receiver.deliver(&self.caller)));
@@ -62,6 +63,7 @@ impl Evaluator {
         // This node did not observe the election of the current term.
         let mut recorded_term = views.borrow().term;
         let mut tick = Box::pin(clock.sleep(EVALUATION_INTERVAL));
+
         loop {
             tokio::select! {
                 biased;
@@ -70,7 +72,8 @@ impl Evaluator {
                     let view = views.borrow_and_update().clone();
                     if view.term != recorded_term && let Some(node) = leader_name(&view) {
                         recorded_term = view.term;
-                        self.monitor.timeline.record(EventKind::LeaderElected { node, term: view.term }, clock.wall());
+                        let elected = EventKind::LeaderElected { node, term: view.term };
+                        self.monitor.timeline.record(elected, clock.wall());
                     }
                 }
                 () = &mut tick => {
@@ -92,8 +95,8 @@ impl Evaluator {
         for update in debouncer.observe(alert_rules::evaluate(&snapshot), now) {
             monitor.timeline.record_alert(&update, (!has_quorum).then_some(name));
         }
-        // Without a quorum, the reachable voter with the lowest name reports that. It sends no other alert, because it may be the
-        // one that is partitioned.
+        // Without a quorum, the reachable voter with the lowest name reports that. It sends no other alert,
+        // because it may be the one that is partitioned.
         let reachable = snapshot.nodes.iter().filter(|node| !node.is_unreachable() && !node.non_voter);
         let is_first = reachable.map(|node| node.name.as_str()).min() == Some(name);
         let is_sender = if has_quorum { view.is_leader } else { is_first };
@@ -136,13 +139,17 @@ impl Debouncer {
     /// Takes the result of one evaluation. Returns the alerts that start to fire, escalate or are resolved.
     fn observe(&mut self, alerts: Vec<Alert>, now: UnixMs) -> Vec<AlertUpdate> {
         let mut updates = Vec::new();
+        // Every alert counts as absent, until the next loop finds it in this evaluation.
         for tracked in self.0.values_mut() {
             tracked.misses += 1;
         }
+
         for alert in alerts {
+            // A fading alert keeps firing, but does not start to.
             if alert.is_fading && !self.0.get(&alert.key).is_some_and(TrackedAlert::is_firing) {
                 continue;
             }
+
             let new = || TrackedAlert { alert: alert.clone(), since: now, hits: 0, misses: 0 };
             let tracked = self.0.entry(alert.key.clone()).or_insert_with(new);
             tracked.hits = tracked.hits.saturating_add(1);
@@ -153,11 +160,15 @@ impl Debouncer {
                 updates.push(tracked.update(None));
             }
         }
+
         self.0.retain(|_, tracked| {
-            if tracked.is_firing() && tracked.misses == RESOLVE_AFTER {
+            if !tracked.is_firing() {
+                return tracked.misses == 0;
+            }
+            if tracked.misses == RESOLVE_AFTER {
                 updates.push(tracked.update(Some(now)));
             }
-            tracked.misses < if tracked.is_firing() { RESOLVE_AFTER } else { 1 }
+            tracked.misses < RESOLVE_AFTER
         });
         updates
     }

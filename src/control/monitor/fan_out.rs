@@ -41,7 +41,8 @@ pub enum MonitorQuery {
     /// Returns a list of timeline events. The bounds are Unix milliseconds.
     #[serde(rename = "past")]
     Events { from_ms: u64, to_ms: u64 },
-    /// For the leader. Returns a [`RenewalStatus`](auth::login::RenewalStatus), or `null` for an unknown login.
+    /// For the leader. Returns a [`RenewalStatus`](auth::login::RenewalStatus), or `null` for an unknown
+    /// login.
     RenewSession(RenewalRequest),
     /// Returns those of these secrets that the node cannot read.
     MissingSecrets(BTreeSet<SecretSource>),
@@ -63,7 +64,8 @@ pub enum FanOutError {
 }
 
 impl Monitor {
-    /// Sends `query` to all peers. Returns each member's name and response, starting with this node and `local`.
+    /// Sends `query` to all peers. Returns each member's name and response, starting with this node and
+    /// `local`.
     pub(super) async fn fan_out<T: DeserializeOwned>(
         &self,
         query: &MonitorQuery,
@@ -82,7 +84,8 @@ impl Monitor {
         Box::pin(async move {
             while let Some(PeerQuery { payload: question, is_from_non_voter, reply }) = queries.recv().await {
                 let response = match config::json::from_utf8(&question) {
-                    // A non-voter must not learn which files exist on a voter, or anything about a secret that replaces its own.
+                    // A non-voter must not learn which files exist on a voter, or anything about a secret
+                    // that replaces its own.
                     Ok(MonitorQuery::MissingSecrets(_) | MonitorQuery::SecretFingerprints(_))
                         if is_from_non_voter =>
                     {

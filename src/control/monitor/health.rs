@@ -99,8 +99,9 @@ impl Probe {
         self.is_isolated.store(is_isolated, Ordering::Relaxed);
     }
 
-    /// Waits until this node can serve requests as well as it will be able to: it has a configuration; a leader has confirmed
-    /// it, or [`Freshness::CONTACT_WITHIN`] has passed; and the leader, if there is one, responds to lease requests.
+    /// Waits until this node can serve requests as well as it will be able to: it has a configuration; a
+    /// leader has confirmed it, or [`Freshness::CONTACT_WITHIN`] has passed; and the leader, if there is one,
+    /// responds to lease requests.
     pub async fn wait_until_serviceable(&self) {
         while !self.is_serviceable() {
             self.world.clock.sleep(POLL_INTERVAL).await;
@@ -136,8 +137,8 @@ impl Probe {
 
     /// The current health.
     ///
-    /// A lost quorum alone does not make a node unready, because a load balancer would then remove all nodes at once. See
-    /// `docs/operate/quorum-loss.md`.
+    /// A lost quorum alone does not make a node unready, because a load balancer would then remove all nodes
+    /// at once. See `docs/operate/quorum-loss.md`.
     pub fn read(&self) -> Readiness {
         let view = self.replica.view();
         let components = [
@@ -166,6 +167,7 @@ impl Probe {
         if leave_state == LeaveState::Draining {
             return planned("leaving", "leaving the cluster: finishing requests and returning leases");
         }
+
         let foreign_nodes = self.replica.foreign_nodes(now);
         if !foreign_nodes.is_empty() {
             // Not unready: both clusters see each other, and a load balancer would remove both.
@@ -175,20 +177,24 @@ impl Probe {
                 format!("split brain: another cluster runs on {}", names.join(", ")),
             );
         }
+
         let joining =
             self.replica.join_status().map(|state| format!(" (join request: {state})")).unwrap_or_default();
-        if view.raft_id.is_none() && self.replica.is_non_voter() {
-            unready("not-a-member", format!("waiting for the voters to admit this non-voter{joining}"))
-        } else if view.raft_id.is_none() && self.replica.was_reverted() {
-            unready("not-a-member", format!("{}{joining}", BootstrapError::Reverted))
-        } else if view.raft_id.is_none() {
-            unready(
-                "not-a-member",
+        if view.raft_id.is_none() {
+            let detail = if self.replica.is_non_voter() {
+                format!("waiting for the voters to admit this non-voter{joining}")
+            } else if self.replica.was_reverted() {
+                format!("{}{joining}", BootstrapError::Reverted)
+            } else {
                 format!(
-                    "not a member of a cluster; create one with `quorumgate cluster init`, or list its nodes as peers{joining}"
-                ),
-            )
-        } else if self.is_isolated.load(Ordering::Relaxed) {
+                    "not a member of a cluster; create one with `quorumgate cluster init`, or list its \
+                     nodes as peers{joining}"
+                )
+            };
+            return unready("not-a-member", detail);
+        }
+
+        if self.is_isolated.load(Ordering::Relaxed) {
             unready(
                 "isolated",
                 "no quorum, but a majority of the voters is ready; check this node's network and disk",
@@ -217,29 +223,39 @@ impl Probe {
 
     fn view_lease(&self, view: &View) -> ComponentHealth {
         match self.freshness.age() {
-            Age::Fresh => self.replica.disk_lag(self.world.clock.mono()).map_or_else(ready, |write| {
+            Age::Fresh => {
+                let Some(write) = self.replica.disk_lag(self.world.clock.mono()) else { return ready() };
+
                 let ms = write.as_millis();
-                degraded("disk-slow", format!("this node lags because a write to its disk takes {ms} ms; routes with quotas may return 503"))
-            }),
+                degraded(
+                    "disk-slow",
+                    format!(
+                        "this node lags because a write to its disk takes {ms} ms; routes with quotas may \
+                         return 503"
+                    ),
+                )
+            }
             Age::Stale(ago) => degraded(
                 "view-lease-expired",
                 format!(
-                    "the view lease expired {} s ago; routes that require a token return 503 unless `quorum_loss` or `serve_stale_for` covers them",
+                    "the view lease expired {} s ago; routes that require a token return 503 unless \
+                     `quorum_loss` or `serve_stale_for` covers them",
                     ago.as_secs()
                 ),
             ),
             Age::Expected(left) => unready(
                 "view-unconfirmed",
                 format!(
-                    "not confirmed by a leader since startup; client listeners open on confirmation, or in {} s",
+                    "not confirmed by a leader since startup; client listeners open on confirmation, or in \
+                     {} s",
                     left.as_secs()
                 ),
             ),
             Age::Unconfirmed => degraded(
                 "view-unconfirmed",
                 format!(
-                    "not confirmed by a leader since startup; serving revision {} from disk, and routes that require a token \
-                 return 503",
+                    "not confirmed by a leader since startup; serving revision {} from disk, and routes \
+                     that require a token return 503",
                     view.revision.0
                 ),
             ),
@@ -254,12 +270,13 @@ impl Probe {
 
     fn quotas(&self) -> ComponentHealth {
         match self.quota_manager.silent() {
-            // From this point, requests without a lease are rejected, although the quorum may still count as held.
+            // From this point, requests without a lease are rejected, although the quorum may still count as
+            // held.
             Some(silent) if silent >= ELECTED_WITHIN => degraded(
                 "leader-unresponsive",
                 format!(
-                    "no leader has responded for {} s; when its leases run out, a quota rejects requests, or uses its local share \
-                 if it has one",
+                    "no leader has responded for {} s; when its leases run out, a quota rejects requests, \
+                     or uses its local share if it has one",
                     silent.as_secs()
                 ),
             ),

@@ -1,7 +1,9 @@
-//! Takes a node that fails closed out of a load balancer that has no backup servers, such as a Kubernetes Service.
+//! Takes a node that fails closed out of a load balancer that has no backup servers, such as a Kubernetes
+//! Service.
 //!
-//! A node cannot tell by itself whether it is isolated or the others are down. But a DNS name can list the voters that are ready. If a
-//! majority is ready without this node, they probably have a quorum, and clients are better served there.
+//! A node cannot tell by itself whether it is isolated or the others are down. But a DNS name can list the
+//! voters that are ready. If a majority is ready without this node, they probably have a quorum, and clients
+//! are better served there.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -14,8 +16,9 @@ use super::Monitor;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
-/// If all voters run without a quorum, each sees the others ready. So they decide one after another, this far apart, which exceeds the
-/// usual 30 s of a DNS cache. Once a bare majority is left, no further voter withdraws.
+/// If all voters run without a quorum, each sees the others ready. So they decide one after another, this far
+/// apart, which exceeds the usual 30 s of a DNS cache. Once a bare majority is left, no further voter
+/// withdraws.
 const TURN: Duration = Duration::from_secs(40);
 
 impl Monitor {

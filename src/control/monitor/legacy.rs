@@ -1,7 +1,8 @@
 //! Compatibility with nodes that report their health only as strings, during a rolling upgrade.
 //!
-//! Such a node neither sends nor reads `failing_components`. It exchanges `problems`, in the form `component: detail`, and
-//! recognizes a planned shutdown by the end of the string. Those endings are therefore a frozen wire format.
+//! Such a node neither sends nor reads `failing_components`. It exchanges `problems`, in the form
+//! `component: detail`, and recognizes a planned shutdown by the end of the string. Those endings are
+//! therefore a frozen wire format.
 
 use api::monitoring::{FailingComponent, NodeState};
 

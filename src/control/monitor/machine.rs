@@ -68,14 +68,18 @@ impl Monitor {
         if !self.node.replica.view().protocol.supports(Feature::Accounts) {
             return;
         }
+
         let clock = &self.node.world.clock;
-        // Read before the clocks, so that a new minute in between does not look like a calendar that is ahead.
+        // Read before the clocks, so that a new minute in between does not look like a calendar that is
+        // ahead.
         let calendar = self.accounts().calendar().unwrap_or_default();
         let sent = clock.boot();
         let clocks = self.node.replica.voter_clocks().await;
         let own = clock.wall();
         // A pause of this process would look like skew.
-        let clocks = clocks.filter(|_| clock.boot().since(sent) <= ns(CLOCK_VALID_FOR));
+        let is_timely = clocks.is_some() && clock.boot().since(sent) <= ns(CLOCK_VALID_FOR);
+        let clocks = if is_timely { clocks } else { None };
+
         let mut status = self.machine.lock();
         status.clock_skew_s = clocks.as_ref().and_then(TimeRange::reported).map(|time| time.skew_s(own));
         let majority = clocks.and_then(|clocks| clocks.majority);
@@ -111,7 +115,8 @@ fn failed_disk(node: &NodeOverview) -> Option<Alert> {
     let component =
         node.state.failing_components.iter().find(|component| component.name == Readiness::DISK)?;
     let summary = format!("{} cannot write to its disk", node.name);
-    let remedy = "Free space or repair the disk, and the node recovers by itself. A restart loses the usage that it holds in memory";
+    let remedy = "Free space or repair the disk, and the node recovers by itself. A restart loses the usage \
+        that it holds in memory";
     let alert = Alert::new(AlertRule::DiskFailed, &node.name, Severity::Critical, &summary);
     Some(alert.with_detail(component.detail.clone()).with_detail(remedy))
 }
@@ -136,7 +141,8 @@ fn slow_disk(node: &str, status: &MachineStatus) -> Option<Alert> {
         let mean_ms = status.log_write_mean_ms.filter(|mean_ms| *mean_ms >= WRITE_SLOW_MS)?;
         (Severity::Warning, format!("The disk of {node} takes {mean_ms} ms per write, including fsync"))
     };
-    let remedy = "Requests with quotas may be delayed or rejected. Repair the disk, or move the data directory to a faster one";
+    let remedy = "Requests with quotas may be delayed or rejected. Repair the disk, or move the data \
+        directory to a faster one";
     Some(Alert::new(AlertRule::DiskSlow, node, severity, &summary).with_detail(remedy))
 }
 
@@ -144,7 +150,8 @@ fn low_space(node: &str, status: &MachineStatus) -> Option<Alert> {
     let free = status.disk_free_bytes.filter(|free| *free < FREE_WARNING_BYTES)?;
     let severity = if free < FREE_CRITICAL_BYTES { Severity::Critical } else { Severity::Warning };
     let summary = format!("The disk of {node} has {} MiB free", free >> 20);
-    let remedy = "When a write fails, the node exits, or suspends Raft under `quorum_loss`. Free space, or grow the volume of its data directory";
+    let remedy = "When a write fails, the node exits, or suspends Raft under `quorum_loss`. Free space, or \
+        grow the volume of its data directory";
     Some(Alert::new(AlertRule::DiskSpace, node, severity, &summary).with_detail(remedy))
 }
 
@@ -180,7 +187,9 @@ mod tests {
     #[test]
     fn a_suspended_node_raises_one_critical_alert_with_the_cause() {
         let disk = serde_json::json!({"name": "disk", "detail": "the disk is full", "planned": false});
-        let nodes = serde_json::json!([{"name": "a", "failing_components": [disk], "machine": {"log_write_pending_ms": 9_000}}]);
+        let nodes = serde_json::json!([
+            {"name": "a", "failing_components": [disk], "machine": {"log_write_pending_ms": 9_000}}
+        ]);
         let nodes = serde_json::from_value(nodes).expect("node reports");
 
         let alerts = evaluate(&ClusterSnapshot { nodes, ..ClusterSnapshot::default() });

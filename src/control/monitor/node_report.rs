@@ -42,7 +42,8 @@ pub struct OverviewReport {
     pub slo_counts: SloWindows,
 }
 
-/// The part of an [`OverviewReport`] that the alert rules need. Every node polls every other one for it, so it is small.
+/// The part of an [`OverviewReport`] that the alert rules need. Every node polls every other one for it, so
+/// it is small.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AlertReport {
@@ -95,15 +96,18 @@ impl Monitor {
         let node = &self.node;
         let view = node.replica.view();
         let quorum = self.quorum();
+
         let readiness = node.probe.read();
-        let failing =
-            readiness.components.into_iter().filter(|(_, component)| component.status != Health::Ready);
-        let failing_components: Vec<_> = failing
-            .filter_map(|(name, component)| {
+        let mut failing_components = Vec::new();
+        for (name, component) in readiness.components {
+            if component.status != Health::Ready
+                && let Some(detail) = component.detail
+            {
                 let kind = component.kind.unwrap_or_default();
-                Some(FailingComponent { name, kind, detail: component.detail?, planned: component.planned })
-            })
-            .collect();
+                failing_components.push(FailingComponent { name, kind, detail, planned: component.planned });
+            }
+        }
+
         let capacity = self.capacities();
         let foreign_nodes = node.replica.foreign_nodes(node.world.clock.boot());
         NodeState {
@@ -141,7 +145,8 @@ impl Monitor {
     }
 }
 
-/// This node's role. Without a quorum there is no leader and no follower, so every voter counts as a candidate.
+/// This node's role. Without a quorum there is no leader and no follower, so every voter counts as a
+/// candidate.
 pub fn raft_role(view: &View, quorum: Quorum) -> RaftRole {
     let member = view.raft_id.and_then(|id| view.members.iter().find(|member| member.raft_id == id));
     match member {
@@ -182,8 +187,11 @@ mod tests {
     use super::*;
 
     fn released_state() -> Value {
-        json!({"version": "0.2.0", "role": "follower", "term": 2, "quorum": true, "applied_index": 9, "revision": 1,
-            "status": "unready", "problems": ["data-plane: draining"], "connections": 3, "certificate_s": null})
+        json!({
+            "version": "0.2.0", "role": "follower", "term": 2, "quorum": true, "applied_index": 9,
+            "revision": 1, "status": "unready", "problems": ["data-plane: draining"], "connections": 3,
+            "certificate_s": null
+        })
     }
 
     fn released_upstreams() -> Value {
@@ -226,10 +234,13 @@ mod tests {
 
     #[test]
     fn overview_report_is_compatible_with_the_previous_release() {
-        let record = json!({"id": "0", "trace": "1", "ended_ms": 1, "method": "GET", "address": "10.0.0.1", "route": "orders",
-            "revision": 7, "tenant": "acme", "client": null, "upstream": null, "endpoint": null, "attempts": 0, "status": 429,
-            "reason": "over-quota", "why": "text", "admitted_us": null, "upstream_us": null, "head_us": 120,
-            "limits": [{"quota": "all", "limit": {"rate": "1/h", "burst": 2}, "left": 0, "retry_after_ms": 5}]});
+        let record = json!({
+            "id": "0", "trace": "1", "ended_ms": 1, "method": "GET", "address": "10.0.0.1",
+            "route": "orders", "revision": 7, "tenant": "acme", "client": null, "upstream": null,
+            "endpoint": null, "attempts": 0, "status": 429, "reason": "over-quota", "why": "text",
+            "admitted_us": null, "upstream_us": null, "head_us": 120,
+            "limits": [{"quota": "all", "limit": {"rate": "1/h", "burst": 2}, "left": 0, "retry_after_ms": 5}]
+        });
         assert_round_trip::<OverviewReport>(&json!({
             "node": released_state(),
             "bad_requests": [record],

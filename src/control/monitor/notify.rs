@@ -1,7 +1,8 @@
-//! Sends alerts to webhook receivers, when they fire and when they are resolved, and usage webhooks ([`UsageNotifier`]).
+//! Sends alerts to webhook receivers, when they fire and when they are resolved, and usage webhooks
+//! ([`UsageNotifier`]).
 //!
-//! Each receiver has its own queue and its own delivery loop, so a slow one delays neither the others nor the monitor that
-//! evaluates the rules. Messages are signed according to Standard Webhooks.
+//! Each receiver has its own queue and its own delivery loop, so a slow one delays neither the others nor the
+//! monitor that evaluates the rules. Messages are signed according to Standard Webhooks.
 
 mod outbox;
 mod payload;
@@ -76,7 +77,8 @@ impl Receiver {
         self.evaluated.notify_one();
     }
 
-    /// Delivers messages for as long as the node runs. A round stops at the first failure, which paces the retries.
+    /// Delivers messages for as long as the node runs. A round stops at the first failure, which paces the
+    /// retries.
     pub(super) async fn deliver(&self, caller: &HttpClient) {
         loop {
             self.evaluated.notified().await;

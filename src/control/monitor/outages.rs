@@ -1,6 +1,7 @@
 //! Records how much this node admits without a quorum, for `quorumgate incident`.
 //!
-//! Nodes are often restarted during an outage, so unlike the rest of the timeline, these records are kept on the disk.
+//! Nodes are often restarted during an outage, so unlike the rest of the timeline, these records are kept on
+//! the disk.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -154,7 +155,8 @@ impl Monitor {
         self.outages.lock().records.iter().filter(overlaps).map(event).collect()
     }
 
-    /// The non-voters that have left the cluster within a day, and when. One that was removed for its silence may still be serving.
+    /// The non-voters that have left the cluster within a day, and when. One that was removed for its silence
+    /// may still be serving.
     pub fn removed_non_voters(&self) -> BTreeMap<NodeName, UnixMs> {
         self.outages.lock().removed.clone()
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use api::cluster::QuotaDecisions;
 use api::monitoring::{
     NodeOverview, NodeState, NodeStatus, Overview, OverviewQuery, PendingRollback, QuotaOverview,
-    RequestsQuery, RouteLatency, ShadowRejections, TenantRequests, TopTenants,
+    RequestsQuery, RouteLatency, ShadowRejections, TenantQuotaUsage, TenantRequests, TopTenants,
 };
 use config::ids::{RouteName, TenantId};
 use config::quota::{Mode, QuotaKind};
@@ -29,6 +29,7 @@ impl Monitor {
     /// Queries all members, and aggregates their reports.
     pub async fn overview(&self, query: &OverviewQuery) -> Overview {
         let view = self.node.replica.view();
+
         let mut nodes = Vec::new();
         let mut recent = Window::default();
         let mut decisions = Vec::new();
@@ -53,31 +54,23 @@ impl Monitor {
             nodes.push(node);
         }
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
-        let snapshot = ClusterSnapshot {
-            nodes,
-            rate_limited: top_tenants(&recent.refused).tenants,
-            quota_usage: quota_usage::merge(usage),
-            slos: view.configuration.as_ref().map(|config| slo::statuses(config, &slo_counts)),
-            pending_rollback: pending_rollback(&view),
-            billing: self.usage_samples.backlog(),
-            waived_costs: self.usage_samples.waived_cost_alerts(),
-            certificates: CertificateReport::of(&view, self.node.world.clock.wall()),
-            calendar_jump: calendar::recent_jump(&self.node.replica.accounts().borrow()),
-        };
+
+        let rate_limited = top_tenants(&recent.refused).tenants;
+        let snapshot = self.assemble_snapshot(&view, nodes, rate_limited, usage, &slo_counts);
         let alerts: Vec<_> =
             alert_rules::evaluate(&snapshot).into_iter().filter(|alert| !alert.is_fading).collect();
+
         let tenant = query.tenant.as_ref();
         let mut near_limits =
             quota_usage::merge([snapshot.quota_usage, self.usage_samples.near_limits()].concat());
         near_limits.retain(|usage| tenant.is_none_or(|tenant| *tenant == usage.tenant));
-        let requests = match tenant {
-            Some(_) => {
-                self.failed_requests(RequestsQuery { tenant: tenant.cloned(), ..RequestsQuery::default() })
-                    .await
-                    .requests
-            }
-            None => requests::merge(failed_requests, &RequestsQuery::default()),
+        let requests = if tenant.is_some() {
+            let of_tenant = RequestsQuery { tenant: tenant.cloned(), ..RequestsQuery::default() };
+            self.failed_requests(of_tenant).await.requests
+        } else {
+            requests::merge(failed_requests, &RequestsQuery::default())
         };
+
         Overview {
             problems: alert_rules::problems(&alerts),
             alerts,
@@ -124,6 +117,7 @@ impl Monitor {
     pub(super) async fn snapshot(&self) -> ClusterSnapshot {
         let responses = self.fan_out(&MonitorQuery::AlertReport, Some(self.alert_report())).await;
         let view = self.node.replica.view();
+
         let mut nodes = Vec::new();
         let mut rate_limited = Vec::new();
         let mut usage = Vec::new();
@@ -147,15 +141,28 @@ impl Monitor {
             }
             nodes.push(node);
         }
+
+        self.assemble_snapshot(&view, nodes, sum_by_tenant(rate_limited), usage, &slo_counts)
+    }
+
+    /// Combines what the members have reported with what this node knows about the whole cluster.
+    fn assemble_snapshot(
+        &self,
+        view: &View,
+        nodes: Vec<NodeOverview>,
+        rate_limited: Vec<TenantRequests>,
+        usage: Vec<TenantQuotaUsage>,
+        slo_counts: &SloWindows,
+    ) -> ClusterSnapshot {
         ClusterSnapshot {
             nodes,
-            rate_limited: sum_by_tenant(rate_limited),
+            rate_limited,
             quota_usage: quota_usage::merge(usage),
-            slos: view.configuration.as_ref().map(|config| slo::statuses(config, &slo_counts)),
-            pending_rollback: pending_rollback(&view),
+            slos: view.configuration.as_ref().map(|config| slo::statuses(config, slo_counts)),
+            pending_rollback: pending_rollback(view),
             billing: self.usage_samples.backlog(),
             waived_costs: self.usage_samples.waived_cost_alerts(),
-            certificates: CertificateReport::of(&view, self.node.world.clock.wall()),
+            certificates: CertificateReport::of(view, self.node.world.clock.wall()),
             calendar_jump: calendar::recent_jump(&self.node.replica.accounts().borrow()),
         }
     }
@@ -207,6 +214,7 @@ fn quotas(view: &View, decisions: &[QuotaDecisions]) -> Vec<QuotaOverview> {
         sum.undecided += of_node.undecided;
         sum.shadow_rejected += of_node.shadow_rejected;
     }
+
     let quotas = view.configuration.iter().flat_map(|config| &config.quotas);
     quotas
         .map(|quota| {

@@ -22,15 +22,18 @@ use super::Monitor;
 pub const ALERT_PERCENT: u64 = 80;
 /// Quota usage, in percent, below which a firing alert is resolved.
 const RESOLVE_PERCENT: u64 = 70;
-/// Usage, in percent, from which a node reports a quota. It is low because the rates of all nodes are added up.
+/// Usage, in percent, from which a node reports a quota. It is low because the rates of all nodes are added
+/// up.
 const REPORT_PERCENT: u64 = 5;
 const REPORTED_MAX: usize = 20;
-/// A bucket that refills within this time stays full until the rate is exceeded, so its usage is measured by the rate.
+/// A bucket that refills within this time stays full until the rate is exceeded, so its usage is measured by
+/// the rate.
 const FAST_REFILL: Duration = Duration::from_secs(60);
 const CACHE_ENTRIES_MAX: usize = 1_000;
 const CACHE_TTL_MAX: Duration = Duration::from_secs(600);
 
-/// The last observed usage of slowly refilling buckets, each with its expiry. It outlasts the leases that it was read from.
+/// The last observed usage of slowly refilling buckets, each with its expiry. It outlasts the leases that it
+/// was read from.
 #[derive(Debug, Default)]
 pub struct BucketUsageCache(Mutex<BTreeMap<Key, (TenantQuotaUsage, BootNs)>>);
 
@@ -39,14 +42,18 @@ impl Monitor {
     pub(super) fn local_quota_usage(&self, busiest: &TenantCounts) -> Vec<TenantQuotaUsage> {
         let view = self.node.replica.view();
         let Some((secret, quotas)) = view.secret.zip(quota_names(&view)) else { return Vec::new() };
+
         let (busiest, _) = busiest.top();
         let tenants = busiest.into_iter().filter_map(|(tenant, _)| tenant);
         let tenants: BTreeMap<u64, &TenantId> =
             tenants.map(|tenant| (tenant_hash(&secret, tenant.as_str()), tenant)).collect();
+
         let now = self.node.world.clock.boot();
-        let mut entries = Vec::new();
         let mut cache = self.bucket_usage.0.lock();
         cache.retain(|_, (_, expiry)| now < *expiry);
+
+        // A bucket that refills fast is reported as it is now. The others are reported from the cache.
+        let mut entries = Vec::new();
         for usage in self.node.quota_manager.usage(|tenant| tenants.contains_key(&tenant)) {
             let Some(quota) = quotas.get(&usage.key.limit).cloned() else { continue };
             let refill_time = refill_time(usage.limit);
@@ -64,6 +71,7 @@ impl Monitor {
                 cache.insert(usage.key, (entry, now.plus((refill_time / 10).min(CACHE_TTL_MAX))));
             }
         }
+
         entries.extend(cache.values().map(|(entry, _)| entry.clone()));
         entries.retain(|entry| entry.percent >= REPORT_PERCENT);
         entries.sort_by_key(|entry| Reverse(entry.percent));
@@ -109,7 +117,8 @@ fn refill_time(limit: Limit) -> Duration {
     Duration::from_nanos(u64::try_from(ns).unwrap_or(u64::MAX))
 }
 
-/// This node's demand as a percentage of the rate, or, for a slowly refilling bucket, the percentage that is spent.
+/// This node's demand as a percentage of the rate, or, for a slowly refilling bucket, the percentage that is
+/// spent.
 fn percent_used(usage: &Usage) -> u64 {
     let limit = usage.limit;
     let percent = if refill_time(limit) <= FAST_REFILL {

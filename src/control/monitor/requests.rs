@@ -79,20 +79,20 @@ impl Monitor {
     pub async fn failed_requests(&self, query: RequestsQuery) -> FailedRequests {
         let local = self.local_failed_requests(&query);
         let RequestsQuery { tenant, reason, route, status } = query.clone();
+        let peer_query = MonitorQuery::FailedRequests { tenant, reason, route, status };
+
         let mut by_node = Vec::new();
         let mut unreachable = Vec::new();
-        for (node, response) in
-            self.fan_out(&MonitorQuery::FailedRequests { tenant, reason, route, status }, local).await
-        {
+        for (node, response) in self.fan_out(&peer_query, local).await {
             match response {
                 Ok(mut records) => {
                     // Nodes of an older version ignore `route` and `status`.
-                    records.retain(|it| {
+                    records.retain(|record| {
                         query.matches(
-                            it.tenant.as_deref(),
-                            it.route.as_deref(),
-                            it.status,
-                            it.reason.as_deref(),
+                            record.tenant.as_deref(),
+                            record.route.as_deref(),
+                            record.status,
+                            record.reason.as_deref(),
                         )
                     });
                     by_node.push((node, records));
@@ -100,9 +100,12 @@ impl Monitor {
                 Err(_) => unreachable.push(node),
             }
         }
+
         let mut requests = merge(by_node, &query);
         let configuration = self.node.replica.view().configuration.clone().unwrap_or_default();
-        requests.iter_mut().for_each(|record| record.advice = advice(record, &configuration));
+        for record in &mut requests {
+            record.advice = advice(record, &configuration);
+        }
         FailedRequests { requests, unreachable }
     }
 
@@ -125,7 +128,8 @@ pub(super) fn merge(by_node: Vec<(String, Vec<RequestRecord>)>, query: &Requests
     failure_list::merge(all, query, RECORDS_MAX)
 }
 
-/// What the route's issuers require of the token that they have rejected. Empty if the configuration has changed since.
+/// What the route's issuers require of the token that they have rejected. Empty if the configuration has
+/// changed since.
 fn issuer_settings(record: &RequestRecord, view: &View) -> Vec<SettingEffect> {
     let Some(config) = &view.configuration else { return Vec::new() };
     if record.reason.as_deref() != Some("invalid-token") || record.revision != Some(view.revision.0) {
@@ -155,8 +159,8 @@ fn issuer_settings(record: &RequestRecord, view: &View) -> Vec<SettingEffect> {
     settings
 }
 
-const OWN_ERROR_ADVICE: &str = "The route responded without calling an upstream. If it comes from a Kubernetes object, \
-                                `kubectl describe` shows the reason.";
+const OWN_ERROR_ADVICE: &str = "The route responded without calling an upstream. If it comes from a \
+    Kubernetes object, `kubectl describe` shows the reason.";
 
 /// The remedies of the settings that caused the failure, or else one for the record's reason,
 /// which is the last part of a problem type.
@@ -168,20 +172,25 @@ fn advice(record: &RequestRecord, config: &GatewayConfiguration) -> Option<Strin
     }
 
     let Some(reason) = record.reason.as_deref() else {
+        if record.status < 500 {
+            return None;
+        }
         let advice = if record.attempts == 0 {
             OWN_ERROR_ADVICE
         } else {
             "The upstream returned this error. Check its log."
         };
-        return (record.status >= 500).then(|| advice.to_owned());
+        return Some(advice.to_owned());
     };
+
     let advice = match reason {
         "over-quota" => return Some(quota_advice(record, config, "RATE")),
         "concurrency-exceeded" => return Some(quota_advice(record, config, "NUMBER")),
         "quota-exhausted" => return Some(credit_advice(record, config)),
         "tenant-suspended" => "An operator has suspended the tenant. `quorumgate tenant resume` ends that.",
         "quota-reserved" => {
-            "Requests in progress had reserved what is left. The client can retry, or request fewer output tokens."
+            "Requests in progress had reserved what is left. The client can retry, or request fewer output \
+             tokens."
         }
         "no-endpoints" | "upstream-unreachable" | "upstream-broken" | "upstream-cut" => {
             return Some(format!(
@@ -199,14 +208,16 @@ fn advice(record: &RequestRecord, config: &GatewayConfiguration) -> Option<Strin
             "The node had no quorum. Run `quorumgate cluster status` to see which nodes are missing."
         }
         "quota-undecided" => {
-            "No leader responded in time, and the quota has no local share (`on_quorum_loss`) or has used it up. Check the quorum with `quorumgate cluster status`."
+            "No leader responded in time, and the quota has no local share (`on_quorum_loss`) or has used \
+             it up. Check the quorum with `quorumgate cluster status`."
         }
         "too-many-keys" | "overloaded" => {
             "The node was at capacity. Check `limits` in the node configuration."
         }
         "no-route" | "method-not-allowed" => "Test route matching with `quorumgate route explain`.",
         "address-denied" => {
-            "Check `ip_restriction`. If the address is a load balancer's, set `trusted_proxies` or `proxy_protocol`."
+            "Check `ip_restriction`. If the address is a load balancer's, set `trusted_proxies` or \
+             `proxy_protocol`."
         }
         "body-too-large" => "To accept larger bodies, raise the route's `body_bytes_max`.",
         "no-token" => "The client must send a credential where the route's `access` expects one.",
@@ -236,8 +247,9 @@ fn exceeded_quota<'a>(
     let name = record.limits.first().map(|exhausted| &exhausted.quota).or(record.rejected_by.first());
     let name = name.map_or("", String::as_str);
     let is_per_tenant =
-        config.quotas.iter().any(|it| it.name.as_str() == name && it.key.contains(&KeyPart::Tenant));
-    (name, record.tenant.as_deref().filter(|_| is_per_tenant))
+        config.quotas.iter().any(|quota| quota.name.as_str() == name && quota.key.contains(&KeyPart::Tenant));
+    let tenant = if is_per_tenant { record.tenant.as_deref() } else { None };
+    (name, tenant)
 }
 
 /// `placeholder` stands for the new limit.
@@ -245,7 +257,8 @@ fn quota_advice(record: &RequestRecord, config: &GatewayConfiguration, placehold
     match exceeded_quota(record, config) {
         (name, Some(tenant)) => {
             format!(
-                "Raise this tenant's limit with `quorumgate tenant set '{tenant}' --limit {name}={placeholder}`."
+                "Raise this tenant's limit with \
+                 `quorumgate tenant set '{tenant}' --limit {name}={placeholder}`."
             )
         }
         (name, None) => format!("Raise the limit of quota \"{name}\" in the gateway configuration."),

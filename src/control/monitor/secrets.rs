@@ -1,7 +1,8 @@
 //! Compares the secrets of the members, which a rolling restart changes one node at a time.
 //!
-//! A new secret can be used once every member has it. A replaced HS256 secret gets its new fingerprint once every voter has it. A
-//! majority is not enough: after an operator has replaced a leaked secret on one node, the others would bring it back.
+//! A new secret can be used once every member has it. A replaced HS256 secret gets its new fingerprint once
+//! every voter has it. A majority is not enough: after an operator has replaced a leaked secret on one node,
+//! the others would bring it back.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -72,10 +73,15 @@ impl Monitor {
         self.read_secrets(|read| wanted.into_iter().filter(|source| read(source).is_err()).collect()).await
     }
 
-    /// The fingerprints of this node's HS256 secrets, in the order of the keys of `revision`. `None` unless that revision is active.
+    /// The fingerprints of this node's HS256 secrets, in the order of the keys of `revision`. `None` unless
+    /// that revision is active.
     pub(super) async fn own_fingerprints(&self, revision: u64) -> Option<Vec<Option<String>>> {
         let view = self.node.replica.view();
-        let active = view.configuration.as_deref().filter(|_| view.revision.0 == revision)?;
+        if view.revision.0 != revision {
+            return None;
+        }
+
+        let active = view.configuration.as_deref()?;
         Some(fingerprints(&self.with_own_fingerprints(active).await?))
     }
 
@@ -109,7 +115,8 @@ impl Monitor {
         timeout(READ_TIMEOUT, read).await.ok()?
     }
 
-    /// Activates HS256 secrets that were replaced on every voter, once this node cannot use the previous ones. Runs until dropped.
+    /// Activates HS256 secrets that were replaced on every voter, once this node cannot use the previous
+    /// ones. Runs until dropped.
     pub fn activate_rotated_secrets(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             loop {

@@ -1,4 +1,5 @@
-//! Service level objectives (SLOs) of routes: their error budgets, and the cluster-wide counts of missed requests.
+//! Service level objectives (SLOs) of routes: their error budgets, and the cluster-wide counts of missed
+//! requests.
 
 use config::gateway::GatewayConfiguration;
 use config::route::Route;
@@ -25,8 +26,11 @@ pub(super) fn statuses(config: &GatewayConfiguration, counts: &SloWindows) -> Ve
         .map(|(route, index, error_budget)| {
             let counts = counts.get(&route.name).copied().unwrap_or_default()[index];
             let windows = WINDOWS_MIN.into_iter().zip(counts);
-            let latency =
-                route.slo.as_ref().and_then(|slo| slo.latency.as_ref()).filter(|_| index == LATENCY);
+            let latency = match &route.slo {
+                Some(slo) if index == LATENCY => slo.latency.as_ref(),
+                _ => None,
+            };
+
             SloStatus {
                 route: route.name.to_string(),
                 objective: NAMES[index].to_owned(),

@@ -1,4 +1,5 @@
-//! `/readyz/startup`: whether a restarted node has taken its place again, so that a rolling restart may stop the next one.
+//! `/readyz/startup`: whether a restarted node has taken its place again, so that a rolling restart may stop
+//! the next one.
 //!
 //! `/readyz` cannot tell, because a node without a quorum or without a secret stays in the load balancer.
 
@@ -27,8 +28,8 @@ enum StartupObstacle {
 }
 
 impl Monitor {
-    /// The readiness, with an unready component `startup` if there is an obstacle. A new obstacle is logged, because the health listener
-    /// does not show components.
+    /// The readiness, with an unready component `startup` if there is an obstacle. A new obstacle is logged,
+    /// because the health listener does not show components.
     pub async fn startup_readiness(&self) -> Readiness {
         let mut readiness = self.node.probe.read();
         if !readiness.serves() {
@@ -49,28 +50,34 @@ impl Monitor {
 
     async fn startup_obstacle(&self, readiness: &Readiness) -> Option<StartupObstacle> {
         let view = self.node.replica.view();
-        let mut voters = view.members.iter().filter(|member| member.voter);
         if self.node.replica.disk_lag(self.node.world.clock.mono()).is_some() {
             return Some(StartupObstacle::SlowDisk);
         }
         if !readiness.serves_tokens() {
             // A rolling restart cannot continue anyway while other voters are not ready.
             let is_needed = self.is_needed_in_outage(&view).await;
-            return (!is_needed).then_some(StartupObstacle::Unconfirmed);
+            return if is_needed { None } else { Some(StartupObstacle::Unconfirmed) };
         }
         if self.node.probe.has_new_address(&view) {
             return Some(StartupObstacle::NewAddress);
         }
+
         if self.node.replica.is_non_voter() {
-            // A voter must pass with a replaced secret, which is activated only after the last voter has restarted.
+            // A voter must pass with a replaced secret, which is activated only after the last voter has
+            // restarted.
             if let Some(problem) = self.node.routes.problem() {
                 return Some(StartupObstacle::Incomplete(problem));
             }
-        } else if voters.clone().filter(|voter| voter.name != self.node.name).count() < VOTERS_MAX
-            && !voters.any(|voter| Some(voter.raft_id) == view.raft_id)
-        {
-            return Some(StartupObstacle::Learner);
+        } else {
+            let mut voters = view.members.iter().filter(|member| member.voter);
+            let has_vacancy =
+                voters.clone().filter(|voter| voter.name != self.node.name).count() < VOTERS_MAX;
+            let is_voter = voters.any(|voter| Some(voter.raft_id) == view.raft_id);
+            if has_vacancy && !is_voter {
+                return Some(StartupObstacle::Learner);
+            }
         }
+
         self.own_secret_gap(&view).await.map(StartupObstacle::Secret)
     }
 }

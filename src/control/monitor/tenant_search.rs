@@ -8,8 +8,8 @@ use config::ids::TenantId;
 use super::Monitor;
 
 impl Monitor {
-    /// Linear in the number of tenants and accounts. That work is done in the first poll, which the admin API runs on a
-    /// blocking thread.
+    /// Linear in the number of tenants and accounts. That work is done in the first poll, which the admin API
+    /// runs on a blocking thread.
     pub async fn search_tenants(&self, query: TenantSearchQuery) -> TenantMatches {
         let limit = query.limit.unwrap_or_default().get();
         let mut matches = Matches { prefix: query.prefix, len_max: limit + 1, ids: BTreeSet::new() };

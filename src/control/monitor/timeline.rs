@@ -1,7 +1,7 @@
 //! The event timeline of the last 24 hours: node starts, leader elections and alerts.
 //!
-//! Each node records what it observed, in memory. A query merges the timelines of all nodes, so an event survives the restart of
-//! any one of them.
+//! Each node records what it observed, in memory. A query merges the timelines of all nodes, so an event
+//! survives the restart of any one of them.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -29,7 +29,8 @@ impl Timeline {
         self.push(TimelineEvent { at_ms: now.0, resolved_ms: None, isolated_observer: None, kind });
     }
 
-    /// Records that an alert fires or is resolved. `isolated_observer` is this node's name if it has no quorum.
+    /// Records that an alert fires or is resolved. `isolated_observer` is this node's name if it has no
+    /// quorum.
     pub fn record_alert(&self, update: &AlertUpdate, isolated_observer: Option<&str>) {
         let kind = EventKind::Alert(update.alert.clone());
         let resolved_ms = update.resolved.map(|at| at.0);
@@ -79,6 +80,7 @@ impl Monitor {
         let from_ms = query.from_ms.0;
         let to_ms = query.to_ms.map_or(self.node.world.clock.wall().0, |to| to.0);
         let view = self.node.replica.view();
+
         let mut events = Vec::new();
         let mut unreachable = Vec::new();
         let local = self.local_events(from_ms, to_ms);
@@ -88,9 +90,11 @@ impl Monitor {
                 Err(_) => unreachable.push(node),
             }
         }
+
         // Non-voters evaluate no alerts, so no incident is missing without them.
         let voters = view.members.iter().filter(|member| !member.raft_id.is_non_voter());
         unreachable.retain(|node| voters.clone().any(|member| member.name.as_str() == node));
+
         let applied_ms = |revision: &RevisionSummary| revision.at_ms.unwrap_or(0);
         Events {
             from_ms,
@@ -100,7 +104,7 @@ impl Monitor {
             events: merge(events),
             revision_before: revision_summaries(&view).rfind(|revision| applied_ms(revision) < from_ms),
             revisions: revision_summaries(&view)
-                .filter(|it| (from_ms..=to_ms).contains(&applied_ms(it)))
+                .filter(|revision| (from_ms..=to_ms).contains(&applied_ms(revision)))
                 .collect(),
         }
     }
@@ -124,9 +128,9 @@ fn merge_until_ms(event: &TimelineEvent) -> u64 {
     event.resolved_ms.unwrap_or(u64::MAX).saturating_add(MERGE_WINDOW_MS)
 }
 
-/// Sorts the events of several nodes by time, and removes duplicates.
-fn merge(events: Vec<TimelineEvent>) -> Vec<TimelineEvent> {
-    // A partitioned node sees all others as unreachable. Drop its alerts for as long as the majority saw it as unreachable.
+/// A partitioned node sees all others as unreachable. Drops its alerts for as long as the majority saw it as
+/// unreachable.
+fn without_partition_artifacts(events: Vec<TimelineEvent>) -> Vec<TimelineEvent> {
     let (confirmed, mut isolated): (Vec<_>, Vec<_>) =
         events.into_iter().partition(|event| event.isolated_observer.is_none());
     isolated.retain(|event| {
@@ -137,8 +141,14 @@ fn merge(events: Vec<TimelineEvent>) -> Vec<TimelineEvent> {
         };
         !confirmed.iter().any(|other| is_alert(other, &key) && overlaps(other))
     });
-    let mut events = [confirmed, isolated].concat();
+    [confirmed, isolated].concat()
+}
+
+/// Sorts the events of several nodes by time, and removes duplicates.
+fn merge(events: Vec<TimelineEvent>) -> Vec<TimelineEvent> {
+    let mut events = without_partition_artifacts(events);
     events.sort_by_key(|event| event.at_ms);
+
     let mut merged = Vec::<TimelineEvent>::new();
     let mut terms = BTreeSet::new();
     for event in events {

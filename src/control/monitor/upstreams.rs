@@ -1,4 +1,5 @@
-//! The upstreams in a node's reports. Peers poll those every few seconds, so their size does not grow with the configuration.
+//! The upstreams in a node's reports. Peers poll those every few seconds, so their size does not grow with
+//! the configuration.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +30,8 @@ impl Monitor {
         self.reported_upstreams(false)
     }
 
-    /// Prefers unhealthy upstreams, then those in use. Smaller ones come first, so that a large one hides no other.
+    /// Prefers unhealthy upstreams, then those in use. Smaller ones come first, so that a large one hides no
+    /// other.
     fn reported_upstreams(&self, with_healthy: bool) -> Vec<UpstreamStatus> {
         let view = self.node.replica.view();
         let all = view.configuration.as_ref().map_or(&[][..], |config| config.upstreams.as_slice());

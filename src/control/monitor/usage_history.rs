@@ -1,7 +1,7 @@
 //! Samples of the usage in the current periods: curves for the console, and totals for metrics.
 //!
-//! The replicated state has only the current amounts. Every node samples its own copy into memory, for a bounded number of
-//! keys, so a curve survives for as long as any node runs.
+//! The replicated state has only the current amounts. Every node samples its own copy into memory, for a
+//! bounded number of keys, so a curve survives for as long as any node runs.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -68,9 +68,11 @@ impl UsageSamples {
     /// Visits all accounts. `active` are the calendar quotas of the configuration.
     fn sample(&self, accounts: &Accounts, active: &[LimitId], now: UnixMs) {
         let curves_max = CURVES_MAX / active.len().max(1);
+        // For each quota, its totals and a min-heap of its `curves_max` accounts with the highest bills.
         let quotas = accounts.quotas().filter(|(id, _)| active.contains(id));
         let mut quotas: BTreeMap<_, _> =
             quotas.map(|(id, quota)| (id, (PeriodTotals::new(quota), BinaryHeap::new()))).collect();
+
         let mut fullest = FullestAccounts::default();
         for row in accounts.usage_where(None, |id| !accounts.has_ended(id)) {
             let Some((totals, highest)) = quotas.get_mut(&row.id.key.limit) else { continue };
@@ -81,9 +83,12 @@ impl UsageSamples {
                 highest.pop();
             }
         }
+
         let (totals, highest): (Vec<_>, Vec<_>) = quotas.into_values().unzip();
         *self.totals.lock() = totals;
         *self.near_limits.lock() = fullest.finish();
+
+        // An account that is no longer among the highest loses its curve.
         let mut curves = self.curves.lock();
         let mut before = std::mem::take(&mut *curves);
         for Reverse((billed, id)) in highest.into_iter().flatten() {
@@ -116,14 +121,17 @@ impl Monitor {
         loop {
             let has_many = self.accounts().account_capacity().used > MANY_ACCOUNTS;
             world.clock.sleep(if has_many { LONG_SAMPLE_INTERVAL } else { SAMPLE_INTERVAL }).await;
+
             let accounts = self.accounts();
             if accounts.calendar().is_none() {
                 continue;
             }
+
             let view = self.node.replica.view();
             let configuration = view.configuration.clone().unwrap_or_default();
             let calendar_quotas = configuration.quotas.iter().filter(|quota| quota.records_usage());
             let active: Vec<_> = calendar_quotas.map(state::key::limit_id).collect();
+
             let monitor = Arc::clone(self);
             let now = world.clock.wall();
             let boot = world.clock.boot();
@@ -131,9 +139,11 @@ impl Monitor {
             let sample = move || {
                 let samples = &monitor.usage_samples;
                 samples.sample(&accounts, &active, now);
+
                 let waived_here =
                     |quota: &QuotaName| counters.get(quota).map_or(0, |counters| counters.waived);
                 samples.waived_costs.lock().sample(&samples.totals(), waived_here, boot);
+
                 let backlog = samples.backlog().next(&view, &accounts, boot);
                 *samples.backlog.lock() = Arc::new(backlog);
             };

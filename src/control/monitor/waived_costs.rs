@@ -67,8 +67,13 @@ impl Trend {
             unit.unscale(self.increase)
         );
         Alert::new(AlertRule::WaivedCosts, quota.as_str(), Severity::Warning, &summary)
-            .with_detail("This does not count against any limit, but the upstream may charge up to that amount")
-            .with_detail("`quorumgate usage` shows the keys. Check the upstream, its timeouts and `limits.drain_timeout`")
+            .with_detail(
+                "This does not count against any limit, but the upstream may charge up to that amount",
+            )
+            .with_detail(
+                "`quorumgate usage` shows the keys. Check the upstream, its timeouts and \
+                 `limits.drain_timeout`",
+            )
     }
 }
 

@@ -1,7 +1,7 @@
 //! The retry queue of one alert receiver. It does no I/O.
 //!
-//! New alerts go first and failed messages are retried round-robin, so no message can block another. Order is guaranteed only
-//! per alert: its resolution is not sent before its firing.
+//! New alerts go first and failed messages are retried round-robin, so no message can block another. Order is
+//! guaranteed only per alert: its resolution is not sent before its firing.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -141,8 +141,8 @@ mod tests {
 
     const NOW: UnixMs = UnixMs(1_000);
 
-    /// Makes up to 20 attempts against a receiver that responds with `to_bad` to every message with the alert `bad`. Returns
-    /// the accepted alerts.
+    /// Makes up to 20 attempts against a receiver that responds with `to_bad` to every message with the alert
+    /// `bad`. Returns the accepted alerts.
     fn deliver(outbox: &mut Outbox, to_bad: Delivery) -> Vec<String> {
         let mut accepted = Vec::new();
         for id in 0..20 {

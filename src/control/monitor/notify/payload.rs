@@ -79,15 +79,16 @@ fn slack(settings: &AlertsFile, updates: &[AlertUpdate], dropped: usize) -> Slac
             lines.extend(alert.details.iter().map(|detail| format!("    {detail}")));
         }
     }
+
     if dropped > 0 {
         lines.push(format!("{dropped} earlier alerts could not be delivered"));
     }
     let labels = updates.last().map(|update| labels(settings, update)).unwrap_or_default();
     if !labels.is_empty() {
-        lines.push(
-            labels.iter().map(|(name, value)| format!("{name}: {value}")).collect::<Vec<_>>().join(", "),
-        );
+        let pairs: Vec<_> = labels.iter().map(|(name, value)| format!("{name}: {value}")).collect();
+        lines.push(pairs.join(", "));
     }
+
     // Escapes Slack's markup, so that a tenant ID cannot become a link or a mention.
     SlackMessage { text: lines.join("\n").replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;") }
 }
@@ -159,21 +160,28 @@ mod tests {
 
     #[test]
     fn json_format_has_the_released_fields() {
-        let alert = json!({"key": "upstream/shop", "status": "firing", "severity": "critical", "what": "upstream/shop <fails>",
-            "details": [], "since_ms": 1_795_564_800_000_u64, "ended_ms": null, "labels": {"cluster": "prod"}});
+        let alert = json!({
+            "key": "upstream/shop", "status": "firing", "severity": "critical",
+            "what": "upstream/shop <fails>", "details": [], "since_ms": 1_795_564_800_000_u64,
+            "ended_ms": null, "labels": {"cluster": "prod"}
+        });
         assert_eq!(body(AlertFormat::Json), json!({"alerts": [alert], "dropped": 2}));
     }
 
     #[test]
     fn slack_format_escapes_markup() {
-        let text = ":red_circle: upstream/shop &lt;fails&gt;\n2 earlier alerts could not be delivered\ncluster: prod";
+        let text = ":red_circle: upstream/shop &lt;fails&gt;\n2 earlier alerts could not be \
+            delivered\ncluster: prod";
         assert_eq!(body(AlertFormat::Slack), json!({ "text": text }));
     }
 
     #[test]
     fn alertmanager_format_splits_the_key_into_labels() {
         let alert = json!({
-            "labels": {"alertname": "quorumgate-upstream", "subject": "shop", "severity": "critical", "cluster": "prod"},
+            "labels": {
+                "alertname": "quorumgate-upstream", "subject": "shop", "severity": "critical",
+                "cluster": "prod"
+            },
             "annotations": {"summary": "upstream/shop <fails>", "description": ""},
             "startsAt": "2026-11-25T00:00:00Z",
         });

@@ -15,15 +15,16 @@ const RESEND_INTERVAL_MS: u64 = 60_000;
 /// The result of one evaluation of the alert rules.
 pub struct Evaluation<'a> {
     pub firing: &'a [AlertUpdate],
-    /// Whether this node is the one that sends alerts: the leader or, without a quorum, the first reachable node.
+    /// Whether this node is the one that sends alerts: the leader or, without a quorum, the first reachable
+    /// node.
     pub is_sender: bool,
     pub has_quorum: bool,
     pub at: UnixMs,
 }
 
 impl Evaluation<'_> {
-    /// A node without a quorum may be the one that is partitioned, so it can neither raise nor resolve most alerts. A failed disk
-    /// is no effect of a partition, and may be why there is no quorum.
+    /// A node without a quorum may be the one that is partitioned, so it can neither raise nor resolve most
+    /// alerts. A failed disk is no effect of a partition, and may be why there is no quorum.
     fn covers(&self, alert: &Alert) -> bool {
         self.has_quorum || matches!(alert.rule(), Some(AlertRule::NoQuorum | AlertRule::DiskFailed))
     }
@@ -43,25 +44,36 @@ pub struct Queue {
 
 impl Queue {
     pub fn update(&mut self, settings: &AlertsFile, evaluation: &Evaluation<'_>) {
+        self.queue_resolutions(settings, evaluation);
+        self.drop_unsent(evaluation);
+        self.queue_firing(settings, evaluation);
+    }
+
+    /// The node that sent an alert also sends its resolution, even if it is no longer the leader.
+    fn queue_resolutions(&mut self, settings: &AlertsFile, evaluation: &Evaluation<'_>) {
         let is_alertmanager = settings.form == AlertFormat::Alertmanager;
-        // Alertmanager identifies an alert by its labels, so one whose labels change must be resolved under the old ones.
+        // Alertmanager identifies an alert by its labels, so one whose labels change must be resolved under
+        // the old ones.
         let is_same = |sent: &AlertUpdate, current: &AlertUpdate| {
             let has_same_labels =
                 sent.alert.severity == current.alert.severity && sent.cluster_id == current.cluster_id;
             sent.alert.key == current.alert.key && (has_same_labels || !is_alertmanager)
         };
-        // The node that sent an alert also sends its resolution, even if it is no longer the leader.
+
         self.sent.retain(|_, sent| {
             let is_open = !evaluation.covers(&sent.alert)
                 || evaluation.firing.iter().any(|current| is_same(sent, current));
             if !is_open {
                 // Alertmanager rejects an end before the start, which a clock step could cause.
-                self.outbox
-                    .push(AlertUpdate { resolved: Some(evaluation.at.max(sent.since)), ..sent.clone() });
+                let resolved = Some(evaluation.at.max(sent.since));
+                self.outbox.push(AlertUpdate { resolved, ..sent.clone() });
             }
             is_open
         });
-        // After a leader change, unsent alerts are left to the new leader.
+    }
+
+    /// After a leader change, unsent alerts are left to the new leader.
+    fn drop_unsent(&mut self, evaluation: &Evaluation<'_>) {
         self.outbox.waiting.retain(|update| {
             let is_kept = update.resolved.is_some() || evaluation.sends(&update.alert);
             if !is_kept {
@@ -69,13 +81,20 @@ impl Queue {
             }
             is_kept
         });
+    }
+
+    /// Queues the alerts that are new or have escalated, or all of them when Alertmanager needs them again.
+    fn queue_firing(&mut self, settings: &AlertsFile, evaluation: &Evaluation<'_>) {
+        let is_alertmanager = settings.form == AlertFormat::Alertmanager;
         let is_resend_due =
             is_alertmanager && evaluation.at.0.abs_diff(self.last_resend.0) >= RESEND_INTERVAL_MS;
         if is_resend_due {
             self.last_resend = evaluation.at;
         }
-        let is_wanted =
-            |it: &&AlertUpdate| it.alert.severity >= settings.at_least && evaluation.sends(&it.alert);
+
+        let is_wanted = |update: &&AlertUpdate| {
+            update.alert.severity >= settings.at_least && evaluation.sends(&update.alert)
+        };
         for update in evaluation.firing.iter().filter(is_wanted) {
             let sent = self.sent.get(&update.alert.key);
             if is_resend_due || sent.is_none_or(|sent| update.alert.severity > sent.alert.severity) {

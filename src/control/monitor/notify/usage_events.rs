@@ -1,9 +1,11 @@
-//! Usage webhooks: the leader sends an event when a key reaches a threshold or exhausts a soft limit, and when a row is final.
+//! Usage webhooks: the leader sends an event when a key reaches a threshold or exhausts a soft limit, and
+//! when a row is final.
 //!
-//! The replicated accounts are the queue. They record which events are due and which were delivered, so nothing is
-//! kept here, and a new leader continues where the last one stopped. The notifier walks round-robin through the due accounts,
-//! so neither a failing event nor a tenant with many keys holds up the others. Final rows have a walk of their own, because
-//! all of them are due at once, and must not delay the warning to a customer who is about to be cut off.
+//! The replicated accounts are the queue. They record which events are due and which were delivered, so
+//! nothing is kept here, and a new leader continues where the last one stopped. The notifier walks
+//! round-robin through the due accounts, so neither a failing event nor a tenant with many keys holds up the
+//! others. Final rows have a walk of their own, because all of them are due at once, and must not delay the
+//! warning to a customer who is about to be cut off.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -28,7 +30,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after candidates that all belong to the other walk.
 const SKIP_INTERVAL: Duration = Duration::from_millis(10);
-/// Requests in flight for each walk. They share a node's file descriptors with the calls to identity providers.
+/// Requests in flight for each walk. They share a node's file descriptors with the calls to identity
+/// providers.
 const BATCH_MAX: usize = 8;
 const BATCH_PER_TENANT_MAX: usize = 2;
 /// Due accounts that are considered for one batch.
@@ -179,10 +182,11 @@ struct TenantSample {
     positions: Vec<usize>,
 }
 
-/// Picks a batch from `due`, which starts after `cursor`. Moves `cursor` past what was considered, or back to the start.
+/// Picks a batch from `due`, which starts after `cursor`. Moves `cursor` past what was considered, or back to
+/// the start.
 ///
-/// Of a tenant with more events than its share of the batch, it takes a random sample. Otherwise two events that keep
-/// failing would block the tenant's others.
+/// Of a tenant with more events than its share of the batch, it takes a random sample. Otherwise two events
+/// that keep failing would block the tenant's others.
 fn next_batch<T>(
     due: impl Iterator<Item = T>,
     id: impl Fn(&T) -> AccountId,
@@ -266,7 +270,8 @@ mod tests {
     #[test]
     fn each_event_and_round_has_its_own_id_and_the_first_round_has_the_released_one() {
         let mut cluster = TestCluster::new(
-            "quotas: {q: {key: tenant, limit: {included: 5, up_to: 9}, period: month, notify_at: [100%], notify_final: true}}",
+            "quotas: {q: {key: tenant, limit: {included: 5, up_to: 9}, period: month, notify_at: [100%], \
+             notify_final: true}}",
         );
         cluster.spend("acme", 9, 0);
         cluster.advance("2026-02-01");

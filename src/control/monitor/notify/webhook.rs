@@ -21,7 +21,8 @@ use super::outbox::Delivery;
 
 /// Standard Webhooks recommends a timeout of 15 to 30 s.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Statuses that reject the content of a message. Others, such as 401 or 404, are retried, because the receiver may be fixed.
+/// Statuses that reject the content of a message. Others, such as 401 or 404, are retried, because the
+/// receiver may be fixed.
 const REJECTIONS: [StatusCode; 3] =
     [StatusCode::BAD_REQUEST, StatusCode::PAYLOAD_TOO_LARGE, StatusCode::UNPROCESSABLE_ENTITY];
 
@@ -146,6 +147,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_alert_is_retried_only_when_retry_after_has_passed() {
+        // given a receiver that throttles the first request for 58 s
         let throttled = response("429 Too Many Requests\r\nretry-after: 58", b"");
         let (caller, script) = scripted(&TestWorld::new(), vec![throttled, response("200 OK", b"")]);
         let settings = settings(AlertFormat::Slack);
@@ -157,6 +159,8 @@ mod tests {
             paused_until: Mutex::default(),
         };
         let receiver = Receiver { settings, webhook, queue: Mutex::default(), evaluated: Default::default() };
+
+        // when an alert keeps firing, then the second request waits that long
         let evaluate = async {
             for seconds in (5..=70).step_by(5) {
                 receiver.update(&Evaluation {
