@@ -1,4 +1,5 @@
-//! The cluster's ACME client (RFC 8555). It runs on the leader, and keeps all of its progress in the replicated state.
+//! The cluster's ACME client (RFC 8555). It runs on the leader, and keeps all of its progress in the
+//! replicated state.
 //!
 //! ```text
 //! renewal    what is due, backoff and renewal times; pure
@@ -7,8 +8,8 @@
 //! order      one host's order, and its renewal information
 //! ```
 //!
-//! An attempt is committed with its backoff before the CA sees it. However many leaders die during an order, the CA therefore gets no
-//! more orders than from one leader whose attempts fail.
+//! An attempt is committed with its backoff before the CA sees it. However many leaders die during an order,
+//! the CA therefore gets no more orders than from one leader whose attempts fail.
 
 mod account;
 mod error;
@@ -48,13 +49,17 @@ pub fn run(replica: Replica, http: HttpClient) -> BoxFuture<'static, ()> {
             let is_configured = view.configuration.as_ref().is_some_and(|active| active.acme.is_some());
             view.is_leader && (is_configured || view.certificates.acme_hosts().next().is_some())
         };
+
         while let Ok(view) = views.wait_for(has_work).await.map(|view| Arc::clone(&view)) {
+            // A round is abandoned as soon as this node's leadership ends.
             let idle = tokio::select! {
                 biased;
                 _ = views.wait_for(|next| !next.is_leader || next.term != view.term) => Duration::ZERO,
                 idle = round(&replica, &http, &view) => idle,
             };
             http.world.clock.sleep(ROUND_INTERVAL).await;
+
+            // Wait until more work is due, or until the inputs of the schedule change.
             let inputs = |view: &View| (view.term, view.revision, view.certificates.changed_at());
             tokio::select! {
                 biased;
@@ -62,6 +67,7 @@ pub fn run(replica: Replica, http: HttpClient) -> BoxFuture<'static, ()> {
                 () = http.world.clock.sleep(idle.min(IDLE_MAX)) => {}
             }
         }
+
         // The replica has stopped. Returning would count as a failure of this job.
         std::future::pending().await
     })
@@ -78,15 +84,18 @@ async fn round(replica: &Replica, http: &HttpClient, view: &View) -> Duration {
     let started = clock.boot();
     if time.width() > CLOCK_UNCERTAINTY_MAX {
         warn!(
-            "ACME is paused, because no majority of the voters agrees on the time; see `quorumgate cluster calendar`"
+            "ACME is paused, because no majority of the voters agrees on the time; see \
+             `quorumgate cluster calendar`"
         );
         return IDLE_MAX;
     }
+
     for change in renewal::obsolete(view, time.earliest) {
         if replica.change_certificates(change).await.is_err() {
             return Duration::ZERO;
         }
     }
+
     let Some(schedule) = Schedule::of(view) else { return IDLE_MAX };
     let (tasks, idle) = schedule.due(time.earliest);
     if !tasks.is_empty()
@@ -112,9 +121,8 @@ impl Round<'_> {
         let mut client = self.schedule.client.clone();
         let failure = match account::register(self, &mut client).await {
             Ok(account) => {
-                let results =
-                    join_all(tasks.into_iter().map(|(host, task)| order::run(self, &account, host, task)))
-                        .await;
+                let orders = tasks.into_iter().map(|(host, task)| order::run(self, &account, host, task));
+                let results = join_all(orders).await;
                 let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
                 if errors.iter().any(AcmeError::is_account_lost) {
                     client.accounts.retain(|known| *known != account);
@@ -123,6 +131,7 @@ impl Round<'_> {
             }
             Err(error) => Some(error),
         };
+
         match failure {
             Some(AcmeError::Commit(error)) => return Err(error),
             Some(error) => {
@@ -131,7 +140,8 @@ impl Round<'_> {
                     error = error.summary(),
                     "pausing all requests to the ACME CA"
                 );
-                // With many new hosts, every round ends at the account's limit. A growing pause would delay renewals.
+                // With many new hosts, every round ends at the account's limit. A growing pause would delay
+                // renewals.
                 let earlier_attempts =
                     if error.is_brief_rate_limit() { 0 } else { self.schedule.client.backoff.attempts };
                 client.backoff.attempts = earlier_attempts + 1;

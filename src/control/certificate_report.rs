@@ -1,4 +1,5 @@
-//! The health of the stored certificates, for alerts and metrics. Pure. Its size does not depend on the number of certificates.
+//! The health of the stored certificates, for alerts and metrics. Pure. Its size does not depend on the
+//! number of certificates.
 
 use api::monitoring::{Alert, AlertRule};
 use api::rfc3339;

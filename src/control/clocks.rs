@@ -7,7 +7,8 @@ use std::time::Duration;
 use state::calendar::{CLOCK_VALID_FOR, VoterClocks};
 use world::UnixMs;
 
-/// Clocks that differ by less count as synchronized. It exceeds the age of a report plus the time to fetch it.
+/// Clocks that differ by less count as synchronized. It exceeds the age of a report plus the time to fetch
+/// it.
 pub const SKEW_MAX: Duration = Duration::from_secs(5);
 
 /// The range in which the time lies, if a majority of the voters has correct clocks.

@@ -1,4 +1,5 @@
-//! The effects of a new limit on an account of the current period, whether a tenant record or the configuration sets it.
+//! The effects of a new limit on an account of the current period, whether a tenant record or the
+//! configuration sets it.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;

@@ -1,12 +1,12 @@
 //! The client for identity providers: JWKS refresh, introspection calls, and token endpoint calls.
 //!
-//! One node fetches an issuer's keys for the whole cluster, and stores them in the gateway configuration. Every node therefore
-//! has them, even one that starts while the provider is down.
+//! One node fetches an issuer's keys for the whole cluster, and stores them in the gateway configuration.
+//! Every node therefore has them, even one that starts while the provider is down.
 //!
 //! ```text
 //! apply    the node that receives the configuration fetches the keys of new issuers
-//! leader   refreshes every 5 min, 10 s after a failed refresh, and when a node sees an unknown `kid`, but at most every 10 s;
-//!          changed keys become a new revision of the configuration
+//! leader   refreshes every 5 min, 10 s after a failed refresh, and when a node sees an unknown `kid`, but at
+//!          most every 10 s; changed keys become a new revision of the configuration
 //! failure  the previous keys stay active, and a token with an unknown `kid` gets 503
 //! ```
 
@@ -62,7 +62,10 @@ pub enum FetchError {
 
 /// The issuers of a new configuration whose keys could not be fetched. Displays one line for each.
 #[derive(Debug, thiserror::Error)]
-#[error("{}", .0.iter().map(|(issuer, error)| format!("issuers.{issuer}: {error}")).collect::<Vec<_>>().join("\n"))]
+#[error(
+    "{}",
+    .0.iter().map(|(issuer, error)| format!("issuers.{issuer}: {error}")).collect::<Vec<_>>().join("\n")
+)]
 pub struct FillError(pub Vec<(IssuerName, FetchError)>);
 
 /// Calls identity providers. Cheap to clone.
@@ -140,10 +143,16 @@ impl Providers {
     /// On the leader, refreshes the keys of all issuers. Returns whether all are up to date.
     async fn refresh_all(&self) -> bool {
         let view = self.replica.view();
-        let Some(document) = view.configuration.as_ref().filter(|_| view.is_leader) else { return true };
-        let published: Vec<&Issuer> = document.issuers.iter().filter(|it| it.has_published_keys()).collect();
+        if !view.is_leader {
+            return true;
+        }
+        let Some(document) = &view.configuration else { return true };
+
+        let published: Vec<&Issuer> =
+            document.issuers.iter().filter(|issuer| issuer.has_published_keys()).collect();
         self.statuses.lock().retain(|name, _| published.iter().any(|issuer| issuer.name == *name));
         let outcomes = join_all(published.into_iter().map(|issuer| self.refresh(issuer))).await;
+
         let statuses = self.statuses.lock();
         let failed = statuses.iter().filter(|(_, status)| status.last_error.is_some());
         self.replica.finish_jwks_refresh(failed.map(|(name, _)| name.clone()).collect());
@@ -158,13 +167,20 @@ impl Providers {
         let name = &issuer.name;
         let fetched = self.fetch(issuer).await;
         self.record_status(name, fetched.as_ref().err());
-        let published = match fetched {
-            Ok(published) => published,
+
+        match fetched {
+            Ok(published) => self.activate(issuer, published).await,
             Err(error) => {
                 warn!(issuer = %name, %error, "JWKS refresh failed; keeping the previous keys");
-                return false;
+                false
             }
-        };
+        }
+    }
+
+    /// Applies a revision with the `published` keys, unless they are active already. Returns whether the
+    /// active keys are up to date.
+    async fn activate(&self, issuer: &Issuer, published: Publication) -> bool {
+        let name = &issuer.name;
         for _ in 0..ATTEMPTS_MAX {
             let view = self.replica.view();
             let mut next = view.configuration.as_deref().cloned().unwrap_or_default();
@@ -176,6 +192,7 @@ impl Providers {
             if Publication::of(active) != Publication::of(issuer) {
                 return false;
             }
+
             published.clone().apply_to(active);
             let text = view.history.back().and_then(|revision| revision.note.as_ref()?.text.clone());
             let note = RevisionNote {
@@ -185,16 +202,18 @@ impl Providers {
                 text,
                 lasting: ChangeKind::KeyRefresh,
             };
+
             match self.replica.apply_configuration(Arc::new(next), Some(view.revision), Some(note)).await {
                 Ok(applied) => {
                     info!(issuer = %name, revision = applied.revision.0, "activated the provider's new keys");
                     return true;
                 }
-                // The configuration was changed concurrently. A controller may do that continuously, and its next change
-                // is furthest away right after this one.
+                // The configuration was changed concurrently. A controller may do that continuously, and its
+                // next change is furthest away right after this one.
                 Err(ProposeError::Rejected(_)) => {
                     let mut views = self.replica.views();
-                    let is_newer = async { views.wait_for(|it| it.revision > view.revision).await.is_ok() };
+                    let is_newer =
+                        async { views.wait_for(|latest| latest.revision > view.revision).await.is_ok() };
                     let _ = tokio::time::timeout(RETRY_DELAY, is_newer).await;
                 }
                 Err(error) => {

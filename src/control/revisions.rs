@@ -1,8 +1,10 @@
-//! Stored revisions of the gateway configuration, and automatic rollback: of an unconfirmed trial, and canary rollback on errors.
+//! Stored revisions of the gateway configuration, and automatic rollback: of an unconfirmed trial, and canary
+//! rollback on errors.
 //!
-//! A configuration on trial is rolled back by the leader unless it is confirmed in time. Every node counts down, so that the next leader
-//! continues where the last one stopped. A node that sees a trial begin uses its monotonic clock alone. A node that learns of a trial
-//! late, as after a restart, subtracts the wall-clock time since the change was made.
+//! A configuration on trial is rolled back by the leader unless it is confirmed in time. Every node counts
+//! down, so that the next leader continues where the last one stopped. A node that sees a trial begin uses
+//! its monotonic clock alone. A node that learns of a trial late, as after a restart, subtracts the
+//! wall-clock time since the change was made.
 
 pub mod losses;
 pub mod renames;
@@ -74,7 +76,8 @@ pub fn parse(stored: &StoredRevision) -> Result<ConfigSource, RevisionError> {
 struct Countdown(Option<(Revision, BootNs)>);
 
 impl Countdown {
-    /// Returns the deadline, or `None` without a trial. `elapsed` is the age of the trial, and is used only when it is first seen.
+    /// Returns the deadline, or `None` without a trial. `elapsed` is the age of the trial, and is used only
+    /// when it is first seen.
     fn deadline(&mut self, trial: Option<Trial>, now: BootNs, elapsed: Duration) -> Option<BootNs> {
         let known = self.0;
         self.0 = trial.map(|trial| match known {
@@ -85,7 +88,8 @@ impl Countdown {
     }
 }
 
-/// The wall-clock time since the current trial began. If its first revision has left the history, since the oldest later one.
+/// The wall-clock time since the current trial began. If its first revision has left the history, since the
+/// oldest later one.
 fn trial_age(view: &View, now: UnixMs) -> Duration {
     let Some(trial) = view.trial else { return Duration::ZERO };
     let revisions = view.history.iter().filter(|stored| stored.revision >= trial.since);
@@ -93,7 +97,8 @@ fn trial_age(view: &View, now: UnixMs) -> Duration {
     Duration::from_millis(now.0.saturating_sub(began.0))
 }
 
-/// Rolls back a trial that is not confirmed in time, and a canary with a higher error rate than the baseline. Runs until dropped.
+/// Rolls back a trial that is not confirmed in time, and a canary with a higher error rate than the baseline.
+/// Runs until dropped.
 ///
 /// `cohorts` returns this node's response counts for the canary of a revision and for the baseline.
 pub async fn supervise_trials(
@@ -105,29 +110,22 @@ pub async fn supervise_trials(
     let mut views = replica.views();
     let mut countdown = Countdown::default();
     let mut is_first_view = true;
+
     loop {
         let view = Arc::clone(&views.borrow_and_update());
         let now = world.clock.boot();
-        // With a valid view lease, this node was up to date a moment ago, so a trial that it has not seen before is new.
+
+        // With a valid view lease, this node was up to date a moment ago, so a trial that it has not seen
+        // before is new.
         let is_up_to_date = !is_first_view && replica.view_lease().is_some_and(|end| end > now);
         is_first_view = false;
         let elapsed = if is_up_to_date { Duration::ZERO } else { trial_age(&view, world.clock.wall()) };
-        let end = countdown.deadline(view.trial, now, elapsed);
-        let canary = view.trial.filter(|trial| trial.clients.is_some()).map(|trial| trial.since);
-        let [canary_cohort, baseline] = canary.map(&cohorts).unwrap_or_default();
-        let reason = match (view.trial, end) {
-            // Any node may roll back a canary, based on its own traffic.
-            (Some(_), _) if canary.is_some() && canary_cohort.is_worse_than(baseline) => Some(format!(
-                "{} of {} canary requests failed, compared with {} of {} in the baseline",
-                canary_cohort.errors, canary_cohort.responses, baseline.errors, baseline.responses
-            )),
-            (Some(trial), Some(end)) if end <= now && view.is_leader => {
-                let within = show_duration(Duration::from_millis(trial.within_ms));
-                Some(format!("revision {} was not confirmed within {within}", trial.since.0))
-            }
-            _ => None,
-        };
-        if let (Some(reason), Some(trial)) = (reason, view.trial) {
+        let deadline = countdown.deadline(view.trial, now, elapsed);
+
+        // Only the leader enforces the deadline.
+        let is_overdue = view.is_leader && deadline.is_some_and(|deadline| deadline <= now);
+        let reason = view.trial.and_then(|trial| rollback_reason(trial, is_overdue, &cohorts));
+        if let Some((trial, reason)) = view.trial.zip(reason) {
             match roll_back(&replica, &providers, &world, &view, trial, &reason).await {
                 Ok(()) => info!(revision = trial.since.0, reason, "rolled back the configuration"),
                 Err(error) => warn!(
@@ -136,12 +134,37 @@ pub async fn supervise_trials(
                 ),
             }
         }
+
         tokio::select! {
             // If the replica has stopped, its supervisor reports the cause.
             changed = views.changed() => if changed.is_err() { std::future::pending::<()>().await },
             () = world.clock.sleep(CHECK_INTERVAL), if view.trial.is_some() => {}
         }
     }
+}
+
+/// Why `trial` must be rolled back now, or `None` if it continues.
+fn rollback_reason(
+    trial: Trial,
+    is_overdue: bool,
+    cohorts: impl Fn(Revision) -> [CohortCounts; 2],
+) -> Option<String> {
+    // Any node may roll back a canary, based on its own traffic.
+    if trial.clients.is_some() {
+        let [canary, baseline] = cohorts(trial.since);
+        if canary.is_worse_than(baseline) {
+            return Some(format!(
+                "{} of {} canary requests failed, compared with {} of {} in the baseline",
+                canary.errors, canary.responses, baseline.errors, baseline.responses
+            ));
+        }
+    }
+    if !is_overdue {
+        return None;
+    }
+
+    let within = show_duration(Duration::from_millis(trial.within_ms));
+    Some(format!("revision {} was not confirmed within {within}", trial.since.0))
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -156,8 +179,8 @@ enum RollbackError {
     Proposal(#[from] ProposeError),
 }
 
-/// The configuration that ends a trial, and warnings about what tenants lose. No operator is there to confirm a loss, so it deletes
-/// no past periods.
+/// The configuration that ends a trial, and warnings about what tenants lose. No operator is there to confirm
+/// a loss, so it deletes no past periods.
 fn rollback_target(
     view: &View,
     accounts: &Accounts,
@@ -184,17 +207,17 @@ async fn roll_back(
     let accounts = Arc::clone(&replica.accounts().borrow());
     let base = Arc::clone(view);
     let (sender, parsed) = oneshot::channel();
+    let parse_target = move || drop(sender.send(rollback_target(&base, &accounts, trial)));
     // Parsing a large configuration would stall the admin API.
-    world
-        .domains
-        .blocking(Box::new(move || drop(sender.send(rollback_target(&base, &accounts, trial)))))
-        .await;
+    world.domains.blocking(Box::new(parse_target)).await;
     let (ConfigSource { mut document, text, .. }, warnings) =
         parsed.await.map_err(|_| RollbackError::ParserPanicked)??;
+
     providers
         .fill_published_keys(view, &mut document)
         .await
         .map_err(|error| RollbackError::ProviderKeys(error.into()))?;
+
     let mut message = format!("rollback to revision {}: {reason}", trial.back_to.0);
     if !warnings.is_empty() {
         message += &format!(". {}", warnings.join(" "));
@@ -206,6 +229,7 @@ async fn roll_back(
         text,
         lasting: ChangeKind::Rollback(trial.since),
     };
+
     match replica.apply_configuration(Arc::new(document), Some(view.revision), Some(note)).await {
         Ok(_) => {
             for warning in warnings {

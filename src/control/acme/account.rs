@@ -26,6 +26,7 @@ pub(super) async fn register(round: &Round<'_>, client: &mut AcmeClient) -> Resu
     let external_id = settings.external_account.as_ref().map(|external| external.key_id.clone());
     let contact = settings.email.as_ref().map(|email| format!("mailto:{email}"));
     let contact = Vec::from_iter(contact.as_deref());
+
     // A binding is only needed to create the account, so it may be removed afterwards.
     let is_usable = |known: &AcmeAccount| {
         known.directory == directory && (external_id.is_none() || known.external_id == external_id)
@@ -52,6 +53,7 @@ pub(super) async fn register(round: &Round<'_>, client: &mut AcmeClient) -> Resu
     };
     renewal::begin(&mut client.backoff, renewal::CLIENT_DELAY_MAX, round.now());
     round.save(client).await?;
+
     let new = NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
     let (created, credentials) =
         transport.account_builder()?.create(&new, directory.clone(), binding.as_ref()).await?;
@@ -62,6 +64,7 @@ pub(super) async fn register(round: &Round<'_>, client: &mut AcmeClient) -> Resu
         url: created.id().to_owned(),
         key: Blob(credentials.private_key().secret_pkcs8_der().to_vec()),
     };
+
     client.accounts.insert(0, account.clone());
     client.accounts.truncate(ACCOUNTS_MAX);
     client.backoff = Default::default();
@@ -70,8 +73,8 @@ pub(super) async fn register(round: &Round<'_>, client: &mut AcmeClient) -> Resu
     Ok(account)
 }
 
-/// A CA responds with `unauthorized` for a deactivated account (RFC 8555, section 7.3.6), but also for a host that the
-/// account may not order. An update that changes nothing distinguishes the two.
+/// A CA responds with `unauthorized` for a deactivated account (RFC 8555, section 7.3.6), but also for a host
+/// that the account may not order. An update that changes nothing distinguishes the two.
 pub(super) async fn is_deactivated(session: &Account, account: &AcmeAccount) -> bool {
     let contact = account.email.as_ref().map(|email| format!("mailto:{email}"));
     let update = session.update_contacts(contact.as_deref().as_slice()).await;

@@ -11,8 +11,9 @@ use instant_acme::Problem;
 use state::proposal::ProposeError;
 
 const SUMMARY_CHARS_MAX: usize = 500;
-/// A CA does not say in a standard way what a rate limit counts. At Let's Encrypt, the limits of an account or an address admit
-/// the next request within this time, whereas those of a domain last from 12 minutes to days.
+/// A CA does not say in a standard way what a rate limit counts. At Let's Encrypt, the limits of an account
+/// or an address admit the next request within this time, whereas those of a domain last from 12 minutes to
+/// days.
 const SHARED_RATE_LIMIT_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
@@ -21,7 +22,10 @@ pub enum AcmeError {
     Unreachable(Box<OutboundError>),
     #[error("the CA responded with {status}{}", describe(problem.as_deref()))]
     Status { status: StatusCode, problem: Option<Box<Problem>>, retry_after: Option<Duration> },
-    #[error("the CA rejected the order{}; check that port 80 of the host reaches this cluster", describe(.0.as_deref()))]
+    #[error(
+        "the CA rejected the order{}; check that port 80 of the host reaches this cluster",
+        describe(.0.as_deref())
+    )]
     Invalid(Option<Box<Problem>>),
     #[error("the CA has not completed the order yet")]
     Pending { retry_after: Option<Duration> },
@@ -124,7 +128,8 @@ impl AcmeError {
     pub fn affects_all_hosts(&self) -> bool {
         match self {
             Self::Status { status: StatusCode::SERVICE_UNAVAILABLE, .. }
-            // Without a problem document, it comes from a proxy in front of the CA, which counts all requests.
+            // Without a problem document, it comes from a proxy in front of the CA, which counts all
+            // requests.
             | Self::Status { status: StatusCode::TOO_MANY_REQUESTS, problem: None, .. }
             | Self::Unreachable(_)
             | Self::Commit(_) => true,

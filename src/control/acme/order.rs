@@ -1,6 +1,7 @@
 //! One host's order, and the renewal information (ARI, RFC 9773) of its certificate.
 //!
-//! The next step always follows from the order's status at the CA, so continuing a previous leader's order needs no code of its own.
+//! The next step always follows from the order's status at the CA, so continuing a previous leader's order
+//! needs no code of its own.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Identifier,
     NewOrder, Order, OrderStatus,
 };
+use state::blob::Blob;
 use state::certificates::{AcmeAccount, AcmeHost, AcmeOrder, CertificateChange, StoredCertificate};
 use tracing::{info, warn};
 use world::UnixMs;
@@ -92,13 +94,28 @@ impl Attempt<'_> {
             Some(order) => order,
             None => self.create().await?,
         };
+        let chain = self.complete(url, &key).await?;
+
+        let mut certificate = stored::parse(StoredCertificate::acme_name(self.host), &chain, key)?;
+        certificate.hosts.retain(|host| host == self.host);
+        if certificate.hosts.is_empty() || certificate.not_after < self.round.now() {
+            return Err(AcmeError::WrongCertificate);
+        }
+        Ok(certificate)
+    }
+
+    /// Polls the order at `url`, and takes the step that each status calls for. Returns the chain in PEM.
+    async fn complete(&mut self, url: String, key: &Blob) -> Result<String, AcmeError> {
         let deadline = later(self.round.now(), POLLING_MAX);
         let mut order = self.account.order(url).await?;
         let mut is_challenged = false;
+        // The error of a step that the CA rejected, kept while the order stays in the same status.
         let mut rejected_step = None;
-        let chain = loop {
+
+        loop {
             let status = order.state().status;
             rejected_step.take_if(|(in_status, _)| *in_status != status);
+
             let step = match status {
                 OrderStatus::Pending if !is_challenged => {
                     is_challenged = true;
@@ -107,21 +124,23 @@ impl Attempt<'_> {
                 OrderStatus::Pending | OrderStatus::Processing => Ok(()),
                 OrderStatus::Ready => match rejected_step.take() {
                     Some((_, error)) => return Err(error),
-                    None => order
-                        .finalize_csr(&stored::signing_request(self.host, &key)?)
-                        .await
-                        .map_err(AcmeError::from),
+                    None => {
+                        let request = stored::signing_request(self.host, key)?;
+                        order.finalize_csr(&request).await.map_err(AcmeError::from)
+                    }
                 },
-                OrderStatus::Valid => break order.certificate().await?.unwrap_or_default(),
+                OrderStatus::Valid => return Ok(order.certificate().await?.unwrap_or_default()),
                 OrderStatus::Invalid => return Err(why_invalid(&mut order).await),
             };
             match step {
-                // A CA rejects a step that the previous leader has just taken. That is a failure only if the order does not advance.
+                // A CA rejects a step that the previous leader has just taken. That is a failure only if the
+                // order does not advance.
                 Err(error @ AcmeError::Status { .. }) if !error.is_transient() => {
                     rejected_step = Some((status, error))
                 }
                 step => step?,
             }
+
             let retry_after = self.transport.retry_after();
             let delay = retry_after.unwrap_or_default().max(POLL_INTERVAL);
             if later(self.round.now(), delay) > deadline {
@@ -129,13 +148,7 @@ impl Attempt<'_> {
             }
             self.round.http.world.clock.sleep(delay).await;
             order.refresh().await?;
-        };
-        let mut certificate = stored::parse(StoredCertificate::acme_name(self.host), &chain, key)?;
-        certificate.hosts.retain(|host| host == self.host);
-        if certificate.hosts.is_empty() || certificate.not_after < self.round.now() {
-            return Err(AcmeError::WrongCertificate);
         }
-        Ok(certificate)
     }
 
     async fn create(&mut self) -> Result<AcmeOrder, AcmeError> {

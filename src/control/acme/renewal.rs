@@ -18,8 +18,8 @@ use world::UnixMs;
 use super::error::AcmeError;
 
 const TASKS_PER_ROUND: usize = 4;
-/// Each further delay is four times as long. That makes five attempts in the first hour, which is Let's Encrypt's limit on failed
-/// validations.
+/// Each further delay is four times as long. That makes five attempts in the first hour, which is Let's
+/// Encrypt's limit on failed validations.
 const FIRST_DELAY: Duration = Duration::from_secs(15);
 pub const HOST_DELAY_MAX: Duration = Duration::from_hours(4);
 pub const CLIENT_DELAY_MAX: Duration = Duration::from_mins(16);
@@ -95,7 +95,11 @@ impl<'a> Schedule<'a> {
     pub fn error(&self, host: &str, now: UnixMs) -> Option<String> {
         let progress = self.progress(host);
         let is_due = self.renewal(host, &progress).is_none_or(|renewal| renewal.at <= now);
-        progress.backoff.error.as_ref().or(self.client.backoff.error.as_ref()).filter(|_| is_due).cloned()
+        if !is_due {
+            return None;
+        }
+
+        progress.backoff.error.as_ref().or(self.client.backoff.error.as_ref()).cloned()
     }
 
     /// The tasks of the next round, and the time until a task is due.
@@ -108,27 +112,26 @@ impl<'a> Schedule<'a> {
             let check_at = self.renewal(host, &progress).map_or(order_at, |renewal| renewal.check_at);
             let at = order_at.min(check_at.max(end_of(&self.client.backoff, now)));
             next = next.min(at);
-            if at <= now {
-                let task = if order_at <= now { Task::Order } else { Task::CheckRenewal };
-                // Neither new hosts nor failing ones can delay a renewal.
-                let is_new = progress.renewal.is_none();
-                due.insert((
-                    task,
-                    progress.order.is_none(),
-                    is_new,
-                    progress.backoff.attempts,
-                    at,
-                    host.as_str(),
-                ));
+            if at > now {
+                continue;
             }
+
+            let task = if order_at <= now { Task::Order } else { Task::CheckRenewal };
+            // The lowest rank goes first, so neither new hosts nor failing ones can delay a renewal.
+            let has_no_order = progress.order.is_none();
+            let is_new = progress.renewal.is_none();
+            let rank = (has_no_order, is_new, progress.backoff.attempts, at);
+            due.insert((task, rank, host.as_str()));
         }
-        let tasks = due.into_iter().take(TASKS_PER_ROUND).map(|(task, .., host)| (host, task));
+
+        let tasks = due.into_iter().take(TASKS_PER_ROUND).map(|(task, _, host)| (host, task));
         (tasks.collect(), Duration::from_millis(next.0.saturating_sub(now.0)))
     }
 
     /// The changes that make a host's order due. The CA's `Retry-After` still applies.
     pub fn renew_now(&self, host: &str) -> Vec<CertificateChange> {
         let mut changes = Vec::new();
+
         let mut progress = self.progress(host).into_owned();
         let is_in_progress = progress.order.is_some() && progress.backoff.error.is_none();
         if !is_in_progress {
@@ -147,6 +150,7 @@ impl<'a> Schedule<'a> {
                 issued: None,
             });
         }
+
         if self.client.backoff.error.is_some() {
             let mut client = self.client.clone();
             client.version += 1;
@@ -157,8 +161,8 @@ impl<'a> Schedule<'a> {
     }
 }
 
-/// Forgets a few hosts that are no longer listed. Each is kept until its certificate and its backoff have expired, so that a rollback
-/// causes no order.
+/// Forgets a few hosts that are no longer listed. Each is kept until its certificate and its backoff have
+/// expired, so that a rollback causes no order.
 pub fn obsolete(view: &View, now: UnixMs) -> Vec<CertificateChange> {
     let listed = view.configuration.iter().flat_map(|active| &active.acme).flat_map(|acme| &acme.hosts);
     let listed: BTreeSet<&str> = listed.map(String::as_str).collect();
@@ -216,7 +220,8 @@ pub fn succeed(progress: &mut AcmeHost, certificate: &StoredCertificate, now: Un
     });
 }
 
-/// Whether an order has `replaces`. A retry does not, because the CA rejects a second replacement of a certificate.
+/// Whether an order has `replaces`. A retry does not, because the CA rejects a second replacement of a
+/// certificate.
 pub fn may_name_predecessor(progress: &AcmeHost) -> bool {
     let is_supported = |renewal: &Renewal| renewal.is_suggested && renewal.directory == progress.directory;
     progress.backoff.attempts == 1 && progress.renewal.as_ref().is_some_and(is_supported)
@@ -226,7 +231,8 @@ pub fn next_check(retry_after: Option<Duration>, now: UnixMs) -> UnixMs {
     later(now, retry_after.unwrap_or(CHECK_INTERVAL).clamp(Duration::from_mins(1), Duration::from_hours(24)))
 }
 
-/// Moves the renewal to a random time in the CA's window, but not into the last tenth of the certificate's lifetime.
+/// Moves the renewal to a random time in the CA's window, but not into the last tenth of the certificate's
+/// lifetime.
 pub fn follow_window(
     renewal: &mut Renewal,
     [start, end]: [UnixMs; 2],

@@ -1,5 +1,5 @@
-//! Sends the ACME library's requests with the outbound client. The library drops the status and the `Retry-After` of an error
-//! response, so such a response becomes an [`AcmeError`] here.
+//! Sends the ACME library's requests with the outbound client. The library drops the status and the
+//! `Retry-After` of an error response, so such a response becomes an [`AcmeError`] here.
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -133,7 +133,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_long_rate_limit_delays_only_its_host_and_a_brief_one_delays_all() {
-        let head = "429 Too Many Requests\r\ndate: Thu, 01 Jan 2026 00:00:00 GMT\r\nretry-after: Fri, 02 Jan 2026 00:00:00 GMT";
+        let head = "429 Too Many Requests\r\ndate: Thu, 01 Jan 2026 00:00:00 GMT\r\n\
+            retry-after: Fri, 02 Jan 2026 00:00:00 GMT";
         let error =
             error_after(head, r#"{"type": "urn:ietf:params:acme:error:rateLimited", "detail": "too many"}"#)
                 .await;

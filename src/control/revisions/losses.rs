@@ -1,6 +1,8 @@
-//! What a change of the configuration takes from tenants: credit, usage, overage, past periods and their own settings.
+//! What a change of the configuration takes from tenants: credit, usage, overage, past periods and their own
+//! settings.
 //!
-//! The figures come from this node's copy of the accounts and records. Only a change that affects accounts reads them.
+//! The figures come from this node's copy of the accounts and records. Only a change that affects accounts
+//! reads them.
 
 mod accounts;
 mod api_keys;

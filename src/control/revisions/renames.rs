@@ -1,7 +1,8 @@
 //! Resolves `renamed_from`, so that a quota keeps its ID through any number of renames.
 //!
-//! In a file, `renamed_from` is a previous name, and may be deleted once it has been applied. In a stored revision, it is the quota's
-//! first name, from which its ID is derived. After the renames from `a` to `b` to `c`, the revision has `c: {renamed_from: a}`.
+//! In a file, `renamed_from` is a previous name, and may be deleted once it has been applied. In a stored
+//! revision, it is the quota's first name, from which its ID is derived. After the renames from `a` to `b` to
+//! `c`, the revision has `c: {renamed_from: a}`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,18 +16,18 @@ use state::view::View;
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RenameError {
     #[error(
-        "Quota \"{name}\" has `renamed_from: {old}`, but this cluster has no quota \"{old}\". Did you mean \"{removed}\", which this \
-         change removes?"
+        "Quota \"{name}\" has `renamed_from: {old}`, but this cluster has no quota \"{old}\". Did you mean \
+         \"{removed}\", which this change removes?"
     )]
     Misspelled { name: QuotaName, old: QuotaName, removed: QuotaName },
     #[error(
-        "Quota \"{name}\" cannot keep the usage of \"{old}\", because its key, kind, period or unit differs. Keep those unchanged, or \
-         remove `renamed_from` to start at 0."
+        "Quota \"{name}\" cannot keep the usage of \"{old}\", because its key, kind, period or unit \
+         differs. Keep those unchanged, or remove `renamed_from` to start at 0."
     )]
     Incompatible { name: QuotaName, old: QuotaName },
     #[error(
-        "Quotas \"{first}\" and \"{second}\" would share their usage, because both have or had the name \"{original}\". Give the new \
-         quota a name that has not been used, and no `renamed_from`."
+        "Quotas \"{first}\" and \"{second}\" would share their usage, because both have or had the name \
+         \"{original}\". Give the new quota a name that has not been used, and no `renamed_from`."
     )]
     SharedId { first: QuotaName, second: QuotaName, original: QuotaName },
 }
@@ -37,31 +38,38 @@ pub fn resolve_in(
     accounts: &Accounts,
     quotas: &mut [Quota],
 ) -> Result<Vec<String>, RenameError> {
-    #[derive(Deserialize)]
-    struct QuotasSection {
-        quotas: Vec<Quota>,
-    }
     let active = view.configuration.as_ref().map_or(&[][..], |active| &active.quotas);
     if quotas == active {
         return Ok(Vec::new());
     }
+
     let is_current = |quota: &Quota| {
         namesake(active, quota)
-            .is_some_and(|it| quota.renamed_from.is_none() || quota.renamed_from == it.renamed_from)
+            .is_some_and(|known| quota.renamed_from.is_none() || quota.renamed_from == known.renamed_from)
     };
     // Reading the history is slow, and only a new or renamed quota needs it.
     if quotas.iter().all(is_current) {
         return resolve(quotas, active, &[]);
     }
+
+    resolve(quotas, active, &earlier_quotas(view, accounts))
+}
+
+/// The quotas of older revisions, newest first, and then those that only have accounts left.
+fn earlier_quotas(view: &View, accounts: &Accounts) -> Vec<Quota> {
+    #[derive(Deserialize)]
+    struct QuotasSection {
+        quotas: Vec<Quota>,
+    }
+
     let revisions = view.history.iter().rev().skip(1);
     let revisions = revisions.filter_map(|stored| serde_json::from_str::<QuotasSection>(&stored.json()).ok());
     // Credit can outlast the revisions that had its quota.
     let with_accounts = accounts.quotas().map(|(_, quota)| Quota::clone(quota));
+
     let mut seen = BTreeSet::new();
     let earlier = revisions.flat_map(|section| section.quotas).chain(with_accounts);
-    let earlier: Vec<Quota> =
-        earlier.filter(|quota| seen.insert((limit_id(quota), quota.name.clone()))).collect();
-    resolve(quotas, active, &earlier)
+    earlier.filter(|quota| seen.insert((limit_id(quota), quota.name.clone()))).collect()
 }
 
 /// Whether one of the two can continue the usage of the other.
@@ -71,7 +79,7 @@ pub fn is_compatible(a: &Quota, b: &Quota) -> bool {
 
 /// `earlier` has the quotas of older revisions, newest first.
 fn resolve(quotas: &mut [Quota], active: &[Quota], earlier: &[Quota]) -> Result<Vec<String>, RenameError> {
-    let mut warnings = Vec::new();
+    // By index: the quotas that are new, and those whose `renamed_from` names no known quota.
     let mut added = Vec::new();
     let mut unknown = Vec::new();
     for (index, quota) in quotas.iter_mut().enumerate() {
@@ -87,16 +95,26 @@ fn resolve(quotas: &mut [Quota], active: &[Quota], earlier: &[Quota]) -> Result<
             None => {}
         }
     }
+
     let mut ids: BTreeSet<_> = quotas.iter().map(limit_id).collect();
     // A quota that returns gets its usage back, unless another quota has taken that over.
     for index in added {
-        if let Some(known) = namesake(earlier, &quotas[index]).filter(|known| ids.insert(limit_id(known))) {
+        if let Some(known) = namesake(earlier, &quotas[index])
+            && ids.insert(limit_id(known))
+        {
             continue_as(&mut quotas[index], known);
         }
     }
     check_distinct(quotas)?;
+
     // A cluster that has never had a quota has nothing to lose.
-    for (index, old) in unknown.into_iter().filter(|_| !active.is_empty() || !earlier.is_empty()) {
+    if active.is_empty() && earlier.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    // An unknown previous name is probably a typo if the change also removes a compatible quota.
+    let mut warnings = Vec::new();
+    for (index, old) in unknown {
         let name = quotas[index].name.clone();
         let is_removed =
             |known: &&Quota| is_compatible(known, &quotas[index]) && !ids.contains(&limit_id(known));
@@ -104,8 +122,8 @@ fn resolve(quotas: &mut [Quota], active: &[Quota], earlier: &[Quota]) -> Result<
             return Err(RenameError::Misspelled { name, old, removed: removed.name.clone() });
         }
         warnings.push(format!(
-            "Quota \"{name}\" has `renamed_from: {old}`, but this cluster has no quota \"{old}\", so no usage or credit is taken \
-             over. Correct the name, or remove `renamed_from`."
+            "Quota \"{name}\" has `renamed_from: {old}`, but this cluster has no quota \"{old}\", so no \
+             usage or credit is taken over. Correct the name, or remove `renamed_from`."
         ));
     }
     Ok(warnings)
@@ -115,7 +133,8 @@ fn namesake<'a>(known: &'a [Quota], quota: &Quota) -> Option<&'a Quota> {
     known.iter().find(|known| known.name == quota.name && is_compatible(known, quota))
 }
 
-/// The quota that `renamed_from` refers to. That is `current`, the active quota of the same name, if the rename was already applied.
+/// The quota that `renamed_from` refers to. That is `current`, the active quota of the same name, if the
+/// rename was already applied.
 fn predecessor<'a>(
     quota: &Quota,
     current: Option<&'a Quota>,

@@ -49,14 +49,19 @@ struct Balances {
 }
 
 impl Balances {
-    /// The sums of the current accounts that `is_affected` selects, for each of `quotas` that has such accounts.
+    /// The sums of the current accounts that `is_affected` selects, for each of `quotas` that has such
+    /// accounts.
     fn of(
         change: &Comparison<'_>,
         quotas: &BTreeSet<LimitId>,
         is_affected: impl Fn(&UsageRow) -> bool,
     ) -> BTreeMap<LimitId, Self> {
         let mut all = BTreeMap::<LimitId, Self>::new();
-        let Some(minute) = change.accounts.calendar().filter(|_| !quotas.is_empty()) else { return all };
+        if quotas.is_empty() {
+            return all;
+        }
+        let Some(minute) = change.accounts.calendar() else { return all };
+
         let rows = change.accounts.usage_where(None, |id| quotas.contains(&id.key.limit));
         for row in rows.filter(|row| !row.bounds.has_ended_by(minute) && is_affected(row)) {
             // The limit is spent before the grants.
@@ -88,67 +93,79 @@ fn calendar_quotas(
 fn check_removed_quotas(change: &Comparison<'_>, losses: &mut Losses) {
     let removed = calendar_quotas(change, |id, _| !change.new_quotas.contains_key(id));
     let mut balances = Balances::of(change, &removed, |_| true);
+
     for id in &removed {
         let old = change.old_quotas[id];
-        let name = &old.name;
         let balances = balances.remove(id).unwrap_or_default();
-        let lost = balances.describe(old);
-        let description = match change.after.quota(name.as_str()) {
-            Some(new) if is_compatible(old, new) => {
-                format!(
-                    "Quota \"{name}\" switches to the accounts of \"{}\".{lost} Its own usage rows are kept, so a key can have two rows \
-                     for one period. Both are billed, each against the full limit: check them before you invoice.",
-                    new.original_name()
-                )
-            }
-            Some(_) => format!(
-                "Quota \"{name}\" changes its key, period or unit. Its usage starts at 0, and its grants do not carry over.{lost}"
-            ),
-            None => {
-                let mut added =
-                    change.new_quotas.iter().filter(|(id, _)| !change.old_quotas.contains_key(id));
-                let advice = match added.find(|(_, new)| is_compatible(old, new)) {
-                    Some((_, new)) => format!(
-                        "If \"{}\" is its new name, add `renamed_from: {name}` to keep everything.",
-                        new.name
-                    ),
-                    None => "To keep its accounts, leave it in `quotas` and remove it only from the routes."
-                        .to_owned(),
-                };
-                format!("Quota \"{name}\" is removed.{lost} {advice}")
-            }
-        };
+        let description = describe_removal(change, old, &balances.describe(old));
         losses.add(balances.credit.amount > 0, description);
+    }
+}
+
+/// What happens to the accounts of `old`, and how to keep them. `lost` describes their balances.
+fn describe_removal(change: &Comparison<'_>, old: &Quota, lost: &str) -> String {
+    let name = &old.name;
+    match change.after.quota(name.as_str()) {
+        Some(new) if is_compatible(old, new) => {
+            format!(
+                "Quota \"{name}\" switches to the accounts of \"{}\".{lost} Its own usage rows are kept, so \
+                 a key can have two rows for one period. Both are billed, each against the full limit: \
+                 check them before you invoice.",
+                new.original_name()
+            )
+        }
+        Some(_) => format!(
+            "Quota \"{name}\" changes its key, period or unit. Its usage starts at 0, and its grants do not \
+             carry over.{lost}"
+        ),
+        None => {
+            let mut added = change.new_quotas.iter().filter(|(id, _)| !change.old_quotas.contains_key(id));
+            let advice = match added.find(|(_, new)| is_compatible(old, new)) {
+                Some((_, new)) => format!(
+                    "If \"{}\" is its new name, add `renamed_from: {name}` to keep everything.",
+                    new.name
+                ),
+                None => "To keep its accounts, leave it in `quotas` and remove it only from the routes."
+                    .to_owned(),
+            };
+            format!("Quota \"{name}\" is removed.{lost} {advice}")
+        }
     }
 }
 
 /// The names of routes, issuers and models are part of some keys, so renaming one starts new accounts.
 fn check_removed_key_values(change: &Comparison<'_>, losses: &mut Losses) {
     let both = [change.before, change.after];
-    let [old, new] = both.map(|it| BTreeSet::from_iter(it.routes.iter().map(|route| route.name.as_str())));
-    let routes = &old - &new;
-    let [old, new] = both.map(|it| BTreeSet::from_iter(it.issuers.iter().map(|issuer| issuer.name.as_str())));
-    let issuers = &old - &new;
-    let [old, new] = both.map(|it| BTreeSet::from_iter(it.models.iter().map(|model| model.name.as_str())));
-    let models = &old - &new;
+    let [old, new] =
+        both.map(|config| BTreeSet::from_iter(config.routes.iter().map(|route| route.name.as_str())));
+    let removed_routes = &old - &new;
+    let [old, new] =
+        both.map(|config| BTreeSet::from_iter(config.issuers.iter().map(|issuer| issuer.name.as_str())));
+    let removed_issuers = &old - &new;
+    let [old, new] =
+        both.map(|config| BTreeSet::from_iter(config.models.iter().map(|model| model.name.as_str())));
+    let removed_models = &old - &new;
+
     let is_affected = |part: &KeyPart| {
-        (*part == KeyPart::Route && !routes.is_empty())
-            || (is_per_origin(part) && !issuers.is_empty())
-            || (*part == KeyPart::Model && !models.is_empty())
+        (*part == KeyPart::Route && !removed_routes.is_empty())
+            || (is_per_origin(part) && !removed_issuers.is_empty())
+            || (*part == KeyPart::Model && !removed_models.is_empty())
     };
     let quotas = calendar_quotas(change, |id, quota| {
         change.new_quotas.contains_key(id) && quota.key.iter().any(is_affected)
     });
+
     let has_removed_name = |row: &UsageRow| {
         let issuer = row.label.origin().and_then(|origin| origin.strip_prefix("issuer:"));
-        row.label.route().is_some_and(|route| routes.contains(route))
-            || issuer.is_some_and(|issuer| issuers.contains(issuer))
-            || row.label.model(&row.quota).is_some_and(|model| models.contains(model))
+        row.label.route().is_some_and(|route| removed_routes.contains(route))
+            || issuer.is_some_and(|issuer| removed_issuers.contains(issuer))
+            || row.label.model(&row.quota).is_some_and(|model| removed_models.contains(model))
     };
     for (id, balances) in Balances::of(change, &quotas, has_removed_name) {
         let quota = change.new_quotas[&id];
         let description = format!(
-            "Quota \"{}\" counts by the name of a model, a route or an issuer that is removed or renamed.{} Keep that name to keep its accounts.",
+            "Quota \"{}\" counts by the name of a model, a route or an issuer that is removed or renamed.{} \
+             Keep that name to keep its accounts.",
             quota.name,
             balances.describe(quota)
         );

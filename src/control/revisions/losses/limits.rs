@@ -17,21 +17,26 @@ use crate::limit_change::{GrantCheck, on_account};
 
 pub(super) fn check(change: &Comparison<'_>, losses: &mut Losses) {
     let quotas = candidates(change);
-    let Some(minute) = change.accounts.calendar().filter(|_| !quotas.is_empty()) else { return };
+    if quotas.is_empty() {
+        return;
+    }
+    let Some(minute) = change.accounts.calendar() else { return };
+
     let grants = GrantCheck::new(change.accounts);
     let mut consumed = BTreeMap::<LimitId, Total>::new();
     let mut impacts = BTreeMap::<(LimitId, Kind), Impact>::new();
-    let rows = change.accounts.usage_where(None, |id| {
+    let current_rows = change.accounts.usage_where(None, |id| {
         quotas.contains_key(&id.key.limit)
             && !change.accounts.bounds(id).has_ended_by(minute)
             && !change.accounts.is_closed(id)
     });
-    for row in rows {
+    for row in current_rows {
         let id = row.id.key.limit;
         let quota = quotas[&id];
         let Some(limit) = key_limit(change, quota, &row).or_else(|| new_limit(change, quota, &row)) else {
             continue;
         };
+
         consumed.entry(id).or_default().add(&row, grants.consumed(&row, limit));
         for (kind, detail) in on_account(&row, limit, quota.mode) {
             // Prepaid credit usually has a limit of 0, which is not meant to block.
@@ -40,6 +45,7 @@ pub(super) fn check(change: &Comparison<'_>, losses: &mut Losses) {
             }
         }
     }
+
     for (id, total) in consumed.iter().filter(|(_, total)| total.amount > 0) {
         let quota = quotas[id];
         let lost = total.describe("Unspent credit that is lost", quota);
@@ -49,7 +55,8 @@ pub(super) fn check(change: &Comparison<'_>, losses: &mut Losses) {
     losses.others.extend(impacts.iter().map(|((id, kind), impact)| impact.describe(*kind, quotas[id])));
 }
 
-/// The calendar quotas in which an effective limit may change. A quota that returns to the configuration still has its accounts.
+/// The calendar quotas in which an effective limit may change. A quota that returns to the configuration
+/// still has its accounts.
 fn candidates<'a>(change: &Comparison<'a>) -> BTreeMap<LimitId, &'a Quota> {
     let changes_overrides =
         change.before.plans != change.after.plans || change.before.tenants != change.after.tenants;
@@ -63,17 +70,22 @@ fn candidates<'a>(change: &Comparison<'a>) -> BTreeMap<LimitId, &'a Quota> {
 
 /// The new limit of an API key that has its own.
 fn key_limit(change: &Comparison<'_>, quota: &Quota, row: &UsageRow) -> Option<Amount> {
-    let name = KeyName::parse(row.label.client().filter(|_| row.label.origin() == Some(API_KEY))?).ok()?;
+    if row.label.origin() != Some(API_KEY) {
+        return None;
+    }
+
+    let name = KeyName::parse(row.label.client()?).ok()?;
     let tenant =
         change.keyring.key(&name)?.tenant.as_ref().map(|id| change.tenants.effective(change.after, id));
     change.keyring.settings(&name)?.limit_override(quota, tenant.unwrap_or_default())?.amount()
 }
 
 fn new_limit(change: &Comparison<'_>, quota: &Quota, row: &UsageRow) -> Option<Amount> {
-    let Some(tenant) = row.label.tenant().filter(|_| quota.key.contains(&KeyPart::Tenant)) else {
-        return quota.limit.amount();
+    let tenant = match row.label.tenant() {
+        Some(tenant) if quota.key.contains(&KeyPart::Tenant) => TenantId::parse(tenant).ok()?,
+        _ => return quota.limit.amount(),
     };
-    let tenant = TenantId::parse(tenant).ok()?;
+
     // Until a rename is applied, records have the quota's previous name.
     let own = change.tenants.get(&tenant).and_then(|record| record.limit(&row.quota.name));
     let own = own.filter(|limit| quota.accepts(*limit));
@@ -104,7 +116,8 @@ impl Impact {
         let has_tenants = !self.of.tenants.is_empty();
         let advice = match kind {
             Kind::BelowUsage | Kind::OverageReduced if has_tenants => {
-                "To leave the current period as it is, put the limit in a new plan, and assign it with `quorumgate tenant set --at period-end`."
+                "To leave the current period as it is, put the limit in a new plan, and assign it with \
+                 `quorumgate tenant set --at period-end`."
             }
             Kind::BelowUsage | Kind::OverageReduced => {
                 "To leave the current period as it is, change the limit when the next one starts."

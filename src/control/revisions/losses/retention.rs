@@ -27,32 +27,35 @@ impl Reduction {
     }
 }
 
-/// Compares with the definitions in `accounts`, because a quota that returns to the configuration still has its past periods.
+/// Compares with the definitions in `accounts`, because a quota that returns to the configuration still has
+/// its past periods.
 fn reductions(quotas: &BTreeMap<LimitId, &Quota>, accounts: &Accounts) -> BTreeMap<LimitId, Reduction> {
     let minute = accounts.calendar().unwrap_or_default();
-    let mut all = BTreeMap::new();
+    let mut by_quota = BTreeMap::new();
     for (id, old) in accounts.quotas().filter(|(_, old)| old.period != Some(PeriodKind::Never)) {
         if let Some(new) = quotas.get(&id).filter(|new| new.keep_periods < old.keep_periods) {
             let ends = oldest_start(old, minute) + 1..=oldest_start(new, minute);
-            all.insert(
-                id,
-                Reduction { kept_before: old.keep_periods, ends, rows: 0, of: Affected::default() },
-            );
+            let reduction =
+                Reduction { kept_before: old.keep_periods, ends, rows: 0, of: Affected::default() };
+            by_quota.insert(id, reduction);
         }
     }
-    let ids: Vec<LimitId> = all.keys().copied().collect();
+
+    let ids: Vec<LimitId> = by_quota.keys().copied().collect();
     if ids.is_empty() {
-        return all;
+        return by_quota;
     }
+
+    // Count the rows whose periods are kept now, but would no longer be.
     for row in accounts.usage_where(None, |id| ids.binary_search(&id.key.limit).is_ok()) {
-        if let Some(reduction) = all.get_mut(&row.id.key.limit)
+        if let Some(reduction) = by_quota.get_mut(&row.id.key.limit)
             && row.bounds.end().is_some_and(|end| reduction.ends.contains(&end))
         {
             reduction.rows += 1;
             reduction.of.add_row(&row);
         }
     }
-    all
+    by_quota
 }
 
 /// The start of the oldest period that the quota keeps at `minute`.
@@ -79,14 +82,16 @@ pub(super) fn check(change: &Comparison<'_>, losses: &mut Losses) {
     }
 }
 
-/// Keeps each `keep_periods` whose rollback would delete usage. Returns a warning for each quota that it has changed.
+/// Keeps each `keep_periods` whose rollback would delete usage. Returns a warning for each quota that it has
+/// changed.
 pub fn keep_history(restored: &mut GatewayConfiguration, accounts: &Accounts) -> Vec<String> {
     let reductions = reductions(&by_id(restored), accounts);
     let keep = |quota: &mut Quota| {
         let reduction = reductions.get(&limit_id(quota)).filter(|reduction| reduction.rows > 0)?;
         let lower = std::mem::replace(&mut quota.keep_periods, reduction.kept_before);
         Some(format!(
-            "Quota \"{}\" stays at keep_periods: {}, because {lower} would delete {}. Set the same value in your files.",
+            "Quota \"{}\" stays at keep_periods: {}, because {lower} would delete {}. Set the same value in \
+             your files.",
             quota.name,
             quota.keep_periods,
             reduction.describe()

@@ -39,6 +39,7 @@ fn check_records(change: &Comparison<'_>, successors: &Successors<'_>, warnings:
     let plans: BTreeSet<_> = change.after.plans.iter().map(|plan| &plan.name).collect();
     let scheduled =
         change.tenants.statuses().filter_map(|(_, status)| Some(&status.scheduled.as_ref()?.update.set));
+
     let mut limits = BTreeMap::<_, Affected>::new();
     let mut removed_plans = BTreeMap::<_, Affected>::new();
     for record in change.tenants.all().map(AsRef::as_ref).chain(scheduled) {
@@ -55,23 +56,28 @@ fn check_records(change: &Comparison<'_>, successors: &Successors<'_>, warnings:
             };
             limits.entry((name, effect)).or_default().add_tenant(record.id.as_str());
         }
+
         // Only an automatic rollback can remove a plan that is in use.
         if let Some(plan) = record.plan.as_ref().filter(|plan| !plans.contains(plan)) {
             removed_plans.entry(plan).or_default().add_tenant(record.id.as_str());
         }
     }
+
     warnings.extend(limits.iter().map(|((name, effect), tenants)| {
         let rename = match change.after.quota(name.as_str()).or(successors[*name].1) {
             Some(_) => String::new(),
             None => format!(", or add `renamed_from: {name}` if the quota only has a new name"),
         };
         format!(
-            "The limits for quota \"{name}\" in the records or scheduled changes of {tenants} {effect}. Set them again with \
-             `quorumgate tenant set`{rename}."
+            "The limits for quota \"{name}\" in the records or scheduled changes of {tenants} {effect}. Set \
+             them again with `quorumgate tenant set`{rename}."
         )
     }));
     warnings.extend(removed_plans.iter().map(|(plan, tenants)| {
-        format!("Plan \"{plan}\" is removed, so the default limits apply to {tenants}. Add the plan again, or assign another.")
+        format!(
+            "Plan \"{plan}\" is removed, so the default limits apply to {tenants}. Add the plan again, or \
+             assign another."
+        )
     }));
 }
 
@@ -88,53 +94,61 @@ fn check_entries(change: &Comparison<'_>, successors: &Successors<'_>, warnings:
             let successor = successors.get(name).and_then(|(_, new)| *new);
             new.zip(successor).is_some_and(|(new, quota)| new.limits.contains_key(&quota.name))
         };
-        for (setting, is_removed) in [
-            ("the plan", old.plan.is_some() && new.is_none_or(|new| new.plan.is_none())),
-            ("limits", !old.limits.keys().all(keeps_limit)),
-            (
-                "the billing anchor",
-                old.billing_anchor.is_some() && new.is_none_or(|new| new.billing_anchor.is_none()),
-            ),
-        ] {
+        let loses_plan = old.plan.is_some() && new.is_none_or(|new| new.plan.is_none());
+        let loses_limits = !old.limits.keys().all(keeps_limit);
+        let loses_anchor = old.billing_anchor.is_some() && new.is_none_or(|new| new.billing_anchor.is_none());
+
+        let settings =
+            [("the plan", loses_plan), ("limits", loses_limits), ("the billing anchor", loses_anchor)];
+        for (setting, is_removed) in settings {
             if is_removed {
                 removed.entry(setting).or_default().add_tenant(old.id.as_str());
             }
         }
     }
-    warnings.extend(
-        removed
-            .iter()
-            .map(|(setting, tenants)| format!("The change removes {setting} of {tenants} from `tenants`.")),
-    );
+
+    for (setting, tenants) in &removed {
+        warnings.push(format!("The change removes {setting} of {tenants} from `tenants`."));
+    }
 }
 
 fn check_anchors(change: &Comparison<'_>, warnings: &mut Vec<String>) {
     let kept = change.old_quotas.iter().filter(|(id, _)| change.new_quotas.contains_key(id));
     let by_tenant = kept.filter(|(_, quota)| quota.key.contains(&KeyPart::Tenant));
     let kinds: BTreeSet<_> = by_tenant.filter_map(|(_, quota)| quota.period).collect();
+
     let mut moved = Affected::default();
     let mut first_anchors = BTreeSet::new();
     for entry in effective(change, &change.before.tenants).chain(effective(change, &change.after.tenants)) {
-        let anchors = [change.before, change.after].map(|it| it.tenant(&entry.id)?.billing_anchor);
-        let mut cycles =
-            kinds.iter().map(|kind| anchors.map(|it| it.map(|it| it.cycle(*kind)).unwrap_or_default()));
-        if cycles.any(|[old, new]| old != new) {
-            match anchors[0] {
-                Some(_) => moved.add_tenant(entry.id.as_str()),
-                None => drop(first_anchors.insert(entry.id.as_str())),
-            }
+        let [old, new] = [change.before, change.after].map(|config| config.tenant(&entry.id)?.billing_anchor);
+        let changes_cycle = kinds.iter().any(|kind| {
+            let old_cycle = old.map(|anchor| anchor.cycle(*kind)).unwrap_or_default();
+            let new_cycle = new.map(|anchor| anchor.cycle(*kind)).unwrap_or_default();
+            old_cycle != new_cycle
+        });
+        if !changes_cycle {
+            continue;
+        }
+
+        if old.is_some() {
+            moved.add_tenant(entry.id.as_str());
+        } else {
+            first_anchors.insert(entry.id.as_str());
         }
     }
+
     // A first anchor matters only to a tenant that already has usage.
     if !first_anchors.is_empty() {
         let with_usage = change.accounts.labels().filter_map(|label| label.tenant());
-        with_usage
-            .filter(|tenant| first_anchors.contains(tenant))
-            .for_each(|tenant| moved.add_tenant(tenant));
+        for tenant in with_usage.filter(|tenant| first_anchors.contains(tenant)) {
+            moved.add_tenant(tenant);
+        }
     }
+
     if !moved.is_empty() {
         warnings.push(format!(
-            "The billing periods of {moved} move, because `billing_anchor` changes. Usage and grants are renewed at another time."
+            "The billing periods of {moved} move, because `billing_anchor` changes. Usage and grants are \
+             renewed at another time."
         ));
     }
 }

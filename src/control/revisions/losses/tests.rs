@@ -23,7 +23,8 @@ quotas:
   fast: {key: tenant, limit: 5/s}
 plans: {gold: {}, trial: {}}
 tenants: {initech: {plan: gold, limits: {monthly: 5}, billing_anchor: 2026-01-20}}
-routes: [{name: orders, match: {path: /}, respond: {status: 200}, access: {api_keys: true}, quotas: [monthly, short]}]
+routes: [{name: orders, match: {path: /}, respond: {status: 200}, access: {api_keys: true}, \
+  quotas: [monthly, short]}]
 ";
 
 fn parse(text: &str) -> GatewayConfiguration {
@@ -120,13 +121,18 @@ impl Cluster {
 
 #[test]
 fn a_change_is_destructive_only_if_it_removes_unspent_credit() {
+    // given no credit, then a rename only causes a warning
     let mut cluster = Cluster::new();
     let renamed = ACTIVE.replace("credit", "wallet");
     cluster.assert_losses(&renamed, false, "If \"wallet\" is its new name, add `renamed_from: credit`");
+
+    // when tenants get credit
     for tenant in ["a", "b", "c", "d"] {
         cluster.grant("credit", tenant, 25);
     }
     cluster.grant("short", "a", 7);
+
+    // then the changes that would lose it are destructive
     cluster.assert_losses(&renamed, true, "lost: 100 requests of 4 tenants (a, b, c, …)");
     cluster.assert_losses(&renamed.replace("never", "never, renamed_from: credit"), false, "");
     for (from, to, is_destructive, expected) in [
@@ -140,6 +146,7 @@ fn a_change_is_destructive_only_if_it_removes_unspent_credit() {
     ] {
         cluster.assert_losses(&ACTIVE.replace(from, to), is_destructive, expected);
     }
+
     // A grant expires with its period.
     cluster.advance(START + 1);
     cluster.assert_losses(&ACTIVE.replace("name: orders", "name: shop"), false, "");
@@ -166,9 +173,12 @@ fn the_announced_rows_are_those_that_the_ledger_deletes_and_a_rollback_keeps_the
 
 #[test]
 fn tenant_settings_that_stop_applying_are_reported() {
+    // given a tenant with a record, and one with an account
     let mut cluster = Cluster::new();
     cluster.set_records("tenants: {acme: {plan: trial, limits: {fast: 9/s}}}");
     cluster.grant("monthly", "globex", 1);
+
+    // when the configuration changes, then the warning names the affected tenants
     for (from, to, expected) in [
         ("fast: {", "quick: {", "1 tenant (acme) stop applying"),
         ("fast: {", "quick: {", "or add `renamed_from: fast`"),
@@ -191,12 +201,14 @@ fn tenant_settings_that_stop_applying_are_reported() {
     ] {
         cluster.assert_losses(&ACTIVE.replace(from, to), false, expected);
     }
+
     // An entry has no effect on a tenant with a record.
     cluster.set_records("tenants: {initech: {plan: gold}}");
     cluster.assert_losses(&ACTIVE.replace("initech", "hooli"), false, "");
 }
 
-/// The losses of replacing `from` with `to` in `sections`, after `acme` has used 10 and then got `adjustments`.
+/// The losses of replacing `from` with `to` in `sections`, after `acme` has used 10 and then got
+/// `adjustments`.
 fn losses_after_usage(sections: &str, adjustments: &[AdjustmentKind], from: &str, to: &str) -> Losses {
     let mut cluster = TestCluster::new(sections);
     let key = cluster.spend("acme", 10, 0).key;
