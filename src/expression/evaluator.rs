@@ -79,6 +79,7 @@ impl<'a> Evaluator<'a> {
 
     pub(crate) fn evaluate(&mut self, node: &'a Node) -> Result<Value<'a>, Failure<'a>> {
         self.budget.charge(STEP)?;
+
         match node {
             // Borrowed, so that the workers do not contend for a reference count.
             Node::Constant(Value::String(text)) => Ok(Value::from(&**text)),
@@ -117,8 +118,10 @@ impl<'a> Evaluator<'a> {
                 operator.apply(&left, &right, &mut self.budget).map_err(|reason| reason.of(symbol))
             }
             Node::Call { function, name, arguments } => {
-                let arguments =
-                    arguments.iter().map(|it| self.evaluate(it)).collect::<Result<Vec<_>, _>>()?;
+                let arguments = arguments
+                    .iter()
+                    .map(|argument| self.evaluate(argument))
+                    .collect::<Result<Vec<_>, _>>()?;
                 function.call(name, &arguments, &mut self.budget).map_err(|reason| reason.of(name))
             }
             Node::Loop { kind, range, condition, label } => self.run_loop(*kind, range, condition, label),
@@ -181,6 +184,7 @@ impl<'a> Evaluator<'a> {
     fn read(&mut self, attribute: &Attribute) -> Result<Value<'a>, Reason> {
         let inputs = self.inputs;
         let budget = &mut self.budget;
+
         match attribute {
             Attribute::Text(field) => text(inputs.text(*field), budget),
             Attribute::Param(name) => text(inputs.param(name), budget),
@@ -188,7 +192,7 @@ impl<'a> Evaluator<'a> {
             // `ip(...)` rejects the IPv4-mapped addresses of a dual-stack listener.
             Attribute::Address => {
                 budget.charge(CALL)?;
-                text(inputs.address().map(|it| it.to_canonical().to_string().into()), budget)
+                text(inputs.address().map(|address| address.to_canonical().to_string().into()), budget)
             }
             Attribute::Query => {
                 cached(&mut self.query, || Value::entries_of(inputs.query(), budget).map(Value::Query))

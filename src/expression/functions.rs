@@ -125,13 +125,14 @@ impl Function {
         budget: &mut Budget,
     ) -> Result<Value<'a>, Reason> {
         budget.charge(CALL + STEP * arguments.len())?;
+
         match (self, arguments) {
             (Self::Library { is_member, cost }, _) => {
                 cost.charge(arguments, budget)?;
                 call_library(name, *is_member, arguments)
             }
             (Self::List, _) => {
-                Ok(Value::List(arguments.iter().filter(|it| !it.is_absent()).cloned().collect()))
+                Ok(Value::List(arguments.iter().filter(|argument| !argument.is_absent()).cloned().collect()))
             }
             (Self::Map, _) => {
                 let present = arguments.chunks(2).filter(|entry| !entry[1].is_absent());

@@ -1,4 +1,5 @@
-//! Fuzzes expressions and their inputs. An input is an expression, a body and a text, separated by NUL bytes.
+//! Fuzzes expressions and their inputs. An input is an expression, a body and a string, separated by NUL
+//! bytes.
 
 use serde_json::json;
 
@@ -20,7 +21,10 @@ pub fn check(input: &[u8]) {
     let reference = serde_json::from_slice::<serde_json::Value>(body).ok();
     let named = json!({"a": text, "b": [text, "2"], "c": SECRET});
     let mut sample = Sample::new(json!({
-        "request": {"path": text, "address": text, "params": named, "headers": named, "query": named, "cookies": named},
+        "request": {
+            "path": text, "address": text,
+            "params": named, "headers": named, "query": named, "cookies": named,
+        },
         "caller": {"tenant": SECRET, "scopes": [text], "claims": {"a": reference, "c": SECRET}},
     }));
     sample.body = Json::parse(body).ok();

@@ -1,7 +1,7 @@
 //! A JSON body, parsed once for all expressions of a request.
 //!
-//! The values lie in one array in document order, and the strings in one buffer. Unlike a `serde_json::Value`,
-//! this keeps repeated members, and needs no allocation for each value.
+//! The values lie in one array in document order, and the strings in one buffer. Unlike a
+//! `serde_json::Value`, this keeps repeated members, and needs no allocation for each value.
 
 use std::fmt;
 

@@ -1,8 +1,8 @@
 //! The regular expressions of `matches`.
 //!
-//! A complete DFA takes one table look-up per byte. Where it would be too large, as for `a.{0,30}b`, each search
-//! builds the transitions that it needs, and is charged for them. Searches share no cache, so that their cost
-//! does not depend on earlier requests.
+//! A complete DFA takes one table look-up per byte. Where it would be too large, as for `a.{0,30}b`, each
+//! search builds the transitions that it needs, and is charged for them. Searches share no cache, so that
+//! their cost does not depend on earlier requests.
 
 use std::error::Error;
 

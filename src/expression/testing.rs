@@ -10,7 +10,8 @@ use crate::budget::Budget;
 use crate::value::Value;
 use crate::{EvaluationError, Evaluator, Field, Inputs, Json, Pair, checker};
 
-/// Inputs from an object with the members `request` and `caller`. A repeated query parameter or cookie is a list.
+/// Inputs from an object with the members `request` and `caller`. A repeated query parameter or cookie is a
+/// list.
 pub struct Sample {
     variables: serde_json::Value,
     scopes: Vec<Box<str>>,
@@ -50,6 +51,7 @@ impl Sample {
 /// The name of the value's type, and its content.
 fn tagged(value: &Value<'_>) -> serde_json::Value {
     let budget = &mut Budget::new(usize::MAX);
+
     match value {
         Value::Absent => json!(["absent", null]),
         Value::Null => json!(["null", null]),
@@ -59,7 +61,8 @@ fn tagged(value: &Value<'_>) -> serde_json::Value {
         Value::Double(value) => json!(["double", value.to_string()]),
         Value::String(text) => json!(["string", **text]),
         Value::List(_) | Value::Array(_) => {
-            json!(["list", value.elements(budget).expect("a list").map(|it| tagged(&it)).collect::<Vec<_>>()])
+            let elements = value.elements(budget).expect("a list");
+            json!(["list", elements.map(|element| tagged(&element)).collect::<Vec<_>>()])
         }
         Value::Map(_) | Value::Query(_) | Value::Object(_) => {
             let keys = value.elements(budget).expect("unique keys");

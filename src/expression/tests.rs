@@ -44,7 +44,8 @@ fn rules_read_the_request_and_the_caller() {
         "request.params.org == caller.claims.org",
         "'admin' in caller.claims.realm.roles && 'read' in caller.scopes && caller.authenticated",
         "request.cookies.csrf == request.headers['x-csrf']",
-        "'x-csrf' in request.headers && !has(request.headers.origin) && !has(caller.plan) && !has(request.json)",
+        "'x-csrf' in request.headers && !has(request.headers.origin) && !has(caller.plan) && \
+         !has(request.json)",
         "cidr('10.0.0.0/8').containsIP(request.address) && request.address == '10.1.2.3'",
         "caller.claims.level + 1 == 4 && caller.claims.level < 3.5",
         "request.query.exists(name, name == 'limit') && size(request.query) == 3",
@@ -94,6 +95,7 @@ fn a_typo_is_reported_at_its_position() {
         ("", "", "incomplete"),
     ] {
         let error = rule(source).expect_err(source);
+
         assert_eq!(Some(error.offset), source.find(position), "{source}: {error:?}");
         assert!(format!("{error:?}").contains(expected), "{source}: {error:?}");
     }

@@ -14,7 +14,8 @@ use crate::json::Children;
 
 #[derive(Clone, Debug)]
 pub(crate) enum Value<'a> {
-    /// An empty optional. The checker knows which nodes are optional, so any other optional is just its value.
+    /// An empty optional. The checker knows which nodes are optional, so any other optional is just its
+    /// value.
     Absent,
     Null,
     Bool(bool),
@@ -110,7 +111,8 @@ impl<'a> Value<'a> {
             serde_json::Value::String(text) => text.as_str().into(),
             serde_json::Value::Array(elements) => {
                 budget.charge(CALL)?;
-                Self::List(elements.iter().map(|it| Self::from_claim(it, budget)).collect::<Result<_, _>>()?)
+                let values = elements.iter().map(|element| Self::from_claim(element, budget));
+                Self::List(values.collect::<Result<_, _>>()?)
             }
             serde_json::Value::Object(members) => {
                 let mut entries = Vec::with_capacity(members.len());
@@ -238,6 +240,7 @@ impl<'a> Value<'a> {
             (Self::Map(entries), wanted @ Some(_)) => {
                 let rounds = entries.len().max(1).ilog2() as usize + 1;
                 budget.charge(rounds * (STEP + key.len_bytes() / COMPARED_BYTES))?;
+
                 match entries.binary_search_by(|(key, _)| key.as_key().cmp(&wanted)) {
                     Ok(index) => entries[index].1.clone().ok_or(Reason::Unreadable),
                     Err(_) => Ok(Self::Absent),
@@ -283,8 +286,8 @@ fn parameter<'a>(entries: &[MapEntry<'a>], wanted: &str, budget: &mut Budget) ->
     Ok(found)
 }
 
-/// ASP.NET ignores letter case, and Rails and Express read `limit[]` as `limit`. PHP also skips leading spaces,
-/// stops at a NUL, and replaces some characters with `_`.
+/// ASP.NET ignores letter case, and Rails and Express read `limit[]` as `limit`. PHP also skips leading
+/// spaces, stops at a NUL, and replaces some characters with `_`.
 fn may_be_read_as(name: &str, wanted: &str) -> bool {
     let fold = |byte: &u8| if matches!(byte, b'.' | b' ' | b'[') { b'_' } else { byte.to_ascii_lowercase() };
     match name.trim_ascii_start().as_bytes().split_at_checked(wanted.len()) {

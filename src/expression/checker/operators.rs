@@ -18,6 +18,7 @@ impl Checker<'_> {
     pub(super) fn operator_or_call(&mut self, syntax: &IdedExpr, call: &CallExpr) -> Checked {
         let name = call.func_name.as_str();
         let binary = OPERATORS.iter().find(|(symbol, _)| operators::find_operator(symbol) == Some(name));
+
         match (name, call.args.as_slice(), binary) {
             (operators::LOGICAL_NOT, [operand], _) => {
                 Ok((Node::Not(self.expect(operand, &Type::Bool)?.into()), Type::Bool))
@@ -29,10 +30,11 @@ impl Checker<'_> {
             }
             (operators::CONDITIONAL, [condition, then, otherwise], _) => {
                 let condition = self.expect(condition, &Type::Bool)?.into();
-                let (then, left) = self.check(then)?;
-                let (otherwise, right) = self.check(otherwise)?;
-                let result =
-                    left.common(&right).ok_or_else(|| self.mismatch(syntax, "? :", &left, &right))?;
+                let (then, then_type) = self.check(then)?;
+                let (otherwise, otherwise_type) = self.check(otherwise)?;
+                let Some(result) = then_type.common(&otherwise_type) else {
+                    return Err(self.mismatch(syntax, "? :", &then_type, &otherwise_type));
+                };
                 Ok((Node::Conditional { condition, then: then.into(), otherwise: otherwise.into() }, result))
             }
             (operators::NEGATE, [operand], _) => match self.required(operand)? {
@@ -41,14 +43,17 @@ impl Checker<'_> {
                 }
                 (_, found) => Err(self.error(syntax, format!("found {found}, expected int or double"))),
             },
-            (operators::IN, [key, container], _) if self.namespace(container).is_some() => self
-                .selection(Selection { syntax: key, container, key: Key::of(key), access: Access::Presence }),
+            (operators::IN, [key, container], _) if self.namespace(container).is_some() => {
+                let access = Access::Presence;
+                self.selection(Selection { syntax: key, container, key: Key::of(key), access })
+            }
             (_, [left, right], Some(&(symbol, operator))) => {
                 let (left, left_type) = self.required(left)?;
                 let (right, right_type) = self.required(right)?;
                 let Some(result) = result_type(operator, &left_type, &right_type) else {
                     return Err(self.mismatch(syntax, symbol, &left_type, &right_type));
                 };
+
                 if matches!(operator, Operator::Equal | Operator::NotEqual | Operator::In) {
                     self.compared(syntax, &left, &right)?;
                     self.compared(syntax, &right, &left)?;

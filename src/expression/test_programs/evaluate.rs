@@ -1,6 +1,7 @@
 //! Evaluates expressions for `tests/third_party/expressions.py`.
 //!
-//! Each line of the input is a JSON object with `source`, `request` and `caller`, and gives one line of output.
+//! Each line of the input is a JSON object with `source`, `request` and `caller`, and gives one line of
+//! output.
 
 use std::io::{self, Write};
 
