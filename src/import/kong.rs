@@ -1,7 +1,8 @@
 //! Converts Kong's declarative configuration, as decK writes it.
 //!
-//! Each Kong route becomes a `Draft`, to which its service and plugins add their settings. Whatever cannot be added is recorded as a
-//! blocker, and a route with a blocker responds with 503. It keeps its match, so that its requests do not reach a more open route.
+//! Each Kong route becomes a `Draft`, to which its service and plugins add their settings. Whatever cannot be
+//! added is recorded as a blocker, and a route with a blocker responds with 503. It keeps its match, so that
+//! its requests do not reach a more open route.
 
 mod access;
 mod anonymous;
@@ -39,7 +40,8 @@ pub fn import(file: &SourceFile) -> Result<(Imported, Vec<ImportedKey>)> {
 
 /// Like [`import`], but the keys get a scope that names the file's workspace, and the routes require it.
 ///
-/// This is not the default, because the scopes of a stored key cannot change: the routes reject keys from a plain import.
+/// This is not the default, because the scopes of a stored key cannot change: the routes reject keys from a
+/// plain import.
 ///
 /// # Errors
 /// See [`import`].
@@ -104,9 +106,10 @@ impl Converter<'_> {
 
         self.warn(
             &workspace,
-            "API keys are valid in the whole cluster, so imported workspaces accept each other's keys. To keep them apart, \
-             import the configuration and the keys of every workspace with --isolate-workspace. If the keys are already \
-             stored, first delete them with `quorumgate key delete`.",
+            "API keys are valid in the whole cluster, so imported workspaces accept each other's keys. \
+             To keep them apart, import the configuration and the keys of every workspace with \
+             --isolate-workspace. If the keys are already stored, first delete them with `quorumgate key \
+             delete`.",
         );
     }
 
@@ -114,7 +117,8 @@ impl Converter<'_> {
         self.names.entry(section).or_default().take(wanted)
     }
 
-    /// Adds an entry to a section, once for each `entity` and `wanted` name. Returns its name, or why it is invalid.
+    /// Adds an entry to a section, once for each `entity` and `wanted` name. Returns its name, or why it is
+    /// invalid.
     fn define(
         &mut self,
         section: &'static str,

@@ -52,17 +52,21 @@ pub(super) fn allow_and_deny<'a>(
 }
 
 impl<'a> Converter<'a> {
-    /// `config` finds the configuration of one of the route's plugins. Returns the consumer that stands for
-    /// callers without a credential, if the route admits them.
+    /// `config_of` finds the configuration of one of the route's plugins. Returns the consumer that stands
+    /// for callers without a credential, if the route admits them.
     pub(super) fn add_access(
         &mut self,
         route: usize,
-        config: impl Fn(&str) -> Option<Item<'a>>,
+        config_of: impl Fn(&str) -> Option<Item<'a>>,
         draft: &mut Draft,
     ) -> Result<Option<usize>> {
-        let acl = config("acl").map(|acl| Acl::read(&acl, draft)).transpose()?.unwrap_or_default();
-        let mut removed = CONSUMER_HEADERS.to_vec();
-        let (mut access, config) = match (config("key-auth"), config("jwt")) {
+        let acl = match config_of("acl") {
+            Some(config) => Acl::read(&config, draft)?,
+            None => Acl::default(),
+        };
+
+        let mut removed_headers = CONSUMER_HEADERS.to_vec();
+        let (mut access, config) = match (config_of("key-auth"), config_of("jwt")) {
             (Some(keys), jwt) => {
                 if let Some(jwt) = jwt {
                     draft.block(&jwt, "The plugins key-auth and jwt cannot be combined.");
@@ -70,46 +74,50 @@ impl<'a> Converter<'a> {
                 (self.key_auth(&keys, &acl, draft)?, keys)
             }
             (None, Some(jwt)) => {
-                removed.push(USERNAME);
+                removed_headers.push(USERNAME);
                 (self.jwt(&jwt, &acl, draft)?, jwt)
             }
             (None, None) => {
-                if let Some(acl) = config("acl") {
+                if let Some(acl) = config_of("acl") {
                     draft.block(&acl, "The plugin acl needs key-auth or jwt.");
                 }
                 draft.route["access"] = json!("public");
                 return Ok(None);
             }
         };
+
         let anonymous =
             self.anonymous_consumer(route, &config.get("anonymous"), |groups| acl.admits(groups))?;
         if anonymous.is_some() {
             access["optional"] = json!(true);
-            removed.retain(|name| *name != ANONYMOUS_HEADER);
+            removed_headers.retain(|name| *name != ANONYMOUS_HEADER);
             mark_anonymous_requests(draft);
         }
+
         if !config.get("run_on_preflight").flag_or(true)? {
             self.warn(
                 &config.get("run_on_preflight"),
                 "A preflight needs a credential unless its route has `cors`.",
             );
         }
-        access["forward_credential"] =
-            json!((!config.get("hide_credentials").flag_or(false)?).then_some(true));
+
+        let forwards_credential = !config.get("hide_credentials").flag_or(false)?;
+        access["forward_credential"] = json!(forwards_credential.then_some(true));
         draft.route["access"] = access;
-        draft.route["headers"]["request"]["remove"] = json!(removed);
+        draft.route["headers"]["request"]["remove"] = json!(removed_headers);
         Ok(anonymous)
     }
 
     fn key_auth(&mut self, config: &Item<'a>, acl: &Acl<'_>, draft: &mut Draft) -> Result<Value> {
-        let known = "key_names key_in_header key_in_query key_in_body hide_credentials anonymous run_on_preflight realm \
-            identity_realms principals";
+        let known = "key_names key_in_header key_in_query key_in_body hide_credentials anonymous \
+            run_on_preflight realm identity_realms principals";
         draft.block_others(config, known)?;
         block_external_keys(config, draft)?;
         self.warn(config, "Of Kong's consumer headers, upstreams receive only X-Consumer-Username.");
         if config.get("key_in_body").flag_or(false)? {
             self.warn(&config.get("key_in_body"), "A key in the request body gets 401.");
         }
+
         let mut locations = Vec::new();
         for name in config.get("key_names").texts_or(&["apikey"])? {
             if config.get("key_in_header").flag_or(true)? {
@@ -119,14 +127,17 @@ impl<'a> Converter<'a> {
                 locations.push(json!({"query": name}));
             }
         }
+
         // A route can only require scopes, so the keys outside the denied groups get a scope that says so.
         let mut required = distinct(acl.deny.iter().map(|group| format!("!{}", scope_of(group))));
-        for consumer in self.consumers.iter_mut().filter(|it| !required.is_empty() && acl.admits(&it.groups))
-        {
-            consumer.scopes.extend(required.iter().cloned());
+        if !required.is_empty() {
+            for consumer in self.consumers.iter_mut().filter(|consumer| acl.admits(&consumer.groups)) {
+                consumer.scopes.extend(required.iter().cloned());
+            }
         }
         required.extend(self.workspace_scope.clone());
         self.warn_of_shared_keys();
+
         Ok(json!({
             "api_keys": true,
             "credential_from": credential_from(locations, config, draft),
@@ -137,7 +148,8 @@ impl<'a> Converter<'a> {
     }
 
     fn jwt(&mut self, config: &Item<'a>, acl: &Acl<'_>, draft: &mut Draft) -> Result<Value> {
-        let known = "uri_param_names cookie_names header_names key_claim_name claims_to_verify anonymous run_on_preflight realm";
+        let known = "uri_param_names cookie_names header_names key_claim_name claims_to_verify anonymous \
+            run_on_preflight realm";
         draft.block_others(config, known)?;
         self.warn(
             config,
@@ -146,6 +158,7 @@ impl<'a> Converter<'a> {
         if config.get("key_claim_name").text()?.is_some_and(|claim| claim != "iss") {
             draft.block(&config.get("key_claim_name"), "Only the claim `iss` can select a key.");
         }
+
         let mut locations = Vec::new();
         locations.extend(
             config.get("uri_param_names").texts_or(&["jwt"])?.iter().map(|name| json!({"query": name})),
@@ -162,8 +175,13 @@ impl<'a> Converter<'a> {
                 locations.push(json!({"header": name.to_ascii_lowercase()}));
             }
         }
-        let issuers: Vec<_> =
-            self.consumers.iter().filter(|it| acl.admits(&it.groups)).flat_map(|it| &it.issuers).collect();
+
+        let issuers: Vec<_> = self
+            .consumers
+            .iter()
+            .filter(|consumer| acl.admits(&consumer.groups))
+            .flat_map(|consumer| &consumer.issuers)
+            .collect();
         if issuers.is_empty() {
             draft.block(config, "No consumer in the file has a JWT credential for this route.");
         }

@@ -1,10 +1,11 @@
-//! A consumer becomes a tenant, its keys become API keys with its ACL groups as scopes, and each JWT secret becomes an issuer.
+//! A consumer becomes a tenant, its keys become API keys with its ACL groups as scopes, and each JWT secret
+//! becomes an issuer.
 
 use std::collections::BTreeSet;
 
 use config::ids::TenantId;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Converter;
 use super::entities::METADATA;
@@ -53,25 +54,18 @@ impl<'a> Converter<'a> {
         let keys = children("keyauth_credentials")?;
         let secrets = children("jwt_secrets")?;
         let acls = children("acls")?;
-        let mut withheld = BTreeSet::new();
-        for plugin in entities.plugins.iter().filter(|it| it.name != "rate-limiting" && !is_harmless(it.name))
-        {
-            if let Some(consumer) = plugin.scope.consumer {
-                self.warn(
-                    &plugin.item,
-                    "This plugin cannot apply to one consumer, so the consumer's credentials are left out.",
-                );
-                withheld.insert(consumer);
-            }
-        }
+        let withheld = self.withheld_consumers();
+
         for (index, item) in entities.consumers.items.iter().enumerate() {
             let known = format!(
                 "username username_lower custom_id keyauth_credentials jwt_secrets acls plugins {METADATA}"
             );
             item.reject_others(&format!(
-                "{known} type groups basicauth_credentials hmacauth_credentials oauth2_credentials mtls_auth_credentials"
+                "{known} type groups basicauth_credentials hmacauth_credentials oauth2_credentials \
+                 mtls_auth_credentials"
             ))?;
             self.warnings.extend(item.unconverted(&known)?);
+
             let name = entities.consumers.name(index)?.filter(|name| TenantId::parse(name).is_ok());
             let name = name
                 .ok_or_else(|| item.get("username").expected("1 to 128 bytes without control characters"))?;
@@ -91,30 +85,62 @@ impl<'a> Converter<'a> {
         Ok(())
     }
 
+    /// The consumers that have a plugin which cannot be converted. Warns of each such plugin.
+    fn withheld_consumers(&mut self) -> BTreeSet<usize> {
+        let entities = self.entities;
+        let mut withheld = BTreeSet::new();
+        for plugin in &entities.plugins {
+            let Some(consumer) = plugin.scope.consumer else { continue };
+            if plugin.name == "rate-limiting" || is_harmless(plugin.name) {
+                continue;
+            }
+
+            self.warn(
+                &plugin.item,
+                "This plugin cannot apply to one consumer, so the consumer's credentials are left out.",
+            );
+            withheld.insert(consumer);
+        }
+        withheld
+    }
+
     fn add_key(&mut self, consumer: &mut Consumer<'a>, tenant: &'a str, credential: &Item<'a>) -> Result<()> {
         credential.reject_others(&format!("key ttl consumer {METADATA}"))?;
         let key = credential.get("key");
         let secret = key.text()?.unwrap_or_default();
         if secret.is_empty() || is_placeholder(secret) {
             self.warn(&key, "The key is left out, because it is missing or looks like a placeholder.");
-        } else if secret.matches('.').count() == 2 || !secret.bytes().all(|byte| byte.is_ascii_graphic()) {
-            self.warn(&key, "The key is left out: an API key must be visible ASCII, and must not have three parts like a JWT.");
-        } else {
-            self.warn_of_shared_keys();
-            let name = self.name("keys", tenant);
-            if secret.len() < 20 {
-                self.warn(&key, format!("The key is short enough to be guessed. Replace it with `quorumgate key rotate {name}`."));
-            }
-            let ttl_s = credential.get("ttl").count()?.filter(|ttl| *ttl > 0);
-            consumer.tenants.insert(tenant);
-            consumer.keys.push(ImportedKey {
-                name,
-                tenant: tenant.into(),
-                scopes: Vec::new(),
-                secret: secret.into(),
-                ttl_s,
-            });
+            return Ok(());
         }
+        if secret.matches('.').count() == 2 || !secret.bytes().all(|byte| byte.is_ascii_graphic()) {
+            self.warn(
+                &key,
+                "The key is left out: an API key must be visible ASCII, \
+                 and must not have three parts like a JWT.",
+            );
+            return Ok(());
+        }
+
+        self.warn_of_shared_keys();
+        let name = self.name("keys", tenant);
+        if secret.len() < 20 {
+            self.warn(
+                &key,
+                format!(
+                    "The key is short enough to be guessed. Replace it with `quorumgate key rotate {name}`."
+                ),
+            );
+        }
+
+        let ttl_s = credential.get("ttl").count()?.filter(|ttl| *ttl > 0);
+        consumer.tenants.insert(tenant);
+        consumer.keys.push(ImportedKey {
+            name,
+            tenant: tenant.into(),
+            scopes: Vec::new(),
+            secret: secret.into(),
+            ttl_s,
+        });
         Ok(())
     }
 
@@ -129,28 +155,26 @@ impl<'a> Converter<'a> {
         let Some(iss) =
             credential.get("key").text()?.filter(|iss| TenantId::parse(iss).is_ok() && is_own(iss))
         else {
-            self.warn(credential, "The credential is left out: its `key` is missing, too long, or the name of another consumer.");
+            self.warn(
+                credential,
+                "The credential is left out: its `key` is missing, too long, \
+                 or the name of another consumer.",
+            );
             return Ok(());
         };
+
         let name = self.name("credentials", username);
-        let algorithm = credential.get("algorithm").text()?.unwrap_or("HS256");
-        let key = if algorithm == "HS256" {
-            let variable = variable(&format!("jwt-secret-{name}"));
-            let secret = credential.get("secret");
-            let is_short = secret.text().is_ok_and(|secret| {
-                secret.is_some_and(|secret| secret.len() < 32 && !is_placeholder(secret))
-            });
-            let which =
-                if is_short { "a new secret, because it needs at least 32 bytes" } else { "this secret" };
-            self.warn(&secret, format!("On every node, set the environment variable {variable} to {which}."));
-            json!({"algorithm": algorithm, "secret": {"env": variable}})
-        } else {
-            json!({"algorithm": algorithm, "public_key": {"pem": credential.get("rsa_public_key").text()?}})
-        };
+        let key = self.verification_key(&name, credential)?;
+
         // Kong checks no audience, so the required check repeats that of the issuer.
         let issuer = json!({
-            "issuer": iss, "audiences": [iss], "audience_claim": "iss", "tenant_claim": "iss", "client_claim": "iss",
-            "leeway": "0s", "keys": [key],
+            "issuer": iss,
+            "audiences": [iss],
+            "audience_claim": "iss",
+            "tenant_claim": "iss",
+            "client_claim": "iss",
+            "leeway": "0s",
+            "keys": [key],
         });
         match self.define("issuers", index, &name, credential, issuer) {
             Ok(name) => {
@@ -160,6 +184,24 @@ impl<'a> Converter<'a> {
             Err(reason) => self.warnings.push(reason),
         }
         Ok(())
+    }
+
+    /// The entry in an issuer's `keys` for the JWT credential `name`.
+    fn verification_key(&mut self, name: &str, credential: &Item<'a>) -> Result<Value> {
+        let algorithm = credential.get("algorithm").text()?.unwrap_or("HS256");
+        if algorithm != "HS256" {
+            let pem = credential.get("rsa_public_key").text()?;
+            return Ok(json!({"algorithm": algorithm, "public_key": {"pem": pem}}));
+        }
+
+        let variable = variable(&format!("jwt-secret-{name}"));
+        let secret = credential.get("secret");
+        let is_short = secret
+            .text()
+            .is_ok_and(|secret| secret.is_some_and(|secret| secret.len() < 32 && !is_placeholder(secret)));
+        let which = if is_short { "a new secret, because it needs at least 32 bytes" } else { "this secret" };
+        self.warn(&secret, format!("On every node, set the environment variable {variable} to {which}."));
+        Ok(json!({"algorithm": algorithm, "secret": {"env": variable}}))
     }
 }
 

@@ -1,4 +1,5 @@
-//! Flattens Kong's entities. Each can be nested in its owner, or stand at the top level and refer to the owner by name or ID.
+//! Flattens Kong's entities. Each can be nested in its owner, or stand at the top level and refer to the
+//! owner by name or ID.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,11 +8,12 @@ use crate::source::{Item, Result};
 
 /// Keys of any entity that do not affect traffic.
 pub(super) const METADATA: &str = "id tags created_at updated_at ws_id cache_key _comment _ignore";
-const SECTIONS: &str = "_format_version _transform _info _workspace _konnect _comment _ignore _plugin_configs services routes \
-    upstreams targets consumers consumer_groups plugins keyauth_credentials jwt_secrets acls";
-const UNCONVERTED_SECTIONS: &str = "certificates ca_certificates snis vaults keys key_sets licenses partials parameters \
-    rbac_roles custom_entities basicauth_credentials hmacauth_credentials oauth2_credentials oauth2_tokens mtls_auth_credentials \
-    consumer_group_consumers";
+const SECTIONS: &str = "_format_version _transform _info _workspace _konnect _comment _ignore \
+    _plugin_configs services routes upstreams targets consumers consumer_groups plugins keyauth_credentials \
+    jwt_secrets acls";
+const UNCONVERTED_SECTIONS: &str = "certificates ca_certificates snis vaults keys key_sets licenses \
+    partials parameters rbac_roles custom_entities basicauth_credentials hmacauth_credentials \
+    oauth2_credentials oauth2_tokens mtls_auth_credentials consumer_group_consumers";
 
 pub(super) struct Entities<'a> {
     pub root: Item<'a>,
@@ -114,6 +116,7 @@ impl<'a> Entities<'a> {
                 "The file has only the entities with these tags. Check that no global plugin is missing.",
             ));
         }
+
         let services = Table::new(root.get("services").items()?)?;
         let mut routes = Vec::new();
         for (index, service) in services.items.iter().enumerate() {
@@ -126,6 +129,7 @@ impl<'a> Entities<'a> {
             return Err(root.note("The file has no routes."));
         }
         let (route_services, routes) = routes.into_iter().unzip();
+
         let upstreams = Table::new(root.get("upstreams").items()?)?;
         let mut entities = Self {
             root: root.clone(),
@@ -142,27 +146,34 @@ impl<'a> Entities<'a> {
         Ok(entities)
     }
 
-    fn read_plugins(&self) -> Result<Vec<Plugin<'a>>> {
+    /// Each entity that can have a `plugins` list, with the scope that it gives to those plugins.
+    fn plugin_owners(&self) -> Result<Vec<(Item<'a>, Scope)>> {
         let global = Scope::default();
-        let groups = self.root.get("consumer_groups").items()?;
-        let mut owners = vec![(&self.root, global)];
-        owners.extend(
-            self.services.items.iter().zip(0..).map(|(it, at)| (it, Scope { service: Some(at), ..global })),
-        );
-        owners.extend(
-            self.routes.items.iter().zip(0..).map(|(it, at)| (it, Scope { route: Some(at), ..global })),
-        );
-        owners.extend(
-            self.consumers.items.iter().zip(0..).map(|(it, at)| (it, Scope { consumer: Some(at), ..global })),
-        );
-        owners.extend(groups.iter().map(|it| (it, Scope { has_group: true, ..global })));
+        let mut owners = vec![(self.root.clone(), global)];
+        for (index, service) in self.services.items.iter().enumerate() {
+            owners.push((service.clone(), Scope { service: Some(index), ..global }));
+        }
+        for (index, route) in self.routes.items.iter().enumerate() {
+            owners.push((route.clone(), Scope { route: Some(index), ..global }));
+        }
+        for (index, consumer) in self.consumers.items.iter().enumerate() {
+            owners.push((consumer.clone(), Scope { consumer: Some(index), ..global }));
+        }
+        for group in self.root.get("consumer_groups").items()? {
+            owners.push((group, Scope { has_group: true, ..global }));
+        }
+        Ok(owners)
+    }
+
+    fn read_plugins(&self) -> Result<Vec<Plugin<'a>>> {
         let mut plugins = Vec::new();
         let mut seen = BTreeSet::new();
-        for (owner, outer) in owners {
+        for (owner, outer) in self.plugin_owners()? {
             for item in owner.get("plugins").items()? {
                 if !item.get("enabled").flag_or(true)? {
                     continue;
                 }
+
                 let name = item.get("name").required_text()?;
                 let scope = Scope {
                     route: outer.route.or(self.routes.resolve(item.get("route"))?),
@@ -187,7 +198,7 @@ impl<'a> Entities<'a> {
     /// The plugins whose scope includes a route, the most specific first.
     pub fn plugins_of(&self, route: usize) -> Vec<&Plugin<'a>> {
         let applies = |scope: Scope| {
-            scope.route.is_none_or(|it| it == route)
+            scope.route.is_none_or(|own| own == route)
                 && (scope.service.is_none() || scope.service == self.route_services[route])
         };
         let mut plugins: Vec<_> = self.plugins.iter().filter(|plugin| applies(plugin.scope)).collect();

@@ -35,7 +35,10 @@ impl Converter<'_> {
                 Some(value) => edits["set"][name] = value,
                 None => self.warn(
                     source,
-                    format!("Kong's header {name} cannot be derived from this regular expression. If the service reads it, set it in `headers`."),
+                    format!(
+                        "Kong's header {name} cannot be derived from this regular expression. \
+                         If the service reads it, set it in `headers`."
+                    ),
                 ),
             }
         }
@@ -57,7 +60,8 @@ fn variable(name: &str, route: &Value) -> Option<Value> {
     (!has_group(route, name)).then(|| json!({"template": format!("{{{name}}}")}))
 }
 
-/// Puts a group around the part of the route's expression that is Kong's `regex`, and returns a template of it.
+/// Puts a group around the part of the route's expression that is Kong's `regex`, and returns a template of
+/// it.
 fn capture_prefix(regex: &str, route: &mut Value) -> Option<Value> {
     if !has_group(route, "remainder") {
         return variable("path", route);

@@ -1,7 +1,7 @@
 //! The plugin rate-limiting.
 //!
-//! Kong counts in fixed windows, which calendar quotas reproduce. They have no seconds. There a token bucket has the same
-//! sustained rate and burst.
+//! Kong counts in fixed windows, which calendar quotas reproduce. They have no seconds. There a token bucket
+//! has the same sustained rate and burst.
 
 use serde_json::{Value, json};
 
@@ -11,11 +11,12 @@ use crate::output::push;
 use crate::source::Result;
 
 const PERIODS: [&str; 6] = ["second", "minute", "hour", "day", "month", "year"];
-const KEYS: &str = "second minute hour day month year limit_by header_name path hide_client_headers error_code error_message \
-    policy fault_tolerant sync_rate redis redis_host redis_port redis_username redis_password redis_database redis_timeout \
-    redis_ssl redis_ssl_verify redis_server_name";
-const HEADERS_WARNING: &str = "Clients no longer receive Kong's rate limit headers, such as `RateLimit-Remaining` and \
-    `X-RateLimit-Remaining-Minute`. Change clients that read them to `RateLimit` or `X-RateLimit-Remaining`.";
+const KEYS: &str = "second minute hour day month year limit_by header_name path hide_client_headers \
+    error_code error_message policy fault_tolerant sync_rate redis redis_host redis_port redis_username \
+    redis_password redis_database redis_timeout redis_ssl redis_ssl_verify redis_server_name";
+const HEADERS_WARNING: &str = "Clients no longer receive Kong's rate limit headers, \
+    such as `RateLimit-Remaining` and `X-RateLimit-Remaining-Minute`. \
+    Change clients that read them to `RateLimit` or `X-RateLimit-Remaining`.";
 
 impl<'a> Converter<'a> {
     /// Adds the limit for all clients, and those of single consumers. The route's `access` must be set.
@@ -26,19 +27,24 @@ impl<'a> Converter<'a> {
         draft: &mut Draft,
     ) -> Result<()> {
         let general = plugins.iter().find(|plugin| plugin.scope.consumer.is_none());
-        let mut liftable = Vec::new();
-        if let Some(plugin) = general {
-            liftable = self.add_general_limit(route, plugin, draft)?;
-        }
+        let tenant_quotas = match general {
+            Some(plugin) => self.add_general_limit(route, plugin, draft)?,
+            None => Vec::new(),
+        };
+
         for plugin in plugins {
             let Some(consumer) = plugin.scope.consumer else { continue };
             self.add_consumer_limit(consumer, plugin, draft)?;
-            let is_lifted = general
-                .is_none_or(|general| !liftable.is_empty() && self.overrides(plugin.scope, general.scope));
+
+            // In Kong, a consumer's limit replaces the general one. Only a quota by tenant can be lifted.
+            let is_lifted = general.is_none_or(|general| {
+                !tenant_quotas.is_empty() && self.overrides(plugin.scope, general.scope)
+            });
             if is_lifted {
-                liftable.iter().for_each(|quota| self.set_limit(consumer, quota, &json!("unlimited")));
-            }
-            if !is_lifted {
+                for quota in &tenant_quotas {
+                    self.set_limit(consumer, quota, &json!("unlimited"));
+                }
+            } else {
                 self.warn(
                     &plugin.item,
                     "This limit applies in addition to the route's other limits, not instead of them.",
@@ -68,8 +74,9 @@ impl<'a> Converter<'a> {
         let config = plugin.item.get("config");
         let is_public = draft.route["access"].is_string();
         let limit_by = config.get("limit_by");
+
         let mut owner = self.scope_name(plugin.scope)?;
-        let part = match limit_by.text()?.unwrap_or("consumer") {
+        let counted_by = match limit_by.text()?.unwrap_or("consumer") {
             "consumer" if !is_public => "tenant",
             "credential" if !is_public => "client",
             "consumer" | "credential" | "ip" => "address",
@@ -84,7 +91,8 @@ impl<'a> Converter<'a> {
                 return Ok(Vec::new());
             }
         };
-        let key = if part == "header" {
+
+        let key = if counted_by == "header" {
             self.warn(
                 &limit_by,
                 "Requests without the header share one limit, whereas Kong counts them by address. \
@@ -92,16 +100,20 @@ impl<'a> Converter<'a> {
             );
             json!({"header": config.get("header_name").required_text()?})
         } else {
-            json!(part)
+            json!(counted_by)
         };
-        if part == "tenant" {
-            (0..self.consumers.len()).for_each(|consumer| self.require_one_counter(consumer, plugin, draft));
-        } else if !is_public && part != "client" && config.get("second").count()?.is_some() {
+
+        if counted_by == "tenant" {
+            for consumer in 0..self.consumers.len() {
+                self.require_one_counter(consumer, plugin, draft);
+            }
+        } else if !is_public && counted_by != "client" && config.get("second").count()?.is_some() {
             self.warn(&limit_by, "The limit per second also counts requests with an invalid credential.");
         }
+
         let mut quotas = Vec::new();
         for (period, mut quota) in self.limits(plugin, draft)? {
-            if matches!(part, "address" | "header") && matches!(period, "month" | "year") {
+            if matches!(counted_by, "address" | "header") && matches!(period, "month" | "year") {
                 self.warn(
                     &config.get(period),
                     format!(
@@ -110,10 +122,20 @@ impl<'a> Converter<'a> {
                 );
             }
             quota["key"] = key.clone();
-            let name =
-                self.define("quotas", plugin.index, &format!("{owner}-{part}-{period}"), &config, quota);
-            quotas.extend(charge(name, draft).filter(|_| part == "tenant"));
+            let name = self.define(
+                "quotas",
+                plugin.index,
+                &format!("{owner}-{counted_by}-{period}"),
+                &config,
+                quota,
+            );
+            if let Some(name) = charge(name, draft)
+                && counted_by == "tenant"
+            {
+                quotas.push(name);
+            }
         }
+
         let is_hidden = config.get("hide_client_headers").flag_or(false)?;
         draft.route["rate_limit_headers"] =
             if is_hidden { json!({"ratelimit": false}) } else { json!({"x_ratelimit": true}) };
@@ -127,25 +149,23 @@ impl<'a> Converter<'a> {
             self.warn(&config.get("limit_by"), "All requests of the consumer are counted together.");
         }
         self.require_one_counter(consumer, plugin, draft);
+
         let owner = self.scope_name(plugin.scope)?;
+        // The first plugin of this route or service identifies the shared quota.
         let place = |scope: Scope| (scope.route, scope.service);
-        let first = self
-            .entities
-            .plugins
-            .iter()
-            .find(|other| place(other.scope) == place(plugin.scope))
-            .unwrap_or(plugin)
-            .index;
+        let first = self.entities.plugins.iter().find(|other| place(other.scope) == place(plugin.scope));
+        let first = first.unwrap_or(plugin).index;
+
         for (period, own) in self.limits(plugin, draft)? {
             let limit = if own["period"].is_null() { "1000000/s" } else { "unlimited" };
             let quota = json!({"key": "tenant", "limit": limit, "period": own["period"]});
             let name = self.define("quotas", first, &format!("{owner}-consumers-{period}"), &config, quota);
-            if let Some(name) = charge(name, draft) {
-                if !own["on_quorum_loss"].is_null() {
-                    self.document["quotas"][&name]["on_quorum_loss"] = own["on_quorum_loss"].clone();
-                }
-                self.set_limit(consumer, &name, &own["limit"]);
+            let Some(name) = charge(name, draft) else { continue };
+
+            if !own["on_quorum_loss"].is_null() {
+                self.document["quotas"][&name]["on_quorum_loss"] = own["on_quorum_loss"].clone();
             }
+            self.set_limit(consumer, &name, &own["limit"]);
         }
         Ok(())
     }
@@ -179,10 +199,12 @@ impl<'a> Converter<'a> {
                 );
             }
         }
+
         let has_headers = !config.get("hide_client_headers").flag_or(false)?;
         if has_headers && !self.warnings.iter().any(|note| note.message == HEADERS_WARNING) {
             self.warn(&plugin.item, HEADERS_WARNING);
         }
+
         // The policy `local`, Kong's default, has no store that could fail.
         let has_store = config.get("policy").text()?.is_some_and(|policy| policy != "local");
         let is_fault_tolerant = config.get("fault_tolerant").flag_or(true)? || !has_store;
@@ -190,6 +212,7 @@ impl<'a> Converter<'a> {
             // Kong serves for as long as its store is down, and this is our longest time.
             self.document["quorum_loss"] = json!({"serve_for": "24h", "rate_limits": "whole"});
         }
+
         let mut limits = Vec::new();
         for period in PERIODS {
             let item = config.get(period);

@@ -1,6 +1,7 @@
 //! A route's conditions other than the path, and Kong's precedence.
 //!
-//! A condition that cannot be expressed is dropped, and closes the route. The route then matches more than it did, never less.
+//! A condition that cannot be expressed is dropped, and closes the route. The route then matches more than it
+//! did, never less.
 
 use serde_json::{Value, json};
 
@@ -31,45 +32,25 @@ pub(super) struct Rank {
 pub(super) fn add_conditions(route: &Item<'_>, is_legacy: bool, draft: &mut Draft) -> Result<Rank> {
     let hosts = route.get("hosts").texts()?;
     let headers = route.get("headers").entries()?;
-    // `a.example` also matches `a.example:8000`.
-    let needed =
-        hosts.iter().filter(|host| !host.rsplit_once(':').is_some_and(|(name, _)| hosts.contains(&name)));
-    let mut names = Vec::new();
-    for host in needed {
-        let without_port = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
-        if without_port.is_some() {
-            draft.block(
-                &route.get("hosts"),
-                "A route cannot match the port of a host. Match a listener instead.",
-            );
+    let names = host_names(route, &hosts, draft);
+    let header_conditions = header_conditions(&headers, is_legacy)?;
+    let methods = route.get("methods").texts()?;
+
+    let conditions = [
+        ("hosts", json!(non_empty(distinct(names)))),
+        ("methods", json!(non_empty(distinct(methods)))),
+        ("headers", header_conditions),
+    ];
+    for (key, value) in conditions {
+        if value.is_null() {
+            continue;
         }
-        names.push(without_port.map_or(*host, |(name, _)| name).to_ascii_lowercase());
-    }
-    let mut conditions = Value::Null;
-    for (name, values) in &headers {
-        let values = values.texts()?;
-        // Among several values, Kong 2 reads `~*` literally.
-        let may_be_regex = !is_legacy || values.len() == 1;
-        let pattern = |value: &str| {
-            value
-                .strip_prefix("~*")
-                .filter(|_| may_be_regex)
-                .map_or_else(|| regex::escape(value), |it| format!(".*(?:{it}).*"))
-        };
-        let patterns: Vec<_> = values.into_iter().map(pattern).collect();
-        conditions[name.to_ascii_lowercase().replace('_', "-")] =
-            json!({"regex": format!("(?i){}", patterns.join("|"))});
-    }
-    let methods = json!(non_empty(distinct(route.get("methods").texts()?)));
-    for (key, value) in
-        [("hosts", json!(non_empty(distinct(names)))), ("methods", methods), ("headers", conditions)]
-    {
-        if !value.is_null()
-            && draft.or_block(validate(&route.get(key), &json!({"path": "/", key: value}))).is_some()
-        {
-            draft.route["match"][key] = value;
+        match validate(&route.get(key), &json!({"path": "/", key: value})) {
+            Ok(()) => draft.route["match"][key] = value,
+            Err(reason) => draft.blockers.push(reason),
         }
     }
+
     let kinds = ["hosts", "methods", "headers", "paths", "snis", "sources", "destinations"];
     let rank = Rank {
         is_expression: route.get("expression").is_set(),
@@ -86,11 +67,47 @@ pub(super) fn add_conditions(route: &Item<'_>, is_legacy: bool, draft: &mut Draf
     Ok(rank)
 }
 
+/// The hosts in lower case and without their ports.
+fn host_names(route: &Item<'_>, hosts: &[&str], draft: &mut Draft) -> Vec<String> {
+    let mut names = Vec::new();
+    for host in hosts {
+        match host.rsplit_once(':') {
+            // `a.example` also matches `a.example:8000`.
+            Some((name, _)) if hosts.contains(&name) => {}
+            Some((name, port)) if port.parse::<u16>().is_ok() => {
+                draft.block(
+                    &route.get("hosts"),
+                    "A route cannot match the port of a host. Match a listener instead.",
+                );
+                names.push(name.to_ascii_lowercase());
+            }
+            _ => names.push(host.to_ascii_lowercase()),
+        }
+    }
+    names
+}
+
+fn header_conditions(headers: &[(&str, Item<'_>)], is_legacy: bool) -> Result<Value> {
+    let mut conditions = Value::Null;
+    for (name, values) in headers {
+        let values = values.texts()?;
+        // Among several values, Kong 2 reads `~*` literally.
+        let may_be_regex = !is_legacy || values.len() == 1;
+        let pattern = |value: &str| match value.strip_prefix("~*") {
+            Some(expression) if may_be_regex => format!(".*(?:{expression}).*"),
+            _ => regex::escape(value),
+        };
+
+        let patterns: Vec<_> = values.into_iter().map(pattern).collect();
+        conditions[name.to_ascii_lowercase().replace('_', "-")] =
+            json!({"regex": format!("(?i){}", patterns.join("|"))});
+    }
+    Ok(conditions)
+}
+
 pub(super) fn validate(source: &Item<'_>, conditions: &Value) -> Result<()> {
-    output::validate(
-        source,
-        json!({"routes": [{"name": "a", "match": conditions, "access": "public", "respond": {"status": 503}}]}),
-    )
+    let route = json!({"name": "a", "match": conditions, "access": "public", "respond": {"status": 503}});
+    output::validate(source, json!({"routes": [route]}))
 }
 
 /// Whether a request may have the hosts and methods of both matches.

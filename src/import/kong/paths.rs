@@ -1,7 +1,7 @@
 //! Kong's paths and `strip_path`.
 //!
-//! Kong compares characters where we compare segments: its `/admin` also matches `/admin.php`, and its `/admin/` does not match
-//! `/admin`. Its regular expressions are anchored only at the start.
+//! Kong compares characters where we compare segments: its `/admin` also matches `/admin.php`, and its
+//! `/admin/` does not match `/admin`. Its regular expressions are anchored only at the start.
 
 use percent_encoding::percent_decode_str;
 use regex::escape;
@@ -40,12 +40,16 @@ impl<'a> KongPath<'a> {
 
     /// A prefix of every path that an expression of Kong's router can match.
     pub fn of_expression(expression: &'a str) -> Self {
+        if expression.contains(['|', '!', '\\']) {
+            return Self::Prefix("/");
+        }
+
         let prefix = expression.split("&&").find_map(|term| {
             let comparison = term.trim_matches([' ', '\n', '(', ')']).strip_prefix("http.path")?.trim_start();
             let operand = comparison.strip_prefix("==").or(comparison.strip_prefix("^="))?;
             operand.trim().strip_prefix('"')?.strip_suffix('"')
         });
-        Self::Prefix(prefix.filter(|_| !expression.contains(['|', '!', '\\'])).unwrap_or("/"))
+        Self::Prefix(prefix.unwrap_or("/"))
     }
 
     /// Plain characters with which every matching path starts.
@@ -58,7 +62,8 @@ impl<'a> KongPath<'a> {
         if prefix.starts_with('/') && !self.has_alternatives() { prefix } else { "/" }
     }
 
-    /// Whether [`Self::forms`] would match other paths than Kong. Our expressions see the decoded path without its parameters.
+    /// Whether [`Self::forms`] would match other paths than Kong. Our expressions see the decoded path
+    /// without its parameters.
     pub fn is_inexpressible(self) -> bool {
         match self {
             Self::Prefix(text) => {
@@ -67,7 +72,7 @@ impl<'a> KongPath<'a> {
             Self::Regex(text) => {
                 self.has_alternatives()
                     || text.contains(';')
-                    || text.as_bytes().windows(2).any(|it| it[0] == b'%' && it[1].is_ascii_hexdigit())
+                    || text.as_bytes().windows(2).any(|pair| pair[0] == b'%' && pair[1].is_ascii_hexdigit())
             }
         }
     }
@@ -102,48 +107,70 @@ impl<'a> KongPath<'a> {
     ///
     /// - `with_partial_segments`: whether `/admin` must also match `/admin.php`.
     pub fn forms(self, forwarding: &Forwarding, with_partial_segments: bool) -> Vec<Form> {
-        let Forwarding { base, had_trailing_slash, strips } = forwarding;
-        let literal = |text: &str| escape(&percent_decode_str(text).decode_utf8_lossy()).replace("\\-", "-");
-        let to_base = |path| Form {
-            path,
-            rewrite: Some(("path", if base.is_empty() { "/".to_owned() } else { base.clone() })),
-        };
         match self {
-            Self::Prefix("/") if base.is_empty() => vec![Form { path: json!("/"), rewrite: None }],
-            Self::Prefix(text) if text != "/" && text.ends_with('/') => {
-                vec![forwarding.form(&literal(text), ".*")]
-            }
-            Self::Prefix(text) => {
-                let new =
-                    if *strips { base.clone() } else { format!("{base}{}", text.trim_end_matches('/')) };
-                let rewrite =
-                    (new != text).then(|| ("prefix", if new.is_empty() { "/".to_owned() } else { new }));
-                let mut forms = vec![Form { path: json!(text), rewrite }];
-                forms.extend(
-                    (with_partial_segments && text != "/").then(|| forwarding.form(&literal(text), "[^/].*")),
-                );
-                forms.extend((text == "/" && !had_trailing_slash).then(|| to_base(json!({"exact": "/"}))));
-                forms
-            }
-            Self::Regex(text) => match (text.ends_with('$') && !text.ends_with("\\$"), *strips) {
-                (true, true) if text.ends_with("/$") => {
-                    vec![Form { path: json!({"regex": text}), rewrite: Some(("path", format!("{base}/"))) }]
-                }
-                (true, true) => vec![to_base(json!({"regex": text}))],
-                (true, false) => vec![forwarding.form(text, "")],
-                (false, false) => vec![forwarding.form(text, ".*")],
-                (false, true) if base.is_empty() || text.ends_with('/') => vec![forwarding.form(text, ".*")],
-                // Without a remainder, Kong adds no slash to the service's path.
-                (false, true) => vec![
-                    to_base(json!({"regex": format!("{text}$")})),
-                    forwarding.form(&format!("{text}/?"), ".*"),
-                ],
-            },
+            Self::Prefix(prefix) => forwarding.prefix_forms(prefix, with_partial_segments),
+            Self::Regex(regex) => forwarding.regex_forms(regex),
         }
     }
 }
 
+/// A regular expression that matches the decoded `path`.
+fn literal(path: &str) -> String {
+    escape(&percent_decode_str(path).decode_utf8_lossy()).replace("\\-", "-")
+}
+
+fn or_root(path: &str) -> String {
+    if path.is_empty() { "/".to_owned() } else { path.to_owned() }
+}
+
 impl Forwarding {
+    fn prefix_forms(&self, prefix: &str, with_partial_segments: bool) -> Vec<Form> {
+        let is_root = prefix == "/";
+        if is_root && self.base.is_empty() {
+            return vec![Form { path: json!("/"), rewrite: None }];
+        }
+        if !is_root && prefix.ends_with('/') {
+            return vec![self.form(&literal(prefix), ".*")];
+        }
+
+        let kept = if self.strips { "" } else { prefix.trim_end_matches('/') };
+        let new_prefix = format!("{}{kept}", self.base);
+        let rewrite = if new_prefix == prefix { None } else { Some(("prefix", or_root(&new_prefix))) };
+
+        let mut forms = vec![Form { path: json!(prefix), rewrite }];
+        if !is_root && with_partial_segments {
+            forms.push(self.form(&literal(prefix), "[^/].*"));
+        }
+        if is_root && !self.had_trailing_slash {
+            forms.push(self.base_form(json!({"exact": "/"})));
+        }
+        forms
+    }
+
+    fn regex_forms(&self, regex: &str) -> Vec<Form> {
+        let base = &self.base;
+        let is_anchored = regex.ends_with('$') && !regex.ends_with("\\$");
+        match (is_anchored, self.strips) {
+            (true, true) if regex.ends_with("/$") => {
+                vec![Form { path: json!({"regex": regex}), rewrite: Some(("path", format!("{base}/"))) }]
+            }
+            (true, true) => vec![self.base_form(json!({"regex": regex}))],
+            (true, false) => vec![self.form(regex, "")],
+            (false, false) => vec![self.form(regex, ".*")],
+            (false, true) if base.is_empty() || regex.ends_with('/') => vec![self.form(regex, ".*")],
+            // Without a remainder, Kong adds no slash to the service's path.
+            (false, true) => vec![
+                self.base_form(json!({"regex": format!("{regex}$")})),
+                self.form(&format!("{regex}/?"), ".*"),
+            ],
+        }
+    }
+
+    /// Forwards whatever `path` matches to the service's path.
+    fn base_form(&self, path: Value) -> Form {
+        Form { path, rewrite: Some(("path", or_root(&self.base))) }
+    }
+
     /// `matched` is the expression for what Kong strips, and `rest` for what follows.
     fn form(&self, matched: &str, rest: &str) -> Form {
         let regex = match matched.strip_prefix('/') {

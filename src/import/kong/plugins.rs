@@ -16,7 +16,8 @@ use crate::source::{Item, Result, is_among};
 pub(super) fn is_harmless(plugin: &str) -> bool {
     is_among(
         plugin,
-        "correlation-id datadog file-log http-log loggly opentelemetry prometheus proxy-cache statsd syslog tcp-log udp-log zipkin",
+        "correlation-id datadog file-log http-log loggly opentelemetry prometheus proxy-cache statsd syslog \
+         tcp-log udp-log zipkin",
     )
 }
 
@@ -24,15 +25,20 @@ impl<'a> Converter<'a> {
     pub(super) fn add_plugins(&mut self, route: usize, protocols: &[&str], draft: &mut Draft) -> Result<()> {
         let mut plugins = self.entities.plugins_of(route);
         let mut seen = BTreeSet::new();
-        plugins.retain(|it| it.scope.has_group || seen.insert((it.name, it.scope.consumer)));
+        plugins.retain(|plugin| plugin.scope.has_group || seen.insert((plugin.name, plugin.scope.consumer)));
+
         let is_general = |scope: Scope| scope.consumer.is_none() && !scope.has_group;
-        let find = |name: &str| {
-            plugins.iter().find(|it| it.name == name && is_general(it.scope)).map(|it| it.item.get("config"))
+        let config_of = |name: &str| {
+            plugins
+                .iter()
+                .find(|plugin| plugin.name == name && is_general(plugin.scope))
+                .map(|plugin| plugin.item.get("config"))
         };
-        let anonymous = self.add_access(route, find, draft)?;
+        let anonymous = self.add_access(route, config_of, draft)?;
         let is_public = draft.route["access"].is_string();
+
         let mut limits = Vec::new();
-        for plugin in plugins.into_iter().filter(|it| !is_public || is_general(it.scope)) {
+        for plugin in plugins.into_iter().filter(|plugin| !is_public || is_general(plugin.scope)) {
             let item = &plugin.item;
             if is_harmless(plugin.name) {
                 self.warn(
@@ -45,6 +51,7 @@ impl<'a> Converter<'a> {
                 // The consumer's credentials are left out instead.
                 continue;
             }
+
             draft.block_others(
                 item,
                 "name instance_name config enabled protocols run_on route service consumer consumer_group",
@@ -53,6 +60,7 @@ impl<'a> Converter<'a> {
             if !protocols.iter().all(|protocol| covered.contains(protocol)) {
                 draft.block(&item.get("protocols"), "A plugin must apply to all protocols of its route.");
             }
+
             let config = item.get("config");
             match plugin.name {
                 _ if plugin.scope.has_group => {
@@ -83,7 +91,7 @@ impl<'a> Converter<'a> {
     /// Whether `strip_path` has an effect. With the grpc-web plugin, it needs `pass_stripped_path`.
     pub(super) fn passes_stripped_path(&self, route: usize) -> Result<bool> {
         let plugins = self.entities.plugins_of(route);
-        let Some(plugin) = plugins.iter().find(|it| it.name == "grpc-web") else { return Ok(true) };
+        let Some(plugin) = plugins.iter().find(|plugin| plugin.name == "grpc-web") else { return Ok(true) };
         plugin.item.get("config").get("pass_stripped_path").flag_or(false)
     }
 
@@ -93,8 +101,46 @@ impl<'a> Converter<'a> {
         if config.get("private_network").is_set() {
             self.warn(&config.get("private_network"), "Preflights do not allow private network access.");
         }
+
+        let origins = self.cors_origins(config)?;
+        let mut credentials = config.get("credentials").flag_or(false)?;
+        if credentials && origins.contains(&"*") {
+            self.warn(
+                &config.get("credentials"),
+                "This is left out, because it needs an explicit list of origins.",
+            );
+            credentials = false;
+        }
+
+        let names = |key: &str| -> Result<_> {
+            let lists = config.get(key).texts()?;
+            Ok(non_empty(distinct(
+                lists.iter().flat_map(|list| list.split(',')).map(|name| name.trim().to_ascii_lowercase()),
+            )))
+        };
+        let methods = config.get("methods").texts()?;
+        let headers = names("headers")?;
+        let exposed_headers = names("exposed_headers")?;
+        let max_age_s = config.get("max_age").number()?;
+
+        draft.route["cors"] = json!({
+            "origins": distinct(origins),
+            "credentials": credentials.then_some(true),
+            "methods": non_empty(distinct(methods)),
+            "headers": headers,
+            "expose": exposed_headers,
+            "max_age": max_age_s.map(|seconds| format!("{}s", seconds.clamp(0.0, 86_400.0))),
+        });
+        Ok(())
+    }
+
+    fn cors_origins(&mut self, config: &Item<'a>) -> Result<Vec<&'a str>> {
         let listed = config.get("origins").items()?;
-        let mut origins = Vec::from_iter(listed.is_empty().then_some("*"));
+        if listed.is_empty() {
+            return Ok(vec!["*"]);
+        }
+
+        let mut origins = Vec::new();
         for item in &listed {
             let origin = item.required_text()?;
             // To Kong, any other `*` is part of a regular expression.
@@ -104,32 +150,14 @@ impl<'a> Converter<'a> {
             {
                 origins.push(origin);
             } else {
-                self.warn(item, "This origin is left out. Add it in the form https://app.example or https://*.example.com.");
+                self.warn(
+                    item,
+                    "This origin is left out. Add it in the form https://app.example or \
+                     https://*.example.com.",
+                );
             }
         }
-        let mut credentials = config.get("credentials").flag_or(false)?;
-        if credentials && origins.contains(&"*") {
-            self.warn(
-                &config.get("credentials"),
-                "This is left out, because it needs an explicit list of origins.",
-            );
-            credentials = false;
-        }
-        let names = |key: &str| -> Result<_> {
-            let lists = config.get(key).texts()?;
-            Ok(non_empty(distinct(
-                lists.iter().flat_map(|list| list.split(',')).map(|name| name.trim().to_ascii_lowercase()),
-            )))
-        };
-        draft.route["cors"] = json!({
-            "origins": distinct(origins),
-            "credentials": credentials.then_some(true),
-            "methods": non_empty(distinct(config.get("methods").texts()?)),
-            "headers": names("headers")?,
-            "expose": names("exposed_headers")?,
-            "max_age": config.get("max_age").number()?.map(|seconds| format!("{}s", seconds.clamp(0.0, 86_400.0))),
-        });
-        Ok(())
+        Ok(origins)
     }
 
     fn add_ip_restriction(&mut self, config: &Item<'a>, draft: &mut Draft) -> Result<()> {
@@ -187,9 +215,10 @@ fn add_termination(config: &Item<'_>, draft: &mut Draft) -> Result<()> {
     draft.block_others(config, "status_code message body content_type")?;
     let status = config.get("status_code").count()?.unwrap_or(503);
     let message = config.get("message").text()?.map(|message| json!({"message": message}).to_string());
-    let body =
-        config.get("body").text()?.or(message.as_deref()).filter(|_| !matches!(status, 204 | 205 | 304));
+    let body = config.get("body").text()?.or(message.as_deref());
+    let body = if matches!(status, 204 | 205 | 304) { None } else { body };
     let content_type = config.get("content_type").text()?.unwrap_or("application/json; charset=utf-8");
+
     draft.route["respond"] =
         json!({"status": status, "body": body, "content_type": body.and(Some(content_type))});
     Ok(())

@@ -11,10 +11,11 @@ use super::{Converter, Draft};
 use crate::source::{Item, Result, is_among};
 use crate::{Note, output};
 
-const ROUTE_KEYS: &str = "name service plugins protocols hosts methods headers paths regex_priority priority strip_path \
-    path_handling preserve_host https_redirect_status_code request_buffering response_buffering";
-const SERVICE_KEYS: &str = "name routes plugins enabled url protocol host port path retries connect_timeout read_timeout \
-    write_timeout tls_verify";
+const ROUTE_KEYS: &str = "name service plugins protocols hosts methods headers paths regex_priority \
+    priority strip_path path_handling preserve_host https_redirect_status_code request_buffering \
+    response_buffering";
+const SERVICE_KEYS: &str = "name routes plugins enabled url protocol host port path retries connect_timeout \
+    read_timeout write_timeout tls_verify";
 const PRIORITY_MAX: i64 = 1_000;
 
 struct KongRoute<'a> {
@@ -51,12 +52,14 @@ impl<'a> Converter<'a> {
                 self.add_candidates(&routes, rank, &mut candidates)?;
             }
         }
+
         let mut written = Vec::new();
         for (candidate, is_contested) in candidates.iter().zip(contested(&candidates)) {
             self.write(&routes[candidate.route], candidate, is_contested, &mut written);
         }
         assign_priorities(&mut written);
         self.close_invalid(&mut written);
+
         for Written { draft, .. } in written {
             for mut blocker in draft.blockers {
                 blocker.message +=
@@ -73,11 +76,12 @@ impl<'a> Converter<'a> {
         let item = &entities.routes.items[index];
         let get = |key| entities.setting("route", item, key);
         let protocols = get("protocols").texts_or(&["http", "https"])?;
-        let has = |words: &str| protocols.iter().any(|protocol| is_among(protocol, words));
-        if has("tcp tls udp tls_passthrough") {
+        let has_protocol = |words: &str| protocols.iter().any(|protocol| is_among(protocol, words));
+        if has_protocol("tcp tls udp tls_passthrough") {
             self.warn(item, "The route is left out, because quorumgate proxies only HTTP.");
             return Ok(None);
         }
+
         let mut draft = Draft::default();
         // On each route, because `route_defaults` would also change the routes of other files.
         draft.route["profile"] = json!("transparent");
@@ -91,20 +95,23 @@ impl<'a> Converter<'a> {
             draft.block_others(&entities.services.items[service], SERVICE_KEYS)?;
             name = name.or(entities.services.name(service)?);
         }
+
         // A misspelled `strip_path: false` is not set, but matters.
         for (_, other) in item.others(&format!("{ROUTE_KEYS} {METADATA}"))? {
             if other.is_set() || other.flag_or(true) == Ok(false) {
                 draft.block(&other, "This setting is not converted.");
             }
         }
+
         let mut rank = matching::add_conditions(item, entities.is_legacy, &mut draft)?;
         self.add_plugins(index, &protocols, &mut draft)?;
+
         let mut forwarding = Forwarding::default();
         if !draft.route["respond"].is_null() {
             remove_upstream_settings(&mut draft.route);
         } else if let Some(service) = service {
             let base = self.add_upstream(service, get("preserve_host").flag_or(false)?, &mut draft)?;
-            let is_buffered = get("request_buffering").flag_or(true)? && has("http https");
+            let is_buffered = get("request_buffering").flag_or(true)? && has_protocol("http https");
             draft.route["request_buffering"] = json!(is_buffered.then_some(true));
             if get("path_handling").text()? == Some("v1") && !base.ends_with('/') {
                 self.warn(&get("path_handling"), "Paths are joined with a slash, as with v0.");
@@ -112,22 +119,23 @@ impl<'a> Converter<'a> {
             forwarding = Forwarding {
                 base: base.trim_end_matches('/').to_owned(),
                 had_trailing_slash: base.ends_with('/'),
-                strips: get("strip_path").flag_or(!has("grpc grpcs"))? && self.passes_stripped_path(index)?,
+                strips: get("strip_path").flag_or(!has_protocol("grpc grpcs"))?
+                    && self.passes_stripped_path(index)?,
             };
         } else {
             draft.block(item, "The route has no service.");
         }
+
         let restrictions = ["access", "ip_restriction", "respond"]
             .iter()
             .filter(|key| draft.route[**key].is_object())
             .count();
         rank.restrictions = if draft.blockers.is_empty() { restrictions } else { usize::MAX };
-        let plaintext_status =
-            (!has("http grpc ws")).then_some(get("https_redirect_status_code").count()?.unwrap_or(426));
-        Ok(Some((
-            KongRoute { item, name: name.unwrap_or("route"), draft, forwarding, plaintext_status },
-            rank,
-        )))
+
+        let redirect_status = get("https_redirect_status_code").count()?.unwrap_or(426);
+        let plaintext_status = if has_protocol("http grpc ws") { None } else { Some(redirect_status) };
+        let name = name.unwrap_or("route");
+        Ok(Some((KongRoute { item, name, draft, forwarding, plaintext_status }, rank)))
     }
 
     /// Adds the paths of the last of `routes`.
@@ -139,6 +147,42 @@ impl<'a> Converter<'a> {
     ) -> Result<()> {
         let index = routes.len() - 1;
         let route = &routes[index];
+        for (item, mut path, mut rank) in self.ranked_paths(route, shared)? {
+            let blocker = path_blocker(&item, path, &route.forwarding);
+            if blocker.is_some() {
+                path = KongPath::Prefix(path.literal_prefix());
+                rank.restrictions = usize::MAX;
+            }
+
+            let own = &route.draft.route["match"];
+            for other in candidates.iter().filter(|other| other.path == path) {
+                let theirs = &routes[other.route].draft.route["match"];
+                let is_tie =
+                    Rank { restrictions: rank.restrictions, repetition: rank.repetition, ..other.rank }
+                        == rank;
+                if is_tie && own["headers"] == theirs["headers"] && matching::may_overlap(own, theirs) {
+                    let name = routes[other.route].name;
+                    self.warn(
+                        &item,
+                        format!(
+                            "Route {name} has the same precedence. \
+                             The more restricted route wins, or else the first."
+                        ),
+                    );
+                    rank.repetition = rank.repetition.min(other.rank.repetition - 1);
+                }
+            }
+            candidates.push(Candidate { route: index, path, rank, blocker });
+        }
+        Ok(())
+    }
+
+    /// A route without `paths` has one path, which is a prefix of whatever its `expression` matches.
+    fn ranked_paths(
+        &self,
+        route: &KongRoute<'a>,
+        shared: Rank,
+    ) -> Result<Vec<(Item<'a>, KongPath<'a>, Rank)>> {
         let mut paths = Vec::new();
         for item in route.item.get("paths").items()? {
             let path = KongPath::parse(item.required_text()?, self.entities.is_legacy);
@@ -154,38 +198,13 @@ impl<'a> Converter<'a> {
             };
             paths.push((item, path, rank));
         }
+
         if paths.is_empty() {
             let expression = route.item.get("expression");
-            paths.push((
-                expression.clone(),
-                KongPath::of_expression(expression.text()?.unwrap_or_default()),
-                shared,
-            ));
+            let path = KongPath::of_expression(expression.text()?.unwrap_or_default());
+            paths.push((expression, path, shared));
         }
-        for (item, mut path, mut rank) in paths {
-            let mut blocker = path.is_inexpressible().then(|| item.note("This path cannot be converted."));
-            for form in path.forms(&route.forwarding, false) {
-                blocker = blocker.or_else(|| matching::validate(&item, &json!({"path": form.path})).err());
-            }
-            if blocker.is_some() {
-                path = KongPath::Prefix(path.literal_prefix());
-                rank.restrictions = usize::MAX;
-            }
-            let own = &route.draft.route["match"];
-            for other in candidates.iter().filter(|other| other.path == path) {
-                let theirs = &routes[other.route].draft.route["match"];
-                let is_tie =
-                    Rank { restrictions: rank.restrictions, repetition: rank.repetition, ..other.rank }
-                        == rank;
-                if is_tie && own["headers"] == theirs["headers"] && matching::may_overlap(own, theirs) {
-                    let name = routes[other.route].name;
-                    self.warn(&item, format!("Route {name} has the same precedence. The more restricted route wins, or else the first."));
-                    rank.repetition = rank.repetition.min(other.rank.repetition - 1);
-                }
-            }
-            candidates.push(Candidate { route: index, path, rank, blocker });
-        }
-        Ok(())
+        Ok(paths)
     }
 
     fn write(
@@ -195,13 +214,13 @@ impl<'a> Converter<'a> {
         with_partial_segments: bool,
         written: &mut Vec<Written<'a>>,
     ) {
-        for (index, form) in
-            candidate.path.forms(&kong.forwarding, with_partial_segments).into_iter().enumerate()
-        {
+        let forms = candidate.path.forms(&kong.forwarding, with_partial_segments);
+        for (index, form) in forms.into_iter().enumerate() {
             let order = (candidate.rank, index == 0 || !candidate.rank.is_regex);
             let mut route = kong.draft.route.clone();
             route["name"] = json!(self.name("routes", kong.name));
             route["match"]["path"] = form.path;
+
             match form.rewrite {
                 Some(("prefix", new)) if new == "/" && route["rewrite"].is_null() => {
                     route["strip_prefix"] = json!(true)
@@ -210,12 +229,11 @@ impl<'a> Converter<'a> {
                 None => {}
             }
             if route.get("upstream").is_some() {
-                self.add_forwarding_headers(
-                    kong.item,
-                    kong.forwarding.strips.then_some(candidate.path),
-                    &mut route,
-                );
+                let stripped_path = kong.forwarding.strips.then_some(candidate.path);
+                self.add_forwarding_headers(kong.item, stripped_path, &mut route);
             }
+
+            // A route that requires HTTPS gets a twin, which rejects or redirects plain HTTP.
             if let Some(status) = kong.plaintext_status {
                 route["match"]["scheme"] = json!("http");
                 let plaintext = json!({
@@ -233,12 +251,14 @@ impl<'a> Converter<'a> {
                 });
                 route["match"]["scheme"] = json!("https");
             }
+
             let blockers = kong.draft.blockers.iter().chain(&candidate.blocker).cloned().collect();
             written.push(Written { source: kong.item, order, draft: Draft { route, blockers } });
         }
     }
 
-    /// Stores the routes, and closes those that the gateway rejects. The parser reports only so many errors at a time.
+    /// Stores the routes, and closes those that the gateway rejects. The parser reports only so many errors
+    /// at a time.
     fn close_invalid(&mut self, written: &mut [Written<'_>]) {
         let mut has_changed = true;
         while std::mem::take(&mut has_changed) {
@@ -250,6 +270,7 @@ impl<'a> Converter<'a> {
                 }
             };
             self.document["routes"] = written.iter().map(section).collect();
+
             for error in config::gateway::parse(&output::yaml(&self.document)).err().unwrap_or_default() {
                 let index = error
                     .path
@@ -264,7 +285,17 @@ impl<'a> Converter<'a> {
     }
 }
 
-/// For each prefix such as `/admin`, whether a route of lower rank would take `/admin.php`. If none would, that path gets 404.
+/// Why `path` cannot be converted. `None`: it can.
+fn path_blocker(item: &Item<'_>, path: KongPath<'_>, forwarding: &Forwarding) -> Option<Note> {
+    if path.is_inexpressible() {
+        return Some(item.note("This path cannot be converted."));
+    }
+    let forms = path.forms(forwarding, false);
+    forms.iter().find_map(|form| matching::validate(item, &json!({"path": form.path})).err())
+}
+
+/// For each prefix such as `/admin`, whether a route of lower rank would take `/admin.php`. If none would,
+/// that path gets 404.
 fn contested(candidates: &[Candidate<'_>]) -> Vec<bool> {
     let is_contested = |candidate: &Candidate<'_>| {
         let KongPath::Prefix(prefix) = candidate.path else { return false };

@@ -1,6 +1,7 @@
 //! The header parts of request-transformer and response-transformer.
 //!
-//! Kong's `replace` changes only a header that is present, and its `add` only one that is absent. Together they are our `set`.
+//! Kong's `replace` changes only a header that is present, and its `add` only one that is absent. Together
+//! they are our `set`.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +20,7 @@ impl<'a> Converter<'a> {
         let mut replaced = headers(&config.get("replace"), draft)?;
         let mut added = headers(&config.get("add"), draft)?;
         let appended = headers(&config.get("append"), draft)?;
+
         replaced.retain(|name, _| !removed.contains_key(name));
         if side == "request" {
             // Every request has a host.
@@ -27,6 +29,7 @@ impl<'a> Converter<'a> {
                 draft.route["rewrite"]["host"] = json!(host);
             }
         }
+
         for (name, value) in added.iter().chain(&replaced) {
             if !removed.contains_key(name) && added.get(name) != replaced.get(name) {
                 self.warn(
@@ -39,6 +42,7 @@ impl<'a> Converter<'a> {
         for (name, value) in &appended {
             draft.route["headers"][side]["add"][name] = json!(value);
         }
+
         let edits = &mut draft.route["headers"][side];
         let before = edits["remove"].as_array().cloned().unwrap_or_default();
         let names = before.iter().filter_map(|name| name.as_str()).chain(removed.keys().map(String::as_str));

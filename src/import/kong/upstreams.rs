@@ -22,17 +22,8 @@ impl<'a> Converter<'a> {
         let entities = self.entities;
         let service = &entities.services.items[index];
         let get = |key| entities.setting("service", service, key);
-        let url = match get("url").text()? {
-            Some(url) => url.to_owned(),
-            None => format!(
-                "{}://{}:{}{}",
-                get("protocol").text()?.unwrap_or("http"),
-                get("host").required_text()?,
-                get("port").count()?.unwrap_or(80),
-                get("path").text()?.unwrap_or_default()
-            ),
-        };
-        let url = url.parse::<Uri>().unwrap_or_default();
+
+        let url = self.service_url(service)?.parse::<Uri>().unwrap_or_default();
         let scheme = match url.scheme_str() {
             Some("http" | "ws" | "grpc") => "http",
             Some("https" | "wss" | "grpcs") => "https",
@@ -44,6 +35,7 @@ impl<'a> Converter<'a> {
         if scheme == "https" && !get("tls_verify").flag_or(false)? {
             self.warn(service, "The service's certificate is now verified. For a private CA, set `tls.ca`.");
         }
+
         let is_grpc = matches!(url.scheme_str(), Some("grpc" | "grpcs"));
         let milliseconds = |key| get(key).count().map(|ms| ms.unwrap_or(60_000));
         let read_ms = milliseconds("read_timeout")?;
@@ -56,10 +48,12 @@ impl<'a> Converter<'a> {
             "response_timeout": self.timeout(service, read_ms),
             "body_idle_timeout": self.timeout(service, read_ms.max(milliseconds("write_timeout")?)),
         });
+
         if let Some(&balancer) = url.host().and_then(|host| entities.upstreams.indexes.get(host)) {
             upstream["endpoints"] = self.endpoints(scheme, &entities.targets[balancer])?;
             let balancer = &entities.upstreams.items[balancer];
             self.add_balancing(balancer, &mut upstream)?;
+            self.add_health_checks(balancer, &mut upstream)?;
             if let Some(host) = balancer.get("host_header").text()?
                 && !preserve_host
                 && draft.route["rewrite"].is_null()
@@ -67,11 +61,25 @@ impl<'a> Converter<'a> {
                 draft.route["rewrite"] = json!({"host": host});
             }
         }
+
         let suffix = if preserve_host { "-preserve-host" } else { "" };
         let wanted = format!("{}{suffix}", entities.services.name(index)?.unwrap_or("service"));
         let name = draft.or_block(self.define("upstreams", index, &wanted, service, upstream));
         draft.route["upstream"] = json!(name);
         Ok(url.path().to_owned())
+    }
+
+    fn service_url(&self, service: &Item<'a>) -> Result<String> {
+        let get = |key| self.entities.setting("service", service, key);
+        if let Some(url) = get("url").text()? {
+            return Ok(url.to_owned());
+        }
+
+        let protocol = get("protocol").text()?.unwrap_or("http");
+        let host = get("host").required_text()?;
+        let port = get("port").count()?.unwrap_or(80);
+        let path = get("path").text()?.unwrap_or_default();
+        Ok(format!("{protocol}://{host}:{port}{path}"))
     }
 
     fn timeout(&mut self, service: &Item<'_>, ms: i64) -> String {
@@ -98,24 +106,28 @@ impl<'a> Converter<'a> {
                 ));
             }
         }
+
         let heaviest = endpoints.iter().map(|(_, weight, _)| *weight).fold(WEIGHT_MAX, i64::max);
-        let endpoint = |(url, weight, is_backup): (String, i64, bool)| json!({"url": url, "weight": (weight * WEIGHT_MAX / heaviest).max(1), "backup": is_backup.then_some(true)});
+        let endpoint = |(url, weight, is_backup): (String, i64, bool)| {
+            let weight = (weight * WEIGHT_MAX / heaviest).max(1);
+            json!({"url": url, "weight": weight, "backup": is_backup.then_some(true)})
+        };
         Ok(endpoints.into_iter().map(endpoint).collect())
     }
 
     fn add_balancing(&mut self, balancer: &Item<'a>, upstream: &mut Value) -> Result<()> {
         let entities = self.entities;
         let get = |key| entities.setting("upstream", balancer, key);
-        let known = "name targets algorithm slots host_header healthchecks hash_on hash_on_header hash_on_cookie hash_on_cookie_path \
-            hash_fallback sticky_sessions_cookie_path";
+        let known = "name targets algorithm slots host_header healthchecks hash_on hash_on_header \
+            hash_on_cookie hash_on_cookie_path hash_fallback sticky_sessions_cookie_path";
         self.warnings.extend(balancer.unconverted(&format!("{known} {METADATA}"))?);
         if get("hash_fallback").text()?.is_some_and(|fallback| fallback != "none") {
             self.warn(&get("hash_fallback"), "A hash has no fallback.");
         }
-        upstream["balance"] = match (
-            get("algorithm").text()?.unwrap_or("round-robin"),
-            get("hash_on").text()?.unwrap_or("none"),
-        ) {
+
+        let algorithm = get("algorithm").text()?.unwrap_or("round-robin");
+        let hash_on = get("hash_on").text()?.unwrap_or("none");
+        upstream["balance"] = match (algorithm, hash_on) {
             ("least-connections", _) => Value::Null,
             ("latency", _) => json!("latency"),
             (_, "ip") => json!({"hash": "address"}),
@@ -134,25 +146,37 @@ impl<'a> Converter<'a> {
                 json!("round-robin")
             }
         };
-        let active = get("healthchecks").get("active");
-        let healthy = active.get("healthy");
-        let unhealthy = active.get("unhealthy");
+        Ok(())
+    }
+
+    fn add_health_checks(&mut self, balancer: &Item<'a>, upstream: &mut Value) -> Result<()> {
+        let checks = self.entities.setting("upstream", balancer, "healthchecks");
         let positive = |item: Item<'_>| item.number().map(|number| number.filter(|number| *number > 0.0));
         let threshold =
             |item: Item<'_>| positive(item).map(|count| count.map(|count| count.min(100.0) as u8));
+
+        let active = checks.get("active");
+        let healthy = active.get("healthy");
+        let unhealthy = active.get("unhealthy");
         if let Some(interval) = positive(healthy.get("interval"))?.or(positive(unhealthy.get("interval"))?) {
-            self.warn(&active, "An HTTP health check now sends no custom headers, and expects 2xx. Others only open a connection.");
+            self.warn(
+                &active,
+                "An HTTP health check now sends no custom headers, and expects 2xx. \
+                 Others only open a connection.",
+            );
             let is_http = matches!(active.get("type").text()?, None | Some("http" | "https"));
+            let failures = unhealthy.get(if is_http { "http_failures" } else { "tcp_failures" });
             upstream["health_check"] = json!({
                 "path": is_http.then_some(active.get("http_path").text()?.unwrap_or("/")),
                 "interval": format!("{}s", interval.clamp(1.0, 3_600.0)),
                 "timeout": positive(active.get("timeout"))?.map(|seconds| format!("{seconds}s")),
                 "healthy_after": threshold(healthy.get("successes"))?,
-                "unhealthy_after": threshold(unhealthy.get(if is_http { "http_failures" } else { "tcp_failures" }))?,
+                "unhealthy_after": threshold(failures)?,
             });
         }
-        upstream["eject_after"] =
-            json!(threshold(get("healthchecks").get("passive").get("unhealthy").get("http_failures"))?);
+
+        let passive_failures = checks.get("passive").get("unhealthy").get("http_failures");
+        upstream["eject_after"] = json!(threshold(passive_failures)?);
         Ok(())
     }
 }
