@@ -1,7 +1,7 @@
 //! Converts the files of envoyproxy/ratelimit into quotas and descriptor rules.
 //!
-//! Its counters restart with each minute, hour or day, as calendar quotas do. A descriptor's values become claims of the quota's key,
-//! because the quota service trusts its callers.
+//! Its counters restart with each minute, hour or day, as calendar quotas do. A descriptor's values become
+//! claims of the quota's key, because the quota service trusts its callers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,21 +22,9 @@ const UNCONVERTED_KEYS: &str = "detailed_metric value_to_metric quota_mode metad
 pub fn import(first: &SourceFile, others: &[SourceFile]) -> Result<Imported> {
     let mut converter = Converter { quotas: json!({}), ..Converter::default() };
     for file in std::iter::once(first).chain(others) {
-        let root = file.root();
-        root.reject_others("domain descriptors")?;
-        let domain = root.get("domain").required_text()?;
-        if !domain.is_ascii() {
-            converter.warnings.push(
-                root.get("domain").note("The domain is not ASCII. Check that Envoy spells it the same way."),
-            );
-        }
-        let descriptors = root.get("descriptors").items()?;
-        if descriptors.is_empty() {
-            converter.warnings.push(root.note("The domain has no descriptors, so it admits every request."));
-            converter.rules.push(Rule { domain, section: json!({"domain": domain}), replaces: Vec::new() });
-        }
-        descriptors.iter().try_for_each(|descriptor| converter.add(domain, &[], descriptor))?;
+        converter.add_domain(&file.root())?;
     }
+
     let Converter { quotas, rules, named, mut warnings, .. } = converter;
     let mut sections = Vec::new();
     for Rule { domain, mut section, replaces } in rules {
@@ -50,6 +38,7 @@ pub fn import(first: &SourceFile, others: &[SourceFile]) -> Result<Imported> {
         section["replaces"] = json!(non_empty(output::distinct(replaced)));
         sections.push(section);
     }
+
     output::finish(&first.root(), &json!({"quotas": quotas, "descriptors": sections}), warnings)
 }
 
@@ -79,9 +68,28 @@ struct Level<'a> {
 }
 
 impl<'a> Converter<'a> {
+    fn add_domain(&mut self, root: &Item<'a>) -> Result<()> {
+        root.reject_others("domain descriptors")?;
+        let domain = root.get("domain").required_text()?;
+        if !domain.is_ascii() {
+            self.warnings.push(
+                root.get("domain").note("The domain is not ASCII. Check that Envoy spells it the same way."),
+            );
+        }
+
+        let descriptors = root.get("descriptors").items()?;
+        if descriptors.is_empty() {
+            self.warnings.push(root.note("The domain has no descriptors, so it admits every request."));
+            self.rules.push(Rule { domain, section: json!({"domain": domain}), replaces: Vec::new() });
+        }
+        descriptors.iter().try_for_each(|descriptor| self.add(domain, &[], descriptor))?;
+        Ok(())
+    }
+
     fn add(&mut self, domain: &'a str, parents: &[Level<'a>], descriptor: &Item<'a>) -> Result<()> {
         descriptor.reject_others(&format!("{KEYS} {UNCONVERTED_KEYS}"))?;
         self.warnings.extend(descriptor.unconverted(KEYS)?);
+
         let key = descriptor.get("key").required_text()?;
         let value = descriptor.get("value").text()?;
         let is_shared = descriptor.get("share_threshold").flag_or(false)?;
@@ -90,6 +98,7 @@ impl<'a> Converter<'a> {
         if !self.seen.insert((domain, levels.clone())) {
             return Err(descriptor.note("Another descriptor has the same key and value."));
         }
+
         let children = descriptor.get("descriptors").items()?;
         if children.is_empty() || !descriptor.get("rate_limit").is_null() {
             self.add_rule(domain, &levels, descriptor)?;
@@ -101,31 +110,38 @@ impl<'a> Converter<'a> {
         let limit = descriptor.get("rate_limit");
         limit.reject_others("unit requests_per_unit unlimited name replaces")?;
         let quota = self.quota(&limit)?;
+
         let mut claims = UniqueNames::default();
         let mut key = Vec::new();
         let mut section = json!({"domain": domain});
         for level in levels {
-            let is_counted = level.is_counted && quota.is_some();
-            let part = is_counted.then(|| json!({"claim": claims.take(&format!("envoy-{}", level.key))}));
+            let part = if level.is_counted && quota.is_some() {
+                Some(json!({"claim": claims.take(&format!("envoy-{}", level.key))}))
+            } else {
+                None
+            };
             output::push(
                 &mut section["entries"],
                 json!({"key": level.key, "value": level.value, "counts_as": part}),
             );
             key.extend(part);
         }
+
         if let Some(mut quota) = quota {
-            let given = limit.get("name").text()?;
+            let given_name = limit.get("name").text()?;
             let words: Vec<_> = levels.iter().map(|level| level.value.unwrap_or(level.key)).collect();
-            let name = self.names.take(given.unwrap_or(&format!("{domain}-{}", words.join("-"))));
+            let name = self.names.take(given_name.unwrap_or(&format!("{domain}-{}", words.join("-"))));
             quota["key"] = if key.is_empty() { json!("all") } else { json!(key) };
             quota["mode"] = json!(descriptor.get("shadow_mode").flag_or(false)?.then_some("shadow"));
             output::validate(&limit, json!({"quotas": {&name: quota}}))?;
+
             self.quotas[&name] = quota;
             section["quota"] = json!(name);
-            if let Some(given) = given {
-                self.named.entry((domain, given)).or_default().push(name);
+            if let Some(given_name) = given_name {
+                self.named.entry((domain, given_name)).or_default().push(name);
             }
         }
+
         let replaces = limit.get("replaces").items()?;
         self.rules.push(Rule { domain, section, replaces });
         Ok(())
@@ -135,17 +151,21 @@ impl<'a> Converter<'a> {
     fn quota(&mut self, limit: &Item<'_>) -> Result<Option<Value>> {
         let unit = limit.get("unit");
         if limit.is_null() || limit.get("unlimited").flag_or(false)? {
-            return if unit.is_set() {
-                Err(unit.expected("no unit together with `unlimited`"))
-            } else {
-                Ok(None)
-            };
+            if unit.is_set() {
+                return Err(unit.expected("no unit together with `unlimited`"));
+            }
+            return Ok(None);
         }
+
         let requests = limit.get("requests_per_unit");
-        let count = requests.integer(0..=u32::MAX.into())?.unwrap_or_else(|| {
-            self.warnings.push(requests.note("This is missing, so the limit is 0."));
-            0
-        });
+        let count = match requests.integer(0..=u32::MAX.into())? {
+            Some(count) => count,
+            None => {
+                self.warnings.push(requests.note("This is missing, so the limit is 0."));
+                0
+            }
+        };
+
         let period = unit.required_text()?.to_ascii_lowercase();
         Ok(Some(match period.as_str() {
             // A token bucket cannot be empty for good.

@@ -1,7 +1,7 @@
 //! Converts the files of Kong, envoyproxy/ratelimit and LiteLLM into a gateway configuration. Pure.
 //!
-//! Input that cannot be read with certainty is an error. A setting without an equivalent is a warning, and closes its routes if it
-//! may have protected them.
+//! Input that cannot be read with certainty is an error. A setting without an equivalent is a warning, and
+//! closes its routes if it may have protected them.
 
 pub mod envoy;
 pub mod kong;

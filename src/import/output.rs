@@ -119,11 +119,11 @@ fn entries(map: &Value) -> Vec<(&str, &Value)> {
 fn block(section: &Value) -> String {
     let mut lines = Vec::new();
     for (key, value) in entries(section) {
-        match value.as_array().filter(|_| key == COMMENT) {
-            Some(comments) => {
+        match value {
+            Value::Array(comments) if key == COMMENT => {
                 lines.extend(comments.iter().filter_map(Value::as_str).map(|line| format!("# {line}")))
             }
-            None => lines.push(pair(key, value)),
+            _ => lines.push(pair(key, value)),
         }
     }
     lines.join("\n    ")

@@ -59,8 +59,9 @@ fn a_plugin_that_is_not_fully_converted_closes_its_route() {
 
 #[test]
 fn the_defaults_that_a_dump_spells_out_change_nothing() {
-    let spelled_out = "{name: key-auth, enabled: true, cache_key: 'plugins:key-auth', protocols: [grpc, grpcs, http, https], \
-        config: {anonymous: null, key_names: [apikey], identity_realms: [{scope: cp, id: null, region: null}], \
+    let spelled_out = "{name: key-auth, enabled: true, cache_key: 'plugins:key-auth', protocols: [grpc, \
+        grpcs, http, https], config: {anonymous: null, key_names: [apikey], \
+        identity_realms: [{scope: cp, id: null, region: null}], \
         principals: {enabled: false, directory: default, error_on_miss: true}}}";
     assert_eq!(with_plugins(spelled_out, "").text, with_plugins("{name: key-auth}", "").text);
 

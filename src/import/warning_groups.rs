@@ -34,7 +34,8 @@ impl WarningKind {
 }
 
 impl Imported {
-    /// The warnings, as lines for a terminal. Within a kind, each message appears once, with what it applies to.
+    /// The warnings, as lines for a terminal. Within a kind, each message appears once, with what it applies
+    /// to.
     pub fn warning_lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for notes in self.warnings.chunk_by(|a, b| a.kind == b.kind) {

@@ -1,5 +1,5 @@
-//! Converts one entry of the `model_list`. A wildcard becomes one model for each match in the price file, because a
-//! pattern of the gateway has only one price.
+//! Converts one entry of the `model_list`. A wildcard becomes one model for each match in the price file,
+//! because a pattern of the gateway has only one price.
 
 use config::ids::ModelName;
 use serde_json::{Value, json};
@@ -155,7 +155,8 @@ impl<'a> EntryConverter<'a, '_> {
             _ => &["openai-chat", "openai-responses"],
         };
         if mode == Some("responses") {
-            let message = "The provider may serve this model only through the Responses API. Chat requests are not translated.";
+            let message = "The provider may serve this model only through the Responses API. \
+                Chat requests are not translated.";
             notes.push(deployment.warning(WarningKind::NotServed, message));
         }
 

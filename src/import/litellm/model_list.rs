@@ -109,8 +109,8 @@ fn add_aliases(
     Ok(())
 }
 
-/// Resolves the names that several entries claim. An exact name wins over a wildcard, and a longer wildcard over a
-/// shorter one. Entries with the same `model_name` are numbered.
+/// Resolves the names that several entries claim. An exact name wins over a wildcard, and a longer wildcard
+/// over a shorter one. Entries with the same `model_name` are numbered.
 fn with_distinct_names<'a>(mut all: Vec<Deployment<'a>>, warnings: &mut Vec<Note>) -> Vec<Deployment<'a>> {
     all.sort_by_key(|it| it.listed_name.contains('*').then_some(std::cmp::Reverse(it.listed_name.len())));
 
@@ -150,7 +150,8 @@ fn complete_prices(deployments: &mut Vec<Deployment<'_>>, warnings: &mut Vec<Not
         ["input", "output"].iter().any(|key| it.model["per_million"][*key].as_f64() > Some(0.0))
     };
     if !deployments.iter().any(costs_money) {
-        let message = "No model has a price, so the budget counts tokens. For dollars, use --prices or add `per_million`.";
+        let message = "No model has a price, so the budget counts tokens. \
+            For dollars, use --prices or add `per_million`.";
         warnings.extend(deployments.iter().map(|it| it.warning(WarningKind::NotLimited, message)));
         return "tokens";
     }
@@ -187,8 +188,10 @@ fn general_warnings(root: &Item<'_>) -> Result<Vec<Note>> {
     let mut warnings: Vec<Note> = set.map(|(key, item)| unconverted(key, item)).collect();
 
     let list = root.get("model_list");
-    let budgets = "LiteLLM keeps keys and budgets in its database. Set a limit in the quota `budget`, and create API keys.";
-    let apis = "APIs are not translated. A model serves only those in its `api`, as far as its provider implements them.";
+    let budgets = "LiteLLM keeps keys and budgets in its database. \
+        Set a limit in the quota `budget`, and create API keys.";
+    let apis = "APIs are not translated. A model serves only those in its `api`, as far as its provider \
+        implements them.";
     warnings.push(list.note(budgets).of_kind(WarningKind::NotLimited));
     warnings.push(list.note(apis).of_kind(WarningKind::Routing));
     Ok(warnings)

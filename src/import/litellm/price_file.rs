@@ -92,7 +92,8 @@ impl<'a> PriceFile<'a> {
                 notes.push(item.note(message).of_kind(WarningKind::Assumed));
                 model["per_tool_call"]["web_search"] = price;
             } else {
-                let message = "Web searches are not billed, and cannot be required, until you set `per_tool_call.web_search`.";
+                let message = "Web searches are not billed, and cannot be required, \
+                    until you set `per_tool_call.web_search`.";
                 notes.push(item.note(message).of_kind(WarningKind::NotLimited));
             }
         }

@@ -1,6 +1,7 @@
 //! The prices and token limits of one model.
 //!
-//! The name of a LiteLLM price has up to three parts, as in `input_cost_per_token` `_above_200k_tokens` `_priority`.
+//! The name of a LiteLLM price has up to three parts, as in `input_cost_per_token` `_above_200k_tokens`
+//! `_priority`.
 
 use std::collections::BTreeMap;
 
@@ -52,6 +53,7 @@ pub(super) fn model(provider: &str, fields: &Fields<'_>, warnings: &mut Vec<Note
         "max_output_tokens": if is_embedding(fields) { Some(0) } else { tokens("max_output_tokens")? },
         "max_tokens_field": is_among(provider, "ollama ollama_chat deepseek mistral").then_some("max_tokens"),
     });
+
     // OpenAI's reasoning models reject `max_tokens`, and Mistral rejects the other field.
     let is_reasoning = fields.get("supports_reasoning").is_some_and(Item::is_set);
     if !is_embedding(fields)
@@ -59,38 +61,10 @@ pub(super) fn model(provider: &str, fields: &Fields<'_>, warnings: &mut Vec<Note
     {
         model["rename_max_tokens"] = json!(true);
     }
-    let mut table = PriceTable::new();
-    // Batches do not pass through a metered route.
-    for (key, item) in
-        fields.iter().filter(|(key, item)| is_price(key) && !key.ends_with("_batches") && !item.is_null())
-    {
-        if let Some((_, tool)) = TOOL_PRICES.iter().find(|(name, _)| name == key) {
-            model["per_tool_call"][*tool] = tool_price(item)?;
-        } else if *key == "tiered_pricing" {
-            for range in item.items()? {
-                let start = range.get("range").items()?.first().map_or(Ok(None), Item::count)?;
-                let start = start.ok_or_else(|| range.expected("a `range` of tokens"))?;
-                range
-                    .others("range")?
-                    .iter()
-                    .try_for_each(|(key, item)| add_price(&mut table, start, key, item, warnings))?;
-            }
-        } else {
-            add_price(&mut table, 0, key, item, warnings)?;
-        }
-    }
-    let factors = fields.get("provider_specific_entry").map_or(Ok(Vec::new()), Item::entries)?;
-    for (name, factor) in factors.iter().filter_map(|(name, factor)| Some((*name, factor.number().ok()??))) {
-        if name == "fast" {
-            for ((_, above), mut prices) in table.clone().into_iter().filter(|((tier, _), _)| tier.is_none())
-            {
-                prices.values_mut().for_each(|price| *price *= factor);
-                table.entry((Some(name), above)).or_insert(prices);
-            }
-        } else {
-            model["region_factors"][name] = decimal(factor);
-        }
-    }
+
+    let mut table = read_prices(fields, &mut model, warnings)?;
+    apply_factors(fields, &mut table, &mut model)?;
+
     let is_complete = |prices: &&BTreeMap<_, _>| {
         prices.contains_key("input") && (prices.contains_key("output") || is_embedding(fields))
     };
@@ -99,6 +73,7 @@ pub(super) fn model(provider: &str, fields: &Fields<'_>, warnings: &mut Vec<Note
         model["region_factors"] = Value::Null;
         return Ok(model);
     };
+
     for (&(tier, above), prices) in &table {
         let inherited = standard.iter().filter(|(name, _)| matches!(**name, "input" | "output"));
         let per_million: Value =
@@ -116,6 +91,61 @@ pub(super) fn model(provider: &str, fields: &Fields<'_>, warnings: &mut Vec<Note
     Ok(model)
 }
 
+/// Returns the prices of tokens, and adds those of tool calls to `model`.
+fn read_prices<'a>(
+    fields: &Fields<'a>,
+    model: &mut Value,
+    warnings: &mut Vec<Note>,
+) -> Result<PriceTable<'a>> {
+    let mut table = PriceTable::new();
+    for (key, item) in fields {
+        // Batches do not pass through a metered route.
+        if !is_price(key) || key.ends_with("_batches") || item.is_null() {
+            continue;
+        }
+
+        if let Some((_, tool)) = TOOL_PRICES.iter().find(|(name, _)| name == key) {
+            model["per_tool_call"][*tool] = tool_price(item)?;
+        } else if *key == "tiered_pricing" {
+            for range in item.items()? {
+                let start = range.get("range").items()?.first().map_or(Ok(None), Item::count)?;
+                let start = start.ok_or_else(|| range.expected("a `range` of tokens"))?;
+                for (key, item) in range.others("range")? {
+                    add_price(&mut table, start, key, &item, warnings)?;
+                }
+            }
+        } else {
+            add_price(&mut table, 0, key, item, warnings)?;
+        }
+    }
+    Ok(table)
+}
+
+/// The factor `fast` gives the prices of a service tier. Any other factor is that of a region.
+fn apply_factors<'a>(fields: &Fields<'a>, table: &mut PriceTable<'a>, model: &mut Value) -> Result<()> {
+    let Some(factors) = fields.get("provider_specific_entry") else { return Ok(()) };
+
+    for (name, factor) in factors.entries()? {
+        let Ok(Some(factor)) = factor.number() else { continue };
+        if name == "fast" {
+            for ((_, above), mut prices) in table.clone().into_iter().filter(|((tier, _), _)| tier.is_none())
+            {
+                prices.values_mut().for_each(|price| *price *= factor);
+                table.entry((Some(name), above)).or_insert(prices);
+            }
+        } else {
+            model["region_factors"][name] = decimal(factor);
+        }
+    }
+    Ok(())
+}
+
+/// Splits `NAME_above_200k_tokens` into `NAME` and 200,000.
+fn split_threshold(key: &str) -> Option<(&str, i64)> {
+    let (name, thousands) = key.strip_suffix("k_tokens")?.rsplit_once("_above_")?;
+    Some((name, i64::from(thousands.parse::<u32>().ok()?) * 1_000))
+}
+
 fn add_price<'a>(
     table: &mut PriceTable<'a>,
     start: i64,
@@ -123,29 +153,30 @@ fn add_price<'a>(
     item: &Item<'_>,
     warnings: &mut Vec<Note>,
 ) -> Result<()> {
-    let tiered =
-        key.rsplit_once('_').filter(|(_, tier)| is_among(tier, "priority flex fast ultrafast balanced"));
-    let key = tiered.map_or(key, |(key, _)| key);
-    let long = key.strip_suffix("k_tokens").and_then(|key| key.rsplit_once("_above_"));
-    let long =
-        long.and_then(|(key, thousands)| Some((key, i64::from(thousands.parse::<u32>().ok()?) * 1_000)));
-    let (key, above) = long.unwrap_or((key, start));
-    if let Some((_, name)) = TOKEN_PRICES.iter().find(|(theirs, _)| *theirs == key) {
-        let price = price(item)?;
-        let known =
-            table.entry((tiered.map(|(_, tier)| tier), above)).or_default().entry(name).or_insert(price);
-        if *known != price {
+    let (key, tier) = match key.rsplit_once('_') {
+        Some((key, tier)) if is_among(tier, "priority flex fast ultrafast balanced") => (key, Some(tier)),
+        _ => (key, None),
+    };
+    let (key, above) = split_threshold(key).unwrap_or((key, start));
+
+    let Some((_, name)) = TOKEN_PRICES.iter().find(|(theirs, _)| *theirs == key) else {
+        if item.is_set() {
             warnings.push(
-                item.note(format!("The model has two prices for `{name}`. The higher one applies."))
+                item.note("This price is not converted, so the provider's bill can differ.")
                     .of_kind(WarningKind::Price),
             );
-            *known = known.max(price);
         }
-    } else if item.is_set() {
+        return Ok(());
+    };
+
+    let price = price(item)?;
+    let known = table.entry((tier, above)).or_default().entry(name).or_insert(price);
+    if *known != price {
         warnings.push(
-            item.note("This price is not converted, so the provider's bill can differ.")
+            item.note(format!("The model has two prices for `{name}`. The higher one applies."))
                 .of_kind(WarningKind::Price),
         );
+        *known = known.max(price);
     }
     Ok(())
 }

@@ -70,6 +70,7 @@ impl<'a> Upstreams<'a> {
         if params.get("litellm_credential_name").is_set() {
             return Err(params.get("litellm_credential_name").expected("`api_base` and `api_key` instead"));
         }
+
         let base = params.get("api_base").or(params.get("base_url"));
         let url = match base.text()? {
             Some(_) => resolve(&base, environment)?,
@@ -80,20 +81,14 @@ impl<'a> Upstreams<'a> {
         let (Some(scheme @ ("http" | "https")), Some(authority)) = (url.scheme_str(), url.authority()) else {
             return Err(base.expected("a URL"));
         };
-        let path = url.path().trim_end_matches('/');
-        let base_path = match provider {
-            "azure" => format!("{}/openai/v1", path.split_once("/openai").map_or(path, |(before, _)| before)),
-            "anthropic" | "ollama" | "ollama_chat" => {
-                format!("{}/v1", path.trim_end_matches("/messages").trim_end_matches("/v1"))
-            }
-            _ if path.is_empty() => "/".to_owned(),
-            _ => path.to_owned(),
-        };
+        let base_path = base_path(provider, &url);
+
         let key = params.get("api_key");
         let account = (provider, format!("{scheme}://{authority}"), key.text()?);
         if let Some((_, name)) = self.known.iter().find(|(known, _)| *known == account) {
             return Ok((name.clone(), base_path));
         }
+
         let name = self.names.take(provider);
         let variable = match key.text()?.map(|key| key.strip_prefix("os.environ/")) {
             None => default_variable.to_owned(),
@@ -107,13 +102,27 @@ impl<'a> Upstreams<'a> {
                 variable
             }
         };
+
         // Otherwise the gateway selects the header by the API of each request.
         let header = (provider == "azure").then_some("api-key");
         let credential = (!variable.is_empty()).then(|| json!({"env": variable, "header": header}));
         let upstream = json!({"endpoints": account.1, "credential": credential});
         output::validate(params, json!({"upstreams": {&name: upstream}}))?;
+
         self.sections[&name] = upstream;
         self.known.push((account, name.clone()));
         Ok((name, base_path))
+    }
+}
+
+fn base_path(provider: &str, url: &Uri) -> String {
+    let path = url.path().trim_end_matches('/');
+    match provider {
+        "azure" => format!("{}/openai/v1", path.split_once("/openai").map_or(path, |(before, _)| before)),
+        "anthropic" | "ollama" | "ollama_chat" => {
+            format!("{}/v1", path.trim_end_matches("/messages").trim_end_matches("/v1"))
+        }
+        _ if path.is_empty() => "/".to_owned(),
+        _ => path.to_owned(),
     }
 }

@@ -59,7 +59,8 @@ fn a_model_accepts_what_it_supports() {
 
 #[test]
 fn an_alias_keeps_the_timeout_and_the_fallbacks_of_its_model() {
-    let settings = "router_settings: {timeout: 1.5, cooldown_time: 0, model_group_alias: {best: a}, fallbacks: [{a: [b, local/x]}]}";
+    let settings = "router_settings: {timeout: 1.5, cooldown_time: 0, model_group_alias: {best: a}, \
+        fallbacks: [{a: [b, local/x]}]}";
     let models = models(&imported(&[("a", "large"), ("b", "claude"), ("local/*", "ollama/*")], settings));
 
     let best = &models["best"];
@@ -96,7 +97,8 @@ fn the_last_value_of_a_repeated_key_applies() {
 fn a_fine_tuned_model_has_the_price_of_its_family() {
     let [list, prices] = [
         "model_list: [{model_name: a, litellm_params: {model: 'ft:gpt-9:acme::x1'}}]",
-        "'ft:gpt-9': {litellm_provider: openai, input_cost_per_token: 0.000003, output_cost_per_token: 0.000004}",
+        "'ft:gpt-9': {litellm_provider: openai, input_cost_per_token: 0.000003, \
+         output_cost_per_token: 0.000004}",
     ]
     .map(|text| SourceFile::parse_like_python("in.yaml", text).expect("valid YAML"));
 
