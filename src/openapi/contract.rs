@@ -1,6 +1,8 @@
-//! OpenAPI contracts, compiled for request validation. Pure: `proxy::steps` reads the body and applies the route's mode.
+//! OpenAPI contracts, compiled for request validation. Pure: `proxy::steps` reads the body and applies the
+//! route's mode.
 //!
-//! [`crate`] reads the documents. A compiled contract depends on nothing but its document, so revisions share it.
+//! [`crate`] reads the documents. A compiled contract depends on nothing but its document, so revisions share
+//! it.
 
 mod ambiguity;
 mod body;
@@ -102,6 +104,7 @@ impl CompiledContract {
                 .error("", format!("found a document of {} bytes as JSON, expected {expected}", text.len()));
             return None;
         }
+
         let api = Api::read(document, findings);
         let mut schemas = Schemas::new(&api);
         let mut shapes = Shapes::default();
@@ -110,14 +113,17 @@ impl CompiledContract {
         let mut ids = BTreeSet::new();
         for (index, operation) in api.operations.iter().enumerate() {
             let shape = operation.template_shape();
-            let query =
-                Vec::from_iter(operation.query().map(|(name, it)| (name.to_owned(), it.map(str::to_owned))));
+            let query = Vec::from_iter(
+                operation.query().map(|(name, value)| (name.to_owned(), value.map(str::to_owned))),
+            );
+
             let endpoint = (&operation.method, shape.clone(), operation.multi_segment, query.clone());
             let first = *endpoints.entry(endpoint).or_insert(index);
             let mut warn = |message| findings.warning(&operation.at.pointer, message);
             match operations.get_mut(first) {
                 Some(twin) if twin.security != operation.security => warn(
-                    "An operation that matches the same requests as another, but has other `security`, is ignored.",
+                    "An operation that matches the same requests as another, but has other `security`, \
+                     is ignored.",
                 ),
                 // Twins share the values of their path parameters.
                 Some(twin) if twin.resource_names == operation.resource_names => twin.twins.push(index),
@@ -126,9 +132,11 @@ impl CompiledContract {
             if !ids.insert(&operation.id) {
                 warn("Operations with the same operationId share metrics and costs.");
             }
+
             let parameters = operation.parameters.iter();
-            let parameters = parameters
-                .map(|it| ParameterRule::compile(&api, operation, it, &mut schemas, &mut shapes, findings));
+            let parameters = parameters.map(|parameter| {
+                ParameterRule::compile(&api, operation, parameter, &mut schemas, &mut shapes, findings)
+            });
             operations.push(Operation {
                 id: operation.id.as_str().into(),
                 security: operation.security.clone(),
@@ -145,6 +153,7 @@ impl CompiledContract {
                 body: BodyRule::compile(&api, &operation.body, &mut schemas, &mut shapes, findings),
             });
         }
+
         let paths = path_tree(&operations, |_| None);
         let schemas = SchemaSet::compile(schemas, findings)?;
         let since_protocol = if findings.needs_extended_syntax {
@@ -170,10 +179,12 @@ impl CompiledContract {
         &self.operations
     }
 
-    /// Finds the operation of a request below the path `base`. `None` for a CORS preflight, which no contract declares.
+    /// Finds the operation of a request below the path `base`. `None` for a CORS preflight, which no contract
+    /// declares.
     ///
     /// # Errors
-    /// The contract lacks the path or the method, or an upstream could read the path as that of another operation.
+    /// The contract lacks the path or the method, or an upstream could read the path as that of another
+    /// operation.
     pub fn find(&self, base: &str, request: &Received) -> Result<Option<Call<'_>>, Rejection> {
         self.find_in(&self.paths, base, request)
     }
@@ -188,18 +199,10 @@ impl CompiledContract {
         let method = request.method();
         let segments = paths::below(base, paths::decoded(request.sent_path()));
         let Some(call) = segments.as_ref().and_then(|segments| self.call(tree, request, segments)) else {
-            let mut allowed: BTreeSet<&str> = BTreeSet::new();
-            if let Some(segments) = &segments {
-                tree.find(segments, &mut |indexes| {
-                    let operations = indexes.iter().map(|index| &self.operations[*index]);
-                    allowed.extend(
-                        operations.filter(|it| it.matches_query(request)).map(|it| it.method.as_str()),
-                    );
-                    None
-                });
-                let encoded = self.calls_with_encoded_names(tree, request, segments);
-                allowed.extend(encoded.iter().map(|call| call.operation.method.as_str()));
-            }
+            let allowed = match &segments {
+                Some(segments) => self.allowed_methods(tree, request, segments),
+                None => BTreeSet::new(),
+            };
             if allowed.is_empty() {
                 return Err(ContractViolation::UnknownPath.into());
             }
@@ -208,15 +211,16 @@ impl CompiledContract {
             {
                 return Ok(None);
             }
-            allowed.extend(allowed.contains("GET").then_some("HEAD"));
             let allowed = allowed.into_iter().map(str::to_owned).collect();
             return Err(Rejection::MethodNotAllowed { method: method.clone(), allowed });
         };
+
         if let Some(segments) = &segments {
             call.check_unambiguous(tree, request, segments)?;
         }
         if let Some(spelled) = request.spelled() {
-            let readings = spelled.interpretations.iter().map(|it| &it.path).chain([&spelled.normalized]);
+            let readings =
+                spelled.interpretations.iter().map(|reading| &reading.path).chain([&spelled.normalized]);
             let mut others = readings
                 .filter_map(|path| self.call(tree, request, &paths::below(base, paths::split(path))?));
             if others.any(|other| !std::ptr::eq(other.operation, call.operation)) {
@@ -228,18 +232,50 @@ impl CompiledContract {
         Ok(Some(call))
     }
 
+    /// The methods of the operations that match the request's path and query. `GET` implies `HEAD`.
+    fn allowed_methods(
+        &self,
+        tree: &PathTree,
+        request: &Received,
+        segments: &Segments<'_>,
+    ) -> BTreeSet<&str> {
+        let mut allowed: BTreeSet<&str> = BTreeSet::new();
+        tree.find(segments, &mut |indexes| {
+            let operations = indexes.iter().map(|index| &self.operations[*index]);
+            let matching = operations.filter(|operation| operation.matches_query(request));
+            allowed.extend(matching.map(|operation| operation.method.as_str()));
+            // Selects nothing, so that every matching path is visited.
+            None
+        });
+
+        let encoded = self.calls_with_encoded_names(tree, request, segments);
+        allowed.extend(encoded.iter().map(|call| call.operation.method.as_str()));
+        if allowed.contains("GET") {
+            allowed.insert("HEAD");
+        }
+        allowed
+    }
+
     fn call(&self, tree: &PathTree, request: &Received, segments: &Segments<'_>) -> Option<Call<'_>> {
         let method = request.method();
         let found = tree.find(segments, &mut |indexes| {
-            let with = |method: &str| {
+            let with_method = |method: &str| {
                 let operations = indexes.iter().map(|index| &self.operations[*index]);
-                let matching = operations.filter(|it| it.method == method && it.matches_query(request));
-                matching.min_by_key(|it| std::cmp::Reverse(it.query.len())).map(|it| it.index)
+                let matching = operations
+                    .filter(|operation| operation.method == method && operation.matches_query(request));
+                matching
+                    .min_by_key(|operation| std::cmp::Reverse(operation.query.len()))
+                    .map(|operation| operation.index)
             };
-            with(method.as_str()).or_else(|| with("GET").filter(|_| method == Method::HEAD))
+            match with_method(method.as_str()) {
+                None if method == Method::HEAD => with_method("GET"),
+                found => found,
+            }
         });
+
         let Some((index, wildcards)) = found else {
-            let is_served_by = |it: &str| it == method.as_str() || (it == "GET" && method == Method::HEAD);
+            let is_served_by =
+                |declared: &str| declared == method.as_str() || (declared == "GET" && method == Method::HEAD);
             let calls = self.calls_with_encoded_names(tree, request, segments);
             return calls.into_iter().find(|call| is_served_by(&call.operation.method));
         };
@@ -249,17 +285,22 @@ impl CompiledContract {
     }
 }
 
-/// `multi_segment` gives the position of a parameter that spans segments although the document does not say so.
+/// `multi_segment` gives the position of a parameter that spans segments although the document does not say
+/// so.
 pub fn path_tree(operations: &[Operation], multi_segment: impl Fn(&Operation) -> Option<usize>) -> PathTree {
     let mut tree = PathTree::default();
-    tree.has_queries = operations.iter().any(|it| !it.query.is_empty());
-    tree.folded = operations.iter().any(|it| it.security != operations[0].security).then(Box::default);
+    tree.has_queries = operations.iter().any(|operation| !operation.query.is_empty());
+    tree.folded =
+        operations.iter().any(|operation| operation.security != operations[0].security).then(Box::default);
+
     for operation in operations {
         // A resource name already has its segments in the shape.
         let names = &operation.resource_names;
         let declared = multi_segment(operation).filter(|position| names[*position].is_none());
-        let position =
-            declared.map(|it| ResourceName::count_wildcards(&names[..it])).or(operation.multi_segment);
+        let position = match declared {
+            Some(position) => Some(ResourceName::count_wildcards(&names[..position])),
+            None => operation.multi_segment,
+        };
 
         if operation.has_resource_names() {
             tree.encoded.get_or_insert_default().insert(&operation.encoded_shape, None, operation.index);
@@ -323,7 +364,8 @@ impl Call<'_> {
         tolerated: &[Tolerance],
         is_supplied: impl Fn(&str) -> bool,
     ) -> Result<(), Rejection> {
-        let parameters = self.operation.parameters.iter().filter(|it| !it.header().is_some_and(&is_supplied));
+        let parameters =
+            self.operation.parameters.iter().filter(|rule| !rule.header().is_some_and(&is_supplied));
         let errors = parameters.flat_map(|parameter| {
             tolerance::errors(tolerated, || parameter.check(request, &self.path_parameters, self.contract))
         });
@@ -341,7 +383,7 @@ impl Call<'_> {
         name: &str,
         value: &str,
     ) -> Result<(), Rejection> {
-        let parameters = self.operation.parameters.iter().filter(|it| it.header() == Some(name));
+        let parameters = self.operation.parameters.iter().filter(|rule| rule.header() == Some(name));
         let errors = parameters.flat_map(|parameter| {
             tolerance::errors(tolerated, || parameter.check_value(request, value, self.contract))
         });

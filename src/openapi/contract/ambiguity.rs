@@ -1,7 +1,8 @@
 //! Rejects requests that match one operation here, but may run another on the upstream.
 //!
-//! Express ignores letter case and a trailing slash, so `/users/ADMIN` must not reach `/users/admin` with the security requirements of
-//! `/users/{id}`. Servers also disagree on which value of a repeated query parameter counts.
+//! Express ignores letter case and a trailing slash, so `/users/ADMIN` must not reach `/users/admin` with the
+//! security requirements of `/users/{id}`. Servers also disagree on which value of a repeated query parameter
+//! counts.
 
 use message::named_values;
 use message::received::Received;
@@ -22,34 +23,55 @@ impl Call<'_> {
         request: &Received,
         segments: &Segments<'_>,
     ) -> Result<(), Rejection> {
+        if self.repeats_selecting_parameter(tree, request, segments) {
+            return Err(Rejection::Malformed {
+                why: "a query parameter that selects the operation is repeated",
+            });
+        }
+
+        if self.folds_to_protected_operation(tree, request, segments) {
+            return Err(Rejection::Malformed {
+                why: "a server could read the path as that of another operation",
+            });
+        }
+        Ok(())
+    }
+
+    fn repeats_selecting_parameter(
+        &self,
+        tree: &PathTree,
+        request: &Received,
+        segments: &Segments<'_>,
+    ) -> bool {
         let has_repeated_query = |index: &usize| {
             let other = &self.contract.operations[*index];
             let is_repeated = |name: &str| named_values::parameters(request.query(), name).count() > 1;
             other.method == self.operation.method && other.query.iter().any(|(name, _)| is_repeated(name))
         };
         let is_ambiguous = |tree: &PathTree| {
-            tree.find(segments, &mut |it| it.iter().copied().find(has_repeated_query)).is_some()
+            tree.find(segments, &mut |indexes| indexes.iter().copied().find(has_repeated_query)).is_some()
         };
-        if tree.has_queries && (is_ambiguous(tree) || tree.encoded.as_deref().is_some_and(is_ambiguous)) {
-            return Err(Rejection::Malformed {
-                why: "a query parameter that selects the operation is repeated",
-            });
+        tree.has_queries && (is_ambiguous(tree) || tree.encoded.as_deref().is_some_and(is_ambiguous))
+    }
+
+    /// Whether the folded path calls another operation, which requires other credentials.
+    fn folds_to_protected_operation(
+        &self,
+        tree: &PathTree,
+        request: &Received,
+        segments: &Segments<'_>,
+    ) -> bool {
+        if self.path_parameters.is_empty() {
+            return false;
         }
-        let Some(folded) = tree.folded.as_ref().filter(|_| !self.path_parameters.is_empty()) else {
-            return Ok(());
-        };
+        let Some(folded) = &tree.folded else { return false };
+
         let path = fold(&format!("/{}", segments.join("/")));
         let other = self.contract.call(folded, request, &paths::split(&path).collect());
-        let is_protected = other.is_some_and(|Call { operation, .. }| {
+        other.is_some_and(|Call { operation, .. }| {
             operation.security != self.operation.security
                 && !operation.allows_anonymous()
                 && fold(&operation.shape) != fold(&self.operation.shape)
-        });
-        if is_protected {
-            return Err(Rejection::Malformed {
-                why: "a server could read the path as that of another operation",
-            });
-        }
-        Ok(())
+        })
     }
 }

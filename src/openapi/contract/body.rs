@@ -1,4 +1,5 @@
-//! The media types that an operation accepts, and the validation of a body against the one that its `Content-Type` selects.
+//! The media types that an operation accepts, and the validation of a body against the one that its
+//! `Content-Type` selects.
 
 use config::contract::Tolerance;
 use http::{HeaderMap, header};
@@ -66,35 +67,11 @@ impl BodyRule {
         shapes: &mut Shapes,
         findings: &mut Findings,
     ) -> Self {
-        let is_file =
-            |schema: &Located<'d>| api.flatten([schema.value], &[]).iter().any(|it| it["format"] == "binary");
-        let compile = |(name, at): (&String, &Located<'d>)| {
-            let covers = |media_type| Body::specificity(name, media_type).is_some();
-            let schema = Body::schema(at).filter(|schema| !is_file(schema));
-            let form = schema.as_ref().filter(|_| covers(URLENCODED) || covers(MULTIPART));
-            let form = form.and_then(|schema| FormRule::compile(shapes.add(api, schema.value), shapes, at));
-            let schema =
-                schema.filter(|_| Body::is_json(name) || covers("application/json") || form.is_some());
-            let mut warn = |what| findings.warning(&at.pointer, format!("Bodies of type {name} {what}."));
-            match &schema {
-                None if Body::is_json(name) => warn("without a schema are not validated"),
-                None => warn("are not validated"),
-                Some(_) if name.ends_with('*') => warn("are validated only if they are JSON or forms"),
-                Some(_) if covers(MULTIPART) && form.as_ref().is_some_and(|form| form.has_files) => {
-                    warn(
-                        "that can contain files are forwarded without validation if they exceed `contract.body_bytes_max`. \
-                         To reject them, set the route's `body_bytes_max` to the same size",
-                    );
-                }
-                Some(_) => {}
-            }
-            MediaRule {
-                name: name.clone(),
-                schema: schema.map(|schema| SchemaId(schemas.add(&schema))),
-                form,
-            }
-        };
-        Self { is_required: body.is_required, content: body.content.iter().map(compile).collect() }
+        let content = body
+            .content
+            .iter()
+            .map(|(name, at)| MediaRule::compile(api, name, at, schemas, shapes, findings));
+        Self { is_required: body.is_required, content: content.collect() }
     }
 
     /// The error of a request without a body.
@@ -115,26 +92,31 @@ impl BodyRule {
                 syntax: Syntax::Unexpected,
             }));
         }
+
         let unsupported = || ContractViolation::MediaType {
-            accepted: self.content.iter().map(|it| it.name.clone()).collect(),
+            accepted: self.content.iter().map(|rule| rule.name.clone()).collect(),
         };
         let mut values = headers.get_all(header::CONTENT_TYPE).iter();
         let content_type = match (values.next(), values.next()) {
             (Some(value), None) => value.to_str().map_err(|_| unsupported())?,
             // Servers that tolerate its absence assume JSON.
-            (None, _) if self.content.iter().any(|it| it.name == "*/*") => "application/json",
+            (None, _) if self.content.iter().any(|rule| rule.name == "*/*") => "application/json",
             _ => return Err(unsupported()),
         };
         let sent = Body::normalize(content_type);
         let media_types = self.closest(&sent).ok_or_else(unsupported)?;
-        let rules = || media_types.iter().map(|index| &self.content[*index]);
+
         let parameter = |name: &'static str| {
-            Body::parameters(content_type).filter(move |it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1)
+            Body::parameters(content_type)
+                .filter(move |(key, _)| key.eq_ignore_ascii_case(name))
+                .map(|(_, value)| value)
         };
         let has_charset = |names: [&str; 2]| {
-            parameter("charset").all(|it| names.iter().any(|name| it.eq_ignore_ascii_case(name)))
+            parameter("charset").all(|charset| names.iter().any(|name| charset.eq_ignore_ascii_case(name)))
         };
         let is_utf8 = has_charset(["utf-8", "utf8"]);
+
+        let rules = || media_types.iter().map(|index| &self.content[*index]);
         let is_form = rules().all(|rule| rule.form.is_some());
         let syntax = match sent.split(';').next() {
             Some(URLENCODED) if is_form => Syntax::Urlencoded { is_latin1: !is_utf8 },
@@ -145,6 +127,7 @@ impl BodyRule {
             _ if Body::is_json(&sent) && rules().all(|rule| rule.schema.is_some()) => Syntax::Json,
             _ => return Ok(None),
         };
+
         // The upstream would decode other characters than those that were validated.
         let is_readable =
             is_utf8 || (!matches!(syntax, Syntax::Json) && has_charset(["iso-8859-1", "us-ascii"]));
@@ -164,17 +147,65 @@ impl BodyRule {
     }
 }
 
+impl MediaRule {
+    fn compile<'d>(
+        api: &Api<'d>,
+        name: &str,
+        at: &Located<'d>,
+        schemas: &mut Schemas<'_, 'd>,
+        shapes: &mut Shapes,
+        findings: &mut Findings,
+    ) -> Self {
+        let is_file = |schema: &Located<'d>| {
+            api.flatten([schema.value], &[]).iter().any(|part| part["format"] == "binary")
+        };
+        let covers = |media_type| Body::specificity(name, media_type).is_some();
+
+        let schema = Body::schema(at).filter(|schema| !is_file(schema));
+        let form = match &schema {
+            Some(schema) if covers(URLENCODED) || covers(MULTIPART) => {
+                FormRule::compile(shapes.add(api, schema.value), shapes, at)
+            }
+            _ => None,
+        };
+        let is_readable = Body::is_json(name) || covers("application/json") || form.is_some();
+        let schema = if is_readable { schema } else { None };
+
+        let mut warn = |what| findings.warning(&at.pointer, format!("Bodies of type {name} {what}."));
+        match &schema {
+            None if Body::is_json(name) => warn("without a schema are not validated"),
+            None => warn("are not validated"),
+            Some(_) if name.ends_with('*') => warn("are validated only if they are JSON or forms"),
+            Some(_) if covers(MULTIPART) && form.as_ref().is_some_and(|form| form.has_files) => {
+                warn(
+                    "that can contain files are forwarded without validation if they exceed \
+                     `contract.body_bytes_max`. To reject them, set the route's `body_bytes_max` to the \
+                     same size",
+                );
+            }
+            Some(_) => {}
+        }
+
+        Self { name: name.to_owned(), schema: schema.map(|schema| SchemaId(schemas.add(&schema))), form }
+    }
+}
+
 impl FormRule {
     /// `None`: the schema is not that of an object, or a field is an object in another notation than JSON.
     fn compile(id: ShapeId, shapes: &Shapes, media_type: &Located<'_>) -> Option<Self> {
         let shape = shapes.get(id);
         let has_other_notation = members(&media_type.value["encoding"]).any(|(name, encoding)| {
             let field = shape.property(name);
-            encoding["contentType"].as_str().is_some_and(|it| !it.contains("json"))
+            encoding["contentType"].as_str().is_some_and(|media_type| !media_type.contains("json"))
                 && (field.has(Type::Object) || field.item().has(Type::Object))
         });
-        let encodings = Body::encodings(media_type).into_iter().map(|(name, it)| (name.to_owned(), it));
-        ((shape.has(Type::Object) || shape.is_untyped()) && !has_other_notation).then(|| Self {
+        let may_be_object = shape.has(Type::Object) || shape.is_untyped();
+        if !may_be_object || has_other_notation {
+            return None;
+        }
+
+        let encodings = Body::encodings(media_type).into_iter().map(|(name, style)| (name.to_owned(), style));
+        Some(Self {
             shape: id,
             encodings: encodings.collect(),
             has_files: !shape.has_properties() || shape.has_file(3),
@@ -188,7 +219,8 @@ impl BodyCheck {
         if matches!(self.syntax, Syntax::Unexpected) { UNEXPECTED_BYTES_MAX } else { limit }
     }
 
-    /// The result for a body that could not be buffered, for the reason `rejection`. A large upload is streamed without validation.
+    /// The result for a body that could not be buffered, for the reason `rejection`. A large upload is
+    /// streamed without validation.
     ///
     /// # Errors
     /// Any other body.
@@ -217,12 +249,14 @@ impl BodyCheck {
             return ContractViolation::of(rule.absence());
         }
         if matches!(self.syntax, Syntax::Unexpected) {
-            return match body.iter().filter(|byte| !byte.is_ascii_whitespace()).eq(b"{}") {
+            let is_empty_object = body.iter().filter(|byte| !byte.is_ascii_whitespace()).eq(b"{}");
+            return match is_empty_object {
                 true if tolerated.contains(&Tolerance::UnexpectedBody) => Ok(()),
                 true => Err(ContractViolation::UnexpectedEmptyObject.into()),
                 false => Err(ContractViolation::UnexpectedBody.into()),
             };
         }
+
         let errors = |index: &usize| {
             self.errors(contract, &rule.content[*index], body, values_max).unwrap_or_else(|error| vec![error])
         };
@@ -239,9 +273,11 @@ impl BodyCheck {
         values_max: usize,
     ) -> Result<Vec<InputError>, InputError> {
         let Some(schema) = &rule.schema else { return Ok(Vec::new()) };
-        let Some(rule) = rule.form.as_ref().filter(|_| !matches!(self.syntax, Syntax::Json)) else {
-            return Ok(contract.schemas.errors(schema, instance::parse(body, values_max)?));
+        let rule = match &rule.form {
+            Some(form) if !matches!(self.syntax, Syntax::Json) => form,
+            _ => return Ok(contract.schemas.errors(schema, instance::parse(body, values_max)?)),
         };
+
         let shape = contract.shapes.get(rule.shape);
         let form = Form::new(&shape, &rule.encodings);
         let fields = match &self.syntax {

@@ -1,7 +1,8 @@
 //! Turns the strings of a parameter or a form into the value that is validated.
 //!
-//! Keys such as `items[0][price]`, `tags[]` and `address.city` build a tree of fields. The schema's [`Shape`] then decides whether `5` is a
-//! number, a string, or an array of one item. Where the shape allows two readings, the input is valid if either of them is.
+//! Keys such as `items[0][price]`, `tags[]` and `address.city` build a tree of fields. The schema's [`Shape`]
+//! then decides whether `5` is a number, a string, or an array of one item. Where the shape allows two
+//! readings, the input is valid if either of them is.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -16,7 +17,8 @@ use super::shapes::{Shape, Type};
 use super::tolerance;
 
 const DEPTH_MAX: usize = 32;
-/// Up to this many ambiguous values, every combination of readings is tried. Beyond it, all are read the same way.
+/// Up to this many ambiguous values, every combination of readings is tried. Beyond it, all are read the same
+/// way.
 const COMBINED_CHOICES_MAX: u32 = 3;
 
 pub(super) enum Content<'t> {
@@ -36,7 +38,11 @@ pub(super) struct Field<'t> {
 
 /// The name of the property of `object` that `key` belongs to, and the rest of the key.
 pub(super) fn split_key<'k>(object: &Shape<'_>, key: &'k str) -> (&'k str, &'k str) {
-    let starts = key.match_indices(['[', '.']).take(DEPTH_MAX).filter(|_| !object.declares(key));
+    let mut starts = key.match_indices(['[', '.']).take(DEPTH_MAX).peekable();
+    if starts.peek().is_none() || object.declares(key) {
+        return (key, "");
+    }
+
     let is_property = |(name, rest): &(&str, &str)| match rest.starts_with('[') {
         true => object.declares(name) || object.property(name).is_composite(),
         false => object.declares(name) && object.property(name).is_composite(),
@@ -73,7 +79,8 @@ impl<'t> Field<'t> {
         self.values.is_empty() && self.children.is_empty()
     }
 
-    /// Adds a value below this field. Each name of `path` takes one of `names_left`, which bounds the memory of the tree.
+    /// Adds a value below this field. Each name of `path` takes one of `names_left`, which bounds the memory
+    /// of the tree.
     pub fn insert<'k>(
         &mut self,
         path: impl IntoIterator<Item = &'k str>,
@@ -86,6 +93,7 @@ impl<'t> Field<'t> {
         }
         *names_left =
             names_left.checked_sub(path.len()).ok_or_else(|| InputError::new("", "has too many fields"))?;
+
         let mut field = self;
         for (depth, name) in path.iter().enumerate() {
             let rest = &path[depth + 1..];
@@ -109,7 +117,8 @@ impl<'t> Field<'t> {
 
     /// Empty if `validate` accepts a reading of the field. Otherwise the errors of the first reading.
     ///
-    /// `json_values_max` is set for a form. There, an empty string can stand for null, and an object or an array can be written as JSON.
+    /// `json_values_max` is set for a form. There, an empty string can stand for null, and an object or an
+    /// array can be written as JSON.
     pub fn errors(
         &self,
         shape: &Shape<'_>,
@@ -126,13 +135,15 @@ impl<'t> Field<'t> {
             let errors = reader.field(self, shape).map_or_else(|error| vec![error], &validate);
             (errors, reader.choices)
         };
+
         let (errors, choices) = attempt(0);
         if errors.is_empty() || choices == 0 {
             return errors;
         }
+
         let combinations = if choices <= COMBINED_CHOICES_MAX { 1 << choices } else { 1 };
         let mut others = std::iter::once(u32::MAX).chain(1..combinations);
-        if others.any(|it| attempt(it).0.is_empty()) { Vec::new() } else { errors }
+        if others.any(|readings| attempt(readings).0.is_empty()) { Vec::new() } else { errors }
     }
 }
 
@@ -188,6 +199,7 @@ impl Reader {
         if is_array {
             children.sort_by_key(|(name, _)| name.parse::<u64>().ok());
         }
+
         let mut members = Vec::new();
         for (name, child) in children {
             let shape = if is_array { shape.item() } else { shape.property(name) };
@@ -205,7 +217,8 @@ impl Reader {
             Content::File(_) if shape.has(Type::Uri) => Instance::String("file:///upload".into()),
             Content::File(bytes) => match str::from_utf8(bytes) {
                 Ok(text) if !shape.has(Type::File) => self.text(text, shape),
-                // Only the length of a file is validated. The second reading is valid base64, for `format: byte`.
+                // Only the length of a file is validated. The second reading is valid base64, for
+                // `format: byte`.
                 _ if self.takes_first_reading() => Instance::String("A".repeat(bytes.len()).into()),
                 _ => Instance::String("AAAA".repeat(bytes.len().div_ceil(4)).into()),
             },
@@ -213,9 +226,12 @@ impl Reader {
     }
 
     fn text<'f>(&mut self, text: &'f str, shape: &Shape<'_>) -> Instance<'f> {
-        let typed =
-            self.typed(text, shape).filter(|_| !shape.allows_string(text) || self.takes_first_reading());
-        typed.unwrap_or(Instance::String(text.into()))
+        if let Some(typed) = self.typed(text, shape)
+            && (!shape.allows_string(text) || self.takes_first_reading())
+        {
+            return typed;
+        }
+        Instance::String(text.into())
     }
 
     /// The value as anything but a string.
@@ -227,6 +243,7 @@ impl Reader {
         {
             return Some(Instance::Number(number));
         }
+
         match text {
             "null" if shape.has(Type::Null) => Some(Instance::Null),
             "" if shape.has(Type::Null) && self.is_form => Some(Instance::Null),

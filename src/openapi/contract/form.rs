@@ -30,13 +30,15 @@ impl<'r, 't> Form<'r, 't> {
     }
 
     pub fn read_urlencoded(mut self, body: &[u8], is_latin1: bool) -> Result<Field<'t>, InputError> {
-        // As a form, it has only undeclared fields. An upstream that ignores `Content-Type` would read JSON that was never validated.
+        // As a form, it has only undeclared fields. An upstream that ignores `Content-Type` would read JSON
+        // that was never validated.
         if body.trim_ascii_start().starts_with(b"{") {
             return Err(InputError::new("", "looks like JSON, but its Content-Type is that of a form"));
         }
+
         let decode = |bytes: Option<&[u8]>| {
             let spaced = Vec::from_iter(
-                bytes.unwrap_or_default().iter().map(|it| if *it == b'+' { b' ' } else { *it }),
+                bytes.unwrap_or_default().iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }),
             );
             match is_latin1 {
                 true => Ok(percent_decode(&spaced).map(char::from).collect()),
@@ -44,6 +46,7 @@ impl<'r, 't> Form<'r, 't> {
                     .map_err(|_| InputError::new("", "is not valid UTF-8")),
             }
         };
+
         for pair in body.split(|byte| *byte == b'&').filter(|pair| !pair.is_empty()) {
             let mut halves = pair.splitn(2, |byte| *byte == b'=');
             self.add(&decode(halves.next())?, Content::Text(decode(halves.next())?.into()))?;
@@ -51,13 +54,17 @@ impl<'r, 't> Form<'r, 't> {
         Ok(self.root)
     }
 
-    /// The boundary may occur only as a delimiter, so a more lenient upstream cannot find other parts than those that were validated.
+    /// The boundary may occur only as a delimiter, so a more lenient upstream cannot find other parts than
+    /// those that were validated.
     pub fn read_multipart(mut self, body: &'t [u8], boundary: &str) -> Result<Field<'t>, InputError> {
         let malformed = || InputError::new("", "is not valid multipart/form-data");
+        if boundary.is_empty() {
+            return Err(malformed());
+        }
+
         let delimiter = format!("--{boundary}");
         let mut delimiters = memmem::find_iter(body, &delimiter);
-        let mut start =
-            delimiters.next().filter(|_| !boundary.is_empty()).ok_or_else(malformed)? + delimiter.len();
+        let mut start = delimiters.next().ok_or_else(malformed)? + delimiter.len();
         for end in delimiters {
             let (name, content) = part(&body[start..end]).ok_or_else(malformed)?;
             self.add(&name, content)?;
@@ -70,6 +77,8 @@ impl<'r, 't> Form<'r, 't> {
         if key.is_empty() {
             return Ok(());
         }
+
+        // Without `explode`, one value holds all items, or all names and values: `a,1,b,2`.
         if let (Some((Style::Form(delimiter), false)), Content::Text(text)) =
             (self.encodings.get(key), &value)
             && self.shape.property(key).is_composite()
@@ -84,6 +93,7 @@ impl<'r, 't> Form<'r, 't> {
             }
             return Ok(());
         }
+
         // Some servers read `[count]` as `count`, and others as an undeclared field.
         if key.starts_with('[')
             && !self.shape.declares(key)
@@ -91,17 +101,16 @@ impl<'r, 't> Form<'r, 't> {
         {
             return Err(InputError::new("", "must not have its name in brackets").within(name));
         }
+
         let (name, rest) = split_key(self.shape, key);
         // The properties of an exploded object are fields of the form itself.
-        let exploded = self.encodings.iter().filter(|(_, it)| matches!(it, (Style::Form(_), true)));
+        let exploded =
+            self.encodings.iter().filter(|(_, encoding)| matches!(encoding, (Style::Form(_), true)));
         let parent = exploded
             .map(|(parent, _)| parent.as_str())
             .find(|parent| !self.shape.declares(name) && self.shape.property(parent).declares(name));
-        self.root.insert(
-            parent.into_iter().chain([name]).chain(subscripts(rest)),
-            value,
-            &mut self.names_left,
-        )
+        let path = parent.into_iter().chain([name]).chain(subscripts(rest));
+        self.root.insert(path, value, &mut self.names_left)
     }
 }
 
@@ -111,7 +120,11 @@ fn part(bytes: &[u8]) -> Option<(String, Content<'_>)> {
     let content = bytes.strip_suffix(b"\r\n")?.get(head_end + 4..).unwrap_or_default();
     let head = String::from_utf8_lossy(&bytes[..head_end]);
     let mut lines = head.split("\r\n");
-    lines.next().filter(|padding| padding.trim().is_empty())?;
+    let padding = lines.next()?;
+    if !padding.trim().is_empty() {
+        return None;
+    }
+
     let headers = lines.filter_map(|line| line.split_once(':'));
     let (_, disposition) =
         only(headers.filter(|(name, _)| name.trim().eq_ignore_ascii_case("content-disposition")))?;
@@ -120,11 +133,16 @@ fn part(bytes: &[u8]) -> Option<(String, Content<'_>)> {
             .filter(move |(found, _)| found.trim_end_matches('*').eq_ignore_ascii_case(name))
     };
     let (_, name) = only(named("name")).filter(|(key, _)| !key.ends_with('*'))?;
-    let text = str::from_utf8(content).ok().filter(|_| named("filename").all(|(_, file)| file.is_empty()));
-    Some((name.to_owned(), text.map_or(Content::File(content), |text| Content::Text(Cow::Borrowed(text)))))
+
+    let content = match str::from_utf8(content) {
+        Ok(text) if named("filename").all(|(_, file)| file.is_empty()) => Content::Text(Cow::Borrowed(text)),
+        _ => Content::File(content),
+    };
+    Some((name.to_owned(), content))
 }
 
 /// The item of an iterator that has exactly one.
 pub(super) fn only<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
-    items.next().filter(|_| items.next().is_none())
+    let first = items.next()?;
+    if items.next().is_some() { None } else { Some(first) }
 }

@@ -16,7 +16,10 @@ fn schema() -> Value {
         "type": "object",
         "required": ["sku"],
         "additionalProperties": false,
-        "properties": {"sku": {"type": "string", "pattern": "^[a-z]+$", "maxLength": 5}, "count": {"type": "integer", "minimum": 1}},
+        "properties": {
+            "sku": {"type": "string", "pattern": "^[a-z]+$", "maxLength": 5},
+            "count": {"type": "integer", "minimum": 1},
+        },
     });
     json!({
         "type": "object",
@@ -27,7 +30,13 @@ fn schema() -> Value {
             "state": {"enum": ["new", 2.0, [1], {"a": null}]},
             "tags": {"uniqueItems": true},
             "code": {"minLength": 2, "maxLength": 3},
-            "note": {"oneOf": [{"type": ["string", "null"]}, {"type": "number", "multipleOf": 0.5}, {"const": true}]},
+            "note": {
+                "oneOf": [
+                    {"type": ["string", "null"]},
+                    {"type": "number", "multipleOf": 0.5},
+                    {"const": true},
+                ],
+            },
         },
     })
 }
@@ -41,7 +50,8 @@ static CONTRACT: LazyLock<CompiledContract> = LazyLock::new(|| {
 static REFERENCE: LazyLock<jsonschema::Validator> =
     LazyLock::new(|| jsonschema::draft202012::new(&schema()).expect("a valid schema"));
 
-/// Checks that a body is read as serde_json reads it, and gets the verdict that `jsonschema` gives to serde_json's value.
+/// Checks that a body is read as serde_json reads it, and gets the verdict that `jsonschema` gives to
+/// serde_json's value.
 ///
 /// # Panics
 /// If a property does not hold.

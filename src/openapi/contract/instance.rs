@@ -1,5 +1,5 @@
-//! The JSON value that is validated. Unlike `serde_json::Value`, it borrows its strings, rejects duplicate keys, and keeps its contents
-//! out of validation errors.
+//! The JSON value that is validated. Unlike `serde_json::Value`, it borrows its strings, rejects duplicate
+//! keys, and keeps its contents out of validation errors.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -174,8 +174,8 @@ impl<'t> Visitor<'t> for &mut Parser {
 }
 
 thread_local! {
-    /// The validator collects every error of every branch, which for nested `anyOf` is exponential. It has no limit of its own, so
-    /// arrays and objects appear empty to it once it has built [`ERRORS_MAX`].
+    /// The validator collects every error of every branch, which for nested `anyOf` is exponential. It has no
+    /// limit of its own, so arrays and objects appear empty to it once it has built [`ERRORS_MAX`].
     static ERRORS: Cell<usize> = const { Cell::new(0) };
 }
 
@@ -193,7 +193,8 @@ impl<I: Iterator> Iterator for Visible<I> {
     type Item = I::Item;
 
     fn next(&mut self) -> Option<I::Item> {
-        self.0.next().filter(|_| ERRORS.get() < ERRORS_MAX)
+        let item = self.0.next()?;
+        if ERRORS.get() < ERRORS_MAX { Some(item) } else { None }
     }
 }
 
@@ -277,7 +278,8 @@ impl<'a> Node<'a, Instances> for &'a Instance<'a> {
         cmp::equal(&self.to_json(), expected)
     }
 
-    /// Apart from comparisons, which are overridden, the validator calls this once for each error, which would own the copy.
+    /// Apart from comparisons, which are overridden, the validator calls this once for each error, which
+    /// would own the copy.
     fn to_value(&self) -> Cow<'a, Value> {
         ERRORS.set(ERRORS.get() + 1);
         Cow::Owned(Value::Null)

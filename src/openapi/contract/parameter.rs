@@ -36,10 +36,29 @@ pub(super) struct ParameterRule {
     takes_brackets: bool,
 }
 
+fn utf8_or_latin1(bytes: &[u8]) -> Cow<'_, str> {
+    match str::from_utf8(bytes) {
+        Ok(text) => Cow::Borrowed(text),
+        Err(_) => bytes.iter().copied().map(char::from).collect(),
+    }
+}
+
 /// Whether `key` is `name[]`, or has an index as in `name[0]`.
 fn is_item_key(key: &str, name: &str) -> bool {
     let index = key.strip_prefix(name).and_then(|rest| rest.strip_prefix('[')?.strip_suffix(']'));
     index.is_some_and(|index| index.bytes().all(|byte| byte.is_ascii_digit()))
+}
+
+/// Whether an item or a property of `shape` is itself an array or an object.
+fn is_nested(shape: &Shape<'_>, is_exploded_object: bool) -> bool {
+    shape.parts().iter().any(|part| {
+        if is_exploded_object {
+            // A property can be repeated, as an array of scalars is.
+            part.has(Type::Object) || part.item().is_composite()
+        } else {
+            part.is_composite()
+        }
+    })
 }
 
 impl ParameterRule {
@@ -56,6 +75,7 @@ impl ParameterRule {
         let shape = shapes.get(id);
         let is_exploded_object =
             matches!(parameter.style, Style::Form(_)) && parameter.explode && shape.has(Type::Object);
+
         let mut rule = Self {
             name: parameter.name.clone(),
             location: parameter.location,
@@ -72,6 +92,7 @@ impl ParameterRule {
                 && !is_exploded_object
                 && !operation.parameters.iter().any(|other| is_item_key(&other.name, &parameter.name)),
         };
+
         if is_exploded_object && (!shape.has_properties() || rule.location == Location::Cookie) {
             findings.warning(
                 &parameter.pointer,
@@ -79,15 +100,12 @@ impl ParameterRule {
             );
             rule.is_required = false;
         } else if !matches!(rule.style, Style::Json | Style::DeepObject)
-            && shape.parts().iter().any(|part| match is_exploded_object {
-                // A property can be repeated, as an array of scalars is.
-                true => part.has(Type::Object) || part.item().is_composite(),
-                false => part.is_composite(),
-            })
+            && is_nested(&shape, is_exploded_object)
         {
             findings.warning(
                 &parameter.pointer,
-                "A parameter with nested arrays or objects is validated only with `style: deepObject` or JSON `content`.",
+                "A parameter with nested arrays or objects is validated only with `style: deepObject` or \
+                 JSON `content`.",
             );
             // Clients choose their own keys, such as `filter[0][name]`.
             rule.is_required &= rule.location != Location::Query;
@@ -133,18 +151,23 @@ impl ParameterRule {
         errors
     }
 
-    /// Validates the value as servers read it that take `ids[]=1` for an item of `ids`. Other servers ignore that key, so it cannot
-    /// supply a required parameter.
+    /// Validates the value as servers read it that take `ids[]=1` for an item of `ids`. Other servers ignore
+    /// that key, so it cannot supply a required parameter.
     fn bracket_errors(&self, request: &Received, contract: &CompiledContract) -> Option<Vec<InputError>> {
         let schema = self.schema.as_ref()?;
         let query = request.query().filter(|query| query.contains(['[', '%']))?;
         let mut pairs: Vec<(String, String)> = serde_urlencoded::from_str(query).ok()?;
-        pairs.iter().find(|(key, _)| is_item_key(key, &self.name))?;
+        if !pairs.iter().any(|(key, _)| is_item_key(key, &self.name)) {
+            return None;
+        }
+
         pairs.retain(|(key, _)| *key == self.name || is_item_key(key, &self.name));
         let texts = Vec::from_iter(pairs.into_iter().map(|(_, value)| Cow::Owned(value)));
         let shape = contract.shapes.get(self.shape);
         if texts.len() > 1 && shape.has(Type::Array) {
-            return Some(Field::list(texts).errors(&shape, None, |it| contract.schemas.errors(schema, it)));
+            return Some(
+                Field::list(texts).errors(&shape, None, |value| contract.schemas.errors(schema, value)),
+            );
         }
         Some(self.errors(request, &texts, contract).unwrap_or_else(|error| vec![error]))
     }
@@ -159,14 +182,8 @@ impl ParameterRule {
             Location::Path => Some(path_parameters.get(self.position).map(Cow::from).into_iter().collect()),
             Location::Query => named_values::parameters(request.query(), &self.name).collect(),
             Location::Header => {
-                let latin1 = |bytes: &[u8]| bytes.iter().copied().map(char::from).collect::<Cow<'_, str>>();
-                let values =
-                    request.headers().get_all(self.name.as_str()).into_iter().map(|value| value.as_bytes());
-                Some(
-                    values
-                        .map(|bytes| str::from_utf8(bytes).map_or_else(|_| latin1(bytes), Cow::Borrowed))
-                        .collect(),
-                )
+                let values = request.headers().get_all(self.name.as_str()).into_iter();
+                Some(values.map(|value| utf8_or_latin1(value.as_bytes())).collect())
             }
             Location::Cookie => {
                 let decode = |text: Cow<'_, str>| {
@@ -182,7 +199,11 @@ impl ParameterRule {
     /// The parts of the value that the query has as parameters of their own.
     fn spread(&self, request: &Received, shape: &Shape<'_>) -> Result<Field<'static>, InputError> {
         let mut field = Field::default();
-        let Some(query) = request.query().filter(|_| self.is_spread) else { return Ok(field) };
+        if !self.is_spread {
+            return Ok(field);
+        }
+        let Some(query) = request.query() else { return Ok(field) };
+
         let mut names_left = NAMES_MAX;
         for (key, value) in serde_urlencoded::from_str::<Vec<(String, String)>>(query).unwrap_or_default() {
             let value = Content::Text(value.into());
@@ -206,32 +227,41 @@ impl ParameterRule {
     ) -> Result<Vec<InputError>, InputError> {
         let shape = contract.shapes.get(self.shape);
         let spread = self.spread(request, &shape)?;
+
         // An exploded object without any properties leaves no trace in the query.
         let may_be_empty = self.is_required && self.is_spread && self.style != Style::DeepObject;
         if texts.is_empty() && spread.is_empty() && !may_be_empty {
             return if self.is_required { Err(InputError::new("", "is required")) } else { Ok(Vec::new()) };
         }
-        let is_blank = self.allows_empty && texts == [""] && spread.is_empty();
-        let Some(schema) = self.schema.as_ref().filter(|_| !is_blank) else { return Ok(Vec::new()) };
+        if self.allows_empty && texts == [""] && spread.is_empty() {
+            return Ok(Vec::new());
+        }
+        let Some(schema) = &self.schema else { return Ok(Vec::new()) };
         if let (Style::Json, [text]) = (self.style, texts) {
             return Ok(contract.schemas.errors(schema, instance::parse(text.as_bytes(), usize::MAX)?));
         }
+
         let validate =
-            |field: Field<'_>| field.errors(&shape, None, |it| contract.schemas.errors(schema, it));
+            |field: Field<'_>| field.errors(&shape, None, |value| contract.schemas.errors(schema, value));
         let malformed = || InputError::new("", "is repeated, or is not serialized in its declared style");
         if texts.is_empty() || !spread.is_empty() {
             let is_ambiguous = !texts.is_empty() && self.style == Style::DeepObject;
             return if is_ambiguous { Err(malformed()) } else { Ok(validate(spread)) };
         }
+
+        // The readings are a scalar, and then an array and an object for each way to split the value.
         let scalar = self.scalar(texts, &shape).map(Field::scalar);
-        let lists = shape.is_composite().then(|| {
+        let lists = if shape.is_composite() {
             let items =
                 self.split(texts).map(|items| items.into_iter().map(Cow::Borrowed).collect::<Vec<_>>());
-            items.into_iter().chain(self.split_before_decoding(request))
-        });
+            [items, self.split_before_decoding(request)]
+        } else {
+            [None, None]
+        };
         let composites = lists.into_iter().flatten().flat_map(|items| {
-            let object = (shape.has(Type::Object) && !self.is_spread).then(|| self.object(&items)).flatten();
-            shape.has(Type::Array).then(|| self.array(items)).flatten().into_iter().chain(object)
+            let object = if shape.has(Type::Object) && !self.is_spread { self.object(&items) } else { None };
+            let array = if shape.has(Type::Array) { self.array(items) } else { None };
+            array.into_iter().chain(object)
         });
         any_valid(scalar.into_iter().map(validate).chain(composites.map(validate))).ok_or_else(malformed)
     }
@@ -273,16 +303,21 @@ impl ParameterRule {
         })
     }
 
-    /// The specification reads `a%2Cb,c` as two items. [`Self::split`] finds three, because many clients encode the delimiters too.
+    /// The specification reads `a%2Cb,c` as two items. [`Self::split`] finds three, because many clients
+    /// encode the delimiters too.
     fn split_before_decoding<'t>(&self, request: &'t Received) -> Option<Vec<Cow<'t, str>>> {
         if (self.location, self.style, self.explode) != (Location::Query, Style::Form(','), false) {
             return None;
         }
+
         let pairs = request.query()?.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
         let (_, value) = super::form::only(
-            pairs.filter(|it| named_values::decode(it.0).is_some_and(|name| name == self.name)),
+            pairs.filter(|pair| named_values::decode(pair.0).is_some_and(|name| name == self.name)),
         )?;
-        value.contains('%').then(|| value.split(',').map(named_values::decode).collect())?
+        if !value.contains('%') {
+            return None;
+        }
+        value.split(',').map(named_values::decode).collect()
     }
 
     fn array<'t>(&self, items: Vec<Cow<'t, str>>) -> Option<Field<'t>> {

@@ -1,5 +1,6 @@
-//! Matches a path against the templates of a contract, segment by segment. A literal segment takes precedence over one with
-//! parameters, and one such as `{id}.json` over a plain parameter. A parameter that spans segments comes last, and takes as few as it can.
+//! Matches a path against the templates of a contract, segment by segment. A literal segment takes precedence
+//! over one with parameters, and one such as `{id}.json` over a plain parameter. A parameter that spans
+//! segments comes last, and takes as few as it can.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -45,15 +46,16 @@ pub struct PathTree {
     spanning: Vec<(String, PathTree)>,
     /// At the root: whether a query selects any of the operations.
     pub(super) has_queries: bool,
-    /// At the root, if the operations differ in `security`: their paths in lowercase and without a trailing slash.
+    /// At the root, if the operations differ in `security`: their paths in lowercase and without a trailing
+    /// slash.
     pub(super) folded: Option<Box<PathTree>>,
     /// At the root: the operations with resource names, with one segment for each name.
     pub(super) encoded: Option<Box<PathTree>>,
 }
 
 impl PathTree {
-    /// Adds an operation by the [shape](crate::Operation::template_shape) of its path. The parameter at the position
-    /// `multi_segment` spans segments.
+    /// Adds an operation by the [shape](crate::Operation::template_shape) of its path. The parameter at the
+    /// position `multi_segment` spans segments.
     pub(super) fn insert(&mut self, shape: &str, multi_segment: Option<usize>, operation: usize) {
         let mut parameters = 0..0;
         let end = decoded(shape).fold(self, |node, segment| {
@@ -73,7 +75,8 @@ impl PathTree {
         end.operations.push(operation);
     }
 
-    /// Offers the operations of each matching path to `select`, by precedence. Returns its first choice, with the path's parameters.
+    /// Offers the operations of each matching path to `select`, by precedence. Returns its first choice, with
+    /// the path's parameters.
     pub(super) fn find(
         &self,
         segments: &[Cow<'_, str>],
@@ -85,24 +88,33 @@ impl PathTree {
         if let Some(found) = self.literals.get(&**segment).and_then(|node| node.find(rest, select)) {
             return Some(found);
         }
+
         let mut descend = |(template, node): &(String, Self), text: &str, rest: &[Cow<'_, str>]| {
             let mut parameters = capture(template, text)?;
             let (operation, later) = node.find(rest, select)?;
             parameters.extend(later);
             Some((operation, parameters))
         };
-        self.templates.iter().find_map(|child| descend(child, segment, rest)).or_else(|| {
-            self.spanning.iter().find_map(|child| {
-                let splits = (1..=segments.len()).map(|count| segments.split_at(count));
-                let mut splits =
-                    splits.filter(|(_, rest)| child.1.find(rest, &mut |it| it.first().copied()).is_some());
-                splits.find_map(|(spanned, rest)| descend(child, &spanned.join("/"), rest))
-            })
-        })
+        if let Some(found) = self.templates.iter().find_map(|child| descend(child, segment, rest)) {
+            return Some(found);
+        }
+
+        for child in &self.spanning {
+            for count in 1..=segments.len() {
+                let (spanned, rest) = segments.split_at(count);
+                // Joining the segments for every split would take quadratic time.
+                let rest_matches = child.1.find(rest, &mut |indexes| indexes.first().copied()).is_some();
+                if rest_matches && let Some(found) = descend(child, &spanned.join("/"), rest) {
+                    return Some(found);
+                }
+            }
+        }
+        None
     }
 }
 
-/// The values of a segment's parameters. None is empty, and the first ones are as long as possible, as with a regular expression.
+/// The values of a segment's parameters. None is empty, and the first ones are as long as possible, as with a
+/// regular expression.
 fn capture(template: &str, segment: &str) -> Option<Vec<String>> {
     if template == "{}" {
         return (!segment.is_empty()).then(|| vec![segment.to_owned()]);
@@ -110,6 +122,7 @@ fn capture(template: &str, segment: &str) -> Option<Vec<String>> {
     let (prefix, template) = template.split_once("{}")?;
     let mut literals = template.rsplit("{}");
     let mut rest = segment.strip_prefix(prefix)?.strip_suffix(literals.next()?)?;
+
     let mut values = Vec::new();
     for literal in literals {
         let (last, _) = rest.char_indices().next_back()?;

@@ -33,7 +33,8 @@ impl Operation {
 }
 
 impl CompiledContract {
-    /// What a path such as `/v1/shelves%2F1/books` can call with any method, by precedence. Generated clients send such paths.
+    /// What a path such as `/v1/shelves%2F1/books` can call with any method, by precedence. Generated clients
+    /// send such paths.
     pub(super) fn calls_with_encoded_names(
         &self,
         tree: &PathTree,

@@ -70,6 +70,7 @@ fn describe(error: &ValidationError<'_>) -> InputError {
     // The first segment is the `SchemaId`.
     let pointer = path.match_indices('/').nth(1).map_or("", |(start, _)| &path[start..]);
     let property = |name: &str, detail| InputError::new(&format!("{pointer}/{}", escape(name)), detail);
+
     match error.kind() {
         Kind::Required { property: name } => property(name.as_str().unwrap_or_default(), "is required"),
         Kind::AdditionalProperties { unexpected } | Kind::UnevaluatedProperties { unexpected } => {
@@ -78,9 +79,10 @@ fn describe(error: &ValidationError<'_>) -> InputError {
         Kind::FalseSchema => InputError::new(pointer, "is not allowed in a request"),
         Kind::PropertyNames { .. } => InputError::new(pointer, "has a property whose name is not allowed"),
         Kind::AnyOf { context } | Kind::OneOfNotValid { context } => {
-            // If only one branch has the value's type, as with an optional object, its error is the useful one.
-            let is_other_type = |it: &ValidationError<'_>| {
-                matches!(it.kind(), Kind::Type { .. }) && it.instance_path().as_str() == path
+            // If only one branch has the value's type, as with an optional object, its error is the useful
+            // one.
+            let is_other_type = |cause: &ValidationError<'_>| {
+                matches!(cause.kind(), Kind::Type { .. }) && cause.instance_path().as_str() == path
             };
             let mut candidates = context.iter().filter(|errors| !errors.iter().any(is_other_type));
             match (candidates.next().and_then(|errors| errors.first()), candidates.next()) {

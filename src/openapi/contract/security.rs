@@ -1,6 +1,7 @@
 //! Decides whether the verified credentials of a request meet the security requirements of its operation.
 //!
-//! The route's `access` says which credentials are valid. A [`SecurityPolicy`] maps each scheme of the document to some of them.
+//! The route's `access` says which credentials are valid. A [`SecurityPolicy`] maps each scheme of the
+//! document to some of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,29 +46,28 @@ impl SecurityPolicy {
         access: &CredentialAccess,
         settings: &BTreeMap<String, SchemeSettings>,
     ) -> Self {
-        let verified = schemes.iter().filter(|it| settings.get(&it.name).is_none_or(|it| it.verify));
-        let verified: Vec<_> =
-            verified.map(|it| (it, kinds(it, schemes, access, settings.get(&it.name)))).collect();
+        let mut verified = Vec::new();
+        for scheme in schemes {
+            let settings = settings.get(&scheme.name);
+            if settings.is_none_or(|settings| settings.verify) {
+                verified.push((scheme, kinds(scheme, schemes, access, settings)));
+            }
+        }
+
         let locations = access.credential_locations();
-        let is_at = |scheme: &Scheme, location: &CredentialLocation| {
-            scheme
-                .place
-                .as_ref()
-                .is_some_and(|it| it == location || (it.is_authorization() && location.is_authorization()))
-        };
         let rules = verified.iter().map(|(scheme, kinds)| {
             let is_foreign = |location| {
                 !is_at(scheme, location)
                     && verified
                         .iter()
-                        .any(|(other, others)| is_at(other, location) && !others.is_disjoint(kinds))
+                        .any(|(other, other_kinds)| is_at(other, location) && !other_kinds.is_disjoint(kinds))
             };
             let settings = settings.get(&scheme.name);
             let rule = SchemeRule {
                 declared: scheme.credential.verified_as(),
                 kinds: kinds.clone(),
-                issuers: settings.map(|it| it.issuers.clone()).unwrap_or_default(),
-                scopes: settings.map(|it| it.scopes.clone()).unwrap_or_default(),
+                issuers: settings.map(|settings| settings.issuers.clone()).unwrap_or_default(),
+                scopes: settings.map(|settings| settings.scopes.clone()).unwrap_or_default(),
                 foreign_sources: (0..locations.len())
                     .filter(|index| is_foreign(&locations[*index]))
                     .collect(),
@@ -86,27 +86,31 @@ impl SecurityPolicy {
         alternatives: &[Requirement],
         presented: &[Presented],
     ) -> Result<SmallVec<[usize; 2]>, Rejection> {
-        if let Some(used) = alternatives.iter().find_map(|it| self.assign(it, presented, true)) {
+        if let Some(used) =
+            alternatives.iter().find_map(|requirement| self.assign(requirement, presented, true))
+        {
             return Ok(used);
         }
+
+        // If only scopes are missing, report the alternative that lacks the fewest.
         let needed = |requirement: &Requirement| -> BTreeSet<Box<str>> {
             let scopes =
                 self.rules(requirement).flat_map(|(scheme, rule)| scheme.scopes.iter().chain(&rule.scopes));
             scopes.map(|scope| scope.as_str().into()).collect()
         };
-        let is_granted = |scope: &str| presented.iter().any(|it| it.identity.grants(scope));
-        let without_scopes = alternatives.iter().filter(|it| self.assign(it, presented, false).is_some());
-        if let Some(closest) =
-            without_scopes.map(needed).min_by_key(|it| it.iter().filter(|it| !is_granted(it)).count())
-        {
-            return Err(AuthError::InsufficientScope {
-                needed: closest.into_iter().collect(),
-                is_one_enough: false,
-            }
-            .into());
+        let is_granted = |scope: &str| presented.iter().any(|credential| credential.identity.grants(scope));
+        let without_scopes =
+            alternatives.iter().filter(|requirement| self.assign(requirement, presented, false).is_some());
+        let count_missing =
+            |scopes: &BTreeSet<Box<str>>| scopes.iter().filter(|scope| !is_granted(scope)).count();
+        if let Some(closest) = without_scopes.map(needed).min_by_key(count_missing) {
+            let needed = closest.into_iter().collect();
+            return Err(AuthError::InsufficientScope { needed, is_one_enough: false }.into());
         }
-        let names =
-            |it: &Requirement| Vec::from_iter(it.schemes.iter().map(|it| it.name.as_str())).join(" and ");
+
+        let names = |requirement: &Requirement| {
+            Vec::from_iter(requirement.schemes.iter().map(|scheme| scheme.name.as_str())).join(" and ")
+        };
         Err(ContractViolation::Security { alternatives: alternatives.iter().map(names).collect() }.into())
     }
 
@@ -152,7 +156,8 @@ impl SecurityPolicy {
         })
     }
 
-    /// Whether the holder of a credential for the scheme `held` can use it for `other`, given the scopes in the document.
+    /// Whether the holder of a credential for the scheme `held` can use it for `other`, given the scopes in
+    /// the document.
     pub fn also_meets(&self, held: &str, other: &str) -> bool {
         self.0
             .get(held)
@@ -174,14 +179,20 @@ impl SchemeRule {
             && identity
                 .token
                 .as_ref()
-                .is_none_or(|it| self.issuers.is_empty() || self.issuers.contains(&it.issuer))
+                .is_none_or(|token| self.issuers.is_empty() || self.issuers.contains(&token.issuer))
     }
+}
+
+/// Whether the document expects the credential of `scheme` at `location`.
+fn is_at(scheme: &Scheme, location: &CredentialLocation) -> bool {
+    let Some(place) = &scheme.place else { return false };
+    place == location || (place.is_authorization() && location.is_authorization())
 }
 
 /// The kinds of credential that meet `scheme`.
 ///
-/// Documents call an API key a bearer token, and a JWT an `apiKey`. So if the route does not accept the declared kind, a kind that the
-/// document uses for no other scheme stands in.
+/// Documents call an API key a bearer token, and a JWT an `apiKey`. So if the route does not accept the
+/// declared kind, a kind that the document uses for no other scheme stands in.
 fn kinds(
     scheme: &Scheme,
     all: &[Scheme],
@@ -196,9 +207,11 @@ fn kinds(
         ];
         kinds.into_iter().filter_map(|(kind, is_in)| is_in.then_some(kind)).collect()
     };
+
     let mut accepted = set(!access.issuers.is_empty(), access.api_keys, access.client_certificates);
-    let chosen = settings.map(|it| set(!it.issuers.is_empty(), it.api_keys, false)).unwrap_or_default();
+    let chosen = settings.map(|own| set(!own.issuers.is_empty(), own.api_keys, false)).unwrap_or_default();
     let declared = scheme.credential.verified_as();
+
     if !chosen.is_empty() {
         accepted.retain(|kind| chosen.contains(kind));
     } else if accepted.contains(&declared) || declared == Credential::Certificate {
@@ -206,6 +219,7 @@ fn kinds(
     } else {
         accepted.retain(|kind| all.iter().all(|other| other.credential.verified_as() != *kind));
     }
+
     if scheme.credential == Credential::Basic && access.basic_auth.is_some() && chosen.is_empty() {
         accepted.retain(|kind| *kind == declared);
         accepted.insert(Credential::Basic);

@@ -1,4 +1,5 @@
-//! The types that a schema allows for a value and for its parts. Parameters and forms consist of strings, and need them for conversion.
+//! The types that a schema allows for a value and for its parts. Parameters and forms consist of strings, and
+//! need them for conversion.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,7 @@
 //! Documents as the cluster stores them, and the compiled contracts of one revision.
 //!
-//! Each chunk is compressed on its own. Chunks that different nodes or versions propose for the same document therefore fit together.
+//! Each chunk is compressed on its own. Chunks that different nodes or versions propose for the same document
+//! therefore fit together.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -27,7 +28,10 @@ pub enum LoadError {
     Syntax(Arc<serde_json::Error>),
     #[error("{}", .0.iter().map(Finding::to_string).collect::<Vec<_>>().join("; "))]
     Invalid(Vec<Finding>),
-    #[error("the contracts of a configuration may have at most {} MiB in total, as JSON", Contract::TOTAL_BYTES_MAX >> 20)]
+    #[error(
+        "the contracts of a configuration may have at most {} MiB in total, as JSON",
+        Contract::TOTAL_BYTES_MAX >> 20
+    )]
     TooLarge,
 }
 
@@ -69,7 +73,8 @@ pub fn read(store: &ContractStore, contract: &Contract) -> Result<String, LoadEr
 pub struct ContractSet(BTreeMap<String, Result<Arc<CompiledContract>, LoadError>>);
 
 impl ContractSet {
-    /// The contracts of `configuration`. Those that this set lacks are compiled from `uploaded` documents, or else from `store`.
+    /// The contracts of `configuration`. Those that this set lacks are compiled from `uploaded` documents, or
+    /// else from `store`.
     #[must_use]
     pub fn load(
         &self,
@@ -80,23 +85,25 @@ impl ContractSet {
         let uploaded: BTreeMap<String, &String> = uploaded.iter().map(|text| (sha256(text), text)).collect();
         let mut set = Self::default();
         let mut bytes = 0;
+
         for contract in &configuration.contracts {
-            let Some(hash) = contract.sha256.as_ref().filter(|hash| !set.0.contains_key(*hash)) else {
+            let Some(hash) = &contract.sha256 else { continue };
+            if set.0.contains_key(hash) {
                 continue;
-            };
+            }
+
             let loaded = match self.get(contract) {
                 _ if bytes > Contract::TOTAL_BYTES_MAX => Err(LoadError::TooLarge),
                 Ok(known) => Ok(Arc::clone(known)),
-                Err(_) => uploaded
-                    .get(hash)
-                    .map_or_else(|| read(store, contract), |text| Ok((*text).clone()))
-                    .and_then(compile),
+                Err(_) => match uploaded.get(hash) {
+                    Some(text) => compile((*text).clone()),
+                    None => read(store, contract).and_then(compile),
+                },
             };
+
             bytes += loaded.as_ref().map_or(0, |loaded| loaded.text.len());
-            set.0.insert(
-                hash.clone(),
-                if bytes > Contract::TOTAL_BYTES_MAX { Err(LoadError::TooLarge) } else { loaded },
-            );
+            let loaded = if bytes > Contract::TOTAL_BYTES_MAX { Err(LoadError::TooLarge) } else { loaded };
+            set.0.insert(hash.clone(), loaded);
         }
         set
     }

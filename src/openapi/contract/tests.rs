@@ -43,12 +43,16 @@ fn request(line: &str, headers: &[(&str, &str)]) -> Received {
 fn the_most_specific_operation_matches() {
     let contract = compile(
         "{openapi: 3.1.0, paths: {'/': {get: {operationId: root}}, /pets/mine: {get: {operationId: mine}},
-          '/pets/{id}': {get: {operationId: get}, delete: {operationId: delete}}, '/pets/{id}.{format}': {get: {operationId: export}},
+          '/pets/{id}': {get: {operationId: get}, delete: {operationId: delete}}, \
+              '/pets/{id}.{format}': {get: {operationId: export}},
           '/files/{name+}': {get: {operationId: file}}, '/files/{name+}/meta': {get: {operationId: meta}},
-          '/refs/{ref}': {get: {operationId: ref, parameters: [{name: ref, in: path, x-multi-segment: true}]}},
-          /chat: {get: {operationId: chat}}, '/chat?beta=true': {get: {operationId: beta}}, '/token#refresh': {get: {operationId: refresh}},
+          '/refs/{ref}': {get: {operationId: ref, parameters: [{name: ref, in: path, \
+              x-multi-segment: true}]}},
+          /chat: {get: {operationId: chat}}, '/chat?beta=true': {get: {operationId: beta}}, \
+              '/token#refresh': {get: {operationId: refresh}},
           '/pets/{id}/toys': {get: {}}}}",
     );
+
     for (line, expected) in [
         ("GET /v1", "root"),
         ("GET /v1/files/a/b/c", "file"),
@@ -79,6 +83,7 @@ fn the_most_specific_operation_matches() {
         let found = contract
             .find("/v1", &request(line, &[]))
             .map(|call| call.expect("a call").operation.id.to_string());
+
         assert_eq!(found.unwrap_or_else(|rejection| rejection.to_string()), expected, "{line}");
     }
 }
@@ -87,7 +92,8 @@ fn the_most_specific_operation_matches() {
 fn another_spelling_cannot_avoid_the_security_of_an_operation() {
     let contract = compile(
         "{openapi: 3.1.0, components: {securitySchemes: {key: {type: apiKey}}}, paths: {
-          /users/listAll: &protected {get: {security: [key: []]}}, '/users/{id}': &open {get: {}}, /users/help: *open,
+          /users/listAll: &protected {get: {security: [key: []]}}, '/users/{id}': &open {get: {}}, \
+              /users/help: *open,
           '/files/{name+}': *open, '/files/{name}/acl': *protected, '/a/{id}': *protected, '/a/{id}/': *open,
           /chat: *open, '/chat?admin=true': *protected}}",
     );
@@ -106,6 +112,7 @@ fn parameters_are_read_in_every_style() {
     let array = "schema: {type: array, minItems: 2, items: {type: integer}}";
     let object =
         "schema: {type: object, required: [n], properties: {n: {type: integer}, zip: {type: string}}}";
+
     for (parameter, schema, valid, invalid) in [
         ("in: path", integer, "/%35", "/6"),
         ("in: path", array, "/1,2", "/1,a"),
@@ -153,7 +160,8 @@ fn parameters_are_read_in_every_style() {
         ("in: cookie", integer, "a=b; p=5", "p=x"),
     ] {
         let contract = compile(&format!(
-            "{{openapi: 3.1.0, paths: {{'/{{p}}': {{get: {{parameters: [{{name: p, {parameter}, {schema}}}]}}}}}}}}"
+            "{{openapi: 3.1.0, paths: {{'/{{p}}': {{get: {{parameters: [{{name: p, {parameter}, \
+             {schema}}}]}}}}}}}}"
         ));
         let check = |input: &str| {
             let request = match input.starts_with('/') {
@@ -163,6 +171,7 @@ fn parameters_are_read_in_every_style() {
             let call = contract.find("", &request).expect("it matches").expect("a call");
             call.check_parameters(&request, &[], |_| false).map_err(|rejection| rejection.status().as_u16())
         };
+
         assert_eq!((check(valid), check(invalid)), (Ok(()), Err(400)), "{parameter}, {schema}");
     }
 }
@@ -174,7 +183,8 @@ paths:
       security: [{oauth: [read, write]}, {oauth: [admin]}, {key: []}]
       requestBody:
         content:
-          application/json: {schema: {allOf: [$ref: '#/components/schemas/Order', $ref: '#/components/schemas/WithId']}}
+          application/json: {schema: {allOf: [$ref: '#/components/schemas/Order', \
+              $ref: '#/components/schemas/WithId']}}
           image/*: {}
 components:
   securitySchemes: {oauth: {type: oauth2}, key: {type: apiKey}}
@@ -190,7 +200,8 @@ components:
         code: {pattern: '^(?!x)'}
         address: {nullable: true, allOf: [{type: object, required: [city]}]}
         tree: {$ref: '#/components/schemas/Tree'}
-    Tree: {anyOf: [{type: array, items: {$ref: '#/components/schemas/Tree'}}, {type: array, maxItems: 9, items: {$ref: '#/components/schemas/Tree'}}]}
+    Tree: {anyOf: [{type: array, items: {$ref: '#/components/schemas/Tree'}}, \
+        {type: array, maxItems: 9, items: {$ref: '#/components/schemas/Tree'}}]}
 ";
 
 #[test]
@@ -200,6 +211,7 @@ fn a_body_is_validated_and_its_errors_have_pointers_but_no_values() {
     let call = contract.find("", &request).expect("it matches").expect("a call");
     let check = call.operation.body_check(&request).expect("it is accepted").expect("a schema");
     let nested = |depth| format!(r#"{{"count": 1, "tree": {}1{}}}"#, "[".repeat(depth), "]".repeat(depth));
+
     for (body, expected) in [
         (r#"{"count": 1, "note": null, "address": null, "code": "x"}"#, ""),
         (
@@ -227,8 +239,9 @@ fn a_body_is_validated_and_its_errors_have_pointers_but_no_values() {
         let found = check
             .run(&contract, body.as_bytes(), 100, &[])
             .err()
-            .map(|it| it.to_string())
+            .map(|rejection| rejection.to_string())
             .unwrap_or_default();
+
         assert!(found.ends_with(expected) && found.is_empty() == expected.is_empty(), "{body:.80}: {found}");
     }
 }
@@ -272,8 +285,10 @@ fn with_content(content: &str) -> CompiledContract {
 #[test]
 fn the_closest_media_type_selects_the_schema() {
     let contract = with_content(
-        "{'application/json; v=1': {schema: {const: 1}}, 'application/json;V=2; charset=utf-8': {schema: {const: 2}},
-          'application/*+json': {schema: {const: 3}}, 'application/*': {schema: {const: 4}}, '*/*': {schema: {const: 5}}}",
+        "{'application/json; v=1': {schema: {const: 1}}, \
+         'application/json;V=2; charset=utf-8': {schema: {const: 2}},
+          'application/*+json': {schema: {const: 3}}, 'application/*': {schema: {const: 4}}, \
+              '*/*': {schema: {const: 5}}}",
     );
     for (media_type, expected) in [
         ("application/json; charset=utf-8; v=\"1\"", "1"),

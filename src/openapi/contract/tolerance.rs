@@ -1,6 +1,7 @@
 //! `contract.tolerate`: deviations from the document that a route accepts.
 //!
-//! All routes share one validator, whose keywords take no context. The tolerances of the running validation are therefore thread-local.
+//! All routes share one validator, whose keywords take no context. The tolerances of the running validation
+//! are therefore thread-local.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -32,7 +33,8 @@ pub(super) fn accepts(tolerance: Tolerance) -> bool {
     ALLOWED.get() & bit(tolerance) != 0
 }
 
-/// The errors of `validate` with these tolerances. If further tolerances would accept the input, the first error names them.
+/// The errors of `validate` with these tolerances. If further tolerances would accept the input, the first
+/// error names them.
 pub(super) fn errors(tolerated: &[Tolerance], validate: impl Fn() -> Vec<InputError>) -> Vec<InputError> {
     let run = |allowed| {
         ALLOWED.set(allowed);

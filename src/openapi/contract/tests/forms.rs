@@ -2,7 +2,8 @@ use super::*;
 
 const URLENCODED: &str = "application/x-www-form-urlencoded";
 const MULTIPART: &str = "multipart/form-data; boundary=\"b;1\"";
-const CONTENT: &str = "{'*/*': {encoding: {ids: {explode: false}, page: {style: form}}, schema: {additionalProperties: false, properties: {
+const CONTENT: &str = "{'*/*': {encoding: {ids: {explode: false}, page: {style: form}}, \
+    schema: {additionalProperties: false, properties: {
     count: {type: integer, maximum: 100},
     zip: {type: string, maxLength: 5},
     limit: {anyOf: [{type: integer}, {type: string, enum: ['']}]},
@@ -15,7 +16,8 @@ const CONTENT: &str = "{'*/*': {encoding: {ids: {explode: false}, page: {style: 
     page: {properties: {size: {type: integer}}},
     photo: {type: string, format: binary, maxLength: 4},
     metadata: {type: object, additionalProperties: {type: string}},
-    items: {type: array, items: {type: object, required: [price], properties: {price: {type: integer}, name: {type: string}}}}}}}}";
+    items: {type: array, items: {type: object, required: [price], properties: {price: {type: integer}, \
+        name: {type: string}}}}}}}}";
 
 /// Each of `parts` is the parameters of a `Content-Disposition`, and the content.
 fn multipart<'p>(parts: impl IntoIterator<Item = (String, &'p [u8])>) -> Vec<u8> {
@@ -33,6 +35,7 @@ fn multipart<'p>(parts: impl IntoIterator<Item = (String, &'p [u8])>) -> Vec<u8>
 #[test]
 fn both_kinds_of_form_are_read_by_the_types_of_their_schema() {
     let contract = with_content(CONTENT);
+
     for (form, expected) in [
         ("", ""),
         ("count=9&zip=01234&limit=&due=&a.b=true&tags=1&ids=1,2&size=3", ""),

@@ -1,6 +1,7 @@
 use super::*;
 
-/// A document as grpc-gateway writes it. Each operation has an ID, a path, and the patterns of its parameters.
+/// A document as grpc-gateway writes it. Each operation has an ID, a path, and the patterns of its
+/// parameters.
 fn document(operations: &[(&str, &str, &[&str])]) -> Value {
     let paths = operations.iter().map(|(id, path, patterns)| {
         let names = path.split(['{', '}']).skip(1).step_by(2);

@@ -8,21 +8,26 @@ const BOTH: &str =
     "{issuers: [main], api_keys: true, credential_from: [authorization, {header: x-key}, {header: x-admin}]}";
 const KEYS: &str = "{api_keys: true, credential_from: [authorization, {header: x-key}, {header: x-admin}]}";
 
-/// The status for an operation with `security`, in a document whose other operation requires the scheme `other`. A credential is
-/// written as its kind, the index of its source, and its scopes.
+/// The status for an operation with `security`, in a document whose other operation requires the scheme
+/// `other`. A credential is written as its kind, the index of its source, and its scopes.
 fn status(security: &str, other: &str, access: &str, schemes: &str, credentials: &[&str]) -> &'static str {
     let contract = compile(&format!(
-        "{{openapi: 3.1.0, paths: {{/a: {{get: {{security: {security}}}}}, /b: {{get: {{security: [{{{other}: []}}]}}}}}},
+        "{{openapi: 3.1.0, paths: {{/a: {{get: {{security: {security}}}}}, \
+         /b: {{get: {{security: [{{{other}: []}}]}}}}}},
           components: {{securitySchemes: {{jwt: {{type: oauth2}}, tls: {{type: mutualTLS}},
-            key: {{type: apiKey, in: header, name: X-Key}}, admin: {{type: apiKey, in: header, name: X-Admin}}}}}}}}"
+            key: {{type: apiKey, in: header, name: X-Key}}, \
+                admin: {{type: apiKey, in: header, name: X-Admin}}}}}}}}"
     ));
     let text = format!(
-        "{{upstreams: {{}}, issuers: {{main: {{issuer: 'https://id.example', audiences: [a]}}}}, contracts: {{c: {{file: a}}}},
-          routes: [{{name: r, match: {{path: /}}, respond: {{status: 200}}, access: {access}, contract: {{name: c, schemes: {schemes}}}}}]}}"
+        "{{upstreams: {{}}, issuers: {{main: {{issuer: 'https://id.example', audiences: [a]}}}}, \
+         contracts: {{c: {{file: a}}}},
+          routes: [{{name: r, match: {{path: /}}, respond: {{status: 200}}, access: {access}, \
+              contract: {{name: c, schemes: {schemes}}}}}]}}"
     );
     let route = config::gateway::parse(&text).expect("it is valid").value.routes.remove(0);
     let access = route.access.credentials().expect("it is not public");
     let policy = SecurityPolicy::new(&contract.schemes, access, &route.contract.expect("a contract").schemes);
+
     let presented = credentials.iter().map(|credential| {
         let mut words = credential.split(' ');
         let key = (words.next() == Some("key")).then_some(KeyHash([0; 32]));
@@ -36,9 +41,11 @@ fn status(security: &str, other: &str, access: &str, schemes: &str, credentials:
             source,
         }
     });
-    policy
-        .check(&contract.operations[0].security, &Vec::from_iter(presented))
-        .map_or_else(|it| it.slug(), |_| "ok")
+
+    match policy.check(&contract.operations[0].security, &Vec::from_iter(presented)) {
+        Ok(_) => "ok",
+        Err(rejection) => rejection.slug(),
+    }
 }
 
 #[test]

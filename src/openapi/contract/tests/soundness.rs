@@ -1,4 +1,5 @@
-//! Property tests of the comparison of contracts against the validator. The seed is fixed, and `CONTRACT_SEED` selects another.
+//! Property tests of the comparison of contracts against the validator. The seed is fixed, and
+//! `CONTRACT_SEED` selects another.
 
 mod generator;
 
@@ -64,12 +65,15 @@ impl Failures {
         validate: impl Fn(&Value) -> Vec<bool>,
     ) -> usize {
         let valid = documents.each_ref().map(validate);
+
         let mut rejections = 0;
         for [old, new] in [[0, 1], [1, 0]] {
-            let Some(input) = (0..inputs.len()).find(|it| valid[old][*it] && !valid[new][*it]) else {
+            let Some(input) = (0..inputs.len()).find(|index| valid[old][*index] && !valid[new][*index])
+            else {
                 continue;
             };
             rejections += 1;
+
             let found = changes([&documents[old], &documents[new]]);
             let is_new_name =
                 |text: &str| text.contains("is now validated") || text.contains("undeclared property");
@@ -128,8 +132,9 @@ fn a_change_that_rejects_a_valid_form_or_query_is_never_compatible() {
     let query_verdicts = |document: &Value| {
         let contract = compiled(document);
         let call = contract.find("", &requests[0]).expect("it matches").expect("a call");
-        requests.iter().map(|it| call.check_parameters(it, &[], |_| false).is_ok()).collect()
+        requests.iter().map(|request| call.check_parameters(request, &[], |_| false).is_ok()).collect()
     };
+
     let mut rejections = 0;
     for _ in 0..400 {
         let old = random.field(2);
@@ -140,16 +145,21 @@ fn a_change_that_rejects_a_valid_form_or_query_is_never_compatible() {
             other,
             json!({}),
         ]);
+
         let forms = [&old, &new]
-            .map(|it| with_body(FORM, &json!({"Root": {"type": "object", "properties": {"p": it}}})));
-        rejections += failures.check(&forms, &inputs, |it| verdicts(it, FORM, &inputs));
+            .map(|schema| with_body(FORM, &json!({"Root": {"type": "object", "properties": {"p": schema}}})));
+        rejections += failures.check(&forms, &inputs, |form| verdicts(form, FORM, &inputs));
+
         let style = random.pick(&["form", "form", "deepObject"]);
         let queries = [&old, &new].map(|schema| {
-            let parameter = json!({"name": "p", "in": "query", "style": style, "explode": random.below(3) > 0, "schema": schema});
+            let explode = random.below(3) > 0;
+            let parameter =
+                json!({"name": "p", "in": "query", "style": style, "explode": explode, "schema": schema});
             document(json!({"parameters": [parameter]}), json!({}))
         });
         rejections += failures.check(&queries, &inputs, query_verdicts);
     }
+
     failures.assert_none();
     assert!(rejections > 400, "{rejections}");
 }
@@ -158,13 +168,15 @@ fn a_change_that_rejects_a_valid_form_or_query_is_never_compatible() {
 fn a_change_that_rejects_a_valid_credential_is_never_compatible() {
     let text = "{upstreams: {}, issuers: {main: {issuer: 'https://id.example', audiences: [a]}}, routes: [
         {name: r, match: {path: /}, respond: {status: 200},
-         access: {issuers: [main], api_keys: true, credential_from: [authorization, {header: x-a}, {header: x-b}]}}]}";
+         access: {issuers: [main], api_keys: true, credential_from: [authorization, {header: x-a}, \
+             {header: x-b}]}}]}";
     let route = config::gateway::parse(text).expect("it is valid").value.routes.remove(0);
+
     let mut random = generator();
     let scopes = |random: &mut Generator| random.pick(&[&[][..], &["read"], &["read", "write"]]);
     let credential = |random: &mut Generator| {
         let source = random.below(3);
-        let scopes = scopes(random).iter().map(|it| Box::from(*it)).collect();
+        let scopes = scopes(random).iter().map(|scope| Box::from(*scope)).collect();
         let identity = Identity {
             key: (source > 0).then_some(KeyHash([source as u8; 32])),
             scopes,
@@ -173,7 +185,8 @@ fn a_change_that_rejects_a_valid_credential_is_never_compatible() {
         Presented { identity: Arc::new(identity), source: Some(source) }
     };
     let callers: Vec<Vec<Presented>> = (0..40).map(|_| random.some(3, credential)).collect();
-    let names = Vec::from_iter(callers.iter().map(|it| format!("{it:?}")));
+    let names = Vec::from_iter(callers.iter().map(|caller| format!("{caller:?}")));
+
     let validate = |document: &Value| {
         let contract = compiled(document);
         let policy = SecurityPolicy::new(
@@ -181,14 +194,15 @@ fn a_change_that_rejects_a_valid_credential_is_never_compatible() {
             route.access.credentials().expect("it is not public"),
             &BTreeMap::new(),
         );
-        callers.iter().map(|it| policy.check(&contract.operations[0].security, it).is_ok()).collect()
+        callers.iter().map(|caller| policy.check(&contract.operations[0].security, caller).is_ok()).collect()
     };
+
     let mut failures = Failures::default();
     let mut rejections = 0;
     for _ in 0..400 {
         let documents = [(); 2].map(|()| {
-            let requirement = |it: &mut Generator| -> Value {
-                it.some(2, |it| (it.pick(&["token", "a", "b"]), scopes(it)))
+            let requirement = |random: &mut Generator| -> Value {
+                random.some(2, |random| (random.pick(&["token", "a", "b"]), scopes(random)))
             };
             let security: Value = if random.below(8) == 0 { json!([]) } else { random.some(3, requirement) };
             let headers = if random.below(8) == 0 { ["x-b", "x-a"] } else { ["x-a", "x-b"] };
@@ -202,6 +216,7 @@ fn a_change_that_rejects_a_valid_credential_is_never_compatible() {
         });
         rejections += failures.check(&documents, &names, validate);
     }
+
     failures.assert_none();
     assert!(rejections > 200, "{rejections}");
 }

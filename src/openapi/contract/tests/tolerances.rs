@@ -3,7 +3,8 @@ use super::*;
 #[test]
 fn each_deviation_needs_its_own_tolerance_which_the_rejection_names() {
     let contract = with_content(
-        "{'*/*': {schema: {required: [id], properties: {id: {type: integer, readOnly: true}, active: {type: boolean},
+        "{'*/*': {schema: {required: [id], properties: {id: {type: integer, readOnly: true}, \
+         active: {type: boolean},
           at: {format: date-time}, opens: {format: time}, lasts: {format: duration}}}}}",
     );
     let without_body = compile("{openapi: 3.1.0, paths: {/: {post: {}}}}");
@@ -18,11 +19,13 @@ fn each_deviation_needs_its_own_tolerance_which_the_rejection_names() {
         (&without_body, "{} {\n}", "[] {\"a\":1}"),
     ];
     let all = Tolerance::ALL.map(|(_, tolerance)| tolerance);
+
     for ((name, own), (contract, tolerable, invalid)) in Tolerance::ALL.into_iter().zip(cases) {
         let error = |body: &str, tolerated: &[Tolerance]| {
             body_error(contract, "application/x-www-form-urlencoded", body.as_bytes(), tolerated)
         };
-        let others = Vec::from_iter(all.into_iter().filter(|it| *it != own));
+        let others = Vec::from_iter(all.into_iter().filter(|other| *other != own));
+
         for body in tolerable.split(' ') {
             assert_eq!(error(body, &[own]), "", "{body}");
             assert!(error(body, &others).contains(&format!("tolerate: [{name}]")), "{body}");

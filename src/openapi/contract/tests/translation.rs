@@ -18,11 +18,13 @@ const COMPONENTS: &str = "
 fn check(rows: &[(&str, Value, Value, &str)]) {
     for (schema, valid, invalid, warning) in rows {
         let mut text = format!(
-            "openapi: 3.2.0\npaths: {{/x: {{post: {{requestBody: {{content: {{a/json: {{schema: {schema}}}}}}}}}}}}}\ncomponents:\n  schemas:{COMPONENTS}"
+            "openapi: 3.2.0\npaths: {{/x: {{post: {{requestBody: {{content: {{a/json: {{schema: \
+             {schema}}}}}}}}}}}}}\ncomponents:\n  schemas:{COMPONENTS}"
         );
         for name in ["Card", "Bank", "Pet", "Cat", "Shape", "Circle", "Order"] {
             text = text.replace(&format!("@{name}"), &format!("{{$ref: '#/components/schemas/{name}'}}"));
         }
+
         let (contract, findings) = try_compile(&text);
         let contract = contract.unwrap_or_else(|| panic!("{schema}: {findings:?}"));
         let warnings: String = findings.warnings.iter().map(ToString::to_string).collect();
@@ -30,6 +32,7 @@ fn check(rows: &[(&str, Value, Value, &str)]) {
             warnings.contains(warning) && warnings.is_empty() == warning.is_empty(),
             "{schema}: {warnings}"
         );
+
         let check = contract.operations[0].body_check(&request("POST /x", &[("content-type", "a/json")]));
         let check = check.expect("it is accepted").expect("it is validated");
         for (bodies, expected) in [(valid, true), (invalid, false)] {
@@ -60,7 +63,8 @@ fn a_discriminator_selects_the_schema() {
             "",
         ),
         (
-            "{oneOf: [{properties: {t: {const: m}}, required: [a]}, {properties: {t: {enum: [m]}}, required: [b]}], discriminator: {propertyName: t}}",
+            "{oneOf: [{properties: {t: {const: m}}, required: [a]}, {properties: {t: {enum: [m]}}, \
+             required: [b]}], discriminator: {propertyName: t}}",
             json!([{"t": "m", "b": 1}, {"t": "m", "a": 1, "b": 1}, {"a": 1}]),
             json!([{"t": "m"}]),
             "",

@@ -1,4 +1,5 @@
-//! Random schemas, changes and values. They share a few names and small numbers, so that values often fall on a boundary.
+//! Random schemas, changes and values. They share a few names and small numbers, so that values often fall on
+//! a boundary.
 
 use config::contract::escape;
 use serde_json::{Value, json};
@@ -6,10 +7,11 @@ use serde_json::{Value, json};
 use crate::{elements, members};
 
 /// Every keyword that the validator enforces.
-pub const KEYWORDS: &str = "type enum const format pattern multipleOf minimum maximum exclusiveMinimum exclusiveMaximum \
-    minLength maxLength minItems maxItems uniqueItems minProperties maxProperties required dependentRequired nullable readOnly $ref \
-    properties patternProperties additionalProperties propertyNames dependentSchemas dependencies unevaluatedProperties items \
-    prefixItems contains minContains maxContains unevaluatedItems allOf anyOf oneOf not if then else discriminator";
+pub const KEYWORDS: &str = "type enum const format pattern multipleOf minimum maximum exclusiveMinimum \
+    exclusiveMaximum minLength maxLength minItems maxItems uniqueItems minProperties maxProperties required \
+    dependentRequired nullable readOnly $ref properties patternProperties additionalProperties \
+    propertyNames dependentSchemas dependencies unevaluatedProperties items prefixItems contains \
+    minContains maxContains unevaluatedItems allOf anyOf oneOf not if then else discriminator";
 /// The keywords before this position contain no schema.
 const ASSERTIONS: usize = 22;
 const NAMES: [&str; 3] = ["a", "b", "ab"];
@@ -89,21 +91,23 @@ impl Generator {
             _ => keyword,
         };
         let lower = depth.saturating_sub(1);
-        let member = |it: &mut Self| if it.below(5) == 0 { false.into() } else { it.schema(lower, true) };
-        let names = |it: &mut Self| -> Value { it.some(2, |it| it.pick(&NAMES)) };
+        let member =
+            |random: &mut Self| if random.below(5) == 0 { false.into() } else { random.schema(lower, true) };
+        let names = |random: &mut Self| -> Value { random.some(2, |random| random.pick(&NAMES)) };
+
         schema[keyword] = match keyword {
             "$ref" | "discriminator" if !may_refer => return,
             "$ref" => reference(self.pick(&["A", "B"]))["$ref"].take(),
             "discriminator" => {
                 schema["oneOf"] = json!([reference("A"), reference("B")]);
-                let mapping: Value = self.some(2, |it| (it.pick(&NAMES), it.pick(&["A", "B"])));
+                let mapping: Value = self.some(2, |random| (random.pick(&NAMES), random.pick(&["A", "B"])));
                 json!({"propertyName": self.pick(&["a", "a", "b"]), "mapping": mapping})
             }
             "readOnly" => {
                 return schema["properties"][self.pick(&NAMES)] = json!({"readOnly": self.below(2) == 0});
             }
-            "type" => self.some(3, |it| it.pick(&TYPES)),
-            "enum" => self.some(4, |it| it.value(0)),
+            "type" => self.some(3, |random| random.pick(&TYPES)),
+            "enum" => self.some(4, |random| random.value(0)),
             "const" => self.value(0),
             "format" => {
                 self.pick(&["int32", "int64", "date", "uri", "uri-reference", "byte", "unknown"]).into()
@@ -112,16 +116,23 @@ impl Generator {
             "multipleOf" => self.pick(&[0.5, 1.0, 2.0, 3.0, 4.0]).into(),
             "uniqueItems" | "nullable" => self.pick(&[true, false]).into(),
             "required" => names(self),
-            "dependentRequired" | "dependencies" => self.some(2, |it| (it.pick(&NAMES), names(it))),
-            "properties" => self.some(3, |it| (it.pick(&NAMES), member(it))),
-            "patternProperties" => self.some(2, |it| (it.pick(&PATTERNS), member(it))),
-            "dependentSchemas" => self.some(2, |it| (it.pick(&NAMES), it.schema(lower, may_refer))),
+            "dependentRequired" | "dependencies" => {
+                self.some(2, |random| (random.pick(&NAMES), names(random)))
+            }
+            "properties" => self.some(3, |random| (random.pick(&NAMES), member(random))),
+            "patternProperties" => self.some(2, |random| (random.pick(&PATTERNS), member(random))),
+            "dependentSchemas" => {
+                self.some(2, |random| (random.pick(&NAMES), random.schema(lower, may_refer)))
+            }
             "prefixItems" => self.some(2, member),
-            "allOf" | "anyOf" | "oneOf" => self.some(3, |it| it.schema(lower, may_refer)),
+            "allOf" | "anyOf" | "oneOf" => self.some(3, |random| random.schema(lower, may_refer)),
             "not" | "if" | "then" | "else" => self.schema(lower, may_refer),
-            _ if ["min", "max", "exclusive"].iter().any(|it| keyword.starts_with(it)) => self.below(4).into(),
+            _ if ["min", "max", "exclusive"].iter().any(|prefix| keyword.starts_with(prefix)) => {
+                self.below(4).into()
+            }
             _ => member(self),
         };
+
         if schema.get(needed).is_none() {
             self.set(schema, needed, depth, may_refer);
         }
