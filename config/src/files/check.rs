@@ -26,7 +26,7 @@ use std::net::IpAddr;
 use crate::configuration::PartialConfiguration;
 use crate::diagnostic::Severity;
 use crate::findings::{Findings, ValuePath};
-use crate::identity::{Algorithm, Issuer, KeyMaterial};
+use crate::identity::{Algorithm, Issuer, Key, KeyMaterial};
 use crate::section::Partial;
 use crate::web_url::WebUrl;
 use names::{Names, texts};
@@ -63,35 +63,47 @@ fn check_issuers(configuration: &PartialConfiguration, findings: &mut Findings<'
             "at most one issuer with introspection, because an opaque token does not identify its issuer";
         findings.key_error(&path.key("introspection"), "another `introspection`", expected);
     }
+
     for issuer in &configuration.issuers {
         let Some(name) = &issuer.name else { continue };
         let path = issuers.key(name.as_str());
+
         let is_incomplete = issuer.issuer.is_none() || issuer.audiences.as_ref().is_none_or(Vec::is_empty);
         // The YAML reader reports the missing key itself.
         if is_incomplete && !matches!(issuer.service, Some(Some(_))) && !findings.has_file() {
             findings.error(&path, "an incomplete issuer", "`issuer` and `audiences`, or `service`");
         }
+
         if issuer.keys.as_ref().is_none_or(Vec::is_empty) {
             check_provider(issuer, &path, findings);
         }
-        let (issuer, Some(keys)) = (path, &issuer.keys) else { continue };
-        let path = issuer.key("keys");
-        let symmetric = keys.iter().filter(|key| key.algorithm.is_symmetric()).count();
-        let fitting = keys.iter().all(|key| {
-            matches!(key.material, KeyMaterial::Secret { .. }) == matches!(key.algorithm, Algorithm::HS256)
-        });
-        if (symmetric != 0 && symmetric != keys.len()) || !fitting {
-            // Reachable only for a configuration from another node: the YAML reader drops such a key.
-            findings.error(&path, "inconsistent keys", "only HS256 keys with secrets, or only public keys");
+        if let Some(keys) = &issuer.keys {
+            check_static_keys(keys, &path.key("keys"), findings);
         }
-        let is_only_key = keys.len() == 1;
-        for (index, _) in keys.iter().enumerate().filter(|(_, key)| key.kid.is_none() && !is_only_key) {
-            let expected = "the `kid` from the header of the issuer's tokens";
-            let diagnostic = findings.error(&path.index(index), "a key without `kid`", expected);
-            diagnostic.severity = Severity::Warning;
-            diagnostic.help =
-                Some("this key verifies only tokens without a `kid`, and most tokens have one".into());
-        }
+    }
+}
+
+fn check_static_keys(keys: &[Key], path: &ValuePath<'_>, findings: &mut Findings<'_>) {
+    let symmetric = keys.iter().filter(|key| key.algorithm.is_symmetric()).count();
+    let is_mixed = symmetric != 0 && symmetric != keys.len();
+    let materials_fit_algorithms = keys.iter().all(|key| {
+        matches!(key.material, KeyMaterial::Secret { .. }) == matches!(key.algorithm, Algorithm::HS256)
+    });
+    if is_mixed || !materials_fit_algorithms {
+        // Reachable only for a configuration from another node: the YAML reader drops such a key.
+        findings.error(path, "inconsistent keys", "only HS256 keys with secrets, or only public keys");
+    }
+
+    // An issuer's only key verifies all of its tokens, so it needs no `kid`.
+    if keys.len() == 1 {
+        return;
+    }
+    for (index, _) in keys.iter().enumerate().filter(|(_, key)| key.kid.is_none()) {
+        let expected = "the `kid` from the header of the issuer's tokens";
+        let diagnostic = findings.error(&path.index(index), "a key without `kid`", expected);
+        diagnostic.severity = Severity::Warning;
+        diagnostic.help =
+            Some("this key verifies only tokens without a `kid`, and most tokens have one".into());
     }
 }
 
@@ -127,6 +139,7 @@ fn check_plans_and_tenants(
             meters::check_model_names(names, models, &plan_path.key("models"), findings);
         }
     }
+
     let tenants = ValuePath::section("tenants");
     for tenant in &configuration.tenants {
         let Some(id) = &tenant.id else { continue };

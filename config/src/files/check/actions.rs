@@ -1,7 +1,7 @@
 //! Validates a route's action against the rest of the route.
 
 use super::names::{Names, texts};
-use crate::action::{Action, NewPath, Partition, PartitionBy, SplitBy};
+use crate::action::{Action, NewPath, Partition, PartitionBy, Split, SplitBy};
 use crate::configuration::PartialConfiguration;
 use crate::findings::{Findings, ValuePath};
 use crate::path::Path;
@@ -16,30 +16,32 @@ pub(super) fn check(
     path: &ValuePath<'_>,
     findings: &mut Findings<'_>,
 ) {
+    check_action(names, route, path, findings);
+
+    let flags = path.key("flags");
+    for (index, flag) in route.flags.iter().flatten().enumerate() {
+        if !names.flags.contains(flag.as_str()) {
+            findings.unknown(&flags.index(index), flag.as_str(), "a flag", texts(&names.flags));
+        }
+    }
+
+    check_mirror(names, route, &path.key("mirror"), findings);
+    check_rewrite(route, &path.key("rewrite"), findings);
+}
+
+fn check_action(
+    names: &Names<'_>,
+    route: &Partial<Route>,
+    path: &ValuePath<'_>,
+    findings: &mut Findings<'_>,
+) {
     let is_public = route.access == Some(Access::Public);
+
     match &route.action {
         Some(Action::Upstream(upstream)) => {
             check_upstream(names, upstream.as_str(), &path.key("upstream"), findings);
         }
-        Some(Action::Split(split)) => {
-            let path = path.key("split");
-            let branches = path.key("branches");
-            for (index, branch) in split.branches.iter().enumerate() {
-                let branch_path = branches.index(index);
-                let Some(upstream) = branch.upstream() else { continue };
-                check_upstream(names, upstream.as_str(), &branch_path.key("upstream"), findings);
-            }
-            let by = match split.by {
-                SplitBy::Tenant => Some("tenant"),
-                SplitBy::Client => Some("client"),
-                SplitBy::Address | SplitBy::Request => None,
-            };
-            if let Some(by) = by.filter(|_| is_public) {
-                let found = format!("`{by}` on a public route");
-                findings.error(&path.key("by"), found, "`address` or `request`").help =
-                    Some("a public route has no tenant or client".into());
-            }
-        }
+        Some(Action::Split(split)) => check_split(names, split, is_public, &path.key("split"), findings),
         Some(Action::Partition(partition)) => {
             check_partition(names, partition, is_public, &path.key("partition"), findings);
         }
@@ -56,30 +58,62 @@ pub(super) fn check(
         }
         None => {}
     }
-    let flags = path.key("flags");
-    for (index, flag) in route.flags.iter().flatten().enumerate() {
-        if !names.flags.contains(flag.as_str()) {
-            findings.unknown(&flags.index(index), flag.as_str(), "a flag", texts(&names.flags));
-        }
+}
+
+fn check_split(
+    names: &Names<'_>,
+    split: &Split,
+    is_public: bool,
+    path: &ValuePath<'_>,
+    findings: &mut Findings<'_>,
+) {
+    let branches = path.key("branches");
+    for (index, branch) in split.branches.iter().enumerate() {
+        let branch_path = branches.index(index);
+        let Some(upstream) = branch.upstream() else { continue };
+        check_upstream(names, upstream.as_str(), &branch_path.key("upstream"), findings);
     }
-    if let Some(Some(mirror)) = &route.mirror {
-        let path = path.key("mirror");
-        let path = path.key("upstream");
-        let name = mirror.upstream.as_str();
-        check_upstream(names, name, &path, findings);
-        let is_own = route.action.iter().flat_map(Action::upstreams).any(|it| *it == mirror.upstream);
-        if is_own && names.upstreams.contains(name) && !names.is_ordered(route) {
-            let found = format!("{}, which already serves the route", quote(name));
-            findings.error(&path, found, "another upstream");
-        }
+
+    let by = match split.by {
+        SplitBy::Tenant => "tenant",
+        SplitBy::Client => "client",
+        SplitBy::Address | SplitBy::Request => return,
+    };
+    if is_public {
+        let found = format!("`{by}` on a public route");
+        findings.error(&path.key("by"), found, "`address` or `request`").help =
+            Some("a public route has no tenant or client".into());
     }
-    if let Some(Some(rewrite)) = &route.rewrite {
-        let path = path.key("rewrite");
-        check_new_path(route, rewrite.path.as_ref(), &path, findings);
-        if let Some(new) = rewrite.path.as_ref().filter(|_| route.strip_prefix == Some(true)) {
-            let found = format!("`{}` together with `strip_prefix: true`", new.key());
-            findings.key_error(&path.key(new.key()), found, "only one of them");
-        }
+}
+
+fn check_mirror(
+    names: &Names<'_>,
+    route: &Partial<Route>,
+    path: &ValuePath<'_>,
+    findings: &mut Findings<'_>,
+) {
+    let Some(Some(mirror)) = &route.mirror else { return };
+
+    let path = path.key("upstream");
+    let name = mirror.upstream.as_str();
+    check_upstream(names, name, &path, findings);
+
+    let is_own = route.action.iter().flat_map(Action::upstreams).any(|own| *own == mirror.upstream);
+    if is_own && names.upstreams.contains(name) && !names.is_ordered(route) {
+        let found = format!("{}, which already serves the route", quote(name));
+        findings.error(&path, found, "another upstream");
+    }
+}
+
+fn check_rewrite(route: &Partial<Route>, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
+    let Some(Some(rewrite)) = &route.rewrite else { return };
+
+    check_new_path(route, rewrite.path.as_ref(), path, findings);
+    if route.strip_prefix == Some(true)
+        && let Some(new) = &rewrite.path
+    {
+        let found = format!("`{}` together with `strip_prefix: true`", new.key());
+        findings.key_error(&path.key(new.key()), found, "only one of them");
     }
 }
 
@@ -131,6 +165,7 @@ fn check_partition(
     if let Some(upstream) = &partition.otherwise {
         check_upstream(names, upstream.as_str(), &path.key("default"), findings);
     }
+
     let by = match partition.by {
         PartitionBy::Tenant => "tenant",
         PartitionBy::Claim(_) => "claim",
@@ -151,7 +186,8 @@ fn check_upstream_only_keys(
     findings: &mut Findings<'_>,
 ) {
     let headers = path.key("headers");
-    let given = [
+    let edits_request = route.headers.as_ref().is_some_and(|headers| !headers.request.is_empty());
+    let upstream_only_keys = [
         (path.key("timeout"), "timeout", matches!(route.timeout, Some(Some(_)))),
         (path.key("total_timeout"), "total_timeout", matches!(route.total_timeout, Some(Some(_)))),
         (path.key("request_buffering"), "request_buffering", route.request_buffering == Some(true)),
@@ -163,9 +199,10 @@ fn check_upstream_only_keys(
         (path.key("mirror"), "mirror", matches!(route.mirror, Some(Some(_)))),
         (path.key("meter"), "meter", matches!(route.meter, Some(Some(_)))),
         (path.key("flags"), "flags", route.flags.iter().flatten().next().is_some()),
-        (headers.key("request"), "request", route.headers.as_ref().is_some_and(|it| !it.request.is_empty())),
+        (headers.key("request"), "request", edits_request),
     ];
-    for (path, key, _) in given.into_iter().filter(|(.., given)| *given) {
+
+    for (path, key, _) in upstream_only_keys.into_iter().filter(|(.., is_set)| *is_set) {
         let found = format!("`{key}` together with `{}`", action.key());
         findings.key_error(&path, found, "a route with `upstream`, `split` or `partition`");
     }

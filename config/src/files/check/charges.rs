@@ -19,35 +19,40 @@ pub(super) fn check(
 ) {
     let quotas = path.key("quotas");
     let charges = route.charges.as_deref().unwrap_or_default();
-    let mut kinds = Vec::new();
+    let mut has_period = false;
     let mut forbids_hedging = false;
     for (index, charge) in charges.iter().enumerate() {
         let Some(quota) = names.quotas.get(charge.quota.as_str()) else { continue };
         let Some(kind) = kind_of(quota) else { continue };
         check_cost(route, charge, kind, quota.unit.unwrap_or_default(), &quotas.index(index), findings);
+
         let is_per_model = quota.key.as_ref().is_some_and(|key| key.contains(&KeyPart::Model));
         if is_per_model && !route.meter.iter().flatten().any(|meter| meter.is_llm()) {
             let found = format!("{}, which counts by model", quote(charge.quota.as_str()));
             findings.error(&quotas.index(index), found, "a `meter` with an `api` on the route");
         }
-        kinds.push(kind);
+
+        has_period |= matches!(kind, QuotaKind::Calendar(_));
         let covers_one_attempt = kind == QuotaKind::Concurrency || matches!(charge.cost, Cost::Late(_));
         forbids_hedging |= covers_one_attempt && quota.mode != Some(Mode::Shadow);
     }
-    let is_late = route.meter.is_some() || charges.iter().any(|charge| matches!(charge.cost, Cost::Late(_)));
-    let has_period = kinds.iter().any(|kind| matches!(kind, QuotaKind::Calendar(_)));
-    let mut warn = |key: &str, is_ignored: bool, reason: &str| {
-        if is_ignored {
-            findings.key_warning(&path.key(key), format!("`{key}` has no effect {reason}."));
-        }
+
+    let mut warn_of_no_effect = |key: &str, reason: &str| {
+        findings.key_warning(&path.key(key), format!("`{key}` has no effect {reason}."));
     };
-    let is_ignored = route.refund_on.is_some() && !is_late && !has_period;
-    warn("refund_on", is_ignored, "without a calendar quota, a late cost or a meter");
-    warn("on_disconnect", route.on_disconnect.is_some() && !is_late, "without a late cost or a meter");
+    let is_late = route.meter.is_some() || charges.iter().any(|charge| matches!(charge.cost, Cost::Late(_)));
+    if route.refund_on.is_some() && !is_late && !has_period {
+        warn_of_no_effect("refund_on", "without a calendar quota, a late cost or a meter");
+    }
+    if route.on_disconnect.is_some() && !is_late {
+        warn_of_no_effect("on_disconnect", "without a late cost or a meter");
+    }
     // With a meter, hedging is an error.
-    let is_hedged = route.hedge_after.is_some() && route.meter.is_none();
-    let reason = "with an enforced concurrency limit or a late cost, which cover only one upstream request";
-    warn("hedge_after", is_hedged && forbids_hedging, reason);
+    if route.hedge_after.is_some() && route.meter.is_none() && forbids_hedging {
+        let reason =
+            "with an enforced concurrency limit or a late cost, which cover only one upstream request";
+        warn_of_no_effect("hedge_after", reason);
+    }
 }
 
 fn check_cost(
@@ -60,6 +65,7 @@ fn check_cost(
 ) {
     let cost_path = path.key("cost");
     let name = charge.quota.as_str();
+
     match &charge.cost {
         Cost::Metered if route.meter.is_some() && unit != Unit::Requests => {}
         Cost::Metered => {
@@ -78,7 +84,9 @@ fn check_cost(
         Cost::Computed(cost) => check_reservation(cost.max, kind, unit, &cost_path.key("max"), findings),
         Cost::Late(late) => {
             check_reservation(late.reserve, kind, unit, &cost_path.key("reserve"), findings);
-            if let Some(action) = route.action.as_ref().filter(|action| action.upstreams().next().is_none()) {
+            if let Some(action) = &route.action
+                && action.upstreams().next().is_none()
+            {
                 let found = format!("a late cost together with `{}`", action.key());
                 findings.key_error(&cost_path, found, "a route with `upstream`, `split` or `partition`");
             }

@@ -8,6 +8,8 @@ use crate::cost::Cost;
 use crate::diagnostic::Severity;
 use crate::findings::{Findings, ValuePath};
 use crate::quota::{Limit, LimitValue};
+use crate::route::{Charge, Route};
+use crate::section::Partial;
 
 /// Nodes receive tokens in cycles of about this length.
 const CYCLE_NS: u128 = 50_000_000;
@@ -58,59 +60,97 @@ fn limits(configuration: &PartialConfiguration) -> Vec<LimitOf<'_>> {
 
 pub(super) fn check(configuration: &PartialConfiguration, findings: &mut Findings<'_>) {
     let limits = limits(configuration);
-    let mut smallest: BTreeMap<&str, LimitOf<'_>> = BTreeMap::new();
+    let smallest_bursts = smallest_bursts(&limits);
+
+    let mut highest_costs: BTreeMap<&str, u64> = BTreeMap::new();
+    let routes = ValuePath::section("routes");
+    for (index, route) in configuration.routes.iter().enumerate() {
+        let route_path = routes.index(index);
+        let contract_path = route_path.key("contract");
+        let charges_path = route_path.key("quotas");
+        for (index, charge) in route.charges.iter().flatten().enumerate() {
+            let quota = charge.quota.as_str();
+            let Some(own_cost) = reserved_cost(route, charge) else { continue };
+            let charge_path = charges_path.index(index);
+            let (cost, path) = match highest_operation_cost(configuration, route, charge) {
+                Some(highest) if highest > own_cost => (highest, contract_path.key("costs")),
+                _ => (own_cost, charge_path.key("cost")),
+            };
+
+            let highest = highest_costs.entry(quota).or_insert(cost);
+            *highest = cost.max(*highest);
+            if let Some(smallest) = smallest_bursts.get(quota) {
+                check_cost_fits(cost, smallest, &path, findings);
+            }
+        }
+    }
+
     for limit in &limits {
+        if let Some(cost) = highest_costs.get(limit.quota) {
+            check_rate_is_usable(limit, *cost, findings);
+        }
+    }
+}
+
+/// The limit with the smallest burst, for each quota.
+fn smallest_bursts<'a>(limits: &[LimitOf<'a>]) -> BTreeMap<&'a str, LimitOf<'a>> {
+    let mut smallest: BTreeMap<&'a str, LimitOf<'a>> = BTreeMap::new();
+    for limit in limits {
         let entry = smallest.entry(limit.quota).or_insert(*limit);
         if limit.limit.burst < entry.limit.burst {
             *entry = *limit;
         }
     }
-    let mut highest_costs: BTreeMap<&str, u64> = BTreeMap::new();
-    let routes = ValuePath::section("routes");
-    for (index, route) in configuration.routes.iter().enumerate() {
-        let route_path = routes.index(index);
-        let charges_path = route_path.key("quotas");
-        for (index, charge) in route.charges.iter().flatten().enumerate() {
-            let quota = charge.quota.as_str();
-            let reserved = charge.cost.reservation().or_else(|| route.meter.as_ref()?.as_ref()?.reserve);
-            let Some(cost) = reserved.and_then(Decimal::to_whole).filter(|cost| *cost <= Limit::COST_MAX)
-            else {
-                continue;
-            };
-            let contract_path = route_path.key("contract");
-            let charge_path = charges_path.index(index);
-            let costs = route.contract.iter().flatten().flat_map(|contract| contract.costs.values().copied());
-            let is_replaced =
-                |_: &u64| matches!(charge.cost, Cost::Fixed(_)) && counts_requests(configuration, quota);
-            let (cost, path) = match costs.max().filter(|highest| *highest > cost).filter(is_replaced) {
-                Some(highest) => (highest, contract_path.key("costs")),
-                None => (cost, charge_path.key("cost")),
-            };
-            let highest = highest_costs.entry(quota).or_insert(cost);
-            *highest = cost.max(*highest);
-            if let Some(smallest) = smallest.get(quota).filter(|it| cost > it.limit.burst) {
-                let burst = smallest.limit.burst;
-                let expected = format!("at most the smallest burst of `{quota}`, which is {burst}");
-                let found = format!("a cost of {cost}");
-                findings.error(&path, found, expected).help =
-                    Some(format!("that burst is set by {}", smallest.with_path(|path| path.show())));
-            }
-        }
+    smallest
+}
+
+/// What each request reserves. `None`: that varies, or is no valid cost for a rate limit.
+fn reserved_cost(route: &Partial<Route>, charge: &Charge) -> Option<u64> {
+    let reserved = charge.cost.reservation().or_else(|| route.meter.as_ref()?.as_ref()?.reserve);
+    reserved.and_then(Decimal::to_whole).filter(|cost| *cost <= Limit::COST_MAX)
+}
+
+/// The highest of the route's `contract.costs`, which replace a fixed cost in a quota that counts requests.
+fn highest_operation_cost(
+    configuration: &PartialConfiguration,
+    route: &Partial<Route>,
+    charge: &Charge,
+) -> Option<u64> {
+    let Some(Some(contract)) = &route.contract else { return None };
+    let highest = contract.costs.values().copied().max()?;
+
+    let is_replaced =
+        matches!(charge.cost, Cost::Fixed(_)) && counts_requests(configuration, charge.quota.as_str());
+    is_replaced.then_some(highest)
+}
+
+fn check_cost_fits(cost: u64, smallest: &LimitOf<'_>, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
+    let burst = smallest.limit.burst;
+    if cost <= burst {
+        return;
     }
-    for limit in &limits {
-        let Some(cost) = highest_costs.get(limit.quota) else { continue };
-        let burst = limit.limit.burst;
-        if *cost <= burst && !is_usable(limit.limit, *cost) {
-            let expected = useful_burst(limit.limit, *cost);
-            let expected = format!("{expected} or more, for the rate to be fully used");
-            limit.with_path(|path| {
-                let diagnostic = findings.error(path, format!("a burst of {burst}"), expected);
-                diagnostic.severity = Severity::Warning;
-                diagnostic.help =
-                    Some("tokens that arrive while the bucket is full are lost; raise `burst`".into());
-            });
-        }
+
+    let quota = smallest.quota;
+    let expected = format!("at most the smallest burst of `{quota}`, which is {burst}");
+    let found = format!("a cost of {cost}");
+    findings.error(path, found, expected).help =
+        Some(format!("that burst is set by {}", smallest.with_path(|path| path.show())));
+}
+
+fn check_rate_is_usable(limit: &LimitOf<'_>, highest_cost: u64, findings: &mut Findings<'_>) {
+    let burst = limit.limit.burst;
+    // A cost above the burst is already reported as an error.
+    if highest_cost > burst || is_usable(limit.limit, highest_cost) {
+        return;
     }
+
+    let needed = useful_burst(limit.limit, highest_cost);
+    let expected = format!("{needed} or more, for the rate to be fully used");
+    limit.with_path(|path| {
+        let diagnostic = findings.error(path, format!("a burst of {burst}"), expected);
+        diagnostic.severity = Severity::Warning;
+        diagnostic.help = Some("tokens that arrive while the bucket is full are lost; raise `burst`".into());
+    });
 }
 
 fn counts_requests(configuration: &PartialConfiguration, name: &str) -> bool {

@@ -1,4 +1,5 @@
-//! Validates descriptor rules. By default Envoy admits a request after an error, so a rule that cannot be charged would limit nothing.
+//! Validates descriptor rules. By default Envoy admits a request after an error, so a rule that cannot be
+//! charged would limit nothing.
 
 use std::collections::BTreeMap;
 
@@ -16,14 +17,18 @@ pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, fin
     for (index, rule) in configuration.descriptors.iter().enumerate() {
         let path = rules.index(index);
         let entries = rule.entries.as_deref().unwrap_or_default();
-        let form: Vec<_> = entries.iter().map(|entry| (&entry.key, &entry.value)).collect();
-        if let Some(other) = seen.insert((&rule.domain, form), index).filter(|_| !entries.is_empty()) {
+
+        let conditions: Vec<_> = entries.iter().map(|entry| (&entry.key, &entry.value)).collect();
+        if let Some(other) = seen.insert((&rule.domain, conditions), index)
+            && !entries.is_empty()
+        {
             findings.error(
                 &path,
                 format!("the domain and entries of descriptors[{other}]"),
                 "only one rule for them",
             );
         }
+
         let charged = rule.quota.as_ref().and_then(Option::as_ref);
         let replaced = rule.replaces.iter().flatten().map(|name| ("replaces", name));
         for (key, name) in replaced.chain(charged.map(|name| ("quota", name))) {
@@ -33,6 +38,7 @@ pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, fin
                 findings.error(&path.key(key), "the rule's own quota", "other quotas");
             }
         }
+
         if let Some(quota) = charged.and_then(|name| names.quotas.get(name.as_str())) {
             check_quota(quota, entries, &path.key("quota"), findings);
         }
@@ -46,8 +52,9 @@ fn check_quota(
     findings: &mut Findings<'_>,
 ) {
     let Some(key) = &quota.key else { return };
-    let mut given: Vec<_> = entries.iter().filter_map(|entry| entry.counts_as.clone()).collect();
-    given.sort_unstable();
+    let mut counted_parts: Vec<_> = entries.iter().filter_map(|entry| entry.counts_as.clone()).collect();
+    counted_parts.sort_unstable();
+
     if entries.is_empty() {
         findings.error(path, "a quota without valid `entries`", "at least one entry");
     } else if kind_of(quota) == Some(QuotaKind::Concurrency) {
@@ -58,7 +65,7 @@ fn check_quota(
             "a quota that is keyed by client",
             "another key, because a descriptor has no origin",
         );
-    } else if given != *key {
+    } else if counted_parts != *key {
         findings
             .error(path, "a quota with another `key`", "one entry with `counts_as` for each part of its key")
             .help = Some("for `key: tenant`, write an entry such as {key: user, counts_as: tenant}".into());

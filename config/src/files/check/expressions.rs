@@ -67,7 +67,8 @@ fn check_charges(
     }
 }
 
-/// The upstream's path can select an endpoint and a model, and the meter prices the path of the configuration.
+/// The upstream's path can select an endpoint and a model, and the meter prices the path of the
+/// configuration.
 fn check_metered_rewrite(route: &Partial<Route>, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
     let Some(Some(rewrite)) = &route.rewrite else { return };
     let Some(NewPath::Template(template)) = &rewrite.path else { return };

@@ -1,7 +1,7 @@
 //! Warns of conditions that look like access control, but only select a route.
 //!
-//! A request that fails `match.sources` or `match.listeners` goes to the next matching route. A redirect to HTTPS misses the requests of every route
-//! that takes precedence over it.
+//! A request that fails `match.sources` or `match.listeners` goes to the next matching route. A redirect to
+//! HTTPS misses the requests of every route that takes precedence over it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -65,7 +65,8 @@ impl Restriction {
     fn lets_through(self, route: &Candidate<'_>, other: &Candidate<'_>) -> bool {
         match self {
             Self::Sources => other.matches.sources.is_empty() && other.shares_a_listener(route),
-            // Different sites on different listeners are the usual case, so only the same upstream is exposed.
+            // Different sites on different listeners are the usual case, so only the same upstream is
+            // exposed.
             Self::Listeners => {
                 let has_same_upstream =
                     other.action.upstreams().any(|name| route.action.upstreams().any(|own| own == name));
@@ -84,7 +85,8 @@ impl Restriction {
             }
         };
         let sentence = format!(
-            "Clients {clients} are not rejected: their requests fall through to route {}. To reject them, {remedy}.",
+            "Clients {clients} are not rejected: their requests fall through to route {}. To reject them, \
+             {remedy}.",
             quote(other.name)
         );
         warn(findings, route, key, sentence);
@@ -96,21 +98,26 @@ fn check_restriction(restriction: Restriction, routes: &[Candidate<'_>], finding
     if restricted.is_empty() {
         return;
     }
+
     let mut by_path: BTreeMap<_, Vec<&Candidate<'_>>> = BTreeMap::new();
     for route in routes {
         by_path.entry(route.matches.path.shape()).or_default().push(route);
     }
+
     let mut budget = 0..COMPARISONS_MAX;
-    for route in restricted.into_iter().filter(|it| it.forwards()) {
+    for route in restricted.into_iter().filter(|route| route.forwards()) {
         let paths = covering_paths(&route.matches.path);
         let others = paths.iter().filter_map(|path| by_path.get(path)).flatten();
         let mut others: Vec<&Candidate<'_>> = (others.zip(&mut budget).map(|(other, _)| *other))
             .filter(|other| other.priority <= route.priority && other.overlaps(route))
             .filter(|other| restriction.lets_through(route, other))
             .collect();
+
+        // The routes that take precedence come first.
         others.sort_by_key(|other| {
             Reverse((other.priority, other.matches.path.segments().count(), !other.matches.hosts.is_empty()))
         });
+
         let reached = others.into_iter().take_while(|other| !other.is_alternative_to(route));
         for other in reached.filter(|other| other.forwards()) {
             restriction.warn(route, other, findings);
@@ -135,12 +142,13 @@ fn takes_all_requests(wider: &Match, own: &Match) -> bool {
 }
 
 fn check_https_redirects(routes: &[Candidate<'_>], findings: &mut Findings<'_>) {
-    let is_upgrade = |route: &&Candidate<'_>| {
+    let redirects_to_https = |route: &&Candidate<'_>| {
         route.matches.scheme == Some(Scheme::Http)
             && matches!(route.action, Action::Redirect(redirect) if redirect.scheme == Some(Scheme::Https))
     };
+
     let mut budget = 0..COMPARISONS_MAX;
-    for redirect in routes.iter().filter(is_upgrade) {
+    for redirect in routes.iter().filter(redirects_to_https) {
         let prefix = redirect.matches.path.shape();
         let takes_precedence = |other: &&Candidate<'_>| {
             let is_more_specific = other.matches.path != redirect.matches.path
@@ -153,6 +161,7 @@ fn check_https_redirects(routes: &[Candidate<'_>], findings: &mut Findings<'_>) 
                 && other.shares_a_listener(redirect)
                 && covering_paths(&other.matches.path).contains(&prefix)
         };
+
         for other in routes.iter().zip(&mut budget).map(|(other, _)| other).filter(takes_precedence) {
             let sentence = format!(
                 "Route {} is more specific than this redirect, so it still serves plain HTTP. \
@@ -209,8 +218,8 @@ impl Candidate<'_> {
             && self.matches.scheme.zip(other.matches.scheme).is_none_or(|(a, b)| a == b)
     }
 
-    /// Whether this route takes all other clients of `restricted` on purpose: it is written for the same path and hosts, or it
-    /// reaches no upstream.
+    /// Whether this route takes all other clients of `restricted` on purpose: it is written for the same path
+    /// and hosts, or it reaches no upstream.
     fn is_alternative_to(&self, restricted: &Self) -> bool {
         let own = self.matches;
         let theirs = restricted.matches;

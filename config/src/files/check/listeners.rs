@@ -1,4 +1,5 @@
-//! Validates the `listeners` of the gateway configuration. Only a node can detect a collision with its node file.
+//! Validates the `listeners` of the gateway configuration. Only a node can detect a collision with its node
+//! file.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +13,13 @@ pub(super) fn check(configuration: &PartialConfiguration, findings: &mut Finding
     for listener in &configuration.listeners {
         let Some(name) = &listener.name else { continue };
         let path = section.key(name.as_str());
+
         if ListenerName::BUILT_IN.contains(&name.as_str()) {
             let expected =
                 "a name other than `http`, `https` and `quota-service`, which the node file configures";
             findings.key_error(&path, format!("`{name}`"), expected);
         }
+
         if let Some(other) = listener.port.and_then(|port| ports.insert(port, name)) {
             findings.error(
                 &path.key("port"),
@@ -24,6 +27,7 @@ pub(super) fn check(configuration: &PartialConfiguration, findings: &mut Finding
                 "a port of its own",
             );
         }
+
         let has_certificates = listener.hosts.iter().flatten().any(|(_, host)| !host.certificates.is_empty());
         let is_tls = listener.tls == Some(true);
         if has_certificates && !is_tls {

@@ -31,6 +31,29 @@ struct ModelUse {
     is_anthropic: bool,
 }
 
+impl ModelUse {
+    /// Records that a route serves `model` through `meter`, and charges quotas in `units`.
+    fn record(&mut self, model: &Partial<Model>, meter: &Meter, units: &BTreeSet<Unit>) {
+        let model_apis = model.api.as_deref().unwrap_or_default();
+        let apis = || meter.api.iter().filter(|api| model_apis.is_empty() || model_apis.contains(api));
+        if apis().next().is_none() {
+            return;
+        }
+
+        // On a route with several APIs, an output price shows that the model is not for embeddings.
+        let output_price = model.per_million.iter().flatten().find_map(|prices| prices.output);
+        let generates = apis().count() > 1 && output_price.is_some_and(|price| price.to_billionths() > 0);
+        let embeds = !generates && apis().any(|api| *api == Api::OpenaiEmbeddings);
+
+        // Several currencies on one route are already reported.
+        self.currencies.extend(units.iter().find(|unit| unit.is_money()));
+        self.is_anthropic |= apis().all(|api| *api == Api::Anthropic);
+        self.embeds |= embeds;
+        self.generates |= !embeds;
+        self.is_listed_to_generate |= !embeds && !meter.models.is_empty();
+    }
+}
+
 pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, findings: &mut Findings<'_>) {
     let routes = ValuePath::section("routes");
     let mut uses: BTreeMap<&str, ModelUse> = BTreeMap::new();
@@ -41,31 +64,19 @@ pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, fin
         if meter.estimate == Estimate::Tight && route.on_disconnect == Some(OnDisconnect::Cancel) {
             findings.warning(
                 &path.key("on_disconnect"),
-                "With `estimate: tight`, a client that disconnects before the usage arrives can spend four times its budget.",
+                "With `estimate: tight`, a client that disconnects before the usage arrives can spend four \
+                 times its budget.",
                 "remove `on_disconnect: cancel`, or use `estimate: worst-case`",
             );
         }
+
         let units = check_meter(names, route, meter, &path.key("meter"), findings);
         for model in &configuration.models {
             let Some(name) = model.name.as_ref().filter(|name| meter.serves(name)) else { continue };
-            let own = model.api.as_deref().unwrap_or_default();
-            let apis = || meter.api.iter().filter(|api| own.is_empty() || own.contains(api));
-            if apis().next().is_none() {
-                continue;
-            }
-            // On a route with several APIs, an output price shows that the model is not for embeddings.
-            let output_price = model.per_million.iter().flatten().find_map(|prices| prices.output);
-            let generates = apis().count() > 1 && output_price.is_some_and(|price| price.to_billionths() > 0);
-            let embeds = !generates && apis().any(|api| *api == Api::OpenaiEmbeddings);
-            let model = uses.entry(name.as_str()).or_default();
-            // Several currencies on one route are already reported.
-            model.currencies.extend(units.iter().find(|unit| unit.is_money()));
-            model.is_anthropic |= apis().all(|api| *api == Api::Anthropic);
-            model.embeds |= embeds;
-            model.generates |= !embeds;
-            model.is_listed_to_generate |= !embeds && !meter.models.is_empty();
+            uses.entry(name.as_str()).or_default().record(model, meter, &units);
         }
     }
+
     let models = ValuePath::section("models");
     for model in &configuration.models {
         let Some(name) = &model.name else { continue };
@@ -106,6 +117,7 @@ fn check_meter(
     let quotas: Vec<(QuotaKind, Unit)> =
         quotas.filter_map(|quota| Some((kind_of(quota)?, quota.unit?))).collect();
     let units: BTreeSet<Unit> = quotas.iter().map(|(_, unit)| *unit).collect();
+
     if meter.is_llm() {
         if names.models.is_empty() {
             findings.key_error(path, "a meter, but no `models`", "the models that the route serves").help =
@@ -122,12 +134,12 @@ fn check_meter(
         findings.key_error(path, found, "one unit, because `pointer` yields one number");
     } else if let Some(reserve) = meter.reserve {
         // A rate limit has the stricter bounds.
-        if let Some((kind, unit)) =
-            quotas.iter().find(|(kind, _)| *kind == QuotaKind::Rate).or(quotas.first())
-        {
+        let strictest = quotas.iter().find(|(kind, _)| *kind == QuotaKind::Rate).or(quotas.first());
+        if let Some((kind, unit)) = strictest {
             check_reservation(reserve, *kind, *unit, &path.key("reserve"), findings);
         }
     }
+
     units
 }
 
@@ -147,6 +159,7 @@ pub(super) fn check_model_names(
 fn check_model(model: &Partial<Model>, used: &ModelUse, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
     let (Some(name), Some(_)) = (&model.name, model.max_input_tokens) else { return };
     let name = quote(name.as_str());
+
     let has_output = model.max_output_tokens.is_some_and(|tokens| tokens > 0);
     if !has_output && (used.is_listed_to_generate || (used.generates && !used.embeds)) {
         let found = format!("{name} without `max_output_tokens`");
@@ -156,10 +169,12 @@ fn check_model(model: &Partial<Model>, used: &ModelUse, path: &ValuePath<'_>, fi
         let found = format!("{name}, which routes charge in {}", listed(&used.currencies));
         findings.key_error(path, found, "one currency, because prices are not converted");
     }
+
     check_price_overrides(model, has_output, path, findings);
     if has_output && !used.currencies.is_empty() {
         check_cache_prices(model, used, path, findings);
     }
+
     match (&model.per_million, used.currencies.first()) {
         (Some(Some(prices)), _) => check_prices(prices, has_output, &path.key("per_million"), findings),
         (_, Some(currency)) => {
@@ -178,24 +193,21 @@ fn check_cache_prices(
     findings: &mut Findings<'_>,
 ) {
     let Some(Some(prices)) = &model.per_million else { return };
-    let missing = [
-        (
-            prices.cache_read.is_none(),
-            "Without `cache_read`, cached input is billed at the `input` price, often ten times too high.",
-        ),
-        (
-            prices.cache_write.is_none() && used.is_anthropic,
-            "Without `cache_write`, cache writes are billed at the `input` price, but Anthropic charges more.",
-        ),
-    ];
-    for (_, sentence) in
-        missing.into_iter().filter(|(is_missing, _)| *is_missing && prices.input > Decimal::ZERO)
-    {
-        findings.warning(
-            &path.key("per_million"),
-            sentence,
-            "add the provider's price, or repeat `input` if it has none",
-        );
+    if prices.input == Decimal::ZERO {
+        return;
+    }
+
+    let path = path.key("per_million");
+    let help = "add the provider's price, or repeat `input` if it has none";
+    if prices.cache_read.is_none() {
+        let sentence =
+            "Without `cache_read`, cached input is billed at the `input` price, often ten times too high.";
+        findings.warning(&path, sentence, help);
+    }
+    if prices.cache_write.is_none() && used.is_anthropic {
+        let sentence = "Without `cache_write`, cache writes are billed at the `input` price, \
+            but Anthropic charges more.";
+        findings.warning(&path, sentence, help);
     }
 }
 
@@ -212,7 +224,9 @@ fn check_price_overrides(
     if has_surcharges && !matches!(model.per_million, Some(Some(_))) {
         findings.key_error(path, "special prices without `per_million`", "the standard prices too");
     }
+
     let list = path.key("price_overrides");
+    // The standard prices already apply without a tier, from 0 tokens.
     let mut conditions = BTreeSet::from([(None, 0)]);
     for (index, entry) in overrides.iter().enumerate() {
         let path = list.index(index);

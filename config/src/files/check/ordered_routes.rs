@@ -1,6 +1,8 @@
-//! Validates the keys that differ between ordered routes, which name a listener of the configuration, and all other routes.
+//! Validates the keys that differ between ordered routes, which name a listener of the configuration, and all
+//! other routes.
 //!
-//! Ordered routes come from independent authors, so each is validated alone: one must never make another invalid.
+//! Ordered routes come from independent authors, so each is validated alone: one must never make another
+//! invalid.
 
 use super::names::Names;
 use crate::action::{Action, Redirect};
@@ -39,6 +41,7 @@ fn check_ordered(
         findings.error(&match_path.key("listeners"), quote(other.as_str()), expected).help =
             Some("their precedence rules differ, so write one route for each kind".into());
     }
+
     let mut reject = |path: &ValuePath<'_>, key: &str, help: &str| {
         let found = format!("`{key}` on a listener of the configuration");
         findings.key_error(&path.key(key), found, format!("no `{key}`")).help = Some(help.to_owned());

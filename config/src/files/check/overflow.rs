@@ -34,13 +34,19 @@ pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, fin
             }
             continue;
         };
+
         let path = quota_path.key("overflow");
-        match names.quotas.get(credit).map(|credit| unmet_requirement(quota, credit)) {
-            None => drop(findings.unknown(&path, credit, "a quota", names.quotas.keys().copied())),
-            Some(Some(expected)) => drop(findings.error(&path, quote(credit), expected)),
-            Some(None) => drop(credits.insert(*name, credit)),
+        let Some(credit_quota) = names.quotas.get(credit) else {
+            findings.unknown(&path, credit, "a quota", names.quotas.keys().copied());
+            continue;
+        };
+        if let Some(expected) = unmet_requirement(quota, credit_quota) {
+            findings.error(&path, quote(credit), expected);
+            continue;
         }
+        credits.insert(*name, credit);
     }
+
     for (index, route) in configuration.routes.iter().enumerate() {
         check_route(route, &credits, &ValuePath::section("routes").index(index).key("quotas"), findings);
     }

@@ -26,10 +26,12 @@ pub(super) fn check(configuration: &PartialConfiguration, findings: &mut Finding
         };
         let path = quotas.key(name.as_str());
         let unit = quota.unit.unwrap_or_default();
+
         match kind {
             QuotaKind::Calendar(period) => check_calendar(quota, period, &path, findings),
             QuotaKind::Rate | QuotaKind::Concurrency => check_without_period(quota, kind, &path, findings),
         }
+
         if quota.exclude_cached == Some(true) && (kind, unit) != (QuotaKind::Rate, Unit::Tokens) {
             let expected = "a rate limit of tokens, such as {unit: tokens, limit: 500000/min}";
             findings.key_error(
@@ -38,11 +40,13 @@ pub(super) fn check(configuration: &PartialConfiguration, findings: &mut Finding
                 expected,
             );
         }
+
         if let LimitValue::Amount(amount) = limit {
             let key = if kind == QuotaKind::Concurrency { "concurrent" } else { "limit" };
             check_amount(amount, quota, &path.key(key), findings);
         }
     }
+
     check_renames(configuration, findings);
 }
 
@@ -77,6 +81,7 @@ fn check_calendar(
     if is_fixed_window(quota) {
         check_fixed_window(quota, period, path, findings);
     }
+
     if quota.time_zone.is_some() && !period.uses_time_zone() {
         findings.key_warning(
             &path.key("time_zone"),
@@ -134,7 +139,8 @@ fn check_without_period(
     path: &ValuePath<'_>,
     findings: &mut Findings<'_>,
 ) {
-    let this = if kind == QuotaKind::Rate { "a rate limit" } else { "a concurrency limit" };
+    let kind_name = if kind == QuotaKind::Rate { "a rate limit" } else { "a concurrency limit" };
+
     let calendar_keys = [
         ("period", quota.period.flatten().is_some()),
         ("time_zone", quota.time_zone.is_some()),
@@ -146,23 +152,27 @@ fn check_without_period(
         ("overflow", matches!(quota.overflow, Some(Some(_)))),
     ];
     for (key, _) in calendar_keys.into_iter().filter(|(_, is_set)| *is_set) {
-        findings.key_error(&path.key(key), format!("`{key}` in {this}"), CALENDAR_QUOTA);
+        findings.key_error(&path.key(key), format!("`{key}` in {kind_name}"), CALENDAR_QUOTA);
     }
+
     if quota.wait.flatten() > Some(Quota::SHORT_WAIT_MAX) {
         findings.error(
             &path.key("wait"),
-            format!("a long wait in {this}"),
+            format!("a long wait in {kind_name}"),
             "at most 10s, unless the quota has a `period`",
         );
     }
+
     match quota.unit.unwrap_or_default() {
         Unit::Requests => {}
         Unit::Tokens if kind == QuotaKind::Rate => {}
         unit if kind == QuotaKind::Rate => {
-            findings.error(&path.key("unit"), format!("{unit} in {this}"), "`requests` or `tokens`").help =
+            findings
+                .error(&path.key("unit"), format!("{unit} in {kind_name}"), "`requests` or `tokens`")
+                .help =
                 Some(format!("money needs a period, as in {{unit: {unit}, limit: 500, period: month}}"));
         }
-        unit => drop(findings.error(&path.key("unit"), format!("{unit} in {this}"), "`requests`")),
+        unit => drop(findings.error(&path.key("unit"), format!("{unit} in {kind_name}"), "`requests`")),
     }
 }
 
@@ -200,6 +210,7 @@ pub(super) fn check_override(
         findings.key_error(&path, quote(name.as_str()), "a quota whose key includes `tenant`");
         return;
     }
+
     let expected = match (kind_of(quota), limit) {
         (None, _) | (Some(QuotaKind::Rate), LimitValue::Rate(_) | LimitValue::Amount(Amount::Unlimited)) => {
             return;

@@ -1,7 +1,7 @@
 //! Warns of reservations that exceed a limit, so that their requests are always rejected.
 //!
-//! These are not errors: a tenant record or a grant may raise the limit, and a request may set a lower maximum than its model's.
-//! A fixed reservation that exceeds a burst is an error; see `costs`.
+//! These are not errors: a tenant record or a grant may raise the limit, and a request may set a lower
+//! maximum than its model's. A fixed reservation that exceeds a burst is an error; see `costs`.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,7 @@ use crate::cost::Cost;
 use crate::findings::{Findings, ValuePath};
 use crate::meter::{Api, Meter, Model};
 use crate::quota::{Limit, LimitValue, Overdraft};
+use crate::route::{Charge, Route};
 use crate::section::Partial;
 
 pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, findings: &mut Findings<'_>) {
@@ -21,52 +22,60 @@ pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, fin
     for (index, route) in configuration.routes.iter().enumerate() {
         let route_path = routes.index(index);
         let path = route_path.key("quotas");
-        let meter = route.meter.as_ref().and_then(Option::as_deref);
         for (index, charge) in route.charges.iter().flatten().enumerate() {
             let name = charge.quota.as_str();
-            let Some(quota) = names.quotas.get(name).filter(|quota| credit_of(quota).is_none()) else {
-                continue;
-            };
-            if quota.overdraft == Some(Overdraft::OneRequest) {
+            let Some(quota) = names.quotas.get(name) else { continue };
+            // Credit or an overdraft admits a request beyond the limit.
+            if credit_of(quota).is_some() || quota.overdraft == Some(Overdraft::OneRequest) {
                 continue;
             }
-            let Some(own) = quota.limit else { continue };
+            let Some(own_limit) = quota.limit else { continue };
+            let Some(limit) = highest.get(name).and_then(|amount| amount.finite()) else { continue };
             // A limit of 0 is deliberate.
-            let Some(limit) = highest.get(name).and_then(|it| it.finite()).filter(|it| *it > Decimal::ZERO)
-            else {
+            if limit == Decimal::ZERO {
                 continue;
-            };
+            }
+
             let unit = quota.unit.unwrap_or_default();
-            let (subject, reserved) =
-                match (charge.cost.reservation().or(meter.and_then(|it| it.reserve)), meter) {
-                    (Some(_), _) if own.rate().is_some() => continue,
-                    (Some(reserved), _) if matches!(charge.cost, Cost::Computed(_)) => {
-                        ("A request with the highest cost".to_owned(), reserved)
-                    }
-                    (Some(reserved), _) => ("Each request".to_owned(), reserved),
-                    (None, Some(meter)) => {
-                        let Some((reserved, model)) = largest_output(&configuration.models, meter, unit)
-                        else {
-                            continue;
-                        };
-                        let divisor = if own.rate().is_some() { Limit::ESTIMATE_DIVISOR } else { 1 };
-                        let reserved =
-                            unit.scale(reserved).map_or(reserved, |it| unit.unscale(it.div_ceil(divisor)));
-                        (
-                            format!("For its output alone, a request for {model} that sets no maximum"),
-                            reserved,
-                        )
-                    }
-                    (None, None) => continue,
-                };
+            let is_rate = own_limit.rate().is_some();
+            let largest = largest_reservation(&configuration.models, route, charge, unit, is_rate);
+            let Some((subject, reserved)) = largest else { continue };
             if reserved > limit {
                 let sentence = format!(
-                    "{subject} reserves {reserved} {unit}, but the highest limit of `{name}` is {limit}, so it is rejected."
+                    "{subject} reserves {reserved} {unit}, but the highest limit of `{name}` is {limit}, \
+                     so it is rejected."
                 );
                 findings.key_warning(&path.index(index), sentence);
             }
         }
     }
+}
+
+/// Which request reserves the most for `charge`, as the subject of a sentence, and how much it reserves.
+fn largest_reservation(
+    models: &[Partial<Model>],
+    route: &Partial<Route>,
+    charge: &Charge,
+    unit: Unit,
+    is_rate: bool,
+) -> Option<(String, Decimal)> {
+    let meter = route.meter.as_ref().and_then(Option::as_deref);
+    if let Some(reserved) = charge.cost.reservation().or(meter.and_then(|meter| meter.reserve)) {
+        // `costs` compares a fixed reservation with the burst.
+        if is_rate {
+            return None;
+        }
+        let subject = match charge.cost {
+            Cost::Computed(_) => "A request with the highest cost",
+            _ => "Each request",
+        };
+        return Some((subject.to_owned(), reserved));
+    }
+
+    let (output, model) = largest_output(models, meter?, unit)?;
+    let divisor = if is_rate { Limit::ESTIMATE_DIVISOR } else { 1 };
+    let reserved = unit.scale(output).map_or(output, |scaled| unit.unscale(scaled.div_ceil(divisor)));
+    Some((format!("For its output alone, a request for {model} that sets no maximum"), reserved))
 }
 
 /// The highest amount or burst that the configuration sets for each quota.
@@ -88,6 +97,10 @@ fn highest_limits(configuration: &PartialConfiguration) -> BTreeMap<&str, Amount
 
 /// The highest cost of `max_output_tokens` among the meter's models, and that model's name.
 fn largest_output<'a>(models: &'a [Partial<Model>], meter: &Meter, unit: Unit) -> Option<(Decimal, &'a str)> {
+    if meter.api == [Api::OpenaiEmbeddings] {
+        return None;
+    }
+
     let cost = |model: &'a Partial<Model>| {
         let name = model.name.as_ref().filter(|name| meter.serves(name))?;
         let tokens = u128::from(meter.estimate.output_tokens(model.max_output_tokens?));
@@ -100,5 +113,5 @@ fn largest_output<'a>(models: &'a [Partial<Model>], meter: &Meter, unit: Unit) -
         };
         Some((unit.unscale(u64::try_from(scaled).ok()?), name.as_str()))
     };
-    models.iter().filter(|_| meter.api != [Api::OpenaiEmbeddings]).filter_map(cost).max()
+    models.iter().filter_map(cost).max()
 }

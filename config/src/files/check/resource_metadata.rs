@@ -31,11 +31,12 @@ pub(super) fn check(
     }
 
     let is_accepted =
-        |it: &&Partial<Issuer>| it.name.as_ref().is_some_and(|name| access.issuers.contains(name));
+        |issuer: &&Partial<Issuer>| issuer.name.as_ref().is_some_and(|name| access.issuers.contains(name));
     let has_url =
-        |it: &&Partial<Issuer>| it.issuer.as_deref().and_then(Issuer::authorization_server).is_some();
+        |issuer: &&Partial<Issuer>| issuer.issuer.as_deref().and_then(Issuer::authorization_server).is_some();
     let published: Vec<_> = configuration.issuers.iter().filter(is_accepted).filter(has_url).collect();
-    let mut audiences = published.iter().flat_map(|it| it.audiences.iter().flatten());
+    let mut audiences = published.iter().flat_map(|issuer| issuer.audiences.iter().flatten());
+
     if published.is_empty() {
         findings.key_error(
             &path,
@@ -45,7 +46,8 @@ pub(super) fn check(
     } else if !audiences.any(|audience| audience.contains("://")) {
         findings.warning(
             &path,
-            "Clients request a token for the URL that they call, but none of the `audiences` of this route's issuers is a URL.",
+            "Clients request a token for the URL that they call, \
+             but none of the `audiences` of this route's issuers is a URL.",
             "add the route's URL, such as https://api.example.com/mcp, to the issuer's `audiences`",
         );
     }

@@ -12,6 +12,7 @@ use crate::configuration::PartialConfiguration;
 use crate::diagnostic::Severity;
 use crate::findings::{Findings, ValuePath};
 use crate::http::parse_protocol;
+use crate::ids::UpstreamName;
 use crate::path::Path;
 use crate::path_normalization::decoded;
 use crate::pattern::Pattern;
@@ -24,16 +25,17 @@ const CLAIMS_MAX: usize = 32;
 
 pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, findings: &mut Findings<'_>) {
     let routes = ValuePath::section("routes");
-    let mut known = BTreeMap::new();
+    let mut indexes_by_name = BTreeMap::new();
     let mut taken = BTreeMap::new();
     for (index, route) in configuration.routes.iter().enumerate() {
         let path = routes.index(index);
         if let Some(name) = &route.name
-            && let Some(first) = known.insert(name, index)
+            && let Some(first) = indexes_by_name.insert(name, index)
         {
             let wanted = format!("a unique name; routes[{first}] has this one");
             findings.error(&path.key("name"), format!("a duplicate {}", quote(name.as_str())), wanted);
         }
+
         actions::check(names, route, &path, findings);
         actions::check_grpc_web(configuration, route, &path, findings);
         check_access(names, route, &path, findings);
@@ -43,48 +45,51 @@ pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, fin
         check_protocols(route, &path, findings);
         check_cors(route, &path, findings);
         check_matched_identity_headers(route, &path, findings);
-        if let Some(matches) = &route.matches {
-            check_parameters(matches, &path, findings);
-            if !names.is_ordered(route) {
-                check_overlap(
-                    &mut taken,
-                    index,
-                    route.priority.unwrap_or_default(),
-                    matches,
-                    &path,
-                    findings,
-                );
-            }
-            if route.strip_prefix == Some(true) && !matches!(matches.path, Path::Prefix(_)) {
-                let found = format!("true for the path {}", matches.path);
-                let wanted = "false, or a path that is a prefix";
-                findings.error(&path.key("strip_prefix"), found, wanted).help =
-                    Some("there is no prefix to strip".into());
-            }
+
+        let Some(matches) = &route.matches else { continue };
+        check_parameters(matches, &path, findings);
+        if !names.is_ordered(route) {
+            let priority = route.priority.unwrap_or_default();
+            check_overlap(&mut taken, index, priority, matches, &path, findings);
+        }
+        if route.strip_prefix == Some(true) && !matches!(matches.path, Path::Prefix(_)) {
+            let found = format!("true for the path {}", matches.path);
+            let wanted = "false, or a path that is a prefix";
+            findings.error(&path.key("strip_prefix"), found, wanted).help =
+                Some("there is no prefix to strip".into());
         }
     }
-    let matches = || configuration.routes.iter().filter_map(|route| route.matches.as_ref());
-    let patterns = matches().flat_map(Match::patterns).count();
-    if patterns > Pattern::ALL_MAX {
-        let wanted = format!("at most {} in one configuration", Pattern::ALL_MAX);
-        findings.error(&routes, format!("{patterns} regular expressions"), wanted);
-    }
-    let needed = configuration.routes.iter();
-    let needed: BTreeSet<&str> =
-        needed.flat_map(|route| claims(route.matches.as_ref(), route.action.as_ref())).collect();
-    if needed.len() > CLAIMS_MAX {
-        let found = format!("{} distinct claims used for routing", needed.len());
-        findings.error(&routes, found, format!("at most {CLAIMS_MAX} in one configuration"));
-    }
+
+    check_totals(configuration, findings);
     check_credential_locations(configuration, findings);
     check_unused(configuration, names, findings);
 }
 
+/// Bounds the regular expressions and the claims that all routes use together.
+fn check_totals(configuration: &PartialConfiguration, findings: &mut Findings<'_>) {
+    let routes = ValuePath::section("routes");
+    let matches = configuration.routes.iter().filter_map(|route| route.matches.as_ref());
+    let patterns = matches.flat_map(Match::patterns).count();
+    if patterns > Pattern::ALL_MAX {
+        let wanted = format!("at most {} in one configuration", Pattern::ALL_MAX);
+        findings.error(&routes, format!("{patterns} regular expressions"), wanted);
+    }
+
+    let routing_claims: BTreeSet<&str> = configuration
+        .routes
+        .iter()
+        .flat_map(|route| claims(route.matches.as_ref(), route.action.as_ref()))
+        .collect();
+    if routing_claims.len() > CLAIMS_MAX {
+        let found = format!("{} distinct claims used for routing", routing_claims.len());
+        findings.error(&routes, found, format!("at most {CLAIMS_MAX} in one configuration"));
+    }
+}
+
 /// Warns if a CORS preflight request cannot match the route.
 fn check_cors(route: &Partial<Route>, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
-    let Some(matches) = route.matches.as_ref().filter(|_| matches!(route.cors, Some(Some(_)))) else {
-        return;
-    };
+    let (Some(matches), Some(Some(_))) = (&route.matches, &route.cors) else { return };
+
     if !matches.headers.is_empty() || !matches.cookies.is_empty() {
         let wanted = "a `match` without `headers` and `cookies`";
         let diagnostic =
@@ -95,7 +100,8 @@ fn check_cors(route: &Partial<Route>, path: &ValuePath<'_>, findings: &mut Findi
     }
 }
 
-/// Warns of a route that matches on one of its own identity headers, which have no trusted value until it has matched.
+/// Warns of a route that matches on one of its own identity headers, which have no trusted value until it has
+/// matched.
 fn check_matched_identity_headers(route: &Partial<Route>, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
     let Some(matches) = &route.matches else { return };
     let access = route.access.as_ref().and_then(Access::credentials);
@@ -108,7 +114,8 @@ fn check_matched_identity_headers(route: &Partial<Route>, path: &ValuePath<'_>, 
         let diagnostic = findings.key_error(&headers_path.key(name), quote(name), wanted);
         diagnostic.severity = Severity::Warning;
         diagnostic.help = Some(
-            "routes match before authentication, on the value that the client sent; use `match.claims` or `partition`"
+            "routes match before authentication, on the value that the client sent; \
+             use `match.claims` or `partition`"
                 .into(),
         );
     }
@@ -121,16 +128,16 @@ fn check_credential_locations(configuration: &PartialConfiguration, findings: &m
     let by_claims = configuration.routes.iter().enumerate().filter_map(|(index, route)| {
         let has_claims = route.matches.as_ref().is_some_and(|matches| !matches.claims.is_empty());
         let access = route.access.as_ref().and_then(Access::credentials)?;
-        let mut places = access.credential_locations();
+        let mut locations = access.credential_locations();
         // The order of the default locations depends on `issuers`, which may differ.
         if access.credential_from.is_empty() {
-            places.sort();
+            locations.sort();
         }
-        has_claims.then_some((index, places))
+        has_claims.then_some((index, locations))
     });
     let by_claims: Vec<_> = by_claims.collect();
-    let Some((first, places)) = by_claims.first() else { return };
-    for (index, _) in by_claims.iter().filter(|(_, other)| other != places) {
+    let Some((first, locations)) = by_claims.first() else { return };
+    for (index, _) in by_claims.iter().filter(|(_, other)| other != locations) {
         let path = routes.index(*index);
         let wanted = format!("the same locations as routes[{first}]");
         findings.key_error(&path.key("access"), "different credential locations", wanted).help =
@@ -153,31 +160,42 @@ fn check_access(
             }
         }
     }
-    let has_claims = route.matches.as_ref().is_some_and(|it| !it.claims.is_empty());
-    if let Some(Access::Credential(access)) =
-        route.access.as_ref().filter(|it| it.credentials().is_some_and(|it| it.login))
+
+    let has_claims = route.matches.as_ref().is_some_and(|matches| !matches.claims.is_empty());
+    if let Some(Access::Credential(access)) = &route.access
+        && access.login
     {
-        let path = path.key("access");
-        let login = access.issuers.iter().find_map(|issuer| names.logins.get(issuer.as_str()));
-        if let Some((login, client)) = login.zip(access.login_client.as_ref())
-            && !login.clients.contains_key(client)
-        {
-            let known = login.clients.keys().map(String::as_str);
-            findings.unknown(&path.key("login_client"), client, "a login client", known);
-        }
-        let path = path.key("login");
-        if login.is_none() {
-            findings.error(&path, "true", "an issuer of the route that has `login`");
-        } else if has_claims {
-            let wanted = "a route that does not match by claims";
-            findings.error(&path, "true together with `match.claims`", wanted).help =
-                Some("a client that is not logged in has no claims, so it never matches this route".into());
-        }
+        check_login(names, access, has_claims, &path.key("access"), findings);
     }
     if has_claims && route.access == Some(Access::Public) {
         let path = path.key("match");
         findings.key_error(&path.key("claims"), "claims on a public route", "an authenticated route").help =
             Some("a public route has no claims".into());
+    }
+}
+
+fn check_login(
+    names: &Names<'_>,
+    access: &CredentialAccess,
+    matches_by_claims: bool,
+    path: &ValuePath<'_>,
+    findings: &mut Findings<'_>,
+) {
+    let login = access.issuers.iter().find_map(|issuer| names.logins.get(issuer.as_str()));
+    if let Some((login, client)) = login.zip(access.login_client.as_ref())
+        && !login.clients.contains_key(client)
+    {
+        let known = login.clients.keys().map(String::as_str);
+        findings.unknown(&path.key("login_client"), client, "a login client", known);
+    }
+
+    let path = path.key("login");
+    if login.is_none() {
+        findings.error(&path, "true", "an issuer of the route that has `login`");
+    } else if matches_by_claims {
+        let wanted = "a route that does not match by claims";
+        findings.error(&path, "true together with `match.claims`", wanted).help =
+            Some("a client that is not logged in has no claims, so it never matches this route".into());
     }
 }
 
@@ -196,6 +214,7 @@ fn check_charges(
             let wanted = "each quota once; `{quota: …, cost: 2}` charges it twice";
             findings.error(&path, format!("a duplicate {}", quote(name)), wanted);
         }
+
         let Some(quota) = names.quotas.get(name) else {
             findings.unknown(&path, name, "a quota", names.quotas.keys().copied());
             continue;
@@ -273,6 +292,7 @@ fn check_overlap<'a>(
     };
     let hosts = any_or(&matches.hosts);
     let methods = any_or(&matches.methods);
+
     let taken = taken.entry(conditions(priority, matches)).or_default();
     for host in &hosts {
         for method in &methods {
@@ -289,33 +309,50 @@ fn check_overlap<'a>(
     }
 }
 
-fn check_unused(configuration: &PartialConfiguration, names: &Names<'_>, findings: &mut Findings<'_>) {
-    let routes = || configuration.routes.iter();
-    let mirrors = routes().filter_map(|route| Some(&route.mirror.as_ref()?.as_ref()?.upstream));
-    let upstreams = routes().filter_map(|route| route.action.as_ref()).flat_map(Action::upstreams);
-    let forward_auth = routes().filter_map(|route| Some(&route.forward_auth.as_ref()?.as_ref()?.upstream));
-    let meters = || routes().filter_map(|route| route.meter.as_ref()?.as_ref());
-    let of_models = configuration.models.iter().filter_map(|model| {
-        let name = model.name.as_ref()?;
-        model.upstream.as_ref()?.as_ref().filter(|_| meters().any(|meter| meter.serves(name)))
-    });
-    let mut upstreams: BTreeSet<&str> =
-        upstreams.chain(of_models).chain(mirrors).chain(forward_auth).map(|name| name.as_str()).collect();
+/// The upstreams to which routes, served models and auth services send requests.
+fn used_upstreams(configuration: &PartialConfiguration) -> BTreeSet<&str> {
+    let mut used: Vec<&UpstreamName> = Vec::new();
+    for route in &configuration.routes {
+        used.extend(route.action.iter().flat_map(Action::upstreams));
+        used.extend(route.mirror.iter().flatten().map(|mirror| &mirror.upstream));
+        used.extend(route.forward_auth.iter().flatten().map(|service| &service.upstream));
+    }
+
+    let meters = || configuration.routes.iter().filter_map(|route| route.meter.as_ref()?.as_ref());
+    for model in &configuration.models {
+        if let (Some(name), Some(Some(upstream))) = (&model.name, &model.upstream)
+            && meters().any(|meter| meter.serves(name))
+        {
+            used.push(upstream);
+        }
+    }
+
     let services = configuration.issuers.iter().flat_map(|issuer| issuer.service.iter().flatten());
-    upstreams.extend(services.map(|service| service.upstream.as_str()));
-    let quotas = routes().flat_map(|route| route.charges.iter().flatten());
+    used.extend(services.map(|service| &service.upstream));
+    used.into_iter().map(UpstreamName::as_str).collect()
+}
+
+/// The quotas that routes, overflows and descriptor rules charge.
+fn used_quotas(configuration: &PartialConfiguration) -> BTreeSet<&str> {
+    let charges = configuration.routes.iter().flat_map(|route| route.charges.iter().flatten());
     let credits = configuration.quotas.iter().filter_map(overflow::credit_of);
     let matched =
         configuration.descriptors.iter().filter_map(|rule| Some(rule.quota.as_ref()?.as_ref()?.as_str()));
-    let mut quotas: BTreeSet<&str> =
-        quotas.map(|charge| charge.quota.as_str()).chain(credits).chain(matched).collect();
-    let issuers = routes().filter_map(|route| match &route.access {
-        Some(Access::Credential(CredentialAccess { issuers, .. })) => Some(issuers),
-        _ => None,
-    });
-    let mut issuers: BTreeSet<&str> = issuers.flatten().map(|name| name.as_str()).collect();
-    let flags = routes().flat_map(|route| route.flags.iter().flatten());
-    let mut flags: BTreeSet<&str> = flags.map(|name| name.as_str()).collect();
+    charges.map(|charge| charge.quota.as_str()).chain(credits).chain(matched).collect()
+}
+
+fn check_unused(configuration: &PartialConfiguration, names: &Names<'_>, findings: &mut Findings<'_>) {
+    let mut upstreams = used_upstreams(configuration);
+    let mut quotas = used_quotas(configuration);
+    let mut issuers: BTreeSet<&str> = BTreeSet::new();
+    let mut flags: BTreeSet<&str> = BTreeSet::new();
+    for route in &configuration.routes {
+        if let Some(Access::Credential(access)) = &route.access {
+            issuers.extend(access.issuers.iter().map(|name| name.as_str()));
+        }
+        flags.extend(route.flags.iter().flatten().map(|name| name.as_str()));
+    }
+
     // A team's routes may be elsewhere, such as in its Kubernetes namespace.
     for team in &configuration.teams {
         upstreams.extend(team.upstreams.iter().flatten().map(|name| name.as_str()));
@@ -323,7 +360,8 @@ fn check_unused(configuration: &PartialConfiguration, names: &Names<'_>, finding
         issuers.extend(team.issuers.iter().flatten().map(|name| name.as_str()));
         flags.extend(team.flags.iter().flatten().map(|name| name.as_str()));
     }
-    let mut check = |section: &'static str, kind: &str, name: &str, used: &BTreeSet<&str>| {
+
+    let mut warn_if_unused = |section: &'static str, kind: &str, name: &str, used: &BTreeSet<&str>| {
         if !used.contains(name) {
             let mut sentence = format!("{kind} {} is not used by any route.", quote(name));
             match section {
@@ -334,11 +372,11 @@ fn check_unused(configuration: &PartialConfiguration, names: &Names<'_>, finding
             findings.key_warning(&ValuePath::section(section).key(name), sentence);
         }
     };
-    names.upstreams.iter().for_each(|name| check("upstreams", "Upstream", name, &upstreams));
+    names.upstreams.iter().for_each(|name| warn_if_unused("upstreams", "Upstream", name, &upstreams));
     // Without routes, the configuration is for the quota service.
     if !configuration.routes.is_empty() {
-        names.quotas.keys().for_each(|name| check("quotas", "Quota", name, &quotas));
+        names.quotas.keys().for_each(|name| warn_if_unused("quotas", "Quota", name, &quotas));
     }
-    names.issuers.iter().for_each(|name| check("issuers", "Issuer", name, &issuers));
-    names.flags.iter().for_each(|name| check("flags", "Flag", name, &flags));
+    names.issuers.iter().for_each(|name| warn_if_unused("issuers", "Issuer", name, &issuers));
+    names.flags.iter().for_each(|name| warn_if_unused("flags", "Flag", name, &flags));
 }
