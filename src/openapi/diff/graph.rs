@@ -1,5 +1,5 @@
-//! The graph of compared schema pairs. Changes travel from a pair to the pairs that use it, so the work is linear in the size of the
-//! graph, however many operations reach the same schemas.
+//! The graph of compared schema pairs. Changes travel from a pair to the pairs that use it, so the work is
+//! linear in the size of the graph, however many operations reach the same schemas.
 
 use std::collections::VecDeque;
 
@@ -78,34 +78,8 @@ pub(super) struct Graph {
 
 impl Graph {
     pub fn solve(mut nodes: Vec<Node>) -> Self {
-        let severities = severities(&nodes);
-        for Node { changes, edges } in &mut nodes {
-            edges.retain(|edge| edge.severity(&severities) > 0);
-            let summaries =
-                edges.extract_if(.., |edge| edge.summary.is_some()).filter_map(|edge| edge.summary);
-            changes.extend(summaries.map(|(impact, text)| (impact, String::new(), text)));
-            for edge in edges {
-                edge.options.sort_by_key(|option| severities[*option]);
-                edge.options.truncate(1);
-            }
-        }
-        let users = users(&nodes);
-        let mut reached: Vec<Vec<Reached>> = vec![Vec::new(); nodes.len()];
-        for impact in [Impact::Breaking, Impact::Unclassified] {
-            let mut queue = VecDeque::new();
-            for (number, node) in nodes.iter().enumerate() {
-                let own = (0..node.changes.len()).filter(|index| node.changes[*index].0 == impact);
-                queue.extend(own.map(|index| (number, Reached { change: (number, index), via: None })));
-            }
-            while let Some((number, next)) = queue.pop_front() {
-                let known = &mut reached[number];
-                if known.len() <= CHANGES_MAX && known.iter().all(|it| it.change != next.change) {
-                    let further = |&(user, edge)| (user, Reached { via: Some((edge, known.len())), ..next });
-                    queue.extend(users[number].iter().map(further));
-                    known.push(next);
-                }
-            }
-        }
+        keep_deciding_edges(&mut nodes);
+        let reached = propagate_changes(&nodes);
         Self { nodes, reached }
     }
 
@@ -122,12 +96,51 @@ impl Graph {
                 number = edge.options[0];
                 via = self.reached[number][position].via;
             }
+
             let (impact, below, text) = &self.nodes[start.change.0].changes[start.change.1];
             path.extend(via.map(|_| "/…").into_iter().chain([below.as_str()]));
             (*impact, format!("{}: {text}", path.trim_end()))
         };
         self.reached[root].iter().map(describe).collect()
     }
+}
+
+/// Drops the compatible edges, and turns summaries into changes. Each other edge keeps its best option.
+fn keep_deciding_edges(nodes: &mut [Node]) {
+    let severities = severities(nodes);
+    for Node { changes, edges } in nodes {
+        edges.retain(|edge| edge.severity(&severities) > 0);
+        let summaries = edges.extract_if(.., |edge| edge.summary.is_some()).filter_map(|edge| edge.summary);
+        changes.extend(summaries.map(|(impact, text)| (impact, String::new(), text)));
+
+        for edge in edges {
+            edge.options.sort_by_key(|option| severities[*option]);
+            edge.options.truncate(1);
+        }
+    }
+}
+
+/// By node: the changes that it reaches. The search is breadth-first, from each change to its users.
+fn propagate_changes(nodes: &[Node]) -> Vec<Vec<Reached>> {
+    let users = users(nodes);
+    let mut reached: Vec<Vec<Reached>> = vec![Vec::new(); nodes.len()];
+    for impact in [Impact::Breaking, Impact::Unclassified] {
+        let mut queue = VecDeque::new();
+        for (number, node) in nodes.iter().enumerate() {
+            let own = (0..node.changes.len()).filter(|index| node.changes[*index].0 == impact);
+            queue.extend(own.map(|index| (number, Reached { change: (number, index), via: None })));
+        }
+
+        while let Some((number, next)) = queue.pop_front() {
+            let known = &mut reached[number];
+            if known.len() <= CHANGES_MAX && known.iter().all(|other| other.change != next.change) {
+                let further = |&(user, edge)| (user, Reached { via: Some((edge, known.len())), ..next });
+                queue.extend(users[number].iter().map(further));
+                known.push(next);
+            }
+        }
+    }
+    reached
 }
 
 /// By node: each node with an edge to it, and the position of that edge.
@@ -149,9 +162,12 @@ fn severities(nodes: &[Node]) -> Vec<u8> {
     for (number, node) in nodes.iter().enumerate() {
         let own = node.changes.iter().map(|change| severity(change.0));
         pending.extend(
-            own.chain(node.edges.iter().map(|edge| edge.severity(&severities))).max().map(|it| (number, it)),
+            own.chain(node.edges.iter().map(|edge| edge.severity(&severities)))
+                .max()
+                .map(|highest| (number, highest)),
         );
     }
+
     while let Some((number, raised)) = pending.pop() {
         if raised > severities[number] {
             severities[number] = raised;

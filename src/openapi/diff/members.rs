@@ -49,11 +49,12 @@ impl<'d> Shape<'d> {
     /// `applies` decides for a part whose `unevaluated*` keyword applies to the slot only in some values.
     fn member_with(&self, slot: &Slot<'d>, applies: impl Fn(&'d Value) -> bool) -> Self {
         let unevaluated = self.parts.iter().filter_map(|part| {
-            part.get(slot.unevaluated()).filter(|_| match self.evaluated(part, slot) {
-                Evaluated::Always => false,
-                Evaluated::Sometimes => applies(part),
-                Evaluated::Never => true,
-            })
+            let schema = part.get(slot.unevaluated())?;
+            match self.evaluated(part, slot) {
+                Evaluated::Never => Some(schema),
+                Evaluated::Sometimes if applies(part) => Some(schema),
+                Evaluated::Sometimes | Evaluated::Always => None,
+            }
         });
         Self::new(
             self.definitions,
@@ -68,12 +69,12 @@ impl<'d> Shape<'d> {
             Slot::Named(name) => {
                 let matching = patterns.filter(|(pattern, _)| self.definitions.is_match(pattern, name));
                 (
-                    matching.map(|it| it.1).chain(part["properties"].get(name)).collect(),
+                    matching.map(|entry| entry.1).chain(part["properties"].get(name)).collect(),
                     "additionalProperties",
                 )
             }
             Slot::Unnamed(matching) => (
-                patterns.filter(|it| matching.contains(&it.0)).map(|it| it.1).collect(),
+                patterns.filter(|entry| matching.contains(&entry.0)).map(|entry| entry.1).collect(),
                 "additionalProperties",
             ),
             Slot::Item(index) => (part["prefixItems"].get(index).into_iter().collect(), "items"),
@@ -81,7 +82,8 @@ impl<'d> Shape<'d> {
         if declared.is_empty() { part.get(rest).into_iter().collect() } else { declared }
     }
 
-    /// `part` and the schemas that it applies to the same value: those that are certain to match, or all that may.
+    /// `part` and the schemas that it applies to the same value: those that are certain to match, or all that
+    /// may.
     fn scope(&self, part: &'d Value, is_certain: bool) -> Vec<&'d Value> {
         let mut scope = Vec::new();
         let mut seen = BTreeSet::new();
@@ -92,9 +94,11 @@ impl<'d> Shape<'d> {
             }
             scope.push(next);
             pending.extend(self.definitions.target(next));
-            for (keyword, value) in
-                members(next).filter(|(keyword, _)| IN_PLACE.contains(keyword) && *keyword != "not")
-            {
+
+            for (keyword, value) in members(next) {
+                if !IN_PLACE.contains(&keyword) || keyword == "not" {
+                    continue;
+                }
                 match self.taken.iter().find(|(union, _)| std::ptr::eq(union.branches, elements(value))) {
                     Some((union, position)) if is_certain || union.is_exclusive => {
                         pending.push(&union.branches[*position])
@@ -104,17 +108,19 @@ impl<'d> Shape<'d> {
                 }
             }
         }
+
         self.definitions.spend(scope.len());
         scope
     }
 
     fn evaluated(&self, part: &'d Value, slot: &Slot<'d>) -> Evaluated {
-        let evaluates = |it: &'d Value| {
-            !self.applied(it, slot).is_empty()
-                || (!std::ptr::eq(it, part) && it.get(slot.unevaluated()).is_some())
+        let evaluates = |schema: &'d Value| {
+            !self.applied(schema, slot).is_empty()
+                || (!std::ptr::eq(schema, part) && schema.get(slot.unevaluated()).is_some())
         };
-        let may_evaluate =
-            |it: &'d Value| evaluates(it) || (matches!(slot, Slot::Item(_)) && it.get("contains").is_some());
+        let may_evaluate = |schema: &'d Value| {
+            evaluates(schema) || (matches!(slot, Slot::Item(_)) && schema.get("contains").is_some())
+        };
         if self.scope(part, true).into_iter().any(evaluates) {
             Evaluated::Always
         } else if self.scope(part, false).into_iter().any(may_evaluate) {
@@ -145,6 +151,12 @@ impl<'d> Pair<'d> {
         schemas.filter_map(|schema| schema.get(keyword)).collect()
     }
 
+    /// The names under `properties`, or the patterns under `patternProperties`, of both sides.
+    fn declared_keys(&self, keyword: &str) -> BTreeSet<&'d str> {
+        let declarations = self.declarations(keyword, "unevaluatedProperties");
+        declarations.into_iter().flat_map(members).map(|(key, _)| key).collect()
+    }
+
     /// The narrow side may have too many values, and the wide side too few.
     fn member(&self, slot: &Slot<'d>) -> Self {
         let Self { mode, narrow, wide } = self;
@@ -164,34 +176,32 @@ impl<'d> Pair<'d> {
 
 impl<'d> Comparisons<'d> {
     pub(super) fn properties(&mut self, pair: &Pair<'d>, node: &mut Node) {
+        self.named_properties(pair, node);
+        self.unnamed_properties(pair, node);
+    }
+
+    fn named_properties(&mut self, pair: &Pair<'d>, node: &mut Node) {
         let Pair { mode, narrow, wide } = pair;
-        let keys = |keyword| -> BTreeSet<&'d str> {
-            pair.declarations(keyword, "unevaluatedProperties")
-                .into_iter()
-                .flat_map(members)
-                .map(|it| it.0)
-                .collect()
-        };
-        let [before, after] = pair.versions().map(|it| it.keys("properties"));
+        let [before, after] = pair.versions().map(|shape| shape.keys("properties"));
         let is_removed = |name: &str| before.contains(name) && !after.contains(name);
+
         let required = narrow.strings("required");
-        for name in wide
-            .strings("required")
-            .difference(&required)
-            .filter(|name| *mode != Mode::Response || !is_removed(name))
-        {
-            node.add_at(
-                Breaking,
-                &format!("/{name}"),
-                format!("the property is now {}", mode.word("required", "optional")),
-            );
+        for name in wide.strings("required").difference(&required) {
+            // A removal is reported below.
+            if *mode == Mode::Response && is_removed(name) {
+                continue;
+            }
+            let text = format!("the property is now {}", mode.word("required", "optional"));
+            node.add_at(Breaking, &format!("/{name}"), text);
         }
-        for name in keys("properties") {
+
+        for name in pair.declared_keys("properties") {
             let path = format!("/{name}");
             let member = pair.member(&Slot::Named(name));
             let [old, new] = member.versions();
             let is_undeclared =
                 !before.contains(name) && !required.contains(name) && old.unconstrained_types() == ANY;
+
             let (impact, text) = match mode {
                 _ if old.types == 0 => continue,
                 Mode::Response if !before.contains(name) => continue,
@@ -216,10 +226,16 @@ impl<'d> Comparisons<'d> {
             };
             node.add_at(impact, &path, text);
         }
+    }
+
+    /// Compares the undeclared properties, once for each set of patterns that one name can match.
+    fn unnamed_properties(&mut self, pair: &Pair<'d>, node: &mut Node) {
+        let Pair { mode, narrow, .. } = pair;
+
         let mut combinations: Vec<Vec<&str>> = vec![Vec::new()];
-        for pattern in keys("patternProperties") {
+        for pattern in pair.declared_keys("patternProperties") {
             let overlaps = |others: &&Vec<&str>| {
-                others.iter().all(|it| narrow.definitions.may_have_witness(it, pattern, true))
+                others.iter().all(|matched| narrow.definitions.may_have_witness(matched, pattern, true))
             };
             let extended = Vec::from_iter(
                 combinations.iter().filter(overlaps).map(|others| [others, &[pattern][..]].concat()),
@@ -229,10 +245,12 @@ impl<'d> Comparisons<'d> {
                 return node.add(mode.impact(), TOO_COMPLEX);
             }
         }
-        let patterns = keys("patternProperties");
+
+        // No name matches exactly these patterns if one of them implies a further one.
+        let patterns = pair.declared_keys("patternProperties");
         for matching in combinations {
             let is_implied = |other: &&str| {
-                matching.iter().any(|it| !narrow.definitions.may_have_witness(it, other, false))
+                matching.iter().any(|matched| !narrow.definitions.may_have_witness(matched, other, false))
             };
             if !patterns.iter().filter(|other| !matching.contains(other)).any(is_implied) {
                 self.rest(pair.member(&Slot::Unnamed(matching)), "properties", node);
@@ -242,9 +260,10 @@ impl<'d> Comparisons<'d> {
 
     pub(super) fn items(&mut self, pair: &Pair<'d>, node: &mut Node) {
         let prefixes = pair.declarations("prefixItems", "unevaluatedItems");
-        let prefix = prefixes.into_iter().map(|it| elements(it).len()).max().unwrap_or(0);
-        let can_exist =
-            |index: &usize| pair.narrow.all("maxItems").iter().all(|it| it.as_f64() > Some(*index as f64));
+        let prefix = prefixes.into_iter().map(|schemas| elements(schemas).len()).max().unwrap_or(0);
+        let can_exist = |index: &usize| {
+            pair.narrow.all("maxItems").iter().all(|limit| limit.as_f64() > Some(*index as f64))
+        };
         for index in (0..=prefix).take_while(can_exist) {
             let member = pair.member(&Slot::Item(index));
             match index < prefix {

@@ -40,13 +40,16 @@ impl<'a, 'd> OperationDiff<'a, 'd> {
         if before.multi_segment.is_some() && before.multi_segment != after.multi_segment {
             self.add(Breaking, "a path parameter no longer spans segments");
         }
+
         self.parameters(before, after);
         before.security.iter().for_each(|old| self.security(old, &after.security));
-        let is_public =
-            |it: &Operation<'_>| it.security.iter().any(|requirement| requirement.schemes.is_empty());
+        let is_public = |operation: &Operation<'_>| {
+            operation.security.iter().any(|requirement| requirement.schemes.is_empty())
+        };
         if is_public(after) && !is_public(before) {
             self.add(Unclassified, "authentication is no longer required");
         }
+
         self.body(&before.body, &after.body);
         self.responses(&before.at, &after.at);
         let successors = callbacks(self.new, &after.at);
@@ -70,7 +73,10 @@ impl<'a, 'd> OperationDiff<'a, 'd> {
             (Location::Path, Location::Path) => before.position(&old.name) == after.position(&new.name),
             (was, is) => was == is && old.name == new.name,
         };
-        let name = |it: &Parameter<'_>| format!("{} parameter {}", it.location.as_str(), it.name);
+        let name = |parameter: &Parameter<'_>| {
+            format!("{} parameter {}", parameter.location.as_str(), parameter.name)
+        };
+
         for new in &after.parameters {
             let old = before.parameters.iter().find(|old| is_same(old, new));
             if new.is_required && new.location != Location::Path && !old.is_some_and(|old| old.is_required) {
@@ -79,11 +85,8 @@ impl<'a, 'd> OperationDiff<'a, 'd> {
             match old {
                 Some(old) => self.parameter(name(new), old, new),
                 None if new.location == Location::Path => {
-                    self.schemas.push((
-                        name(new),
-                        Mode::Parameter { is_delimited: true },
-                        [None, new.schema.clone()],
-                    ));
+                    let mode = Mode::Parameter { is_delimited: true };
+                    self.schemas.push((name(new), mode, [None, new.schema.clone()]));
                 }
                 None if new.is_required => {}
                 None => {
@@ -91,27 +94,31 @@ impl<'a, 'd> OperationDiff<'a, 'd> {
                 }
             }
         }
-        for old in
-            before.parameters.iter().filter(|old| !after.parameters.iter().any(|new| is_same(old, new)))
-        {
-            self.add(Unclassified, format!("{} was removed", name(old)));
+
+        for old in &before.parameters {
+            if !after.parameters.iter().any(|new| is_same(old, new)) {
+                self.add(Unclassified, format!("{} was removed", name(old)));
+            }
         }
     }
 
     fn parameter(&mut self, name: String, old: &Parameter<'d>, new: &Parameter<'d>) {
-        let was = composite_types(self.old, old.schema.as_ref());
-        let is_composite = was.contains(&true);
+        let [was_array, was_object] = composite_types(self.old, old.schema.as_ref());
+        let [is_array, is_object] = composite_types(self.new, new.schema.as_ref());
+        let was_composite = was_array || was_object;
+
         let keeps_style = match (old.style, new.style) {
-            (Style::Form(_), Style::Form(_)) if !is_composite => true,
-            (Style::Simple, Style::Simple) if !was[1] => true,
+            (Style::Form(_), Style::Form(_)) if !was_composite => true,
+            (Style::Simple, Style::Simple) if !was_object => true,
             (Style::DeepObject, Style::DeepObject) | (Style::Json, Style::Json) => true,
-            (before, after) => before == after && (!is_composite || old.explode == new.explode),
+            (before, after) => before == after && (!was_composite || old.explode == new.explode),
         };
-        let is = composite_types(self.new, new.schema.as_ref());
-        if !keeps_style || (new.style != Style::Json && was.iter().zip(is).any(|(was, is)| *was && !is)) {
+        let loses_type = (was_array && !is_array) || (was_object && !is_object);
+        if !keeps_style || (new.style != Style::Json && loses_type) {
             self.add(Breaking, format!("{name} is serialized differently"));
         }
-        if is[1] && !was[1] && new.explode && matches!(new.style, Style::Form(_)) {
+
+        if is_object && !was_object && new.explode && matches!(new.style, Style::Form(_)) {
             self.add(
                 Unclassified,
                 format!("{name} can be an object, so each of its properties is now validated as a parameter"),
@@ -120,10 +127,11 @@ impl<'a, 'd> OperationDiff<'a, 'd> {
         if old.allows_empty && !new.allows_empty {
             self.add(Breaking, format!("{name} may no longer be empty"));
         }
+
         let mode = match new.style {
             Style::Json => Mode::Request,
-            Style::Form(_) if !is_composite => Mode::Parameter { is_delimited: !new.explode },
-            Style::Simple if !is_composite => Mode::Parameter { is_delimited: true },
+            Style::Form(_) if !was_composite => Mode::Parameter { is_delimited: !new.explode },
+            Style::Simple if !was_composite => Mode::Parameter { is_delimited: true },
             _ => Mode::Text,
         };
         self.schemas.push((name, mode, [old.schema.clone(), new.schema.clone()]));
@@ -131,23 +139,25 @@ impl<'a, 'd> OperationDiff<'a, 'd> {
 
     /// A caller that met the requirement `old` must meet one of `after`.
     fn security(&mut self, old: &Requirement, after: &[Requirement]) {
-        let changes =
-            after.iter().map(|new| Vec::from_iter(new.schemes.iter().flat_map(|it| self.scheme(old, it))));
-        let least = changes.min_by_key(|all| (all.iter().filter(|it| it.0 == Breaking).count(), all.len()));
+        let changes = after
+            .iter()
+            .map(|new| Vec::from_iter(new.schemes.iter().flat_map(|scheme| self.scheme(old, scheme))));
+        let least =
+            changes.min_by_key(|all| (all.iter().filter(|change| change.0 == Breaking).count(), all.len()));
         self.changes.extend(least.unwrap_or_default());
     }
 
     /// What keeps a caller that meets `old` from meeting the scheme `new`.
     fn scheme(&self, old: &Requirement, new: &Scheme) -> Vec<(Impact, String)> {
-        // A scheme counts as renamed only if its old name is gone. Otherwise the two may stand for different issuers or keys.
-        let is_renamed = |it: &&Scheme| {
-            it.credential == new.credential
-                && self.new.scheme_definition(&it.name).is_null()
+        // A scheme counts as renamed only if its old name is gone. Otherwise the two may stand for different
+        // issuers or keys.
+        let is_renamed = |held: &&Scheme| {
+            held.credential == new.credential
+                && self.new.scheme_definition(&held.name).is_null()
                 && self.old.scheme_definition(&new.name).is_null()
         };
-        let Some(held) =
-            old.schemes.iter().find(|it| it.name == new.name).or_else(|| old.schemes.iter().find(is_renamed))
-        else {
+        let namesake = old.schemes.iter().find(|held| held.name == new.name);
+        let Some(held) = namesake.or_else(|| old.schemes.iter().find(is_renamed)) else {
             let needed = if old.schemes.is_empty() {
                 "authentication".to_owned()
             } else {
@@ -155,9 +165,11 @@ impl<'a, 'd> OperationDiff<'a, 'd> {
             };
             return vec![(Breaking, format!("{needed} is now required"))];
         };
+
         let scopes = new.scopes.difference(&held.scopes);
         let mut changes =
             Vec::from_iter(scopes.map(|scope| (Breaking, format!("the scope {scope} is now required"))));
+
         let before = self.old.scheme_definition(&held.name);
         let after = self.new.scheme_definition(&new.name);
         let has_other_flow = members(&before["flows"]).any(|(name, flow)| {
@@ -183,15 +195,16 @@ impl<'a, 'd> OperationDiff<'a, 'd> {
         if before.content.is_empty() && !after.content.is_empty() && !after.is_required {
             self.add(Unclassified, "the request body was added, so its value is now validated");
         }
+
         // A new media type can take over requests from a range, or from one with fewer parameters.
-        for sent in
-            before.content.keys().chain(after.content.keys().filter(|it| !before.content.contains_key(*it)))
-        {
+        let added = after.content.keys().filter(|name| !before.content.contains_key(*name));
+        for sent in before.content.keys().chain(added) {
             let Some(old) = selected(&before.content, sent) else { continue };
             let Some(new) = selected(&after.content, sent) else {
                 self.add(Breaking, format!("request body: the media type {sent} was removed"));
                 continue;
             };
+
             let is_form = matches!(
                 Body::essence(sent).as_str(),
                 "application/x-www-form-urlencoded" | "multipart/form-data"
@@ -218,46 +231,59 @@ impl<'a, 'd> OperationDiff<'a, 'd> {
     fn responses(&mut self, before: &Located<'d>, after: &Located<'d>) {
         let api = self.new;
         let successor = |status: &str| resolve(api, after.get("responses")?.get(status));
+
         for (status, old) in entries(before.get("responses")).filter(|(status, _)| !status.starts_with("x-"))
         {
             let place = format!("response {status}");
             let Some(old) = resolve(self.old, Some(old)) else { continue };
             let Some(new) = successor(status).or_else(|| successor(&format!("{}XX", status.get(..1)?)))
             else {
-                self.add(
-                    if status.starts_with('2') { Breaking } else { Unclassified },
-                    format!("{place} was removed"),
-                );
+                let impact = if status.starts_with('2') { Breaking } else { Unclassified };
+                self.add(impact, format!("{place} was removed"));
                 continue;
             };
-            for (name, header) in entries(old.get("headers")) {
-                let place = format!("{place}, header {name}");
-                let Some(header) = resolve(self.old, Some(header)) else { continue };
-                let found = entries(new.get("headers")).find(|(other, _)| other.eq_ignore_ascii_case(name));
-                let Some(successor) = resolve(self.new, found.map(|it| it.1)) else {
-                    self.add(Breaking, format!("{place} was removed"));
-                    continue;
-                };
-                if header.value["required"] == true && successor.value["required"] != true {
-                    self.add(Breaking, format!("{place} is now optional"));
-                }
-                self.schemas.push((place, Mode::Response, [header, successor].map(|it| it.get("schema"))));
-            }
+
+            self.response_headers(&place, &old, &new);
             self.received_content(&place, Some(old), Some(new));
+        }
+    }
+
+    fn response_headers(&mut self, place: &str, old: &Located<'d>, new: &Located<'d>) {
+        for (name, header) in entries(old.get("headers")) {
+            let place = format!("{place}, header {name}");
+            let Some(header) = resolve(self.old, Some(header)) else { continue };
+            let found = entries(new.get("headers")).find(|(other, _)| other.eq_ignore_ascii_case(name));
+            let Some(successor) = resolve(self.new, found.map(|entry| entry.1)) else {
+                self.add(Breaking, format!("{place} was removed"));
+                continue;
+            };
+
+            if header.value["required"] == true && successor.value["required"] != true {
+                self.add(Breaking, format!("{place} is now optional"));
+            }
+            self.schemas.push((
+                place,
+                Mode::Response,
+                [header, successor].map(|version| version.get("schema")),
+            ));
         }
     }
 
     fn received_content(&mut self, place: &str, before: Option<Located<'d>>, after: Option<Located<'d>>) {
         let [before, after] = [before, after].map(|owner| {
             BTreeMap::from_iter(
-                entries(owner.and_then(|it| it.get("content")))
+                entries(owner.and_then(|owner| owner.get("content")))
                     .filter(|(name, _)| Body::is_media_type(name))
-                    .map(|(name, it)| (Body::normalize(name), it)),
+                    .map(|(name, at)| (Body::normalize(name), at)),
             )
         });
+
         for (media_type, old) in &before {
             let within_range = || {
-                after.iter().find(|(name, _)| Body::specificity(media_type, name).is_some()).map(|it| it.1)
+                after
+                    .iter()
+                    .find(|(name, _)| Body::specificity(media_type, name).is_some())
+                    .map(|entry| entry.1)
             };
             let Some(new) = selected(&after, media_type).or_else(within_range) else {
                 self.add(Breaking, format!("{place}: the media type {media_type} was removed"));
@@ -272,18 +298,21 @@ impl<'a, 'd> OperationDiff<'a, 'd> {
 
 const COMBINATORS: [&str; 3] = ["allOf", "anyOf", "oneOf"];
 
-/// Whether a schema declares an array, and whether it declares an object. Only then is a parameter read as one.
+/// Whether a schema declares an array, and whether it declares an object. Only then is a parameter read as
+/// one.
 fn composite_types<'d>(api: &Api<'d>, schema: Option<&Located<'d>>) -> [bool; 2] {
-    let parts = api.flatten(schema.map(|it| it.value), &COMBINATORS);
+    let parts = api.flatten(schema.map(|schema| schema.value), &COMBINATORS);
     [("array", "items"), ("object", "properties")].map(|(name, keyword)| {
-        parts.iter().any(|part| part.get(keyword).is_some() || strings(&part["type"]).any(|it| it == name))
+        parts
+            .iter()
+            .any(|part| part.get(keyword).is_some() || strings(&part["type"]).any(|kind| kind == name))
     })
 }
 
 /// The entry of `content` that applies to the media type `sent`.
 fn selected<'c, 'd>(content: &'c BTreeMap<String, Located<'d>>, sent: &str) -> Option<&'c Located<'d>> {
     let matching = content.iter().filter_map(|(declared, at)| Some((Body::specificity(declared, sent)?, at)));
-    content.get(sent).or_else(|| matching.max_by_key(|it| it.0).map(|it| it.1))
+    content.get(sent).or_else(|| matching.max_by_key(|entry| entry.0).map(|entry| entry.1))
 }
 
 fn place(scheme: &Scheme) -> String {

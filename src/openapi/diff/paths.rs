@@ -27,8 +27,9 @@ impl<'a, 'd> AddedOperations<'a, 'd> {
         let mut parameters = 0;
         for segment in format!("{base}{}", old.template_shape()).split('/') {
             let positions = parameters..parameters + segment.matches("{}").count();
-            let spans_segments = old.multi_segment.is_some_and(|it| positions.contains(&it));
+            let spans_segments = old.multi_segment.is_some_and(|position| positions.contains(&position));
             parameters = positions.end;
+
             let mut pending = std::mem::take(&mut trees);
             while let Some((tree, is_ahead)) = pending.pop() {
                 if positions.is_empty() && !is_ahead {
@@ -37,10 +38,13 @@ impl<'a, 'd> AddedOperations<'a, 'd> {
                 }
                 for (other, child) in tree.children.iter().filter(|(other, _)| may_overlap(segment, other)) {
                     trees.push((child, is_ahead || other != segment));
-                    pending.extend(spans_segments.then_some((child, true)));
+                    if spans_segments {
+                        pending.push((child, true));
+                    }
                 }
             }
         }
+
         let operations = trees.into_iter().flat_map(|(tree, _)| tree.operations.iter().copied());
         operations
             .filter(|new| new.method == old.method || (new.method == "HEAD" && old.method == "GET"))

@@ -1,7 +1,9 @@
-//! Compares schemas. A request schema must still accept all that it did, and a response schema must not allow more.
+//! Compares schemas. A request schema must still accept all that it did, and a response schema must not allow
+//! more.
 //!
-//! Both are the question whether a *wide* schema accepts every value of a *narrow* one. A change is compatible only if that can be
-//! shown. Schemas are shared and may be recursive, so each pair is compared once, and becomes a node of a [`Graph`].
+//! Both are the question whether a *wide* schema accepts every value of a *narrow* one. A change is
+//! compatible only if that can be shown. Schemas are shared and may be recursive, so each pair is compared
+//! once, and becomes a node of a [`Graph`].
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,7 +26,8 @@ pub(super) enum Mode {
     Request,
     /// A form, or a part of a parameter. Its scalars are sent as text, so each of them is also a string.
     Text,
-    /// A parameter that was a scalar. As `Text`, and a single value is also a list of one. In a delimited list, a string may count as several items.
+    /// A parameter that was a scalar. As `Text`, and a single value is also a list of one. In a delimited
+    /// list, a string may count as several items.
     Parameter { is_delimited: bool },
     /// Such a parameter against the items of the list that it became. The default belongs to the list.
     Item,
@@ -140,10 +143,12 @@ impl<'d> Comparisons<'d> {
         if !pair.narrow.open.is_empty() {
             return self.each_branch(pair, node);
         }
+
         let mut possible = pair.narrow.possible_types(1);
         if possible == 0 {
             return;
         }
+        // Each scalar is sent as a string, so a schema that accepts all strings accepts all scalars.
         if pair.mode.of_members() == Mode::Text && pair.wide.unconstrained_types() & STRING != 0 {
             possible &= !SCALAR;
         }
@@ -151,29 +156,31 @@ impl<'d> Comparisons<'d> {
         if possible == 0 {
             return values::compare(&pair, node);
         }
+
         if let Some(item) = list_item(&pair) {
             values::compare_defaults(&pair, node);
             let null = pair.wide.unconstrained_types() & NULL;
             let as_item = Pair { mode: Mode::Item, narrow: pair.narrow.clone().of_types(!null), wide: item };
-            return node.include("", [Pair { mode: Mode::Text, ..pair }, as_item].map(|it| self.number(it)));
+            let as_scalar = Pair { mode: Mode::Text, ..pair };
+            return node.include("", [self.number(as_scalar), self.number(as_item)]);
         }
         if !pair.wide.open.is_empty() {
             return self.some_branch(&pair, node);
         }
+
         let lost = possible & !pair.wide.types;
         if lost != 0 {
-            let [old, new] = pair.versions().map(|it| types::names(it.types));
+            let [old, new] = pair.versions().map(|shape| types::names(shape.types));
             let is_whole = pair.narrow.taken.is_empty() && pair.wide.taken.is_empty();
-            node.add(
-                Breaking,
-                if is_whole {
-                    format!("the type changed from {old} to {new}")
-                } else {
-                    pair.mode.lost_types(lost)
-                },
-            );
+            let text = if is_whole {
+                format!("the type changed from {old} to {new}")
+            } else {
+                pair.mode.lost_types(lost)
+            };
+            node.add(Breaking, text);
             pair.narrow = pair.narrow.of_types(!lost).enumerated();
         }
+
         values::compare(&pair, node);
         self.conditions(&pair, node);
         if pair.narrow.types & OBJECT != 0 {
@@ -192,9 +199,10 @@ fn list_item<'d>(Pair { mode, narrow, wide }: &Pair<'d>) -> Option<Shape<'d>> {
         Some(union) => (0..union.branches.len()).map(|position| wide.take(position)).collect(),
         None => vec![wide.clone()],
     };
-    lists.retain(|it| it.types & ARRAY != 0);
+    lists.retain(|shape| shape.types & ARRAY != 0);
     let [list] = &lists[..] else { return None };
     let item = list.member(&Slot::Item(0));
+
     let is_one_item = !is_delimited
         || narrow.types & STRING == 0
         || narrow.values.as_ref().is_some_and(|values| {
@@ -209,7 +217,11 @@ fn list_item<'d>(Pair { mode, narrow, wide }: &Pair<'d>) -> Option<Shape<'d>> {
     };
     let is_list = list.types != ANY
         && list.open.is_empty()
-        && list.parts.iter().flat_map(|it| members(it)).all(is_harmless);
-    (is_list && narrow.types & !SCALAR == 0 && (is_one_item || item.unconstrained_types() & STRING != 0))
-        .then_some(item)
+        && list.parts.iter().flat_map(|part| members(part)).all(is_harmless);
+    if !is_list || narrow.types & !SCALAR != 0 {
+        return None;
+    }
+
+    // A value that is split into several items stays valid only if an item can be any string.
+    if is_one_item || item.unconstrained_types() & STRING != 0 { Some(item) } else { None }
 }

@@ -1,4 +1,5 @@
-//! A set of values, described by schemas that all apply. Where the exact set is unknown, each method says in which direction it errs.
+//! A set of values, described by schemas that all apply. Where the exact set is unknown, each method says in
+//! which direction it errs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,10 +50,12 @@ impl<'d> Shape<'d> {
         let mut shape = self.clone();
         let mut pending = Vec::from_iter(schemas);
         let mut seen: BTreeSet<usize> = self.parts.iter().copied().map(address).collect();
+
         while let Some(part) = pending.pop() {
             if !seen.insert(address(part)) {
                 continue;
             }
+
             if part == false {
                 shape.types = 0;
             }
@@ -73,6 +76,7 @@ impl<'d> Shape<'d> {
                 shape.parts.push(part);
             }
         }
+
         self.definitions.spend(seen.len() + shape.values.as_ref().map_or(0, BTreeMap::len));
         shape.of_types(ANY)
     }
@@ -80,7 +84,9 @@ impl<'d> Shape<'d> {
     pub fn limit_to(&mut self, allowed: impl IntoIterator<Item = &'d Value>) {
         let allowed = allowed.into_iter().map(|value| (values::canonical(value).to_string(), value));
         self.values = Some(
-            allowed.filter(|(key, _)| self.values.as_ref().is_none_or(|it| it.contains_key(key))).collect(),
+            allowed
+                .filter(|(key, _)| self.values.as_ref().is_none_or(|known| known.contains_key(key)))
+                .collect(),
         );
     }
 
@@ -148,12 +154,14 @@ impl<'d> Shape<'d> {
         self.all(keyword).into_iter().flat_map(members).map(|(key, _)| key).collect()
     }
 
-    /// The types of which a value may be valid. It looks for contradictions in `depth` levels of unions and members, and may miss some.
+    /// The types of which a value may be valid. It looks for contradictions in `depth` levels of unions and
+    /// members, and may miss some.
     pub fn possible_types(&self, depth: usize) -> Types {
         let mut possible = self.types;
         if possible == 0 || self.definitions.is_exhausted() {
             return possible;
         }
+
         for range in RANGES.iter().filter(|range| self.types & range.types != 0 && range.is_empty(self)) {
             possible &= !range.types;
         }
@@ -164,6 +172,7 @@ impl<'d> Shape<'d> {
         {
             possible &= !STRING;
         }
+
         let Some(depth) = depth.checked_sub(1) else { return possible };
         let is_empty = |slot, depth| self.member(&slot).possible_types(depth) == 0;
         let required = self.strings("required");
@@ -172,10 +181,15 @@ impl<'d> Shape<'d> {
         if possible & OBJECT != 0 && (lacks_property(0) || (depth > 0 && lacks_property(depth))) {
             possible &= !OBJECT;
         }
-        if self.all("minItems").iter().any(|it| it.as_f64() > Some(0.0)) && is_empty(Slot::Item(0), depth) {
+        if self.all("minItems").iter().any(|limit| limit.as_f64() > Some(0.0))
+            && is_empty(Slot::Item(0), depth)
+        {
             possible &= !ARRAY;
         }
-        if let Some(union) = self.open.first().filter(|_| possible != 0) {
+
+        if possible != 0
+            && let Some(union) = self.open.first()
+        {
             possible &= (0..union.branches.len())
                 .fold(0, |all, position| all | self.take(position).possible_types(depth));
         }

@@ -1,19 +1,22 @@
-//! Compares `anyOf` and `oneOf`. Each branch of the narrow side must fit into one of the wide side, whatever their order.
+//! Compares `anyOf` and `oneOf`. Each branch of the narrow side must fit into one of the wide side, whatever
+//! their order.
 
 use std::cmp::Reverse;
 
 use config::contract::Impact::{Breaking, Unclassified};
 use serde_json::Value;
 
+use super::definitions::Definitions;
 use super::graph::Node;
 use super::members::Slot;
 use super::schemas::{Comparisons, Mode, Pair};
 use super::shape::{Shape, Union};
-use super::types::{self, OBJECT};
+use super::types::{self, OBJECT, Types};
 
 /// A branch is compared with this many of the most similar ones.
 const CANDIDATES_MAX: usize = 4;
-/// With more unions on one value, they are compared one by one, and not in every combination of their branches.
+/// With more unions on one value, they are compared one by one, and not in every combination of their
+/// branches.
 const COMBINED_UNIONS_MAX: usize = 3;
 
 impl<'d> Comparisons<'d> {
@@ -21,6 +24,7 @@ impl<'d> Comparisons<'d> {
     pub(super) fn each_branch(&mut self, mut pair: Pair<'d>, node: &mut Node) {
         let definitions = pair.narrow.definitions;
         let union = pair.narrow.open[0];
+
         let is_unchanged = |other: &Union<'d>| {
             (other.is_exclusive, other.branches.len()) == (union.is_exclusive, union.branches.len())
                 && definitions.twins(other.branches, union.branches).iter().all(Option::is_some)
@@ -36,46 +40,51 @@ impl<'d> Comparisons<'d> {
             node.include("", [self.number(single)]);
             return node.include("", [self.number(pair)]);
         }
-        // A `oneOf` rejects the types that two branches accept entirely, such as strings if the branches only have `required`.
-        let mut accepted = 0;
-        let mut ambiguous = 0;
-        for branch in union.branches.iter().filter(|_| union.is_exclusive && pair.mode != Mode::Response) {
-            let free = Shape::new(definitions, [branch]).unconstrained_types();
-            ambiguous |= accepted & free;
-            accepted |= free;
-        }
+
+        let ambiguous = if union.is_exclusive && pair.mode != Mode::Response {
+            ambiguous_types(definitions, union.branches)
+        } else {
+            0
+        };
         for position in 0..union.branches.len() {
-            node.include(
-                "",
-                [self.number(pair.with_narrow(pair.narrow.take(position).of_types(!ambiguous)))],
-            );
+            let branch = pair.narrow.take(position).of_types(!ambiguous);
+            node.include("", [self.number(pair.with_narrow(branch))]);
         }
     }
 
-    /// Looks for the branch of the first union of the wide side that accepts the narrow side, which has no open union.
+    /// Looks for the branch of the first union of the wide side that accepts the narrow side, which has no
+    /// open union.
     pub(super) fn some_branch(&mut self, pair: &Pair<'d>, node: &mut Node) {
         let Pair { mode, narrow, wide } = pair;
         let Union { branches, is_exclusive } = wide.open[0];
         let is_exclusive = is_exclusive && *mode != Mode::Response;
+
+        // Beside an unchanged branch, the others matter only in a `oneOf`, and only if they share a value.
         let (twin, mut others) = unchanged_branches(narrow, branches);
-        others.retain(|it| {
-            (is_exclusive || twin.is_none()) && narrow.and([&branches[*it]]).possible_types(2) != 0
+        others.retain(|other| {
+            (is_exclusive || twin.is_none()) && narrow.and([&branches[*other]]).possible_types(2) != 0
         });
+
         let pieces = if twin.is_none() && others.len() > 1 { split(narrow) } else { Vec::new() };
         if pieces.len() > 1 {
-            return pieces
-                .into_iter()
-                .for_each(|piece| node.include("", [self.number(pair.with_narrow(piece))]));
+            for piece in pieces {
+                node.include("", [self.number(pair.with_narrow(piece))]);
+            }
+            return;
         }
-        let candidates =
-            twin.map_or_else(|| most_similar(narrow, branches, others.clone()), |twin| vec![twin]);
+
+        let candidates = match twin {
+            Some(twin) => vec![twin],
+            None => most_similar(narrow, branches, others.clone()),
+        };
         if candidates.is_empty() {
             return self.no_branch(pair, node);
         }
+
         let option = |position: usize| {
             let mut option = Node::default();
             option.include("", [self.number(pair.with_wide(wide.take(position)))]);
-            for other in others.iter().filter(|it| is_exclusive && **it != position) {
+            for other in others.iter().filter(|other| is_exclusive && **other != position) {
                 self.overlap(narrow, &branches[*other], &mut option);
             }
             self.add_node(option)
@@ -89,14 +98,18 @@ impl<'d> Comparisons<'d> {
         let branches = wide.open[0].branches;
         let shape = |position: usize| Shape::new(narrow.definitions, [&branches[position]]);
         let of_same_type =
-            Vec::from_iter((0..branches.len()).filter(|it| shape(*it).types & narrow.types != 0));
+            Vec::from_iter((0..branches.len()).filter(|position| shape(*position).types & narrow.types != 0));
         if of_same_type.is_empty() {
             return node.add(Breaking, mode.lost_types(narrow.types));
         }
+
+        // A required property with constant values is a tag, which names the branch.
         for name in narrow.strings("required") {
             let slot = Slot::Named(name);
             if let Some((tag, _)) = narrow.member(&slot).values.and_then(|mut tags| tags.pop_first())
-                && of_same_type.iter().all(|it| narrow.and([&branches[*it]]).member(&slot).types == 0)
+                && of_same_type
+                    .iter()
+                    .all(|position| narrow.and([&branches[*position]]).member(&slot).types == 0)
             {
                 return node.add(
                     mode.impact(),
@@ -104,6 +117,7 @@ impl<'d> Comparisons<'d> {
                 );
             }
         }
+
         let closest = most_similar(narrow, branches, of_same_type)[0];
         node.include("", [self.number(pair.with_wide(wide.take(closest)))]);
         if *mode != Mode::Response && narrow.values.is_none() {
@@ -111,7 +125,8 @@ impl<'d> Comparisons<'d> {
         }
     }
 
-    /// A `oneOf` rejects the values of `narrow` that also match the branch `other`. That is no change if they were ambiguous before.
+    /// A `oneOf` rejects the values of `narrow` that also match the branch `other`. That is no change if they
+    /// were ambiguous before.
     fn overlap(&mut self, narrow: &Shape<'d>, other: &'d Value, node: &mut Node) {
         let definitions = narrow.definitions;
         let mut shared = narrow.and([other]);
@@ -119,44 +134,61 @@ impl<'d> Comparisons<'d> {
         if shared_types == 0 || definitions.is_exhausted() {
             return;
         }
+
         // The proofs must not rely on the exclusions that they are about.
         shared.taken.iter_mut().for_each(|(union, _)| union.is_exclusive = false);
         let branch = Shape::new(definitions, [other]);
         let mut proofs = Vec::new();
         let mut declared = &narrow.keys("properties") | &narrow.strings("required");
         for (union, taken) in &narrow.taken {
-            let siblings = (0..union.branches.len()).filter(|it| it != taken).collect();
+            let siblings = (0..union.branches.len()).filter(|position| position != taken).collect();
             for position in most_similar(&branch, union.branches, siblings) {
                 let sibling = Shape::new(definitions, [&union.branches[position]]);
-                match union.is_exclusive {
-                    true => {
-                        proofs.extend([&branch, &shared].map(|it| self.proof(it.clone(), sibling.clone())))
-                    }
-                    false => declared.extend(sibling.keys("properties")),
+                if union.is_exclusive {
+                    proofs.push(self.proof(branch.clone(), sibling.clone()));
+                    proofs.push(self.proof(shared.clone(), sibling));
+                } else {
+                    declared.extend(sibling.keys("properties"));
                 }
             }
         }
-        match branch.strings("required").difference(&declared).next().filter(|_| shared_types == OBJECT) {
-            Some(name) => {
+
+        match branch.strings("required").difference(&declared).next() {
+            Some(name) if shared_types == OBJECT => {
                 let text = format!(
                     "a value with the undeclared property {name} can now match two branches of `oneOf`"
                 );
                 node.add_unless(Unclassified, text, proofs);
             }
-            None => node.add_unless(Breaking, "a value can now match two branches of `oneOf`", proofs),
+            _ => node.add_unless(Breaking, "a value can now match two branches of `oneOf`", proofs),
         }
     }
 }
 
-/// The position of the branch that `narrow` is known to match, and the positions of those of which nothing is known.
+/// A `oneOf` rejects the types that two branches accept entirely, such as strings if the branches only have
+/// `required`.
+fn ambiguous_types<'d>(definitions: &'d Definitions, branches: &'d [Value]) -> Types {
+    let mut accepted = 0;
+    let mut ambiguous = 0;
+    for branch in branches {
+        let free = Shape::new(definitions, [branch]).unconstrained_types();
+        ambiguous |= accepted & free;
+        accepted |= free;
+    }
+    ambiguous
+}
+
+/// The position of the branch that `narrow` is known to match, and the positions of those of which nothing is
+/// known.
 fn unchanged_branches(narrow: &Shape<'_>, branches: &[Value]) -> (Option<usize>, Vec<usize>) {
     let mut twin = None;
     let mut unknown = Vec::from_iter(0..branches.len());
     for (union, taken) in &narrow.taken {
         let twins = narrow.definitions.twins(branches, union.branches);
-        twin = twin.or(twins.iter().position(|it| *it == Some(*taken)));
-        unknown.retain(|it| {
-            Some(*it) != twin && !(union.is_exclusive && twins[*it].is_some_and(|other| other != *taken))
+        twin = twin.or(twins.iter().position(|other| *other == Some(*taken)));
+        unknown.retain(|position| {
+            Some(*position) != twin
+                && !(union.is_exclusive && twins[*position].is_some_and(|other| other != *taken))
         });
     }
     (twin, unknown)
@@ -178,9 +210,9 @@ fn split<'d>(shape: &Shape<'d>) -> Vec<Shape<'d>> {
 
 /// Ranks branches by their property names, and then by their distance from the branch that `shape` has taken.
 fn most_similar<'d>(shape: &Shape<'d>, branches: &'d [Value], mut positions: Vec<usize>) -> Vec<usize> {
-    let names = |it: &Shape<'d>| &it.keys("properties") | &it.strings("required");
+    let names = |shape: &Shape<'d>| &shape.keys("properties") | &shape.strings("required");
     let ours = names(shape);
-    let taken = shape.taken.last().map_or(0, |it| it.1);
+    let taken = shape.taken.last().map_or(0, |(_, position)| *position);
     positions.sort_by_cached_key(|position| {
         let branch = Shape::new(shape.definitions, [&branches[*position]]);
         let theirs = names(&branch);

@@ -94,10 +94,13 @@ impl Range {
     /// The declared bound, or a tighter one that follows from other keywords.
     fn effective(&self, shape: &Shape<'_>, side: usize) -> Option<Bound> {
         if let Some(values) = &shape.values {
-            let bounds =
-                values.values().filter(|it| types::of(it) & self.types != 0).map(|it| Bound::at(it, side));
+            let bounds = values
+                .values()
+                .filter(|value| types::of(value) & self.types != 0)
+                .map(|value| Bound::at(value, side));
             return bounds.reduce(|a, b| if b < a { b } else { a });
         }
+
         let implied = match (self.types, side) {
             (NUMBER, _) => shape.strings("format").into_iter().find_map(|format| format_bound(format, side)),
             (OBJECT, LOWER) => Some(Bound::new(&shape.strings("required").len().into(), side, false)),
@@ -105,6 +108,7 @@ impl Range {
             _ => None,
         };
         let bound = self.declared(shape, side).into_iter().chain(implied).reduce(Bound::tighter)?;
+
         if shape.types & FRACTION != 0 || bound.value.abs() > EXACT_MAX {
             return Some(bound);
         }
@@ -113,7 +117,9 @@ impl Range {
     }
 
     pub fn is_empty(&self, shape: &Shape<'_>) -> bool {
-        let Some(upper) = self.declared(shape, UPPER).map(|it| it.negated_on(UPPER)) else { return false };
+        let Some(upper) = self.declared(shape, UPPER).map(|bound| bound.negated_on(UPPER)) else {
+            return false;
+        };
         self.effective(shape, LOWER).is_some_and(|lower| {
             Bound { is_exclusive: lower.is_exclusive || upper.is_exclusive, ..lower }
                 > Bound { is_exclusive: false, ..upper }
@@ -146,14 +152,22 @@ pub(super) fn is_within_limits(shape: &Shape<'_>, value: &Value) -> bool {
         [LOWER, UPPER].into_iter().all(|side| range.declared(shape, side) <= Some(Bound::at(value, side)))
     };
     RANGES.iter().filter(|range| range.types & types::of(value) != 0).all(is_in)
-        && value
-            .as_str()
-            .is_none_or(|text| shape.strings("pattern").iter().all(|it| shape.definitions.is_match(it, text)))
+        && value.as_str().is_none_or(|text| {
+            shape.strings("pattern").iter().all(|pattern| shape.definitions.is_match(pattern, text))
+        })
 }
 
 pub(super) fn compare(pair: &Pair<'_>, node: &mut Node) {
-    let Pair { mode, narrow, wide } = pair;
-    let [old, new] = pair.versions();
+    compare_enums(pair, node);
+    compare_ranges(pair, node);
+    compare_assertions(pair, node);
+    if !matches!(pair.mode, Mode::Proof | Mode::Item) {
+        compare_defaults(pair, node);
+        compare_unchecked(pair, node);
+    }
+}
+
+fn compare_enums(Pair { mode, narrow, wide }: &Pair<'_>, node: &mut Node) {
     let impact = mode.impact();
     match (&narrow.values, &wide.values) {
         (Some(ours), Some(theirs)) => {
@@ -166,47 +180,58 @@ pub(super) fn compare(pair: &Pair<'_>, node: &mut Node) {
         }
         _ => {}
     }
+}
+
+fn compare_ranges(pair: &Pair<'_>, node: &mut Node) {
+    let Pair { mode, narrow, wide } = pair;
+    let [old, new] = pair.versions();
+    let impact = mode.impact();
+
     for range in RANGES.iter().filter(|range| narrow.types & range.types != 0) {
         for side in [LOWER, UPPER] {
             if range.declared(wide, side).is_some_and(|bound| Some(bound) > range.effective(narrow, side)) {
-                let [was, is] = [old, new]
-                    .map(|it| range.declared(it, side).map_or("none".to_owned(), |it| it.show(side)));
+                let [was, is] = [old, new].map(|shape| match range.declared(shape, side) {
+                    Some(bound) => bound.show(side),
+                    None => "none".to_owned(),
+                });
                 node.add(impact, format!("`{}` changed from {was} to {is}", range.keywords[side][0]));
             }
         }
     }
+}
+
+fn compare_assertions(pair: &Pair<'_>, node: &mut Node) {
+    let Pair { mode, narrow, wide } = pair;
+    let [old, new] = pair.versions();
     let changed = |keyword| {
         let [was, is] = [old, new]
-            .map(|it| Vec::from_iter(it.all(keyword).into_iter().map(Value::to_string)).join(" and "));
+            .map(|shape| Vec::from_iter(shape.all(keyword).into_iter().map(Value::to_string)).join(" and "));
         match (was.is_empty(), is.is_empty()) {
             (true, _) => format!("`{keyword}` was added"),
             (_, true) => format!("`{keyword}` was removed"),
             _ => format!("`{keyword}` changed from {was} to {is}"),
         }
     };
+
     for keyword in ["pattern", "format", "multipleOf", "uniqueItems"] {
         if !wide.all(keyword).into_iter().all(|value| implies(narrow, keyword, value)) {
             // Generated clients choose their types by the format.
-            node.add(
-                if keyword == "format" && narrow.has(keyword) { Breaking } else { impact },
-                changed(keyword),
-            );
-        }
-    }
-    if !matches!(mode, Mode::Proof | Mode::Item) {
-        compare_defaults(pair, node);
-        if new.all(UNCHECKED).iter().any(|skipped| !old.all(UNCHECKED).contains(skipped)) {
-            let keywords = Vec::from_iter(new.keys(UNCHECKED)).join(", ");
-            node.add(
-                Unclassified,
-                format!("a keyword that is not validated was added or changed ({keywords})"),
-            );
+            let impact = if keyword == "format" && narrow.has(keyword) { Breaking } else { mode.impact() };
+            node.add(impact, changed(keyword));
         }
     }
 }
 
+fn compare_unchecked(pair: &Pair<'_>, node: &mut Node) {
+    let [old, new] = pair.versions();
+    if new.all(UNCHECKED).iter().any(|skipped| !old.all(UNCHECKED).contains(skipped)) {
+        let keywords = Vec::from_iter(new.keys(UNCHECKED)).join(", ");
+        node.add(Unclassified, format!("a keyword that is not validated was added or changed ({keywords})"));
+    }
+}
+
 pub(super) fn compare_defaults(pair: &Pair<'_>, node: &mut Node) {
-    match pair.versions().map(|it| it.all("default").first().copied().map(canonical)) {
+    match pair.versions().map(|shape| shape.all("default").first().copied().map(canonical)) {
         [Some(was), None] => node.add(Unclassified, format!("the `default` {was} was removed")),
         [Some(was), Some(is)] if was != is && elements(&is) != std::slice::from_ref(&was) => {
             node.add(Unclassified, format!("`default` changed from {was} to {is}"));
@@ -223,22 +248,24 @@ fn implies(shape: &Shape<'_>, keyword: &str, value: &Value) -> bool {
     {
         return true;
     }
+
     let definitions = shape.definitions;
     let text = value.as_str().unwrap_or_default();
     let is_multiple = |number: f64| {
         let quotient = number / value.as_f64().unwrap_or(1.0);
         number.abs() < EXACT_MAX && (quotient - quotient.round()).abs() <= quotient.abs() * f64::EPSILON
     };
+
     match (keyword, &shape.values) {
         ("pattern", Some(values)) => {
-            values.values().filter_map(|it| it.as_str()).all(|it| definitions.is_match(text, it))
+            values.values().filter_map(|own| own.as_str()).all(|own| definitions.is_match(text, own))
         }
         ("pattern", None) => shape
             .strings(keyword)
             .into_iter()
             .chain([""])
-            .any(|it| !definitions.may_have_witness(it, text, false)),
-        ("multipleOf", Some(values)) => values.values().filter_map(|it| it.as_f64()).all(is_multiple),
+            .any(|own| !definitions.may_have_witness(own, text, false)),
+        ("multipleOf", Some(values)) => values.values().filter_map(|own| own.as_f64()).all(is_multiple),
         ("multipleOf", None) => {
             let steps = shape.all(keyword).into_iter().filter_map(Value::as_f64);
             steps.chain((shape.types & FRACTION == 0).then_some(1.0)).any(is_multiple)
@@ -250,6 +277,7 @@ fn implies(shape: &Shape<'_>, keyword: &str, value: &Value) -> bool {
             shape.strings(keyword).into_iter().any(|own| WIDER_FORMATS.contains(&(own, text)))
                 || (fits(LOWER) && fits(UPPER))
         }
-        _ => shape.all("maxItems").iter().any(|it| it.as_f64() <= Some(1.0)),
+        // `uniqueItems` holds for a list of at most one item.
+        _ => shape.all("maxItems").iter().any(|limit| limit.as_f64() <= Some(1.0)),
     }
 }
