@@ -1,7 +1,8 @@
 //! Reads a document and the local files that it refers to, and merges them into one JSON value.
 //!
-//! What a reference to another file points to becomes a component. Where OpenAPI has no component of that kind, it replaces the
-//! reference. Nothing is ever fetched. In the result, every reference is a JSON pointer, and Swagger 2.0 has become OpenAPI 3.0.
+//! What a reference to another file points to becomes a component. Where OpenAPI has no component of that
+//! kind, it replaces the reference. Nothing is ever fetched. In the result, every reference is a JSON
+//! pointer, and Swagger 2.0 has become OpenAPI 3.0.
 
 mod identifiers;
 mod swagger;
@@ -44,6 +45,29 @@ struct File {
     syntax_error: Option<Diagnostic>,
 }
 
+impl File {
+    fn render(&self, diagnostics: &[Diagnostic]) -> String {
+        render(&self.path.display().to_string(), &self.text, diagnostics)
+    }
+
+    /// Each finding comes with its pointer in this file.
+    fn render_findings(&self, severity: Severity, findings: &[(String, &Finding)]) -> String {
+        let tree = yaml::read_with_extensions(&self.text).ok();
+        let diagnostic = |(pointer, finding): &(String, &Finding)| {
+            let position = tree.as_ref().map_or(Position::START, |tree| position(tree, pointer));
+            let message = match finding.repeats {
+                0 => finding.message.clone(),
+                repeats => format!("{} ({} places)", finding.message, repeats + 1),
+            };
+            Diagnostic { severity, ..Diagnostic::error(position, "", message, "") }
+        };
+
+        let mut diagnostics: Vec<Diagnostic> = findings.iter().map(diagnostic).collect();
+        diagnostics.sort_by_key(|diagnostic| (diagnostic.line, diagnostic.column));
+        self.render(&diagnostics)
+    }
+}
+
 impl Bundle {
     /// Reads the document at `path`, in YAML or JSON. `read` returns the contents of a file.
     ///
@@ -73,14 +97,18 @@ impl Bundle {
             bundler.findings.error("", "the document cannot be parsed");
             return Ok(bundler.bundle);
         };
+
         bundler.is_swagger = swagger::is_swagger(&document);
         if bundler.is_swagger {
-            let [definitions, ..] =
-                ["definitions", "parameters", "responses"].map(|key| remove(&mut document, key));
+            // The definitions become components. Parameters and responses are copied to where they are used.
+            let definitions = remove(&mut document, "definitions");
+            remove(&mut document, "parameters");
+            remove(&mut document, "responses");
             for (name, _) in members(&definitions.unwrap_or_default()) {
                 bundler.import(Kind::Schema, 0, format!("/definitions/{}", escape(name)));
             }
         }
+
         bundler.walk(&mut document, One(Kind::Document), 0, "", 0);
         while let Some(Import { kind, section, name, file, fragment }) = bundler.pending.pop() {
             let pointer = format!("/components/{section}/{name}");
@@ -88,6 +116,7 @@ impl Bundle {
             bundler.walk(&mut value, One(kind), file, &pointer, 0);
             *entry(entry(entry(&mut document, "components"), section), &name) = value;
         }
+
         let mut bundle = bundler.bundle;
         if bundler.is_swagger {
             let moves =
@@ -115,34 +144,22 @@ impl Bundle {
         self.files.iter().map(|file| file.path.as_path())
     }
 
-    /// Renders findings with file, line and column. Syntax errors take their place, because they may be the cause.
+    /// Renders findings with file, line and column. Syntax errors take their place, because they may be the
+    /// cause.
     pub fn render(&self, severity: Severity, findings: &[Finding]) -> String {
-        let show =
-            |file: &File, all: &[Diagnostic]| render(&file.path.display().to_string(), &file.text, all);
         if self.files.iter().any(|file| file.syntax_error.is_some()) {
-            return self.files.iter().map(|file| show(file, file.syntax_error.as_slice())).collect();
+            return self.files.iter().map(|file| file.render(file.syntax_error.as_slice())).collect();
         }
+
         let mut by_file: BTreeMap<usize, Vec<(String, &Finding)>> = BTreeMap::new();
         for finding in findings {
             let (file, pointer) = self.origin(&finding.pointer);
             by_file.entry(file).or_default().push((pointer, finding));
         }
-        let of_file = |(index, findings): (usize, Vec<(String, &Finding)>)| {
-            let file = &self.files[index];
-            let tree = yaml::read_with_extensions(&file.text).ok();
-            let diagnostic = |(pointer, finding): &(String, &Finding)| {
-                let position = tree.as_ref().map_or(Position::START, |tree| position(tree, pointer));
-                let message = match finding.repeats {
-                    0 => finding.message.clone(),
-                    repeats => format!("{} ({} places)", finding.message, repeats + 1),
-                };
-                Diagnostic { severity, ..Diagnostic::error(position, "", message, "") }
-            };
-            let mut diagnostics: Vec<Diagnostic> = findings.iter().map(diagnostic).collect();
-            diagnostics.sort_by_key(|diagnostic| (diagnostic.line, diagnostic.column));
-            show(file, &diagnostics)
-        };
-        by_file.into_iter().map(of_file).collect()
+        by_file
+            .into_iter()
+            .map(|(index, findings)| self.files[index].render_findings(severity, &findings))
+            .collect()
     }
 
     fn origin(&self, pointer: &str) -> (usize, String) {
@@ -159,27 +176,27 @@ fn position(tree: &Node, pointer: &str) -> Position {
     let mut node = tree;
     let mut position = tree.position;
     for segment in pointer.split('/').skip(1) {
-        let next = match &node.value {
-            yaml::Value::Map(entries) => entries
-                .iter()
-                .find(|(key, _)| escape(&key.text) == segment)
-                .map(|(key, node)| (key.position, node)),
-            yaml::Value::List(items) => segment
-                .parse()
-                .ok()
-                .and_then(|index: usize| items.get(index))
-                .map(|item| (item.position, item)),
-            _ => None,
-        };
-        let Some((key, next)) = next else { break };
+        let Some((key_position, next)) = child_node(node, segment) else { break };
         node = next;
-        position = if matches!(node.value, yaml::Value::Map(_) | yaml::Value::List(_)) {
-            key
-        } else {
-            node.position
-        };
+        let is_collection = matches!(node.value, yaml::Value::Map(_) | yaml::Value::List(_));
+        position = if is_collection { key_position } else { node.position };
     }
     position
+}
+
+/// The member or item that a segment of a pointer names, with the position at which its entry starts.
+fn child_node<'n>(node: &'n Node, segment: &str) -> Option<(Position, &'n Node)> {
+    match &node.value {
+        yaml::Value::Map(entries) => {
+            let (key, member) = entries.iter().find(|(key, _)| escape(&key.text) == segment)?;
+            Some((key.position, member))
+        }
+        yaml::Value::List(items) => {
+            let item = items.get(segment.parse::<usize>().ok()?)?;
+            Some((item.position, item))
+        }
+        _ => None,
+    }
 }
 
 /// The member `key` of `object`, which is created if necessary.
@@ -259,6 +276,7 @@ impl Bundler<'_> {
                 "a contract may have {FILES_MAX} files with {mebibytes} MiB in total"
             )));
         }
+
         let text = (self.read)(&path)?;
         self.read_bytes += text.len();
         let parsed = parse(&text);
@@ -277,6 +295,7 @@ impl Bundler<'_> {
                 .findings
                 .error(pointer, format!("found cyclic references or deep nesting, expected {expected}"));
         }
+
         let is_schema = matches!(slot, One(Kind::Schema));
         if let Some(reference) = value.get("$ref").and_then(Value::as_str)
             && let Some((target, fragment)) =
@@ -286,6 +305,8 @@ impl Bundler<'_> {
                 One(kind) if is_schema || (kind.section().is_some() && !self.is_swagger) => {
                     value["$ref"] = self.import(kind, target, fragment).into()
                 }
+                // There is no component for the target, so a copy replaces the reference. The keys beside
+                // `$ref` override those of the copy.
                 _ => {
                     let Some(mut copy) = self.copy(target, fragment, pointer) else { return };
                     self.walk(&mut copy, slot, target, pointer, depth + 1);
@@ -300,32 +321,18 @@ impl Bundler<'_> {
                 }
             }
         }
+
         if is_schema && self.is_swagger {
             swagger::convert_schema(value);
         }
-        if let Some(Value::Object(discriminator)) = value.get_mut("discriminator").filter(|_| is_schema) {
-            let targets = discriminator.iter_mut().flat_map(|(key, value)| match (key.as_str(), value) {
-                ("mapping", Value::Object(mapping)) => mapping.values_mut().collect(),
-                ("defaultMapping", target) => vec![target],
-                _ => Vec::new(),
-            });
-            for target in targets {
-                let is_reference =
-                    |text: &&str| ["#", "/", ".yaml", ".yml", ".json"].iter().any(|it| text.contains(it));
-                let reference = target
-                    .as_str()
-                    .filter(is_reference)
-                    .filter(|it| file != 0 || !it.starts_with("#/components/"));
-                if let Some((file, fragment)) = reference.and_then(|it| self.resolve(file, it, pointer, true))
-                {
-                    *target = self.import(Kind::Schema, file, fragment).into();
-                }
-            }
+        if is_schema && let Some(Value::Object(discriminator)) = value.get_mut("discriminator") {
+            self.import_mappings(discriminator, file, pointer);
         }
+
         let children: Vec<(String, &mut Value)> = match value {
             Value::Object(map) => map.iter_mut().map(|(key, child)| (escape(key), child)).collect(),
             Value::Array(items) => {
-                items.iter_mut().enumerate().map(|(index, it)| (index.to_string(), it)).collect()
+                items.iter_mut().enumerate().map(|(index, item)| (index.to_string(), item)).collect()
             }
             _ => return,
         };
@@ -336,8 +343,31 @@ impl Bundler<'_> {
         }
     }
 
-    /// The file and the pointer that the reference at `at` names. If there are none, that is a warning for a schema, and otherwise an
-    /// error. A file that cannot be read is always an error.
+    /// Rewrites the references among the targets of a discriminator. The other targets are names of schemas.
+    fn import_mappings(&mut self, discriminator: &mut Map<String, Value>, file: usize, pointer: &str) {
+        let targets = discriminator.iter_mut().flat_map(|(key, value)| match (key.as_str(), value) {
+            ("mapping", Value::Object(mapping)) => mapping.values_mut().collect(),
+            ("defaultMapping", target) => vec![target],
+            _ => Vec::new(),
+        });
+
+        for target in targets {
+            let Some(reference) = target.as_str() else { continue };
+            let is_reference =
+                ["#", "/", ".yaml", ".yml", ".json"].iter().any(|part| reference.contains(part));
+            let is_bundled = file == 0 && reference.starts_with("#/components/");
+            if !is_reference || is_bundled {
+                continue;
+            }
+
+            if let Some((file, fragment)) = self.resolve(file, reference, pointer, true) {
+                *target = self.import(Kind::Schema, file, fragment).into();
+            }
+        }
+    }
+
+    /// The file and the pointer that the reference at `at` names. If there are none, that is a warning for a
+    /// schema, and otherwise an error. A file that cannot be read is always an error.
     fn resolve(
         &mut self,
         from: usize,
@@ -351,22 +381,24 @@ impl Bundler<'_> {
         if let Some(pointer) = identified.filter(|pointer| self.defines(from, pointer)) {
             return Some((from, pointer));
         }
+
         let expected = if path.contains(':') || path.starts_with('/') {
             "a relative path to a local file. References are never fetched"
         } else {
             let folder = self.bundle.files[from].path.parent().unwrap_or(Path::new(""));
-            let file = if path.is_empty() { Ok(from) } else { self.load(folder.join(&*decode(path))) };
-            // Early Swagger tools refer to a schema by its bare name.
-            let named = ["/definitions", "/components/schemas"]
-                .map(|section| format!("{section}/{}", escape(reference)));
-            if let Some(pointer) =
-                named.into_iter().find(|it| file.is_err() && is_schema && self.defines(from, it))
-            {
-                return Some((from, pointer));
-            }
-            let file = file
-                .map_err(|error| self.findings.error(at, format!("cannot read {path:?}: {error}")))
-                .ok()?;
+            let loaded = if path.is_empty() { Ok(from) } else { self.load(folder.join(&*decode(path))) };
+            let file = match loaded {
+                Ok(file) => file,
+                Err(error) => {
+                    // Early Swagger tools refer to a schema by its bare name.
+                    if is_schema && let Some(pointer) = self.schema_named(from, reference) {
+                        return Some((from, pointer));
+                    }
+                    self.findings.error(at, format!("cannot read {path:?}: {error}"));
+                    return None;
+                }
+            };
+
             let pointer = self.identifiers[file].resolve("", "", &fragment).unwrap_or(fragment);
             if self.defines(file, &pointer) {
                 return Some((file, pointer));
@@ -376,13 +408,20 @@ impl Bundler<'_> {
             }
             "a JSON pointer to an existing definition"
         };
-        match is_schema {
-            true => self.findings.dangling(at, &reference.into()),
-            false => {
-                self.findings.error(at, format!("found the reference {reference:?}, expected {expected}"))
-            }
+
+        if is_schema {
+            self.findings.dangling(at, &reference.into());
+        } else {
+            self.findings.error(at, format!("found the reference {reference:?}, expected {expected}"));
         }
         None
+    }
+
+    /// The pointer of the schema that `file` defines under `name`.
+    fn schema_named(&self, file: usize, name: &str) -> Option<String> {
+        let pointers =
+            ["/definitions", "/components/schemas"].map(|section| format!("{section}/{}", escape(name)));
+        pointers.into_iter().find(|pointer| self.defines(file, pointer))
     }
 
     fn defines(&self, file: usize, pointer: &str) -> bool {
@@ -400,6 +439,7 @@ impl Bundler<'_> {
         if let Some(known) = self.references.get(&(file, fragment.clone())) {
             return known.clone();
         }
+
         let section = kind.section().unwrap_or("schemas");
         let stem = self.bundle.files[file].path.file_stem().unwrap_or_default().to_string_lossy();
         let wanted = fragment.rsplit('/').next().filter(|last| !last.is_empty()).unwrap_or(&stem);
@@ -408,6 +448,7 @@ impl Bundler<'_> {
         while own.get(&name).is_some() || self.names.contains(&name) {
             name += &format!("_{}", self.names.len());
         }
+
         self.names.insert(name.clone());
         let reference = format!("#/components/{section}/{name}");
         self.references.insert((file, fragment.clone()), reference.clone());
@@ -425,6 +466,7 @@ impl Bundler<'_> {
             self.findings.error("", format!("references expand to more than {COPIED_VALUES_MAX} values"));
             return None;
         }
+
         let value = self.values[file].as_ref()?.pointer(&fragment)?;
         self.copied_values += count(value);
         let copy = value.clone();

@@ -1,4 +1,5 @@
-//! The order in which an author wrote the keys of a document. A [`Value`] sorts its keys, so the order is kept beside it.
+//! The order in which an author wrote the keys of a document. A [`Value`] sorts its keys, so the order is
+//! kept beside it.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,7 +1,9 @@
-//! OpenAPI documents: reading, comparing and publishing them, and validating requests against them ([`contract`]).
+//! OpenAPI documents: reading, comparing and publishing them, and validating requests against them
+//! ([`contract`]).
 //!
-//! A document stays a JSON value, because it is published again with all that this crate does not know. [`Api`] is a typed view of its
-//! operations. Diagnostics name a JSON pointer, which only a [`Bundle`] can turn into a file and a line.
+//! A document stays a JSON value, because it is published again with all that this crate does not know.
+//! [`Api`] is a typed view of its operations. Diagnostics name a JSON pointer, which only a [`Bundle`] can
+//! turn into a file and a line.
 
 mod bundle;
 pub mod contract;
@@ -103,7 +105,8 @@ impl Findings {
         }
     }
 
-    /// Warns of a mistake in the document. Each one keeps its position, because the author has to correct each.
+    /// Warns of a mistake in the document. Each one keeps its position, because the author has to correct
+    /// each.
     fn tolerated(&mut self, pointer: &str, message: impl Into<String>) {
         self.is_lenient = true;
         let finding = Finding { pointer: pointer.to_owned(), message: message.into(), repeats: 0 };

@@ -20,8 +20,8 @@ use super::{Findings, Located, decode, elements, members};
 pub(super) const METHODS: [&str; 9] =
     ["get", "put", "post", "delete", "options", "head", "patch", "trace", "query"];
 const PATH_KEYS: &str = "summary description servers parameters";
-const OPERATION_KEYS: &str = "tags summary description externalDocs operationId parameters requestBody responses callbacks \
-    deprecated security servers";
+const OPERATION_KEYS: &str = "tags summary description externalDocs operationId parameters requestBody \
+    responses callbacks deprecated security servers";
 /// The longest chain of references.
 const HOPS_MAX: usize = 32;
 /// The most schemas that [`Api::flatten`] returns.
@@ -115,6 +115,7 @@ impl<'d> Api<'d> {
             return api;
         }
         findings.is_lenient |= version == ["3", "2"];
+
         for (path, item) in findings.entries(root.get("paths")) {
             if path.starts_with("x-") {
                 continue;
@@ -124,28 +125,43 @@ impl<'d> Api<'d> {
                 findings.error(&item.pointer, format!("found {}, expected {expected}", quote(path)));
                 continue;
             }
-            for (key, at) in findings.entries(Some(item.clone()).filter(|item| !item.value.is_null())) {
-                findings.is_lenient |= matches!(key, "query" | "additionalOperations");
-                if METHODS.contains(&key) {
-                    let operation = api.operation(&root, path, &item, key, at, findings);
-                    api.operations.push(operation);
-                } else if key == "additionalOperations" {
-                    for (method, at) in findings.entries(Some(at)) {
-                        let operation = api.operation(&root, path, &item, method, at, findings);
-                        api.operations.push(operation);
-                    }
-                } else if !key.starts_with("x-") && !PATH_KEYS.split(' ').any(|known| known == key) {
-                    findings.tolerated(
-                        &at.pointer,
-                        unknown_key(key, METHODS.into_iter().chain(PATH_KEYS.split(' '))),
-                    );
-                }
-            }
+            api.add_path_item(&root, path, &item, findings);
         }
+
         if api.operations.is_empty() {
             findings.warning("/paths", "The document has no operations, so no request matches it.");
         }
         api
+    }
+
+    fn add_path_item(
+        &mut self,
+        root: &Located<'d>,
+        path: &'d str,
+        item: &Located<'d>,
+        findings: &mut Findings,
+    ) {
+        if item.value.is_null() {
+            return;
+        }
+
+        for (key, at) in findings.entries(Some(item.clone())) {
+            findings.is_lenient |= matches!(key, "query" | "additionalOperations");
+            if METHODS.contains(&key) {
+                let operation = self.operation(root, path, item, key, at, findings);
+                self.operations.push(operation);
+            } else if key == "additionalOperations" {
+                for (method, at) in findings.entries(Some(at)) {
+                    let operation = self.operation(root, path, item, method, at, findings);
+                    self.operations.push(operation);
+                }
+            } else if !key.starts_with("x-") && !PATH_KEYS.split(' ').any(|known| known == key) {
+                findings.tolerated(
+                    &at.pointer,
+                    unknown_key(key, METHODS.into_iter().chain(PATH_KEYS.split(' '))),
+                );
+            }
+        }
     }
 
     fn operation(
@@ -165,6 +181,7 @@ impl<'d> Api<'d> {
         if let Some(servers) = at.get("servers").or_else(|| item.get("servers")) {
             findings.warning(&servers.pointer, "The `servers` of paths and operations are ignored.");
         }
+
         let method = method.to_ascii_uppercase();
         let mut id = format!("{method} {path}");
         if let Some(own) = at.get("operationId") {
@@ -174,6 +191,8 @@ impl<'d> Api<'d> {
                 None => findings.expected(&own, &format!("a string of up to {ID_BYTES_MAX} bytes")),
             }
         }
+
+        // The operation's parameters come first, because they override those of its path.
         let mut parameters: Vec<Parameter<'d>> = Vec::new();
         for declared in
             [findings.items(at.get("parameters")), findings.items(item.get("parameters"))].concat()
@@ -188,10 +207,12 @@ impl<'d> Api<'d> {
                 parameters.push(new);
             }
         }
+
         let body = at.get("requestBody").and_then(|body| self.resolve(body, findings));
         let body = body.map(|body| Body::read(&body, findings)).unwrap_or_default();
         let security = findings.items(at.get("security").or_else(|| root.get("security")));
-        let mut security: Vec<_> = security.into_iter().map(|it| self.requirement(it, findings)).collect();
+        let mut security: Vec<_> =
+            security.into_iter().map(|listed| self.requirement(listed, findings)).collect();
         if security.is_empty() {
             security.push(Requirement::default());
         }
@@ -213,18 +234,21 @@ impl<'d> Api<'d> {
 
     fn parameter(&self, at: Located<'d>, findings: &mut Findings) -> Option<Parameter<'d>> {
         let at = self.resolve(at, findings)?;
-        let location = Location::ALL.into_iter().find(|it| at.value["in"] == it.as_str());
+        let location = Location::ALL.into_iter().find(|location| at.value["in"] == location.as_str());
         let Some((name, location)) = at.value["name"].as_str().zip(location) else {
-            let message = "A parameter is validated only if it has a `name`, and `in` is path, query, header or cookie.";
+            let message = "A parameter is validated only if it has a `name`, and `in` is path, query, \
+                header or cookie.";
             findings.tolerated(&at.pointer, message);
             return None;
         };
+
         let name = if location == Location::Header { name.to_ascii_lowercase() } else { name.to_owned() };
         if location == Location::Header
             && matches!(name.as_str(), "accept" | "content-type" | "authorization")
         {
             return None;
         }
+
         let Some(mut style) = Style::of(location, at.value["style"].as_str()) else {
             let message = format!(
                 "A {} parameter with the style {} is not validated.",
@@ -235,6 +259,7 @@ impl<'d> Api<'d> {
             return None;
         };
         let explode = flag(at.get("explode"), findings).unwrap_or(style == Style::Form(','));
+
         let mut schema = at.get("schema");
         for (media_type, content) in findings.entries(at.get("content")) {
             if Body::is_json(&Body::essence(media_type)) {
@@ -248,6 +273,7 @@ impl<'d> Api<'d> {
                 "The value of a parameter without `schema` or JSON `content` is not validated.",
             );
         }
+
         Some(Parameter {
             name,
             location,
@@ -285,7 +311,8 @@ impl<'d> Api<'d> {
         end.map_or(&Value::Null, |end| end.value)
     }
 
-    /// `schemas`, and all that they include through `$ref` and through the lists of `keywords`, such as `allOf`.
+    /// `schemas`, and all that they include through `$ref` and through the lists of `keywords`, such as
+    /// `allOf`.
     pub fn flatten(&self, schemas: impl IntoIterator<Item = &'d Value>, keywords: &[&str]) -> Vec<&'d Value> {
         let mut parts: Vec<&Value> = schemas.into_iter().collect();
         let mut visited = 0;
@@ -306,7 +333,8 @@ impl<'d> Api<'d> {
         self.flatten([schema], &["allOf"]).iter().any(|part| part[keyword] == true)
     }
 
-    /// The URLs of `servers` with the defaults of their variables, each split into origin and path. A relative URL has no origin.
+    /// The URLs of `servers` with the defaults of their variables, each split into origin and path. A
+    /// relative URL has no origin.
     pub fn servers(&self) -> Vec<(String, String)> {
         let split = |server: &Value| {
             let mut url = server["url"].as_str()?.to_owned();

@@ -1,4 +1,5 @@
-//! The regular expressions of schemas. Authors write them for JavaScript, Python or Java, and the validator runs them in linear time.
+//! The regular expressions of schemas. Authors write them for JavaScript, Python or Java, and the validator
+//! runs them in linear time.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -23,7 +24,11 @@ pub(super) enum Matcher {
 
 impl Matcher {
     pub fn new(pattern: &str) -> Option<Self> {
-        let translated = (pattern.len() <= PATTERN_BYTES_MAX).then(|| to_rust_regex(pattern))?.ok()?;
+        if pattern.len() > PATTERN_BYTES_MAX {
+            return None;
+        }
+
+        let translated = to_rust_regex(pattern).ok()?;
         let repetition = RepeatedClass::from_translated(&translated).map(Self::Repetition);
         repetition.or_else(|| Regex::new(&translated).ok().map(Self::General))
     }
@@ -43,6 +48,7 @@ pub(super) fn normalize(pattern: &str) -> String {
     let mut is_in_class = false;
     let mut class_start = 0;
     let mut previous = "";
+
     while !rest.is_empty() {
         let (token, after) = rest.split_at(token_len(rest, is_in_class));
         let escaped = token.strip_prefix('\\');
@@ -66,20 +72,25 @@ pub(super) fn normalize(pattern: &str) -> String {
             r"\A" if !is_in_class => normal += "^",
             r"\Z" | r"\z" if !is_in_class => normal += "$",
             _ if token.starts_with("{,") => normal.extend(["{0", &token[1..]]),
-            _ if escaped.is_some_and(|it| matches!(it, "<" | ">") || !it.is_ascii()) => normal += &token[1..],
+            // In Rust, `\<` and `\>` are word boundaries, and only ASCII can be escaped.
+            _ if escaped.is_some_and(|text| matches!(text, "<" | ">") || !text.is_ascii()) => {
+                normal += &token[1..]
+            }
             _ => match posix_class(token) {
                 Some(ranges) if is_in_class => normal += ranges,
                 Some(ranges) => normal.extend(["[", ranges, "]"]),
                 None => normal += token,
             },
         }
+
         previous = token;
         rest = after;
     }
     normal
 }
 
-/// Splits a [normalized](normalize) pattern at the slashes outside its groups and classes. `None`: a match may lack one of them.
+/// Splits a [normalized](normalize) pattern at the slashes outside its groups and classes. `None`: a match
+/// may lack one of them.
 pub(super) fn split_at_slashes(pattern: &str) -> Option<Vec<&str>> {
     let mut parts = Vec::new();
     let mut start = 0;
@@ -120,6 +131,7 @@ fn token_len(rest: &str, is_in_class: bool) -> usize {
         !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit())
     };
     let characters = |count| rest.chars().take(count).map(char::len_utf8).sum();
+
     match rest.as_bytes() {
         [b'\\', b'p' | b'P' | b'x' | b'u', b'{', ..] => through(b'}').unwrap_or(2),
         [b'\\', ..] => characters(2),
@@ -161,7 +173,8 @@ fn posix_class(token: &str) -> Option<&'static str> {
     })
 }
 
-/// Whether a string matches `first`, and has the result `matches_second` for `second`. `None`: the patterns are too complex.
+/// Whether a string matches `first`, and has the result `matches_second` for `second`. `None`: the patterns
+/// are too complex.
 pub(super) fn has_witness(first: &str, second: &str, matches_second: bool) -> Option<bool> {
     let automaton = |pattern| {
         DFA::builder()
@@ -174,8 +187,12 @@ pub(super) fn has_witness(first: &str, second: &str, matches_second: bool) -> Op
     let second = automaton(second)?;
     let mut first_cache = first.create_cache();
     let mut second_cache = second.create_cache();
+
+    // One byte stands for all that both automata treat alike.
     let classes = |byte| (first.byte_classes().get(byte), second.byte_classes().get(byte));
     let alphabet: BTreeMap<_, u8> = (0..=u8::MAX).map(|byte| (classes(byte), byte)).collect();
+
+    // Searches the pairs of states that the same string can reach.
     let input = Input::new("").anchored(Anchored::Yes);
     let mut pending = vec![(
         first.start_state_forward(&mut first_cache, &input).ok()?,
@@ -191,6 +208,7 @@ pub(super) fn has_witness(first: &str, second: &str, matches_second: bool) -> Op
         {
             return Some(true);
         }
+
         for byte in alphabet.values() {
             let left = first.next_state(&mut first_cache, left, *byte).ok()?;
             let right = second.next_state(&mut second_cache, right, *byte).ok()?;

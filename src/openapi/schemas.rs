@@ -1,10 +1,11 @@
 //! Translates the schemas of requests into one JSON Schema 2020-12 document.
 //!
-//! All operations share it, so a component is compiled once however many operations use it. It is an object schema with one property
-//! for each parameter and body, named by its number: the instance `{"7": VALUE}` validates `VALUE` against schema 7.
+//! All operations share it, so a component is compiled once however many operations use it. It is an object
+//! schema with one property for each parameter and body, named by its number: the instance `{"7": VALUE}`
+//! validates `VALUE` against schema 7.
 //!
-//! The result is always a valid schema. A keyword that cannot be read is skipped with a warning. The comparison of two versions reads
-//! the same translation, so it sees what the validator enforces.
+//! The result is always a valid schema. A keyword that cannot be read is skipped with a warning. The
+//! comparison of two versions reads the same translation, so it sees what the validator enforces.
 
 mod assertions;
 mod discriminator;
@@ -42,7 +43,8 @@ pub(super) const IN_PLACE: [&str; 8] =
 /// The key under which a translated schema keeps its skipped keywords.
 pub(super) const UNCHECKED: &str = "x-unchecked";
 
-/// The most references that may lead from one schema to another for the same value. It bounds the validator's stack.
+/// The most references that may lead from one schema to another for the same value. It bounds the validator's
+/// stack.
 const CHAIN_MAX: usize = 32;
 const DEFINITIONS_MAX: usize = 500_000;
 
@@ -141,6 +143,7 @@ impl<'a, 'd> Schemas<'a, 'd> {
 
     pub(super) fn translate_definitions(&mut self, findings: &mut Findings) -> Map<String, Value> {
         let mut translated = Map::new();
+        // Translating one definition can add further ones.
         while let Some(Definition { source, context, .. }) = self.definitions.get(translated.len()) {
             let number = translated.len();
             if number == DEFINITIONS_MAX {
@@ -150,6 +153,7 @@ impl<'a, 'd> Schemas<'a, 'd> {
             let schema = self.schema(&source.clone(), &context.clone(), findings);
             translated.insert(format!("{}{number}", self.prefix), schema);
         }
+
         let mut heights = vec![None; self.definitions.len()];
         if let Some(number) =
             (0..heights.len()).find(|number| self.height(*number, 0, &mut heights) > CHAIN_MAX)
@@ -158,9 +162,11 @@ impl<'a, 'd> Schemas<'a, 'd> {
                 format!("found a schema that includes others through more than {CHAIN_MAX} references");
             findings.error(&self.definitions[number].source.pointer, message);
         }
+
         for (name, keyword) in unchecked::weaken(&mut translated) {
             let message = format!(
-                "`{keyword}` is not fully validated in this schema, because it depends on a keyword that is not validated."
+                "`{keyword}` is not fully validated in this schema, \
+                 because it depends on a keyword that is not validated."
             );
             findings.warning(&self.source(&format!("/$defs/{name}")), message);
         }
@@ -181,13 +187,16 @@ impl<'a, 'd> Schemas<'a, 'd> {
             if from.read_only.is_empty() { Vec::new() } else { self.api.flatten([source.value], &LISTS) };
         let required = parts.into_iter().flat_map(|part| strings(&part["required"]));
         let read_only: ReadOnly<'d> = required.filter(|name| from.read_only.contains(name)).collect();
+
         let number =
             *self.numbers.entry((source.pointer.clone(), read_only.clone(), is_base)).or_insert_with(|| {
                 let context = Context { read_only, within: Some(self.definitions.len()), is_base };
                 self.definitions.push(Definition { source, context, includes: Vec::new() });
                 self.definitions.len() - 1
             });
-        from.within.into_iter().for_each(|within| self.definitions[within].includes.push(number));
+        if let Some(within) = from.within {
+            self.definitions[within].includes.push(number);
+        }
         json!({"$ref": format!("#/$defs/{}{number}", self.prefix)})
     }
 
@@ -209,11 +218,13 @@ impl<'a, 'd> Schemas<'a, 'd> {
     fn schema(&mut self, at: &Located<'d>, outer: &Context<'d>, findings: &mut Findings) -> Value {
         if !at.value.is_object() {
             findings.is_lenient |= !at.value.is_boolean();
-            return assertions::boolean(at.value).map(Value::from).unwrap_or_else(|| {
-                findings.skipped(at, "a schema");
-                json!({UNCHECKED: at.value})
-            });
+            if let Some(accepts_all) = assertions::boolean(at.value) {
+                return accepts_all.into();
+            }
+            findings.skipped(at, "a schema");
+            return json!({UNCHECKED: at.value});
         }
+
         let is_constraint = |(keyword, value): &(&str, &Value)| {
             !matches!(*keyword, "nullable" | "discriminator") && !assertions::is_annotation(keyword, value)
         };
@@ -228,22 +239,31 @@ impl<'a, 'd> Schemas<'a, 'd> {
             let siblings = keywords.extract_if(.., |keyword, _| *keyword != "$ref");
             skipped.extend(siblings.map(|(keyword, value)| (keyword.to_owned(), value.clone())));
         }
+
         let mut context = Context { is_base: false, ..outer.clone() };
         if keywords.keys().any(|keyword| *keyword != "$ref") {
             context.read_only.extend(self.read_only(at.value));
         }
+
+        // A discriminator replaces the union among whose branches it selects.
         if let Some(declared) = at.get("discriminator") {
             let selection = if outer.is_base { Some(true.into()) } else { self.selection(at, &context) };
             if let Some(selection) = selection {
                 keywords.remove(union_keyword(at.value).unwrap_or_default());
                 add_to_all_of(&mut schema, selection);
             } else {
-                findings.warning(&declared.pointer, "A discriminator without `propertyName`, or with a mapping to a missing schema, is not validated.");
+                findings.warning(
+                    &declared.pointer,
+                    "A discriminator without `propertyName`, or with a mapping to a missing schema, \
+                     is not validated.",
+                );
                 skipped.insert("discriminator".to_owned(), declared.value.clone());
             }
         }
+
         for (written, value) in keywords {
             let keyword = match written {
+                // Older drafts write a tuple with these two keywords.
                 "items" if value.is_array() => "prefixItems",
                 "additionalItems" if at.value["items"].is_array() => "items",
                 // The branches may differ only in their tags.
@@ -259,6 +279,7 @@ impl<'a, 'd> Schemas<'a, 'd> {
                 (_, None) => drop(skipped.insert(keyword.to_owned(), value.clone())),
             }
         }
+
         unchecked::mark(&mut schema, skipped);
         findings.is_lenient |= assertions::convert_boolean_bounds(&mut schema) && !self.api.is_3_0;
         let is_nullable = assertions::boolean(&at.value["nullable"]) == Some(true);
@@ -272,8 +293,11 @@ impl<'a, 'd> Schemas<'a, 'd> {
     fn read_only(&self, schema: &'d Value) -> ReadOnly<'d> {
         let marker = if self.purpose == Purpose::ResponseComparison { "writeOnly" } else { "readOnly" };
         let properties =
-            self.api.flatten([schema], &["allOf"]).into_iter().flat_map(|it| members(&it["properties"]));
-        properties.filter(|(_, it)| self.api.is_marked(it, marker)).map(|(name, _)| name).collect()
+            self.api.flatten([schema], &["allOf"]).into_iter().flat_map(|part| members(&part["properties"]));
+        properties
+            .filter(|(_, property)| self.api.is_marked(property, marker))
+            .map(|(name, _)| name)
+            .collect()
     }
 
     /// Translates the value of a keyword. `None`: it is skipped, with a warning.
@@ -284,12 +308,13 @@ impl<'a, 'd> Schemas<'a, 'd> {
         context: &Context<'d>,
         findings: &mut Findings,
     ) -> Option<Value> {
-        let inner = match keyword {
+        let inner_context = match keyword {
             "not" | "if" => &Context { within: context.within, ..Context::default() },
             _ if IN_PLACE.contains(&keyword) => context,
             _ => &Context::default(),
         };
         let entries = members(at.value).map(|(name, value)| (name, at.child(name, value)));
+
         let expected = match (keyword, at.value) {
             ("$ref", _) => return self.follow(at, context, findings),
             ("pattern", Value::String(text)) => return self.pattern(text, at, findings).map(Value::from),
@@ -301,13 +326,15 @@ impl<'a, 'd> Schemas<'a, 'd> {
             }
             ("patternProperties", Value::Object(_)) => {
                 let entry = |(text, at)| {
-                    Some((self.pattern(text, &at, findings)?, self.schema(&at, inner, findings)))
+                    Some((self.pattern(text, &at, findings)?, self.schema(&at, inner_context, findings)))
                 };
                 // Each entry is visited for its warnings.
                 return Vec::from_iter(entries.map(entry)).into_iter().collect();
             }
             ("dependentSchemas", Value::Object(_)) => {
-                return Some(entries.map(|(name, at)| (name, self.schema(&at, inner, findings))).collect());
+                return Some(
+                    entries.map(|(name, at)| (name, self.schema(&at, inner_context, findings))).collect(),
+                );
             }
             ("dependencies", Value::Object(_)) => {
                 let part = |(name, at): (&str, Located<'d>)| match assertions::names(at.value) {
@@ -321,9 +348,9 @@ impl<'a, 'd> Schemas<'a, 'd> {
                 if self.purpose != Purpose::Validation && keyword != "prefixItems" {
                     items.sort_by_cached_key(|item| sort_key(item.value));
                 }
-                return Some(items.iter().map(|item| self.schema(item, inner, findings)).collect());
+                return Some(items.iter().map(|item| self.schema(item, inner_context, findings)).collect());
             }
-            _ if SUBSCHEMAS.contains(&keyword) => return Some(self.schema(at, inner, findings)),
+            _ if SUBSCHEMAS.contains(&keyword) => return Some(self.schema(at, inner_context, findings)),
             _ if LISTS.contains(&keyword) => "a list of one or more schemas",
             _ if MAPS.contains(&keyword) => "a map of schemas",
             _ => return assertion(keyword, at, &context.read_only, findings),
@@ -382,16 +409,22 @@ impl<'a, 'd> Schemas<'a, 'd> {
         normal.clone()
     }
 
-    /// Translates the discriminator of `at` into cases, each of a condition on the tag and the schema that it selects.
+    /// Translates the discriminator of `at` into cases, each of a condition on the tag and the schema that it
+    /// selects.
     fn selection(&mut self, at: &Located<'d>, context: &Context<'d>) -> Option<Value> {
         let Discriminator { property, tagged, untagged, default, branches } =
             Discriminator::read(self.api, self.subtypes(), at)?;
         let needs_tag = discriminator::are_ambiguous(self.api, &branches);
         let is_validation = self.purpose == Purpose::Validation;
+
         let mut union = |keyword: &str, mut schemas: Vec<Located<'d>>| {
             schemas.sort_by_cached_key(|schema| sort_key(schema.value));
-            let refer = |it: Located<'d>| {
-                if it.pointer == at.pointer { true.into() } else { self.reference(it, context, false) }
+            let refer = |branch: Located<'d>| {
+                if branch.pointer == at.pointer {
+                    true.into()
+                } else {
+                    self.reference(branch, context, false)
+                }
             };
             let mut schemas: Vec<Value> = schemas.into_iter().map(refer).collect();
             if schemas.len() == 1 { schemas.remove(0) } else { json!({keyword: schemas}) }
@@ -400,18 +433,18 @@ impl<'a, 'd> Schemas<'a, 'd> {
             |tag: Value| json!({"type": "object", "required": [property], "properties": {property: tag}});
         let known =
             json!({"enum": Value::from_iter(tagged.keys().flat_map(|tag| discriminator::values(tag)))});
+
         let mut cases = Vec::new();
         for (tag, schemas) in tagged {
-            cases.push([
-                has_tag(json!({"enum": Value::from_iter(discriminator::values(&tag))})),
-                union("anyOf", schemas),
-            ]);
+            let values = Value::from_iter(discriminator::values(&tag));
+            cases.push([has_tag(json!({"enum": values})), union("anyOf", schemas)]);
         }
         if !untagged.is_empty() {
             cases.push([has_tag(json!({"not": known})), union("anyOf", untagged)]);
         } else if is_validation {
             cases.push([true.into(), json!({"properties": {property: known}})]);
         }
+
         let without_tag = match (default, union_keyword(at.value)) {
             (Some(default), _) => union("anyOf", vec![default]),
             (None, Some("oneOf")) if needs_tag => {
@@ -421,13 +454,16 @@ impl<'a, 'd> Schemas<'a, 'd> {
             (None, None) => true.into(),
         };
         cases.push([json!({"properties": {property: false}}), without_tag]);
-        // The two forms are equivalent. The first reports the errors of the selected schema, and the second is easier to compare.
-        Some(match is_validation {
-            true => {
-                json!({"allOf": Value::from_iter(cases.iter().map(|[tag, schema]| json!({"if": tag, "then": schema})))})
-            }
-            false => json!({"anyOf": Value::from_iter(cases.iter().map(|case| json!({"allOf": case})))}),
-        })
+
+        // The two forms are equivalent. The first reports the errors of the selected schema, and the second
+        // is easier to compare.
+        if is_validation {
+            let conditionals = cases.iter().map(|[tag, schema]| json!({"if": tag, "then": schema}));
+            Some(json!({"allOf": Value::from_iter(conditionals)}))
+        } else {
+            let alternatives = cases.iter().map(|case| json!({"allOf": case}));
+            Some(json!({"anyOf": Value::from_iter(alternatives)}))
+        }
     }
 }
 

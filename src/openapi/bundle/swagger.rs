@@ -1,6 +1,7 @@
 //! Converts Swagger 2.0 to OpenAPI 3.0.
 //!
-//! It runs on the bundle, in which definitions are components already, and parameters and responses have replaced their references.
+//! It runs on the bundle, in which definitions are components already, and parameters and responses have
+//! replaced their references.
 
 use config::contract::escape;
 use serde_json::{Map, Value, json};
@@ -23,17 +24,19 @@ pub(super) fn convert(document: &mut Value) -> Moves {
     let keys = ["swagger", "host", "basePath", "schemes", "consumes", "produces", "securityDefinitions"];
     let global: Value = keys.into_iter().filter_map(|key| Some((key, remove(document, key)?))).collect();
     let mut moves = vec![("/components/securitySchemes".to_owned(), "/securityDefinitions".to_owned())];
+
     document["openapi"] = "3.0.3".into();
     document["servers"] = servers(&global);
     for (name, scheme) in members(&global["securityDefinitions"]) {
         *entry(entry(entry(document, "components"), "securitySchemes"), name) =
             security_scheme(scheme.clone());
     }
+
     for (path, item) in members_mut(document, "paths") {
         let pointer = format!("/paths/{}", escape(path));
         let shared = take_parameters(item, &pointer);
         for method in METHODS {
-            if let Some(operation) = item.get_mut(method).filter(|it| it.is_object()) {
+            if let Some(operation) = item.get_mut(method).filter(|value| value.is_object()) {
                 convert_operation(operation, &format!("{pointer}/{method}"), &shared, &global, &mut moves);
             }
         }
@@ -46,7 +49,7 @@ pub(super) fn convert_schema(schema: &mut Value) {
     if let Some(nullable) = remove(schema, "x-nullable") {
         schema["nullable"] = nullable;
     }
-    if let Some(name) = schema.get_mut("discriminator").filter(|it| it.is_string()) {
+    if let Some(name) = schema.get_mut("discriminator").filter(|value| value.is_string()) {
         *name = json!({"propertyName": name});
     }
     if schema["type"] == "file" {
@@ -59,7 +62,12 @@ fn members_mut<'v>(
     object: &'v mut Value,
     key: &str,
 ) -> impl Iterator<Item = (&'v String, &'v mut Value)> + use<'v> {
-    object.get_mut(key).and_then(Value::as_object_mut).into_iter().flatten().filter(|(_, it)| it.is_object())
+    object
+        .get_mut(key)
+        .and_then(Value::as_object_mut)
+        .into_iter()
+        .flatten()
+        .filter(|(_, value)| value.is_object())
 }
 
 fn servers(global: &Value) -> Value {
@@ -67,7 +75,7 @@ fn servers(global: &Value) -> Value {
     let Some(host) = global["host"].as_str().filter(|host| !host.is_empty()) else {
         return json!([{"url": base}]);
     };
-    let has = |scheme| strings(&global["schemes"]).any(|it| it == scheme);
+    let has = |scheme| strings(&global["schemes"]).any(|listed| listed == scheme);
     let scheme = if has("http") && !has("https") { "http" } else { "https" };
     json!([{"url": format!("{scheme}://{host}{base}")}])
 }
@@ -101,7 +109,7 @@ fn take_parameters(owner: &mut Value, pointer: &str) -> Vec<(String, Value)> {
     elements(&list)
         .iter()
         .enumerate()
-        .map(|(index, it)| (format!("{pointer}/parameters/{index}"), it.clone()))
+        .map(|(index, parameter)| (format!("{pointer}/parameters/{index}"), parameter.clone()))
         .collect()
 }
 
@@ -118,23 +126,21 @@ fn convert_operation(
         if names.is_empty() { vec!["application/json".to_owned()] } else { names }
     });
     remove(operation, "schemes");
+
     let own = take_parameters(operation, pointer);
     let is_overridden =
-        |it: &Value| own.iter().any(|(_, own)| own["name"] == it["name"] && own["in"] == it["in"]);
+        |other: &Value| own.iter().any(|(_, own)| own["name"] == other["name"] && own["in"] == other["in"]);
+    let inherited = shared.iter().filter(|(_, parameter)| !is_overridden(parameter));
+
     let mut parameters = Vec::new();
     let mut fields = Vec::new();
-    for (source, mut parameter) in shared.iter().filter(|(_, it)| !is_overridden(it)).chain(&own).cloned() {
+    for (source, mut parameter) in inherited.chain(&own).cloned() {
         match parameter["in"].as_str() {
             Some("body") => {
                 remove(&mut parameter, "in");
                 remove(&mut parameter, "name");
-                move_schema_to_content(
-                    &mut parameter,
-                    &consumes,
-                    &format!("{pointer}/requestBody"),
-                    &source,
-                    moves,
-                );
+                let target = format!("{pointer}/requestBody");
+                move_schema_to_content(&mut parameter, &consumes, &target, &source, moves);
                 operation["requestBody"] = parameter;
             }
             Some("formData") => fields.push((source, parameter)),
@@ -146,22 +152,27 @@ fn convert_operation(
             }
         }
     }
+
     if !parameters.is_empty() {
         operation["parameters"] = parameters.into();
     }
     if !fields.is_empty() {
         operation["requestBody"] = form(fields, &consumes, pointer, moves);
     }
+
     for (status, response) in members_mut(operation, "responses") {
-        let pointer = format!("{pointer}/responses/{}", escape(status));
-        if response.get("schema").is_some() {
-            move_schema_to_content(response, &produces, &pointer, &pointer, moves);
-        }
-        for (media_type, example) in members(&remove(response, "examples").unwrap_or_default()) {
-            *entry(entry(entry(response, "content"), media_type), "example") = example.clone();
-        }
-        members_mut(response, "headers").for_each(|(_, header)| convert_parameter(header));
+        convert_response(response, &format!("{pointer}/responses/{}", escape(status)), &produces, moves);
     }
+}
+
+fn convert_response(response: &mut Value, pointer: &str, produces: &[String], moves: &mut Moves) {
+    if response.get("schema").is_some() {
+        move_schema_to_content(response, produces, pointer, pointer, moves);
+    }
+    for (media_type, example) in members(&remove(response, "examples").unwrap_or_default()) {
+        *entry(entry(entry(response, "content"), media_type), "example") = example.clone();
+    }
+    members_mut(response, "headers").for_each(|(_, header)| convert_parameter(header));
 }
 
 fn move_schema_to_content(
@@ -182,15 +193,17 @@ fn move_schema_to_content(
 fn convert_parameter(parameter: &mut Value) {
     let format = remove(parameter, "collectionFormat").unwrap_or_default();
     let Value::Object(all) = parameter else { return };
-    let stays = |(key, _): &(String, Value)| {
+
+    let stays_in_parameter = |(key, _): &(String, Value)| {
         key.starts_with("x-")
             || matches!(
                 key.as_str(),
                 "name" | "in" | "description" | "required" | "allowEmptyValue" | "deprecated" | "schema"
             )
     };
-    let (own, schema): (Map<_, _>, Map<_, _>) = std::mem::take(all).into_iter().partition(stays);
+    let (own, schema): (Map<_, _>, Map<_, _>) = std::mem::take(all).into_iter().partition(stays_in_parameter);
     *all = own;
+
     let mut schema = all.remove("schema").unwrap_or(schema.into());
     convert_schema(&mut schema);
     if schema["type"] == "array" {
@@ -210,10 +223,11 @@ fn convert_parameter(parameter: &mut Value) {
 /// The request body for the `formData` parameters of the operation at `pointer`.
 fn form(fields: Vec<(String, Value)>, consumes: &[String], pointer: &str, moves: &mut Moves) -> Value {
     let mut media_types: Vec<&str> =
-        FORMS.into_iter().filter(|form| consumes.iter().any(|it| it.starts_with(form))).collect();
+        FORMS.into_iter().filter(|form| consumes.iter().any(|consumed| consumed.starts_with(form))).collect();
     if media_types.is_empty() {
         media_types.extend(FORMS);
     }
+
     let mut content = json!({"schema": {"type": "object"}});
     let mut required = Vec::new();
     for (source, mut field) in fields {
@@ -230,6 +244,7 @@ fn form(fields: Vec<(String, Value)>, consumes: &[String], pointer: &str, moves:
                 _ => {}
             }
         }
+
         if field["allowEmptyValue"] == true {
             schema = json!({"anyOf": [schema, {"enum": [""]}]});
         }
@@ -243,9 +258,11 @@ fn form(fields: Vec<(String, Value)>, consumes: &[String], pointer: &str, moves:
             moves.push((target, source.clone()));
         }
     }
+
     let is_required = !required.is_empty();
     if is_required {
         content["schema"]["required"] = required.into();
     }
-    json!({"required": is_required, "content": Value::from_iter(media_types.into_iter().map(|name| (name, content.clone())))})
+    let by_media_type = Value::from_iter(media_types.into_iter().map(|name| (name, content.clone())));
+    json!({"required": is_required, "content": by_media_type})
 }

@@ -89,9 +89,11 @@ impl<'d> Body<'d> {
         Self::essence(media_type) + &parameters.concat()
     }
 
-    /// How closely a declared media type or range matches the one that was sent. Both are normalized. `None`: it does not match.
+    /// How closely a declared media type or range matches the one that was sent. Both are normalized. `None`:
+    /// it does not match.
     ///
-    /// The type counts first, then the parameters that both have, and then whether the request has all declared parameters.
+    /// The type counts first, then the parameters that both have, and then whether the request has all
+    /// declared parameters.
     pub fn specificity(declared: &str, sent: &str) -> Option<(usize, usize, bool)> {
         let [range, essence] = [declared, sent].map(|it| it.split(';').next().unwrap_or_default());
         let rank = match range.split_once('*') {

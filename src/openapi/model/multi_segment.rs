@@ -66,7 +66,8 @@ impl<'d> Api<'d> {
             return ResourceName::from_pattern(pattern).filter(ResourceName::has_slash);
         }
 
-        // grpc-gateway writes these for `{name=**}` and `{name=operations}`. Elsewhere, `.+` only means "not empty".
+        // grpc-gateway writes these for `{name=**}` and `{name=operations}`. Elsewhere, `.+` only means "not
+        // empty".
         let schemas = &self.document["components"]["schemas"];
         let is_generated = GRPC_STATUS_SCHEMAS.iter().any(|name| schemas.get(name).is_some());
         if is_generated && (pattern == ".+" || is_literal(pattern)) {

@@ -1,8 +1,8 @@
 //! Path parameters that hold a resource name, such as `shelves/1/books/2`.
 //!
-//! grpc-gateway documents `/v1/{name=shelves/*}` as `/v1/{name}` with the pattern `shelves/[^/]+`. Many operations then have the same
-//! template, and only their patterns distinguish them. So the pattern's segments replace the parameter, as in `/v1/shelves/{}`, and the
-//! usual rules of precedence apply.
+//! grpc-gateway documents `/v1/{name=shelves/*}` as `/v1/{name}` with the pattern `shelves/[^/]+`. Many
+//! operations then have the same template, and only their patterns distinguish them. So the pattern's
+//! segments replace the parameter, as in `/v1/shelves/{}`, and the usual rules of precedence apply.
 
 use crate::pattern;
 

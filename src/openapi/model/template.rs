@@ -1,5 +1,5 @@
-//! The keys of `paths`. Beyond the specification, real documents have parameters that span segments, and a query or a fragment that
-//! distinguishes operations with the same path.
+//! The keys of `paths`. Beyond the specification, real documents have parameters that span segments, and a
+//! query or a fragment that distinguishes operations with the same path.
 
 use super::{Operation, ResourceName};
 
@@ -24,7 +24,8 @@ impl Operation<'_> {
         self.template_shape() + &self.path[self.template().len()..]
     }
 
-    /// The template with `{}` for each ordinary parameter, and with the segments of each resource name: `/v1/shelves/{}/books`.
+    /// The template with `{}` for each ordinary parameter, and with the segments of each resource name:
+    /// `/v1/shelves/{}/books`.
     pub fn template_shape(&self) -> String {
         let mut literals = self.template().split(['{', '}']).step_by(2);
         let mut shape = literals.next().unwrap_or_default().to_owned();
@@ -68,7 +69,8 @@ pub(super) fn placeholders(path: &str) -> impl Iterator<Item = &str> {
     without_suffix(path).split(['{', '}']).skip(1).step_by(2)
 }
 
-/// The name without a marker for several segments: `name+`, `+name`, `name*`, `*name`, `name:path`, `name=**` or `name=shelves/*`.
+/// The name without a marker for several segments: `name+`, `+name`, `name*`, `*name`, `name:path`, `name=**`
+/// or `name=shelves/*`.
 fn plain_name(placeholder: &str) -> &str {
     if let Some((name, template)) = placeholder.split_once('=')
         && template.contains('/')

@@ -1,4 +1,5 @@
-//! Reads the keywords that contain no schemas, including the spellings of older drafts and common mistakes with one evident meaning.
+//! Reads the keywords that contain no schemas, including the spellings of older drafts and common mistakes
+//! with one evident meaning.
 
 use std::collections::BTreeSet;
 
@@ -7,8 +8,8 @@ use serde_json::{Map, Number, Value};
 use crate::{elements, members};
 
 pub(crate) const TYPES: [&str; 7] = ["array", "boolean", "integer", "null", "number", "object", "string"];
-const VALIDATED_FORMATS: &str = "int32 int64 byte date date-time time duration email hostname ipv4 ipv6 uri uri-reference \
-    uri-template iri iri-reference json-pointer relative-json-pointer regex uuid";
+const VALIDATED_FORMATS: &str = "int32 int64 byte date date-time time duration email hostname ipv4 ipv6 uri \
+    uri-reference uri-template iri iri-reference json-pointer relative-json-pointer regex uuid";
 
 /// Whether a keyword describes a value without constraining it.
 pub(super) fn is_annotation(keyword: &str, value: &Value) -> bool {
@@ -25,7 +26,8 @@ pub(super) fn is_annotation(keyword: &str, value: &Value) -> bool {
     }
 }
 
-/// The value of an assertion as JSON Schema 2020-12 spells it, apart from [boolean bounds](convert_boolean_bounds).
+/// The value of an assertion as JSON Schema 2020-12 spells it, apart from [boolean
+/// bounds](convert_boolean_bounds).
 ///
 /// # Errors
 /// What was expected instead, or `None` if the validator does not know the keyword or the format.
@@ -37,19 +39,16 @@ pub(super) fn read(keyword: &str, value: &Value) -> Result<Value, Option<&'stati
         "type" => (types(value), "a JSON type"),
         "enum" => (value.is_array().then(|| value.clone()), "a list"),
         "minimum" | "maximum" | "exclusiveMinimum" | "exclusiveMaximum" => (number(value), "a number"),
-        "multipleOf" => (number(value).filter(|it| it.as_f64() > Some(0.0)), "a positive number"),
+        "multipleOf" => (number(value).filter(|step| step.as_f64() > Some(0.0)), "a positive number"),
         "minLength" | "maxLength" | "minItems" | "maxItems" | "minContains" | "maxContains"
         | "minProperties" | "maxProperties" => {
-            let is_count = |it: &Value| it.as_f64().is_some_and(|it| it >= 0.0 && it.fract() == 0.0);
+            let is_count =
+                |limit: &Value| limit.as_f64().is_some_and(|count| count >= 0.0 && count.fract() == 0.0);
             (number(value).filter(is_count), "a non-negative integer")
         }
         "uniqueItems" => (boolean(value).map(Value::from), "true or false"),
         "required" => (names(value), "a list of property names"),
-        "dependentRequired" => {
-            let lists: Option<Value> =
-                members(value).map(|(name, list)| Some((name, names(list)?))).collect();
-            (lists.filter(|_| value.is_object()), "a map of lists of property names")
-        }
+        "dependentRequired" => (lists_of_names(value), "a map of lists of property names"),
         _ => return Err(None),
     };
     read.ok_or(Some(expected))
@@ -77,22 +76,34 @@ pub(super) fn names(value: &Value) -> Option<Value> {
     Some(names.into())
 }
 
-fn types(value: &Value) -> Option<Value> {
-    let names = names(value)?;
-    let is_valid =
-        !elements(&names).is_empty() && elements(&names).iter().all(|name| TYPES.iter().any(|it| name == it));
-    is_valid.then(|| if value.is_string() { value.clone() } else { names })
+fn lists_of_names(value: &Value) -> Option<Value> {
+    if !value.is_object() {
+        return None;
+    }
+    members(value).map(|(name, list)| Some((name, names(list)?))).collect()
 }
 
-/// Turns `minimum: 0` with `exclusiveMinimum: true` into `exclusiveMinimum: 0`. Returns whether there was such a flag.
+fn types(value: &Value) -> Option<Value> {
+    let names = names(value)?;
+    let is_valid = !elements(&names).is_empty()
+        && elements(&names).iter().all(|name| TYPES.iter().any(|known| name == known));
+    if !is_valid {
+        return None;
+    }
+    Some(if value.is_string() { value.clone() } else { names })
+}
+
+/// Turns `minimum: 0` with `exclusiveMinimum: true` into `exclusiveMinimum: 0`. Returns whether there was
+/// such a flag.
 pub(super) fn convert_boolean_bounds(schema: &mut Map<String, Value>) -> bool {
     let mut has_flag = false;
     for (exclusive, inclusive) in [("exclusiveMinimum", "minimum"), ("exclusiveMaximum", "maximum")] {
         if let Some(is_exclusive) = schema.get(exclusive).and_then(Value::as_bool) {
             has_flag = true;
             schema.remove(exclusive);
-            let bound = is_exclusive.then(|| schema.remove(inclusive)).flatten();
-            schema.extend(bound.map(|bound| (exclusive.to_owned(), bound)));
+            if is_exclusive && let Some(bound) = schema.remove(inclusive) {
+                schema.insert(exclusive.to_owned(), bound);
+            }
         }
     }
     has_flag

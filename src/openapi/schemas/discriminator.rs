@@ -17,8 +17,8 @@ pub(super) struct Subtypes<'d>(BTreeMap<String, Vec<Located<'d>>>);
 impl<'d> Subtypes<'d> {
     pub fn new(api: &Api<'d>) -> Self {
         let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (name, value) in
-            members(&api.document["components"]["schemas"]).filter(|(_, it)| it.get("allOf").is_some())
+        for (name, value) in members(&api.document["components"]["schemas"])
+            .filter(|(_, schema)| schema.get("allOf").is_some())
         {
             let bases = api.flatten([value], &["allOf"]).into_iter().filter_map(|part| api.target(part));
             for base in bases.filter(|base| base.value.get("discriminator").is_some()) {
@@ -36,9 +36,11 @@ impl<'d> Subtypes<'d> {
     /// Whether the discriminator of `base` can select `schema`, which in turn extends `base`.
     pub fn selects(&self, api: &Api<'d>, base: &Located<'d>, schema: &Located<'d>) -> bool {
         let is_branch = |keyword| {
-            api.flatten(elements(&base.value[keyword]), &[]).iter().any(|it| std::ptr::eq(*it, schema.value))
+            api.flatten(elements(&base.value[keyword]), &[])
+                .iter()
+                .any(|part| std::ptr::eq(*part, schema.value))
         };
-        self.of(base).iter().any(|it| it.pointer == schema.pointer)
+        self.of(base).iter().any(|subtype| subtype.pointer == schema.pointer)
             && union_keyword(base.value).is_none_or(is_branch)
     }
 }
@@ -69,8 +71,10 @@ impl<'d> Discriminator<'d> {
             Some(keyword) => Findings::default().items(at.get(keyword)),
             None => subtypes.of(at).iter().chain([at]).cloned().collect(),
         };
+
         let definition = |branch: &Located<'d>| api.target(branch.value).unwrap_or_else(|| branch.clone());
-        let by_pointer: BTreeMap<_, _> = branches.iter().map(|it| (definition(it).pointer, it)).collect();
+        let by_pointer: BTreeMap<_, _> =
+            branches.iter().map(|branch| (definition(branch).pointer, branch)).collect();
         let mapped = |target: &Value| {
             let name = format!("#{COMPONENTS}{}", target.as_str()?);
             let found =
@@ -80,19 +84,17 @@ impl<'d> Discriminator<'d> {
         let mut tagged: BTreeMap<String, Vec<Located<'d>>> = members(&declared["mapping"])
             .map(|(tag, target)| Some((tag.to_owned(), vec![mapped(target)?])))
             .collect::<Option<_>>()?;
-        let explicit: BTreeSet<String> = tagged.values().flatten().map(|it| it.pointer.clone()).collect();
+        let explicit: BTreeSet<String> =
+            tagged.values().flatten().map(|branch| branch.pointer.clone()).collect();
+
+        // A tag selects by the mapping, or else by the name of a schema, or else by the constants of a
+        // branch.
         let mut untagged = Vec::new();
         let mut by_constant: BTreeMap<String, Vec<_>> = BTreeMap::new();
         for branch in &branches {
             let constants = constants(api, branch.value, property);
-            let Located { value, pointer } = definition(branch);
-            let alias = ["x-discriminator-value", "x-ms-discriminator-value"]
-                .iter()
-                .find_map(|it| value[it].as_str());
-            let name = alias.or(pointer.strip_prefix(COMPONENTS).filter(|name| !name.contains('/')));
-            // A nested union has the tags of its own branches.
-            let name = name.filter(|_| union_keyword(value).is_none());
-            match (name, &constants) {
+            let defined = definition(branch);
+            match (implicit_tag(&defined), &constants) {
                 _ if explicit.contains(&branch.pointer) => {}
                 (Some(name), _) if constants.as_ref().is_none_or(|all| all.contains(name)) => {
                     tagged.entry(name.to_owned()).or_insert_with(|| vec![branch.clone()]);
@@ -107,6 +109,7 @@ impl<'d> Discriminator<'d> {
         for (tag, schemas) in by_constant {
             tagged.entry(tag).or_insert_with(|| [schemas, untagged.clone()].concat());
         }
+
         // Without a mapping, a service may name its subtypes otherwise than the document does.
         if keyword.is_none() && explicit.is_empty() {
             untagged = vec![at.clone()];
@@ -117,7 +120,21 @@ impl<'d> Discriminator<'d> {
     }
 }
 
-/// Whether two branches are open objects with only optional properties, so that nothing but the tag distinguishes them.
+/// The tag that selects a schema without a mapping: its alias, or else its name as a component.
+fn implicit_tag<'s>(schema: &'s Located<'_>) -> Option<&'s str> {
+    // A nested union has the tags of its own branches.
+    if union_keyword(schema.value).is_some() {
+        return None;
+    }
+
+    let alias = ["x-discriminator-value", "x-ms-discriminator-value"]
+        .iter()
+        .find_map(|key| schema.value[key].as_str());
+    alias.or(schema.pointer.strip_prefix(COMPONENTS).filter(|name| !name.contains('/')))
+}
+
+/// Whether two branches are open objects with only optional properties, so that nothing but the tag
+/// distinguishes them.
 pub(super) fn are_ambiguous<'d>(api: &Api<'d>, branches: &[Located<'d>]) -> bool {
     let is_open = |branch: &&Located<'d>| {
         api.flatten([branch.value], &["allOf"]).into_iter().flat_map(members).all(|(keyword, value)| {
@@ -131,17 +148,21 @@ pub(super) fn are_ambiguous<'d>(api: &Api<'d>, branches: &[Located<'d>]) -> bool
     branches.iter().filter(is_open).count() > 1
 }
 
-/// The JSON values that a tag stands for. The keys of a mapping are strings, even if the property is a number or a boolean.
+/// The JSON values that a tag stands for. The keys of a mapping are strings, even if the property is a number
+/// or a boolean.
 pub(super) fn values(tag: &str) -> impl Iterator<Item = Value> + use<> {
-    let scalar =
-        tag.to_ascii_lowercase().parse::<Value>().ok().filter(|it| it.is_number() || it.is_boolean());
+    let scalar = tag
+        .to_ascii_lowercase()
+        .parse::<Value>()
+        .ok()
+        .filter(|value| value.is_number() || value.is_boolean());
     [Value::from(tag)].into_iter().chain(scalar)
 }
 
 /// The tags to which `enum` and `const` limit a property.
 fn constants<'d>(api: &Api<'d>, schema: &'d Value, property: &str) -> Option<BTreeSet<String>> {
     let declared =
-        api.flatten([schema], &["allOf"]).into_iter().filter_map(|it| it["properties"].get(property));
+        api.flatten([schema], &["allOf"]).into_iter().filter_map(|part| part["properties"].get(property));
     let tag = |value: &Value| strings(value).next().map_or_else(|| value.to_string(), str::to_owned);
     let lists = api.flatten(declared, &["allOf"]).into_iter().filter_map(|part| {
         part.get("const").map(std::slice::from_ref).or_else(|| part.get("enum").map(elements))

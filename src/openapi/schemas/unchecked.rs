@@ -1,7 +1,8 @@
 //! Keeps a skipped keyword from causing a rejection.
 //!
-//! A schema without one of its keywords accepts too much. Under `not` it would therefore reject too much, and under `oneOf` it could
-//! become a second match. Such keywords are replaced by weaker ones if they depend on a skipped keyword, also through references.
+//! A schema without one of its keywords accepts too much. Under `not` it would therefore reject too much, and
+//! under `oneOf` it could become a second match. Such keywords are replaced by weaker ones if they depend on
+//! a skipped keyword, also through references.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,15 +35,21 @@ pub(super) fn weaken(definitions: &mut Map<String, Value>) -> Vec<(String, &'sta
     let mut pending = Vec::new();
     for (name, definition) in definitions.iter() {
         for schema in descendants(definition) {
-            pending.extend(schema.get(UNCHECKED).map(|_| name.as_str()));
-            referenced(schema).into_iter().for_each(|target| users.entry(target).or_default().push(name));
+            if schema.get(UNCHECKED).is_some() {
+                pending.push(name.as_str());
+            }
+            if let Some(target) = referenced(schema) {
+                users.entry(target).or_default().push(name);
+            }
         }
     }
+
     let mut partial = BTreeSet::new();
     while let Some(name) = pending.pop() {
         partial.insert(name.to_owned());
         pending.extend(users.remove(name).unwrap_or_default());
     }
+
     let mut weakened = Vec::new();
     for name in &partial {
         weaken_schema(&mut definitions[name], &partial, &mut |keyword| {
@@ -63,8 +70,8 @@ fn descendants(schema: &Value) -> impl Iterator<Item = &Value> {
 
 fn weaken_schema(schema: &mut Value, partial: &BTreeSet<String>, report: &mut dyn FnMut(&'static str)) {
     let is_partial = |schema: &Value| {
-        descendants(schema).any(|it| {
-            it.get(UNCHECKED).is_some() || referenced(it).is_some_and(|name| partial.contains(name))
+        descendants(schema).any(|part| {
+            part.get(UNCHECKED).is_some() || referenced(part).is_some_and(|name| partial.contains(name))
         })
     };
     let affected = [
@@ -73,6 +80,7 @@ fn weaken_schema(schema: &mut Value, partial: &BTreeSet<String>, report: &mut dy
         ("maxContains", is_partial(&schema["contains"])),
         ("oneOf", elements(&schema["oneOf"]).iter().any(is_partial)),
     ];
+
     let Value::Object(schema) = schema else { return };
     for (keyword, value) in schema.iter_mut() {
         let children: Vec<&mut Value> = match (keyword.as_str(), value) {
@@ -83,13 +91,18 @@ fn weaken_schema(schema: &mut Value, partial: &BTreeSet<String>, report: &mut dy
         };
         children.into_iter().for_each(|child| weaken_schema(child, partial, report));
     }
+
     for (keyword, is_affected) in affected {
-        let Some(value) = is_affected.then(|| schema.remove(keyword)).flatten() else { continue };
+        if !is_affected {
+            continue;
+        }
+        let Some(value) = schema.remove(keyword) else { continue };
+
         report(keyword);
         match keyword {
             "oneOf" => add_to_all_of(schema, json!({"anyOf": value})),
             "if" => {
-                let [then, otherwise] = ["then", "else"].map(|it| schema.remove(it).unwrap_or(true.into()));
+                let [then, otherwise] = ["then", "else"].map(|key| schema.remove(key).unwrap_or(true.into()));
                 add_to_all_of(schema, json!({"anyOf": [{"allOf": [value, then]}, otherwise]}));
             }
             _ => {}
