@@ -1,7 +1,8 @@
 //! Aliases: the old names of renamed configuration keys.
 //!
-//! A key declares its old name with `alias "old"` (see `declare`). Old names are replaced in the YAML tree before anything else
-//! reads it, so validation, diagnostics and diffs see only the current names. The canonical JSON does not depend on the spelling.
+//! A key declares its old name with `alias "old"` (see `declare`). Old names are replaced in the YAML tree
+//! before anything else reads it, so validation, diagnostics and diffs see only the current names. The
+//! canonical JSON does not depend on the spelling.
 
 use std::borrow::Cow;
 
@@ -23,10 +24,12 @@ struct Names {
 
 type Entries = Vec<(yaml::Key, Node)>;
 
-/// Receives the entries of a section, the names of one renamed key that the section may contain, and that key's path.
+/// Receives the entries of a section, the names of one renamed key that the section may contain, and that
+/// key's path.
 type Visitor<'a> = dyn FnMut(&mut Entries, Names, &ValuePath<'_>) + 'a;
 
-/// Replaces old names with current ones. If a section uses both names of a key, reports the old one and drops it.
+/// Replaces old names with current ones. If a section uses both names of a key, reports the old one and drops
+/// it.
 pub(crate) fn normalize(tree: &mut Node, keys: &[Key], diagnostics: &mut Diagnostics) {
     visit_section(tree, keys, &ValuePath::section(""), &mut |entries, Names { current, old }, path| {
         let Some((old_key, _)) = entries.iter().find(|(key, _)| key.text == old) else { return };
@@ -47,11 +50,11 @@ pub(crate) fn normalize(tree: &mut Node, keys: &[Key], diagnostics: &mut Diagnos
 
 /// The source of a gateway configuration, spelled so that every node of a cluster at `protocol` can parse it.
 ///
-/// While older nodes may be members, current names are replaced with their aliases. Comments and layout are kept. Otherwise an
-/// older `apply` would reject what `show` prints.
+/// While older nodes may be members, current names are replaced with their aliases. Comments and layout are
+/// kept. Otherwise an older `apply` would reject what `show` prints.
 ///
-/// Returns `None` if the source is invalid, spells a value in a way that older nodes reject, or cannot be respelled without
-/// changing its meaning.
+/// Returns `None` if the source is invalid, spells a value in a way that older nodes reject, or cannot be
+/// respelled without changing its meaning.
 pub fn spell_for_protocol(source: &str, protocol: u16) -> Option<Cow<'_, str>> {
     if protocol.supports(Feature::CurrentKeyNames) {
         return Some(Cow::Borrowed(source));
@@ -82,7 +85,8 @@ fn current_names_in(source: &str) -> Option<Vec<(Position, Names)>> {
     Some(uses)
 }
 
-/// Writes the old name at each position. A key repeated through a YAML `*alias` is replaced at its anchor only.
+/// Writes the old name at each position. A key repeated through a YAML `*alias` is replaced at its anchor
+/// only.
 fn replace_names(source: &str, uses: &[(Position, Names)]) -> String {
     let mut uses = uses.iter().peekable();
     let mut replaced = String::with_capacity(source.len());
@@ -119,7 +123,8 @@ fn visit_section(node: &mut Node, keys: &[Key], path: &ValuePath<'_>, visitor: &
     }
 }
 
-/// Follows the declarations, so that a name the operator chose, such as a header called `permission`, is never taken for a key.
+/// Follows the declarations, so that a name the operator chose, such as a header called `permission`, is
+/// never taken for a key.
 fn visit_value(node: &mut Node, shape: &Shape, path: &ValuePath<'_>, visitor: &mut Visitor<'_>) {
     match (shape, &mut node.value) {
         (Shape::Section(keys), _) => visit_section(node, keys, path, visitor),

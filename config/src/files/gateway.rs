@@ -27,6 +27,8 @@ pub use crate::configuration::GatewayConfiguration;
 pub fn parse(text: &str) -> Parsed<GatewayConfiguration> {
     let mut tree = yaml::read_all(text).map_err(|error| vec![expression_syntax::with_help(text, error)])?;
     pattern_count::check(&tree).map_err(|diagnostic| vec![diagnostic])?;
+
+    // Read each section on its own.
     let mut diagnostics = Diagnostics::default();
     alias::normalize(&mut tree, &configuration::keys(), &mut diagnostics);
     route_syntax::normalize(&mut tree, &mut diagnostics.list);
@@ -34,6 +36,8 @@ pub fn parse(text: &str) -> Parsed<GatewayConfiguration> {
     partial.fill_in_costs();
     expression_syntax::check(text, &tree, &mut diagnostics.list);
     misplaced_keys::add_help(FileKind::Gateway, &mut diagnostics);
+
+    // Copy the top-level settings and the defaults into the routes, quotas and upstreams.
     let Diagnostics { list: mut diagnostics, left_out, .. } = diagnostics;
     let mut findings = Findings::in_file(&tree, left_out);
     quorum_loss::apply(&mut partial, &tree, &mut findings);
@@ -41,13 +45,18 @@ pub fn parse(text: &str) -> Parsed<GatewayConfiguration> {
     let empty_defaults = profile_overrides::empty_defaults(&partial);
     let inherited = inheritance::apply(&mut partial, &mut findings);
     profile_overrides::record(&mut partial, &empty_defaults);
+
+    // Validate the sections against each other.
     check(&partial, &mut findings);
     diagnostics.extend(findings.finish());
     variables::check(&tree, variables::Expansion::Nothing, &mut diagnostics);
+
+    // Lints need a complete configuration.
     let configuration = partial.complete();
     diagnostics.extend(configuration.iter().flat_map(|configuration| lint::gateway(&tree, configuration)));
     inheritance::add_help(&inherited, &mut diagnostics);
     let checked = conclude(diagnostics, configuration)?;
+
     let bytes = checked.value.to_canonical_json().len();
     if bytes > GatewayConfiguration::JSON_BYTES_MAX {
         let found = format!("a configuration of {bytes} bytes as JSON, the form that nodes replicate");
@@ -111,8 +120,8 @@ impl GatewayConfiguration {
         if patterns.is_empty() { Ok(()) } else { Err(InvalidPatterns { patterns }) }
     }
 
-    /// Replaces the rule of each time zone with the one that `other` has for the same quota and zone. The rules differ if programs
-    /// with different time zone databases parsed the same YAML.
+    /// Replaces the rule of each time zone with the one that `other` has for the same quota and zone. The
+    /// rules differ if programs with different time zone databases parsed the same YAML.
     pub fn copy_time_zone_rules(&mut self, other: &Self) {
         for quota in &mut self.quotas {
             let known = other.quota(quota.name.as_str()).map(|known| &known.time_zone);

@@ -1,6 +1,7 @@
 //! Warns of valid settings that do nothing, or something other than they do in nginx, Kong or Traefik.
 //!
-//! Their meaning is released, so it stays. These checks run only on files, and never when a node reads a stored revision.
+//! Their meaning is released, so it stays. These checks run only on files, and never when a node reads a
+//! stored revision.
 
 mod authentication;
 mod budgets;

@@ -37,7 +37,8 @@ pub(super) fn add_help(kind: FileKind, diagnostics: &mut Diagnostics) {
     }
 }
 
-/// Where a file with these top-level keys has the key `name`, starting with the sections nearest to `written_at`.
+/// Where a file with these top-level keys has the key `name`, starting with the sections nearest to
+/// `written_at`.
 fn places(keys: &[Key], name: &str, written_at: &str) -> Option<String> {
     let mut sections = Vec::new();
     search_section(keys, "", name, &mut sections);

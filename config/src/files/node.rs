@@ -158,8 +158,10 @@ section! {
         /// The TLS client listener.
         https: Option<HttpsFile> = section().optional("none"),
         /// Further client listeners, by the name that routes use in `match.listeners`.
-        listeners: BTreeMap<ListenerName, ListenerFile> = map(named_listeners::parse_name, section(), 64).or_empty("none"),
-        /// The quota service: Envoy's rate limit service, forward auth for other proxies, and `POST /v1/check`.
+        listeners: BTreeMap<ListenerName, ListenerFile> =
+            map(named_listeners::parse_name, section(), 64).or_empty("none"),
+        /// The quota service: Envoy's rate limit service, forward auth for other proxies, and
+        /// `POST /v1/check`.
         quota_service: Option<QuotaServiceFile> = section().optional("none"),
         /// The admin API.
         admin: AdminFile = section().or_else("see below", || Some(defaults())),
@@ -170,14 +172,15 @@ section! {
         /// The process log, written to standard error.
         log: LogFile = section().or_empty("see below"),
         /// The access log: one line per request, written when its response ends.
-        access_log: Option<AccessLogFile> = section().optional("disabled; `log` has a line per request with `quorumgate=debug`"),
+        access_log: Option<AccessLogFile> =
+            section().optional("disabled; `log` has a line per request with `quorumgate=debug`"),
         /// OpenTelemetry trace export.
         traces: Option<TracesFile> = section().optional("disabled"),
         /// Alert receivers. The current leader sends the alerts, so configure the same receivers on every
         /// node.
         alerts: Vec<AlertsFile> = list(section(), 16).or_empty("none"),
-        /// The receiver of the events of `notify_at` in calendar quotas. The current leader sends them, so configure the
-        /// same receiver on every node.
+        /// The receiver of the events of `notify_at` in calendar quotas. The current leader sends them, so
+        /// configure the same receiver on every node.
         usage_webhook: Option<UsageWebhookFile> = section().optional("none"),
         /// Settings for benchmarks and tests.
         debug: DebugFile = section().or_else("see below", || Some(defaults())),
@@ -205,6 +208,7 @@ impl NodeSections {
             usage_webhook,
             debug,
         } = self;
+
         NodeFile {
             name,
             folder: folder.to_owned(),

@@ -24,7 +24,23 @@ impl GatewayConfiguration {
     pub fn keys_newer_than(&self, protocol: u16) -> Vec<&'static str> {
         let mut findings = Findings::default();
         self.check_values(&mut findings);
-        // The top-level sections have no `.since`.
+        self.record_section_features(&mut findings);
+
+        // Older nodes know the keys that these read, but not all of their values.
+        self.record_tenant_features(&mut findings);
+        self.record_login_features(&mut findings);
+        self.record_path_features(&mut findings);
+        self.record_route_features(&mut findings);
+        self.record_quota_features(&mut findings);
+        self.record_llm_features(&mut findings);
+
+        let newer = findings.versioned_keys.into_iter().filter(|(_, since)| *since > protocol);
+        let names: BTreeSet<&str> = newer.map(|(name, _)| name).collect();
+        names.into_iter().collect()
+    }
+
+    /// The top-level sections have no `.since`.
+    fn record_section_features(&self, findings: &mut Findings<'_>) {
         let sections = [
             ("teams", Feature::Teams, !self.teams.is_empty()),
             ("models", Feature::LlmMeters, !self.models.is_empty()),
@@ -32,16 +48,32 @@ impl GatewayConfiguration {
             ("error_responses", Feature::ResponsePolicies, !self.error_responses.is_empty()),
             ("compression", Feature::ResponsePolicies, self.compression.is_some()),
             ("rate_limit_headers", Feature::ResponsePolicies, self.rate_limit_headers.is_some()),
+            ("descriptors", Feature::Descriptors, !self.descriptors.is_empty()),
+            ("listeners", Feature::Listeners, !self.listeners.is_empty()),
+            ("more than 1,000 upstreams", Feature::LargeConfigurations, self.upstreams.len() > 1_000),
+            ("acme", Feature::Certificates, self.acme.is_some()),
+            ("ip_restriction", Feature::IpRestrictions, self.ip_restriction.is_some()),
+            ("route_defaults", Feature::RouteDefaults, self.route_defaults.is_some()),
+            ("quorum_loss", Feature::QuorumLossPolicy, self.quorum_loss.is_some()),
         ];
         for (name, feature, is_used) in sections {
             if is_used {
                 findings.needs_feature(name, feature);
             }
         }
+    }
+
+    fn record_tenant_features(&self, findings: &mut Findings<'_>) {
         let flagged = self.flags.iter().flat_map(|flag| &flag.tenants);
         if self.tenants.iter().map(|tenant| &tenant.id).chain(flagged).any(TenantId::is_extended) {
             findings.needs_feature(TenantId::EXTENDED, Feature::ExtendedTenantIds);
         }
+        if self.tenants.iter().filter_map(|tenant| tenant.billing_anchor).any(BillingAnchor::has_time) {
+            findings.needs_feature("billing_anchor with a time", Feature::Billing);
+        }
+    }
+
+    fn record_login_features(&self, findings: &mut Findings<'_>) {
         for issuer in &self.issuers {
             let Some(login) = &issuer.login else { continue };
             if login.client_secret.is_none() {
@@ -52,42 +84,33 @@ impl GatewayConfiguration {
                 findings.needs_feature("login.client_id outside audiences", Feature::LoginClients);
             }
         }
-        if !self.descriptors.is_empty() {
-            findings.needs_feature("descriptors", Feature::Descriptors);
-        }
-        if !self.listeners.is_empty() {
-            findings.needs_feature("listeners", Feature::Listeners);
-        }
-        if self.upstreams.len() > 1_000 {
-            findings.needs_feature("more than 1,000 upstreams", Feature::LargeConfigurations);
-        }
-        if self.acme.is_some() {
-            findings.needs_feature("acme", Feature::Certificates);
-        }
-        if self.ip_restriction.is_some() {
-            findings.needs_feature("ip_restriction", Feature::IpRestrictions);
-        }
-        if self.route_defaults.is_some() {
-            findings.needs_feature("route_defaults", Feature::RouteDefaults);
-        }
-        if self.quorum_loss.is_some() {
-            findings.needs_feature("quorum_loss", Feature::QuorumLossPolicy);
-        }
-        // Older nodes know these keys, but not these values.
-        if self.quotas.iter().any(|it| it.period.is_some() && it.on_quorum_loss == OnQuorumLoss::LocalShare) {
-            findings.needs_feature("local-share with a period", Feature::AccountLocalShares);
-        }
+    }
+
+    fn record_path_features(&self, findings: &mut Findings<'_>) {
         let accepted_by_default = self.route_defaults.iter().flat_map(|defaults| &defaults.accept);
         let mut accepted = self.routes.iter().flat_map(|route| &route.accept).chain(accepted_by_default);
-        if accepted.clone().any(|it| matches!(it, Accept::OtherCase | Accept::TrailingSlash)) {
+        if accepted.clone().any(|form| matches!(form, Accept::OtherCase | Accept::TrailingSlash)) {
             findings.needs_feature("accept with other-case or trailing-slash", Feature::PathVariants);
         }
-        if accepted.any(|it| {
-            matches!(it, Accept::EncodedDots | Accept::EncodedBackslashes | Accept::EncodedControls)
+        if accepted.any(|form| {
+            matches!(form, Accept::EncodedDots | Accept::EncodedBackslashes | Accept::EncodedControls)
         }) {
             findings
                 .needs_feature("accept with encoded dots, backslashes or controls", Feature::EncodedPaths);
         }
+
+        if self.routes.iter().any(has_extended_template) {
+            findings.needs_feature(
+                "template with regex groups, partial segments or a query",
+                Feature::ExtendedPathTemplates,
+            );
+        }
+        if self.routes.iter().any(has_path_with_trailing_slash) {
+            findings.needs_feature("path with a trailing slash", Feature::TrailingSlashes);
+        }
+    }
+
+    fn record_route_features(&self, findings: &mut Findings<'_>) {
         let mut ignored = self.routes.iter().flat_map(|route| &route.ignore_defaults);
         if ignored.clone().any(|key| matches!(key, DefaultKey::Require | DefaultKey::Values)) {
             findings.needs_feature("ignore_defaults with require or values", Feature::Expressions);
@@ -95,57 +118,56 @@ impl GatewayConfiguration {
         if ignored.any(|key| matches!(key, DefaultKey::Profile | DefaultKey::RequestBuffering)) {
             findings.needs_feature("ignore_defaults with profile or request_buffering", Feature::Profiles);
         }
-        let mut copied =
-            self.routes.iter().flat_map(|route| &route.forward_auth).flat_map(|it| &it.copy_headers);
-        if copied.any(|name| name == "authorization") {
+
+        let services = self.routes.iter().flat_map(|route| &route.forward_auth);
+        if services.flat_map(|service| &service.copy_headers).any(|name| name == "authorization") {
             findings.needs_feature("authorization in copy_headers", Feature::CopiedAuthorization);
         }
-        if self.routes.iter().any(has_extended_template) {
-            findings.needs_feature(
-                "template with regex groups, partial segments or a query",
-                Feature::ExtendedPathTemplates,
-            );
-        }
+
         if self.routes.iter().any(|route| route.matches.has_long_value()) {
             findings.needs_feature("match value above 512 bytes", Feature::LargeConfigurations);
         }
-        if self.routes.iter().any(has_path_with_trailing_slash) {
-            findings.needs_feature("path with a trailing slash", Feature::TrailingSlashes);
-        }
-        if self
-            .routes
-            .iter()
-            .filter_map(|route| route.cors.as_deref())
-            .chain(&self.cors)
-            .any(Cors::has_app_origin)
-        {
+
+        let route_cors = self.routes.iter().filter_map(|route| route.cors.as_deref());
+        if route_cors.chain(&self.cors).any(Cors::has_app_origin) {
             findings.needs_feature("origins with an app scheme", Feature::AppOrigins);
         }
-        if self.quotas.iter().any(|quota| quota.period == Some(PeriodKind::Year)) {
-            findings.needs_feature("period: year", Feature::Billing);
+    }
+
+    fn record_quota_features(&self, findings: &mut Findings<'_>) {
+        for quota in &self.quotas {
+            if quota.period.is_some() && quota.on_quorum_loss == OnQuorumLoss::LocalShare {
+                findings.needs_feature("local-share with a period", Feature::AccountLocalShares);
+            }
+            if quota.period == Some(PeriodKind::Year) {
+                findings.needs_feature("period: year", Feature::Billing);
+            }
+            if quota.notify_at.iter().any(|share| *share > Threshold::WHOLE) {
+                findings.needs_feature("notify_at above 100%", Feature::Billing);
+            }
+            if quota.is_fixed_window() {
+                findings
+                    .needs_feature("period with an address or a header in the key", Feature::FixedWindows);
+            }
+            if quota.wait > Some(Quota::SHORT_WAIT_MAX) {
+                findings.needs_feature("wait above 10s", Feature::LongWaits);
+            }
         }
-        if self.quotas.iter().flat_map(|quota| &quota.notify_at).any(|share| *share > Threshold::WHOLE) {
-            findings.needs_feature("notify_at above 100%", Feature::Billing);
-        }
-        if self.tenants.iter().filter_map(|tenant| tenant.billing_anchor).any(BillingAnchor::has_time) {
-            findings.needs_feature("billing_anchor with a time", Feature::Billing);
-        }
-        if self.quotas.iter().any(Quota::is_fixed_window) {
-            findings.needs_feature("period with an address or a header in the key", Feature::FixedWindows);
-        }
+
         let counted = self.quotas.iter().flat_map(|quota| &quota.key);
         let entries = self.descriptors.iter().flat_map(|rule| &rule.entries);
         if counted.chain(entries.flat_map(|entry| &entry.counts_as)).any(|part| part.value_name().is_some()) {
             findings.needs_feature("key with a value", Feature::Expressions);
         }
-        if self.quotas.iter().any(Quota::is_per_model) {
-            findings.needs_feature("key: model", Feature::LlmRouting);
-        }
-        if self.quotas.iter().any(|quota| quota.wait > Some(Quota::SHORT_WAIT_MAX)) {
-            findings.needs_feature("wait above 10s", Feature::LongWaits);
-        }
+
         if self.lifts_a_rate_limit() {
             findings.needs_feature("unlimited for a rate limit", Feature::Billing);
+        }
+    }
+
+    fn record_llm_features(&self, findings: &mut Findings<'_>) {
+        if self.quotas.iter().any(Quota::is_per_model) {
+            findings.needs_feature("key: model", Feature::LlmRouting);
         }
         if self.routes.iter().flat_map(|route| &route.meter).any(|meter| meter.api.len() > 1) {
             findings.needs_feature("meter.api with several APIs", Feature::LlmRouting);
@@ -153,9 +175,6 @@ impl GatewayConfiguration {
         if self.models.iter().any(|model| model.name.is_pattern()) {
             findings.needs_feature("model name with *", Feature::LlmRouting);
         }
-        let newer = findings.versioned_keys.into_iter().filter(|(_, since)| *since > protocol);
-        let names: BTreeSet<&str> = newer.map(|(name, _)| name).collect();
-        names.into_iter().collect()
     }
 
     fn lifts_a_rate_limit(&self) -> bool {
@@ -179,7 +198,7 @@ fn has_extended_template(route: &Route) -> bool {
     let (Path::Template(matched), Ok(new)) = (&route.matches.path, Template::parse(new.as_str())) else {
         return true;
     };
-    new.segments().any(|segment| segment.name().is_some() && !matched.segments().any(|it| it == segment))
+    new.segments().any(|segment| segment.name().is_some() && !matched.segments().any(|own| own == segment))
 }
 
 fn has_path_with_trailing_slash(route: &Route) -> bool {
@@ -196,7 +215,8 @@ mod tests {
 
     fn unknown_with(protocol: u16, route: &str) -> Vec<&'static str> {
         let text = format!(
-            "upstreams: {{a: {{endpoints: \"http://127.0.0.1:1\"}}}}\nroutes: [{{name: r, upstream: a, access: public, {route}}}]"
+            "upstreams: {{a: {{endpoints: \"http://127.0.0.1:1\"}}}}\n\
+             routes: [{{name: r, upstream: a, access: public, {route}}}]"
         );
         gateway::parse(&text).expect("it is valid").value.keys_newer_than(protocol)
     }

@@ -1,6 +1,8 @@
-//! Recognizes the spellings of values that nodes before protocol 4 cannot parse, such as `1m30s`, `get` or a quoted number.
+//! Recognizes the spellings of values that nodes before protocol 4 cannot parse, such as `1m30s`, `get` or a
+//! quoted number.
 //!
-//! The canonical JSON does not depend on the spelling. But a revision also stores its YAML, which older nodes and commands parse.
+//! The canonical JSON does not depend on the spelling. But a revision also stores its YAML, which older nodes
+//! and commands parse.
 
 use crate::configuration;
 use crate::cors::ORIGIN_RULE;
@@ -16,7 +18,8 @@ use crate::yaml::{self, Node, Value, overlay};
 const KEYS_OF_PROTOCOL_4: [&str; 8] =
     ["keep_periods", "mode", "models", "notify_at", "on_crash", "on_disconnect", "time_zone", "unit"];
 
-/// Whether the gateway configuration `source` uses only spellings of protocol 3. Keys may have either of their names.
+/// Whether the gateway configuration `source` uses only spellings of protocol 3. Keys may have either of
+/// their names.
 pub(crate) fn is_of_protocol_3(source: &str) -> bool {
     let has_new_syntax = ["<<:", "<< :", overlay::MARKER].into_iter().any(|syntax| source.contains(syntax));
     !has_new_syntax

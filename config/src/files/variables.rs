@@ -1,9 +1,10 @@
-//! Detects values that the author expects a shell or another proxy to interpret: `${NAME}`, `$remote_addr`, `~/data`. Nothing is
-//! expanded in a gateway configuration, because it must mean the same on every node. A node file expands only `${NAME}`.
+//! Detects values that the author expects a shell or another proxy to interpret: `${NAME}`, `$remote_addr`,
+//! `~/data`. Nothing is expanded in a gateway configuration, because it must mean the same on every node. A
+//! node file expands only `${NAME}`.
 
 use crate::access::{BasicAccess, HtpasswdEntry};
 use crate::diagnostic::limits::{push_bounded, truncate};
-use crate::diagnostic::{Diagnostic, Severity};
+use crate::diagnostic::{Diagnostic, Position, Severity};
 use crate::lookalike::{has_invisible_edge, is_in_typographic_quotes};
 use crate::yaml::{Node, Value};
 
@@ -69,32 +70,46 @@ pub(crate) fn check(tree: &Node, expansion: Expansion, diagnostics: &mut Vec<Dia
 }
 
 fn check_value(key: &str, tree: &Node, expansion: Expansion, diagnostics: &mut Vec<Diagnostic>) {
-    let Value::Text(text) = &tree.value else {
-        match &tree.value {
-            Value::List(items) => {
-                items.iter().for_each(|item| check_value(key, item, expansion, diagnostics))
+    match &tree.value {
+        Value::Text(text) => check_string(key, text, tree.position, expansion, diagnostics),
+        Value::List(items) => {
+            for item in items {
+                check_value(key, item, expansion, diagnostics);
             }
-            Value::Map(entries) => {
-                entries.iter().for_each(|(key, value)| check_value(&key.text, value, expansion, diagnostics))
-            }
-            _ => {}
         }
-        return;
-    };
+        Value::Map(entries) => {
+            for (key, value) in entries {
+                check_value(&key.text, value, expansion, diagnostics);
+            }
+        }
+        _ => {}
+    }
+}
+
+fn check_string(
+    key: &str,
+    text: &str,
+    position: Position,
+    expansion: Expansion,
+    diagnostics: &mut Vec<Diagnostic>,
+) {
     let Some((found, expected, help)) = describe(key, text, expansion) else { return };
-    let line = tree.position.line;
-    let column = tree.position.column;
-    let wrong =
+
+    // A value that is already reported gets only the help.
+    let Position { line, column } = position;
+    let reported =
         diagnostics.iter_mut().find(|diagnostic| (diagnostic.line, diagnostic.column) == (line, column));
-    if let Some(wrong) = wrong {
-        wrong.help = Some(help);
+    if let Some(reported) = reported {
+        reported.help = Some(help);
         return;
     }
-    let diagnostic = Diagnostic::error(tree.position, "", found, expected);
+
+    let diagnostic = Diagnostic::error(position, "", found, expected);
     push_bounded(diagnostics, Diagnostic { severity: Severity::Warning, help: Some(help), ..diagnostic });
 }
 
-/// What was found, what is expected, and the help. Only a name is quoted: the rest of the value may be a secret.
+/// What was found, what is expected, and the help. Only a name is quoted: the rest of the value may be a
+/// secret.
 fn describe(key: &str, text: &str, expansion: Expansion) -> Option<(String, &'static str, String)> {
     if expansion == Expansion::Environment && text.contains("${") {
         return None;
@@ -103,40 +118,28 @@ fn describe(key: &str, text: &str, expansion: Expansion) -> Option<(String, &'st
     if key == "users" && is_htpasswd(text) {
         return None;
     }
+
     if let Some(name) = first(text) {
         let name = truncate(name, NAME_CHARS_MAX);
         let help = match expansion {
             Expansion::Environment => format!("write `${{{name}}}` to expand it"),
             Expansion::Nothing => format!(
-                "variables are not expanded; preprocess the file, for example with `envsubst`, or give a `secret` as `{{env: {name}}}`"
+                "variables are not expanded; preprocess the file, for example with `envsubst`, \
+                 or give a `secret` as `{{env: {name}}}`"
             ),
         };
         return Some((format!("the variable {name}"), "its value", help));
     }
+
     if let Some(name) = proxy_variable(text) {
-        let help = match name {
-            "$host" | "$http_host" if key.eq_ignore_ascii_case("host") => {
-                "a redirect keeps the host by default, and an upstream receives it with `preserve_host: true`"
-            }
-            "$http_upgrade" | "$connection_upgrade" => "set `upgrades: [websocket]` on the route instead",
-            "$remote_addr" => "in a header, write {template: \"{client_address}\"}",
-            "$request_uri" => {
-                "a redirect keeps the path and query; in a header, write {template: \"{request_uri}\"}"
-            }
-            _ if name.len() == 2 => {
-                "name the group, as in `(?<id>[0-9]+)`, and write {id} in a template, such as `rewrite.template`"
-            }
-            _ => {
-                "upstreams already receive `x-forwarded-for` with the client's address, `x-forwarded-proto`, \
-                 `x-forwarded-host` and `x-request-id`, and a `template` can reuse parts of the request"
-            }
-        };
+        let help = proxy_variable_help(key, name);
         return Some((
             format!("the variable {}", truncate(name, NAME_CHARS_MAX)),
             "a literal value",
             format!("variables are not expanded; {help}"),
         ));
     }
+
     if text.starts_with("~/") && FILE_KEYS.contains(&key) {
         let help = "`~` is not expanded, so this names a directory called `~`; write the full path";
         return Some((
@@ -145,12 +148,38 @@ fn describe(key: &str, text: &str, expansion: Expansion) -> Option<(String, &'st
             help.to_owned(),
         ));
     }
+
     if has_invisible_edge(text) {
         let found = "a no-break space or an invisible character at the start or end";
         return Some((found.to_owned(), "the value alone", "type the value again".to_owned()));
     }
-    let help = "they become part of the value; replace them with \"";
-    is_in_typographic_quotes(text).then(|| ("typographic quotes".to_owned(), "plain quotes", help.to_owned()))
+
+    if is_in_typographic_quotes(text) {
+        let help = "they become part of the value; replace them with \"";
+        return Some(("typographic quotes".to_owned(), "plain quotes", help.to_owned()));
+    }
+    None
+}
+
+/// What to write instead of another proxy's variable `name`, in the value of `key`.
+fn proxy_variable_help(key: &str, name: &str) -> &'static str {
+    match name {
+        "$host" | "$http_host" if key.eq_ignore_ascii_case("host") => {
+            "a redirect keeps the host by default, and an upstream receives it with `preserve_host: true`"
+        }
+        "$http_upgrade" | "$connection_upgrade" => "set `upgrades: [websocket]` on the route instead",
+        "$remote_addr" => "in a header, write {template: \"{client_address}\"}",
+        "$request_uri" => {
+            "a redirect keeps the path and query; in a header, write {template: \"{request_uri}\"}"
+        }
+        _ if name.len() == 2 => {
+            "name the group, as in `(?<id>[0-9]+)`, and write {id} in a template, such as `rewrite.template`"
+        }
+        _ => {
+            "upstreams already receive `x-forwarded-for` with the client's address, `x-forwarded-proto`, \
+             `x-forwarded-host` and `x-request-id`, and a `template` can reuse parts of the request"
+        }
+    }
 }
 
 /// Whether `text` has a valid htpasswd entry, or only comments.

@@ -1,4 +1,5 @@
-//! Applies `route_defaults` to the routes of a file, and explains diagnostics about values that a route does not spell out.
+//! Applies `route_defaults` to the routes of a file, and explains diagnostics about values that a route does
+//! not spell out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,11 +24,13 @@ pub(super) fn apply(configuration: &mut PartialConfiguration, findings: &mut Fin
     };
     remove_unknown_quotas(&mut defaults, configuration, findings);
     configuration.route_defaults = Some(defaults.partial());
+
     let routes = ValuePath::section("routes");
     let mut copied_bytes = 0;
     for (index, route) in configuration.routes.iter_mut().enumerate() {
         let path = routes.index(index);
         check_provider_headers(route, &defaults.headers.request, &configuration.upstreams, &path, findings);
+
         let is_transparent_itself =
             route.profile == Some(Profile::Transparent) && defaults.profile == Profile::Strict;
         let keys = defaults.apply(route);
@@ -77,7 +80,8 @@ fn remove_unknown_quotas(
 
 /// Warns if a route would inherit request headers and send them to what is probably a third party.
 ///
-/// The headers are still sent, because the upstream may be an internal service that requires them. `route` has only its own edits.
+/// The headers are still sent, because the upstream may be an internal service that requires them. `route`
+/// has only its own edits.
 fn check_provider_headers(
     route: &Partial<Route>,
     defaults: &Edits,
@@ -102,7 +106,8 @@ fn check_provider_headers(
     let names = Vec::from_iter(inherited.into_iter().map(String::as_str)).join(", ");
     let sentence = format!("The route sends request headers of `route_defaults` to {provider}: {names}.");
     let help = format!(
-        "to withhold them, give the route `headers: {{request: {{remove: [{names}]}}}}`; to send them, set them on the route itself"
+        "to withhold them, give the route `headers: {{request: {{remove: [{names}]}}}}`; to send them, \
+         set them on the route itself"
     );
     findings.warning(&path.key("headers"), sentence, &help);
 }
@@ -122,7 +127,8 @@ fn describe_provider(route: &Partial<Route>, upstreams: &[Partial<Upstream>]) ->
     Some(format!("upstream \"{name}\", which has a `credential` and may be a third party"))
 }
 
-/// Warns if defaults that were written for strict routes limit a transparent one. `inherited` are the keys that it takes.
+/// Warns if defaults that were written for strict routes limit a transparent one. `inherited` are the keys
+/// that it takes.
 fn check_profile(inherited: &[&str], path: &ValuePath<'_>, findings: &mut Findings<'_>) {
     for key in ["body_bytes_max", "timeout"].into_iter().filter(|key| inherited.contains(key)) {
         findings
@@ -160,7 +166,8 @@ pub(super) fn add_help(inherited: &Inherited, diagnostics: &mut [Diagnostic]) {
         if let Some(key) = ends.find_map(|end| inherited.get(&path[..end])) {
             let before = diagnostic.help.take().map(|help| help + "; ").unwrap_or_default();
             diagnostic.help = Some(format!(
-                "{before}this comes from `route_defaults`, so give the route its own `{key}`, or `ignore_defaults: [{key}]`"
+                "{before}this comes from `route_defaults`, so give the route its own `{key}`, \
+                 or `ignore_defaults: [{key}]`"
             ));
         } else if let Some(key) = path.strip_prefix("route_defaults.")
             && names(&Route::keys()).contains(&key)

@@ -1,7 +1,7 @@
 //! Counts the regular expressions of a gateway configuration before any is compiled.
 //!
-//! Reading a route compiles its expressions, at up to 256 KiB each. A file can hold a hundred times more of them than are
-//! allowed, so the limit must be checked first.
+//! Reading a route compiles its expressions, at up to 256 KiB each. A file can hold a hundred times more of
+//! them than are allowed, so the limit must be checked first.
 
 use crate::diagnostic::Diagnostic;
 use crate::pattern::Pattern;

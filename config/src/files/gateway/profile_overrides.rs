@@ -1,7 +1,9 @@
-//! Records the values of a file that override the transparent profile with a strict default, such as `upgrades: []`.
+//! Records the values of a file that override the transparent profile with a strict default, such as
+//! `upgrades: []`.
 //!
-//! The stored configuration cannot tell such a value from an omitted key, so the key is added to `ignore_defaults` of the
-//! route, or to `ignore_profile` of the upstream. A configuration without a transparent route is left unchanged.
+//! The stored configuration cannot tell such a value from an omitted key, so the key is added to
+//! `ignore_defaults` of the route, or to `ignore_profile` of the upstream. A configuration without a
+//! transparent route is left unchanged.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +22,8 @@ pub(super) fn empty_defaults(configuration: &PartialConfiguration) -> Vec<Defaul
     lists.into_iter().filter(|(_, is_empty)| *is_empty == Some(true)).map(|(key, _)| key).collect()
 }
 
-/// Warns of an LLM route that names the transparent profile itself. Call it before the routes inherit a profile.
+/// Warns of an LLM route that names the transparent profile itself. Call it before the routes inherit a
+/// profile.
 pub(super) fn check_llm_routes(configuration: &PartialConfiguration, findings: &mut Findings<'_>) {
     for (index, route) in configuration.routes.iter().enumerate() {
         if route.profile == Some(Profile::Transparent)
@@ -29,7 +32,8 @@ pub(super) fn check_llm_routes(configuration: &PartialConfiguration, findings: &
             findings.warning(
                 &ValuePath::section("routes").index(index).key("profile"),
                 "A route with an LLM `meter` is always strict, with timeouts of 10 minutes.",
-                "remove `profile`, and set `timeout`, `body_bytes_max` or the upstream's `connections_max` as needed",
+                "remove `profile`, and set `timeout`, \
+                 `body_bytes_max` or the upstream's `connections_max` as needed",
             );
         }
     }
@@ -38,9 +42,9 @@ pub(super) fn check_llm_routes(configuration: &PartialConfiguration, findings: &
 /// Call it once the routes have inherited their profile.
 pub(super) fn record(configuration: &mut PartialConfiguration, empty_defaults: &[DefaultKey]) {
     let mut accepted_by_default =
-        configuration.route_defaults.iter().flat_map(|it| it.accept.iter().flatten());
+        configuration.route_defaults.iter().flat_map(|defaults| defaults.accept.iter().flatten());
     let defaults_replace_accept =
-        empty_defaults.contains(&DefaultKey::Accept) || accepted_by_default.any(|it| it.is_in_profile());
+        empty_defaults.contains(&DefaultKey::Accept) || accepted_by_default.any(|form| form.is_in_profile());
 
     let mut upstreams = BTreeSet::new();
     for route in configuration.routes.iter_mut().filter(|route| route.profile == Some(Profile::Transparent)) {
@@ -56,7 +60,7 @@ pub(super) fn record(configuration: &mut PartialConfiguration, empty_defaults: &
 
         // `accept: other-case` must not bring back the forms that the defaults have turned off.
         if defaults_replace_accept
-            && route.accept.as_ref().is_some_and(|own| !own.iter().any(|it| it.is_in_profile()))
+            && route.accept.as_ref().is_some_and(|own| !own.iter().any(|form| form.is_in_profile()))
         {
             add(route.ignore_defaults.get_or_insert_default(), DefaultKey::Accept);
         }

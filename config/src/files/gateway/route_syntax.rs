@@ -1,4 +1,5 @@
-//! Handles route conditions in the syntax of other routers. They are valid as literals, so the route would silently never match.
+//! Handles route conditions in the syntax of other routers. They are valid as literals, so the route would
+//! silently never match.
 
 use crate::diagnostic::Diagnostic;
 use crate::diagnostic::limits::push_bounded;
@@ -19,6 +20,7 @@ pub(crate) fn normalize(tree: &mut Node, diagnostics: &mut Vec<Diagnostic>) {
             let path = format!("routes[{index}].match.{key}");
             push_bounded(diagnostics, Diagnostic::warning(node.position, path, sentence, help));
         };
+
         let path = matches.get("path").map(|path| path.get("prefix").or(path.get("exact")).unwrap_or(path));
         if let Some(path) = path
             && let Some(template) = path.as_text().and_then(as_template)
@@ -26,10 +28,12 @@ pub(crate) fn normalize(tree: &mut Node, diagnostics: &mut Vec<Diagnostic>) {
             let sentence = "A segment that starts with `:` matches only itself, and captures nothing.";
             warn(path, "path", sentence.to_owned(), format!("write {{template: {}}}", quote(&template)));
         }
-        let methods = matches.get("methods").map_or(&[][..], |methods| match &methods.value {
-            Value::List(items) => items.as_slice(),
-            _ => std::slice::from_ref(methods),
-        });
+
+        let methods: &[Node] = match matches.get("methods") {
+            Some(Node { value: Value::List(items), .. }) => items.as_slice(),
+            Some(method) => std::slice::from_ref(method),
+            None => &[],
+        };
         let mut is_any = false;
         for node in methods {
             let Some(method) = node.as_text().map(str::to_ascii_uppercase) else { continue };
@@ -44,7 +48,8 @@ pub(crate) fn normalize(tree: &mut Node, diagnostics: &mut Vec<Diagnostic>) {
                 warn(node, "methods", format!("{} is not a standard HTTP method.", quote(&method)), help);
             }
         }
-        if let (true, Value::Map(entries)) = (is_any, &mut matches.value) {
+
+        if is_any && let Value::Map(entries) = &mut matches.value {
             entries.retain(|(key, _)| key.text != "methods");
         }
     }

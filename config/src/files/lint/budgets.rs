@@ -20,8 +20,13 @@ pub(super) fn check(configuration: &GatewayConfiguration, findings: &mut Finding
             if !costs.is_empty() {
                 findings.warning(
                     &path.key("estimate"),
-                    format!("With `estimate: tight`, parallel requests can exceed a budget: they can spend {}.", costs.join(", and ")),
-                    "remove `estimate`, and set `overdraft: one-request` on the quota, which then is exceeded by at most one request",
+                    format!(
+                        "With `estimate: tight`, parallel requests can exceed a budget: they can \
+                        spend {}.",
+                        costs.join(", and ")
+                    ),
+                    "remove `estimate`, and set `overdraft: one-request` on the quota, \
+                     which then is exceeded by at most one request",
                 );
             }
         }

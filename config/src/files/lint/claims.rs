@@ -18,7 +18,8 @@ fn check_route(route: &Route, path: &ValuePath<'_>, findings: &mut Findings<'_>)
     let Some(access) = route.access.credentials() else { return };
     let has_other_credentials = access.api_keys || access.client_certificates || access.basic_auth.is_some();
 
-    // A match leaves the callers without claims to other routes, which is deliberate if it accepts tokens too.
+    // A match leaves the callers without claims to other routes, which is deliberate if it accepts tokens
+    // too.
     for (section, claims, locks_out) in [
         ("access", &access.claims, has_other_credentials),
         ("match", &route.matches.claims, access.issuers.is_empty()),

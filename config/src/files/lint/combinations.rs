@@ -21,6 +21,7 @@ pub(super) fn check_gateway(configuration: &GatewayConfiguration, findings: &mut
     check_ip_lists(configuration.ip_restriction.as_ref(), &section("ip_restriction"), findings);
     check_reset(configuration.rate_limit_headers, &section("rate_limit_headers"), findings);
     check_error_order(&configuration.error_responses, &section("error_responses"), findings);
+
     for upstream in &configuration.upstreams {
         if upstream.tls.is_none() && upstream.endpoints.iter().any(|endpoint| endpoint.port == 443) {
             findings.warning(
@@ -30,9 +31,11 @@ pub(super) fn check_gateway(configuration: &GatewayConfiguration, findings: &mut
             );
         }
     }
+
     for quota in &configuration.quotas {
         check_zero_limit(configuration, quota, findings);
     }
+
     let routes = section("routes");
     for (index, route) in configuration.routes.iter().enumerate() {
         let path = routes.index(index);
@@ -170,8 +173,10 @@ pub(super) fn check_log(file: &NodeFile, findings: &mut Findings<'_>) {
     if !file.log.covers_all_modules() {
         findings.warning(
             &ValuePath::section("log").key("filter"),
-            "This filter has no default level, so it hides even the errors of all modules that it does not name.",
-            "start it with `error`, `warn`, `info`, `debug`, `trace` or `off`, as in `info,quorumgate_proxy=debug`",
+            "This filter has no default level, \
+             so it hides even the errors of all modules that it does not name.",
+            "start it with `error`, `warn`, `info`, `debug`, `trace` or `off`, \
+             as in `info,quorumgate_proxy=debug`",
         );
     }
 }

@@ -9,8 +9,8 @@ use crate::yaml::{Node, Value};
 /// What the value does, and what to write instead.
 type Warning = Option<(&'static str, &'static str)>;
 
-/// Where a check applies, and the check. The steps of a place are keys: `a|b` is either key, `*` is any, and a last step `KEY`
-/// selects the keys of a map instead of its values. Lists need no step.
+/// Where a check applies, and the check. The steps of a place are keys: `a|b` is either key, `*` is any, and
+/// a last step `KEY` selects the keys of a map instead of its values. Lists need no step.
 type Rule = (&'static str, fn(&str) -> Warning);
 
 pub(super) const GATEWAY: &[Rule] = &[

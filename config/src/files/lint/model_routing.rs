@@ -47,14 +47,22 @@ fn unusable_fallback(models: &[Model], meter: &Meter, model: &Model) -> Option<W
 }
 
 fn ambiguous_deployment(models: &[Model], route: &Route) -> Option<Warning> {
-    let name = route.unlisted_deployment(models).filter(|_| route.served_models(models).count() > 1)?;
+    let name = route.unlisted_deployment(models)?;
+    if route.served_models(models).count() <= 1 {
+        return None;
+    }
+
     let sentence =
         format!("Every request runs the deployment `{name}`, but the client chooses which model is billed.");
     Some((sentence, "list only the deployment's model in `meter.models`"))
 }
 
 fn undeclared_api(meter: &Meter, model: &Model) -> Option<Warning> {
-    let first = meter.apis_of(model).next().filter(|_| model.api.is_empty() && model.upstream.is_some())?;
+    if !model.api.is_empty() || model.upstream.is_none() {
+        return None;
+    }
+
+    let first = meter.apis_of(model).next()?;
     let other = meter.apis_of(model).find(|api| *api != first && !(api.is_openai() && first.is_openai()))?;
     let sentence = format!(
         "The upstream of `{}` receives both {} and {} requests, which are not translated.",
@@ -70,8 +78,11 @@ fn unexpected_upstream(
     route: &Route,
     model: &Model,
 ) -> Option<Warning> {
-    let upstream =
-        model.upstream.as_ref().filter(|_| route.meter.iter().all(|meter| meter.models.is_empty()))?;
+    let upstream = model.upstream.as_ref()?;
+    if route.meter.iter().any(|meter| !meter.models.is_empty()) {
+        return None;
+    }
+
     let reason = if matches!(route.action, Action::Partition(_) | Action::Split(_)) {
         format!("whatever its `{}` selects", route.action.key())
     } else if route.upstreams().any(|own| own == upstream) {
@@ -79,17 +90,17 @@ fn unexpected_upstream(
     } else if is_open(route) && has_credential(configuration, upstream) {
         "with that upstream's credential and without authentication".to_owned()
     } else {
-        format!(
-            "which team `{}` is not granted",
-            team_without_grant(&configuration.teams, route, upstream)?.name
-        )
+        let team = team_without_grant(&configuration.teams, route, upstream)?;
+        format!("which team `{}` is not granted", team.name)
     };
+
     let sentence =
         format!("This route sends requests for `{}` to upstream `{upstream}`, {reason}.", model.name);
     Some((sentence, "list the models that the route should serve in `meter.models`"))
 }
 
-/// An open route may rely on its provider to check each client's own key, but a provider that is down checks none.
+/// An open route may rely on its provider to check each client's own key, but a provider that is down checks
+/// none.
 fn unauthenticated_fallback(
     configuration: &GatewayConfiguration,
     route: &Route,
@@ -111,7 +122,8 @@ fn unauthenticated_fallback(
     };
     let fallback = ModelMatch::of(model).fallbacks(&configuration.models).find(is_paid_by_operator)?;
     let sentence = format!(
-        "A client without a valid key can use `{}` with your credential, by naming it or as the fallback of `{}`.",
+        "A client without a valid key can use `{}` with your credential, \
+         by naming it or as the fallback of `{}`.",
         fallback.name(),
         model.name
     );
@@ -142,15 +154,25 @@ fn team_without_grant<'t>(teams: &'t [Team], route: &Route, upstream: &UpstreamN
 
 /// A pattern through which clients can call another entry's model at a lower price.
 fn cheaper_alias(models: &[Model], route: &Route, pattern: &Model) -> Option<Warning> {
-    let prices = pattern.per_million.as_ref().filter(|_| pattern.name.is_pattern())?;
+    if !pattern.name.is_pattern() {
+        return None;
+    }
+    let prices = pattern.per_million.as_ref()?;
+
     let upstream = |model: &Model| model.upstream.as_ref().or(route.upstreams().next()).cloned();
     models.iter().find_map(|other| {
-        other.per_million.as_ref().filter(|own| own.input > prices.input || own.output > prices.output)?;
+        let other_prices = other.per_million.as_ref()?;
+        let costs_more = other_prices.input > prices.input || other_prices.output > prices.output;
+        if !costs_more {
+            return None;
+        }
+
         let provider_model = ModelMatch::of(other).provider_model();
         let capture = pattern.provider_model.as_ref().unwrap_or(&pattern.name).capture(&provider_model)?;
         let alias = pattern.name.as_str().replace('*', capture);
         let is_alias = upstream(other) == upstream(pattern)
             && ModelMatch::find(models, &alias)?.model.name == pattern.name;
+
         let sentence = format!(
             "Clients can call `{}` as `{alias}`, at the lower prices of `{}`.",
             other.name, pattern.name

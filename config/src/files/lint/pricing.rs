@@ -1,5 +1,5 @@
-//! Warns of an `overflow` or a threshold that no limit of the configuration lets usage reach, and of credit that pays
-//! later than customers expect.
+//! Warns of an `overflow` or a threshold that no limit of the configuration lets usage reach, and of credit
+//! that pays later than customers expect.
 
 use crate::amount::Amount;
 use crate::configuration::GatewayConfiguration;
@@ -17,15 +17,21 @@ pub(super) fn check(configuration: &GatewayConfiguration, findings: &mut Finding
             }
             continue;
         }
+
         if quota.overflow.is_some() {
             check_overflow(configuration, quota, &path.key("overflow"), findings);
         }
+
         for (index, share) in quota.notify_at.iter().enumerate() {
             if *share > Threshold::WHOLE && !limits(configuration, quota).any(|limit| allows(limit, *share)) {
                 findings.warning(
                     &path.key("notify_at").index(index),
-                    format!("Usage never reaches {share}, because no limit of this quota allows that much overage."),
-                    "use a soft limit such as {included: 10000, up_to: unlimited}; ignore this if tenant records do",
+                    format!(
+                        "Usage never reaches {share}, because no limit of this quota allows that much \
+                        overage."
+                    ),
+                    "use a soft limit such as {included: 10000, up_to: unlimited}; \
+                     ignore this if tenant records do",
                 );
             }
         }
@@ -46,8 +52,10 @@ fn check_overflow(
     if has_soft_limit && quota.overflow_after.is_none() {
         findings.warning(
             path,
-            "A customer with unspent credit is invoiced for overage, because the credit pays only beyond `up_to`.",
-            "add `overflow_after: included` to spend the credit first, or `overflow_after: overage` to keep this order",
+            "A customer with unspent credit is invoiced for overage, \
+             because the credit pays only beyond `up_to`.",
+            "add `overflow_after: included` to spend the credit first, \
+             or `overflow_after: overage` to keep this order",
         );
     } else if limits(configuration, quota).all(|limit| limit.finite().is_none()) {
         findings.warning(

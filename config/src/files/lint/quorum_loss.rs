@@ -1,7 +1,7 @@
 //! Settings that look as if a route failed open, although it returns 503 without a quorum.
 //!
-//! A route fails open only if its credentials and all its quotas do. A file that spells out `0s` or `deny` has chosen otherwise, and
-//! gets no warning.
+//! A route fails open only if its credentials and all its quotas do. A file that spells out `0s` or `deny`
+//! has chosen otherwise, and gets no warning.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,8 @@ pub(super) fn check(tree: &Node, configuration: &GatewayConfiguration, findings:
     if tree.get("quorum_loss").is_some_and(|setting| matches!(setting.value, Value::Null)) {
         findings.warning(
             &ValuePath::section("quorum_loss"),
-            "An empty `quorum_loss` has no effect: without a quorum, routes with credentials or quotas return 503.",
+            "An empty `quorum_loss` has no effect: without a quorum, \
+             routes with credentials or quotas return 503.",
             "write `quorum_loss: {serve_for: 1h, rate_limits: whole}`, or remove the key",
         );
     }
@@ -45,8 +46,12 @@ fn check_open_routes(tree: &Node, configuration: &GatewayConfiguration, findings
         if let Some(quota) = quotas.find(|name| closed.contains(name)) {
             findings.warning(
                 &ValuePath::section("routes").index(index).key("access").key("serve_stale_for"),
-                format!("Without a quorum, this route still returns 503, because its quota `{quota}` fails closed."),
-                "give the quota `on_quorum_loss: local-share` to keep serving, or `on_quorum_loss: deny` to accept that",
+                format!(
+                    "Without a quorum, this route still returns 503, \
+                    because its quota `{quota}` fails closed."
+                ),
+                "give the quota `on_quorum_loss: local-share` to keep serving, \
+                 or `on_quorum_loss: deny` to accept that",
             );
         }
     }
@@ -74,8 +79,10 @@ fn check_open_quotas(tree: &Node, configuration: &GatewayConfiguration, findings
         if of_closed_routes.contains(name) && !of_other_routes.contains(name) {
             findings.warning(
                 &ValuePath::section("quotas").key(name).key("on_quorum_loss"),
-                "After 5s without a quorum, every route with this quota still returns 503, because it accepts no credentials.",
-                "add `serve_stale_for: 1h` to a route's `access` to keep serving, or `serve_stale_for: 0s` to accept that",
+                "After 5s without a quorum, every route with this quota still returns 503, \
+                 because it accepts no credentials.",
+                "add `serve_stale_for: 1h` to a route's `access` to keep serving, \
+                 or `serve_stale_for: 0s` to accept that",
             );
         }
     }
@@ -102,7 +109,8 @@ mod tests {
             let text = format!(
                 "{top}
 quotas: {{q: {{key: tenant, limit: 100/s{quota}}}}}
-routes: [{{name: r, match: {{path: /}}, respond: {{status: 200}}, access: {{api_keys: true{access}}}, quotas: [q]}}]"
+routes: [{{name: r, match: {{path: /}}, respond: {{status: 200}}, \
+    access: {{api_keys: true{access}}}, quotas: [q]}}]"
             );
             let warnings = gateway::parse(&text).expect("it is valid").warnings;
             let paths = Vec::from_iter(warnings.iter().map(|warning| warning.path.as_str()));

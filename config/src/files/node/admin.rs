@@ -78,13 +78,14 @@ section! {
     pub struct HealthFile {
         /// The listen address.
         listen: SocketAddr = text(parse_socket).required(),
-        /// Whether to serve `/metrics` and `/v1/rollout` too. They reveal the names of the voters, and the names and
-        /// usage of upstreams, endpoints, routes and quotas.
+        /// Whether to serve `/metrics` and `/v1/rollout` too. They reveal the names of the voters, and the
+        /// names and usage of upstreams, endpoints, routes and quotas.
         metrics: bool = Boolean.or("false"),
         /// Whether these metrics include series for the busiest tenants. This listener has no authentication.
         tenant_metrics: bool = Boolean.or("false"),
-        /// A DNS name that lists the voters that pass `/readyz`, such as a headless Kubernetes Service. A node that fails closed
-        /// without a quorum becomes unready while a majority of the voters is ready without it.
+        /// A DNS name that lists the voters that pass `/readyz`, such as a headless Kubernetes Service. A
+        /// node that fails closed without a quorum becomes unready while a majority of the voters is ready
+        /// without it.
         ready_voters: Option<String> = text(parse_one_host).optional("a node without a quorum stays ready"),
     }
 }

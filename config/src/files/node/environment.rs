@@ -1,7 +1,7 @@
 //! Expands environment variables in a node file: `${NAME}`, `${NAME:-default}`, and `$${` for a literal `${`.
 //!
-//! Expansion follows YAML parsing. A variable therefore cannot change the file's structure, comments are not expanded, and
-//! diagnostics keep their positions.
+//! Expansion follows YAML parsing. A variable therefore cannot change the file's structure, comments are not
+//! expanded, and diagnostics keep their positions.
 
 use crate::diagnostic::limits::push_bounded;
 use crate::diagnostic::{Diagnostic, Position};
@@ -123,8 +123,14 @@ mod tests {
 
     fn parse(rest: &str) -> Parsed<NodeFile> {
         let text = format!(
-            "name: ${{POD}} # ${{UNSET}}\ndata: d\nhttp: {{listen: '127.0.0.1:1', workers: '${{CORES}}'}}\n\
-             cluster:\n  listen: 127.0.0.1:2\n  plaintext: true\n  peers: {{'${{POD}}': 'localhost:2', b: 'localhost:3'}}\n{rest}"
+            "name: ${{POD}} # ${{UNSET}}\n\
+             data: d\n\
+             http: {{listen: '127.0.0.1:1', workers: '${{CORES}}'}}\n\
+             cluster:\n  \
+             listen: 127.0.0.1:2\n  \
+             plaintext: true\n  \
+             peers: {{'${{POD}}': 'localhost:2', b: 'localhost:3'}}\n\
+             {rest}"
         );
         let variables = [("POD", "a"), ("CORES", "2"), ("EMPTY", ""), ("YAML", "{x: ${POD}}")];
         let environment = |name: &str| variables.iter().find(|it| it.0 == name).map(|it| it.1.to_owned());

@@ -13,7 +13,8 @@ section! {
         /// Maximum concurrent client connections.
         connections_max: u32 = Number(1..=1_000_000).or("10000"),
         /// Maximum size of the request line and headers. Larger requests get 431.
-        head_bytes_max as "header_bytes_max" alias "head_bytes_max": usize = Size(8 << 10..=1 << 20).or("16KiB"),
+        head_bytes_max as "header_bytes_max" alias "head_bytes_max": usize =
+            Size(8 << 10..=1 << 20).or("16KiB"),
         /// Maximum number of request headers. Requests with more get 431.
         headers_max: usize = Number(1..=1_000).or("100"),
         /// Maximum request body size. Larger requests get 413.
@@ -52,7 +53,8 @@ section! {
         mirrors_max: u32 = Number(1..=100_000).or("64"),
         /// Size of the response cache for routes with `stale_if_error`.
         /// The default shrinks in proportion to a memory limit below 1 GiB.
-        last_good_bytes_max as "stale_cache_bytes_max" alias "last_good_bytes_max": usize = Size(0..=1 << 40).or("64MiB"),
+        last_good_bytes_max as "stale_cache_bytes_max" alias "last_good_bytes_max": usize =
+            Size(0..=1 << 40).or("64MiB"),
         /// Maximum request records kept for `quorumgate explain`. `0` disables them.
         /// The default shrinks in proportion to a memory limit below 1 GiB.
         records_max: u32 = Number(0..=10_000_000).or("30000"),
@@ -112,15 +114,18 @@ fn check_windows(limits: &mut Partial<Http2Limits>, fields: &Fields<'_>, diagnos
     let default = Http2Limits::default();
     let streams = limits.streams_max.unwrap_or(default.streams_max);
     let window = limits.stream_window_bytes.unwrap_or(default.stream_window_bytes);
-    let all = u64::from(streams) * u64::from(window);
-    if all > WINDOW_BYTES_MAX.into() {
-        let found = format!("`stream_window_bytes` times `streams_max` of {all} bytes");
+    let total = u64::from(streams) * u64::from(window);
+    if total > WINDOW_BYTES_MAX.into() {
+        let found = format!("`stream_window_bytes` times `streams_max` of {total} bytes");
         let expected = format!("at most {WINDOW_BYTES_MAX} bytes, the largest HTTP/2 window");
         fields.of.report_key(diagnostics, found, expected);
     }
-    let least = u32::try_from(all).unwrap_or(u32::MAX).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
+
+    let least = u32::try_from(total).unwrap_or(u32::MAX).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
     let given = limits.connection_window_bytes.get_or_insert(least);
-    if let Some(value) = fields.get("connection_window_bytes").filter(|_| *given < least) {
+    if *given < least
+        && let Some(value) = fields.get("connection_window_bytes")
+    {
         let expected = format!("`stream_window_bytes` times `streams_max`, {least} bytes, or more");
         value.report(diagnostics, expected).help =
             Some("otherwise a few stalled streams block all others".to_owned());

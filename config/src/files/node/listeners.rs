@@ -53,9 +53,11 @@ section! {
         /// Whether a client certificate is required. With `optional`, clients without one are served; an
         /// invalid one is still rejected.
         client_certificate: ClientCertificate =
-            Words(&[("required", ClientCertificate::Required), ("optional", ClientCertificate::Optional)]).or("required"),
+            Words(&[("required", ClientCertificate::Required), ("optional", ClientCertificate::Optional)])
+                .or("required"),
         /// The minimum TLS version.
-        min_version: TlsVersion = Words(&[("tls1.2", TlsVersion::Tls12), ("tls1.3", TlsVersion::Tls13)]).or("tls1.2"),
+        min_version: TlsVersion =
+            Words(&[("tls1.2", TlsVersion::Tls12), ("tls1.3", TlsVersion::Tls13)]).or("tls1.2"),
     }
 }
 

@@ -36,7 +36,8 @@ impl MemoryLimit {
 
     /// Scales the limits that bound memory, except those that the `written` section sets.
     ///
-    /// `connections_max` stays, because an idle connection needs little memory, and a lower limit would reject it.
+    /// `connections_max` stays, because an idle connection needs little memory, and a lower limit would
+    /// reject it.
     pub(super) fn lower_defaults(self, limits: &mut Limits, written: Option<&Node>) {
         let is_default = |key| written.and_then(|section| section.get(key)).is_none();
 
@@ -63,7 +64,11 @@ mod tests {
 
     fn limits(bytes: Option<u64>, written: &str) -> Limits {
         let text = format!(
-            "name: a\ndata: data\ncluster: {{listen: '127.0.0.1:1', plaintext: true}}\nhttp: {{listen: '127.0.0.1:2'}}\n{written}"
+            "name: a\n\
+             data: data\n\
+             cluster: {{listen: '127.0.0.1:1', plaintext: true}}\n\
+             http: {{listen: '127.0.0.1:2'}}\n\
+             {written}"
         );
         parse_for_process(&text, "/".as_ref(), &|_| None, MemoryLimit { bytes })
             .expect("a valid file")

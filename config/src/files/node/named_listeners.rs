@@ -29,7 +29,9 @@ section! {
 }
 
 fn check_listener(listener: &mut Partial<ListenerFile>, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
-    if let Some(value) = fields.get("client_ca").filter(|_| listener.tls != Some(true)) {
+    if listener.tls != Some(true)
+        && let Some(value) = fields.get("client_ca")
+    {
         value.report_key(diagnostics, "`client_ca` on a plaintext listener", "`tls: true`");
     }
 }
@@ -43,7 +45,8 @@ pub(super) fn parse_name(name: &str) -> Result<ListenerName, Expected> {
     Ok(ListenerName::parse(name)?)
 }
 
-/// Rejects a TLS listener without `https`, and two listeners on one port. `taken` has the addresses of the built-in listeners.
+/// Rejects a TLS listener without `https`, and two listeners on one port. `taken` has the addresses of the
+/// built-in listeners.
 pub(super) fn check(
     listeners: &BTreeMap<ListenerName, ListenerFile>,
     mut taken: Vec<SocketAddr>,
@@ -60,7 +63,9 @@ pub(super) fn check(
                 "an `https` section, whose certificates all TLS listeners use",
             );
         }
-        // Workers share ports with SO_REUSEPORT, so the kernel could spread one port's clients over both listeners.
+
+        // Workers share ports with SO_REUSEPORT, so the kernel could spread one port's clients over both
+        // listeners.
         if let Some(other) = taken.iter().find(|other| is_same_port(**other, listener.listen)) {
             let found = format!("the listener `{name}` on the same port as {other}");
             section.report_key(diagnostics, found, "a port or an IP address of its own");
@@ -108,8 +113,8 @@ mod tests {
 
     fn node(listeners: &str) -> Parsed<NodeFile> {
         let text = format!(
-            "{{name: a, data: d, http: {{listen: '0.0.0.0:80'}}, cluster: {{listen: '127.0.0.1:2', plaintext: true}}, \
-             listeners: {{{listeners}}}}}"
+            "{{name: a, data: d, http: {{listen: '0.0.0.0:80'}}, \
+             cluster: {{listen: '127.0.0.1:2', plaintext: true}}, listeners: {{{listeners}}}}}"
         );
         parse(&text, "/".as_ref())
     }

@@ -24,23 +24,27 @@ pub enum NodeRole {
 section! {
     /// How a node connects to the other nodes.
     pub struct ClusterFile checked by check_cluster {
-        /// A `non-voter` serves requests, but never votes. It keeps no state across restarts, leaves the cluster when it stops,
-        /// and shares its certificate with the other non-voters. Its `peers` are the voters.
+        /// A `non-voter` serves requests, but never votes. It keeps no state across restarts, leaves the
+        /// cluster when it stops, and shares its certificate with the other non-voters. Its `peers` are the
+        /// voters.
         role: NodeRole = Words(&[("voter", NodeRole::Voter), ("non-voter", NodeRole::NonVoter)]).or("voter"),
         /// The listen address for connections from other nodes.
         listen: SocketAddr = text(parse_socket).required(),
         /// The `host:port` at which other nodes reach this one.
         advertise: String = Advertise,
-        /// Some or all of the nodes, each with its `host:port`. A new node contacts them to join. Its own entry
-        /// is ignored, so all nodes can share one list.
-        peers: BTreeMap<NodeName, String> = map(NodeName::parse, text(parse_host_port), 1_000).or_empty("none"),
-        /// The node that creates the cluster, once every one of its `peers` has confirmed that it belongs to none.
-        /// Use the same name on all nodes.
-        bootstrap: Option<NodeName> = name(NodeName::parse).optional("`quorumgate cluster init` creates the cluster"),
+        /// Some or all of the nodes, each with its `host:port`. A new node contacts them to join. Its own
+        /// entry is ignored, so all nodes can share one list.
+        peers: BTreeMap<NodeName, String> =
+            map(NodeName::parse, text(parse_host_port), 1_000).or_empty("none"),
+        /// The node that creates the cluster, once every one of its `peers` has confirmed that it belongs to
+        /// none. Use the same name on all nodes.
+        bootstrap: Option<NodeName> =
+            name(NodeName::parse).optional("`quorumgate cluster init` creates the cluster"),
         /// Mutual TLS (mTLS) between nodes. Required unless `plaintext: true`.
         tls: Option<TlsFiles> = TlsOrPlaintext,
-        /// How long a leader may be silent before it is replaced. Heartbeats and failure detection scale with it. Raise it on all nodes
-        /// if busy machines cause elections. Requests then wait longer when a leader hangs, and some get 503 without `quorum_loss`.
+        /// How long a leader may be silent before it is replaced. Heartbeats and failure detection scale with
+        /// it. Raise it on all nodes if busy machines cause elections. Requests then wait longer when a
+        /// leader hangs, and some get 503 without `quorum_loss`.
         election_timeout: Duration = DurationIn(Duration::from_secs(1)..=Duration::from_secs(10)).or("1s"),
         /// The highest cluster protocol version that this node uses. Set it during an upgrade to keep a
         /// downgrade possible.
@@ -53,8 +57,8 @@ section! {
     pub struct TlsFiles {
         /// PEM file of the cluster's CA.
         ca: PathBuf = FilePath.required(),
-        /// PEM file of this node's certificate, with the node's name as a DNS name. For a non-voter, that DNS name is
-        /// `non-voter.quorumgate.invalid`.
+        /// PEM file of this node's certificate, with the node's name as a DNS name. For a non-voter, that DNS
+        /// name is `non-voter.quorumgate.invalid`.
         certificate: PathBuf = FilePath.required(),
         /// PEM file of this node's private key.
         key: PathBuf = FilePath.required(),
@@ -157,7 +161,11 @@ fn check_role(name: &NodeName, cluster: &ClusterFile, fields: &Fields<'_>, diagn
                 Some("those name voters, and this node is a non-voter".to_owned());
         }
     }
-    if let Some(section) = fields.get("cluster").filter(|_| is_non_voter && cluster.peers.is_empty()) {
+
+    if is_non_voter
+        && cluster.peers.is_empty()
+        && let Some(section) = fields.get("cluster")
+    {
         section.report_key(diagnostics, "a non-voter without `peers`", "`peers` that lists the voters");
     }
 }

@@ -17,16 +17,19 @@ use crate::section::{Partial, section};
 section! {
     /// The listener on which trusted proxies and applications check quotas.
     pub struct QuotaServiceFile checked by check_quota_service {
-        /// The listen address. Unless it is a loopback address, `tls.client_ca`, `tokens` or `allow` is required.
+        /// The listen address. Unless it is a loopback address, `tls.client_ca`, `tokens` or `allow` is
+        /// required.
         listen: SocketAddr = text(parse_socket).required(),
         /// TLS and mTLS. Required unless `plaintext: true`.
         tls: Option<QuotaServiceTls> = section().optional("none"),
         /// Disables TLS, for a sidecar or inside a service mesh.
         plaintext: bool = Boolean.or("false"),
-        /// Every call must have one of these secrets in its `quorumgate-token` header. Each has at least 32 bytes.
+        /// Every call must have one of these secrets in its `quorumgate-token` header. Each has at least 32
+        /// bytes.
         tokens: Vec<SecretSource> = list(secret_source(), 16).or_empty("calls need no token"),
         /// Only callers in these networks are accepted.
-        allow: Vec<IpNet> = texts(text(parse_network), 64).at_least(1, "at least one network").or_empty("all"),
+        allow: Vec<IpNet> =
+            texts(text(parse_network), 64).at_least(1, "at least one network").or_empty("all"),
     }
 }
 
@@ -68,16 +71,14 @@ fn check_quota_service(
             if has_tls { "both `tls` and `plaintext`" } else { "neither `tls` nor `plaintext: true`" };
         fields.of.report_key(diagnostics, found, "exactly one of them");
     }
+
     // An invalid `tls` or `tokens` has been reported.
     let lacks_ca = !has_tls || matches!(&service.tls, Some(Some(tls)) if tls.client_ca.is_none());
     let lacks_tokens = fields.get("tokens").is_none() || service.tokens.as_ref().is_some_and(Vec::is_empty);
     let allows_all = fields.get("allow").is_none()
         || service.allow.iter().flatten().any(|network| network.prefix_len() == 0);
-    if lacks_ca
-        && lacks_tokens
-        && allows_all
-        && service.listen.is_some_and(|listen| !listen.ip().is_loopback())
-    {
+    let is_exposed = service.listen.is_some_and(|listen| !listen.ip().is_loopback());
+    if lacks_ca && lacks_tokens && allows_all && is_exposed {
         let expected = "`tls.client_ca`, `tokens` or `allow`, because `listen` is not a loopback address";
         fields.of.report_key(diagnostics, "no authentication of callers", expected).help =
             Some("a caller can spend the quota of any tenant".into());
@@ -110,6 +111,7 @@ mod tests {
         ] {
             let cluster = "cluster: {listen: '127.0.0.1:1', plaintext: true}";
             let text = format!("name: a\ndata: data\n{cluster}\nquota_service: {{{section}}}");
+
             let errors = crate::node::parse(&text, Path::new("/")).err().unwrap_or_default();
             let found: Vec<&str> = errors.iter().map(|error| error.found.as_str()).collect();
             assert_eq!(found, Vec::from_iter(error), "{section}");

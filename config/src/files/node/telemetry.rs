@@ -13,8 +13,9 @@ use crate::web_url::WebUrl;
 section! {
     /// Log level and format.
     pub struct LogFile {
-        /// A log level (`off`, `error`, `warn`, `info`, `debug`, `trace`), or per-module levels such as `info,quorumgate=debug`.
-        /// Names from other programs, such as `warning`, `notice` and `crit`, select the nearest level.
+        /// A log level (`off`, `error`, `warn`, `info`, `debug`, `trace`), or per-module levels such as
+        /// `info,quorumgate=debug`. Names from other programs, such as `warning`, `notice` and `crit`, select
+        /// the nearest level.
         filter: String = any_text().or("info"),
         /// Plain text, or one JSON object per line.
         json as "format": bool = Words(&[("text", false), ("json", true)]).or("text"),
@@ -22,7 +23,8 @@ section! {
 }
 
 impl LogFile {
-    /// The filter in the logger's syntax. The logger would take the level names of syslog and nginx for module names.
+    /// The filter in the logger's syntax. The logger would take the level names of syslog and nginx for
+    /// module names.
     pub fn directives(&self) -> String {
         let translate = |directive: &str| match directive.rsplit_once('=') {
             Some((module, name)) => format!("{}={}", module.trim(), level(name).unwrap_or(name)),

@@ -34,7 +34,8 @@ section! {
         /// Credentials for the receiver.
         credentials: Option<Credentials> = credentials().optional("none"),
         /// Labels to add to every alert. Use the same on every node.
-        labels: BTreeMap<String, String> = map(parse_label_name, any_text(), 16).or_empty("only `cluster`, with the cluster ID"),
+        labels: BTreeMap<String, String> =
+            map(parse_label_name, any_text(), 16).or_empty("only `cluster`, with the cluster ID"),
     }
 }
 
