@@ -1,4 +1,5 @@
-//! The document that clients see: without its internal parts, and with the responses and headers that the gateway adds.
+//! The document that clients see: without its internal parts, and with the responses and headers that the
+//! gateway adds.
 
 mod internal;
 
@@ -19,8 +20,9 @@ const PROBLEM: &str = "GatewayProblem";
 /// Holds the place of `servers` while the document is written.
 const SERVERS: &str = "\0servers";
 
-/// The public form of the document `json`: the JSON before the value of `servers`, and the JSON after it. `route_of` returns the route
-/// that serves an operation, and `default_headers` are the top-level `rate_limit_headers`.
+/// The public form of the document `json`: the JSON before the value of `servers`, and the JSON after it.
+/// `route_of` returns the route that serves an operation, and `default_headers` are the top-level
+/// `rate_limit_headers`.
 pub fn public_document<'r>(
     json: &str,
     default_headers: RateLimitHeaders,
@@ -29,6 +31,7 @@ pub fn public_document<'r>(
     let mut document: Value = serde_json::from_str(json).unwrap_or_default();
     let mut order = KeyOrder::read(json);
     internal::remove_internal(&mut document, &mut order);
+
     let api = Api::read(&document, &mut Findings::default());
     let edit = |operation: &Operation<'_>| {
         let route = route_of(operation)?;
@@ -46,18 +49,8 @@ pub fn public_document<'r>(
             *operation = edited;
         }
     }
-    let text = json!({"type": "string"});
-    let error =
-        json!({"type": "object", "properties": {"in": text, "name": text, "pointer": text, "detail": text}});
-    *entry(entry(entry(&mut document, "components"), "schemas"), PROBLEM) = json!({
-        "type": "object",
-        "description": "An error of the gateway (RFC 9457).",
-        "required": ["type", "title", "status"],
-        "properties": {
-            "type": text, "title": text, "status": {"type": "integer"}, "detail": text, "request_id": text,
-            "errors": {"type": "array", "items": error}, "violated-policies": {"type": "array", "items": text},
-        },
-    });
+
+    *entry(entry(entry(&mut document, "components"), "schemas"), PROBLEM) = problem_schema();
     *entry(&mut document, "servers") = SERVERS.into();
     let text = order.write(&document);
     let (before, after) =
@@ -65,21 +58,56 @@ pub fn public_document<'r>(
     [before.to_owned(), after.to_owned()]
 }
 
+fn problem_schema() -> Value {
+    let text = json!({"type": "string"});
+    let error =
+        json!({"type": "object", "properties": {"in": text, "name": text, "pointer": text, "detail": text}});
+    json!({
+        "type": "object",
+        "description": "An error of the gateway (RFC 9457).",
+        "required": ["type", "title", "status"],
+        "properties": {
+            "type": text, "title": text, "status": {"type": "integer"}, "detail": text, "request_id": text,
+            "errors": {"type": "array", "items": error},
+            "violated-policies": {"type": "array", "items": text},
+        },
+    })
+}
+
+/// The operation with the responses, headers and dates that `route` adds.
 fn annotated(
     api: &Api<'_>,
     operation: &Operation<'_>,
     route: &Route,
     default_headers: RateLimitHeaders,
 ) -> Value {
-    let mut edited = operation.at.value.clone();
     let responses = members(&operation.at.value["responses"]);
     let mut responses: Map<_, _> =
-        responses.map(|(status, it)| (status.to_owned(), api.follow(it).clone())).collect();
+        responses.map(|(status, response)| (status.to_owned(), api.follow(response).clone())).collect();
+    add_gateway_responses(&mut responses, operation, route);
+    add_gateway_headers(&mut responses, route, default_headers);
+
+    let mut edited = operation.at.value.clone();
+    *entry(&mut edited, "responses") = responses.into();
+
+    let Some(lifecycle) = &route.lifecycle else { return edited };
+    if let Some(date) = lifecycle.deprecated {
+        edited["deprecated"] = true.into();
+        edited["x-deprecated-at"] = rfc3339(date);
+    }
+    if let Some(date) = lifecycle.sunset {
+        edited["x-sunset"] = rfc3339(date);
+    }
+    edited
+}
+
+fn add_gateway_responses(responses: &mut Map<String, Value>, operation: &Operation<'_>, route: &Route) {
     let is_enforced = route.contract.as_ref().is_some_and(|contract| contract.mode == Mode::Enforce);
     let is_protected = route.access.credentials().is_some();
     let is_limited = !route.charges.is_empty();
     let has_body = !operation.body.content.is_empty();
     let has_security = operation.security.iter().any(|requirement| !requirement.schemes.is_empty());
+
     for (status, description, applies) in [
         ("400", "The request is invalid.", is_enforced && (has_body || !operation.parameters.is_empty())),
         ("401", "The credential is missing or invalid.", is_protected),
@@ -93,9 +121,15 @@ fn annotated(
             add(entry(response, "content"), "application/problem+json", schema);
         }
     }
+}
+
+fn add_gateway_headers(responses: &mut Map<String, Value>, route: &Route, default_headers: RateLimitHeaders) {
+    let is_protected = route.access.credentials().is_some();
+    let is_limited = !route.charges.is_empty();
     let limits = route.rate_limit_headers.unwrap_or(default_headers);
     let deprecated = route.lifecycle.as_ref().and_then(|lifecycle| lifecycle.deprecated);
     let sunset = route.lifecycle.as_ref().and_then(|lifecycle| lifecycle.sunset);
+
     for (status, response) in responses.iter_mut().filter(|(status, _)| !status.starts_with("x-")) {
         for (name, description, applies) in [
             (
@@ -113,23 +147,11 @@ fn annotated(
             ("Sunset", "When this version is retired (RFC 8594).", sunset.is_some()),
         ] {
             if applies {
-                add(
-                    entry(response, "headers"),
-                    name,
-                    json!({"description": description, "schema": {"type": "string"}}),
-                );
+                let header = json!({"description": description, "schema": {"type": "string"}});
+                add(entry(response, "headers"), name, header);
             }
         }
     }
-    *entry(&mut edited, "responses") = responses.into();
-    if let Some(date) = deprecated {
-        edited["deprecated"] = true.into();
-        edited["x-deprecated-at"] = rfc3339(date);
-    }
-    if let Some(date) = sunset {
-        edited["x-sunset"] = rfc3339(date);
-    }
-    edited
 }
 
 /// Keeps what the document already defines.

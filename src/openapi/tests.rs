@@ -97,15 +97,18 @@ paths:
       operationId: put
       security: [{oauth: [write]}]
       parameters: [{name: id, in: path, schema: {type: string}}, {name: q, in: query, schema: {type: number}}]
-      requestBody: {content: {application/json: {schema: {$ref: '#/components/schemas/In'}}, text/csv: {schema: {}}}}
+      requestBody: {content: {application/json: {schema: {$ref: '#/components/schemas/In'}}, \
+          text/csv: {schema: {}}}}
       responses: {200: {content: {application/json: {schema: {$ref: '#/components/schemas/Out'}}}}}
   /audit: {get: {x-internal: true, tags: [staff], responses: {200: {$ref: '#/components/responses/Audit'}}}}
 tags: [{name: staff}]
 components:
   securitySchemes: {oauth: {type: oauth2}}
-  responses: {Audit: {content: {a/json: {schema: {allOf: [$ref: '#/components/schemas/Out', $ref: '#/components/schemas/Log']}}}}}
+  responses: {Audit: {content: {a/json: {schema: {allOf: [$ref: '#/components/schemas/Out', \
+      $ref: '#/components/schemas/Log']}}}}}
   schemas:
-    In: {required: [], properties: {size: {enum: [s, m]}, note: {maxLength: 9, pattern: a}, parts: {items: {$ref: '#/components/schemas/In'}}}}
+    In: {required: [], properties: {size: {enum: [s, m]}, note: {maxLength: 9, pattern: a}, \
+        parts: {items: {$ref: '#/components/schemas/In'}}}}
     Out: {required: [total], properties: {total: {type: integer}, state: {enum: [new]}}}
     Log: {}
 ";
@@ -127,8 +130,10 @@ fn an_imported_configuration_is_valid_and_follows_the_security_schemes() {
     ] {
         let document = document(&ORDERS.replace("{type: oauth2}", scheme));
         let options = import::Options { file: "specs/Orders.openapi.yaml", ..Default::default() };
+
         let text = import::configuration(&Api::read(&document, &mut Findings::default()), &options);
         let configuration = gateway::parse(&text).unwrap_or_else(|errors| panic!("{errors:?}\n{text}")).value;
+
         assert!(text.contains(expected), "{text}");
         assert_eq!(configuration.upstreams[0].endpoints[0].host, "api.example");
         assert_eq!(
@@ -143,6 +148,7 @@ fn an_imported_configuration_is_valid_and_follows_the_security_schemes() {
 #[test]
 fn the_cost_of_an_operation_must_fit_the_burst() {
     let text = "{upstreams: {}, contracts: {api: {file: a}}, quotas: {q: {key: all, limit: 9/s}}, routes: [
-        {name: r, match: {path: /}, respond: {status: 200}, access: public, quotas: [q], contract: {name: api, costs: {put: 10}}}]}";
+        {name: r, match: {path: /}, respond: {status: 200}, access: public, quotas: [q], \
+            contract: {name: api, costs: {put: 10}}}]}";
     assert_eq!(gateway::parse(text).expect_err("it is too high")[0].path, "routes[0].contract.costs");
 }

@@ -1,4 +1,5 @@
-//! Finds what the published document must not have: everything with `x-internal`, each mention of it, and what only it uses.
+//! Finds what the published document must not have: everything with `x-internal`, each mention of it, and
+//! what only it uses.
 
 use std::collections::BTreeSet;
 
@@ -14,11 +15,12 @@ use crate::{Api, Findings, Located, ancestors, decode, elements, members, remove
 const VISITS_MAX: usize = 64;
 
 pub(super) fn remove_internal(document: &mut Value, order: &mut KeyOrder) {
-    let mut removed = Vec::new();
     let mut pointers = Search::run(&Api::read(document, &mut Findings::default()));
     // Children go before their parents, and later items before earlier ones.
     pointers.sort_by(|a, b| (b.len(), b).cmp(&(a.len(), a)));
     pointers.dedup();
+
+    let mut removed = Vec::new();
     for (parent, key) in pointers.iter().filter_map(|pointer| pointer.rsplit_once('/')) {
         match (document.pointer_mut(parent), key.parse::<usize>()) {
             (Some(Value::Array(items)), Ok(index)) if index < items.len() => {
@@ -29,16 +31,25 @@ pub(super) fn remove_internal(document: &mut Value, order: &mut KeyOrder) {
             (None, _) => {}
         }
     }
+
+    remove_orphaned_components(document, &removed);
+}
+
+/// Removes the components that only the `removed` values used.
+fn remove_orphaned_components(document: &mut Value, removed: &[Value]) {
     let candidates = reachable(document, removed.iter().collect());
     let mut roots: Vec<&Value> =
-        members(document).filter(|(key, _)| *key != "components").map(|(_, it)| it).collect();
+        members(document).filter(|(key, _)| *key != "components").map(|(_, value)| value).collect();
     for (section, all) in members(&document["components"]) {
         let others =
             members(all).filter(|(name, _)| !candidates.contains(&[section.to_owned(), (*name).to_owned()]));
         roots.extend(others.map(|(_, component)| component));
     }
+
     for [section, name] in candidates.difference(&reachable(document, roots)) {
-        document.get_mut("components").and_then(|it| it.get_mut(section)).and_then(|all| remove(all, name));
+        if let Some(all) = document.get_mut("components").and_then(|components| components.get_mut(section)) {
+            remove(all, name);
+        }
     }
 }
 
@@ -86,32 +97,45 @@ impl<'a, 'd> Search<'a, 'd> {
             examples: Vec::new(),
             links: Vec::new(),
         };
+
         let root = Located { value: api.document, pointer: String::new() };
         search.visit(&root, Some(One(Kind::Document)), &BTreeSet::new());
         search.tags(&root);
-        while let Some(example) = search.examples.pop() {
-            for (key, child) in example.children() {
-                match search.internal_properties.contains(key) {
-                    true => search.found.push(child.pointer),
-                    false => search.examples.push(child),
-                }
-            }
-        }
-        let ids: BTreeSet<&str> =
-            search.internal_operations.iter().filter_map(|it| it["operationId"].as_str()).collect();
-        for link in std::mem::take(&mut search.links) {
-            let target = api.follow(link.value);
-            if strings(&target["operationId"]).any(|id| ids.contains(id))
-                || search.refers_to_internal(&target["operationRef"])
-            {
-                search.found.push(link.pointer);
-            }
-        }
+        search.properties_in_examples();
+        search.links_to_internal_operations();
         search.found
     }
 
-    /// `slot` is `None` outside the objects that can contain references. `hidden` has the internal properties of the schemas that `at`
-    /// is combined with.
+    fn properties_in_examples(&mut self) {
+        while let Some(example) = self.examples.pop() {
+            for (key, child) in example.children() {
+                if self.internal_properties.contains(key) {
+                    self.found.push(child.pointer);
+                } else {
+                    self.examples.push(child);
+                }
+            }
+        }
+    }
+
+    fn links_to_internal_operations(&mut self) {
+        let ids: BTreeSet<&str> = self
+            .internal_operations
+            .iter()
+            .filter_map(|operation| operation["operationId"].as_str())
+            .collect();
+        for link in std::mem::take(&mut self.links) {
+            let target = self.api.follow(link.value);
+            if strings(&target["operationId"]).any(|id| ids.contains(id))
+                || self.refers_to_internal(&target["operationRef"])
+            {
+                self.found.push(link.pointer);
+            }
+        }
+    }
+
+    /// `slot` is `None` outside the objects that can contain references. `hidden` has the internal properties
+    /// of the schemas that `at` is combined with.
     fn visit(&mut self, at: &Located<'d>, slot: Option<Slot>, hidden: &BTreeSet<&'d str>) {
         let mut hidden = hidden.clone();
         match slot {
@@ -124,6 +148,7 @@ impl<'a, 'd> Search<'a, 'd> {
             Some(One(Kind::Component("links"))) => self.links.push(at.clone()),
             _ => {}
         }
+
         for (key, child) in at.children() {
             let inner = slot.and_then(|slot| slot.child(key, child.value));
             match (slot, key) {
@@ -134,7 +159,9 @@ impl<'a, 'd> Search<'a, 'd> {
                 }
                 (Some(One(Kind::Document | Kind::Operation)), "security") => {
                     let schemes = &self.api.document["components"]["securitySchemes"];
-                    self.select(Some(child), |_, it| members(it).any(|(name, _)| is_marked(&schemes[name])));
+                    self.select(Some(child), |_, requirement| {
+                        members(requirement).any(|(name, _)| is_marked(&schemes[name]))
+                    });
                 }
                 (Some(One(Kind::Document)), "info") => {}
                 (Some(One(_)), "example" | "examples" | "default" | "value" | "dataValue")
@@ -145,7 +172,7 @@ impl<'a, 'd> Search<'a, 'd> {
                 _ if !child.value.is_object() && !child.value.is_array() => {}
                 _ if self.is_internal(child.value, inner, &mut { VISITS_MAX }) => {
                     self.internal_operations.extend(
-                        operations_of(&child).into_iter().map(|(_, it)| it.value).chain([child.value]),
+                        operations_of(&child).into_iter().map(|(_, at)| at.value).chain([child.value]),
                     );
                     self.found.push(child.pointer);
                 }
@@ -163,18 +190,20 @@ impl<'a, 'd> Search<'a, 'd> {
             hidden.extend(self.hidden_properties(at.value));
             self.internal_properties.extend(hidden.iter());
         }
-        let dependent =
-            at.get("dependentRequired").into_iter().flat_map(|it| it.children()).map(|(_, list)| Some(list));
-        for owner in ["required", "properties", "dependentRequired", "dependentSchemas"]
-            .map(|it| at.get(it))
+
+        let owners =
+            ["required", "properties", "dependentRequired", "dependentSchemas"].map(|key| at.get(key));
+        let dependent = at
+            .get("dependentRequired")
             .into_iter()
-            .chain(dependent)
-        {
+            .flat_map(|map| map.children())
+            .map(|(_, list)| Some(list));
+        for owner in owners.into_iter().chain(dependent) {
             self.select(owner, |key, value| hidden.contains(value.as_str().unwrap_or(key)));
         }
-        for (_, target) in
-            at.get("discriminator").and_then(|it| it.get("mapping")).into_iter().flat_map(|it| it.children())
-        {
+
+        let mapping = at.get("discriminator").and_then(|discriminator| discriminator.get("mapping"));
+        for (_, target) in mapping.into_iter().flat_map(|mapping| mapping.children()) {
             if self.refers_to_internal(target.value) {
                 self.found.push(target.pointer);
             }
@@ -184,37 +213,47 @@ impl<'a, 'd> Search<'a, 'd> {
     fn hidden_properties(&self, schema: &'d Value) -> BTreeSet<&'d str> {
         let mut hidden = BTreeSet::new();
         for part in self.api.flatten([schema], &["allOf"]) {
-            let is_hidden =
-                |it| is_marked(part) || self.is_internal(it, Some(One(Kind::Schema)), &mut { VISITS_MAX });
-            hidden.extend(members(&part["properties"]).filter(|(_, it)| is_hidden(it)).map(|(name, _)| name));
+            let is_hidden = |property| {
+                is_marked(part) || self.is_internal(property, Some(One(Kind::Schema)), &mut { VISITS_MAX })
+            };
+            hidden.extend(
+                members(&part["properties"])
+                    .filter(|(_, property)| is_hidden(property))
+                    .map(|(name, _)| name),
+            );
         }
         hidden
     }
 
     /// Whether `value` is marked, or has no content apart from what is.
-    fn is_internal(&self, value: &'d Value, slot: Option<Slot>, visits: &mut usize) -> bool {
+    fn is_internal(&self, value: &'d Value, slot: Option<Slot>, visits_left: &mut usize) -> bool {
         if let (Value::Array(schemas), Some(Many(Kind::Schema))) = (value, slot) {
             return !schemas.is_empty()
-                && schemas.iter().all(|it| self.is_internal(it, Some(One(Kind::Schema)), visits));
+                && schemas
+                    .iter()
+                    .all(|schema| self.is_internal(schema, Some(One(Kind::Schema)), visits_left));
         }
-        if !value.is_object() || *visits == 0 {
+        if !value.is_object() || *visits_left == 0 {
             return false;
         }
-        *visits -= 1;
+        *visits_left -= 1;
+
         if is_marked(value) || self.refers_to_internal(&value["$ref"]) {
             return true;
         }
-        if self.api.target(value).is_some_and(|target| self.is_internal(target.value, slot, visits)) {
+        if self.api.target(value).is_some_and(|target| self.is_internal(target.value, slot, visits_left)) {
             return true;
         }
+
         let mut are_internal = |parts: Vec<&'d Value>, kind| {
-            !parts.is_empty() && parts.into_iter().all(|part| self.is_internal(part, Some(One(kind)), visits))
+            !parts.is_empty()
+                && parts.into_iter().all(|part| self.is_internal(part, Some(One(kind)), visits_left))
         };
         match slot {
             Some(One(Kind::Schema)) if value.get("properties").is_none() => {
-                let branches = ["allOf", "anyOf", "oneOf"].into_iter().flat_map(|it| elements(&value[it]));
+                let branches = ["allOf", "anyOf", "oneOf"].into_iter().flat_map(|key| elements(&value[key]));
                 are_internal(
-                    branches.filter(|it| it["type"] != "null").chain(value.get("items")).collect(),
+                    branches.filter(|branch| branch["type"] != "null").chain(value.get("items")).collect(),
                     Kind::Schema,
                 )
             }
@@ -223,7 +262,7 @@ impl<'a, 'd> Search<'a, 'd> {
             }
             Some(One(Kind::PathItem)) => {
                 let operations = operations_of(&Located { value, pointer: String::new() });
-                are_internal(operations.into_iter().map(|(_, it)| it.value).collect(), Kind::Operation)
+                are_internal(operations.into_iter().map(|(_, at)| at.value).collect(), Kind::Operation)
             }
             _ => false,
         }
@@ -235,7 +274,7 @@ impl<'a, 'd> Search<'a, 'd> {
         let document = self.api.document;
         match reference.strip_prefix('#') {
             Some(pointer) => ancestors(&decode(pointer))
-                .any(|it| !it.is_empty() && document.pointer(it).is_some_and(is_marked)),
+                .any(|ancestor| !ancestor.is_empty() && document.pointer(ancestor).is_some_and(is_marked)),
             None => is_marked(&document["components"]["schemas"][reference]),
         }
     }
@@ -244,27 +283,32 @@ impl<'a, 'd> Search<'a, 'd> {
     fn select(&mut self, owner: Option<Located<'d>>, is_internal: impl Fn(&str, &Value) -> bool) {
         let Some(owner) = owner else { return };
         let (internal, public): (Vec<_>, Vec<_>) =
-            owner.children().into_iter().partition(|(key, it)| is_internal(key, it.value));
+            owner.children().into_iter().partition(|(key, child)| is_internal(key, child.value));
         if public.is_empty() && !internal.is_empty() && owner.pointer.ends_with("/required") {
             self.found.push(owner.pointer);
         }
-        self.found.extend(internal.into_iter().map(|(_, it)| it.pointer));
+        self.found.extend(internal.into_iter().map(|(_, child)| child.pointer));
     }
 
     /// Finds the tags that are marked, or that only internal operations have.
     fn tags(&mut self, root: &Located<'d>) {
-        let mut hidden: BTreeSet<&str> =
-            self.internal_operations.iter().copied().flat_map(|it| strings(&it["tags"])).collect();
+        let mut hidden: BTreeSet<&str> = self
+            .internal_operations
+            .iter()
+            .copied()
+            .flat_map(|operation| strings(&operation["tags"]))
+            .collect();
         let operations = std::mem::take(&mut self.public_operations);
-        for tag in operations.iter().flat_map(|it| strings(&it.value["tags"])) {
+        for tag in operations.iter().flat_map(|operation| strings(&operation.value["tags"])) {
             hidden.remove(tag);
         }
         hidden.extend(
             elements(&root.value["tags"])
                 .iter()
-                .filter(|it| is_marked(it))
-                .filter_map(|it| it["name"].as_str()),
+                .filter(|tag| is_marked(tag))
+                .filter_map(|tag| tag["name"].as_str()),
         );
+
         let groups = Findings::default().items(root.get("x-tagGroups"));
         for owner in operations.iter().chain(&groups).chain([root]) {
             self.select(owner.get("tags"), |_, tag| {

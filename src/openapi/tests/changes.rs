@@ -45,6 +45,7 @@ fn each_change_is_classified() {
         ("[new]", "[new, paid]", Unclassified, "response 200 /state: the enum value \"paid\" was added"),
     ] {
         let found = changes(ORDERS, &ORDERS.replace(from, to));
+
         assert_eq!(found.last(), Some(&(impact, text.to_owned())), "{found:?}");
     }
 }
@@ -64,7 +65,8 @@ fn compatible_changes_are_not_listed() {
     assert_eq!(changes(ORDERS, &new), []);
 }
 
-/// Each line of `table` has an old and a new text for `X` in `template`, and a part of the worst change, or `compatible`.
+/// Each line of `table` has an old and a new text for `X` in `template`, and a part of the worst change, or
+/// `compatible`.
 fn check(template: &str, table: &str) {
     let is_wrong = |line: &str| {
         let columns = Vec::from_iter(line.trim().split(" | "));
@@ -109,10 +111,13 @@ fn a_request_schema_may_only_get_wider() {
 #[test]
 fn the_branches_of_a_discriminator_are_compared_by_tag() {
     check(
-        "x-kinds: [&a {$ref: '#/components/schemas/A'}, &b {$ref: '#/components/schemas/B'}, &c {type: object, properties: {t: {const: c}}},
-  &d {type: object, properties: {t: {const: d}, n: {minimum: 0}}}, &e {type: object, properties: {t: {const: e}}}]
+        "x-kinds: [&a {$ref: '#/components/schemas/A'}, &b {$ref: '#/components/schemas/B'}, \
+         &c {type: object, properties: {t: {const: c}}},
+  &d {type: object, properties: {t: {const: d}, n: {minimum: 0}}}, \
+      &e {type: object, properties: {t: {const: e}}}]
 components: {schemas: {A: {type: object, required: [t]}, B: {type: object, required: [t]}}}
-paths: {/a: {post: {requestBody: {content: {a/json: {schema: {discriminator: {propertyName: t}, oneOf: [X]}}}}}}}",
+paths: {/a: {post: {requestBody: {content: {a/json: {schema: {discriminator: {propertyName: t}, \
+    oneOf: [X]}}}}}}}",
         "*a | *b, *a | compatible
          *c, *d | *c, *d, *e | compatible
          *a, *b | *a | Breaking request body: the branch with t \"B\" was removed",
@@ -161,8 +166,10 @@ fn operations_webhooks_and_security_schemes_are_compared() {
     );
     check("webhooks: {X: {post: {}}}", "paid | sent | Breaking the webhook was removed");
     check(
-        "paths: {/a: {get: {security: [k: []]}}}\ncomponents: {securitySchemes: {k: {type: apiKey, in: header, name: X}}}",
-        "key | token | Breaking the API key moved from the header key to the header token\nkey | Key | compatible",
+        "paths: {/a: {get: {security: [k: []]}}}\ncomponents: {securitySchemes: {k: {type: apiKey, in: \
+         header, name: X}}}",
+        "key | token | Breaking the API key moved from the header key to the header token\n\
+         key | Key | compatible",
     );
     check(
         "paths: {/a: {get: {security: [X: []]}}}\ncomponents: {securitySchemes: {X: {type: oauth2}}}",
@@ -186,7 +193,8 @@ fn operations_with_resource_names_are_paired_by_their_patterns() {
     let version = |first: &str, second: &str| {
         let text = "{openapi: 3.0.3, paths: {
             '/{name}': {get: {parameters: [{name: name, in: path, schema: {pattern: 'FIRST/[^/]+'}}]}},
-            '/{name_1}': {get: {parameters: [{name: name_1, in: path, schema: {pattern: 'SECOND/[^/]+'}}]}}}}";
+            '/{name_1}': {get: {parameters: [{name: name_1, in: path, \
+                schema: {pattern: 'SECOND/[^/]+'}}]}}}}";
         text.replace("FIRST", first).replace("SECOND", second)
     };
     assert_eq!(changes(&version("a", "b"), &version("b", "a")), []);

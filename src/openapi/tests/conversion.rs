@@ -19,8 +19,11 @@ paths:
 definitions:
   Pet: {x-nullable: true, discriminator: kind, maxProperties: many}";
     let shared = "size: {name: size, in: formData, required: true, type: integer, maximum: big}";
+
     let (document, warnings) = read(&[("api.yaml", text), ("shared.yaml", shared)]);
-    let ids = json!({"name": "ids", "in": "query", "explode": false, "schema": {"type": "array", "items": {"type": "integer"}}});
+
+    let integers = json!({"type": "array", "items": {"type": "integer"}});
+    let ids = json!({"name": "ids", "in": "query", "explode": false, "schema": integers});
     for (pointer, expected) in [
         ("/servers/0/url", json!("https://api.example/v1")),
         ("/paths/~1a/put/parameters", json!([ids])),

@@ -13,7 +13,8 @@ fn published(text: &str) -> String {
 fn keys_keep_the_order_of_their_files() {
     let text = published(
         "{openapi: 3.1.0, servers: [], paths: {/z: {get: {parameters: [
-            {in: query, name: a, x-internal: true}, {name: b, schema: {$ref: b.json}, in: query}]}}, /a: {}}}",
+            {in: query, name: a, x-internal: true}, {name: b, schema: {$ref: b.json}, in: query}]}}, \
+                /a: {}}}",
     );
     let paths = r##""/z":{"get":{"parameters":[{"name":"b","schema":{"$ref":"#/components/schemas/b"},"in":"query"}]}},"/a":{}"##;
     assert!(text.starts_with(&format!(r#"{{"openapi":"3.1.0","servers":[],"paths":{{{paths}"#)), "{text}");
@@ -31,7 +32,8 @@ paths:
     post:
       tags: [secret1]
       security: [secret4: []]
-      parameters: [$ref: '#/components/parameters/secret5', {name: secret6, in: query, schema: {x-internal: true}}]
+      parameters: [$ref: '#/components/parameters/secret5', {name: secret6, in: query, \
+          schema: {x-internal: true}}]
       responses:
         418: {description: secret7, x-internal: true}
         200:
@@ -50,13 +52,15 @@ components:
       oneOf: [$ref: '#/components/schemas/secret9', title: public6]
       discriminator: {propertyName: kind, mapping: {secret12: secret9}}",
     );
+
     assert!(!text.contains("secret") && text.matches("public").count() == 6, "{text}");
 }
 
 #[test]
 fn the_public_document_has_the_gateways_responses_and_nothing_internal() {
     let text = "{upstreams: {}, contracts: {api: {file: a}}, quotas: {q: {key: all, limit: 9/s}}, routes: [
-        {name: r, match: {path: /}, respond: {status: 200}, access: {api_keys: true}, quotas: [q], contract: api,
+        {name: r, match: {path: /}, respond: {status: 200}, access: {api_keys: true}, quotas: [q], \
+            contract: api,
          lifecycle: {version: v1, deprecated: 2026-01-01, sunset: 2027-01-01}}]}";
     let configuration = gateway::parse(text).expect("it is valid").value;
     let public = publish::public_document(&document(ORDERS).to_string(), Default::default(), |_| {
