@@ -37,7 +37,8 @@ section! {
         /// Where browsers log out.
         end_session_endpoint: Option<WebUrl> = text(WebUrl::parse).optional("from OIDC discovery").since(4),
         /// Further clients at the same provider, by name. A route selects one with `access.login_client`.
-        clients: BTreeMap<String, LoginClient> = map(parse_client_name, section(), 16).or_empty("none").since(4),
+        clients: BTreeMap<String, LoginClient> =
+            map(parse_client_name, section(), 16).or_empty("none").since(4),
     }
 }
 
@@ -51,7 +52,8 @@ section! {
         /// Scopes to request in addition to `openid`.
         scopes: Vec<String> = texts(text(parse_scope), 64).or_empty("none"),
         /// Additional parameters of the authorization request.
-        authorization_parameters: BTreeMap<String, String> = map(parse_parameter, any_text(), 16).or_empty("none"),
+        authorization_parameters: BTreeMap<String, String> =
+            map(parse_parameter, any_text(), 16).or_empty("none"),
     }
 }
 
@@ -159,8 +161,10 @@ mod tests {
 
     fn parse(issuer: &str, access: &str) -> Option<GatewayConfiguration> {
         let text = format!(
-            "upstreams: {{}}\nissuers: {{main: {{issuer: \"https://id.example\", audiences: [web], {issuer}}}}}\n\
-             routes: [{{name: r, match: {{path: /}}, respond: {{status: 204}}, access: {{issuers: [main], {access}}}}}]"
+            "upstreams: {{}}\n\
+             issuers: {{main: {{issuer: \"https://id.example\", audiences: [web], {issuer}}}}}\n\
+             routes: [{{name: r, match: {{path: /}}, respond: {{status: 204}}, \
+             access: {{issuers: [main], {access}}}}}]"
         );
         gateway::parse(&text).ok().map(|checked| checked.value)
     }
