@@ -18,8 +18,8 @@
 //!
 //! A new key of a stored section declares its protocol version with `.since(N)`; see `since_protocol`.
 //!
-//! After a change, run `WRITE_SCHEMAS=1 cargo test -p quorumgate-config schema::` to regenerate the schemas and
-//! the reference. Another test requires an example of every key under `docs/`.
+//! After a change, run `WRITE_SCHEMAS=1 cargo test -p quorumgate-config schema::` to regenerate the schemas
+//! and the reference. Another test requires an example of every key under `docs/`.
 
 /// Declares a section.
 ///
@@ -50,7 +50,10 @@ macro_rules! section {
         }
     };
     ($(#[$about:meta])+ $visibility:vis struct $name:ident $($rest:tt)+) => {
-        section! { @declare [derive(Default)] [allow(missing_docs)] $(#[$about])+ $visibility struct $name $($rest)+ }
+        section! {
+            @declare [derive(Default)] [allow(missing_docs)]
+            $(#[$about])+ $visibility struct $name $($rest)+
+        }
     };
     (
         @declare $derive:tt $stored:tt
@@ -110,7 +113,12 @@ macro_rules! section {
                     let fields = fields.unwrap_or_else(|| $crate::reader::Fields::none(value));
                     #[allow(unused_mut)]
                     let mut partial = Partial {
-                        $($field: Source::read(&$source, section!(@key $field $($key)?), &fields, diagnostics),)+
+                        $($field: Source::read(
+                            &$source,
+                            section!(@key $field $($key)?),
+                            &fields,
+                            diagnostics,
+                        ),)+
                     };
                     $(if fields.is_map { $rules(&mut partial, &fields, diagnostics); })?
                     partial
@@ -129,8 +137,11 @@ macro_rules! section {
                 fn partial(&self) -> Partial {
                     let defaults: &Partial = &DEFAULTS;
                     Partial {
-                        $($field: (defaults.$field.as_ref() != Some(&self.$field) || source_of::<$type, _>($source).is_always_stored())
-                            .then(|| self.$field.clone()),)+
+                        $($field: {
+                            let is_stored = defaults.$field.as_ref() != Some(&self.$field)
+                                || source_of::<$type, _>($source).is_always_stored();
+                            is_stored.then(|| self.$field.clone())
+                        },)+
                     }
                 }
 
@@ -140,7 +151,9 @@ macro_rules! section {
                     findings: &mut $crate::findings::Findings<'_>,
                 ) {
                     let defaults: &Partial = &DEFAULTS;
-                    $(if source_of::<$type, _>($source).checks_default() || defaults.$field.as_ref() != Some(&self.$field) {
+                    $(if source_of::<$type, _>($source).checks_default()
+                        || defaults.$field.as_ref() != Some(&self.$field)
+                    {
                         Source::check(&$source, section!(@key $field $($key)?), &self.$field, path, findings);
                     })+
                 }
@@ -205,7 +218,9 @@ macro_rules! choice {
                 findings: &mut $crate::findings::Findings<'_>,
             ) {
                 match self {
-                    $($(Self::$variant(value) => $crate::kind::Kind::check(&$kind, value, &path.key($key), findings),)?)+
+                    $($(Self::$variant(value) => {
+                        $crate::kind::Kind::check(&$kind, value, &path.key($key), findings)
+                    })?)+
                     _ => {}
                 }
             }

@@ -30,7 +30,8 @@ pub(crate) trait Kind: Sized {
         Named(self, name)
     }
 
-    /// For a large value that most sections leave out. A node holds several copies of each of up to 10,000 routes.
+    /// For a large value that most sections leave out. A node holds several copies of each of up to 10,000
+    /// routes.
     fn boxed(self) -> Boxed<Self> {
         Boxed(self)
     }
@@ -115,7 +116,8 @@ impl<K: Kind> Setting<K> {
         Self { kind, presence, empty, is_always_stored: false, since_protocol: None }
     }
 
-    /// Declares the protocol that introduced the key. A cluster that uses an older one accepts only the key's default.
+    /// Declares the protocol that introduced the key. A cluster that uses an older one accepts only the key's
+    /// default.
     pub fn since(self, protocol: u16) -> Self {
         Self { since_protocol: Some(protocol), ..self }
     }
@@ -327,8 +329,8 @@ pub(crate) fn plain_text(text: &str) -> Result<String, Expected> {
 }
 
 impl<T, E> Text<T, E> {
-    /// Adds a regular expression that all valid strings match, for the JSON Schema. One that ends in `$` lists keywords, which
-    /// are read in any case.
+    /// Adds a regular expression that all valid strings match, for the JSON Schema. One that ends in `$`
+    /// lists keywords, which are read in any case.
     pub fn like(self, pattern: &'static str) -> Self {
         Self { pattern, ..self }
     }
@@ -416,6 +418,7 @@ impl<K: Kind> Kind for List<K> {
         if value.text().is_some() && self.accepts_one_text() {
             return self.item.read(value, diagnostics).map(|item| vec![item]);
         }
+
         if let Value::List(list) = value.value()
             && list.len() < *self.len.start()
         {
@@ -424,19 +427,22 @@ impl<K: Kind> Kind for List<K> {
                 diagnostic.found = format!("only {}", list.len());
             }
         }
+
         let mut items: Vec<K::Value> = Vec::new();
         for (index, item) in value.items(diagnostics, *self.len.end()).iter().enumerate() {
-            let read = self.item.read(item, diagnostics);
-            let is_duplicate = self.is_of_texts && read.as_ref().is_some_and(|read| items.contains(read));
-            if is_duplicate {
-                item.report(diagnostics, "distinct items").found =
-                    format!("a duplicate {}", item.value().describe());
-            }
-            match read.filter(|_| !is_duplicate) {
-                Some(read) => items.push(read),
-                None => drop(diagnostics.left_out.insert((value.path.clone(), index))),
+            match self.item.read(item, diagnostics) {
+                Some(parsed) if self.is_of_texts && items.contains(&parsed) => {
+                    item.report(diagnostics, "distinct items").found =
+                        format!("a duplicate {}", item.value().describe());
+                    diagnostics.left_out.insert((value.path.clone(), index));
+                }
+                Some(parsed) => items.push(parsed),
+                None => {
+                    diagnostics.left_out.insert((value.path.clone(), index));
+                }
             }
         }
+
         matches!(value.value(), Value::List(_)).then_some(items)
     }
 

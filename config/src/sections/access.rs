@@ -84,19 +84,25 @@ section! {
         api_keys: bool = Boolean.or("false"),
         /// Whether to accept a client certificate (mTLS) signed by the node file's `https.client_ca`.
         client_certificates: bool = Boolean.or("false"),
-        /// Users who authenticate with a password. The user name becomes the client, which has no tenant, scopes or claims.
-        basic_auth: Option<Box<BasicAccess>> = section::<BasicAccess>().boxed().optional("no passwords").since(9),
+        /// Users who authenticate with a password. The user name becomes the client, which has no tenant,
+        /// scopes or claims.
+        basic_auth: Option<Box<BasicAccess>> =
+            section::<BasicAccess>().boxed().optional("no passwords").since(9),
         /// Whether to redirect browsers without a credential to the OIDC login of the first of `issuers` that
         /// has `login`.
         login: bool = Boolean.or("false"),
         /// The client to log in with: one of that issuer's `login.clients`.
-        login_client: Option<String> = name(parse_client_name).optional("the client of `login` itself").since(4),
+        login_client: Option<String> =
+            name(parse_client_name).optional("the client of `login` itself").since(4),
         /// Whether a request without a credential is served anonymously. It skips the quotas by tenant,
         /// client or claim. An invalid credential still gets 401.
         optional: bool = Boolean.or("false").since(10),
         /// Where to look for the credential. The first location that has a value is used.
         credential_from: Vec<CredentialLocation> = texts(place(), 8)
-            .or_empty("`authorization`, and with `api_keys` also the header `x-api-key`, which comes first on a route without `issuers`"),
+            .or_empty(
+                "`authorization`, and with `api_keys` also the header `x-api-key`, \
+                 which comes first on a route without `issuers`",
+            ),
         /// Required scopes. The credential must grant all of them.
         scopes: Vec<String> = texts(text(parse_scope), 64).or_empty("none").always_stored(),
         /// The credential must also grant at least one of these scopes.
@@ -104,8 +110,8 @@ section! {
         /// Required claims, each with its allowed values. A mismatch returns 403, whereas `match.claims`
         /// falls through to the next route.
         claims: BTreeMap<String, Vec<String>> = claims().or_empty("any"),
-        /// Whether to publish `issuers` and the scopes as OAuth protected resource metadata (RFC 9728), and to name that
-        /// document in `WWW-Authenticate`. MCP clients find their authorization server there.
+        /// Whether to publish `issuers` and the scopes as OAuth protected resource metadata (RFC 9728), and
+        /// to name that document in `WWW-Authenticate`. MCP clients find their authorization server there.
         resource_metadata: bool = Boolean.or("false").since(9),
         /// Whether to forward the credential to the upstream.
         forward_credential: bool = Boolean.or("false"),
@@ -114,9 +120,11 @@ section! {
         /// Headers that pass the caller's identity to the upstream. Client-supplied headers with these names
         /// are removed.
         #[serde(rename = "tell_upstream")]
-        identity_headers alias "tell_upstream": BTreeMap<String, IdentityPart> = map(parse_set, part(), 32).or_empty("none"),
+        identity_headers alias "tell_upstream": BTreeMap<String, IdentityPart> =
+            map(parse_set, part(), 32).or_empty("none"),
         /// How long a node that has lost contact with its cluster keeps serving the route from its last known
-        /// state. During that time it may accept revoked credentials. `quorum_loss.serve_for` replaces the default.
+        /// state. During that time it may accept revoked credentials. `quorum_loss.serve_for` replaces the
+        /// default.
         serve_stale_for: Duration =
             DurationIn(Duration::ZERO..=QuorumLoss::SERVE_FOR_MAX).or("0s").always_stored(),
     }
@@ -140,10 +148,21 @@ fn check_access(access: &mut Partial<CredentialAccess>, fields: &Fields<'_>, dia
         ("session_token", "login", access.login),
         ("session_token", "forward_credential", access.forward_credential),
     ] {
-        if let Some(field) = fields.get(key).filter(|_| value != Some(true)) {
+        if value != Some(true)
+            && let Some(field) = fields.get(key)
+        {
             field.report_key(diagnostics, format!("`{key}`"), format!("it only with `{required}: true`"));
         }
     }
+
+    let lacks_authorization = access.credential_from.as_ref().is_some_and(|locations| {
+        !locations.is_empty() && !locations.iter().any(CredentialLocation::is_authorization)
+    });
+    if lacks_authorization && let Some(field) = fields.get("basic_auth") {
+        field.report_key(diagnostics, "`basic_auth`", "it only with `authorization` in `credential_from`");
+    }
+
+    // A key with an invalid value is already reported, so it counts as a credential.
     let has_issuers = access.issuers.as_ref().map_or(fields.get("issuers").is_some(), |all| !all.is_empty());
     let is_invalid = |value: Option<bool>, key| value.is_none() && fields.get(key).is_some();
     let has_other = access.api_keys == Some(true)
@@ -151,12 +170,6 @@ fn check_access(access: &mut Partial<CredentialAccess>, fields: &Fields<'_>, dia
         || fields.get("basic_auth").is_some()
         || is_invalid(access.api_keys, "api_keys")
         || is_invalid(access.client_certificates, "client_certificates");
-    let lacks_authorization = access.credential_from.as_ref().is_some_and(|locations| {
-        !locations.is_empty() && !locations.iter().any(CredentialLocation::is_authorization)
-    });
-    if lacks_authorization && let Some(field) = fields.get("basic_auth") {
-        field.report_key(diagnostics, "`basic_auth`", "it only with `authorization` in `credential_from`");
-    }
     if !has_issuers && !has_other {
         let expected = "at least one issuer, `basic_auth`, `api_keys: true` or `client_certificates: true`";
         fields.of.report_key(diagnostics, "no accepted credential", expected).help =

@@ -13,7 +13,8 @@ use crate::web_url::WebUrl;
 section! {
     /// The hosts that get certificates, and their CA.
     stored pub struct Acme {
-        /// The DNS names that each get a certificate. Port 80 of each name must reach an HTTP listener of the cluster.
+        /// The DNS names that each get a certificate. Port 80 of each name must reach an HTTP listener of the
+        /// cluster.
         hosts: Vec<String> = texts(text(parse_dns_name), Acme::HOSTS_MAX).required(),
         /// The directory URL of the CA. Using a CA accepts its terms of service.
         directory: Option<WebUrl> = text(WebUrl::parse).optional("Let's Encrypt"),
@@ -46,7 +47,8 @@ impl Acme {
 
 fn parse_dns_name(text: &str) -> Result<String, Expected> {
     let help = if text.contains('*') {
-        "the HTTP-01 challenge cannot validate a wildcard; list each host, or use `quorumgate certificate add`"
+        "the HTTP-01 challenge cannot validate a wildcard; list each host, \
+         or use `quorumgate certificate add`"
     } else if text.trim_matches(['[', ']']).parse::<IpAddr>().is_ok() {
         "clients send no server name (SNI) for an IP address"
     } else if !text.is_ascii() {

@@ -90,8 +90,10 @@ section! {
     stored pub struct Redirect checked by check_redirect {
         /// The response status.
         status: u16 = Status(&Self::STATUSES).required(),
-        /// The new scheme. Without `scheme`, `host` and `port`, the location is relative, except on `listeners`.
-        scheme: Option<Scheme> = Words(&[("http", Scheme::Http), ("https", Scheme::Https)]).optional("the request's"),
+        /// The new scheme. Without `scheme`, `host` and `port`, the location is relative, except on
+        /// `listeners`.
+        scheme: Option<Scheme> =
+            Words(&[("http", Scheme::Http), ("https", Scheme::Https)]).optional("the request's"),
         /// The new host, without a port.
         host: Option<String> = text(parse_one_host).optional("the request's"),
         /// The new port.
@@ -393,10 +395,12 @@ section! {
         /// locate data but not protect it.
         by: PartitionBy = short_or(text(parse_by_tenant), one_key()).required(),
         /// The upstream for each key value. Several values may share one.
-        upstreams: BTreeMap<String, UpstreamName> =
-            map(parse_part, name(UpstreamName::parse), 1_000).not_empty("at least one partition", "").required(),
+        upstreams: BTreeMap<String, UpstreamName> = map(parse_part, name(UpstreamName::parse), 1_000)
+            .not_empty("at least one partition", "")
+            .required(),
         /// The upstream for requests whose key is unlisted, missing, or has several values.
-        otherwise as "default" alias "otherwise": Option<UpstreamName> = name(UpstreamName::parse).optional("they get 404"),
+        otherwise as "default" alias "otherwise": Option<UpstreamName> =
+            name(UpstreamName::parse).optional("they get 404"),
     }
 }
 

@@ -86,7 +86,9 @@ macro_rules! configuration {
                         let sections = fields.get(stringify!($field));
                         read::<$section>(sections, $len_max, configuration!(@is_map $($name)?), diagnostics)
                     },)+
-                    $($only: fields.get(stringify!($only)).map(|value| $only_section::read(value, diagnostics)),)+
+                    $($only: fields
+                        .get(stringify!($only))
+                        .map(|value| $only_section::read(value, diagnostics)),)+
                 }
             }
 
@@ -106,7 +108,11 @@ macro_rules! configuration {
             /// The configuration, if nothing is missing.
             pub fn complete(self) -> Option<GatewayConfiguration> {
                 Some(GatewayConfiguration {
-                    $($field: self.$field.into_iter().map(|it| $section::complete(it).ok()).collect::<Option<_>>()?,)+
+                    $($field: self
+                        .$field
+                        .into_iter()
+                        .map(|partial| $section::complete(partial).ok())
+                        .collect::<Option<_>>()?,)+
                     $($only: self.$only.map($only_section::complete).transpose().ok()?,)+
                 })
             }
@@ -128,10 +134,12 @@ macro_rules! configuration {
                 $(
                     let path = ValuePath::section(stringify!($field));
                     if self.$field.len() > $len_max {
-                        findings.error(&path, format!("{} entries", self.$field.len()), format!("at most {}", $len_max));
+                        let found = format!("{} entries", self.$field.len());
+                        findings.error(&path, found, format!("at most {}", $len_max));
                     }
                     $(if !self.$field.is_sorted_by(|a, b| a.$name < b.$name) {
-                        findings.error(&path, "unsorted or duplicate names", "unique names in ascending order");
+                        let expected = "unique names in ascending order";
+                        findings.error(&path, "unsorted or duplicate names", expected);
                     })?
                     for (index, section) in self.$field.iter().enumerate() {
                         let _ = index;
@@ -180,15 +188,18 @@ configuration! {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     listeners: Listener by name = (Optional("only those of the node file"), Listener::COUNT_MAX),
     /// Which requests go where, and who may send them. Their order matters only on `listeners`.
-    routes: Route = (Optional("none; allowed only with `quotas` and without `upstreams`, for the quota service"), GatewayConfiguration::ROUTES_MAX),
-    /// Custom bodies for the gateway's own errors, on all routes and for requests that match none. The first match
-    /// applies.
+    routes: Route = (
+        Optional("none; allowed only with `quotas` and without `upstreams`, for the quota service"),
+        GatewayConfiguration::ROUTES_MAX
+    ),
+    /// Custom bodies for the gateway's own errors, on all routes and for requests that match none. The first
+    /// match applies.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     error_responses: ErrorResponse = (Optional("problem documents"), ErrorResponse::LIST_MAX),
     ;
-    /// Defaults for these keys of all routes: `accept`, `body_bytes_max`, `headers`, `keep_request_id`, `profile`, `quotas`,
-    /// `request_buffering`, `rewrite_location`, `slo`, `stream_idle_timeout`, `timeout` and `upgrades`. A route's own value wins,
-    /// and header edits are combined.
+    /// Defaults for these keys of all routes: `accept`, `body_bytes_max`, `headers`, `keep_request_id`,
+    /// `profile`, `quotas`, `request_buffering`, `rewrite_location`, `slo`, `stream_idle_timeout`, `timeout`
+    /// and `upgrades`. A route's own value wins, and header edits are combined.
     route_defaults: RouteDefaults = "none",
     /// The CORS policy of routes without their own `cors`, and of the 404 for requests that match no route.
     cors: Cors = "none",
@@ -286,8 +297,8 @@ fn shape<T: Section>(len_max: usize, is_map: bool) -> Shape {
         T::keys().into_iter().partition(|key| key.name == OWN_NAME);
     let len = (0, len_max);
     let section = Box::new(Shape::Section(keys));
-    match own_name.pop().filter(|_| is_map) {
-        Some(name) => Shape::Map { name: Box::new(name.shape), value: section, len },
-        None => Shape::List { item: section, len, or_text: false },
+    match own_name.pop() {
+        Some(name) if is_map => Shape::Map { name: Box::new(name.shape), value: section, len },
+        _ => Shape::List { item: section, len, or_text: false },
     }
 }

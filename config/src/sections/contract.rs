@@ -1,6 +1,7 @@
 //! OpenAPI contracts in the gateway configuration, and how a route applies one.
 //!
-//! A configuration holds only the hash of each document. The cluster stores the documents beside the revisions.
+//! A configuration holds only the hash of each document. The cluster stores the documents beside the
+//! revisions.
 
 use std::collections::BTreeMap;
 
@@ -25,11 +26,13 @@ section! {
     stored pub struct Contract {
         /// The name that routes refer to.
         name: ContractName = OwnName(ContractName::parse),
-        /// The document, in YAML or JSON. `apply` reads it relative to the configuration, and stores it in the cluster.
+        /// The document, in YAML or JSON. `apply` reads it relative to the configuration, and stores it in
+        /// the cluster.
         file: String = any_text().required(),
         /// The path that precedes the document's paths in requests to the gateway.
         base: Option<String> = text(parse_prefix).like("^/").optional("the path of the first of `servers`"),
-        /// The path at which the document is served, without authentication. A route with this contract must match it.
+        /// The path at which the document is served, without authentication. A route with this contract must
+        /// match it.
         publish: Option<String> = text(parse_exact).like("^/").optional("not published"),
         /// The SHA-256 of the bundled document, in hexadecimal. Never read from a file.
         sha256: Option<String> = FilledIn,
@@ -69,17 +72,20 @@ section! {
         name: ContractName = name(ContractName::parse).required(),
         /// `enforce` rejects invalid requests. `report` forwards them, and only counts the violations.
         mode: Mode = Words(&Mode::ALL).or("enforce"),
-        /// The costs of operations, by `operationId`. They replace the fixed `cost` in those of the route's quotas that count
-        /// requests and are charged after authentication.
-        costs: BTreeMap<String, u64> = map(plain_text, Number(1..=Limit::COST_MAX), 1_000).or_empty("the route's costs"),
+        /// The costs of operations, by `operationId`. They replace the fixed `cost` in those of the route's
+        /// quotas that count requests and are charged after authentication.
+        costs: BTreeMap<String, u64> =
+            map(plain_text, Number(1..=Limit::COST_MAX), 1_000).or_empty("the route's costs"),
         /// The largest JSON or form body, which is buffered for validation.
         body_bytes_max: u64 = Size(1 << 10..=32 << 20).or("4MiB"),
         /// Deviations from the document to accept.
         tolerate: Vec<Tolerance> = texts(Words(&Tolerance::ALL), 16).or_empty("none").since(7),
-        /// Whether operations without a security requirement need no credential. Such requests skip the quotas by tenant, client or claim.
+        /// Whether operations without a security requirement need no credential. Such requests skip the
+        /// quotas by tenant, client or claim.
         allow_anonymous: bool = Boolean.or("false").since(7),
         /// Settings of single operations, by `operationId`.
-        operations: BTreeMap<String, OperationSettings> = map(plain_text, section(), 1_000).or_empty("none").since(7),
+        operations: BTreeMap<String, OperationSettings> =
+            map(plain_text, section(), 1_000).or_empty("none").since(7),
         /// Settings of the document's security schemes, by name.
         schemes: BTreeMap<String, SchemeSettings> = map(plain_text, section(), 64).or_empty("none").since(7),
     }
@@ -99,7 +105,8 @@ section! {
     /// Which of a route's credentials meet a security scheme.
     stored pub struct SchemeSettings {
         /// Tokens of these issuers meet the scheme.
-        issuers: Vec<IssuerName> = texts(name(IssuerName::parse), 64).or_empty("by the scheme's type").since(7),
+        issuers: Vec<IssuerName> =
+            texts(name(IssuerName::parse), 64).or_empty("by the scheme's type").since(7),
         /// Whether API keys meet the scheme, whatever its type.
         api_keys: bool = Boolean.or("false").since(7),
         /// Scopes that the credential needs, besides those in the document.

@@ -15,7 +15,8 @@ section! {
     /// the page.
     stored pub struct Cors checked by check_cors {
         /// Allowed origins: `https://shop.example`, `https://*.shop.example` for all subdomains, or `*` for
-        /// any. Apps and browser extensions have their own schemes: `capacitor://localhost`, `moz-extension://*`.
+        /// any. Apps and browser extensions have their own schemes: `capacitor://localhost`,
+        /// `moz-extension://*`.
         origins: Vec<String> = texts(text(parse_origin), 64).at_least(1, "at least one origin").required(),
         /// Whether pages may send cookies and client certificates. Tokens in `Authorization` do not require
         /// this.
@@ -33,7 +34,10 @@ section! {
 
 fn check_cors(cors: &mut Partial<Cors>, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
     let is_any = cors.origins.iter().flatten().any(|origin| origin.ends_with('*'));
-    if let Some(value) = fields.get("credentials").filter(|_| is_any && cors.credentials == Some(true)) {
+    if is_any
+        && cors.credentials == Some(true)
+        && let Some(value) = fields.get("credentials")
+    {
         value
             .report_key(diagnostics, "credentials allowed for every origin", "an explicit list of `origins`")
             .help = Some("any website could send requests as its visitors".into());
@@ -50,8 +54,8 @@ impl Cors {
     }
 }
 
-/// Whether a lower-case scheme (RFC 3986 section 3.1) can be an app's own. Pages from `file` send the origin `null`, and no page comes
-/// from the other schemes that browsers reserve.
+/// Whether a lower-case scheme (RFC 3986 section 3.1) can be an app's own. Pages from `file` send the origin
+/// `null`, and no page comes from the other schemes that browsers reserve.
 fn is_app_scheme(scheme: &str) -> bool {
     scheme.starts_with(|first: char| first.is_ascii_lowercase())
         && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
@@ -62,30 +66,36 @@ pub(crate) const ORIGIN_RULE: &str = "an origin such as https://shop.example, wi
 
 /// Normalizes an origin to its serialized form (RFC 6454 section 6.2). A leading `*.` is allowed.
 fn parse_origin(text: &str) -> Result<String, Expected> {
-    let read = || {
-        let (scheme, rest) = text.split_once("://")?;
-        let scheme = scheme.to_ascii_lowercase();
-        let default = match scheme.as_str() {
-            "http" => "80",
-            "https" => "443",
-            other if !is_app_scheme(other) => return None,
-            // Firefox gives an extension another host in each installation.
-            _ if rest == "*" => return Some(format!("{scheme}://*")),
-            _ => "",
-        };
-        let is_port =
-            |port: &str| port.parse::<u16>().is_ok_and(|number| number > 0 && number.to_string() == port);
-        let (host, port) = match rest.rsplit_once(':') {
-            Some((host, port)) if is_port(port) => (host, Some(port)),
-            _ => (rest, None),
-        };
-        let port = port.filter(|port| *port != default).map(|port| format!(":{port}")).unwrap_or_default();
-        Some(format!("{scheme}://{}{port}", parse_host(host).ok()?))
-    };
     if text == "*" {
         return Ok(text.to_owned());
     }
-    read().ok_or_else(|| ORIGIN_RULE.into())
+    normalize_origin(text).ok_or_else(|| ORIGIN_RULE.into())
+}
+
+fn normalize_origin(text: &str) -> Option<String> {
+    let (scheme, rest) = text.split_once("://")?;
+    let scheme = scheme.to_ascii_lowercase();
+    let default_port = match scheme.as_str() {
+        "http" => "80",
+        "https" => "443",
+        other if !is_app_scheme(other) => return None,
+        // Firefox gives an extension another host in each installation.
+        _ if rest == "*" => return Some(format!("{scheme}://*")),
+        _ => "",
+    };
+
+    let is_port =
+        |port: &str| port.parse::<u16>().is_ok_and(|number| number > 0 && number.to_string() == port);
+    let (host, port) = match rest.rsplit_once(':') {
+        Some((host, port)) if is_port(port) => (host, port),
+        _ => (rest, default_port),
+    };
+    let host = parse_host(host).ok()?;
+
+    if port == default_port {
+        return Some(format!("{scheme}://{host}"));
+    }
+    Some(format!("{scheme}://{host}:{port}"))
 }
 
 #[cfg(test)]
@@ -109,6 +119,7 @@ mod tests {
         ] {
             assert_eq!(origin(text).as_deref(), Some(stored), "{text}");
         }
+
         for text in [
             "",
             "shop.example",

@@ -26,8 +26,8 @@ pub enum Cost {
     Late(LateCost),
     /// Computed from the request, and then charged like a fixed cost.
     Computed(ComputedCost),
-    /// Measured by the route's `meter`. This is the default for quotas of tokens and money; for quotas of requests,
-    /// [`crate::gateway::parse`] fills in [`Cost::ONE`].
+    /// Measured by the route's `meter`. This is the default for quotas of tokens and money; for quotas of
+    /// requests, [`crate::gateway::parse`] fills in [`Cost::ONE`].
     #[default]
     Metered,
 }

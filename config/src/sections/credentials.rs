@@ -29,7 +29,8 @@ section! {
         /// HTTP Basic authentication.
         basic_auth: Option<BasicAuth> = section().optional("none"),
         /// Other request headers, each with the secret that is its value.
-        headers: BTreeMap<String, SecretSource> = map(parse_credential_header, secret_source(), 16).or_empty("none"),
+        headers: BTreeMap<String, SecretSource> =
+            map(parse_credential_header, secret_source(), 16).or_empty("none"),
     }
 }
 
@@ -84,7 +85,10 @@ mod tests {
 
     fn is_valid(credentials: &str) -> bool {
         let text = format!(
-            "name: a\ndata: data\ncluster: {{listen: '127.0.0.1:1', plaintext: true}}\nhttp: {{listen: '127.0.0.1:2'}}\n\
+            "name: a\n\
+             data: data\n\
+             cluster: {{listen: '127.0.0.1:1', plaintext: true}}\n\
+             http: {{listen: '127.0.0.1:2'}}\n\
              traces: {{url: 'https://collector.test/v1/traces', credentials: {credentials}}}"
         );
         node::parse(&text, Path::new("/")).is_ok()

@@ -17,8 +17,8 @@ use crate::units::Percentage;
 
 const TENANTS_MAX: usize = 10_000;
 
-/// The name of a flag: 1 to 64 bytes of `a-z`, `0-9`, `-`, `_`, `.`; the first a letter, so that it is a token in a header
-/// (RFC 9651 section 3.3.4).
+/// The name of a flag: 1 to 64 bytes of `a-z`, `0-9`, `-`, `_`, `.`; the first a letter, so that it is a
+/// token in a header (RFC 9651 section 3.3.4).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct FlagName(Arc<str>);

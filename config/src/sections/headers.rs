@@ -104,9 +104,10 @@ impl EditValue {
 section! {
     /// A header value that depends on the request.
     stored pub struct Templated {
-        /// Fills in `{client_address}`, `{scheme}`, `{host}`, `{path}`, `{request_uri}`, `{request_id}`, `{route}`,
-        /// `{client_certificate}` (percent-encoded PEM), `{client_certificate_subject}`, `{client_certificate_issuer}`,
-        /// `{client_certificate_verify}` (`SUCCESS` or `NONE`) and the captures of `match.path`.
+        /// Fills in `{client_address}`, `{scheme}`, `{host}`, `{path}`, `{request_uri}`, `{request_id}`,
+        /// `{route}`, `{client_certificate}` (percent-encoded PEM), `{client_certificate_subject}`,
+        /// `{client_certificate_issuer}`, `{client_certificate_verify}` (`SUCCESS` or `NONE`) and the
+        /// captures of `match.path`.
         template: HeaderTemplate = text(HeaderTemplate::parse).required(),
     }
 }
@@ -204,9 +205,11 @@ section! {
     /// Changes to the attributes of `Set-Cookie`.
     stored pub struct RewriteCookies {
         /// Maps prefixes of a cookie's `Path` to their replacements. The longest prefix applies.
-        path: BTreeMap<String, String> = map(parse_cookie_path, text(parse_cookie_path), 16).or_empty("unchanged"),
+        path: BTreeMap<String, String> =
+            map(parse_cookie_path, text(parse_cookie_path), 16).or_empty("unchanged"),
         /// Maps a cookie's `Domain` to its replacement. An empty string removes the attribute.
-        domain: BTreeMap<String, String> = map(parse_cookie_domain, text(parse_new_domain), 16).or_empty("unchanged"),
+        domain: BTreeMap<String, String> =
+            map(parse_cookie_domain, text(parse_new_domain), 16).or_empty("unchanged"),
     }
 }
 

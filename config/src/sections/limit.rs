@@ -32,8 +32,8 @@ impl Limit {
     pub const BURST_MAX: u64 = TOKENS_MAX;
     /// Maximum cost of one request, in tokens.
     pub const COST_MAX: u64 = 1 << 20;
-    /// A request for a language model reserves at least its estimate divided by this. It is more than the bytes per token of any
-    /// ordinary text.
+    /// A request for a language model reserves at least its estimate divided by this. It is more than the
+    /// bytes per token of any ordinary text.
     pub const ESTIMATE_DIVISOR: u64 = 8;
 
     /// A bucket with this rate. `burst` defaults to the rate's tokens, so `100/s` admits 100 at once.
@@ -49,11 +49,12 @@ impl Limit {
     }
 
     /// The bucket that admits at most N = `bound.tokens` in any interval of W = `bound.width_ns`, clock error
-    /// included: B + r·(1 + ε)·W = N with ε = 1/1000, so r = (N − B)·1000 / (1001·W). B: `burst`, else N/2 rounded up.
+    /// included: B + r·(1 + ε)·W = N with ε = 1/1000, so r = (N − B)·1000 / (1001·W). B: `burst`, else N/2
+    /// rounded up.
     ///
     /// # Errors
-    /// [`BadLimit::AtMostOne`] if N < 2: a bucket holds at least one token, and none would be left for the rate.
-    /// [`BadLimit::Burst`] if `burst` is not 1 to N − 1.
+    /// [`BadLimit::AtMostOne`] if N < 2: a bucket holds at least one token, and none would be left for the
+    /// rate. [`BadLimit::Burst`] if `burst` is not 1 to N − 1.
     pub fn from_at_most(bound: AtMost, burst: Option<u64>) -> Result<Self, BadLimit> {
         if bound.tokens < 2 {
             return Err(BadLimit::AtMostOne { width_ns: bound.width_ns });
@@ -124,8 +125,8 @@ pub enum BadLimit {
     },
 }
 
-/// The forms in which a file writes a limit: `100/s`, `{rate: 100/s, burst: 50}`, `{at_most: 10 in any 1h}` or
-/// `{at_most: 10 in any 1h, burst: 4}`.
+/// The forms in which a file writes a limit: `100/s`, `{rate: 100/s, burst: 50}`, `{at_most: 10 in any 1h}`
+/// or `{at_most: 10 in any 1h, burst: 4}`.
 pub(crate) fn shapes() -> Vec<Shape> {
     let key = |name, about, presence, shape| Key { name, alias: None, about, presence, shape };
     let keys = vec![
@@ -172,15 +173,16 @@ pub(crate) fn read(
 
 fn read_map(
     value: &ConfigValue<'_>,
-    outer: Option<&ConfigValue<'_>>,
+    outer_burst: Option<&ConfigValue<'_>>,
     diagnostics: &mut Diagnostics,
 ) -> Option<Limit> {
     let fields = value.fields(diagnostics, &["rate", "at_most", "burst"])?;
-    let inner = fields.get("burst");
-    if let (Some(outer), Some(_)) = (outer, inner) {
-        outer.report_key(diagnostics, "a second burst", "only one, here or inside `limit`");
+    let inner_burst = fields.get("burst");
+    if let (Some(outer_burst), Some(_)) = (outer_burst, inner_burst) {
+        outer_burst.report_key(diagnostics, "a second burst", "only one, here or inside `limit`");
     }
-    let burst = inner.or(outer);
+    let burst = inner_burst.or(outer_burst);
+
     match (fields.get("rate"), fields.get("at_most")) {
         (Some(value), None) => {
             let rate = value.parse(diagnostics, parse_rate)?;
@@ -204,8 +206,8 @@ fn parse_rate(text: &str) -> Result<Rate, Expected> {
     Rate::parse(text).map_err(|bad| match (AtMost::parse(text), amount_per_month(text)) {
         (Ok(bound), _) => Expected::from(bad).with_help(format!("write it as {{at_most: {bound}}}")),
         (_, Some(amount)) => Expected::from(bad).with_help(format!(
-            "declare a calendar quota, as in {{key: tenant, limit: {amount}, period: month}}; its plans and tenants \
-             then give only the amount"
+            "declare a calendar quota, as in {{key: tenant, limit: {amount}, period: month}}; \
+             its plans and tenants then give only the amount"
         )),
         _ => bad.into(),
     })
@@ -221,20 +223,22 @@ fn build(
         Some(burst) => Some(BURST.read(burst, diagnostics)?),
         None => None,
     };
-    make(requested)
-        .map_err(|bad| match bad {
-            BadLimit::Burst { max, .. } => {
-                burst.unwrap_or(value).report(diagnostics, format!("a burst from 1 to {max}"));
-            }
-            BadLimit::AtMostOne { width_ns } => {
-                let width = show_duration(Duration::from_nanos(width_ns));
-                value.report(diagnostics, "a bound of 2 or more").help = Some(format!(
-                    "write `1/{width}` with burst 1: it admits one request at once and then one per {width}, so two \
-                     requests can be closer than that once"
-                ));
-            }
-        })
-        .ok()
+
+    match make(requested) {
+        Ok(limit) => Some(limit),
+        Err(BadLimit::Burst { max, .. }) => {
+            burst.unwrap_or(value).report(diagnostics, format!("a burst from 1 to {max}"));
+            None
+        }
+        Err(BadLimit::AtMostOne { width_ns }) => {
+            let width = show_duration(Duration::from_nanos(width_ns));
+            value.report(diagnostics, "a bound of 2 or more").help = Some(format!(
+                "write `1/{width}` with burst 1: it admits one request at once and then one per {width}, \
+                 so two requests can be closer than that once"
+            ));
+            None
+        }
+    }
 }
 
 #[cfg(test)]

@@ -29,7 +29,8 @@ section! {
         /// Whether it serves HTTPS.
         tls: bool = Boolean.or("false"),
         /// Its virtual hosts: names, wildcards or `*`. A request belongs to the closest one.
-        hosts: BTreeMap<String, VirtualHost> = map(parse_virtual_host, section(), Listener::HOSTS_MAX).or_empty("any host"),
+        hosts: BTreeMap<String, VirtualHost> =
+            map(parse_virtual_host, section(), Listener::HOSTS_MAX).or_empty("any host"),
     }
 }
 
@@ -37,8 +38,8 @@ section! {
     /// One host of a listener.
     stored pub struct VirtualHost {
         /// Names of stored certificates.
-        certificates: Vec<String> =
-            texts(name(parse_certificate_reference), VirtualHost::CERTIFICATES_MAX).or_empty("those of the next wider host"),
+        certificates: Vec<String> = texts(name(parse_certificate_reference), VirtualHost::CERTIFICATES_MAX)
+            .or_empty("those of the next wider host"),
         /// Requests client certificates for this host. The listener needs `tls`.
         client_certificates: Option<Box<HostClientCertificates>> =
             section::<HostClientCertificates>().boxed().optional("none are requested").since(9),

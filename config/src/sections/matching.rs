@@ -24,7 +24,8 @@ section! {
     stored pub struct Match {
         /// The path, without the query. A plain string is a prefix, which matches that path and everything
         /// below it.
-        path: Path = short_or(text(|text| parse_prefix(text).map(Path::Prefix)).like("^/"), one_key()).required(),
+        path: Path =
+            short_or(text(|text| parse_prefix(text).map(Path::Prefix)).like("^/"), one_key()).required(),
         /// One of these methods. `GET` also matches HEAD.
         methods: Vec<String> =
             any_of(text(parse_method), "at least one method").or_empty("all").always_stored(),
@@ -45,7 +46,8 @@ section! {
         /// The scheme of the client's request, as a trusted proxy reports it if there is one.
         scheme: Option<Scheme> =
             Words(&[("http", Scheme::Http), ("https", Scheme::Https)]).optional("both").since(4),
-        /// One of these listeners: `http`, `https`, `quota-service`, or a name from either file's `listeners`.
+        /// One of these listeners: `http`, `https`, `quota-service`, or a name from either file's
+        /// `listeners`.
         listeners: Vec<ListenerName> =
             any_of(name(ListenerName::parse), "at least one listener").or_empty("all").since(7),
         /// The client's address must be in one of these networks. Other clients fall through to the next

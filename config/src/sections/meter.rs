@@ -1,4 +1,5 @@
-//! Meters, which measure the cost of a request from its body and its response, and the models whose limits and prices they use.
+//! Meters, which measure the cost of a request from its body and its response, and the models whose limits
+//! and prices they use.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,22 +19,24 @@ use crate::section::{OwnName, Partial, section};
 section! {
     /// Measures what each request costs. It has either `api`, or `pointer` and `reserve`.
     stored pub struct Meter checked by check_meter {
-        /// The LLM APIs that the route serves. The meter reserves a request's worst case, and settles from the usage
-        /// in the response.
+        /// The LLM APIs that the route serves. The meter reserves a request's worst case, and settles from
+        /// the usage in the response.
         #[serde(with = "one_or_many")]
         api: Vec<Api> = apis().or_empty("a generic meter, with `pointer`"),
         /// The models that the route serves. Requires `api`.
-        models: Vec<ModelName> = texts(name(ModelName::parse), 1_000).at_least(1, "at least one model").or_empty("all `models`"),
-        /// `tight` reserves a quarter of the worst case, so a budget can be exceeded by three times the open reservations.
-        /// Prefer `overdraft` on the quota.
+        models: Vec<ModelName> =
+            texts(name(ModelName::parse), 1_000).at_least(1, "at least one model").or_empty("all `models`"),
+        /// `tight` reserves a quarter of the worst case, so a budget can be exceeded by three times the open
+        /// reservations. Prefer `overdraft` on the quota.
         estimate: Estimate = Words(&Estimate::WORDS).or("worst-case").since(7),
         /// What happens to a request with a field or a tool whose effect on the cost the meter does not know.
         unknown_fields: UnknownFields = Words(&UnknownFields::WORDS).or("forward").since(7),
-        /// What happens to a request that offers the model a provider's tool without a price in `per_tool_call`. With
-        /// `forward`, the tool's calls are not billed, and raise an alert.
+        /// What happens to a request that offers the model a provider's tool without a price in
+        /// `per_tool_call`. With `forward`, the tool's calls are not billed, and raise an alert.
         unpriced_tools: UnpricedTools = Words(&UnpricedTools::WORDS).or("forward").since(9),
-        /// Reserves one input token for this many bytes of the request body. Above 1, the reservation is closer to the
-        /// typical cost, but the input can cost up to this many times its reservation. Requires `api`.
+        /// Reserves one input token for this many bytes of the request body. Above 1, the reservation is
+        /// closer to the typical cost, but the input can cost up to this many times its reservation. Requires
+        /// `api`.
         input_bytes_per_token: u32 = Number(1..=8).or("1"),
         /// The largest request body, which the meter buffers. Requires `api`.
         body_bytes_max: u64 = Size(1 << 10..=128 << 20).or("8MiB"),
@@ -97,28 +100,22 @@ fn check_meter(_: &mut Partial<Meter>, fields: &Fields<'_>, diagnostics: &mut Di
         fields.of.report_key(diagnostics, found, "exactly one of them");
         return;
     }
+
     if api.is_none() {
         fields.get_required(diagnostics, "reserve");
     }
     if let Some(value) = fields.get("estimate").and(fields.get("input_bytes_per_token")) {
         value.report_key(diagnostics, "`input_bytes_per_token` together with `estimate`", "only one of them");
     }
-    let (keys, needed) = match api {
-        Some(_) => (["reserve"].as_slice(), "pointer"),
-        None => (
-            [
-                "models",
-                "estimate",
-                "unknown_fields",
-                "unpriced_tools",
-                "input_bytes_per_token",
-                "body_bytes_max",
-            ]
-            .as_slice(),
-            "api",
-        ),
+
+    let pointer_keys = ["reserve"];
+    let api_keys =
+        ["models", "estimate", "unknown_fields", "unpriced_tools", "input_bytes_per_token", "body_bytes_max"];
+    let (misplaced_keys, needed) = match api {
+        Some(_) => (pointer_keys.as_slice(), "pointer"),
+        None => (api_keys.as_slice(), "api"),
     };
-    for value in keys.iter().filter_map(|key| fields.get(key)) {
+    for value in misplaced_keys.iter().filter_map(|key| fields.get(key)) {
         value.report_key(
             diagnostics,
             format!("`{}` without `{needed}`", value.key()),
@@ -187,31 +184,41 @@ section! {
         openai_base_path: Option<String> = text(parse_prefix).like("^/").optional("`base_path`").since(9),
         /// The APIs through which the upstream serves the model.
         api: Vec<Api> = apis().or_empty("all APIs of the route").since(7),
-        /// The models to try, in order, after a result without content, unless the request itself is at fault.
+        /// The models to try, in order, after a result without content, unless the request itself is at
+        /// fault.
         fallbacks: Vec<ModelName> = texts(name(ModelName::parse), 5).or_empty("none").since(7),
-        /// Timeout of one attempt with this model: until the response headers or, while a fallback is left, the first content.
+        /// Timeout of one attempt with this model: until the response headers or, while a fallback is left,
+        /// the first content.
         timeout: Option<Duration> = attempt_timeout().optional("the route's `timeout`").since(9),
         /// Takes the place of `timeout` for a streamed request.
-        stream_timeout: Option<Duration> = attempt_timeout().optional("`timeout`; without that, at most `4m` while a fallback is left").since(9),
-        /// How long a node tries the model last after consecutive failures. A provider's `Retry-After` takes precedence.
+        stream_timeout: Option<Duration> = attempt_timeout()
+            .optional("`timeout`; without that, at most `4m` while a fallback is left")
+            .since(9),
+        /// How long a node tries the model last after consecutive failures. A provider's `Retry-After` takes
+        /// precedence.
         cooldown: Duration = DurationIn(Duration::ZERO..=Duration::from_secs(3_600)).or("30s").since(9),
         /// The model's context window. A prompt that clearly exceeds it is rejected.
         max_input_tokens: u64 = Number(1..=Self::TOKENS_MAX).required(),
-        /// The most output tokens of one choice. A request's own maximum is lowered to it. `0` is for embedding models.
+        /// The most output tokens of one choice. A request's own maximum is lowered to it. `0` is for
+        /// embedding models.
         max_output_tokens: u64 = Number(0..=Self::TOKENS_MAX).or("0"),
         /// Prices per million tokens, in the currency of the route's quotas.
         per_million: Option<Prices> = section().optional("none; quotas of money cannot be charged"),
         /// Prices for service tiers and long prompts. A request for a tier without prices is rejected.
         price_overrides: Vec<PriceOverride> = list(section(), 32).or_empty("none").since(7),
-        /// Multiplies the token prices, by Anthropic's `inference_geo`. A request for another region is rejected.
-        region_factors: BTreeMap<String, Decimal> = map(parse_variant, DecimalNumber, 32).or_empty("none").since(7),
+        /// Multiplies the token prices, by Anthropic's `inference_geo`. A request for another region is
+        /// rejected.
+        region_factors: BTreeMap<String, Decimal> =
+            map(parse_variant, DecimalNumber, 32).or_empty("none").since(7),
         /// Prices of the tools that the provider runs.
         per_tool_call: Option<ToolPrices> = section().optional("none").since(7),
         /// The most input tokens of one image.
         max_image_tokens: u64 = Number(1..=Self::TOKENS_MAX).or("12000").since(7),
-        /// The field that limits a chat completion. Ollama reads only `max_tokens`, which OpenAI's reasoning models reject.
+        /// The field that limits a chat completion. Ollama reads only `max_tokens`, which OpenAI's reasoning
+        /// models reject.
         max_tokens_field: MaxTokensField = Words(&MaxTokensField::WORDS).or("max_completion_tokens").since(7),
-        /// Moves a chat completion's maximum to `max_tokens_field`, for a server that rejects the other field.
+        /// Moves a chat completion's maximum to `max_tokens_field`, for a server that rejects the other
+        /// field.
         rename_max_tokens: bool = Boolean.or("false").since(9),
     }
 }
@@ -220,7 +227,8 @@ fn attempt_timeout() -> DurationIn {
     DurationIn(Duration::from_millis(1)..=Duration::from_secs(86_400))
 }
 
-/// Drops a required value if another one is invalid, so that the checks across sections do not report that one as missing.
+/// Drops a required value if another one is invalid, so that the checks across sections do not report that
+/// one as missing.
 fn check_model(model: &mut Partial<Model>, fields: &Fields<'_>, _: &mut Diagnostics) {
     let lacks_prices = fields.get("per_million").is_some() && model.per_million.is_none();
     if lacks_prices || (fields.get("max_output_tokens").is_some() && model.max_output_tokens.is_none()) {

@@ -1,4 +1,5 @@
-//! Finds the entry of `models` for the name in a request, and the models and upstreams that a route can reach.
+//! Finds the entry of `models` for the name in a request, and the models and upstreams that a route can
+//! reach.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,8 @@ impl ModelName {
         self.as_str().contains('*')
     }
 
-    /// The text that `*` stands for in `name`, which is empty if this is not a pattern. `None`: `name` does not match.
+    /// The text that `*` stands for in `name`, which is empty if this is not a pattern. `None`: `name` does
+    /// not match.
     pub fn capture<'n>(&self, name: &'n str) -> Option<&'n str> {
         let Some((prefix, suffix)) = self.as_str().split_once('*') else {
             return (self.as_str() == name).then_some("");
@@ -36,8 +38,9 @@ pub struct ModelMatch<'c> {
 impl<'c> ModelMatch<'c> {
     /// The entry with this exact name, or else the longest pattern that matches it.
     ///
-    /// `models` must be all models, so that a pattern never stands in for an entry that a route or a plan excludes. For the
-    /// same reason, a name that matches a better entry in another case matches nothing: some providers ignore case.
+    /// `models` must be all models, so that a pattern never stands in for an entry that a route or a plan
+    /// excludes. For the same reason, a name that matches a better entry in another case matches nothing:
+    /// some providers ignore case.
     pub fn find(models: &'c [Model], name: &str) -> Option<Self> {
         if let Some(model) = models.iter().find(|model| model.name.as_str() == name) {
             return Some(Self::of(model));
@@ -88,8 +91,8 @@ impl Model {
         }
     }
 
-    /// Whether requests of this API can run the model. One without output is for embeddings: elsewhere, its maximum of 0
-    /// could mean "unlimited".
+    /// Whether requests of this API can run the model. One without output is for embeddings: elsewhere, its
+    /// maximum of 0 could mean "unlimited".
     pub fn supports(&self, api: Api) -> bool {
         (self.api.is_empty() || self.api.contains(&api))
             && (api == Api::OpenaiEmbeddings || self.max_output_tokens > 0)
@@ -104,7 +107,8 @@ impl Meter {
 }
 
 impl Route {
-    /// The Azure deployment that the route's own path or rewrite selects, unless `models` has an entry for it.
+    /// The Azure deployment that the route's own path or rewrite selects, unless `models` has an entry for
+    /// it.
     pub fn unlisted_deployment(&self, models: &[Model]) -> Option<&str> {
         let path = match self.rewrite.as_ref().and_then(|rewrite| rewrite.path.as_ref()) {
             Some(NewPath::Path(path) | NewPath::Prefix(path)) => path,

@@ -1,7 +1,7 @@
 //! Profiles: the defaults for the keys that a route and its upstream leave out.
 //!
-//! A profile's values are not copied into the configuration, because routes of both profiles can share an upstream. The
-//! methods here return the effective values.
+//! A profile's values are not copied into the configuration, because routes of both profiles can share an
+//! upstream. The methods here return the effective values.
 
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ use crate::route_defaults::DefaultKey;
 use crate::section::Partial;
 use crate::upstream::Upstream;
 
-/// Long enough for two lost SYN packets, which a burst of connections causes at a server with a short backlog.
+/// Long enough for two lost SYN packets, which a burst of connections causes at a server with a short
+/// backlog.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const LONG_TIMEOUT: Duration = Duration::from_secs(3_600);
 
@@ -81,8 +82,8 @@ impl Profile {
             && !upstream.ignore_profile.contains(&key)
     }
 
-    /// Whether the upstream receives the client's `Host`. With a `credential` it does so only on request, because a client could
-    /// direct the secret to another virtual host at the same address.
+    /// Whether the upstream receives the client's `Host`. With a `credential` it does so only on request,
+    /// because a client could direct the secret to another virtual host at the same address.
     #[inline]
     pub fn preserves_host(self, upstream: &Upstream) -> bool {
         upstream.preserve_host
@@ -136,7 +137,8 @@ impl Profile {
 }
 
 impl Route {
-    /// A route to an LLM API is never transparent: its meter must understand every request, and it has long timeouts of its own.
+    /// A route to an LLM API is never transparent: its meter must understand every request, and it has long
+    /// timeouts of its own.
     #[inline]
     pub fn effective_profile(&self) -> Profile {
         if self.profile == Profile::Strict || self.meter.as_ref().is_some_and(|meter| meter.is_llm()) {
@@ -173,7 +175,8 @@ impl Route {
             && !self.ignore_defaults.contains(&DefaultKey::Upgrades)
     }
 
-    /// Whether `upgrades` or the profile allows a protocol. Neither allows one that tunnels HTTP requests past the routes.
+    /// Whether `upgrades` or the profile allows a protocol. Neither allows one that tunnels HTTP requests
+    /// past the routes.
     pub fn allows_upgrade(&self, protocol: &str) -> bool {
         if !self.upgrades.is_empty() {
             return self.upgrades.iter().any(|name| name.eq_ignore_ascii_case(protocol));
@@ -193,7 +196,8 @@ impl Route {
         }
     }
 
-    /// How long a gRPC client may pause before the response begins. `None`: the node's `limits.body_idle_timeout`.
+    /// How long a gRPC client may pause before the response begins. `None`: the node's
+    /// `limits.body_idle_timeout`.
     pub fn grpc_idle_timeout(&self) -> Option<Duration> {
         match self.stream_idle_timeout {
             None if self.is_transparent() => Some(LONG_TIMEOUT),

@@ -1,6 +1,7 @@
 //! `quorum_loss`: one setting by which all routes and quotas fail open.
 //!
-//! Like `route_defaults`, it is copied into the routes and quotas when a file is parsed, so everything else sees effective values.
+//! Like `route_defaults`, it is copied into the routes and quotas when a file is parsed, so everything else
+//! sees effective values.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,12 +21,14 @@ use crate::yaml::{Node, Value};
 section! {
     /// How nodes behave while they cannot reach a majority of the voters.
     stored pub struct QuorumLoss {
-        /// How long a node without a quorum keeps serving from its last state. It may accept revoked credentials meanwhile, and
-        /// admits its share of each quota. A route's `serve_stale_for` and a quota's `on_quorum_loss` override it. `0s` fails closed.
+        /// How long a node without a quorum keeps serving from its last state. It may accept revoked
+        /// credentials meanwhile, and admits its share of each quota. A route's `serve_stale_for` and a
+        /// quota's `on_quorum_loss` override it. `0s` fails closed.
         serve_for: Duration = DurationIn(Duration::ZERO..=QuorumLoss::SERVE_FOR_MAX).required(),
-        /// How much such a node admits of each rate limit, quota per minute or hour, and concurrency limit. With `share`, one of
-        /// three nodes admits a third, and returns 503 beyond it. With `whole`, it admits the whole limit, and returns 429 beyond it,
-        /// so each node that is cut off can admit the limit once more. Longer periods and money always use shares.
+        /// How much such a node admits of each rate limit, quota per minute or hour, and concurrency limit.
+        /// With `share`, one of three nodes admits a third, and returns 503 beyond it. With `whole`, it
+        /// admits the whole limit, and returns 429 beyond it, so each node that is cut off can admit the
+        /// limit once more. Longer periods and money always use shares.
         rate_limits: RateLimits =
             Words(&[("share", RateLimits::Share), ("whole", RateLimits::Whole)]).or("share").since(10),
     }
@@ -56,12 +59,14 @@ impl QuorumLoss {
     pub const SERVE_FOR_MAX: Duration = Duration::from_secs(24 * 3600);
 }
 
-/// What a whole configuration allows a node without a quorum. Times count from the expiry of the node's view lease.
+/// What a whole configuration allows a node without a quorum. Times count from the expiry of the node's view
+/// lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutagePolicy {
     /// The longest of `quorum_loss.serve_for` and the routes' `serve_stale_for`.
     pub grace: Duration,
-    /// Whether `quorum_loss.serve_for` is above zero. Only then do local shares start full, and end with `grace`.
+    /// Whether `quorum_loss.serve_for` is above zero. Only then do local shares start full, and end with
+    /// `grace`.
     pub has_setting: bool,
     /// Whether any route or quota fails open.
     pub fails_open: bool,

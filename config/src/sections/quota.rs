@@ -1,5 +1,5 @@
-//! Quotas (cluster-wide rate limits, calendar quotas and concurrency limits), and the plans and tenants that override
-//! their limits.
+//! Quotas (cluster-wide rate limits, calendar quotas and concurrency limits), and the plans and tenants that
+//! override their limits.
 
 mod limit_value;
 mod threshold;
@@ -66,8 +66,8 @@ impl KeyPart {
             "address" => Self::Address,
             "model" => Self::Model,
             _ => {
-                let wanted = "`tenant`, `client`, `route`, `address`, `model`, `{claim: …}`, `{header: …}` or \
-                              `{value: …}`";
+                let wanted = "`tenant`, `client`, `route`, `address`, `model`, `{claim: …}`, \
+                    `{header: …}` or `{value: …}`";
                 return Err(Expected { expected: wanted.to_owned(), help: nearest(text, Self::WORDS) });
             }
         })
@@ -78,7 +78,8 @@ impl KeyPart {
         matches!(self, Self::Tenant | Self::Client | Self::Claim(_))
     }
 
-    /// Whether the value is a client's name, which is unique only within an issuer, the API keys or the certificates.
+    /// Whether the value is a client's name, which is unique only within an issuer, the API keys or the
+    /// certificates.
     pub fn is_per_origin(&self) -> bool {
         match self {
             Self::Claim(name) => matches!(name.as_str(), "sub" | "client_id" | "azp"),
@@ -104,7 +105,8 @@ pub enum OnQuorumLoss {
     /// Reject requests, which keeps the bound exact.
     #[default]
     Deny,
-    /// Each of N nodes admits 1/N of the limit, or of what a calendar quota has left; the documented bound is wider.
+    /// Each of N nodes admits 1/N of the limit, or of what a calendar quota has left; the documented bound is
+    /// wider.
     LocalShare,
 }
 
@@ -145,7 +147,8 @@ pub enum Overdraft {
     /// The whole reservation must fit.
     #[default]
     None,
-    /// A request is admitted while anything is unreserved, so the cluster exceeds the limit by at most one request.
+    /// A request is admitted while anything is unreserved, so the cluster exceeds the limit by at most one
+    /// request.
     OneRequest,
 }
 
@@ -182,48 +185,62 @@ section! {
         /// The default limit, used unless the tenant or its plan overrides it: a rate, or with `period` an
         /// amount, `unlimited` or a soft limit.
         limit: LimitValue = OwnLimit,
-        /// Makes it a calendar quota, whose usage starts at 0 in each period. Weeks start on Monday. `never` is for
-        /// prepaid credit.
-        period: Option<PeriodKind> = Words(&PeriodKind::WORDS).optional("a rate limit or a concurrency limit").since(4),
+        /// Makes it a calendar quota, whose usage starts at 0 in each period. Weeks start on Monday. `never`
+        /// is for prepaid credit.
+        period: Option<PeriodKind> =
+            Words(&PeriodKind::WORDS).optional("a rate limit or a concurrency limit").since(4),
         /// The time zone in which a `day`, `week`, `month` or `year` starts.
         time_zone: TimeZone = text(TimeZone::parse).or_empty("`UTC`").since(4),
         /// What the quota counts. Money requires a `period`.
         unit: Unit = text(Unit::parse).or("requests").since(4),
-        /// Leaves out the input tokens that a language model has read from its cache. Requires a rate limit with `unit: tokens`.
+        /// Leaves out the input tokens that a language model has read from its cache. Requires a rate limit
+        /// with `unit: tokens`.
         exclude_cached: bool = Boolean.or("false").since(7),
         /// `shadow` rejects nothing, and reports the requests that `enforce` would have rejected.
         mode: Mode = Words(&[("enforce", Mode::Enforce), ("shadow", Mode::Shadow)]).or("enforce").since(4),
-        /// Whether the amount that a crashed node may have spent counts against the limit (`deduct`), or can be spent
-        /// again (`forgive`). It is never billed. `forgive` also releases the reservations of a node that
-        /// has been unreachable for one to two minutes. Requires a `period`.
+        /// Whether the amount that a crashed node may have spent counts against the limit (`deduct`), or can
+        /// be spent again (`forgive`). It is never billed. `forgive` also releases the reservations of a node
+        /// that has been unreachable for one to two minutes. Requires a `period`.
         on_crash: Option<OnCrash> = Words(&[("deduct", OnCrash::Deduct), ("forgive", OnCrash::Forgive)])
             .optional("`forgive` with `period: never`, otherwise `deduct`")
             .since(4),
-        /// `one-request` admits a request while any part of the limit is unreserved. The whole limit can then be used, and
-        /// the cluster exceeds it by at most one request. With `none`, the whole reservation must fit. Requires a `period`.
-        overdraft: Overdraft = Words(&[("none", Overdraft::None), ("one-request", Overdraft::OneRequest)]).or("none").since(9),
+        /// `one-request` admits a request while any part of the limit is unreserved. The whole limit can then
+        /// be used, and the cluster exceeds it by at most one request. With `none`, the whole reservation
+        /// must fit. Requires a `period`.
+        overdraft: Overdraft =
+            Words(&[("none", Overdraft::None), ("one-request", Overdraft::OneRequest)]).or("none").since(9),
         /// The number of past periods whose usage is kept. Requires a `period`.
         keep_periods: u32 = Number(1..=400).or("1").since(4),
-        /// Percentages of the limit, or of a soft limit's included amount, at which a webhook is sent. Requires a `period`.
+        /// Percentages of the limit, or of a soft limit's included amount, at which a webhook is sent.
+        /// Requires a `period`.
         notify_at: Vec<Threshold> = texts(text(Threshold::parse), 8).or_empty("none").since(4),
         /// Sends a webhook for each usage row that becomes final. Requires a `period`.
         notify_final: bool = Boolean.or("false").since(6),
         /// A quota with `period: never` and the same key and unit, which pays for what exceeds this one.
         /// Requires a `period`.
         overflow: Option<QuotaName> = name(QuotaName::parse).optional("requests are rejected").since(6),
-        /// When the `overflow` credit pays under a soft limit. With `included`, a key spends its included amount, then its
-        /// credit, and only then has overage. With `overage`, the credit pays only beyond `up_to`.
+        /// When the `overflow` credit pays under a soft limit. With `included`, a key spends its included
+        /// amount, then its credit, and only then has overage. With `overage`, the credit pays only beyond
+        /// `up_to`.
         overflow_after: Option<OverflowAfter> =
-            Words(&[("included", OverflowAfter::Included), ("overage", OverflowAfter::Overage)]).optional("`overage`").since(9),
-        /// The quota's previous name. The quota keeps its usage, credit and history, and the limits of tenant records.
-        renamed_from: Option<QuotaName> = name(QuotaName::parse).optional("a new name starts a new quota").since(6),
-        /// How long a request may wait for tokens, amounts or slots that another node or request holds. More than 10s requires
-        /// a `period`, and serves the waiting requests of all nodes in order of arrival.
+            Words(&[("included", OverflowAfter::Included), ("overage", OverflowAfter::Overage)])
+                .optional("`overage`")
+                .since(9),
+        /// The quota's previous name. The quota keeps its usage, credit and history, and the limits of tenant
+        /// records.
+        renamed_from: Option<QuotaName> =
+            name(QuotaName::parse).optional("a new name starts a new quota").since(6),
+        /// How long a request may wait for tokens, amounts or slots that another node or request holds. More
+        /// than 10s requires a `period`, and serves the waiting requests of all nodes in order of arrival.
         wait: Option<Duration> = DurationIn(Duration::ZERO..=Quota::QUEUE_WAIT_MAX)
-            .optional("six times the leader's response time, 250ms to 2.5s; 2.5s with `period`; 1s with `concurrent`; 10m for the costs of language models")
+            .optional(
+                "six times the leader's response time, 250ms to 2.5s; 2.5s with `period`; \
+                 1s with `concurrent`; 10m for the costs of language models",
+            )
             .always_stored(),
         /// What a node does when it has no tokens left and cannot reach a leader. `deny` keeps the limit
-        /// exact; `local-share` admits a share of the limit on each node, and is the default with `quorum_loss`.
+        /// exact; `local-share` admits a share of the limit on each node, and is the default with
+        /// `quorum_loss`.
         on_quorum_loss: OnQuorumLoss =
             Words(&[("deny", OnQuorumLoss::Deny), ("local-share", OnQuorumLoss::LocalShare)])
                 .or("deny")
@@ -231,13 +248,14 @@ section! {
     }
 }
 
-/// Validates the keys that select the kind of quota. If the kind or the unit is unknown, it drops the limit, so that the checks
-/// across sections report no follow-up errors.
+/// Validates the keys that select the kind of quota. If the kind or the unit is unknown, it drops the limit,
+/// so that the checks across sections report no follow-up errors.
 fn check_quota(quota: &mut Partial<Quota>, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
     let is_amount = matches!(quota.limit, Some(LimitValue::Amount(_)));
-    if let Some(burst) = fields.get("burst").filter(|_| is_amount) {
+    if is_amount && let Some(burst) = fields.get("burst") {
         burst.report_key(diagnostics, "`burst` without a rate", "a `limit` such as 100/s");
     }
+
     let period = fields.get("period");
     let mut is_valid = (period.is_none() || quota.period.is_some())
         && (fields.get("unit").is_none() || quota.unit.is_some());
@@ -293,7 +311,8 @@ impl Quota {
         Some(self.period?.at(minute, &self.time_zone, anchor))
     }
 
-    /// Whether `limit` can override the quota's own: it is of the same kind, and an amount is valid in the quota's unit.
+    /// Whether `limit` can override the quota's own: it is of the same kind, and an amount is valid in the
+    /// quota's unit.
     pub fn accepts(&self, limit: LimitValue) -> bool {
         match (self.limit, limit) {
             (LimitValue::Rate(_), LimitValue::Rate(_)) => true,
@@ -331,7 +350,8 @@ impl Quota {
         self.overdraft == Overdraft::OneRequest
     }
 
-    /// How much must be left to admit a request that reserves `amount`. Both are scaled as by [`Unit::scale`].
+    /// How much must be left to admit a request that reserves `amount`. Both are scaled as by
+    /// [`Unit::scale`].
     pub fn required_for(&self, amount: u64) -> u64 {
         if self.has_overdraft() { amount.min(1) } else { amount }
     }
@@ -341,7 +361,8 @@ impl Quota {
         self.period.is_some() && !self.is_fixed_window()
     }
 
-    /// Whether the quota is charged before authentication, because its key does not depend on the credential or the body.
+    /// Whether the quota is charged before authentication, because its key does not depend on the credential
+    /// or the body.
     pub fn is_pre_auth(&self) -> bool {
         !self.key.iter().any(|part| part.is_authenticated()) && !self.is_per_model()
     }
@@ -366,8 +387,10 @@ section! {
     stored pub struct Plan {
         /// The name that tenants refer to.
         name: PlanName = OwnName(PlanName::parse),
-        /// Overrides of quota limits. Each quota's key must include `tenant`. `unlimited` also lifts a rate limit.
-        limits: BTreeMap<QuotaName, LimitValue> = map(QuotaName::parse, RateOrAmount, 1_000).or_empty("none").always_stored(),
+        /// Overrides of quota limits. Each quota's key must include `tenant`. `unlimited` also lifts a rate
+        /// limit.
+        limits: BTreeMap<QuotaName, LimitValue> =
+            map(QuotaName::parse, RateOrAmount, 1_000).or_empty("none").always_stored(),
         /// The models that its tenants may call on metered routes.
         models: Option<Vec<ModelName>> = texts(name(ModelName::parse), 1_000).optional("all").since(4),
     }
@@ -379,13 +402,16 @@ section! {
         /// The tenant ID, as in its tokens.
         id: TenantId = OwnName(TenantId::parse),
         /// The tenant's plan.
-        plan: Option<PlanName> = name(|plan| PlanName::parse(&plan.to_ascii_lowercase())).optional("none").always_stored(),
+        plan: Option<PlanName> =
+            name(|plan| PlanName::parse(&plan.to_ascii_lowercase())).optional("none").always_stored(),
         /// The tenant's own limits. They take precedence over its plan's.
-        limits: BTreeMap<QuotaName, LimitValue> = map(QuotaName::parse, RateOrAmount, 1_000).or_empty("none").always_stored(),
-        /// A date or time at which one of the tenant's billing periods starts. Its quotas with `period: month` or `year` start
-        /// on that day, or on the last day of a shorter month. A date means midnight in the quota's time zone. A time such as
-        /// `2026-01-31T14:30Z` recurs in UTC.
-        billing_anchor: Option<BillingAnchor> = text(BillingAnchor::parse).optional("months start on the 1st").since(4),
+        limits: BTreeMap<QuotaName, LimitValue> =
+            map(QuotaName::parse, RateOrAmount, 1_000).or_empty("none").always_stored(),
+        /// A date or time at which one of the tenant's billing periods starts. Its quotas with
+        /// `period: month` or `year` start on that day, or on the last day of a shorter month. A date means
+        /// midnight in the quota's time zone. A time such as `2026-01-31T14:30Z` recurs in UTC.
+        billing_anchor: Option<BillingAnchor> =
+            text(BillingAnchor::parse).optional("months start on the 1st").since(4),
     }
 }
 
@@ -396,7 +422,7 @@ impl Kind for QuotaKey {
     type Value = Vec<KeyPart>;
 
     fn read(&self, value: &ConfigValue<'_>, diagnostics: &mut Diagnostics) -> Option<Vec<KeyPart>> {
-        let before = diagnostics.list.len();
+        let diagnostics_before = diagnostics.list.len();
         let mut key = match value.value() {
             Value::List(list) if list.is_empty() => {
                 value.report(diagnostics, "at least one key component").help =
@@ -418,8 +444,10 @@ impl Kind for QuotaKey {
             Value::Text(text) if text.eq_ignore_ascii_case("all") => Vec::new(),
             _ => vec![part().read(value, diagnostics)?],
         };
+
         key.sort_unstable();
-        (diagnostics.list.len() == before).then_some(key)
+        let is_valid = diagnostics.list.len() == diagnostics_before;
+        is_valid.then_some(key)
     }
 
     fn shape(&self) -> Shape {

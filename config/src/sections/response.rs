@@ -1,4 +1,5 @@
-//! How responses are presented to clients: compression, rate limit headers and the bodies of the gateway's errors.
+//! How responses are presented to clients: compression, rate limit headers and the bodies of the gateway's
+//! errors.
 //!
 //! Each setting exists at the top level and on a route.
 
@@ -23,13 +24,13 @@ section! {
         level: u32 = Number(1..=9).or("1"),
         /// Responses with a smaller `Content-Length` are not compressed.
         bytes_min: u64 = Size(1..=1 << 30).or("1KiB"),
-        /// The media types to compress, such as `text/csv`, `text/*` or `application/*+json`. Event streams and
-        /// gRPC are never compressed.
+        /// The media types to compress, such as `text/csv`, `text/*` or `application/*+json`. Event streams
+        /// and gRPC are never compressed.
         content_types: Vec<String> = texts(text(parse_media_range), 64)
             .at_least(1, "at least one media type")
             .or_empty("text, JSON, XML, JavaScript, SVG and WebAssembly"),
-        /// Whether a response with a strong `ETag` stays uncompressed, so that clients can use it in `If-Match`.
-        /// Otherwise compression makes the `ETag` weak.
+        /// Whether a response with a strong `ETag` stays uncompressed, so that clients can use it in
+        /// `If-Match`. Otherwise compression makes the `ETag` weak.
         keep_strong_etag: bool = Boolean.or("false"),
     }
 }
@@ -74,8 +75,8 @@ section! {
     stored pub struct RateLimitHeaders {
         /// Whether to send `RateLimit` and `RateLimit-Policy`.
         ratelimit: bool = Boolean.or("true"),
-        /// Whether to send `X-RateLimit-Limit`, `X-RateLimit-Remaining` and `X-RateLimit-Reset`, for the quota with
-        /// the fewest tokens left.
+        /// Whether to send `X-RateLimit-Limit`, `X-RateLimit-Remaining` and `X-RateLimit-Reset`, for the
+        /// quota with the fewest tokens left.
         x_ratelimit: bool = Boolean.or("false"),
         /// The format of `X-RateLimit-Reset`: seconds from now, or a Unix timestamp.
         reset: ResetFormat =
@@ -105,8 +106,8 @@ section! {
         statuses: Vec<u16> = list(Number(400..=599), 32).or_empty("any"),
         /// The problem types that it applies to, such as `over-quota`.
         types: Vec<String> = texts(any_text(), 64).or_empty("any"),
-        /// The body. `{{status}}`, `{{type}}`, `{{title}}`, `{{detail}}`, `{{request_id}}` and `{{retry_after}}` are
-        /// replaced with the error's values, which are escaped for JSON, HTML and XML.
+        /// The body. `{{status}}`, `{{type}}`, `{{title}}`, `{{detail}}`, `{{request_id}}` and
+        /// `{{retry_after}}` are replaced with the error's values, which are escaped for JSON, HTML and XML.
         body: String = text(parse_template).required(),
         /// The media type of the body.
         content_type: String = text(parse_media_type).required(),
@@ -147,7 +148,8 @@ pub enum TemplatePart {
     Placeholder(Placeholder),
 }
 
-/// Splits a body at its placeholders. Braces around anything but a name are literal, as in JSON, CSS and scripts.
+/// Splits a body at its placeholders. Braces around anything but a name are literal, as in JSON, CSS and
+/// scripts.
 ///
 /// # Errors
 /// The first name that is not a placeholder.
@@ -157,16 +159,19 @@ pub fn template_parts(body: &str) -> Result<Vec<TemplatePart>, &str> {
     for (open, _) in body.match_indices('{') {
         let Some(inside) = body[open..].strip_prefix("{{") else { continue };
         let inside = inside.trim_start_matches(' ');
-        let rest = inside.trim_start_matches(|it: char| it.is_ascii_alphabetic() || it == '_' || it == '-');
+        let rest = inside.trim_start_matches(|c: char| c.is_ascii_alphabetic() || c == '_' || c == '-');
         let name = &inside[..inside.len() - rest.len()];
-        let Some(rest) = rest.trim_start_matches(' ').strip_prefix("}}").filter(|_| !name.is_empty()) else {
+        let Some(rest) = rest.trim_start_matches(' ').strip_prefix("}}") else { continue };
+        if name.is_empty() {
             continue;
-        };
+        }
+
         let (_, placeholder) = Placeholder::WORDS.into_iter().find(|(word, _)| *word == name).ok_or(name)?;
         parts.push(TemplatePart::Literal(body[literal_from..open].to_owned()));
         parts.push(TemplatePart::Placeholder(placeholder));
         literal_from = body.len() - rest.len();
     }
+
     parts.push(TemplatePart::Literal(body[literal_from..].to_owned()));
     Ok(parts)
 }

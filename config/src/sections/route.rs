@@ -43,13 +43,14 @@ section! {
         matches as "match": Match = section().required(),
         /// Among the matching routes, the highest priority wins, then the most specific match.
         priority: i16 = Number(-Self::PRIORITY_MAX..=Self::PRIORITY_MAX).or("0"),
-        /// The defaults for the keys that the route and its upstream leave out. `transparent` keeps the client's `Host`, allows
-        /// upgrades and unusual path forms, has no body limit, has timeouts of 1 h, does not retry after a response, and lifts
-        /// `connections_max`.
+        /// The defaults for the keys that the route and its upstream leave out. `transparent` keeps the
+        /// client's `Host`, allows upgrades and unusual path forms, has no body limit, has timeouts of 1 h,
+        /// does not retry after a response, and lifts `connections_max`.
         profile: Profile = Words(&Profile::WORDS).or("strict").since(9),
-        /// Path forms and header names that the strict profile rejects or drops: `%2F`, `%2E`, `%5C`, encoded control
-        /// characters, `//`, and `_` in header names. In both profiles, `other-case` and `trailing-slash` allow a path that differs
-        /// only in that way from a path of a better protected route. List them only if the upstream distinguishes such paths.
+        /// Path forms and header names that the strict profile rejects or drops: `%2F`, `%2E`, `%5C`, encoded
+        /// control characters, `//`, and `_` in header names. In both profiles, `other-case` and
+        /// `trailing-slash` allow a path that differs only in that way from a path of a better protected
+        /// route. List them only if the upstream distinguishes such paths.
         accept: Vec<Accept> = texts(Words(&Accept::WORDS), Accept::WORDS.len()).or_empty("none"),
         /// How requests are handled.
         #[serde(flatten)]
@@ -59,9 +60,10 @@ section! {
         /// IP allow and deny lists, in addition to the top-level ones.
         ip_restriction: Option<IpRestriction> = section().optional("none").since(4),
         /// The largest request body. It replaces the node's limit, and may be higher or lower.
-        body_bytes_max: Option<u64> = Size(0..=1 << 40).optional("`limits.body_bytes_max` of the node").since(4),
-        /// Whether to read the whole request body, up to 64 MiB, before contacting the upstream, which then receives it with a
-        /// `Content-Length`. Larger bodies and gRPC calls are streamed.
+        body_bytes_max: Option<u64> =
+            Size(0..=1 << 40).optional("`limits.body_bytes_max` of the node").since(4),
+        /// Whether to read the whole request body, up to 64 MiB, before contacting the upstream, which then
+        /// receives it with a `Content-Length`. Larger bodies and gRPC calls are streamed.
         request_buffering: bool = Boolean.or("false").since(9),
         /// Whether to translate the gRPC-Web calls of browsers to gRPC. All upstreams of the route need
         /// `protocol: http2`.
@@ -81,15 +83,20 @@ section! {
         /// The quotas that each request is charged to. Charging has two phases, before and after
         /// authentication. Each phase charges all of its quotas, or none if one is exhausted.
         charges as "quotas": Vec<Charge> = list(charge(), 8).or_empty("none").always_stored(),
-        /// Measures the tokens or the money that each request costs, for the route's quotas with such a `unit`.
+        /// Measures the tokens or the money that each request costs, for the route's quotas with such a
+        /// `unit`.
         meter: Option<Box<Meter>> = section().boxed().optional("none").since(4),
-        /// Response statuses for which calendar quotas, late costs and metered costs are refunded. Unless the list is empty, a
-        /// late cost is also refunded if a 3xx or 4xx response does not report it.
-        refund_on: Option<Vec<StatusPattern>> = texts(StatusOrClass, 32).optional("`5xx`; with a `meter`, also `4xx`").since(4),
-        /// What happens if the client disconnects before a late or metered cost is known. `finish` reads on until it is.
-        /// `cancel` cancels the upstream request, and the unreported part of the reservation counts as lost.
+        /// Response statuses for which calendar quotas, late costs and metered costs are refunded. Unless the
+        /// list is empty, a late cost is also refunded if a 3xx or 4xx response does not report it.
+        refund_on: Option<Vec<StatusPattern>> =
+            texts(StatusOrClass, 32).optional("`5xx`; with a `meter`, also `4xx`").since(4),
+        /// What happens if the client disconnects before a late or metered cost is known. `finish` reads on
+        /// until it is. `cancel` cancels the upstream request, and the unreported part of the reservation
+        /// counts as lost.
         on_disconnect: OnDisconnect =
-            Words(&[("finish", OnDisconnect::Finish), ("cancel", OnDisconnect::Cancel)]).or("finish").since(4),
+            Words(&[("finish", OnDisconnect::Finish), ("cancel", OnDisconnect::Cancel)])
+                .or("finish")
+                .since(4),
         /// Timeout from the request headers to the response headers. Overrides the upstream's
         /// `response_timeout`.
         timeout: Option<Duration> = timeout().optional("`response_timeout` of the upstream").always_stored(),
@@ -99,7 +106,9 @@ section! {
         /// How long a response body, a gRPC stream or a WebSocket may be idle. Overrides the upstream's
         /// `body_idle_timeout` and `tunnel_idle_timeout`.
         stream_idle_timeout: Option<Duration> =
-            DurationIn(Duration::from_millis(1)..=Duration::from_secs(86_400)).optional("the timeouts of the upstream").since(4),
+            DurationIn(Duration::from_millis(1)..=Duration::from_secs(86_400))
+                .optional("the timeouts of the upstream")
+                .since(4),
         /// Whether a request may be retried after an endpoint has received it, whatever its method (a search
         /// by POST, for example). Applies to bodies of up to 64 KiB.
         idempotent: bool = Boolean.or("false"),
@@ -109,30 +118,34 @@ section! {
         /// Load shedding priority when an upstream with `adaptive_concurrency` is overloaded. `low` is shed
         /// first.
         importance: Importance =
-            Words(&[("low", Importance::Low), ("normal", Importance::Normal), ("high", Importance::High)]).or("normal"),
+            Words(&[("low", Importance::Low), ("normal", Importance::Normal), ("high", Importance::High)])
+                .or("normal"),
         /// Request hedging: sends the request to a second endpoint if the first has not responded by then.
         /// The first response wins.
         hedge_after: Option<Duration> = timeout().optional("never"),
         /// If every endpoint fails or returns 5xx, a GET receives the last successful response that this node
         /// cached, up to this age.
         #[serde(rename = "last_good_for")]
-        stale_if_error alias "last_good_for": Option<Duration> = DurationIn(Duration::from_secs(1)..=Duration::from_secs(7 * 86_400)).optional("never"),
+        stale_if_error alias "last_good_for": Option<Duration> =
+            DurationIn(Duration::from_secs(1)..=Duration::from_secs(7 * 86_400)).optional("never"),
         /// A static response for when no endpoint responds.
         fallback: Option<Box<Respond>> = section().boxed().optional("an error response"),
         /// Whether to remove the matched prefix from the path before forwarding.
         strip_prefix: bool = Boolean.or("false").always_stored(),
         /// Rewrites the path and host before forwarding.
         rewrite: Option<Box<Rewrite>> = section().boxed().optional("none"),
-        /// Whether a `Location`, `Content-Location` or `Refresh` that names the endpoint is rewritten to point to the
-        /// gateway.
+        /// Whether a `Location`, `Content-Location` or `Refresh` that names the endpoint is rewritten to
+        /// point to the gateway.
         rewrite_location: bool = Boolean.or("true").since(4),
         /// Rewrites the `Path` and `Domain` of the upstream's cookies.
         rewrite_cookies: Option<Box<RewriteCookies>> = section().boxed().optional("none").since(7),
-        /// Whether the upstream and the client receive the `X-Request-Id` of a trusted proxy instead of the gateway's.
+        /// Whether the upstream and the client receive the `X-Request-Id` of a trusted proxy instead of the
+        /// gateway's.
         keep_request_id: bool = Boolean.or("false").since(7),
-        /// The keys of `route_defaults` that this route does not inherit. `accept` and `upgrades` are then not taken from the
-        /// profile either.
-        ignore_defaults: Vec<DefaultKey> = texts(Words(&DefaultKey::WORDS), DefaultKey::WORDS.len()).or_empty("none").since(7),
+        /// The keys of `route_defaults` that this route does not inherit. `accept` and `upgrades` are then
+        /// not taken from the profile either.
+        ignore_defaults: Vec<DefaultKey> =
+            texts(Words(&DefaultKey::WORDS), DefaultKey::WORDS.len()).or_empty("none").since(7),
         /// Protocols that clients may upgrade to, such as `websocket`.
         upgrades: Vec<String> = texts(text(parse_protocol), 8).or_empty("none"),
         /// Request and response headers to remove, set or add.
@@ -140,12 +153,15 @@ section! {
         /// The route's CORS policy.
         cors: Option<Box<Cors>> = section().boxed().optional("none"),
         /// Response compression.
-        compression: Option<Box<Compression>> = section().boxed().optional("the top-level `compression`").since(4),
+        compression: Option<Box<Compression>> =
+            section().boxed().optional("the top-level `compression`").since(4),
         /// Which rate limit headers responses carry.
-        rate_limit_headers: Option<RateLimitHeaders> = section().optional("the top-level `rate_limit_headers`").since(4),
-        /// Custom bodies for the gateway's own errors. The first match applies, and the top-level `error_responses`
-        /// are tried next.
-        error_responses: Vec<ErrorResponse> = list(section(), ErrorResponse::LIST_MAX).or_empty("none").since(4),
+        rate_limit_headers: Option<RateLimitHeaders> =
+            section().optional("the top-level `rate_limit_headers`").since(4),
+        /// Custom bodies for the gateway's own errors. The first match applies, and the top-level
+        /// `error_responses` are tried next.
+        error_responses: Vec<ErrorResponse> =
+            list(section(), ErrorResponse::LIST_MAX).or_empty("none").since(4),
         /// Request mirroring (traffic shadowing) to another upstream.
         mirror: Option<Mirror> = section().optional("none"),
         /// The API version that the route serves, with its deprecation and sunset dates.
@@ -268,8 +284,8 @@ impl Accept {
         ("trailing-slash", Self::TrailingSlash),
     ];
 
-    /// Whether the transparent profile includes it. The other values are safe only for some upstreams, so listing them is
-    /// independent of the profile.
+    /// Whether the transparent profile includes it. The other values are safe only for some upstreams, so
+    /// listing them is independent of the profile.
     #[inline]
     pub fn is_in_profile(self) -> bool {
         !matches!(self, Self::OtherCase | Self::TrailingSlash)

@@ -1,7 +1,8 @@
 //! `route_defaults`: settings that every route inherits.
 //!
-//! Parsing copies them into the routes, so validation, authorization and the router all see the effective values. The section is
-//! stored too: only an operator without a team may change it, and it applies to requests that match no route.
+//! Parsing copies them into the routes, so validation, authorization and the router all see the effective
+//! values. The section is stored too: only an operator without a team may change it, and it applies to
+//! requests that match no route.
 
 use std::time::Duration;
 
@@ -20,7 +21,8 @@ use crate::slo::Objectives;
 section! {
     /// The keys of a route that can have a default.
     stored pub struct RouteDefaults {
-        /// The profile of routes that name none. The other keys of this section take precedence over any profile.
+        /// The profile of routes that name none. The other keys of this section take precedence over any
+        /// profile.
         profile: Profile = Words(&Profile::WORDS).or("strict").since(9),
         /// Path forms and header names that are otherwise rejected or dropped.
         accept: Vec<Accept> = texts(Words(&Accept::WORDS), Accept::WORDS.len()).or_empty("none"),
@@ -79,8 +81,10 @@ macro_rules! replaced_keys {
             /// Fills in the values that `route` inherits, and returns the keys that it takes as a whole.
             pub(crate) fn apply(&self, route: &mut Partial<Route>) -> Vec<&'static str> {
                 let unset: Self = defaults();
-                let forwards = route.action.as_ref().is_some_and(|action| action.upstreams().next().is_some());
+                let forwards =
+                    route.action.as_ref().is_some_and(|action| action.upstreams().next().is_some());
                 let ignored = route.ignore_defaults.get_or_insert_default();
+
                 let mut inherited = Vec::new();
                 $(if self.$field != unset.$field && DefaultKey::$variant.applies(forwards, ignored) {
                     match &route.$field {
@@ -93,6 +97,7 @@ macro_rules! replaced_keys {
                         Some(_) => {}
                     }
                 })+
+
                 if DefaultKey::Headers.applies(forwards, ignored) {
                     combine(route.headers.get_or_insert_default(), &self.headers, forwards);
                 }
@@ -109,7 +114,9 @@ macro_rules! replaced_keys {
             pub(crate) fn remove_from(&self, route: &mut Route) {
                 let unset: Self = defaults();
                 let forwards = route.upstreams().next().is_some();
-                $(if route.$field == self.$field && DefaultKey::$variant.applies(forwards, &route.ignore_defaults) {
+                $(if route.$field == self.$field
+                    && DefaultKey::$variant.applies(forwards, &route.ignore_defaults)
+                {
                     route.$field = unset.$field;
                 })+
                 if DefaultKey::Headers.applies(forwards, &route.ignore_defaults) {

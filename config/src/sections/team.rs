@@ -26,7 +26,8 @@ section! {
         /// Other issuers whose tokens its routes may accept.
         issuers: Vec<IssuerName> = texts(name(IssuerName::parse), 256).or_empty("only its own"),
         /// The `login.clients` of a granted issuer that its routes may log in with.
-        login_clients: Vec<String> = texts(name(parse_client_name), 256).or_empty("only an issuer's default client"),
+        login_clients: Vec<String> =
+            texts(name(parse_client_name), 256).or_empty("only an issuer's default client"),
         /// Other feature flags that its routes may send.
         flags: Vec<FlagName> = texts(name(FlagName::parse), 256).or_empty("only its own"),
         /// Other contracts that its routes may validate against.
@@ -40,14 +41,19 @@ section! {
         /// Hosts on which the team may take over the paths below `/TEAM` from a broader route that names the
         /// host.
         hosts: Vec<String> = texts(text(parse_host), 256).or_empty("none"),
-        /// Files on the nodes that the `tls` and `credential` sections of its upstreams may reference. `env:NAME` grants an
-        /// environment variable, and `certificate:NAME` a stored certificate.
-        files: Vec<String> = texts(any_text(), 256).or_empty("its current files, and the CA files of all upstreams"),
-        /// Restricts its new endpoints to these host names and to `endpoint_networks`. `*.example.com` matches subdomains.
-        endpoint_hosts: Vec<String> = texts(text(parse_host), 256).or_empty("any, unless `endpoint_networks` is set"),
+        /// Files on the nodes that the `tls` and `credential` sections of its upstreams may reference.
+        /// `env:NAME` grants an environment variable, and `certificate:NAME` a stored certificate.
+        files: Vec<String> =
+            texts(any_text(), 256).or_empty("its current files, and the CA files of all upstreams"),
+        /// Restricts its new endpoints to these host names and to `endpoint_networks`. `*.example.com`
+        /// matches subdomains.
+        endpoint_hosts: Vec<String> =
+            texts(text(parse_host), 256).or_empty("any, unless `endpoint_networks` is set"),
         /// Restricts its new endpoints to addresses in these networks and to `endpoint_hosts`.
-        endpoint_networks: Vec<IpNet> = texts(text(parse_network), 256).or_empty("any, unless `endpoint_hosts` is set"),
-        /// The longest trial (`--confirm-within`, `--canary`) that it may start. A trial blocks the changes of all other teams.
+        endpoint_networks: Vec<IpNet> =
+            texts(text(parse_network), 256).or_empty("any, unless `endpoint_hosts` is set"),
+        /// The longest trial (`--confirm-within`, `--canary`) that it may start. A trial blocks the changes
+        /// of all other teams.
         trial_max: Option<Duration> =
             DurationIn(Duration::from_secs(1)..=Duration::from_secs(86_400)).optional("no trials"),
     }

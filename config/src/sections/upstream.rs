@@ -36,34 +36,40 @@ section! {
         name: UpstreamName = OwnName(UpstreamName::parse),
         /// Endpoint URLs such as `http://10.0.0.1:8080`, either all `http` or all `https`. A host name
         /// expands to all of its addresses. `host:port` means `http`, unless the upstream uses TLS.
-        endpoints: Vec<Endpoint> = alternative(texts(endpoint(), 1_000).at_least(1, "at least one endpoint").or_empty("")),
+        endpoints: Vec<Endpoint> =
+            alternative(texts(endpoint(), 1_000).at_least(1, "at least one endpoint").or_empty("")),
         /// The name of an endpoint set, whose addresses change without a revision.
-        endpoint_set: Option<EndpointSetName> = alternative(name(EndpointSetName::parse).optional("").since(8)),
-        /// An address such as `10.96.0.7:80` that replaces the endpoint set while a node has no quorum, because the set cannot change
-        /// then. Requires `endpoint_set`.
-        quorum_loss_endpoint: Option<SocketAddr> = text(parse_address).optional("the set's last addresses").since(9),
+        endpoint_set: Option<EndpointSetName> =
+            alternative(name(EndpointSetName::parse).optional("").since(8)),
+        /// An address such as `10.96.0.7:80` that replaces the endpoint set while a node has no quorum,
+        /// because the set cannot change then. Requires `endpoint_set`.
+        quorum_loss_endpoint: Option<SocketAddr> =
+            text(parse_address).optional("the set's last addresses").since(9),
         /// The load balancing algorithm.
         balance: Balance = balance().or("least-requests"),
         /// Consistent hashing with bounded loads: the maximum load of an endpoint, in percent of the average.
         /// Excess requests and retries go to other endpoints, so it suits caches but not sessions. Requires
         /// `balance.hash`.
-        hash_balance_factor: Option<u32> = Number(101..=10_000).optional("none; a key stays with its endpoint").since(4),
+        hash_balance_factor: Option<u32> =
+            Number(101..=10_000).optional("none; a key stays with its endpoint").since(4),
         /// Cookie affinity (sticky sessions). `balance` chooses the first endpoint, and cannot be `hash`.
-        sticky_cookie: Option<Box<StickyCookie>> = section::<StickyCookie>().boxed().optional("none").since(9),
+        sticky_cookie: Option<Box<StickyCookie>> =
+            section::<StickyCookie>().boxed().optional("none").since(9),
         /// How often host names are resolved again.
-        resolve_every as "dns_refresh_interval" alias "resolve_every": Duration = DurationIn(POLL_INTERVALS).or("5s"),
+        resolve_every as "dns_refresh_interval" alias "resolve_every": Duration =
+            DurationIn(POLL_INTERVALS).or("5s"),
         /// Maximum retries of a retryable request, on other endpoints.
         retries_max: u32 = Number(0..=5).or("2"),
         /// Maximum retries as a percentage of requests.
         retries_share as "retry_budget" alias "retries_share": Percentage = text(Percentage::parse).or("20%"),
         /// Outlier detection: consecutive failures (5xx, timeouts, broken connections) after which an
-        /// endpoint is ejected. `0` disables it. With session affinity, the failures must affect three visitors,
-        /// unless this is below the default.
+        /// endpoint is ejected. `0` disables it. With session affinity, the failures must affect three
+        /// visitors, unless this is below the default.
         eject_after: u32 = Number(0..=1_000).or("5"),
         /// Duration of the first ejection. It doubles with each further one, up to 5 min.
         eject_for: Duration = timeout().or("5s"),
-        /// Maximum percentage of endpoints that are ejected at once. One endpoint remains, unless a backup can
-        /// take over.
+        /// Maximum percentage of endpoints that are ejected at once. One endpoint remains, unless a backup
+        /// can take over.
         eject_share: Percentage = text(Percentage::parse).or("50%"),
         /// Active health checks.
         health_check: Option<HealthCheck> = section().optional("passive outlier detection only"),
@@ -106,16 +112,18 @@ section! {
         /// Whether to forward the client's `Host` instead of the endpoint's. A route's `rewrite.host` takes
         /// precedence.
         preserve_host: bool = Boolean.or("false"),
-        /// The keys that keep their strict default on transparent routes. Spelling out a default, as in `preserve_host: false`,
-        /// adds its key here.
-        ignore_profile: Vec<ProfileKey> = texts(Words(&ProfileKey::WORDS), ProfileKey::WORDS.len()).or_empty("none").since(9),
-        /// Maximum number of headers in an HTTP/1.1 response. With more, the client gets 502. A higher limit costs CPU
-        /// time for every response.
+        /// The keys that keep their strict default on transparent routes. Spelling out a default, as in
+        /// `preserve_host: false`, adds its key here.
+        ignore_profile: Vec<ProfileKey> =
+            texts(Words(&ProfileKey::WORDS), ProfileKey::WORDS.len()).or_empty("none").since(9),
+        /// Maximum number of headers in an HTTP/1.1 response. With more, the client gets 502. A higher limit
+        /// costs CPU time for every response.
         response_headers_max: u32 = Number(1..=1_000).or("160"),
         /// An API key that the gateway sends with each request, in place of the client's credential.
         credential: Option<UpstreamCredential> = section().optional("none").since(4),
         /// TLS settings for `https` endpoints.
-        tls: Option<UpstreamTls> = section::<UpstreamTls>().optional("`https` endpoints are verified against the system CA bundle"),
+        tls: Option<UpstreamTls> =
+            section::<UpstreamTls>().optional("`https` endpoints are verified against the system CA bundle"),
     }
 }
 
@@ -181,7 +189,10 @@ choice! {
     #[derive(Clone, PartialEq)]
     enum BalanceBy {
         /// Consistent hashing (session affinity) by `address`, `client`, `{header: …}` or `{cookie: …}`.
-        Hash(HashBy) = "hash": short_or(Words(&[("address", HashWord::Address), ("client", HashWord::Client)]).then(HashWord::by), one_key()),
+        Hash(HashBy) = "hash": short_or(
+            Words(&[("address", HashWord::Address), ("client", HashWord::Client)]).then(HashWord::by),
+            one_key(),
+        ),
     }
 }
 
@@ -309,14 +320,15 @@ impl Upstream {
         Self::complete(partial).expect("all other keys have a default")
     }
 
-    /// Whether requests with the same hash key or sticky cookie must stay with one endpoint for as long as it is in service.
+    /// Whether requests with the same hash key or sticky cookie must stay with one endpoint for as long as it
+    /// is in service.
     pub fn has_affinity(&self) -> bool {
         self.sticky_cookie.is_some()
             || (matches!(self.balance, Balance::Hash(_)) && self.hash_balance_factor.is_none())
     }
 
-    /// Whether an endpoint is ejected only if it fails for several visitors, because an ejection ends its sessions. An `eject_after`
-    /// below the default puts fast ejection first.
+    /// Whether an endpoint is ejected only if it fails for several visitors, because an ejection ends its
+    /// sessions. An `eject_after` below the default puts fast ejection first.
     #[inline]
     pub fn ejection_needs_several_visitors(&self) -> bool {
         self.has_affinity() && self.eject_after >= 5
@@ -334,9 +346,10 @@ fn parse_grpc_service(text: &str) -> Result<String, Expected> {
 
 fn check_health_check(check: &mut Partial<HealthCheck>, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
     let has_request = fields.get("path").or(fields.get("grpc")).is_some();
-    if let Some(value) = fields.get("host").filter(|_| !has_request) {
+    if !has_request && let Some(value) = fields.get("host") {
         value.report_key(diagnostics, "a `host` but no request", "`path` or `grpc` to be set");
     }
+
     let (found, expected) = match (&check.grpc, fields.get("path")) {
         (Some(Some(_)), _) => ("an HTTP check together with `grpc`", "exactly one of them"),
         (_, None) => ("an expected response but no request", "`path` to be set"),
@@ -349,42 +362,66 @@ fn check_health_check(check: &mut Partial<HealthCheck>, fields: &Fields<'_>, dia
 
 fn check_upstream(upstream: &mut Partial<Upstream>, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
     endpoint_source::check_keys(fields, diagnostics);
+
     let is_http1 = fields.get("protocol").is_none() || upstream.protocol == Some(Protocol::Http1);
     let checks_grpc = upstream.health_check.iter().flatten().any(|check| check.grpc.is_some());
-    if let Some(value) = fields.get("health_check").filter(|_| is_http1 && checks_grpc) {
+    if is_http1
+        && checks_grpc
+        && let Some(value) = fields.get("health_check")
+    {
         value.report_key(diagnostics, "a `grpc` check over HTTP/1.1", "`protocol: http2`");
     }
-    let has_service = upstream.endpoints.iter().flatten().any(|it| Endpoint::is_service(&it.host));
+
+    check_srv_server_name(upstream, fields, diagnostics);
+    check_hashing(upstream, fields, diagnostics);
+
+    for key in ["streams_max", "ping_interval", "ping_timeout"] {
+        if is_http1 && let Some(value) = fields.get(key) {
+            value.report_key(diagnostics, format!("`{key}` with HTTP/1.1"), "`protocol: http2`");
+        }
+    }
+
+    check_drained(upstream, fields, diagnostics);
+    if let Some(value) = fields.get("endpoints") {
+        endpoint_url::check_scheme(upstream, value, fields.get("tls").is_some(), diagnostics);
+    }
+}
+
+fn check_srv_server_name(upstream: &Partial<Upstream>, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
+    let has_service =
+        upstream.endpoints.iter().flatten().any(|endpoint| Endpoint::is_service(&endpoint.host));
     let has_no_name = upstream.tls.iter().flatten().any(|tls| tls.server_name.is_none());
-    if let Some(value) = fields.get("tls").filter(|_| has_service && has_no_name) {
+    if has_service
+        && has_no_name
+        && let Some(value) = fields.get("tls")
+    {
         value.report_key(
             diagnostics,
             "no server name to verify",
             "`server_name`, because `endpoints` has a DNS SRV name",
         );
     }
+}
+
+fn check_hashing(upstream: &Partial<Upstream>, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
     let has_no_hash = fields.get("balance").is_none()
         || upstream.balance.as_ref().is_some_and(|balance| !matches!(balance, Balance::Hash(_)));
-    if let Some(value) = fields.get("hash_balance_factor").filter(|_| has_no_hash) {
+    if has_no_hash && let Some(value) = fields.get("hash_balance_factor") {
         value.report_key(diagnostics, "`hash_balance_factor` without hashing", "`balance: {hash: …}`");
     }
     if let (Some(value), Some(Balance::Hash(_))) = (fields.get("sticky_cookie"), &upstream.balance) {
         value.report_key(diagnostics, "`sticky_cookie` together with `balance.hash`", "only one of them");
     }
-    for key in ["streams_max", "ping_interval", "ping_timeout"] {
-        if let Some(value) = fields.get(key).filter(|_| is_http1) {
-            value.report_key(diagnostics, format!("`{key}` with HTTP/1.1"), "`protocol: http2`");
-        }
-    }
-    let address = |it: &Endpoint| (it.host.clone(), it.port);
+}
+
+fn check_drained(upstream: &Partial<Upstream>, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
+    let address = |endpoint: &Endpoint| (endpoint.host.clone(), endpoint.port);
     let known: Vec<_> = upstream.endpoints.iter().flatten().map(address).collect();
-    let unknown = upstream.drained.iter().flatten().find(|it| !known.contains(&address(it)));
+    let unknown = upstream.drained.iter().flatten().find(|endpoint| !known.contains(&address(endpoint)));
     if let Some((unknown, value)) = unknown.zip(fields.get("drained")) {
         let found = format!("the unknown endpoint {}:{}", unknown.host, unknown.port);
         value.report_key(diagnostics, found, "one of `endpoints`");
     }
-    let Some(value) = fields.get("endpoints") else { return };
-    endpoint_url::check_scheme(upstream, value, fields.get("tls").is_some(), diagnostics);
 }
 
 #[cfg(test)]

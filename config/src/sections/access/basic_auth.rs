@@ -22,8 +22,8 @@ const ENTRY_FORMAT: &str = "USER:HASH, as `htpasswd -nB USER` prints it";
 section! {
     /// HTTP Basic authentication (RFC 7617) against a list of users.
     stored pub struct BasicAccess {
-        /// The text of an htpasswd file or a list of its lines, with bcrypt, SHA-crypt, MD5-crypt (`apr1`) or SHA-1 hashes.
-        /// Lines that start with `#` are ignored. The first line of a user applies.
+        /// The text of an htpasswd file or a list of its lines, with bcrypt, SHA-crypt, MD5-crypt (`apr1`) or
+        /// SHA-1 hashes. Lines that start with `#` are ignored. The first line of a user applies.
         users: Vec<HtpasswdEntry> = Users.required(),
         /// The realm of the challenge. A browser remembers one password for each host and realm.
         realm: String = text(plain_text).or("Restricted"),
@@ -44,7 +44,8 @@ impl Users {
         texts(text(HtpasswdEntry::parse), BasicAccess::USERS_MAX).at_least(1, Self::NOT_EMPTY)
     }
 
-    /// Reports the first invalid line of a string. Reads one entry more than the limit, so that the caller can report the excess.
+    /// Reports the first invalid line of a string. Reads one entry more than the limit, so that the caller
+    /// can report the excess.
     fn read_text(value: &ConfigValue<'_>, diagnostics: &mut Diagnostics) -> Option<Vec<HtpasswdEntry>> {
         let Some(file) = value.text() else {
             value.report(diagnostics, ENTRY_FORMAT);
@@ -227,7 +228,8 @@ impl HtpasswdEntry {
                 Ok(Self { user: user.into(), hash: hash.into(), scheme })
             }
             _ => Err(Expected::from(ENTRY_FORMAT).with_help(
-                "plain text, DES, bcrypt costs above 14 and more than 1,000,000 rounds of SHA-crypt are not accepted",
+                "plain text, DES, bcrypt costs above 14 and more than 1,000,000 rounds of SHA-crypt are not \
+                 accepted",
             )),
         }
     }
@@ -269,7 +271,8 @@ mod tests {
         }
     }
 
-    /// The names that a value of `users` yields and its warnings, or its errors. `HASH` stands for a hash that resembles a variable.
+    /// The names that a value of `users` yields and its warnings, or its errors. `HASH` stands for a hash
+    /// that resembles a variable.
     fn names(users: &str) -> Result<String, String> {
         let users = users.replace("HASH", &format!("$apr1$SALT${}", "a".repeat(22)));
         let access = format!("{{basic_auth: {{users: {users}}}}}");

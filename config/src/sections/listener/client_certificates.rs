@@ -6,7 +6,8 @@ use crate::kind::{Boolean, Kind, Number, text};
 use crate::pattern::Pattern;
 
 section! {
-    /// Client certificates (mTLS) for one host. They admit a client to the host, and are no credential for a route's `access`.
+    /// Client certificates (mTLS) for one host. They admit a client to the host, and are no credential for a
+    /// route's `access`.
     stored pub struct HostClientCertificates {
         /// The CA certificates, as PEM text.
         ca: String = text(HostClientCertificates::parse_pem).required(),

@@ -1,7 +1,7 @@
 //! The lines in which a node reports the listeners that it cannot open.
 //!
-//! A node's report of its unusable parts is one string of at most 2 KiB. So only the first failures have a line of their own, and
-//! the last line lists the ports of the others.
+//! A node's report of its unusable parts is one string of at most 2 KiB. So only the first failures have a
+//! line of their own, and the last line lists the ports of the others.
 
 use super::Listener;
 use crate::ids::ListenerName;

@@ -2,8 +2,9 @@ use super::*;
 use crate::gateway::{self, GatewayConfiguration};
 use crate::{diff, export};
 
-const WEB: &str = "web: {port: 10001, public_port: 443, tls: true, hosts: {'*.Example.com': {certificates: wide}, \
-                   '*.eu.example.com': {}, shop.example.com: {certificates: [shop, 'acme:shop.example.com']}}}";
+const WEB: &str = "web: {port: 10001, public_port: 443, tls: true, \
+    hosts: {'*.Example.com': {certificates: wide}, '*.eu.example.com': {}, \
+    shop.example.com: {certificates: [shop, 'acme:shop.example.com']}}}";
 
 fn file(listeners: &str) -> String {
     format!("routes: []\nlisteners: {{{listeners}}}\n")

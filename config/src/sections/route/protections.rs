@@ -1,7 +1,7 @@
 //! Declares which keys of a route protect its upstream.
 //!
-//! The patterns here name every field, and so do the readers of [`Protections`]. A new key therefore fails to compile until its author
-//! has decided whether it protects anything, and what that means for each reader.
+//! The patterns here name every field, and so do the readers of [`Protections`]. A new key therefore fails to
+//! compile until its author has decided whether it protects anything, and what that means for each reader.
 
 use std::time::Duration;
 
@@ -180,7 +180,8 @@ impl CredentialAccess {
             optional,
             // This is read through `users`.
             basic_auth: _,
-            // These decide how a credential is obtained, verified and passed on, not whose credential is accepted.
+            // These decide how a credential is obtained, verified and passed on, not whose credential is
+            // accepted.
             login: _,
             login_client: _,
             credential_from: _,
@@ -195,7 +196,7 @@ impl CredentialAccess {
             || other.scopes.iter().any(|scope| any_scope.contains(scope))
             || (!other.any_scope.is_empty() && is_subset(&other.any_scope, any_scope));
         let has_claim = |(name, values): (&String, &Vec<String>)| {
-            other.claims.get(name).is_some_and(|it| is_subset(it, values))
+            other.claims.get(name).is_some_and(|accepted| is_subset(accepted, values))
         };
         MissingAccess {
             credentials: (other.api_keys && !api_keys)
@@ -210,7 +211,8 @@ impl CredentialAccess {
 }
 
 impl ForwardAuth {
-    /// Whether both request the same decision. A path such as `/auth?allowed_groups=admin` selects a policy of the service.
+    /// Whether both request the same decision. A path such as `/auth?allowed_groups=admin` selects a policy
+    /// of the service.
     pub fn has_same_policy(&self, other: &Self) -> bool {
         let Self {
             upstream,
@@ -230,6 +232,7 @@ impl ForwardAuth {
             cache_for: _,
             cache_by: _,
         } = self;
+
         *upstream == other.upstream
             && *path == other.path
             && *host == other.host

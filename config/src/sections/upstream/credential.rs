@@ -15,10 +15,14 @@ section! {
         #[serde(flatten)]
         source: SecretSource = exactly_one(),
         /// The request header that carries the secret.
-        header: Option<String> =
-            text(parse_header).optional("`authorization`; `x-api-key` or `x-goog-api-key` if the route meters `anthropic` or `gemini`"),
+        header: Option<String> = text(parse_header)
+            .optional(
+                "`authorization`; `x-api-key` or `x-goog-api-key` if the route meters `anthropic` or \
+                 `gemini`",
+            ),
         /// The authentication scheme that precedes the secret, such as `Basic`.
-        scheme: Option<String> = text(parse_scheme).optional("`Bearer` if `header` is omitted and means `authorization`, or else none"),
+        scheme: Option<String> = text(parse_scheme)
+            .optional("`Bearer` if `header` is omitted and means `authorization`, or else none"),
     }
 }
 

@@ -8,8 +8,8 @@ use crate::yaml::Value;
 
 pub(crate) const ENDPOINT_RULE: &str = "a URL such as http://10.0.0.1:8080";
 
-/// `http://host`, `http://host:port`, `http://[address]:port`, the same with `https`, or `host:port`. A trailing
-/// `/` is allowed.
+/// `http://host`, `http://host:port`, `http://[address]:port`, the same with `https`, or `host:port`. A
+/// trailing `/` is allowed.
 pub(super) fn parse_endpoint(text: &str) -> Result<Endpoint, Expected> {
     let invalid = || Expected::from(ENDPOINT_RULE);
     let (scheme, rest) = split_scheme(text);
@@ -26,6 +26,7 @@ pub(super) fn parse_endpoint(text: &str) -> Result<Endpoint, Expected> {
         }
         Some(_) => return Err(invalid()),
     };
+
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
     let (host, port) = split_port(authority).ok_or_else(invalid)?;
     if !path.is_empty() {
@@ -35,6 +36,7 @@ pub(super) fn parse_endpoint(text: &str) -> Result<Endpoint, Expected> {
     if Endpoint::is_service(host) && port.is_some() {
         return Err(invalid().with_help("remove the port, which the SRV records supply"));
     }
+
     let port = port.or(default_port).ok_or_else(|| invalid().with_help("add http:// or https://"))?;
     Ok(Endpoint::new(host, port))
 }
@@ -44,8 +46,8 @@ fn split_scheme(text: &str) -> (Option<String>, &str) {
     text.split_once("://").map_or((None, text), |(scheme, rest)| (Some(scheme.to_ascii_lowercase()), rest))
 }
 
-/// Checks that the `endpoints` agree on a scheme, and turns on TLS for `https` ones. An endpoint without a scheme
-/// follows the rest of its upstream. `has_tls`: the file has the key `tls`.
+/// Checks that the `endpoints` agree on a scheme, and turns on TLS for `https` ones. An endpoint without a
+/// scheme follows the rest of its upstream. `has_tls`: the file has the key `tls`.
 pub(super) fn check_scheme(
     upstream: &mut Partial<Upstream>,
     endpoints: &ConfigValue<'_>,
@@ -55,7 +57,8 @@ pub(super) fn check_scheme(
     let urls: Vec<_> = urls(endpoints.value())
         .filter_map(|url| Some((split_scheme(url).0, parse_endpoint(url).ok()?)))
         .collect();
-    let uses = |scheme: &str| urls.iter().any(|(its, _)| its.as_deref() == Some(scheme));
+    let uses = |scheme: &str| urls.iter().any(|(written, _)| written.as_deref() == Some(scheme));
+
     if has_tls {
         if uses("http") {
             endpoints.report(diagnostics, "only https endpoints, because `tls` is set");

@@ -19,10 +19,12 @@ section! {
         /// Its `Domain`.
         domain: Option<String> = text(parse_cookie_domain).optional("only the request's host"),
         /// Its `Max-Age`.
-        max_age: Option<Duration> = DurationIn(Duration::from_secs(1)..=StickyCookie::AGE_MAX).optional("until the browser closes"),
+        max_age: Option<Duration> =
+            DurationIn(Duration::from_secs(1)..=StickyCookie::AGE_MAX).optional("until the browser closes"),
         /// Its `SameSite`.
         same_site: Option<SameSite> =
-            Words(&[("strict", SameSite::Strict), ("lax", SameSite::Lax), ("none", SameSite::None)]).optional("the browser's default"),
+            Words(&[("strict", SameSite::Strict), ("lax", SameSite::Lax), ("none", SameSite::None)])
+                .optional("the browser's default"),
         /// Whether it is `Secure` even in a response to plain HTTP. Over HTTPS, it always is.
         secure: bool = Boolean.or("false"),
     }

@@ -19,10 +19,11 @@ section! {
         ca: Option<String> = CaFile,
         /// Instead of `ca`: the certificates of the CAs themselves, in PEM.
         ca_pem: Option<String> = text(parse_ca_pem).optional("none").since(9),
-        /// Whether to verify the endpoints' certificates. With `false`, traffic is encrypted, but an attacker on the network can
-        /// pose as an endpoint.
+        /// Whether to verify the endpoints' certificates. With `false`, traffic is encrypted, but an attacker
+        /// on the network can pose as an endpoint.
         verify: bool = Boolean.or("true").since(9),
-        /// DNS names or URIs, such as SPIFFE IDs. An endpoint's certificate must have one of them, and `server_name` is only sent as SNI.
+        /// DNS names or URIs, such as SPIFFE IDs. An endpoint's certificate must have one of them, and
+        /// `server_name` is only sent as SNI.
         subject_alt_names: Vec<String> = texts(any_text(), 16).or_empty("`server_name`").since(9),
         /// The name to send as SNI and to verify in the endpoints' certificates.
         server_name: Option<String> = text(parse_server_name).optional("the host of the endpoint"),
