@@ -1,4 +1,5 @@
-//! What is generated from a configuration or from its declarations: diffs, YAML, schemas and reference tables.
+//! What is generated from a configuration or from its declarations: diffs, YAML, schemas and reference
+//! tables.
 
 pub mod diff;
 pub mod edit;

@@ -1,8 +1,9 @@
 //! What each version of the cluster protocol enables.
 //!
-//! For example, a node requests rate shares only if `protocol.supports(Feature::RateShares)`. A cluster switches
-//! to a version once all its members support it, so no node receives a command that it cannot decode. Old log
-//! entries replay by the rules of their own version, so the number of a released feature never changes.
+//! For example, a node requests rate shares only if `protocol.supports(Feature::RateShares)`. A cluster
+//! switches to a version once all its members support it, so no node receives a command that it cannot
+//! decode. Old log entries replay by the rules of their own version, so the number of a released feature
+//! never changes.
 //!
 //! Each release takes at most one new number. A configuration key declares its own version with `.since(N)`.
 
@@ -143,8 +144,8 @@ features! {
     LargeDraws: 9,
     /// Losses that the client has not caused do not count against a calendar quota.
     Waivers: 9,
-    /// Closed periods. Also, a late first report is billed under its API key's own limit, and a place in a queue
-    /// keeps no bill open.
+    /// Closed periods. Also, a late first report is billed under its API key's own limit, and a place in a
+    /// queue keeps no bill open.
     Subscriptions: 9,
     /// Local shares of accounts, for a loss of quorum.
     AccountLocalShares: 9,

@@ -43,7 +43,8 @@ pub fn parse(text: &str, configuration: &GatewayConfiguration) -> Parsed<Vec<Ten
     read(&tree, configuration, Diagnostics::default())
 }
 
-/// As [`parse`], but also accepts CSV with a header row. The format is detected from the content, which may come from a pipe.
+/// As [`parse`], but also accepts CSV with a header row. The format is detected from the content, which may
+/// come from a pipe.
 ///
 /// # Errors
 /// As for [`parse`].
@@ -60,6 +61,7 @@ pub fn parse_yaml_or_csv(text: &str, configuration: &GatewayConfiguration) -> Pa
         let expected = "YAML with a `tenants` section, or CSV with a header row such as `tenant,plan`";
         return Err(vec![Diagnostic::error(tree.position, "", tree.value.describe(), expected)]);
     };
+
     // The JSON output of `tenant list` has this section.
     if let Some(index) = sections.iter().position(|(key, _)| key.text == "statuses") {
         diagnostics.list.push(Diagnostic::warning(
@@ -69,6 +71,7 @@ pub fn parse_yaml_or_csv(text: &str, configuration: &GatewayConfiguration) -> Pa
             "existing ones stay; on another cluster, use `tenant suspend` and `tenant set --at`",
         ));
     }
+
     let Checked { value: tenants, warnings } = read(&tree, configuration, diagnostics)?;
     Ok(Checked { value: TenantFile { tenants, columns }, warnings })
 }
@@ -175,8 +178,9 @@ routes: [{name: a, match: {path: /}, upstream: a, access: public, quotas: [all]}
     fn a_csv_file_may_have_amounts_and_billing_anchors() {
         let (tenants, warnings) =
             import("Tenant;Billing Anchor;monthly;spend\na;2026-01-31;Unlimited;9.50\nb;;0;\n");
-        let expected = "tenants:\n  \"a\": {limits: {monthly: unlimited, spend: 9.5}, billing_anchor: 2026-01-31}\n  \
-                        \"b\": {limits: {monthly: 0}}\n";
+        let expected = "tenants:\n  \
+            \"a\": {limits: {monthly: unlimited, spend: 9.5}, billing_anchor: 2026-01-31}\n  \
+            \"b\": {limits: {monthly: 0}}\n";
         assert_eq!((tenants.as_str(), warnings.as_str()), (expected, ""));
         for (text, expected) in [
             ("tenant;monthly\na;10.000\n", "decimals or thousands"),
@@ -204,9 +208,11 @@ routes: [{name: a, match: {path: /}, upstream: a, access: public, quotas: [all]}
 
     #[test]
     fn soft_limits_lifted_rate_limits_and_anchors_with_a_time_round_trip() {
-        let csv = "tenant,anchor,monthly,per-tenant\na,2026-01-31T15:30:27+01:00,\"{included: 5, up_to: unlimited}\",unlimited\n";
-        let yaml = "tenants:\n  \"a\": {limits: {monthly: {included: 5, up_to: unlimited}, per-tenant: unlimited}, \
-                    billing_anchor: 2026-01-31T14:30Z}\n";
+        let csv = "tenant,anchor,monthly,per-tenant\n\
+            a,2026-01-31T15:30:27+01:00,\"{included: 5, up_to: unlimited}\",unlimited\n";
+        let yaml = "tenants:\n  \
+            \"a\": {limits: {monthly: {included: 5, up_to: unlimited}, per-tenant: unlimited}, \
+            billing_anchor: 2026-01-31T14:30Z}\n";
         for text in [csv, yaml] {
             assert_eq!(import(text), (yaml.to_owned(), String::new()));
         }

@@ -43,7 +43,8 @@ pub fn differences(before: &str, after: &str) -> Result<Vec<Difference>, Diagnos
     Ok(found)
 }
 
-/// The routes of both sources that have changed places. On a listener of the configuration, the first matching route wins.
+/// The routes of both sources that have changed places. On a listener of the configuration, the first
+/// matching route wins.
 fn route_order(before: &Node, after: &Node) -> Option<Difference> {
     let old = parts(&before.get("routes")?.value)?;
     let new = parts(&after.get("routes")?.value)?;
@@ -66,7 +67,8 @@ fn effective_routes(text: &str) -> Option<Node> {
     read_normalized(&export::to_yaml(&configuration)).ok()?.get("routes").cloned()
 }
 
-/// The contracts whose documents differ, which their YAML does not show. Each map has the hashes of one revision, by name.
+/// The contracts whose documents differ, which their YAML does not show. Each map has the hashes of one
+/// revision, by name.
 pub fn contract_differences(
     before: &BTreeMap<String, String>,
     after: &BTreeMap<String, String>,
@@ -96,37 +98,42 @@ fn keep_decimals(node: &mut Node) {
     }
 }
 
-fn compare(path: &str, before: &Value, after: &Value, found: &mut Vec<Difference>) {
+fn compare(path: &str, before: &Value, after: &Value, differences: &mut Vec<Difference>) {
     if show(before) == show(after) {
         return;
     }
     let (Some(old), Some(new)) = (parts(before), parts(after)) else {
         let before = Some(show(before));
         let after = Some(show(after));
-        return found.push(Difference { path: path.to_owned(), before, after });
+        return differences.push(Difference { path: path.to_owned(), before, after });
     };
-    let inside = |name: &str| if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
+
+    let path_of = |name: &str| if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
     let old_by_name = by_name(&old);
     let new_by_name = by_name(&new);
-    let count = found.len();
+    let count_before = differences.len();
     for (name, node) in &new {
         match old_by_name.get(name.as_str()) {
-            Some(old) => compare(&inside(name), &old.value, &node.value, found),
-            None => {
-                found.push(Difference { path: inside(name), before: None, after: Some(show(&node.value)) })
-            }
+            Some(old) => compare(&path_of(name), &old.value, &node.value, differences),
+            None => differences.push(Difference {
+                path: path_of(name),
+                before: None,
+                after: Some(show(&node.value)),
+            }),
         }
     }
     for (name, node) in old.iter().filter(|(name, _)| !new_by_name.contains_key(name.as_str())) {
-        found.push(Difference { path: inside(name), before: Some(show(&node.value)), after: None });
+        differences.push(Difference { path: path_of(name), before: Some(show(&node.value)), after: None });
     }
-    if found.len() == count && matches!(after, Value::List(_)) {
+
+    // Two lists that differ in no item differ in their order.
+    if differences.len() == count_before && matches!(after, Value::List(_)) {
         let names = |all: &[(String, &Node)]| {
             all.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ")
         };
         let before = Some(names(&old));
         let after = Some(names(&new));
-        found.push(Difference { path: path.to_owned(), before, after });
+        differences.push(Difference { path: path.to_owned(), before, after });
     }
 }
 

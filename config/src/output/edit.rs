@@ -11,36 +11,36 @@ use crate::yaml::{self, Value};
 /// Returns `None` if the edit might change anything else in the source.
 pub fn drain(text: &str, upstream: &UpstreamName, drained: &[String]) -> Option<String> {
     let tree = yaml::read_all(text).ok()?;
-    let entries = ["upstreams", upstream.as_str()].iter().try_fold(&tree, |node, key| node.get(key));
-    let Value::Map(entries) = &entries?.value else { return None };
+    let Value::Map(entries) = &tree.get("upstreams")?.get(upstream.as_str())?.value else { return None };
+
+    // Replace an existing `drained` up to the next key, or else insert it before the first key.
     let index = entries.iter().position(|(key, _)| key.text == "drained");
     let begin = offset(text, entries.get(index.unwrap_or(0))?.0.position)?;
     let end = match index {
         Some(index) => offset(text, entries.get(index + 1)?.0.position)?,
         None => begin,
     };
-    let line = text[..begin].rfind('\n').map_or(0, |at| at + 1);
-    let indent = &text[line..begin];
+    // After a merge key or an overlay, the next key may be anywhere in the source.
+    if text.get(begin..end)?.contains('#') {
+        return None;
+    }
+
+    let line_start = text[..begin].rfind('\n').map_or(0, |at| at + 1);
+    let indent = &text[line_start..begin];
     // In a flow mapping, the next key follows on the same line.
     let separator = if indent.trim().is_empty() { format!("\n{indent}") } else { ", ".to_owned() };
     let added = match drained {
         [] => String::new(),
         drained => format!("drained: {drained:?}{separator}"),
     };
-    // After a merge key or an overlay, the next key may be anywhere in the source.
-    if text.get(begin..end)?.contains('#') {
-        return None;
-    }
     let edited = format!("{}{added}{}", &text[..begin], &text[end..]);
-    let changes_only_drained = || {
-        let mut before = gateway::parse(text).ok()?.value;
-        let after = gateway::parse(&edited).ok()?.value;
-        let expected: Vec<Endpoint> =
-            drained.iter().map(|it| Endpoint::parse(it).ok()).collect::<Option<_>>()?;
-        before.upstreams.iter_mut().find(|it| it.name == *upstream)?.drained = expected;
-        Some(before == after)
-    };
-    changes_only_drained().filter(|is| *is).map(|_| edited)
+
+    let mut expected = gateway::parse(text).ok()?.value;
+    let endpoints: Vec<Endpoint> =
+        drained.iter().map(|url| Endpoint::parse(url).ok()).collect::<Option<_>>()?;
+    expected.upstreams.iter_mut().find(|other| other.name == *upstream)?.drained = endpoints;
+    let changes_only_drained = gateway::parse(&edited).ok()?.value == expected;
+    changes_only_drained.then_some(edited)
 }
 
 /// The byte offset of `position`.
@@ -86,7 +86,9 @@ routes: []
         let name = UpstreamName::parse("shop").expect("a name");
         let shared =
             "upstreams: {shop: &it {endpoints: [\"http://a:1\", \"http://b:1\"]}, other: *it}\nroutes: []\n";
-        let last = "upstreams: {shop: {endpoints: [\"http://a:1\", \"http://b:1\"], drained: \"http://a:1\"}}\nroutes: []\n";
+        let last = "upstreams: {shop: {endpoints: [\"http://a:1\", \"http://b:1\"], \
+            drained: \"http://a:1\"}}\n\
+            routes: []\n";
         for text in [shared, last] {
             assert_eq!(drain(text, &name, &["http://b:1".to_owned()]), None, "{text}");
         }

@@ -1,7 +1,8 @@
 //! Writes a gateway configuration as YAML that [`crate::gateway::parse`] reads back.
 //!
-//! The writer walks the canonical JSON along the declarations of the keys, so a new key of an existing kind needs no code here.
-//! Published keys, secret fingerprints and the rules of time zones are left out, because nodes fill them in.
+//! The writer walks the canonical JSON along the declarations of the keys, so a new key of an existing kind
+//! needs no code here. Published keys, secret fingerprints and the rules of time zones are left out, because
+//! nodes fill them in.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,6 +32,7 @@ const INHERITED_KEYS: [&str; 2] = ["serve_stale_for", "on_quorum_loss"];
 pub fn to_yaml(configuration: &GatewayConfiguration) -> String {
     let mut canonical = json!(without_implied_values(configuration));
     omit_quorum_loss_defaults(&mut canonical, configuration.serve_for());
+
     let mut yaml = String::new();
     for key in configuration::keys() {
         let value = &canonical[key.name];
@@ -38,6 +40,7 @@ pub fn to_yaml(configuration: &GatewayConfiguration) -> String {
         if key.name != "routes" && is_omitted(value, &key) {
             continue;
         }
+
         let items = value.as_array().map_or(&[][..], Vec::as_slice);
         match &key.shape {
             Shape::Map { value: section, .. } if !items.is_empty() => {
@@ -69,7 +72,8 @@ pub fn inheritable_settings(route: &Route) -> BTreeMap<&'static str, String> {
     DefaultKey::WORDS.into_iter().filter_map(|(key, _)| Some((key, value(key)?.to_owned()))).collect()
 }
 
-/// The value of one key of `route`, as one line of YAML without secrets. `None`: the key is absent, or has its default.
+/// The value of one key of `route`, as one line of YAML without secrets. `None`: the key is absent, or has
+/// its default.
 pub fn route_setting(route: &Route, key: &str) -> Option<String> {
     let mut keys = Route::keys();
     keys.retain(|declared| declared.name == key);
@@ -145,7 +149,8 @@ fn entries(section: &Value, shape: &Shape) -> Vec<String> {
     keys.iter().filter_map(entry).collect()
 }
 
-/// The fields of a section under the keys that a file uses. Lists every field whose canonical form has another name or structure.
+/// The fields of a section under the keys that a file uses. Lists every field whose canonical form has
+/// another name or structure.
 fn file_fields(canonical: &Map<String, Value>) -> Map<String, Value> {
     let mut fields = Map::new();
     for (name, value) in canonical {
@@ -199,13 +204,13 @@ fn endpoints(canonical: &Value, has_tls: bool) -> Value {
 fn flow(value: &Value, shape: &Shape) -> String {
     match (value, shape) {
         (_, Shape::Named("limit", _)) => {
-            LimitValue::deserialize(value).map(|it| it.to_string()).unwrap_or_default()
+            LimitValue::deserialize(value).map(|limit| limit.to_string()).unwrap_or_default()
         }
         (_, Shape::Named(_, shape)) => flow(value, shape),
-        (_, Shape::Either(forms)) => {
-            let form = forms.iter().find(|form| accepts(form, value));
-            form.map_or_else(|| value.to_string(), |form| flow(value, form))
-        }
+        (_, Shape::Either(forms)) => match forms.iter().find(|form| accepts(form, value)) {
+            Some(form) => flow(value, form),
+            None => value.to_string(),
+        },
         (_, Shape::Duration(..)) => show_duration(Duration::deserialize(value).unwrap_or_default()),
         (Value::Number(bytes), Shape::Size(..)) => show_size(bytes.as_u64().unwrap_or_default()),
         (Value::String(number), Shape::Decimal) => number.clone(),
@@ -327,6 +332,7 @@ routes:
     objectives: {availability: 99.95%}
     fallback: {status: 503, body: "a\n\u001b\u009b\u2028 # b"}
 "#;
+
         assert_round_trip(&parse(text).expect("valid").value);
     }
 }

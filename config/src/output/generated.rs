@@ -8,13 +8,15 @@ pub const HASH_CHARS: usize = 12;
 
 const REDACTED: &str = "(redacted)";
 
-/// Whether a route, upstream, quota, listener or endpoint set has a name of the form that is reserved for the controller.
+/// Whether a route, upstream, quota, listener or endpoint set has a name of the form that is reserved for the
+/// controller.
 pub fn is_generated(name: &str) -> bool {
     name.rsplit_once("--")
         .is_some_and(|(_, hash)| hash.len() == HASH_CHARS && hash.chars().all(|c| c.is_digit(32)))
 }
 
-/// Replaces the credentials that come from the Secrets and ConfigMaps of namespaces. Returns whether there were any.
+/// Replaces the credentials that come from the Secrets and ConfigMaps of namespaces. Returns whether there
+/// were any.
 pub fn redact(configuration: &mut GatewayConfiguration) -> bool {
     let mut is_changed = false;
     for route in configuration.routes.iter_mut().filter(|route| is_generated(route.name.as_str())) {

@@ -68,6 +68,7 @@ impl Reference {
                 Presence::Default(default) => format!("`{default}`"),
                 Presence::Optional(without) => without.to_owned(),
             };
+
             let value = describe(&key.shape);
             self.keys.push(KeyReference {
                 path: path.clone(),
@@ -76,6 +77,7 @@ impl Reference {
                 default,
                 about: key.about.trim(),
             });
+
             // Its keys are listed under `routes`.
             if path != "route_defaults" {
                 self.inside(&path, &key.shape);

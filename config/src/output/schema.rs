@@ -80,6 +80,7 @@ fn section(keys: &[Key]) -> Value {
             Presence::Optional(without) => format!("{about} Default: {without}.").into(),
         };
         properties.insert(key.name.to_owned(), property);
+
         if let Some(alias) = key.alias {
             let mut property = value(&key.shape);
             property["description"] = format!("Alias of `{}`.", key.name).into();
@@ -93,7 +94,13 @@ fn section(keys: &[Key]) -> Value {
             Presence::Default(_) | Presence::Optional(_) => {}
         }
     }
-    let mut schema = json!({"type": "object", "properties": properties, "required": required, "additionalProperties": false});
+
+    let mut schema = json!({
+        "type": "object",
+        "properties": properties,
+        "required": required,
+        "additionalProperties": false,
+    });
     if !all_of.is_empty() {
         schema["allOf"] = all_of.into();
     }

@@ -215,7 +215,8 @@ pub fn render_at(file_name: &str, text: &str, severity: Severity, path: &str, me
     render_all_at(file_name, text, severity, [(path, message)])
 }
 
-/// As [`render_at`] for several pairs of path and message. Parses `text` once, and shows at most [`DIAGNOSTICS_MAX`].
+/// As [`render_at`] for several pairs of path and message. Parses `text` once, and shows at most
+/// [`DIAGNOSTICS_MAX`].
 pub fn render_all_at<'a>(
     file_name: &str,
     text: &str,
@@ -273,8 +274,8 @@ impl<'a> Source<'a> {
         Self { name, lines, files }
     }
 
-    /// A note about a pasted character in the line of an error, or where a syntax error often starts: in the line before or in
-    /// the first.
+    /// A note about a pasted character in the line of an error, or where a syntax error often starts: in the
+    /// line before or in the first.
     fn lookalike(&self, line: u64) -> Option<String> {
         let index = usize::try_from(line).ok()?.checked_sub(1)?;
         let note = |index: usize, which: &str| {
@@ -321,20 +322,21 @@ pub fn render(file_name: &str, text: &str, diagnostics: &[Diagnostic]) -> String
         if let Some(help) = &diagnostic.help {
             out.push_str(&format!("  help: {help}\n"));
         }
-        if let Some(note) =
-            source.lookalike(diagnostic.line).filter(|_| diagnostic.severity == Severity::Error)
+        if diagnostic.severity == Severity::Error
+            && let Some(note) = source.lookalike(diagnostic.line)
         {
             out.push_str(&format!("  note: {note}\n"));
         }
     }
+
     if let Some(next) = diagnostics.get(DIAGNOSTICS_MAX) {
         out.push_str(&too_many(file_name, next.severity));
     }
     out
 }
 
-/// As [`render`], for the body of a request. A body of one line gets no positions, because a program has generated it, for example
-/// from the flags of a command.
+/// As [`render`], for the body of a request. A body of one line gets no positions, because a program has
+/// generated it, for example from the flags of a command.
 pub fn render_body(name: &str, body: &str, diagnostics: &[Diagnostic]) -> String {
     if body.lines().nth(1).is_some() || diagnostics.len() > DIAGNOSTICS_MAX {
         return render(name, body, diagnostics);
@@ -387,7 +389,9 @@ mod tests {
         let rendered = |path| render_at("gateway.yaml", text, Severity::Error, path, "no");
         assert_eq!(
             rendered("issuers.dev.keys[0]"),
-            "gateway.yaml:4:9: error: issuers.dev.keys[0]: no\n    4 |       - {algorithm: HS256}\n      |         ^\n"
+            "gateway.yaml:4:9: error: issuers.dev.keys[0]: no\n    \
+             4 |       - {algorithm: HS256}\n      \
+             |         ^\n"
         );
         assert!(
             rendered("issuers.dev.leeway").starts_with("gateway.yaml:3:5: "),

@@ -7,7 +7,8 @@ const BOM: char = '\u{feff}';
 pub enum BadEncoding {
     /// Legacy code pages cannot be told apart, so none is guessed.
     #[error(
-        "line {line} is not valid UTF-8 (byte 0x{byte:02X}); the file may use a legacy encoding such as Windows-1252, so save it as UTF-8"
+        "line {line} is not valid UTF-8 (byte 0x{byte:02X}); \
+         the file may use a legacy encoding such as Windows-1252, so save it as UTF-8"
     )]
     Utf8 { line: usize, byte: u8 },
     #[error("the file starts as {encoding}, but is truncated or mixes encodings; save it as UTF-8")]
@@ -16,7 +17,8 @@ pub enum BadEncoding {
     Binary,
 }
 
-/// Decodes UTF-8, UTF-16 or UTF-32, detected as in YAML 1.2 section 5.2. Removes byte order marks, and turns CR line endings into LF.
+/// Decodes UTF-8, UTF-16 or UTF-32, detected as in YAML 1.2 section 5.2. Removes byte order marks, and turns
+/// CR line endings into LF.
 ///
 /// # Errors
 /// [`BadEncoding`] for anything else.
@@ -45,8 +47,9 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, BadEncoding> {
     Ok(normalized)
 }
 
-/// A PEM file in the form that strict parsers need: UTF-8 with LF line endings, each boundary at the start of its own line, and
-/// no byte order mark. Such a parser would silently skip a block that follows a byte order mark.
+/// A PEM file in the form that strict parsers need: UTF-8 with LF line endings, each boundary at the start of
+/// its own line, and no byte order mark. Such a parser would silently skip a block that follows a byte order
+/// mark.
 pub fn normalize_pem(bytes: &[u8]) -> String {
     // Comments may be in a legacy encoding.
     let text = decode(bytes.to_vec()).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned());
@@ -82,14 +85,22 @@ fn utf8(bytes: Vec<u8>) -> Result<String, BadEncoding> {
 
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, BadEncoding> {
     let (units, rest) = bytes.as_chunks();
+    if !rest.is_empty() {
+        return Err(BadEncoding::Wide { encoding: "UTF-16" });
+    }
+
     let text: Option<String> = char::decode_utf16(units.iter().copied().map(unit)).map(Result::ok).collect();
-    text.filter(|_| rest.is_empty()).ok_or(BadEncoding::Wide { encoding: "UTF-16" })
+    text.ok_or(BadEncoding::Wide { encoding: "UTF-16" })
 }
 
 fn utf32(bytes: &[u8], unit: fn([u8; 4]) -> u32) -> Result<String, BadEncoding> {
     let (units, rest) = bytes.as_chunks();
+    if !rest.is_empty() {
+        return Err(BadEncoding::Wide { encoding: "UTF-32" });
+    }
+
     let text: Option<String> = units.iter().copied().map(unit).map(char::from_u32).collect();
-    text.filter(|_| rest.is_empty()).ok_or(BadEncoding::Wide { encoding: "UTF-32" })
+    text.ok_or(BadEncoding::Wide { encoding: "UTF-32" })
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Strict JSON: a repeated member is an error at any depth.
 //!
-//! RFC 8259 lets a parser use any of several members of the same name. Parsers that use different ones see different tokens and
-//! contracts, so such JSON is rejected here.
+//! RFC 8259 lets a parser use any of several members of the same name. Parsers that use different ones see
+//! different tokens and contracts, so such JSON is rejected here.
 
 use std::fmt;
 
@@ -22,8 +22,8 @@ pub fn object(text: &[u8]) -> Option<Map<String, Value>> {
     }
 }
 
-/// Like `serde_json::from_slice`, and not strict. serde compiles a type's deserializer once for bytes and once
-/// for strings, so the control plane reads its many large types only from strings.
+/// Like `serde_json::from_slice`, and not strict. serde compiles a type's deserializer once for bytes and
+/// once for strings, so the control plane reads its many large types only from strings.
 pub fn from_utf8<'j, T: Deserialize<'j>>(json: &'j [u8]) -> serde_json::Result<T> {
     serde_json::from_str(str::from_utf8(json).map_err(serde_json::Error::custom)?)
 }

@@ -20,7 +20,8 @@ use crate::yaml::{Key, Node, Value, quote};
 
 pub use crate::diagnostic::Expected;
 
-/// The longest key in a path, in characters. No valid key is longer, and every value below it has a copy of its path.
+/// The longest key in a path, in characters. No valid key is longer, and every value below it has a copy of
+/// its path.
 pub(crate) const PATH_KEY_CHARS_MAX: usize = 256;
 
 /// The diagnostics collected so far.
@@ -87,7 +88,8 @@ impl<'a> ConfigValue<'a> {
         }
     }
 
-    /// An integer, even if it is quoted or written as `12.0` or `10_000`. A leading zero could mean octal, and is rejected.
+    /// An integer, even if it is quoted or written as `12.0` or `10_000`. A leading zero could mean octal,
+    /// and is rejected.
     pub(crate) fn whole_number(&self) -> Option<i128> {
         if let Value::Integer(integer) = self.node.value {
             return Some(integer);
@@ -153,6 +155,7 @@ impl<'a> ConfigValue<'a> {
             );
             return None;
         }
+
         let mut seen: BTreeMap<&str, Position> = BTreeMap::new();
         let mut unique = Vec::with_capacity(entries.len());
         for (key, node) in entries {
@@ -213,7 +216,8 @@ impl<'a> ConfigValue<'a> {
         }
     }
 
-    /// Parses a string with `parse`. A number stands for its digits. For another scalar, the help suggests quoting it.
+    /// Parses a string with `parse`. A number stands for its digits. For another scalar, the help suggests
+    /// quoting it.
     pub fn parse<T, E: Into<Expected>>(
         &self,
         diagnostics: &mut Diagnostics,

@@ -31,7 +31,8 @@ const ALIASES_MAX: usize = 10_000;
 pub struct Node {
     pub position: Position,
     pub value: Value,
-    /// How the source spells a number, a boolean or an explicit null. The number `1.10` is not the string `1.1`.
+    /// How the source spells a number, a boolean or an explicit null. The number `1.10` is not the string
+    /// `1.1`.
     pub literal: Option<Box<str>>,
     /// The bytes of the source from which `literal` is taken.
     pub(crate) span: Range<u32>,
@@ -117,7 +118,8 @@ pub(crate) fn scalar(text: &str) -> Node {
     Node::new(Position::NONE, value)
 }
 
-/// Parses a file. Expands merge keys (`<<`), and drops the top-level keys `$schema` and `x-*`, which are for editors and anchors.
+/// Parses a file. Expands merge keys (`<<`), and drops the top-level keys `$schema` and `x-*`, which are for
+/// editors and anchors.
 ///
 /// # Errors
 /// The error that stopped the parser: invalid syntax, or an exceeded limit.
@@ -141,7 +143,8 @@ fn read_one(text: &str) -> Result<Node, Diagnostic> {
     }
 }
 
-/// Parses one or more documents (`---`) as one, concatenating their maps and lists. An [`overlay`] overrides the documents before it.
+/// Parses one or more documents (`---`) as one, concatenating their maps and lists. An [`overlay`] overrides
+/// the documents before it.
 ///
 /// # Errors
 /// As for [`read`], or if a document is not a map.
@@ -249,11 +252,12 @@ fn explain(error: &serde_saphyr::Error) -> Diagnostic {
             _ => {}
         }
     }
+
     // Keep the first line and drop the position, which the diagnostic has already.
     let message = error.to_string();
     let first = message.lines().next().unwrap_or_default().trim();
-    let cut = first.rfind(" at line ").map_or(first, |at| &first[..at]);
-    fatal(position, format!("a syntax error ({cut})"), "valid YAML")
+    let reason = first.rfind(" at line ").map_or(first, |at| &first[..at]);
+    fatal(position, format!("a syntax error ({reason})"), "valid YAML")
 }
 
 fn position(location: serde_saphyr::Location) -> Position {
@@ -302,38 +306,46 @@ fn find_node<'t>(tree: &'t Node, path: &str) -> (&'t Node, Found) {
     let mut rest = path;
     let mut found = Found { key: tree.position, value: tree.position };
     while !rest.is_empty() {
-        let next = match &node.value {
-            Value::Map(entries) => {
-                let rest = rest.strip_prefix('.').unwrap_or(rest);
-                // Names may contain dots, so the longest matching key wins.
-                let after = |key: &str| {
-                    rest.strip_prefix(key).filter(|it| it.is_empty() || it.starts_with(['.', '[']))
-                };
-                let matching =
-                    entries.iter().filter_map(|(key, value)| Some((key, value, after(&key.text)?)));
-                // Among duplicate keys, which are reported separately, use the first.
-                matching
-                    .rev()
-                    .max_by_key(|(key, ..)| key.text.len())
-                    .map(|(key, value, rest)| (key.position, value, rest))
-            }
-            value => {
-                rest.strip_prefix('[').and_then(|rest| rest.split_once(']')).and_then(|(index, rest)| {
-                    let index: usize = index.parse().ok()?;
-                    let item = match value {
-                        Value::List(items) => items.get(index)?,
-                        // A single value counts as a list of one.
-                        _ => Some(node).filter(|_| index == 0)?,
-                    };
-                    Some((item.position, item, rest))
-                })
-            }
+        let step = match &node.value {
+            Value::Map(entries) => follow_key(entries, rest),
+            _ => follow_index(node, rest),
         };
-        let Some((key, value, after)) = next else { break };
-        found = Found { key, value: value.position };
-        (node, rest) = (value, after);
+        let Some((key, child, after)) = step else { break };
+
+        found = Found { key, value: child.position };
+        node = child;
+        rest = after;
     }
     (node, found)
+}
+
+/// Follows the key at the start of `path`. Returns its position, its value and the rest of the path.
+fn follow_key<'t, 'p>(entries: &'t [(Key, Node)], path: &'p str) -> Option<(Position, &'t Node, &'p str)> {
+    let path = path.strip_prefix('.').unwrap_or(path);
+    let matching = entries.iter().filter_map(|(key, value)| {
+        let rest = path.strip_prefix(key.text.as_str())?;
+        let is_whole_key = rest.is_empty() || rest.starts_with(['.', '[']);
+        is_whole_key.then_some((key, value, rest))
+    });
+
+    // Names may contain dots, so the longest matching key wins.
+    // Among duplicate keys, which are reported separately, use the first.
+    let (key, value, rest) = matching.rev().max_by_key(|(key, ..)| key.text.len())?;
+    Some((key.position, value, rest))
+}
+
+/// Like [`follow_key`], for an index such as `[2]`.
+fn follow_index<'t, 'p>(node: &'t Node, path: &'p str) -> Option<(Position, &'t Node, &'p str)> {
+    let (index, rest) = path.strip_prefix('[')?.split_once(']')?;
+    let index: usize = index.parse().ok()?;
+
+    let item = match &node.value {
+        Value::List(items) => items.get(index)?,
+        // A single value counts as a list of one.
+        _ if index == 0 => node,
+        _ => return None,
+    };
+    Some((item.position, item, rest))
 }
 
 fn options(documents_max: usize) -> serde_saphyr::Options {
@@ -393,9 +405,11 @@ fn copy_literals(node: &mut Node, source: &str) {
     node.literal = is_literal.then(|| written.into());
 }
 
-/// Replaces each `<<` with the entries of its map or list of maps. The map's own keys take precedence, then the earlier maps.
+/// Replaces each `<<` with the entries of its map or list of maps. The map's own keys take precedence, then
+/// the earlier maps.
 ///
-/// The parser's own expansion is not used, because [`crate::reader`] reports duplicate keys and invalid merges with all other errors.
+/// The parser's own expansion is not used, because [`crate::reader`] reports duplicate keys and invalid
+/// merges with all other errors.
 fn expand_merge_keys(entries: Vec<(Key, Node)>) -> Vec<(Key, Node)> {
     let is_map = |node: &Node| matches!(node.value, Value::Map(_));
     let is_merge = |(key, node): &(Key, Node)| {
@@ -405,6 +419,7 @@ fn expand_merge_keys(entries: Vec<(Key, Node)>) -> Vec<(Key, Node)> {
     if !entries.iter().any(is_merge) {
         return entries;
     }
+
     let (merges, mut entries): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_merge);
     let mut taken: BTreeSet<String> = entries.iter().map(|(key, _)| key.text.clone()).collect();
     for (_, merge) in merges {

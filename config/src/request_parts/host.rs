@@ -33,7 +33,8 @@ pub fn normalize(host: &str) -> Option<Cow<'_, str>> {
     (previous != b'.').then(|| if is_lower { name.into() } else { name.to_ascii_lowercase().into() })
 }
 
-/// Splits `host`, `host:port` or `[IPv6 address]:port` into the host without brackets and the port, which is not 0.
+/// Splits `host`, `host:port` or `[IPv6 address]:port` into the host without brackets and the port, which is
+/// not 0.
 pub(crate) fn split_port(text: &str) -> Option<(&str, Option<u16>)> {
     let (host, port) = if let Some(rest) = text.strip_prefix('[') {
         let (host, port) = rest.split_once(']')?;
@@ -58,16 +59,25 @@ pub(crate) fn split_port(text: &str) -> Option<(&str, Option<u16>)> {
 
 /// Parses and normalizes a route's host, which may start with a wildcard.
 pub(crate) fn parse_host(text: &str) -> Result<String, Expected> {
-    let below = text.strip_prefix("*.");
-    let host = normalize(below.unwrap_or(text));
-    match (host, below) {
-        (Some(host), None) if text.len() <= 253 => return Ok(host.into_owned()),
-        (Some(host), Some(_)) if text.len() <= 253 && !host.starts_with('[') => {
+    let wildcard_domain = text.strip_prefix("*.");
+    if text.len() <= 253
+        && let Some(host) = normalize(wildcard_domain.unwrap_or(text))
+    {
+        if wildcard_domain.is_none() {
+            return Ok(host.into_owned());
+        }
+        // An IPv6 address has no subdomains.
+        if !host.starts_with('[') {
             return Ok(format!("*.{host}"));
         }
-        _ => {}
     }
-    let help = match text {
+
+    Err(Expected { help: host_help(text).map(str::to_owned), ..HOST.into() })
+}
+
+/// How to correct an invalid host.
+fn host_help(text: &str) -> Option<&'static str> {
+    match text {
         "*" | "*." => Some("omit `hosts` to match every host"),
         _ if text.contains("://") => Some("write only the host, without a scheme, port or path"),
         _ if text.contains([' ', ',']) => Some("write several hosts as a list: [a.example, b.example]"),
@@ -80,8 +90,7 @@ pub(crate) fn parse_host(text: &str) -> Result<String, Expected> {
         _ if text.parse::<Ipv6Addr>().is_ok() => Some("write an IPv6 address in brackets"),
         _ if text.contains(':') => Some("remove the port"),
         _ => None,
-    };
-    Err(Expected { help: help.map(str::to_owned), ..HOST.into() })
+    }
 }
 
 const HOST: &str = "a host without a port, such as api.example";

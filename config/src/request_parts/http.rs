@@ -31,7 +31,8 @@ pub(crate) fn parse_header_value(text: &str) -> Result<String, Expected> {
         return Ok(text.to_owned());
     }
     let wanted = format!(
-        "a string of at most {HEADER_VALUE_BYTES_MAX} bytes without control characters and without leading or trailing whitespace"
+        "a string of at most {HEADER_VALUE_BYTES_MAX} bytes without control characters and without leading \
+         or trailing whitespace"
     );
     Err(wanted.as_str().into())
 }

@@ -28,7 +28,8 @@ choice! {
         /// A template such as `/users/{user}/orders`. `{name}` matches any non-empty segment; a final
         /// `{rest*}` matches one or more segments.
         Template(Template) = "template": text(Template::parse).like("^/"),
-        /// A regular expression that the whole path must match, such as `/v[0-9]+/.*`. It begins with a literal `/`.
+        /// A regular expression that the whole path must match, such as `/v[0-9]+/.*`. It begins with a
+        /// literal `/`.
         Regex(PathPattern) = "regex": text(PathPattern::parse).like("^/"),
     }
 }
@@ -164,11 +165,10 @@ impl Template {
     /// # Errors
     /// A description of valid templates.
     pub fn parse(text: &str) -> Result<Self, Expected> {
-        let error = |help: &str| {
-            let wanted = "a path whose captures are whole segments, such as /users/{user}/orders/{order}";
-            Err(Expected { help: (!help.is_empty()).then(|| help.to_owned()), ..wanted.into() })
-        };
+        const RULE: &str = "a path whose captures are whole segments, such as /users/{user}/orders/{order}";
+        let error = |help: &str| Err(Expected::from(RULE).with_help(help));
         let Some(inner) = text.strip_prefix('/') else { return error("begin it with `/`") };
+
         let mut names = BTreeSet::new();
         let mut segments = inner.split('/').peekable();
         while let Some(text) = segments.next() {
@@ -188,9 +188,7 @@ impl Template {
                     return error("only the last segment may be {rest*}");
                 }
                 Segment::Capture(name) | Segment::Rest(name) => {
-                    let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_';
-                    let begins = name.as_bytes().first().is_some_and(u8::is_ascii_lowercase);
-                    if !begins || name.len() > 64 || !name.bytes().all(plain) {
+                    if !is_capture_name(name) {
                         return error(
                             "a capture name consists of `a-z`, `0-9` and `_`, and starts with a letter",
                         );
@@ -201,8 +199,9 @@ impl Template {
                 }
             }
         }
+
         if !is_plain(text) {
-            return error("");
+            return Err(RULE.into());
         }
         if names.is_empty() {
             return error("write `exact` for a path without captures");
@@ -228,7 +227,8 @@ impl PathPattern {
             let help = if text.starts_with('~') {
                 TILDE_HELP
             } else {
-                "it matches the whole path, so it needs no `^`; put flags and alternatives after the first `/`"
+                "it matches the whole path, so it needs no `^`; \
+                 put flags and alternatives after the first `/`"
             };
             let wanted = "a regular expression that begins with a literal `/`, such as /v[0-9]+/.*";
             Expected { expected: wanted.to_owned(), help: Some(help.to_owned()) }
@@ -313,10 +313,17 @@ pub(crate) const PATH_RULE: &str =
     "a path such as /orders: visible ASCII without `?`, `#`, `\\`, empty or dot segments; `%20` for a space";
 
 /// For a regular expression in the syntax of Kong or nginx, where it need not match the whole path.
-const TILDE_HELP: &str = "write `{regex: …}` without the `~` or `^`; it must match the whole path, so append `.*` unless it ends in `$`";
+const TILDE_HELP: &str = "write `{regex: …}` without the `~` or `^`; it must match the whole path, \
+    so append `.*` unless it ends in `$`";
+
+fn is_capture_name(name: &str) -> bool {
+    let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_';
+    let starts_with_letter = name.as_bytes().first().is_some_and(u8::is_ascii_lowercase);
+    starts_with_letter && name.len() <= 64 && name.bytes().all(is_allowed)
+}
 
 fn parse_plain(path: &str, why: &str) -> Result<String, Expected> {
-    let error = |help: Option<String>| Expected { help, ..PATH_RULE.into() };
+    let error = |help: &str| Err(Expected::from(PATH_RULE).with_help(help));
     let Some(rest) = path.strip_prefix('/') else {
         let help = match path.as_bytes() {
             [b'~', ..] | [b'^', b'/', ..] => TILDE_HELP,
@@ -324,23 +331,27 @@ fn parse_plain(path: &str, why: &str) -> Result<String, Expected> {
             _ if path.contains("://") => "remove the scheme and the host, which have their own keys",
             _ => "begin it with `/`",
         };
-        return Err(error(Some(help.to_owned())));
+        return error(help);
     };
     if rest.is_empty() {
         return Ok(path.to_owned());
     }
+
     if rest.contains('*') {
         let before = path.trim_end_matches('*');
-        return Err(error(Some(if before.ends_with('/') && !before.contains('*') {
-            format!("remove the `*`; {why}")
-        } else {
-            "a plain path has no wildcards; use `template` or `regex`".to_owned()
-        })));
+        if before.ends_with('/') && !before.contains('*') {
+            return error(&format!("remove the `*`; {why}"));
+        }
+        return error("a plain path has no wildcards; use `template` or `regex`");
     }
     if rest.contains(['{', '}']) {
-        return Err(error(Some("a path with captures belongs in `match.path.template`, `rewrite.template` or `redirect.template`".to_owned())));
+        return error(
+            "a path with captures belongs in `match.path.template`, \
+             `rewrite.template` or `redirect.template`",
+        );
     }
-    if is_plain(path) { Ok(path.to_owned()) } else { Err(error(None)) }
+
+    if is_plain(path) { Ok(path.to_owned()) } else { Err(PATH_RULE.into()) }
 }
 
 /// The canonical JSON of a path: a plain string for a prefix, otherwise an object.

@@ -1,17 +1,18 @@
 //! Path normalization, so that a request matches the same route however its path is encoded.
 //!
 //! Normalization removes path parameters (`;v=1`) from each segment and percent-decodes it once. Some things
-//! stay encoded, so that different paths never normalize alike, and so that `.` in a regex matches all of a path: a
-//! slash within a segment (`%2F`), backslashes, control characters, bytes that are not UTF-8, and a `%` before two
-//! hexadecimal digits (`%25`). Route paths are normalized in the same way.
+//! stay encoded, so that different paths never normalize alike, and so that `.` in a regex matches all of a
+//! path: a slash within a segment (`%2F`), backslashes, control characters, bytes that are not UTF-8, and a
+//! `%` before two hexadecimal digits (`%25`). Route paths are normalized in the same way.
 //!
-//! Upstream servers differ in how they interpret a path. [`NormalizedPath::interpretations`] lists the other possible
-//! interpretations, and the router rejects a request if one of them matches a different route.
+//! Upstream servers differ in how they interpret a path. [`NormalizedPath::interpretations`] lists the other
+//! possible interpretations, and the router rejects a request if one of them matches a different route.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-/// Bounds the work for one path: each variant has up to six interpretations, and each of those takes a route lookup.
+/// Bounds the work for one path: each variant has up to six interpretations, and each of those takes a route
+/// lookup.
 const VARIANTS_MAX: usize = 12;
 
 /// The bytes that stand for themselves. A table, because the path of every request is checked.
@@ -91,6 +92,7 @@ fn read_unusual(path: &str) -> Result<Option<Box<NormalizedPath>>, &'static str>
     if !path.starts_with('/') {
         return Err("the path does not start with a slash");
     }
+
     let mut is_plain = true;
     let mut last = 0;
     for byte in path.bytes() {
@@ -103,6 +105,7 @@ fn read_unusual(path: &str) -> Result<Option<Box<NormalizedPath>>, &'static str>
     if is_plain {
         return if path.split('/').any(is_dots) { Err(DOTS) } else { Ok(None) };
     }
+
     let escapes = check_codes(path)?;
     let as_sent = Interpreter { parameters: ParameterStart::AtSemicolons, merges_slashes: false };
     let form = as_sent.read(path)?;
@@ -145,8 +148,8 @@ fn cut_early(path: &str) -> Vec<Cow<'_, str>> {
     variants
 }
 
-/// Adds what each variant becomes at a server that decodes it before splitting it. Such a server may split at `%2F`,
-/// split at `%5C` as Windows does, or discard control characters as URL parsers do.
+/// Adds what each variant becomes at a server that decodes it before splitting it. Such a server may split at
+/// `%2F`, split at `%5C` as Windows does, or discard control characters as URL parsers do.
 fn decoded_early(mut variants: Vec<Cow<'_, str>>, escapes: Escapes) -> Vec<Cow<'_, str>> {
     let mut add_variants = |is_replaced: fn(u8) -> bool, replacement: &str| {
         for index in 0..variants.len() {
@@ -315,6 +318,8 @@ pub fn decoded(text: &str) -> Cow<'_, str> {
     if !text.contains('%') {
         return Cow::Borrowed(text);
     }
+
+    // Decode every escape.
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((first, others)) = rest.split_first() {
@@ -326,29 +331,31 @@ pub fn decoded(text: &str) -> Cow<'_, str> {
         bytes.push(byte);
         rest = after;
     }
-    let mut form = String::with_capacity(bytes.len());
-    let mut at = 0;
+
+    // Encode again what would be ambiguous or unprintable, and what is not UTF-8.
+    let mut normalized = String::with_capacity(bytes.len());
+    let mut offset = 0;
     for chunk in bytes.utf8_chunks() {
         for char in chunk.valid().chars() {
-            let after = bytes.get(at + 1..at + 3);
-            at += char.len_utf8();
+            let after = bytes.get(offset + 1..offset + 3);
+            offset += char.len_utf8();
             match char {
-                '\0' => form.push_str("%2F"),
+                '\0' => normalized.push_str("%2F"),
                 '\\' | '\x01'..='\x1f' | '\x7f' => {
-                    write!(form, "%{:02X}", u32::from(char)).expect("writing to a String cannot fail");
+                    write!(normalized, "%{:02X}", u32::from(char)).expect("writing to a String cannot fail");
                 }
                 '%' if after.is_some_and(|after| after.iter().all(u8::is_ascii_hexdigit)) => {
-                    form.push_str("%25");
+                    normalized.push_str("%25");
                 }
-                other => form.push(other),
+                other => normalized.push(other),
             }
         }
-        at += chunk.invalid().len();
+        offset += chunk.invalid().len();
         for byte in chunk.invalid() {
-            write!(form, "%{byte:02X}").expect("writing to a String cannot fail");
+            write!(normalized, "%{byte:02X}").expect("writing to a String cannot fail");
         }
     }
-    Cow::Owned(form)
+    Cow::Owned(normalized)
 }
 
 #[cfg(test)]
@@ -449,6 +456,7 @@ mod tests {
             "/a b",
             "/ä",
         ];
+
         for path in refused {
             assert!(read(path).is_err(), "{path}");
         }

@@ -57,6 +57,7 @@ impl Pattern {
         if !(1..=Self::LEN_BYTES_MAX).contains(&text.len()) {
             return Err(Expected { expected: wanted, help: None });
         }
+
         let describe = |error: regex::Error| match error {
             regex::Error::CompiledTooBig(_) => Expected {
                 expected: format!(
@@ -74,6 +75,7 @@ impl Pattern {
                 Expected { expected: wanted.clone(), help }
             }
         };
+
         // Compile it alone first, so that an unbalanced bracket cannot escape the anchored group.
         compile(text).map_err(describe)?;
         compile(&format!(r"\A(?:{text})\z")).map_err(describe)
@@ -89,8 +91,8 @@ impl Pattern {
         self.regex().is_none_or(|regex| regex.is_match(value))
     }
 
-    /// Like [`Pattern::is_match`], but literal ASCII letters match in either case. Classes keep their meaning: with `(?i)`, an
-    /// expression that looks for `[A-Z]` would match almost everything.
+    /// Like [`Pattern::is_match`], but literal ASCII letters match in either case. Classes keep their
+    /// meaning: with `(?i)`, an expression that looks for `[A-Z]` would match almost everything.
     pub fn is_match_ignoring_case(&self, value: &str) -> bool {
         let caseless = self.0.caseless.get_or_init(|| {
             let hir = with_caseless_literals(&regex_syntax::parse(&self.0.text).ok()?);
@@ -164,27 +166,31 @@ fn with_caseless_literals(hir: &Hir) -> Hir {
 fn literal(hir: &Hir, text: &mut String) -> bool {
     match hir.kind() {
         HirKind::Empty | HirKind::Look(_) => true,
-        HirKind::Literal(bytes) => std::str::from_utf8(&bytes.0).is_ok_and(|part| {
+        HirKind::Literal(bytes) => {
+            let Ok(part) = std::str::from_utf8(&bytes.0) else { return false };
             text.push_str(part);
             true
-        }),
+        }
         HirKind::Capture(capture) => literal(&capture.sub, text),
         HirKind::Concat(parts) => parts.iter().all(|part| literal(part, text)),
         HirKind::Alternation(choices) => {
-            let begin = |choice: &Hir| {
-                let mut text = String::new();
-                literal(choice, &mut text);
-                text
-            };
-            let shared = choices.iter().map(begin).reduce(|one, other| {
-                let same = one.chars().zip(other.chars()).take_while(|(a, b)| a == b);
-                same.map(|(same, _)| same).collect()
-            });
+            let shared = choices.iter().map(literal_prefix).reduce(|one, other| common_prefix(&one, &other));
             text.push_str(&shared.unwrap_or_default());
             false
         }
         HirKind::Class(_) | HirKind::Repetition(_) => false,
     }
+}
+
+fn literal_prefix(hir: &Hir) -> String {
+    let mut prefix = String::new();
+    literal(hir, &mut prefix);
+    prefix
+}
+
+fn common_prefix(one: &str, other: &str) -> String {
+    let same = one.chars().zip(other.chars()).take_while(|(a, b)| a == b);
+    same.map(|(same, _)| same).collect()
 }
 
 impl From<String> for Pattern {

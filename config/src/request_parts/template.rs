@@ -94,9 +94,12 @@ impl TargetTemplate {
         if text.ends_with('?') {
             return Err("remove the trailing `?`; the request's query is always appended");
         }
-        if text.contains("{{") || path.split('/').any(|it| it.starts_with(':') || matches!(it, "*" | "**")) {
+
+        let is_foreign_capture = |segment: &str| segment.starts_with(':') || matches!(segment, "*" | "**");
+        if text.contains("{{") || path.split('/').any(is_foreign_capture) {
             return Err("write a capture as {name}");
         }
+
         let is_escape = |text: &str| text.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
         let is_plain_query = query.bytes().all(|b| b.is_ascii_graphic() && b != b'#')
             && query.split('%').skip(1).all(is_escape);
@@ -105,6 +108,7 @@ impl TargetTemplate {
                 "percent-encode spaces, `%`, `#` and non-ASCII characters, and remove empty and dot segments",
             );
         }
+
         if !text.contains(['{', '?']) {
             return Err("write `path` for a path without captures");
         }

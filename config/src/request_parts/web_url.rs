@@ -26,29 +26,26 @@ impl WebUrl {
     /// # Errors
     /// A description of valid URLs.
     pub fn parse(text: &str) -> Result<Self, Expected> {
-        let read = || {
-            let (is_secure, rest) = match text.split_once("://")? {
-                ("https", rest) => (true, rest),
-                ("http", rest) => (false, rest),
-                _ => return None,
-            };
-            let begin = rest.find('/').unwrap_or(rest.len());
-            let (host, port) = split_port(&rest[..begin])?;
-            let path = if begin == rest.len() { "/" } else { &rest[begin..] };
-            let in_path = |b: u8| b.is_ascii_graphic() && !matches!(b, b'#' | b'"' | b'<' | b'>' | b'\\');
-            if text.len() > 1024 || !path.bytes().all(in_path) {
-                return None;
-            }
-            let port = port.unwrap_or(if is_secure { 443 } else { 80 });
-            Some(Self {
-                is_secure,
-                host: host.to_owned(),
-                port,
-                path: path.to_owned(),
-                text: text.to_owned(),
-            })
+        Self::read(text).ok_or_else(|| "a URL such as https://id.example/keys".into())
+    }
+
+    fn read(text: &str) -> Option<Self> {
+        let (is_secure, rest) = match text.split_once("://")? {
+            ("https", rest) => (true, rest),
+            ("http", rest) => (false, rest),
+            _ => return None,
         };
-        read().ok_or_else(|| "a URL such as https://id.example/keys".into())
+
+        let path_start = rest.find('/').unwrap_or(rest.len());
+        let (host, port) = split_port(&rest[..path_start])?;
+        let path = if path_start == rest.len() { "/" } else { &rest[path_start..] };
+        let is_path_byte = |b: u8| b.is_ascii_graphic() && !matches!(b, b'#' | b'"' | b'<' | b'>' | b'\\');
+        if text.len() > 1024 || !path.bytes().all(is_path_byte) {
+            return None;
+        }
+
+        let port = port.unwrap_or(if is_secure { 443 } else { 80 });
+        Some(Self { is_secure, host: host.to_owned(), port, path: path.to_owned(), text: text.to_owned() })
     }
 
     pub fn as_str(&self) -> &str {

@@ -1,6 +1,7 @@
 //! Reads a tenant list from CSV, as spreadsheets and billing systems export it.
 //!
-//! The rows become the tree of the equivalent YAML file, with their positions, so both formats share one validation.
+//! The rows become the tree of the equivalent YAML file, with their positions, so both formats share one
+//! validation.
 
 use super::Columns;
 use crate::diagnostic::limits::push_bounded;
@@ -67,24 +68,15 @@ impl<'a> Table<'a> {
         candidates.into_iter().min_by_key(|(is_single, _)| *is_single).map(|(_, table)| table)
     }
 
-    /// The tree of `tenants: {ID: {plan: …, limits: {…}}}`. Errors in single rows, and warnings, go to `diagnostics`.
+    /// The tree of `tenants: {ID: {plan: …, limits: {…}}}`. Errors in single rows, and warnings, go to
+    /// `diagnostics`.
     pub fn read(
         &self,
         configuration: &GatewayConfiguration,
         diagnostics: &mut Vec<Diagnostic>,
     ) -> Result<(Node, Columns), Diagnostic> {
-        for (line, text) in (1..).zip(self.preamble.lines()) {
-            let is_blank = text.bytes().all(|b| b == self.separator || b == b'"' || b.is_ascii_whitespace());
-            if !is_blank && !is_comment(text) && !unquoted(text).starts_with("sep=") {
-                let sentence = "This line is above the header row, so it is ignored.";
-                warn(
-                    diagnostics,
-                    Position { line, column: 1 },
-                    sentence.to_owned(),
-                    "start a comment with `#`",
-                );
-            }
-        }
+        self.warn_of_preamble(diagnostics);
+
         let mut columns = Vec::new();
         let mut tenants = Vec::new();
         self.for_each_row(|row| {
@@ -101,6 +93,7 @@ impl<'a> Table<'a> {
             }
             Ok(())
         })?;
+
         let tenants = Node::new(Position::START, Value::Map(tenants));
         let quotas = configuration.quotas.iter().map(|quota| quota.name.clone());
         let columns = Columns {
@@ -109,6 +102,21 @@ impl<'a> Table<'a> {
             quotas: quotas.filter(|quota| columns.contains(&Column::Limit(quota.to_string()))).collect(),
         };
         Ok((Node::new(Position::START, Value::Map(vec![entry("tenants", tenants)])), columns))
+    }
+
+    fn warn_of_preamble(&self, diagnostics: &mut Vec<Diagnostic>) {
+        for (line, text) in (1..).zip(self.preamble.lines()) {
+            let is_blank = text.bytes().all(|b| b == self.separator || b == b'"' || b.is_ascii_whitespace());
+            if !is_blank && !is_comment(text) && !unquoted(text).starts_with("sep=") {
+                let sentence = "This line is above the header row, so it is ignored.";
+                warn(
+                    diagnostics,
+                    Position { line, column: 1 },
+                    sentence.to_owned(),
+                    "start a comment with `#`",
+                );
+            }
+        }
     }
 
     /// Skips empty rows and comments.
@@ -122,27 +130,31 @@ impl<'a> Table<'a> {
             .flexible(true)
             .from_reader(self.rows.as_bytes());
         let newlines = |text: &str| text.matches('\n').count() as u64;
+        let invalid = |line, found: &str, expected: &str| {
+            Diagnostic::error(Position { line, column: 1 }, "", found, expected)
+        };
         let mut record = csv::StringRecord::new();
         let mut line = 1 + newlines(self.preamble);
         let mut start = 0;
+
         loop {
-            let invalid = |line, found: &str, expected: &str| {
-                Diagnostic::error(Position { line, column: 1 }, "", found, expected)
-            };
             if !reader.read_record(&mut record).map_err(|error| invalid(line, &error.to_string(), "CSV"))? {
                 return Ok(());
             }
+
             // The reader's own line numbers do not count the empty lines before a record.
             let end = reader.position().byte() as usize;
             let consumed = self.rows.get(start..end).unwrap_or_default();
             let source = consumed.trim_start_matches(['\r', '\n']);
             line += newlines(consumed) - newlines(source);
+
             if source.trim_end().contains('\n') && source.matches('"').count() % 2 == 1 {
                 return Err(invalid(line, "a quote that is not closed", "a closing `\"` in this row"));
             }
             if record.len() > COLUMNS_MAX {
                 return Err(invalid(line, "too many columns", &format!("at most {COLUMNS_MAX}")));
             }
+
             let row = cells(&record, source, line);
             if !is_comment(source) && row.iter().any(|cell| !cell.text.is_empty()) {
                 visit(row)?;
@@ -174,52 +186,63 @@ fn read_header(
     configuration: &GatewayConfiguration,
     diagnostics: &mut Vec<Diagnostic>,
 ) -> Result<Vec<Column>, Diagnostic> {
-    let quotas = || configuration.quotas.iter().map(|quota| quota.name.as_str());
     let mut columns = Vec::new();
-    for Cell { position, text } in header {
-        let error = |found: &str, expected: &str| {
-            Diagnostic::error(*position, "", format!("{found} {}", quote(text)), expected)
-        };
-        let lower = text.to_ascii_lowercase();
-        let quota = || {
-            let exact = quotas().find(|quota| *quota == lower);
-            exact.or_else(|| quotas().find(|quota| simplified(quota) == simplified(text)))
-        };
-        let column = match lower.strip_prefix("limits.") {
-            Some(quota) if configuration.quota(quota).is_none() => {
-                return Err(Diagnostic {
-                    help: nearest(quota, quotas()),
-                    ..error("the unknown column", COLUMNS)
-                });
-            }
-            Some(quota) => Column::Limit(quota.to_owned()),
-            None => standard_column(text)
-                .or_else(|| quota().map(|quota| Column::Limit(quota.to_owned())))
-                .unwrap_or(Column::Ignored),
-        };
+    for cell in header {
+        let column = read_column(cell, configuration, diagnostics)?;
         if column != Column::Ignored && columns.contains(&column) {
-            return Err(error("the column", "no second column with the same meaning; rename or remove one"));
-        }
-        if column == Column::Ignored && !text.is_empty() {
-            // Ignoring a misspelled column would skip that setting for every tenant.
-            if let Some(help) = nearest(&lower, quotas().chain(["plan", "billing_anchor"])) {
-                return Err(Diagnostic { help: Some(help), ..error("the unknown column", COLUMNS) });
-            }
-            let sentence = format!("The column {} is ignored.", quote(text));
-            warn(diagnostics, *position, sentence, &format!("the known columns are {COLUMNS}"));
+            let found = format!("the column {}", quote(&cell.text));
+            let expected = "no second column with the same meaning; rename or remove one";
+            return Err(Diagnostic::error(cell.position, "", found, expected));
         }
         columns.push(column);
     }
-    if !columns.iter().any(|column| matches!(column, Column::Plan | Column::BillingAnchor | Column::Limit(_)))
-    {
-        return Err(Diagnostic::error(
-            header[0].position,
-            "",
-            "no column with a plan, a limit or a billing anchor",
-            COLUMNS,
-        ));
+
+    let is_setting =
+        |column: &Column| matches!(column, Column::Plan | Column::BillingAnchor | Column::Limit(_));
+    if !columns.iter().any(is_setting) {
+        let found = "no column with a plan, a limit or a billing anchor";
+        return Err(Diagnostic::error(header[0].position, "", found, COLUMNS));
     }
     Ok(columns)
+}
+
+/// The meaning of one cell of the header row.
+fn read_column(
+    cell: &Cell,
+    configuration: &GatewayConfiguration,
+    diagnostics: &mut Vec<Diagnostic>,
+) -> Result<Column, Diagnostic> {
+    let Cell { position, text } = cell;
+    let lower = text.to_ascii_lowercase();
+    let quotas = || configuration.quotas.iter().map(|quota| quota.name.as_str());
+    let unknown_column = |help: Option<String>| {
+        let found = format!("the unknown column {}", quote(text));
+        Diagnostic { help, ..Diagnostic::error(*position, "", found, COLUMNS) }
+    };
+
+    if let Some(quota) = lower.strip_prefix("limits.") {
+        if configuration.quota(quota).is_none() {
+            return Err(unknown_column(nearest(quota, quotas())));
+        }
+        return Ok(Column::Limit(quota.to_owned()));
+    }
+    if let Some(column) = standard_column(text) {
+        return Ok(column);
+    }
+    let exact = quotas().find(|quota| *quota == lower);
+    if let Some(quota) = exact.or_else(|| quotas().find(|quota| simplified(quota) == simplified(text))) {
+        return Ok(Column::Limit(quota.to_owned()));
+    }
+
+    if !text.is_empty() {
+        // Ignoring a misspelled column would skip that setting for every tenant.
+        if let Some(help) = nearest(&lower, quotas().chain(["plan", "billing_anchor"])) {
+            return Err(unknown_column(Some(help)));
+        }
+        let sentence = format!("The column {} is ignored.", quote(text));
+        warn(diagnostics, *position, sentence, &format!("the known columns are {COLUMNS}"));
+    }
+    Ok(Column::Ignored)
 }
 
 const COLUMNS: &str = "`tenant`, `plan`, `billing_anchor` and the names of quotas";
@@ -233,6 +256,7 @@ fn read_tenant(
     if row.len() == 1 {
         return Err(Diagnostic::error(start, "", "a row with one cell", "the separator of the header row"));
     }
+
     let mut id = None;
     let mut settings = Vec::new();
     let mut limits = Vec::new();
@@ -253,7 +277,18 @@ fn read_tenant(
             None => return Err(split_cell(position, &text, "no more cells than the header row has")),
         }
     }
+
     let id = id.ok_or_else(|| Diagnostic::error(start, "", "a row without a tenant", "a tenant ID"))?;
+    warn_of_unlikely_id(&id, diagnostics);
+
+    if !limits.is_empty() {
+        settings.push(entry("limits", Node::new(start, Value::Map(limits))));
+    }
+    Ok((id, Node::new(start, Value::Map(settings))))
+}
+
+/// Warns of a tenant ID that is probably an artifact of a spreadsheet.
+fn warn_of_unlikely_id(id: &Key, diagnostics: &mut Vec<Diagnostic>) {
     if id.text.contains("E+") && id.text.replace(',', ".").parse::<f64>().is_ok() {
         let sentence =
             format!("The tenant ID {} looks like a number that a spreadsheet rounded.", quote(&id.text));
@@ -264,10 +299,6 @@ fn read_tenant(
             format!("The row {} looks like a total, but is imported as a tenant.", quote(&id.text));
         warn(diagnostics, id.position, sentence, "if it is a total, remove the row and that tenant's record");
     }
-    if !limits.is_empty() {
-        settings.push(entry("limits", Node::new(start, Value::Map(limits))));
-    }
-    Ok((id, Node::new(start, Value::Map(settings))))
 }
 
 fn split_cell(position: Position, text: &str, expected: &str) -> Diagnostic {
@@ -277,7 +308,7 @@ fn split_cell(position: Position, text: &str, expected: &str) -> Diagnostic {
 
 /// A rate, an amount, or the long form of a limit in YAML: `{rate: 100/s, burst: 50}`.
 fn limit(position: Position, text: String) -> Node {
-    let long = text.starts_with('{').then(|| yaml::read(&text).ok()).flatten();
+    let long = if text.starts_with('{') { yaml::read(&text).ok() } else { None };
     let value = match long.map(|node| node.value) {
         Some(Value::Map(entries)) => {
             let placed = |(key, node)| (Key { position, ..key }, Node { position, ..node });

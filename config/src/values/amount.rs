@@ -1,4 +1,5 @@
-//! Amounts of requests, tokens and money: exact decimals, and their scaling to the integers that the cluster counts in.
+//! Amounts of requests, tokens and money: exact decimals, and their scaling to the integers that the cluster
+//! counts in.
 
 mod rounding;
 
@@ -78,6 +79,7 @@ impl Decimal {
         let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
         let exponent: i8 = exponent.parse().map_err(|_| BadAmount::NotANumber)?;
         let (whole, places) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
+
         let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
         // A leading zero could mean octal.
         if !whole.split('_').all(is_digits)
@@ -89,17 +91,23 @@ impl Decimal {
         if unsigned.len() < text.len() {
             return Err(BadAmount::Negative);
         }
+
         let digits = whole.replace('_', "") + places;
         let significant = digits.trim_end_matches('0');
         if significant.is_empty() {
             return Ok(Self::ZERO);
         }
+
+        // In billionths, the number is `significant` followed by this many zeros.
         let zeros = (digits.len() - significant.len() + PLACES_MAX) as i64 - places.len() as i64;
         let zeros = u32::try_from(zeros + i64::from(exponent)).map_err(|_| BadAmount::TooPrecise)?;
-        let billionths =
-            significant.parse::<u128>().ok().and_then(|it| it.checked_mul(10_u128.checked_pow(zeros)?));
-        let billionths =
-            billionths.filter(|it| *it <= u128::from(Unit::SCALED_MAX) * BILLION).ok_or(TOO_LARGE)?;
+        let significant: u128 = significant.parse().map_err(|_| TOO_LARGE)?;
+        let scale = 10_u128.checked_pow(zeros).ok_or(TOO_LARGE)?;
+        let billionths = significant.checked_mul(scale).ok_or(TOO_LARGE)?;
+        if billionths > u128::from(Unit::SCALED_MAX) * BILLION {
+            return Err(TOO_LARGE);
+        }
+
         Ok(Self { whole: (billionths / BILLION) as u64, billionths: (billionths % BILLION) as u32 })
     }
 
@@ -148,7 +156,8 @@ pub struct SoftLimit {
 
 impl SoftLimit {
     /// # Errors
-    /// `BelowIncluded`, or `NotASoftLimit` unless `included` is a number and `up_to` is a number or unlimited.
+    /// `BelowIncluded`, or `NotASoftLimit` unless `included` is a number and `up_to` is a number or
+    /// unlimited.
     pub fn new(included: Amount, up_to: Amount) -> Result<Self, BadAmount> {
         match (included, up_to) {
             (Amount::Finite(included), Amount::Finite(up_to)) if up_to < included => {

@@ -33,7 +33,11 @@ macro_rules! names {
         impl Ord for $name {
             #[inline]
             fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-                if std::sync::Arc::ptr_eq(&self.0, &other.0) { std::cmp::Ordering::Equal } else { self.0.cmp(&other.0) }
+                if std::sync::Arc::ptr_eq(&self.0, &other.0) {
+                    std::cmp::Ordering::Equal
+                } else {
+                    self.0.cmp(&other.0)
+                }
             }
         }
 
@@ -140,7 +144,8 @@ impl NodeName {
     }
 }
 
-/// A tenant ID, as in its tokens: 1 to 128 bytes of printable UTF-8, with spaces only inside. IDs are compared byte by byte.
+/// A tenant ID, as in its tokens: 1 to 128 bytes of printable UTF-8, with spaces only inside. IDs are
+/// compared byte by byte.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct TenantId(std::sync::Arc<str>);
@@ -164,7 +169,8 @@ impl TenantId {
         Err(BadName { found: text.to_owned(), expected })
     }
 
-    /// Whether it has more than visible ASCII. A node of an earlier protocol cannot decode a message with such an ID.
+    /// Whether it has more than visible ASCII. A node of an earlier protocol cannot decode a message with
+    /// such an ID.
     pub fn is_extended(&self) -> bool {
         !self.0.bytes().all(|byte| byte.is_ascii_graphic())
     }
@@ -193,8 +199,8 @@ impl std::fmt::Display for TenantId {
     }
 }
 
-/// A model's name at its provider, such as `gpt-4.1` or `meta/llama:8b`: 1 to 128 letters, digits and `-_.:/@+`. A pattern also
-/// has one `*`.
+/// A model's name at its provider, such as `gpt-4.1` or `meta/llama:8b`: 1 to 128 letters, digits and
+/// `-_.:/@+`. A pattern also has one `*`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ModelName(std::sync::Arc<str>);

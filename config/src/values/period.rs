@@ -72,11 +72,12 @@ impl PeriodKind {
             Self::Hour => fixed(minute - minute % 60, 60),
             Self::Never => fixed(0, u32::MAX),
             Self::Day | Self::Week | Self::Month | Self::Year => {
-                if let Some(time) =
-                    anchor.and_then(|anchor| anchor.minute_of_day).filter(|_| self.uses_anchor())
+                if self.uses_anchor()
+                    && let Some(time) = anchor.and_then(|anchor| anchor.minute_of_day)
                 {
                     return self.in_utc(minute, anchor, time.into());
                 }
+
                 let (first, next) = self.dates_around(local_date(minute, zone), anchor);
                 Period {
                     kind: self,
@@ -130,8 +131,8 @@ impl fmt::Display for PeriodKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Period {
     pub kind: PeriodKind,
-    /// The name as a number: the first local date (or the start of an hour or minute), in minutes since 1970-01-01. Unlike
-    /// `start`, it does not depend on the time zone's rule.
+    /// The name as a number: the first local date (or the start of an hour or minute), in minutes since
+    /// 1970-01-01. Unlike `start`, it does not depend on the time zone's rule.
     pub id: u32,
     /// The first minute.
     pub start: u32,

@@ -38,7 +38,8 @@ section! {
 }
 
 impl Prices {
-    /// The highest price. At this price, [`Model::TOKENS_MAX`] tokens cost [`crate::amount::Unit::SCALED_MAX`].
+    /// The highest price. At this price, [`Model::TOKENS_MAX`] tokens cost
+    /// [`crate::amount::Unit::SCALED_MAX`].
     pub const MAX: Decimal = Decimal::whole(10_000_000);
 
     /// The highest price of text input, with the default cache lifetime.

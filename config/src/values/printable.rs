@@ -5,10 +5,12 @@ use std::borrow::Cow;
 /// Whether `c` is a control character, a line separator, or changes the direction of the text around it.
 pub(crate) fn is_unprintable(c: char) -> bool {
     c.is_control()
-        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}')
+        || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Escapes a value so that it stays on one line. The escapes (`\n`, `\u001b`) are valid in JSON strings and in double-quoted YAML.
+/// Escapes a value so that it stays on one line. The escapes (`\n`, `\u001b`) are valid in JSON strings and
+/// in double-quoted YAML.
 pub fn line(text: &str) -> Cow<'_, str> {
     escape(text, |_| false)
 }

@@ -327,10 +327,12 @@ mod tests {
         ] {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
         }
+
         for (text, bytes) in [("10MB", 10_000_000), ("64 kb", 64_000), ("1.5MiB", 3 << 19), ("2Gi", 2 << 30)]
         {
             assert_eq!(parse_size(text), Ok(bytes), "{text}");
         }
+
         for (text, shown) in [
             ("20/minute", "20/min"),
             ("20r/m", "20/min"),

@@ -1,4 +1,5 @@
-//! Bounds on the number and size of diagnostics, so that reporting costs no more than reading, whatever a file contains.
+//! Bounds on the number and size of diagnostics, so that reporting costs no more than reading, whatever a
+//! file contains.
 
 use std::borrow::Cow;
 
@@ -11,8 +12,8 @@ const KEPT_MAX: usize = DIAGNOSTICS_MAX + 1;
 
 /// Appends a diagnostic and returns it, for the caller to set its severity and help.
 ///
-/// The severity of a diagnostic is therefore known only at the next call, which drops it if there are too many of its kind.
-/// Warnings never displace errors.
+/// The severity of a diagnostic is therefore known only at the next call, which drops it if there are too
+/// many of its kind. Warnings never displace errors.
 pub(crate) fn push_bounded(list: &mut Vec<Diagnostic>, diagnostic: Diagnostic) -> &mut Diagnostic {
     if list.last().is_some_and(|last| count(list, last.severity) > KEPT_MAX) {
         list.pop();

@@ -9,8 +9,8 @@ use crate::diff::differences;
 use crate::gateway::{self, GatewayConfiguration};
 use crate::node;
 
-/// Checks that every diagnostic has a position and can be rendered, and that an accepted configuration survives the round trip
-/// through canonical JSON, which is how it reaches other nodes.
+/// Checks that every diagnostic has a position and can be rendered, and that an accepted configuration
+/// survives the round trip through canonical JSON, which is how it reaches other nodes.
 ///
 /// # Panics
 /// If a property does not hold.

@@ -1,7 +1,8 @@
 //! Overlays: documents that override the ones before them, for the differences between environments.
 //!
-//! A base and its overlays form one source, so that diagnostics point into the right file and a revision keeps all comments. The
-//! document `--- {$overlay: "NAME"}` starts each overlay. Versions without overlays reject it as an unknown key.
+//! A base and its overlays form one source, so that diagnostics point into the right file and a revision
+//! keeps all comments. The document `--- {$overlay: "NAME"}` starts each overlay. Versions without overlays
+//! reject it as an unknown key.
 
 use std::collections::BTreeMap;
 
@@ -75,7 +76,9 @@ fn merge_routes(routes: Vec<Node>, changes: Vec<Node>) -> Result<Vec<Node>, Diag
     let name = |route: &Node| route.get("name").and_then(Node::as_text).map(str::to_owned);
     let mut unchanged: BTreeMap<String, usize> =
         routes.iter().enumerate().filter_map(|(index, route)| Some((name(route)?, index))).collect();
+    // A removed route leaves `None`, so that the indexes stay valid.
     let mut merged: Vec<_> = routes.into_iter().map(Some).collect();
+
     for change in changes {
         let is_removal = change.get(REMOVE).is_some_and(|node| matches!(node.value, Value::Bool(true)));
         match name(&change).and_then(|name| unchanged.remove(&name)) {
@@ -97,5 +100,6 @@ fn merge_routes(routes: Vec<Node>, changes: Vec<Node>) -> Result<Vec<Node>, Diag
             None => merged.push(Some(change)),
         }
     }
+
     Ok(merged.into_iter().flatten().collect())
 }

@@ -1,6 +1,6 @@
 //! Generates strings from a regular expression, so that routes can be tested with example requests.
 
-use regex_syntax::hir::{Class, Hir, HirKind};
+use regex_syntax::hir::{Class, Hir, HirKind, Repetition};
 
 const EXAMPLES_MAX: usize = 32;
 /// Nested repetitions multiply the length.
@@ -8,7 +8,8 @@ const BYTES_MAX: usize = 1_024;
 /// A larger character class is represented by a few of its members.
 const SMALL_CLASS_MAX: usize = 10;
 
-/// Strings that take different branches of `hir`, the most readable first. Assertions such as `\b` are ignored.
+/// Strings that take different branches of `hir`, the most readable first. Assertions such as `\b` are
+/// ignored.
 pub(super) fn of(hir: &Hir) -> Vec<String> {
     let mut examples = match hir.kind() {
         HirKind::Empty | HirKind::Look(_) => vec![String::new()],
@@ -17,24 +18,29 @@ pub(super) fn of(hir: &Hir) -> Vec<String> {
         HirKind::Capture(capture) => of(&capture.sub),
         HirKind::Alternation(choices) => interleave(&choices.iter().map(of).collect::<Vec<_>>()),
         HirKind::Concat(parts) => concatenations(&parts.iter().map(of).collect::<Vec<_>>()),
-        HirKind::Repetition(repetition) => {
-            let once = of(&repetition.sub);
-            let usual = repetition.min.max(1);
-            let mut counts = vec![usual, repetition.min, repetition.max.unwrap_or(usual + 2)];
-            counts.dedup();
-            let repeated =
-                |count: u32| once.iter().map(|it| it.repeat(BYTES_MAX.min(count as usize))).collect();
-            let mut lists: Vec<Vec<String>> = counts.into_iter().map(repeated).collect();
-            lists.iter_mut().for_each(Vec::dedup);
-            if repetition.max.is_none() {
-                lists.push(vec![once.concat()]);
-            }
-            interleave(&lists)
-        }
+        HirKind::Repetition(repetition) => repetitions(repetition),
     };
+
     examples.retain(|example| example.len() <= BYTES_MAX);
     examples.truncate(EXAMPLES_MAX);
     examples
+}
+
+/// Examples with a usual, the lowest and a high number of repetitions.
+fn repetitions(repetition: &Repetition) -> Vec<String> {
+    let once = of(&repetition.sub);
+    let usual = repetition.min.max(1);
+    let mut counts = vec![usual, repetition.min, repetition.max.unwrap_or(usual + 2)];
+    counts.dedup();
+
+    let repeated =
+        |count: u32| once.iter().map(|example| example.repeat(BYTES_MAX.min(count as usize))).collect();
+    let mut lists: Vec<Vec<String>> = counts.into_iter().map(repeated).collect();
+    lists.iter_mut().for_each(Vec::dedup);
+    if repetition.max.is_none() {
+        lists.push(vec![once.concat()]);
+    }
+    interleave(&lists)
 }
 
 fn members(class: &Class) -> Vec<String> {

@@ -1,7 +1,7 @@
 //! Shares one compiled form among all equal regular expressions of the process.
 //!
-//! Each revision is deserialized several times, and compiling its expressions costs more than everything else in a change. The table
-//! holds no expression alive, so it is bounded by the configurations in use.
+//! Each revision is deserialized several times, and compiling its expressions costs more than everything else
+//! in a change. The table holds no expression alive, so it is bounded by the configurations in use.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};

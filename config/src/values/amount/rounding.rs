@@ -9,8 +9,9 @@ impl Unit {
     /// Money whose currency is unknown. All currencies have the same scale.
     pub const ANY_MONEY: Self = Self::Money(Currency(*b"XXX"));
 
-    /// Parses and scales an amount that a program has sent. Money is rounded to the nearest billionth. A fraction of a token or
-    /// request counts as a whole one, unless it is a float's error: `2.5` and `3.0000000000000004` are both 3.
+    /// Parses and scales an amount that a program has sent. Money is rounded to the nearest billionth. A
+    /// fraction of a token or request counts as a whole one, unless it is a float's error: `2.5` and
+    /// `3.0000000000000004` are both 3.
     ///
     /// # Errors
     /// `NotANumber`, `TooLarge`, or `Negative` unless the amount rounds to 0.
@@ -108,7 +109,8 @@ mod tests {
         #[test]
         fn a_price_computed_with_floats_is_exact(tokens in 0..10_000_000_u32, price in 1..100_000_u32) {
             let cost = f64::from(tokens) * (f64::from(price) / 1e9);
-            prop_assert_eq!(USD.parse_rounded(&format!("{cost:?}")), Ok(u64::from(tokens) * u64::from(price)));
+            let expected = u64::from(tokens) * u64::from(price);
+            prop_assert_eq!(USD.parse_rounded(&format!("{cost:?}")), Ok(expected));
         }
     }
 }

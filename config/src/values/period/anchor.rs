@@ -14,9 +14,11 @@ use crate::diagnostic::Expected;
 const LEAP_YEAR: i16 = 2000;
 const LEAP_YEAR_DAYS: u32 = 366;
 
-/// A date or time at which one of a tenant's periods starts. Serialized as `2026-01-31` or `2026-01-31T14:30Z`.
+/// A date or time at which one of a tenant's periods starts. Serialized as `2026-01-31` or
+/// `2026-01-31T14:30Z`.
 ///
-/// A time recurs in UTC and ignores the quota's time zone, as the billing cycle of a Stripe subscription does.
+/// A time recurs in UTC and ignores the quota's time zone, as the billing cycle of a Stripe subscription
+/// does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct BillingAnchor {
@@ -87,7 +89,8 @@ impl fmt::Display for BillingAnchor {
 
 serialized_as_string!(BillingAnchor: Expected);
 
-/// Where periods start within a month or year. For a date, it is the day counted from 0. Clusters store this number.
+/// Where periods start within a month or year. For a date, it is the day counted from 0. Clusters store this
+/// number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cycle(pub u32);
 

@@ -41,6 +41,7 @@ fn periods_have_the_expected_names_and_bounds() {
         assert_eq!(period.to_string(), expected, "{name} {at}");
         assert_eq!((period.start, period.end), (minute(start), minute(end)), "{name} {at}");
     }
+
     let never = Never.at(minute("2026-03-04T05:06"), &zone("UTC"), anchor(5));
     assert_eq!((never.to_string().as_str(), never.start, never.end), ("never", 0, u32::MAX));
 }

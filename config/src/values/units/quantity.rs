@@ -52,11 +52,16 @@ fn scaled(amount: &str, scale: u64) -> Option<u64> {
     let (whole, places) = amount.split_once('.').unwrap_or((amount, "0"));
     let divisor = 10_u128.checked_pow(u32::try_from(places.len()).ok()?)?;
     let fraction = u128::from(number(places)?) * u128::from(scale);
-    let fraction = u64::try_from(fraction / divisor).ok().filter(|_| fraction.is_multiple_of(divisor))?;
+    if !fraction.is_multiple_of(divisor) {
+        return None;
+    }
+
+    let fraction = u64::try_from(fraction / divisor).ok()?;
     number(whole)?.checked_mul(scale)?.checked_add(fraction)
 }
 
-/// Reads `10s`, `1.5 hours` or `1m30s`, with units in descending order. The result is a whole number of milliseconds.
+/// Reads `10s`, `1.5 hours` or `1m30s`, with units in descending order. The result is a whole number of
+/// milliseconds.
 pub(super) fn nanoseconds(text: &str) -> Option<u64> {
     let mut rest = text.trim();
     let mut total: u64 = 0;
@@ -76,14 +81,20 @@ pub(super) fn nanoseconds(text: &str) -> Option<u64> {
 /// Reads `512`, `10MB` or `1.5 GiB`.
 pub(super) fn bytes(text: &str) -> Option<u64> {
     let (amount, unit, rest) = split(text.trim());
-    scaled(amount, size_unit(unit)?).filter(|_| rest.is_empty())
+    if !rest.is_empty() {
+        return None;
+    }
+    scaled(amount, size_unit(unit)?)
 }
 
 /// Reads the count of a rate: `100`, `100r` or `100 requests`.
 pub(super) fn count(text: &str) -> Option<u64> {
     let (amount, noun, rest) = split(text.trim());
     let nouns = ["", "r", "req", "reqs", "request", "requests"];
-    number(amount).filter(|_| rest.is_empty() && nouns.iter().any(|it| it.eq_ignore_ascii_case(noun)))
+    if !rest.is_empty() || !nouns.iter().any(|known| known.eq_ignore_ascii_case(noun)) {
+        return None;
+    }
+    number(amount)
 }
 
 /// Splits a rate into its count and its period.
@@ -123,7 +134,8 @@ pub(super) fn size_help(text: &str) -> Option<&'static str> {
     let (_, unit, rest) = split(text.trim());
     match unit.to_ascii_lowercase().as_str() {
         "k" | "m" | "g" => Some(
-            "one letter means a power of 1024 to nginx and of 1000 to Kubernetes; write KiB, MiB or GiB for the first, and kB, MB or GB for the second",
+            "one letter means a power of 1024 to nginx and of 1000 to Kubernetes; write KiB, \
+             MiB or GiB for the first, and kB, MB or GB for the second",
         ),
         "" if rest.starts_with(',') => Some(COMMA),
         _ => None,
