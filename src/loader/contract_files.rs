@@ -78,8 +78,8 @@ pub struct ContractFiles {
 }
 
 impl ContractFiles {
-    /// Reads the documents relative to `folder`, and fills in their hashes. Finding the positions of warnings takes time, so they are
-    /// optional for a document without mistakes.
+    /// Reads the documents relative to `folder`, and fills in their hashes. Finding the positions of warnings
+    /// takes time, so they are optional for a document without mistakes.
     pub fn read(
         configuration: &mut GatewayConfiguration,
         folder: &Path,
@@ -95,7 +95,9 @@ impl ContractFiles {
                         file.compiled.text = file.bundle.ordered_json();
                     }
                     file.suppress(contract.name.as_str(), suppressions);
-                    files.warnings.extend((has_warnings || file.has_mistakes).then(|| file.warnings()));
+                    if has_warnings || file.has_mistakes {
+                        files.warnings += &file.warnings();
+                    }
                     contract.sha256 = Some(files.compiled.insert(file.compiled));
                 }
                 Err(ContractError::Invalid { diagnostics }) => files.errors += &diagnostics,
@@ -107,6 +109,7 @@ impl ContractFiles {
                 }
             }
         }
+
         // This applies the limit on their total size.
         files.compiled = files.compiled.load(configuration, &[], &ContractStore::default());
         files

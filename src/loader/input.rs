@@ -1,4 +1,5 @@
-//! Reads a configuration from a file, a directory of YAML and JSON files, or standard input, with its overlays.
+//! Reads a configuration from a file, a directory of YAML and JSON files, or standard input, with its
+//! overlays.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,7 +21,10 @@ const ENTRIES_MAX: usize = 100_000;
 pub enum InputError {
     #[error("{}: {source}", .path.display())]
     Io { path: PathBuf, source: io::Error },
-    #[error("{}: the directory has {count} .yaml or .json files, but must have 1 to {FILES_MAX}", .path.display())]
+    #[error(
+        "{}: the directory has {count} .yaml or .json files, but must have 1 to {FILES_MAX}",
+        .path.display()
+    )]
     FileCount { path: PathBuf, count: usize },
 }
 
@@ -55,9 +59,8 @@ impl Input {
     /// Reads `path`, or standard input for `-`.
     pub fn load(path: &Path) -> Result<Self, InputError> {
         let name = path.display().to_string();
-        let failed = |path: &Path, source: io::Error| InputError::Io { path: path.to_owned(), source };
         if name == "-" {
-            let text = bounded_read::stdin().map_err(|error| failed(path, error))?;
+            let text = bounded_read::stdin().map_err(|error| io_error(path, error))?;
             return Ok(Self {
                 name: "standard-input".to_owned(),
                 folder: PathBuf::new(),
@@ -65,17 +68,19 @@ impl Input {
                 warnings: String::new(),
             });
         }
-        if !path.is_dir() {
-            let text = bounded_read::string(path).map_err(|error| failed(path, error))?;
-            return Ok(Self {
-                name,
-                folder: path.parent().unwrap_or(Path::new("")).to_owned(),
-                text,
-                warnings: String::new(),
-            });
+        if path.is_dir() {
+            return Self::load_directory(name, path);
         }
+
+        let text = bounded_read::string(path).map_err(|error| io_error(path, error))?;
+        let folder = path.parent().unwrap_or(Path::new("")).to_owned();
+        Ok(Self { name, folder, text, warnings: String::new() })
+    }
+
+    /// Joins the configuration files below `path` in the order of their paths, as one YAML document each.
+    fn load_directory(name: String, path: &Path) -> Result<Self, InputError> {
         let mut listing = Listing::default();
-        listing.visit(path, DEPTH_MAX).map_err(|error| failed(path, error))?;
+        listing.visit(path, DEPTH_MAX).map_err(|error| io_error(path, error))?;
         let Listing { mut files, mut skipped, .. } = listing;
         let contracts = contract_files(&files);
         files.retain(|file| !contracts.contains(file));
@@ -83,6 +88,7 @@ impl Input {
             return Err(InputError::FileCount { path: path.to_owned(), count: files.len() });
         }
         files.sort();
+
         let mut text = String::new();
         for file in files {
             let content = bounded_read::string(&file);
@@ -90,13 +96,14 @@ impl Input {
                 skipped.push((file, "it has no section of a gateway configuration"));
                 continue;
             }
-            let content = content.map_err(|error| failed(&file, error))?;
+            let content = content.map_err(|error| io_error(&file, error))?;
             let relative = file.strip_prefix(path).unwrap_or(&file).display();
             text += &format!("--- # {relative}\n{}\n", content.trim_end());
             if text.len() > bounded_read::BYTES_MAX {
-                return Err(failed(path, bounded_read::too_large()));
+                return Err(io_error(path, bounded_read::too_large()));
             }
         }
+
         Ok(Self { name, folder: path.to_owned(), text, warnings: skip_warnings(skipped) })
     }
 }
@@ -138,12 +145,14 @@ impl Listing {
                     "the directory has more than {ENTRIES_MAX} entries, or a cycle of symbolic links"
                 )));
             }
+
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().to_ascii_lowercase();
             let path = entry.path();
             if name.starts_with('.') || name.ends_with(".schema.json") {
                 continue;
             }
+
             if path.is_dir() {
                 match depth.checked_sub(1) {
                     Some(depth) => self.visit(&path, depth)?,
@@ -161,11 +170,16 @@ impl Listing {
     }
 }
 
+fn io_error(path: &Path, source: io::Error) -> InputError {
+    InputError::Io { path: path.to_owned(), source }
+}
+
 fn has_extension(path: &Path, extensions: &[&str]) -> bool {
     path.extension().is_some_and(|found| extensions.iter().any(|it| found.eq_ignore_ascii_case(it)))
 }
 
-/// Tells a part of the configuration from other JSON files, such as key sets. A part with a syntax error counts, so that it is reported.
+/// Tells a part of the configuration from other JSON files, such as key sets. A part with a syntax error
+/// counts, so that it is reported.
 fn has_sections(json: &str) -> bool {
     let sections = config::gateway::section_names();
     match yaml::read(json) {

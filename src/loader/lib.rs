@@ -1,5 +1,5 @@
-//! Loads a gateway configuration from local files, and validates it as a node would. The CLI, the controller and
-//! the simulator share it, so the same files mean the same to each.
+//! Loads a gateway configuration from local files, and validates it as a node would. The CLI, the controller
+//! and the simulator share it, so the same files mean the same to each.
 
 pub mod contract_files;
 pub mod input;

@@ -1,7 +1,7 @@
 //! Suppresses single warnings, with comments of the form `# suppress-warning: ID`.
 //!
-//! An ID is a hash of the warning's place and message, so it covers no other warning. Comments are not part of the canonical
-//! configuration, so nodes of every version accept them.
+//! An ID is a hash of the warning's place and message, so it covers no other warning. Comments are not part
+//! of the canonical configuration, so nodes of every version accept them.
 
 use std::collections::BTreeSet;
 
@@ -72,7 +72,8 @@ impl Suppressions {
         format!("{hash:016x}")
     }
 
-    /// Turns `routes[2].match` into `routes.admin.match`, so that an ID stays with its route when routes move.
+    /// Turns `routes[2].match` into `routes.admin.match`, so that an ID stays with its route when routes
+    /// move.
     fn with_route_name(&self, path: &str) -> Option<String> {
         let (index, rest) = path.strip_prefix("routes[")?.split_once(']')?;
         let name = self.route_names.get(index.parse::<usize>().ok()?)?;

@@ -6,6 +6,7 @@ use std::path::Path;
 use api::config::ConfigSource;
 use auth::secrets::{self, Secret};
 use config::diagnostic::{Diagnostic, Severity, locate, render, render_all_at};
+use config::gateway::GatewayConfiguration;
 use config::identity::{KeyMaterial, SecretSource};
 use gateway_io::bounded_read;
 use gateway_io::unusable::Unusable;
@@ -33,16 +34,16 @@ pub enum ValidationError {
     #[error("{diagnostics}")]
     Invalid { diagnostics: String },
     #[error(
-        "{name}: error: This is a list of tenants, not a gateway configuration. `quorumgate tenant import` validates it against the \
-         active plans and quotas, and then imports it.\n"
+        "{name}: error: This is a list of tenants, not a gateway configuration. \
+         `quorumgate tenant import` validates it against the active plans and quotas, and then imports it.\n"
     )]
     TenantList { name: String },
     #[error("{name}: {source}")]
     BaseDirectory { name: String, source: std::io::Error },
 }
 
-/// Parses a gateway configuration, reads its contracts and public key files, and checks that a node could use all of it. Returns it with its
-/// rendered warnings.
+/// Parses a gateway configuration, reads its contracts and public key files, and checks that a node could use
+/// all of it. Returns it with its rendered warnings.
 ///
 /// `name` is the file name in diagnostics, and relative paths are resolved against `folder`.
 pub fn validate(
@@ -54,7 +55,8 @@ pub fn validate(
     validate_without(name, folder, text, secrets, &[])
 }
 
-/// Like [`validate`], but the contracts and public key files at the paths of `stored` are left to the node, with those warnings.
+/// Like [`validate`], but the contracts and public key files at the paths of `stored` are left to the node,
+/// with those warnings.
 pub fn validate_without(
     name: &str,
     folder: &Path,
@@ -83,17 +85,23 @@ pub fn validate_without(
     let of_expressions = locate(text, expressions::lint::warnings(&document, &programs));
     let mut warnings =
         render(name, text, &suppressions.apply([conflicts, checked.warnings, of_expressions].concat()));
+
     let report = |severity, problems: &[Unusable]| {
-        render_all_at(name, text, severity, problems.iter().map(|it| (it.path.as_str(), it.why.as_str())))
+        let messages = problems.iter().map(|problem| (problem.path.as_str(), problem.why.as_str()));
+        render_all_at(name, text, severity, messages)
     };
     let warn = |problems: &[Unusable]| {
-        let label = |it: &Unusable| {
-            Some(Unusable { path: it.path.clone(), why: suppressions.label(&it.path, &it.why)? })
+        let label = |problem: &Unusable| {
+            Some(Unusable {
+                path: problem.path.clone(),
+                why: suppressions.label(&problem.path, &problem.why)?,
+            })
         };
         let labeled: Vec<Unusable> = problems.iter().filter_map(label).collect();
         report(Severity::Warning, &labeled)
     };
     warnings += &warn(stored);
+
     let is_required = |problem: &Unusable| stored.iter().all(|file| file.path != problem.path);
     let mut contracts =
         ContractFiles::read(&mut document, folder, secrets != Secrets::Elsewhere, &suppressions);
@@ -104,6 +112,8 @@ pub fn validate_without(
     }
     warnings += &contracts.warnings;
     warnings += &warn(&router::policy::contract_lint::warnings(&document, &contracts.compiled));
+
+    // Compile the configuration as a node would, with a placeholder for each secret that is absent.
     let folder = std::path::absolute(folder.join("."))
         .map_err(|source| ValidationError::BaseDirectory { name: name.to_owned(), source })?;
     let read_file = |file: &str| bounded_read::bytes(folder.join(file));
@@ -114,10 +124,11 @@ pub fn validate_without(
             Secrets::Here | Secrets::Optional => secrets::find(source, &folder, disk.as_ref())?,
             Secrets::Elsewhere => None,
         };
-        if found.is_none() {
-            absent.insert(source.clone());
+        if let Some(secret) = found {
+            return Ok(secret);
         }
-        found.map_or_else(|| Secret::from_bytes(vec![0; Secret::LEN_BYTES_MIN]), Ok)
+        absent.insert(source.clone());
+        Secret::from_bytes(vec![0; Secret::LEN_BYTES_MIN])
     };
     let mut problems = if stored.is_empty() {
         prepare(&mut document.clone(), &contracts.compiled, None, read_file, read_secret)
@@ -129,27 +140,37 @@ pub fn validate_without(
     if !problems.is_empty() {
         return Err(ValidationError::Invalid { diagnostics: report(Severity::Error, &problems) });
     }
-    let keys = document.issuers.iter().flat_map(|issuer| {
-        issuer.keys.iter().enumerate().map(move |(index, key)| (&issuer.name, index, key))
-    });
-    let mut missing = Vec::new();
-    for (issuer, index, key) in keys.filter(|_| secrets == Secrets::Here) {
-        if let KeyMaterial::Secret { source, .. } = &key.material
-            && absent.contains(source)
-        {
-            missing.push(Unusable::of_key(issuer, index, describe_absent(source)));
-        }
-    }
-    for upstream in document.upstreams.iter().filter(|_| secrets == Secrets::Here) {
-        if let Some(credential) = upstream.credential.as_ref().filter(|it| absent.contains(&it.source)) {
-            missing.push(Unusable::of_credential(&upstream.name, describe_absent(&credential.source)));
-        }
-    }
+
+    let missing = if secrets == Secrets::Here { uses_of_absent(&document, &absent) } else { Vec::new() };
     warnings += &warn(&missing);
+
     let unread = secrets::resolve_public_files(&mut document, read_file);
     debug_assert!(!unread.iter().any(is_required), "these files were read above");
     let contracts = contracts.compiled.documents().map(|(_, text)| text.to_owned()).collect();
     Ok((ConfigSource { document, text: Some(text.to_owned()), contracts }, warnings))
+}
+
+/// The issuer keys and upstream credentials whose secrets are `absent`.
+fn uses_of_absent(configuration: &GatewayConfiguration, absent: &BTreeSet<SecretSource>) -> Vec<Unusable> {
+    let mut missing = Vec::new();
+    for issuer in &configuration.issuers {
+        for (index, key) in issuer.keys.iter().enumerate() {
+            if let KeyMaterial::Secret { source, .. } = &key.material
+                && absent.contains(source)
+            {
+                missing.push(Unusable::of_key(&issuer.name, index, describe_absent(source)));
+            }
+        }
+    }
+
+    for upstream in &configuration.upstreams {
+        if let Some(credential) = &upstream.credential
+            && absent.contains(&credential.source)
+        {
+            missing.push(Unusable::of_credential(&upstream.name, describe_absent(&credential.source)));
+        }
+    }
+    missing
 }
 
 fn describe_absent(source: &SecretSource) -> String {
