@@ -31,7 +31,8 @@ fn of_node(keys: &str) -> String {
     report(node::parse(&format!("{rest}\n{keys}"), Path::new("/")))
 }
 
-/// Each case is a setting with `@`, a value that gets a diagnostic, a part of that diagnostic, and a value that gets none.
+/// Each case is a setting with `@`, a value that gets a diagnostic, a part of that diagnostic, and a value
+/// that gets none.
 #[track_caller]
 fn assert_advice(severity: &str, report: fn(&str) -> String, cases: &[[&str; 4]]) {
     for [setting, wrong, advice, right] in cases {
@@ -46,7 +47,8 @@ fn assert_advice(severity: &str, report: fn(&str) -> String, cases: &[[&str; 4]]
 
 #[test]
 fn route_settings_that_miss_their_purpose_are_warnings() {
-    let errors = "error_responses: [{statuses: [@], body: a, content_type: a/b}, {statuses: [429], body: b, content_type: a/b}]";
+    let errors = "error_responses: [{statuses: [@], body: a, content_type: a/b}, \
+        {statuses: [429], body: b, content_type: a/b}]";
     let cases = [
         ["body_bytes_max: @", "0", "`1024GiB`", "1024GiB"],
         ["body_bytes_max: @", "'0'", "`0B`", "0B"],
@@ -74,6 +76,7 @@ fn route_settings_that_miss_their_purpose_are_warnings() {
         ["respond: {status: 200}@", ", stale_if_error: 1m", "no effect", ""],
         [errors, "", "never used", "404"],
     ];
+
     assert_advice("warning", of_route, &cases);
 }
 
@@ -90,8 +93,9 @@ fn quota_settings_that_miss_their_purpose_are_warnings() {
 
 #[test]
 fn urls_that_miss_their_purpose_are_warnings() {
-    let text = "upstreams: {u: {endpoints: 'https://u:443'}}\nissuers: {i: {issuer: 'https://i/a', audiences: a}}\n\
-                routes: [{name: r, match: {path: /}, upstream: u, access: {issuers: i}}]";
+    let text = "upstreams: {u: {endpoints: 'https://u:443'}}\n\
+        issuers: {i: {issuer: 'https://i/a', audiences: a}}\n\
+        routes: [{name: r, match: {path: /}, upstream: u, access: {issuers: i}}]";
     let endpoint = text.replace("https://u", "@://u");
     let issuer = text.replace("/a'", "/a@'");
     let cases = [

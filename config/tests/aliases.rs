@@ -101,7 +101,8 @@ fn both_names_together_are_one_error() {
     let [error] = &errors[..] else { panic!("{errors:#?}") };
     assert_eq!(
         error.to_string(),
-        "error: routes[0].stale_if_error: found both `stale_if_error` and its alias `last_good_for`, expected only one of them"
+        "error: routes[0].stale_if_error: found both `stale_if_error` and its alias `last_good_for`, \
+         expected only one of them"
     );
     assert_eq!((error.line, error.column), (23, 5));
 

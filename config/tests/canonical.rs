@@ -21,7 +21,8 @@ fn the_canonical_json_is_stable() {
 
 #[test]
 fn omitted_keys_get_their_defaults() {
-    let text = "upstreams: {u: {endpoints: \"http://a\"}}\nroutes: [{name: r, match: {path: /}, upstream: u, access: public}]\n";
+    let text = "upstreams: {u: {endpoints: \"http://a\"}}\n\
+        routes: [{name: r, match: {path: /}, upstream: u, access: public}]\n";
     let read = gateway::parse(text).expect("valid").value;
     let json = read.to_canonical_json();
     assert!(!json.contains("connection_age_max"), "{json}");
@@ -57,6 +58,7 @@ fn found(change: impl Fn(&mut GatewayConfiguration)) -> Vec<String> {
 #[test]
 fn replicated_values_are_bounds_checked() {
     assert_eq!(found(|_| {}), [""; 0]);
+
     // when a configuration arrives that the YAML reader would have rejected
     let mut diagnostics = found(|configuration| {
         configuration.quotas[0].wait = Some(Duration::from_secs(11));
@@ -66,14 +68,17 @@ fn replicated_values_are_bounds_checked() {
         upstream.endpoints.clear();
         upstream.connect_timeout = Duration::ZERO;
         upstream.connection_age_max = Duration::from_millis(999);
-        (upstream.connections_max, upstream.streams_max) = (u32::MAX, u32::MAX);
+        upstream.connections_max = u32::MAX;
+        upstream.streams_max = u32::MAX;
         let route = &mut configuration.routes[0];
         route.timeout = Some(Duration::from_secs(1 << 40));
         route.upgrades = vec!["h2c".into(), "WebSocket".into()];
         route.flags = vec![route.flags[0].clone(); 2];
         let mirror = route.mirror.as_mut().expect("it has one");
-        (mirror.body_bytes_max, mirror.timeout) = (u64::MAX, Duration::ZERO);
+        mirror.body_bytes_max = u64::MAX;
+        mirror.timeout = Duration::ZERO;
     });
+
     // then every violation is reported
     diagnostics.sort();
     let paths: Vec<&str> = diagnostics.iter().filter_map(|it| it.split(": ").next()).collect();

@@ -13,7 +13,8 @@ fn errors<T: std::fmt::Debug>(parsed: Parsed<T>) -> Vec<Diagnostic> {
 fn configuration(quotas: &str, route: &str) -> String {
     format!(
         "upstreams: {{echo: {{endpoints: [\"http://127.0.0.1:9000\"]}}}}\n\
-         issuers: {{dev: {{issuer: i, audiences: [a], keys: [{{kid: k, algorithm: HS256, secret: {{file: s}}}}]}}}}\n\
+         issuers: {{dev: {{issuer: i, audiences: [a], \
+         keys: [{{kid: k, algorithm: HS256, secret: {{file: s}}}}]}}}}\n\
          quotas: {{{quotas}}}\n\
          routes: [{{name: r, match: {{path: /r}}, upstream: echo, {route}}}]\n"
     )
@@ -40,8 +41,10 @@ routes:
     access: {issuers: [dev]}
     quotas: [per-tenant, hourly]
 "#;
+
     // when it is read
     let diagnostics = errors(gateway::parse(text));
+
     // then there are these five and no others
     let expected = r#"gateway.yaml:4:22: error: upstreams.echo.connect_timeout: found 5, expected a duration from 1ms to 1h, such as 250ms, 10s, 5m or 1h
     4 |     connect_timeout: 5
@@ -166,7 +169,8 @@ fn overlapping_routes_are_rejected() {
     // given two routes that share a method and a host
     let route = |name, hosts, methods| {
         format!(
-            "  - {{name: {name}, upstream: echo, access: public, match: {{path: /a, hosts: [{hosts}], methods: [{methods}]}}}}\n"
+            "  - {{name: {name}, upstream: echo, access: public, \
+             match: {{path: /a, hosts: [{hosts}], methods: [{methods}]}}}}\n"
         )
     };
     let head = "upstreams: {echo: {endpoints: \"http://127.0.0.1:9000\"}}\nroutes:\n";
@@ -273,7 +277,8 @@ const MATCHES: &[(&str, &str, &str)] = &[
     ("{path: /a}, priority: high", "routes[0].priority: found \"high\"", ""),
     (
         "{path: {exact: /a}}, strip_prefix: true",
-        "routes[0].strip_prefix: found true for the path exact /a, expected false, or a path that is a prefix",
+        "routes[0].strip_prefix: found true for the path exact /a, expected false, \
+         or a path that is a prefix",
         "no prefix",
     ),
 ];
@@ -308,7 +313,9 @@ fn conditions_are_bounded_in_number() {
             };
             let matches = format!("{{path: /a, {key}: {value}}}");
             let text = configuration("", "access: {issuers: [dev]}").replace("{path: /r}", &matches);
+
             let shown: Vec<String> = errors(gateway::parse(&text)).iter().map(ToString::to_string).collect();
+
             let many = count + 1;
             assert_eq!(
                 shown,
@@ -327,6 +334,7 @@ fn only_routes_with_equivalent_conditions_overlap() {
         };
         gateway::parse(&(head.to_owned() + &route("a", one) + &route("b", other)))
     };
+
     let apart = [
         ("{path: /a}", "{path: {exact: /a}}"),
         ("{path: /a}", "{path: /a}, priority: 1"),
@@ -341,6 +349,7 @@ fn only_routes_with_equivalent_conditions_overlap() {
     for (one, other) in apart {
         assert!(pair(one, other).is_ok(), "{one} {other}");
     }
+
     let alike = [
         ("{path: '/a:b%2Fc'}", "{path: '/a%3ab%2fc'}", "any method any host /a%3ab%2fc"),
         ("{path: {regex: '/%C3%A4+'}}", "{path: {regex: '/ä+'}}", "any method any host regex /ä+"),
@@ -392,12 +401,14 @@ fn invalid_key_combinations_are_rejected() {
             "found a private key",
         ),
     ];
+
     for (text, expected) in cases {
         let diagnostics = errors(gateway::parse(&keys(&text)));
         assert_eq!(diagnostics.len(), 1, "{diagnostics:?}");
         assert!(diagnostics[0].to_string().contains(expected), "{}", diagnostics[0]);
         assert!(!diagnostics[0].found.contains("hunter2"), "a secret is never shown");
     }
+
     let others = keys(&format!("{public}, {}", public.replace("kid: b, ", "")));
     assert!(gateway::parse(&others).is_ok());
 }
@@ -424,17 +435,20 @@ fn an_issuer_needs_static_keys_or_a_jwks_source() {
         let end = rest.find("]}").expect("its end") + 2;
         gateway::parse(&format!("{begin}dev: {{{issuer}}}{}", &rest[end..]))
     };
+
     for good in [
         "issuer: \"https://id.example/a\", audiences: [a]",
         "issuer: a, jwks_url: \"http://a/b?c\", audiences: [a]",
     ] {
         assert!(with(good).is_ok(), "{good}: {:?}", with(good));
     }
+
     let warnings = |issuer: &str| with(issuer).expect("it may be meant").warnings.len();
     let unsafe_or_not =
         ["http://id.example", "https://id.example", "http://127.0.0.1:8080", "http://localhost"];
     let found = unsafe_or_not.map(|url| warnings(&format!("issuer: \"{url}\", audiences: [a]")));
     assert_eq!(found, [1, 0, 0, 0]);
+
     let key = "keys: [{algorithm: HS256, secret: {file: s}}]";
     let cases = [
         ("issuer: a, audiences: [a]".to_owned(), "found no `keys`, and the issuer \"a\", expected `keys`"),
@@ -467,7 +481,8 @@ fn suspicious_settings_are_warnings() {
         shown,
         [
             "warning: quotas.q.limit: found a burst of 5, expected 6 or more, for the rate to be fully used",
-            "warning: quotas.unused: Quota \"unused\" is not used by any route. Ignore this if the quota service charges it.",
+            "warning: quotas.unused: Quota \"unused\" is not used by any route. \
+             Ignore this if the quota service charges it.",
             "warning: routes[0].match.path: found /r%3Bs, expected a path without `;`",
         ]
     );
@@ -476,14 +491,23 @@ fn suspicious_settings_are_warnings() {
 #[test]
 fn plaintext_clusters_require_loopback_addresses() {
     // given a plaintext cluster listener and an admin listener on all addresses
-    let text = "name: a\ndata: d\nhttp: {listen: \"0.0.0.0:80\"}\nadmin: {listen: \"0.0.0.0:9\"}\ncluster:\n  \
-                listen: 0.0.0.0:7\n  advertise: b.example:7\n  peers: {c: \"localhost:7\", d: \"10.0.0.1:7\", a: \"[::1]:7\"}\n  \
-                plaintext: true\n";
+    let text = "name: a\n\
+        data: d\n\
+        http: {listen: \"0.0.0.0:80\"}\n\
+        admin: {listen: \"0.0.0.0:9\"}\n\
+        cluster:\n  \
+        listen: 0.0.0.0:7\n  \
+        advertise: b.example:7\n  \
+        peers: {c: \"localhost:7\", d: \"10.0.0.1:7\", a: \"[::1]:7\"}\n  \
+        plaintext: true\n";
+
     // when it is read
     let diagnostics = errors(node::parse(text, Path::new("")));
+
     // then each such address is an error
     let paths: Vec<&str> = diagnostics.iter().map(|diagnostic| diagnostic.path.as_str()).collect();
     assert_eq!(paths, ["admin.listen", "cluster.listen", "cluster.advertise", "cluster.peers.d"]);
+
     // and one of TLS and plaintext must be chosen
     for (tls, found) in [("", "neither"), ("plaintext: true, tls: {ca: a, certificate: b, key: c}", "both")] {
         let text = format!(
@@ -504,7 +528,8 @@ const CLIENTS: &[(&str, &str)] = &[
         "https.certificates[0].key: found nothing",
     ),
     (
-        "https: {listen: \"[::]:443\", certificates: [{certificate: a, key: b}], client_certificate: optional}",
+        "https: {listen: \"[::]:443\", certificates: [{certificate: a, key: b}], \
+         client_certificate: optional}",
         "found `client_certificate` without `client_ca`",
     ),
     (
@@ -540,6 +565,7 @@ fn listener_errors_are_reported() {
             format!("name: a\ndata: d\ncluster: {{listen: \"127.0.0.1:7\", plaintext: true}}\n{clients}\n");
         node::parse(&text, Path::new("/etc/gate"))
     };
+
     for (clients, wanted) in CLIENTS {
         let diagnostics = errors(node(clients));
         assert!(
@@ -547,11 +573,13 @@ fn listener_errors_are_reported() {
             "{clients}: {diagnostics:?}"
         );
     }
+
     // and a TLS listener alone is enough
     let alone =
         node("https: {listen: \"[::]:443\", certificates: [{certificate: a, key: b}]}").expect("valid").value;
     let https = alone.https.expect("it is there");
     assert_eq!((alone.http.listen, https.certificates[0].key.as_path()), (None, Path::new("/etc/gate/b")));
+
     // and the drain delay may be zero, and the health listener may use any address
     let immediate =
         node("http: {listen: \"[::]:80\"}\nhealth: {listen: \"[::]:81\"}\nlimits: {drain_delay: 0s}");
@@ -559,6 +587,7 @@ fn listener_errors_are_reported() {
     assert!(
         immediate.limits.drain_delay.is_zero() && immediate.health.is_some_and(|it| it.listen.port() == 81)
     );
+
     // and the default connection window covers all stream windows
     for (http2, wanted) in [
         ("{}", 6_553_600),
@@ -625,14 +654,18 @@ const ACTIONS: &[(&str, &str)] = &[
     ),
     (
         "match: {path: {exact: /r}}, access: public, redirect: {status: 308, prefix: /n}",
-        "routes[0].redirect.prefix: found a new prefix for the path exact /r, expected a match whose path is a prefix",
+        "routes[0].redirect.prefix: found a new prefix for the path exact /r, \
+         expected a match whose path is a prefix",
     ),
     (
-        "match: {path: {template: \"/u/{user}\"}}, access: public, redirect: {status: 308, template: \"/n/{usr}\"}",
-        "routes[0].redirect.template: found the unknown capture {usr}, expected captures of the match's template",
+        "match: {path: {template: \"/u/{user}\"}}, access: public, \
+         redirect: {status: 308, template: \"/n/{usr}\"}",
+        "routes[0].redirect.template: found the unknown capture {usr}, \
+         expected captures of the match's template",
     ),
     (
-        "match: {path: {template: \"/u/{user*}\"}}, access: public, upstream: blue, rewrite: {template: \"/n/{user}\"}",
+        "match: {path: {template: \"/u/{user*}\"}}, access: public, upstream: blue, \
+         rewrite: {template: \"/n/{user}\"}",
         "routes[0].rewrite.template: found the unknown capture {user}",
     ),
     (
@@ -653,7 +686,8 @@ const ACTIONS: &[(&str, &str)] = &[
     ),
     (
         "match: {path: /r}, access: public, respond: {status: 200}, rewrite: {path: /n}",
-        "routes[0].rewrite: found `rewrite` together with `respond`, expected a route with `upstream`, `split` or `partition`",
+        "routes[0].rewrite: found `rewrite` together with `respond`, expected a route with `upstream`, \
+         `split` or `partition`",
     ),
     (
         "match: {path: /r}, access: public, respond: {status: 200}, timeout: 1s",
@@ -669,7 +703,8 @@ const ACTIONS: &[(&str, &str)] = &[
     ),
     (
         "match: {path: /r}, access: public, upstream: blue, upgrades: [h2c]",
-        "routes[0].upgrades[0]: found \"h2c\", expected a protocol that carries no HTTP requests, such as websocket",
+        "routes[0].upgrades[0]: found \"h2c\", expected a protocol that carries no HTTP requests, \
+         such as websocket",
     ),
     (
         "match: {path: /r}, access: public, upstream: blue, upgrades: [\"web socket\"]",
@@ -691,27 +726,33 @@ const ACTIONS: &[(&str, &str)] = &[
         "routes[0].split.branches: found only 1, expected 2 to 16 branches",
     ),
     (
-        "match: {path: /r}, access: public, split: {by: request, branches: [{upstream: blue, weight: 1}, {upstream: blue, weight: 1}]}",
+        "match: {path: /r}, access: public, \
+         split: {by: request, branches: [{upstream: blue, weight: 1}, {upstream: blue, weight: 1}]}",
         "routes[0].split.branches[1].upstream: found a duplicate \"blue\"",
     ),
     (
-        "match: {path: /r}, access: public, split: {by: request, branches: [{upstream: blue, weight: 0}, {upstream: green, weight: 0}]}",
+        "match: {path: /r}, access: public, \
+         split: {by: request, branches: [{upstream: blue, weight: 0}, {upstream: green, weight: 0}]}",
         "routes[0].split.branches: found only weights of 0",
     ),
     (
-        "match: {path: /r}, access: public, split: {by: request, branches: [{upstream: blue, weight: 1000001}, {upstream: green, weight: 0}]}",
+        "match: {path: /r}, access: public, split: {by: request, \
+         branches: [{upstream: blue, weight: 1000001}, {upstream: green, weight: 0}]}",
         "routes[0].split.branches[0].weight: found 1000001",
     ),
     (
-        "match: {path: /r}, access: public, split: {by: request, branches: [{upstream: blue, weight: 1}, {upstream: gren, weight: 1}]}",
+        "match: {path: /r}, access: public, \
+         split: {by: request, branches: [{upstream: blue, weight: 1}, {upstream: gren, weight: 1}]}",
         "routes[0].split.branches[1].upstream: found \"gren\", expected the name of an upstream",
     ),
     (
-        "match: {path: /r}, access: public, split: {by: tenant, branches: [{upstream: blue, weight: 1}, {upstream: green, weight: 1}]}",
+        "match: {path: /r}, access: public, \
+         split: {by: tenant, branches: [{upstream: blue, weight: 1}, {upstream: green, weight: 1}]}",
         "routes[0].split.by: found `tenant` on a public route, expected `address` or `request`",
     ),
     (
-        "match: {path: /r}, access: public, split: {by: request, branches: [{upstream: blue, weight: 1}, {upstream: green, weight: 1}], override: {}}",
+        "match: {path: /r}, access: public, split: {by: request, \
+         branches: [{upstream: blue, weight: 1}, {upstream: green, weight: 1}], override: {}}",
         "routes[0].split.override: found a map, expected exactly one of `header`, `cookie`",
     ),
     (
@@ -724,7 +765,8 @@ const ACTIONS: &[(&str, &str)] = &[
     ),
     (
         "match: {path: /r}, access: public, partition: {by: {claim: region}, upstreams: {a: blue}}",
-        "routes[0].partition.by: found `claim` on a public route, expected a header, or an authenticated route",
+        "routes[0].partition.by: found `claim` on a public route, expected a header, \
+         or an authenticated route",
     ),
     (
         "match: {path: /r}, access: public, partition: {by: {header: 'x region'}, upstreams: {a: blue}}",
@@ -743,7 +785,8 @@ const ACTIONS: &[(&str, &str)] = &[
         "routes[0].partition.upstreams.b: found \"gren\", expected the name of an upstream",
     ),
     (
-        "match: {path: /r}, access: public, partition: {by: {header: x}, upstreams: {a: blue}, otherwise: refuse}",
+        "match: {path: /r}, access: public, \
+         partition: {by: {header: x}, upstreams: {a: blue}, otherwise: refuse}",
         "routes[0].partition.default: found \"refuse\", expected the name of an upstream",
     ),
     (
@@ -761,7 +804,8 @@ const ACTIONS: &[(&str, &str)] = &[
     ),
     (
         "match: {path: /r}, access: public, upstream: blue, mirror: {upstream: blue, share: 1%}",
-        "routes[0].mirror.upstream: found \"blue\", which already serves the route, expected another upstream",
+        "routes[0].mirror.upstream: found \"blue\", which already serves the route, \
+         expected another upstream",
     ),
     (
         "match: {path: /r}, access: public, upstream: blue, mirror: {upstream: green, share: 101%}",
@@ -772,7 +816,8 @@ const ACTIONS: &[(&str, &str)] = &[
         "routes[0].mirror.percentage: found nothing",
     ),
     (
-        "match: {path: /r}, access: public, upstream: blue, mirror: {upstream: green, share: 1%, body_bytes_max: 2MiB}",
+        "match: {path: /r}, access: public, upstream: blue, \
+         mirror: {upstream: green, share: 1%, body_bytes_max: 2MiB}",
         "routes[0].mirror.body_bytes_max: found \"2MiB\", expected a size from 0B to 1MiB",
     ),
     (
@@ -788,7 +833,8 @@ const ACTIONS: &[(&str, &str)] = &[
         "routes[0].lifecycle.deprecated: found \"01.01.2026\", expected a date such as 2026-12-31",
     ),
     (
-        "match: {path: /r}, access: public, upstream: blue, lifecycle: {version: v1, deprecated: 2026-02-01, sunset: 2026-01-31}",
+        "match: {path: /r}, access: public, upstream: blue, \
+         lifecycle: {version: v1, deprecated: 2026-02-01, sunset: 2026-01-31}",
         "routes[0].lifecycle.sunset: found \"2026-01-31\", expected a date that is not before `deprecated`",
     ),
     (
@@ -796,7 +842,8 @@ const ACTIONS: &[(&str, &str)] = &[
         "routes[0].lifecycle.info: found `info` for a version that is not being retired",
     ),
     (
-        "match: {path: /r}, access: public, upstream: blue, lifecycle: {version: v1, successor: \"https://a>; b\"}",
+        "match: {path: /r}, access: public, upstream: blue, \
+         lifecycle: {version: v1, successor: \"https://a>; b\"}",
         "routes[0].lifecycle.successor: found \"https://a>; b\", expected a URL",
     ),
     (
@@ -808,7 +855,8 @@ const ACTIONS: &[(&str, &str)] = &[
         "routes[0].slo.latency.threshold: found nothing",
     ),
     (
-        "match: {path: /r}, access: public, upstream: blue, objectives: {latency: {within: 300ms, share: 1%}}",
+        "match: {path: /r}, access: public, upstream: blue, \
+         objectives: {latency: {within: 300ms, share: 1%}}",
         "routes[0].slo.latency.target: found \"1%\", expected a percentage from 50% to less than 100%",
     ),
     (
@@ -824,11 +872,13 @@ const ACTIONS: &[(&str, &str)] = &[
         "expected a header other than hop-by-hop",
     ),
     (
-        "match: {path: /r}, access: public, upstream: blue, headers: {response: {remove: [transfer-encoding]}}",
+        "match: {path: /r}, access: public, upstream: blue, \
+         headers: {response: {remove: [transfer-encoding]}}",
         "routes[0].headers.response.remove[0]: found \"transfer-encoding\"",
     ),
     (
-        "match: {path: /r}, access: public, upstream: blue, headers: {request: {add: {quorumgate-charges: a}}}",
+        "match: {path: /r}, access: public, upstream: blue, \
+         headers: {request: {add: {quorumgate-charges: a}}}",
         "routes[0].headers.request.add.quorumgate-charges: found",
     ),
     (
@@ -881,6 +931,7 @@ fn upstream_protocol_and_tls_errors_are_reported() {
             gateway::parse(&format!("upstreams:\n  u: {{{upstream}}}\nroutes: [{route}]\n"))
         };
         assert!(read(good).is_ok());
+
         let diagnostics = errors(read(upstream));
         assert_eq!(diagnostics.len(), 1, "{upstream}: {diagnostics:?}");
         assert!(diagnostics[0].to_string().contains(expected), "{expected:?} is not in {}", diagnostics[0]);
@@ -893,11 +944,13 @@ fn routing_claims_are_bounded_in_number() {
     let by = |routes: usize| {
         let route = |n: usize| {
             format!(
-                "- {{name: r{n}, match: {{path: /r, claims: {{c{n}: x}}}}, upstream: u, access: {{issuers: [i]}}}}\n"
+                "- {{name: r{n}, match: {{path: /r, claims: {{c{n}: x}}}}, upstream: u, \
+                 access: {{issuers: [i]}}}}\n"
             )
         };
         let head = "upstreams: {u: {endpoints: \"http://a\"}}\n\
-                    issuers: {i: {issuer: i, audiences: [a], keys: [{algorithm: HS256, secret: {file: s}}]}}\nroutes:\n";
+            issuers: {i: {issuer: i, audiences: [a], keys: [{algorithm: HS256, secret: {file: s}}]}}\n\
+            routes:\n";
         gateway::parse(&(head.to_owned() + &(0..routes).map(route).collect::<String>()))
     };
     assert!(by(32).is_ok());
@@ -918,16 +971,21 @@ routes:
   - {name: r, match: {path: /}, upstream: u, access: public, flags: [new-checkout, dark]}
   - {name: s, match: {path: /s}, respond: {status: 200}, access: public, flags: [dark]}
 ";
+
     let reported: Vec<String> =
         errors(gateway::parse(text)).iter().map(|it| format!("{}:{} {it}", it.line, it.column)).collect();
+
     let expected = [
-        "3:3 error: flags.1st: found \"1st\", expected 1 to 64 of a-z, 0-9, '-', '_', '.', beginning with a letter",
+        "3:3 error: flags.1st: found \"1st\", expected 1 to 64 of a-z, 0-9, '-', '_', '.', \
+         beginning with a letter",
         "4:29 error: flags.new_checkout.tenents: found the unknown key",
         "5:17 error: flags.dark.percentage: found \"0%\", expected a percentage such as 10%",
         "5:29 error: flags.dark.header: found \"X/Beta\"",
-        "5:47 error: flags.dark.tenants[0]: found \"ab \", expected 1 to 128 bytes without control characters",
+        "5:47 error: flags.dark.tenants[0]: found \"ab \", \
+         expected 1 to 128 bytes without control characters",
         "8:70 error: routes[0].flags[0]: found \"new-checkout\", expected the name of a flag",
-        "9:74 error: routes[1].flags: found `flags` together with `respond`, expected a route with `upstream`, `split` or `partition`",
+        "9:74 error: routes[1].flags: found `flags` together with `respond`, \
+         expected a route with `upstream`, `split` or `partition`",
     ];
     for line in expected {
         assert!(
@@ -936,8 +994,11 @@ routes:
         );
     }
     assert!(reported.iter().filter(|it| it.contains("error")).count() == expected.len(), "{reported:#?}");
+
     // and an unused flag gets a warning
-    let unused = "upstreams: {u: {endpoints: \"http://a\"}}\nflags: {dark: {}}\nroutes: [{name: r, match: {path: /}, upstream: u, access: public}]\n";
+    let unused = "upstreams: {u: {endpoints: \"http://a\"}}\n\
+        flags: {dark: {}}\n\
+        routes: [{name: r, match: {path: /}, upstream: u, access: public}]\n";
     let warnings = gateway::parse(unused).unwrap().warnings;
     assert_eq!(warnings.iter().map(|it| it.path.as_str()).collect::<Vec<_>>(), ["flags.dark"]);
 }

@@ -94,12 +94,14 @@ fn markdown_files(folder: &Path, files: &mut Vec<PathBuf>) {
     }
 }
 
-/// The `yaml` blocks of the README and of all pages under `docs/`. YAML for other programs is fenced as `yml` instead.
+/// The `yaml` blocks of the README and of all pages under `docs/`. YAML for other programs is fenced as `yml`
+/// instead.
 fn blocks() -> Vec<Example> {
     let repository = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let mut pages = vec![repository.join("README.md")];
     markdown_files(&repository.join("docs"), &mut pages);
     pages.sort();
+
     let mut blocks = Vec::new();
     for path in pages {
         let page = path.strip_prefix(repository).unwrap();
@@ -110,6 +112,7 @@ fn blocks() -> Vec<Example> {
             if begin.trim() != "```yaml" {
                 continue;
             }
+
             let indent = begin.len() - begin.trim_start().len();
             let block = lines.by_ref().map(|(_, line)| line).take_while(|line| line.trim() != "```");
             let text: String = block.map(|line| line.get(indent..).unwrap_or("").to_owned() + "\n").collect();
@@ -154,7 +157,8 @@ fn fixture(name: &str) -> String {
 const GATEWAY_REST: [(&str, &str); 4] = [
     (
         "upstreams",
-        "{shop: &u {endpoints: \"http://a\"}, blue: *u, green: *u, gold: *u, shadow: *u, chat: *u, gitlab: *u, shop-eu: *u, shop-us: *u}",
+        "{shop: &u {endpoints: \"http://a\"}, blue: *u, green: *u, gold: *u, shadow: *u, chat: *u, \
+         gitlab: *u, shop-eu: *u, shop-us: *u}",
     ),
     ("issuers", "{main: {issuer: i, audiences: [a], keys: [{kid: k, algorithm: HS256, secret: {file: s}}]}}"),
     ("quotas", "{}"),
@@ -272,7 +276,8 @@ fn every_key_has_an_example() {
     };
     let keys = reference::gateway().into_iter().chain(reference::node());
     let (shown, mut missing): (Vec<_>, Vec<_>) = keys.partition(is_shown);
-    // One example is enough for a section that occurs in several places, and a default such as `30s` is an example itself.
+    // One example is enough for a section that occurs in several places, and a default such as `30s` is an
+    // example itself.
     missing.retain(|key| !key.default.starts_with('`') && shown.iter().all(|other| other.about != key.about));
     let missing: Vec<String> = missing.into_iter().map(|key| key.path).collect();
     assert!(missing.is_empty(), "no example of {missing:#?}");
@@ -287,8 +292,10 @@ fn the_example_of_matches_means_what_it_says() {
     assert_eq!(warned, ["routes[4].match.sources"], "other clients reach the route for `/`");
     let configuration = checked.value;
     assert_eq!(configuration.routes.len(), 5);
+
     let json = configuration.to_canonical_json();
     assert_eq!(GatewayConfiguration::from_canonical_json(&json).as_ref(), Ok(&configuration));
+
     let matches: Vec<&str> = json.split(r#""matches":"#).skip(1).collect();
     for (route, begins) in [
         (0, r#"{"path":"/","methods":[],"hosts":["shop.example","*.shop.example"]},"upstream":"#),
@@ -314,6 +321,7 @@ fn the_example_of_actions_means_what_it_says() {
     let configuration = clean("actions.yaml", &text, gateway::parse(&text));
     let json = configuration.to_canonical_json();
     assert_eq!(GatewayConfiguration::from_canonical_json(&json).as_ref(), Ok(&configuration));
+
     for part in [
         r#""split":{"by":"tenant","branches":[{"upstream":"blue","weight":95},{"upstream":"green","weight":5}],"override":{"header":"x-branch"}},"access":"#,
         r#""rewrite":{"path":{"prefix":"/v2/shop"},"host":"shop.internal"},"headers":{"request":{"remove":["authorization"],"set":{"x-edge":"eu-1"}},"response":{"remove":["server"],"add":{"vary":"x-branch"}}}}"#,
@@ -323,6 +331,7 @@ fn the_example_of_actions_means_what_it_says() {
     ] {
         assert!(json.contains(part), "{part} is not in {json}");
     }
+
     // and a node rejects an invalid path, a dangling reference or a missing action
     for (good, forged) in [
         (r#"{"prefix":"/shop"}"#, r#"{"prefix":"//evil"}"#),
@@ -341,7 +350,8 @@ fn the_example_of_actions_means_what_it_says() {
 fn regular_expressions_are_bounded_in_number() {
     let route = |number: usize| {
         format!(
-            "  - {{name: r{number}, match: {{path: {{regex: \"/r{number}/.*\"}}}}, upstream: u, access: public}}\n"
+            "  - {{name: r{number}, match: {{path: {{regex: \"/r{number}/.*\"}}}}, upstream: u, \
+             access: public}}\n"
         )
     };
     let configuration = |count: usize| {
@@ -358,6 +368,7 @@ fn unused_keys_are_not_stored() {
     // given the example, and a prefix in the long form
     let text = read("three/gateway.yaml");
     let json = clean("gateway.yaml", &text, gateway::parse(&text)).to_canonical_json();
+
     // when, then later keys are omitted, and both forms are stored alike
     let begins = r#""routes":[{"name":"orders","matches":{"path":"/orders","methods":[],"hosts":[]},"upstream":"echo","access":"#;
     assert!(json.contains(begins), "{json}");
@@ -375,6 +386,7 @@ fn unused_keys_are_not_stored() {
     ] {
         assert!(!json.contains(&format!("\"{key}\":")), "{json}");
     }
+
     let long = text.replace("{path: /orders}", "{path: {prefix: /orders}}");
     assert_ne!(long, text);
     assert_eq!(clean("gateway.yaml", &long, gateway::parse(&long)).to_canonical_json(), json);
@@ -386,6 +398,7 @@ fn replicated_paths_and_patterns_are_validated() {
     let text = read("three/gateway.yaml");
     let json = clean("gateway.yaml", &text, gateway::parse(&text)).to_canonical_json();
     let orders = r#""path":"/orders","methods":[],"hosts":[]"#;
+
     // when a path or a condition is invalid, then it is rejected
     for forged in [
         r#""path":{"template":"/{a}/{a}"},"methods":[],"hosts":[]"#,
@@ -396,6 +409,7 @@ fn replicated_paths_and_patterns_are_validated() {
         assert_ne!(forged, json);
         assert!(GatewayConfiguration::from_canonical_json(&forged).is_err(), "{forged}");
     }
+
     // and a regular expression is read as a plain string by every version, and validated separately
     for forged in [
         r#""path":{"regex":"/("},"methods":[],"hosts":[]"#,

@@ -1,4 +1,5 @@
-//! Different ways to write one configuration give the same result: spellings of values, merge keys and overlays.
+//! Different ways to write one configuration give the same result: spellings of values, merge keys and
+//! overlays.
 
 use std::path::Path;
 
@@ -39,6 +40,7 @@ fn with_overlays(base: &str, overlays: &[&str]) -> String {
 #[test]
 fn other_spellings_mean_the_same_and_are_not_stored_for_older_nodes() {
     assert_eq!(spell_for_protocol(BASE, 3).as_deref(), Some(BASE));
+
     for (from, to) in [
         ("90s", "1m30s"),
         ("http2", "HTTP2"),
@@ -64,6 +66,7 @@ fn other_spellings_mean_the_same_and_are_not_stored_for_older_nodes() {
         ("priority: 5", "<<: {priority: 5}"),
     ] {
         let text = BASE.replace(from, to);
+
         assert_eq!(parse(&text), parse(BASE), "{to}");
         assert_eq!(spell_for_protocol(&text, 3), None, "{to}");
         assert!(spell_for_protocol(&text, 4).is_some(), "{to}");

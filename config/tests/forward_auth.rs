@@ -6,7 +6,8 @@ use quorumgate_config::gateway;
 fn warnings(settings: &str) -> Option<Vec<String>> {
     let text = format!(
         "upstreams: {{a: {{endpoints: \"http://a\"}}}}\n\
-         routes: [{{name: r, match: {{path: /}}, upstream: a, access: public, forward_auth: {{upstream: a, {settings}}}}}]"
+         routes: [{{name: r, match: {{path: /}}, upstream: a, access: public, \
+         forward_auth: {{upstream: a, {settings}}}}}]"
     );
     Some(gateway::parse(&text).ok()?.warnings.into_iter().map(|warning| warning.path).collect())
 }

@@ -99,7 +99,8 @@ fn long_names_are_truncated_in_diagnostics() {
 
 #[test]
 fn too_many_regular_expressions_are_rejected_before_any_is_compiled() {
-    // given invalid expressions in every place, each of which would be an error of its own if it were compiled
+    // given invalid expressions in every place, each of which would be an error of its own if it were
+    // compiled
     let conditions = "{a: {regex: \"(\"}, regex: literal}";
     let route = |number| {
         format!(

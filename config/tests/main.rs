@@ -1,4 +1,5 @@
-//! Tests of the parser through its public interface. They are one program, so that it is compiled and linked once.
+//! Tests of the parser through its public interface. They are one program, so that it is compiled and linked
+//! once.
 
 mod advice;
 mod aliases;

@@ -74,7 +74,10 @@ proptest! {
     #[test]
     fn mutated_examples_do_not_panic(
         which in 0..EXAMPLES.len(),
-        edits in proptest::collection::vec((any::<prop::sample::Index>(), 0..12_usize, 0..FRAGMENTS.len()), 1..4),
+        edits in proptest::collection::vec(
+            (any::<prop::sample::Index>(), 0..12_usize, 0..FRAGMENTS.len()),
+            1..4,
+        ),
     ) {
         let mut chars: Vec<char> = EXAMPLES[which].chars().collect();
         for (at, removed, fragment) in edits {

@@ -48,6 +48,7 @@ fn wider_values_need_protocol_8_and_survive_storage_and_export() {
         let others = Vec::from_iter((1..count).map(|it| format!("{{upstream: u{it}, weight: 1000}}")));
         format!("match: {{path: /}}, split: {{by: request, branches: [{}, {{{last}}}]}}", others.join(", "))
     };
+
     for (route, newer_keys) in [
         (split(8, "upstream: u0, weight: 1"), 0),
         (split(16, "upstream: u0, weight: 1"), 1),
@@ -68,6 +69,7 @@ fn wider_values_need_protocol_8_and_survive_storage_and_export() {
         );
         assert_eq!(parse(&to_yaml(&value)).expect(&route).value, value);
     }
+
     for (count, last) in [
         (17, "upstream: u0, weight: 1"),
         (2, "status: 200, weight: 1"),

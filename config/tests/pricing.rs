@@ -38,8 +38,8 @@ fn the_configuration_survives_canonical_json_and_export() {
 
 #[test]
 fn these_settings_need_protocol_6() {
-    let expected = "billing_anchor with a time, notify_at above 100%, notify_final, overflow, overflow_after, period: year, renamed_from, \
-                    soft limits, unlimited for a rate limit";
+    let expected = "billing_anchor with a time, notify_at above 100%, notify_final, overflow, \
+        overflow_after, period: year, renamed_from, soft limits, unlimited for a rate limit";
     assert_eq!(valid().keys_newer_than(5).join(", "), expected);
     assert_eq!(valid().keys_newer_than(6), ["overflow_after"]);
 }
@@ -69,6 +69,7 @@ fn invalid_combinations_are_errors() {
     ] {
         let text = VALID.replacen(from, to, 1);
         let shown = render("f", &text, &gateway::parse(&text).expect_err(to));
+
         assert!(shown.contains(expected), "expected {expected:?} in\n{shown}");
     }
 }

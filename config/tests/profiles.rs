@@ -6,13 +6,14 @@ use quorumgate_config::profile::Profile;
 use quorumgate_config::route::{Accept, Route};
 
 const TRANSPARENT: &str = "profile: transparent";
-const SPELLED_OUT: &str = "preserve_host: false, connect_timeout: 1s, response_timeout: 10s, body_idle_timeout: 30s, \
-                           tunnel_idle_timeout: 5m, connections_max: 256";
+const SPELLED_OUT: &str = "preserve_host: false, connect_timeout: 1s, response_timeout: 10s, \
+    body_idle_timeout: 30s, tunnel_idle_timeout: 5m, connections_max: 256";
 
 /// Also asserts that the configuration survives replication and export.
 fn valid(defaults: &str, route: &str, upstream: &str) -> GatewayConfiguration {
     let text = format!(
-        "upstreams: {{a: {{endpoints: 'https://a', {upstream}}}}}\nroute_defaults: {{keep_request_id: true, {defaults}}}\n\
+        "upstreams: {{a: {{endpoints: 'https://a', {upstream}}}}}\n\
+         route_defaults: {{keep_request_id: true, {defaults}}}\n\
          routes: [{{name: r, access: public, match: {{path: /}}, upstream: a, {route}}}]"
     );
     let configuration = parse(&text).expect(&text).value;

@@ -66,8 +66,8 @@ fn an_omitted_cost_is_one_request_or_else_metered() {
 
 #[test]
 fn everything_new_needs_protocol_4() {
-    let expected = "billing_anchor, cost.reserve, credential, keep_periods, limits that are amounts, meter, mode, models, \
-                    notify_at, on_crash, on_disconnect, period, refund_on, time_zone, unit, usage";
+    let expected = "billing_anchor, cost.reserve, credential, keep_periods, limits that are amounts, meter, \
+        mode, models, notify_at, on_crash, on_disconnect, period, refund_on, time_zone, unit, usage";
     assert_eq!(valid().keys_newer_than(3).join(", "), expected);
     assert_eq!(valid().keys_newer_than(4), [""; 0]);
 }

@@ -12,8 +12,10 @@ fn source(defaults: &str, keys: &str) -> String {
     let action = if keys.contains("status:") { "" } else { "upstream: a, " };
     format!(
         "upstreams: {{a: {{endpoints: 'http://a', response_timeout: 20s}}}}\n\
-         quotas: {{p: {{key: all, limit: 1/s}}, q: {{key: all, limit: 1/s}}, paid: {{key: tenant, limit: 1/s}}}}\n\
-         routes: [{{name: r, access: public, {matches}{action}{keys}}}]\n{defaults}"
+         quotas: {{p: {{key: all, limit: 1/s}}, q: {{key: all, limit: 1/s}}, \
+         paid: {{key: tenant, limit: 1/s}}}}\n\
+         routes: [{{name: r, access: public, {matches}{action}{keys}}}]\n\
+         {defaults}"
     )
 }
 
@@ -35,8 +37,9 @@ fn assert_effective(defaults: &str, keys: &str, expected: &str) {
 
 #[test]
 fn a_route_inherits_every_default_that_it_does_not_replace() {
-    let all = "accept: underscores, body_bytes_max: 1GiB, quotas: p, timeout: 1m, stream_idle_timeout: 1h, upgrades: websocket, \
-               rewrite_location: false, keep_request_id: true, slo: {availability: 99%}, headers: {request: {set: {a: b}}}";
+    let all = "accept: underscores, body_bytes_max: 1GiB, quotas: p, timeout: 1m, stream_idle_timeout: 1h, \
+        upgrades: websocket, rewrite_location: false, keep_request_id: true, slo: {availability: 99%}, \
+        headers: {request: {set: {a: b}}}";
     assert_effective(all, "", all);
     assert_effective("timeout: 1m, quotas: p", "quotas: q", "timeout: 1m, quotas: q");
     assert_effective("quotas: p, keep_request_id: true", "quotas: [], keep_request_id: false", "");
@@ -53,7 +56,8 @@ fn a_route_inherits_every_default_that_it_does_not_replace() {
 
 #[test]
 fn a_route_without_an_upstream_inherits_only_what_applies_to_it() {
-    let defaults = "timeout: 1m, upgrades: websocket, quotas: p, headers: {request: {set: {a: b}}, response: {always: {c: d}}}";
+    let defaults = "timeout: 1m, upgrades: websocket, quotas: p, \
+        headers: {request: {set: {a: b}}, response: {always: {c: d}}}";
     for action in ["respond: {status: 200}", "redirect: {status: 302, host: b}"] {
         assert_effective(
             defaults,
@@ -117,6 +121,7 @@ fn each_problem_is_reported_once_with_its_remedy() {
         ("", &rewrite("/{host}?"), "always appended"),
         ("", "rewrite_cookies: {path: {/: '/;Secure'}}", "further attributes"),
     ];
+
     for (defaults, keys, expected) in cases {
         let mut found =
             parse(&source(defaults, keys)).map_or_else(|errors| errors, |checked| checked.warnings);
@@ -127,9 +132,10 @@ fn each_problem_is_reported_once_with_its_remedy() {
 
 #[test]
 fn default_request_headers_that_reach_a_provider_cause_a_warning() {
-    let base = "upstreams: {a: {endpoints: 'http://a'}, paid: {endpoints: 'https://b', credential: {file: key}}}\n\
-                models: {m: {max_input_tokens: 1000, max_output_tokens: 100}}\n\
-                route_defaults: {headers: {request: {set: {x-a: a}, add: {x-b: b}, remove: x-c}}}";
+    let base = "upstreams: {a: {endpoints: 'http://a'}, \
+        paid: {endpoints: 'https://b', credential: {file: key}}}\n\
+        models: {m: {max_input_tokens: 1000, max_output_tokens: 100}}\n\
+        route_defaults: {headers: {request: {set: {x-a: a}, add: {x-b: b}, remove: x-c}}}";
     for (keys, expected) in [
         ("upstream: a", None),
         ("upstream: a, meter: {api: openai-chat}", Some("x-a, x-b.")),

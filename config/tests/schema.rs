@@ -1,5 +1,5 @@
-//! The JSON Schemas in `config/schema/` and the key tables in `docs/reference/` match the declarations, and every example is valid
-//! against its schema.
+//! The JSON Schemas in `config/schema/` and the key tables in `docs/reference/` match the declarations, and
+//! every example is valid against its schema.
 //!
 //! `WRITE_SCHEMAS=1 cargo test -p quorumgate-config schema::` regenerates the schemas and the tables.
 
@@ -69,8 +69,8 @@ fn nested<'a>(keys: &'a [KeyReference], parent: &str) -> Vec<[&'a str; 4]> {
     keys.iter().filter_map(relative).collect()
 }
 
-/// Replaces the keys of a section that occurs twice, such as `cors`, with a reference to the occurrence that has
-/// one of the `tables`, or else to the first.
+/// Replaces the keys of a section that occurs twice, such as `cors`, with a reference to the occurrence that
+/// has one of the `tables`, or else to the first.
 fn without_repeated_sections(mut keys: Vec<KeyReference>, tables: &[&str]) -> Vec<KeyReference> {
     let mut index = 0;
     while let Some(key) = keys.get(index) {

@@ -56,6 +56,7 @@ fn variables_are_reported_and_not_expanded() {
         &report(&text),
         &["f:2:", "error: ", "${HOST}", "variables are not expanded", "envsubst"],
     );
+
     // a valid value gets a warning
     let text = GOOD
         .replace("access: public", "access: public, headers: {request: {set: {x-region: \"${REGION}\"}}}");
@@ -63,9 +64,13 @@ fn variables_are_reported_and_not_expanded() {
         &report(&text),
         &["warning: found the variable REGION, expected its value", "variables are not expanded"],
     );
-    let text = "name: n\ndata: $HOME/data\ncluster: {listen: \"127.0.0.1:1\", plaintext: true}\nhttp: {listen: \"127.0.0.1:2\"}\n";
+    let text = "name: n\n\
+        data: $HOME/data\n\
+        cluster: {listen: \"127.0.0.1:1\", plaintext: true}\n\
+        http: {listen: \"127.0.0.1:2\"}\n";
     let warnings = node::parse(text, Path::new("/")).expect("it works").warnings;
     assert_contains(&render("f", text, &warnings), &["f:2:7: warning: found the variable HOME"]);
+
     // and for a secret, the help shows the supported syntax
     let text =
         "issuers: {i: {issuer: i, audiences: [a], keys: [{algorithm: HS256, secret: \"${JWT_SECRET}\"}]}}\n";
@@ -99,7 +104,11 @@ fn values_that_cannot_be_meant_literally_get_a_warning() {
         assert_contains(&report, &["f:3:", ": warning: "]);
         assert_contains(&report, &parts);
     }
-    let text = "name: n\ndata: ~/data\ncluster: {listen: \"127.0.0.1:1\", plaintext: true}\nhttp: {listen: \"127.0.0.1:2\"}\n";
+
+    let text = "name: n\n\
+        data: ~/data\n\
+        cluster: {listen: \"127.0.0.1:1\", plaintext: true}\n\
+        http: {listen: \"127.0.0.1:2\"}\n";
     let warnings = node::parse(text, Path::new("/")).expect("valid").warnings;
     assert_contains(&render("f", text, &warnings), &["f:2:7: warning: found a path that starts with `~`"]);
 }
