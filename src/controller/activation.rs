@@ -33,14 +33,17 @@ pub struct Activation {
 impl Activation {
     /// Nodes that are down, or that are starting and serve nothing yet, do not count.
     fn of(members: &[MemberStatus], revision: u64, listeners: &[Listener]) -> Self {
-        let is_serving = |it: &&MemberStatus| {
-            it.silent_ms.is_some_and(|ms| ms < SILENCE_MS_MAX) && it.serving_revision > Some(0)
+        let is_serving = |node: &&MemberStatus| {
+            node.silent_ms.is_some_and(|ms| ms < SILENCE_MS_MAX) && node.serving_revision > Some(0)
         };
         let serving = Vec::from_iter(members.iter().filter(is_serving));
-        let pending = match serving.iter().find(|it| it.serving_revision < Some(revision)) {
+
+        let pending = match serving.iter().find(|node| node.serving_revision < Some(revision)) {
             Some(node) => Some(format!("Node {} does not serve the latest configuration yet.", node.name)),
-            None => serving.is_empty().then(|| "No node has confirmed the latest configuration.".to_owned()),
+            None if serving.is_empty() => Some("No node has confirmed the latest configuration.".to_owned()),
+            None => None,
         };
+
         let failure = |listener: &Listener| {
             serving.iter().find_map(|node| {
                 let reason = listener.failure_in(node.problem.as_deref()?)?;
@@ -59,13 +62,15 @@ pub async fn run(context: &Context, channels: &Channels) {
         if let Some(committed) = committed {
             let found = wait_for_nodes(context, &committed).await;
             context.health.leader.record(TASK, found.pending.as_ref().map_or(Ok(()), Err));
+
             if found == committed.activation && commits.borrow().is_some() {
-                channels.verified.send_replace(Some(committed.translation));
+                channels.statuses_to_write.send_replace(Some(committed.translation));
             }
             if *channels.activation.borrow() != found {
                 channels.activation.send_replace(found);
             }
         }
+
         let _ = timeout(POLL_INTERVAL, commits.changed()).await;
     }
 }
@@ -86,6 +91,7 @@ async fn wait_for_nodes(context: &Context, committed: &Committed) -> Activation 
             found.failed_listeners.extend(committed.activation.failed_listeners.clone());
             return found;
         }
+
         sleep(backoff(attempts, BACKOFF_MAX)).await;
         attempts += 1;
     }

@@ -1,6 +1,7 @@
 //! The admin API of the gateway cluster, with failover between its voters.
 //!
-//! Every call of the controller is idempotent or a compare-and-set, so a call with an unknown outcome is repeated on the next voter.
+//! Every call of the controller is idempotent or a compare-and-set, so a call with an unknown outcome is
+//! repeated on the next voter.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,7 +1,7 @@
 //! The base configuration: the files of `--config`, to which the Kubernetes objects are added.
 //!
-//! Each revision records the content ID of its base. While the files are invalid or rejected, the base of the active revision stays
-//! in use, so the controller needs no storage of its own.
+//! Each revision records the content ID of its base. While the files are invalid or rejected, the base of the
+//! active revision stays in use, so the controller needs no storage of its own.
 
 use crate::error::ControllerError;
 use loader::Loaded;
@@ -77,8 +77,8 @@ impl Files {
         }
     }
 
-    /// The base that the cluster has accepted. `None` until a new cluster accepts the first files, because routes must not be served without
-    /// their restrictions.
+    /// The base that the cluster has accepted. `None` until a new cluster accepts the first files, because
+    /// routes must not be served without their restrictions.
     pub fn accepted(
         &self,
         in_use: Option<&Arc<Base>>,
@@ -86,19 +86,23 @@ impl Files {
         active: &GatewayConfiguration,
     ) -> Option<Arc<Base>> {
         let is_new = active_id.is_none()
-            && !active.listeners.iter().any(|it| kubernetes::is_generated(it.name.as_str()));
+            && !active.listeners.iter().any(|listener| kubernetes::is_generated(listener.name.as_str()));
         if is_new && !matches!(self, Self::Empty) {
             return None;
         }
+
         let known =
             self.base().into_iter().chain(in_use).find(|base| base.content_id.as_deref() == active_id);
-        Some(known.cloned().unwrap_or_else(|| {
-            let document = kubernetes::base_of(active.clone());
-            Arc::new(Base { document, content_id: active_id.map(str::to_owned), ..Base::default() })
-        }))
+        if let Some(known) = known {
+            return Some(Arc::clone(known));
+        }
+
+        let document = kubernetes::base_of(active.clone());
+        Some(Arc::new(Base { document, content_id: active_id.map(str::to_owned), ..Base::default() }))
     }
 
-    /// The files, if they should replace the active base. A new leader must not undo a change that its own mount does not show yet.
+    /// The files, if they should replace the active base. A new leader must not undo a change that its own
+    /// mount does not show yet.
     fn change(&self, active_id: Option<&str>, term_age: Duration) -> Option<&Arc<Base>> {
         let Self::Valid { base, was_active } = self else { return None };
         let may_be_outdated = *was_active && active_id.is_some() && term_age < MOUNT_LAG_MAX;
@@ -108,60 +112,77 @@ impl Files {
 
 /// Keeps [`Context::files`] up to date.
 pub async fn follow_files(context: &Context) {
-    let read_now = async || {
-        let path = context.options.config.clone();
-        context.health.replica.record("read the configuration files", blocking(move || read(&path)).await)
-    };
     loop {
-        let known = context.files.borrow().clone();
-        match read_now().await {
-            None => drop(context.files.send_replace(Files::Invalid)),
-            Some(None) => {
-                if !matches!(context.files.send_replace(Files::Empty), Files::Empty) {
-                    tracing::warn!(
-                        "the directory has no configuration files, so the cluster keeps the settings that it has"
-                    );
-                }
-            }
-            Some(Some(base)) if known.base().is_some_and(|known| known.content_id == base.content_id) => {}
-            Some(Some(base)) => {
-                sleep(DEBOUNCE).await;
-                if read_now().await.flatten().as_ref() == Some(&base) {
-                    tracing::info!(content_id = base.content_id, "read the configuration files");
-                    base.warnings.lines().for_each(|line| tracing::warn!("{line}"));
-                    context.files.send_replace(Files::Valid { base: Arc::new(base), was_active: false });
-                }
-            }
-        }
+        reload_files(context).await;
+
         let files = context.files.borrow().clone();
         if let Files::Valid { base, was_active: false } = files
             && context.admin.rollout().await.is_ok_and(|rollout| rollout.content_id == base.content_id)
         {
             context.files.send_replace(Files::Valid { base, was_active: true });
         }
+
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Hands changed files to the reconciler after a dry run. So no route waits while a node tries to fetch a wrong JWKS URL.
+async fn reload_files(context: &Context) {
+    let read_now = async || {
+        let path = context.options.config.clone();
+        context.health.replica.record("read the configuration files", blocking(move || read(&path)).await)
+    };
+
+    let known = context.files.borrow().clone();
+    let Some(loaded) = read_now().await else {
+        context.files.send_replace(Files::Invalid);
+        return;
+    };
+    let Some(base) = loaded else {
+        let previous = context.files.send_replace(Files::Empty);
+        if !matches!(previous, Files::Empty) {
+            tracing::warn!(
+                "the directory has no configuration files, so the cluster keeps the settings that it has"
+            );
+        }
+        return;
+    };
+    if known.base().is_some_and(|known| known.content_id == base.content_id) {
+        return;
+    }
+
+    sleep(DEBOUNCE).await;
+    let is_stable = read_now().await.flatten().as_ref() == Some(&base);
+    if is_stable {
+        tracing::info!(content_id = base.content_id, "read the configuration files");
+        base.warnings.lines().for_each(|line| tracing::warn!("{line}"));
+        context.files.send_replace(Files::Valid { base: Arc::new(base), was_active: false });
+    }
+}
+
+/// Hands changed files to the reconciler after a dry run. So no route waits while a node tries to fetch a
+/// wrong JWKS URL.
 pub async fn propose_changes(context: &Context, channels: &Channels) {
     let started = Instant::now();
     let mut updates = context.files.subscribe();
     let mut attempts = 0;
     let mut had_drift = true;
+
     loop {
         let files = updates.borrow_and_update().clone();
         // The reconciler reports a cluster that is unavailable.
         if let Ok(rollout) = context.admin.rollout().await {
             let has_drift = files.base().is_none_or(|base| base.content_id != rollout.content_id);
-            // A report makes the node hash each new revision, so files that are active are reported only once.
-            if std::mem::replace(&mut had_drift, has_drift) || has_drift {
+            // A report makes the node hash each new revision, so files that are active are reported only
+            // once.
+            if had_drift || has_drift {
                 report_drift(context, &files).await;
             }
+            had_drift = has_drift;
+
             if let Some(base) = files.change(rollout.content_id.as_deref(), started.elapsed()) {
                 attempts += 1;
                 match dry_run(context, base).await {
-                    Ok(()) => drop(channels.candidate.send_replace(Some(Arc::clone(base)))),
+                    Ok(()) => drop(channels.candidate_base.send_replace(Some(Arc::clone(base)))),
                     Err(error) => context.health.leader.fail(APPLY_TASK, &error),
                 }
             } else {
@@ -169,6 +190,7 @@ pub async fn propose_changes(context: &Context, channels: &Channels) {
                 context.health.leader.succeed(APPLY_TASK);
             }
         }
+
         let _ = timeout(POLL_INTERVAL + backoff(attempts, BACKOFF_MAX), updates.changed()).await;
     }
 }

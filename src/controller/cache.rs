@@ -1,4 +1,5 @@
-//! The watched objects. A reader gets them only while they are complete, so a missing object is never mistaken for a deleted one.
+//! The watched objects. A reader gets them only while they are complete, so a missing object is never
+//! mistaken for a deleted one.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -60,9 +60,14 @@ impl<'a> Certificates<'a> {
         let Context { admin, health, .. } = self.context;
         self.wanted = Some(translation.certificates.keys().cloned().collect());
         self.garbage.spare(|name| translation.certificates.contains_key(name));
-        let usable = translation.certificates.iter().filter_map(|(name, it)| Some((name, it.as_ref()?)));
-        let changed = usable.filter(|(name, it)| {
-            self.stored.get(*name) != Some(&it.chain_fingerprint) && !self.rejected.contains_key(*name)
+
+        let usable = translation
+            .certificates
+            .iter()
+            .filter_map(|(name, certificate)| Some((name, certificate.as_ref()?)));
+        let changed = usable.filter(|(name, certificate)| {
+            self.stored.get(*name) != Some(&certificate.chain_fingerprint)
+                && !self.rejected.contains_key(*name)
         });
         let uploads = stream::iter(Vec::from_iter(changed)).map(|(name, certificate)| async move {
             let request = PutCertificateRequest {
@@ -74,6 +79,7 @@ impl<'a> Certificates<'a> {
             (name, certificate, admin.change(PUT_CERTIFICATE.with_body(&request).path(name)).await)
         });
         let mut uploads = uploads.buffer_unordered(CONCURRENT_WRITES);
+
         let rejected_before = self.rejected.len();
         while let Some((name, certificate, result)) = uploads.next().await {
             match result {
@@ -83,7 +89,7 @@ impl<'a> Certificates<'a> {
                     self.stored.insert(name.clone(), certificate.chain_fingerprint.clone());
                 }
                 Err(error) if error.is_rejection() => {
-                    drop(self.rejected.insert(name.clone(), error.to_string()))
+                    self.rejected.insert(name.clone(), error.to_string());
                 }
                 Err(error) => return Err(error),
             }
@@ -91,7 +97,8 @@ impl<'a> Certificates<'a> {
         Ok(self.rejected.len() == rejected_before)
     }
 
-    /// Lists the certificates if that is due, and removes some unused ones. Returns whether an upload may be needed.
+    /// Lists the certificates if that is due, and removes some unused ones. Returns whether an upload may be
+    /// needed.
     pub async fn audit(&mut self, active: &GatewayConfiguration) -> Result<bool, AdminError> {
         let mut needs_upload = false;
         if self.listed_at.is_none_or(|at| at.elapsed() >= AUDIT_INTERVAL) {
@@ -110,13 +117,15 @@ impl<'a> Certificates<'a> {
         let mut query = CertificateQuery { after: Some(CERTIFICATE_PREFIX.to_owned()), limit: None };
         while query.after.as_ref().is_some_and(|name| name.starts_with(CERTIFICATE_PREFIX)) {
             let page = self.context.admin.call(LIST_CERTIFICATES.with_query(&query)).await?;
-            query.after = page.certificates.last().filter(|_| page.is_more).map(|last| last.name.clone());
+            query.after =
+                if page.is_more { page.certificates.last().map(|last| last.name.clone()) } else { None };
+
             // A certificate with hosts is an operator's, whatever its name.
             let own = page
                 .certificates
                 .into_iter()
-                .filter(|it| it.name.starts_with(CERTIFICATE_PREFIX) && it.hosts.is_empty());
-            listed.extend(own.map(|it| (it.name, it.chain_fingerprint.unwrap_or_default())));
+                .filter(|stored| stored.name.starts_with(CERTIFICATE_PREFIX) && stored.hosts.is_empty());
+            listed.extend(own.map(|stored| (stored.name, stored.chain_fingerprint.unwrap_or_default())));
         }
         Ok(listed)
     }
@@ -124,12 +133,15 @@ impl<'a> Certificates<'a> {
     async fn remove_unused(&mut self, active: &GatewayConfiguration) {
         let Context { admin, health, .. } = self.context;
         let Some(wanted) = &self.wanted else { return };
+
         let hosts = active.listeners.iter().flat_map(|listener| listener.hosts.values());
-        let presented = active.upstreams.iter().filter_map(|it| it.tls.as_ref()?.stored_certificate.as_ref());
+        let presented =
+            active.upstreams.iter().filter_map(|upstream| upstream.tls.as_ref()?.stored_certificate.as_ref());
         let served: BTreeSet<&String> = hosts.flat_map(|host| &host.certificates).chain(presented).collect();
         let unused = self.stored.keys().filter(|name| !wanted.contains(*name) && !served.contains(name));
         let mut expired = self.garbage.collect(unused, Instant::now());
         expired.truncate(CONCURRENT_WRITES);
+
         let removals = expired.iter().map(|name| admin.change(DELETE_CERTIFICATE.call().path(name)));
         for (name, result) in expired.iter().zip(futures_util::future::join_all(removals).await) {
             // If it is still there, the next list shows it.

@@ -1,7 +1,8 @@
 //! Leader election with a Lease.
 //!
-//! The leader stops writing 5 s after it began its last successful renewal. The standby takes over when it has seen no renewal for 7 s.
-//! Each replica measures that on its own monotonic clock, so the wall clocks need not agree.
+//! The leader stops writing 5 s after it began its last successful renewal. The standby takes over when it
+//! has seen no renewal for 7 s. Each replica measures that on its own monotonic clock, so the wall clocks
+//! need not agree.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -67,10 +68,12 @@ impl<'a> Election<'a> {
         }
     }
 
+    /// Reads the Lease, and acquires or renews it if this replica may.
     async fn attempt(&self, observer: &mut Observer) -> Result<(), KubeError> {
         let Context { options, cache, .. } = self.context;
         let mut lease = self.read().await?;
         let now = Instant::now();
+
         if observer.observe(lease.spec.as_ref(), now) > LEASE_DURATION {
             // This replica was paused or cut off, so its watches may be behind without having failed.
             cache.invalidate();
@@ -78,6 +81,7 @@ impl<'a> Election<'a> {
         if cache.is_synced() {
             observer.synced_at = Some(now);
         }
+
         if !observer.is_available_to(&options.identity, now) {
             self.deadline.send_replace(None);
             return Ok(());
@@ -85,6 +89,7 @@ impl<'a> Election<'a> {
         if !observer.is_eligible(&options.identity, now) {
             return Ok(());
         }
+
         let time = Timestamp::from_millisecond(system::now().0.cast_signed()).ok().map(MicroTime);
         let spec = lease.spec.get_or_insert_default();
         if spec.holder_identity.as_ref() != Some(&options.identity) {
@@ -95,6 +100,7 @@ impl<'a> Election<'a> {
         spec.renew_time = time;
         spec.lease_duration_seconds = LEASE_DURATION.as_secs().try_into().ok();
         exchange_usage(&mut lease, &mut self.context.usage.lock(), is_ahead(&self.deadline.borrow()))?;
+
         self.write(lease).await?;
         self.deadline.send_replace(Some(now + RENEW_DEADLINE));
         Ok(())
@@ -184,7 +190,8 @@ struct Observer {
 }
 
 impl Observer {
-    /// Returns the time since the previous read. A deleted Lease keeps its holder, which may still be writing.
+    /// Returns the time since the previous read. A deleted Lease keeps its holder, which may still be
+    /// writing.
     fn observe(&mut self, spec: Option<&LeaseSpec>, now: Instant) -> Duration {
         if let Some(spec) = spec.filter(|spec| **spec != self.spec) {
             self.spec = spec.clone();
@@ -198,14 +205,15 @@ impl Observer {
     }
 
     fn is_available_to(&self, identity: &str, now: Instant) -> bool {
-        let duration = self
-            .spec
-            .lease_duration_seconds
-            .map_or(LEASE_DURATION, |it| Duration::from_secs(it.unsigned_abs().into()));
+        let duration = match self.spec.lease_duration_seconds {
+            Some(seconds) => Duration::from_secs(seconds.unsigned_abs().into()),
+            None => LEASE_DURATION,
+        };
         ["", identity].contains(&self.holder()) || self.changed_at.is_some_and(|at| now - at >= duration)
     }
 
-    /// Only a replica with synced caches takes the Lease. It keeps the Lease while one kind fails, because it still updates endpoints.
+    /// Only a replica with synced caches takes the Lease. It keeps the Lease while one kind fails, because it
+    /// still updates endpoints.
     fn is_eligible(&self, identity: &str, now: Instant) -> bool {
         self.synced_at.is_some_and(|at| at == now || self.holder() == identity)
     }

@@ -1,4 +1,5 @@
-//! Keeps the cluster's endpoint sets equal to the EndpointSlices. It waits for no translation, revision or node.
+//! Keeps the cluster's endpoint sets equal to the EndpointSlices. It waits for no translation, revision or
+//! node.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +29,8 @@ type Changes = Vec<(String, Option<Vec<SetEndpoint>>)>;
 pub struct Endpoints<'a> {
     context: &'a Context,
     users: RefCell<Users>,
-    /// Locked from reading the cache until the write has completed, so that older endpoints never overwrite newer ones.
+    /// Locked from reading the cache until the write has completed, so that older endpoints never overwrite
+    /// newer ones.
     records: Mutex<Records>,
 }
 
@@ -87,6 +89,7 @@ impl<'a> Endpoints<'a> {
         let mut audits = interval(AUDIT_INTERVAL);
         audits.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut failures = 0;
+
         loop {
             let is_audit = tokio::select! {
                 _ = audits.tick() => true,
@@ -115,27 +118,29 @@ impl<'a> Endpoints<'a> {
     /// Does nothing unless the `required` kinds are synced.
     async fn sync(&self, records: &mut Records, required: &[Kind]) -> Result<(), AdminError> {
         let Users { active, committed, upcoming } = self.users.borrow().clone();
-        let Some(active) = active.filter(|_| committed.is_some() || upcoming.is_some()) else {
+        let Some(active) = active else { return Ok(()) };
+        if committed.is_none() && upcoming.is_none() {
             return Ok(());
-        };
+        }
+
         if records.version.is_none() {
             self.list(records).await?;
         }
+
         let Some(objects) = self.context.cache.snapshot(required) else { return Ok(()) };
         let resolve = move || -> Sets {
             committed
                 .iter()
                 .chain(&upcoming)
-                .flat_map(|it| it.backends.endpoint_sets(&objects).sets)
+                .flat_map(|translation| translation.backends.endpoint_sets(&objects).sets)
                 .collect()
         };
         let wanted = blocking(resolve).await;
-        let in_use =
-            active.document.upstreams.iter().filter_map(|it| Some(it.endpoint_set.as_ref()?.as_str()));
-        let is_removable = {
-            let in_use = BTreeSet::from_iter(in_use);
-            move |name: &str| kubernetes::is_generated(name) && !in_use.contains(name)
-        };
+
+        let upstreams = active.document.upstreams.iter();
+        let in_use: BTreeSet<&str> =
+            upstreams.filter_map(|upstream| Some(upstream.endpoint_set.as_ref()?.as_str())).collect();
+        let is_removable = |name: &str| kubernetes::is_generated(name) && !in_use.contains(name);
         let changes = records.changes(wanted, &is_removable, Instant::now());
         self.write(records, changes).await
     }
@@ -147,7 +152,7 @@ impl<'a> Endpoints<'a> {
         loop {
             let page = self.context.admin.call(LIST_ENDPOINT_SETS.with_query(&query)).await?;
             first_version.get_or_insert(page.version);
-            query.after = page.sets.last().filter(|_| page.is_more).map(|last| last.name.clone());
+            query.after = if page.is_more { page.sets.last().map(|last| last.name.clone()) } else { None };
             records.stored.extend(page.sets.into_iter().map(|set| (set.name, set.endpoints)));
             if query.after.is_none() {
                 records.version = first_version;

@@ -1,6 +1,7 @@
 //! `quorumgate-controller`: programs a quorumgate cluster from Gateway API and Ingress objects.
 //!
-//! The crate `kubernetes` decides what the objects mean. This program does the I/O around it; `leader` has the overview.
+//! The crate `kubernetes` decides what the objects mean. This program does the I/O around it; `leader` has
+//! the overview.
 
 mod activation;
 mod admin;
@@ -42,7 +43,8 @@ enum Command {
     Run(Box<run::Options>),
     /// Print the problems of manifests, without a cluster. The exit code is 1 if an object has an error.
     Check(manifests::Options),
-    /// Print the gateway configuration that manifests result in. The exit code is 1 if an object has an error.
+    /// Print the gateway configuration that manifests result in. The exit code is 1 if an object has an
+    /// error.
     Translate(manifests::Options),
 }
 

@@ -30,7 +30,8 @@ pub struct Options {
     /// Manifests in YAML or JSON: files, directories, or `-` for standard input.
     #[arg(value_name = "PATH", required = true)]
     paths: Vec<PathBuf>,
-    /// The chart's gateway configuration, with the issuers, quotas and teams that RoutePolicies need. `quorumgate check` prints its warnings.
+    /// The chart's gateway configuration, with the issuers, quotas and teams that RoutePolicies need.
+    /// `quorumgate check` prints its warnings.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The namespace of objects that name none.
@@ -42,7 +43,8 @@ pub struct Options {
     /// Treat this IngressClass, such as nginx, as quorumgate's and as the default.
     #[arg(long, value_name = "NAME", default_value = "quorumgate")]
     ingress_class: String,
-    /// Report the Gateways, Services and Secrets that are not among the manifests, instead of assuming that they exist.
+    /// Report the Gateways, Services and Secrets that are not among the manifests, instead of assuming that
+    /// they exist.
     #[arg(long)]
     complete: bool,
     /// Exit with code 1 also if there is a warning.
@@ -71,15 +73,39 @@ fn evaluate(options: &Options) -> Result<(GatewayConfiguration, Report), Control
         Some(path) => base::read(path)?.ok_or(ControllerError::EmptyConfiguration)?,
         None => base::Base::default(),
     };
+
     let mut report = Report::default();
+    let mut objects = read_objects(options, &mut report)?;
+    if !report.files.keys().any(|key| key.kind == Kind::RoutePolicy || SERVED_KINDS.contains(&key.kind)) {
+        return Err(ControllerError::NothingToCheck);
+    }
+
+    add_classes(&mut objects, options);
+    add_missing_gateways(&mut objects, options, &mut report);
+    if options.config.is_none()
+        && let Some(policy) = objects.of_kind(Kind::RoutePolicy).next()
+    {
+        report.add(&policy.key, Level::Note, "Without --config, there are no issuers, quotas or teams.");
+    }
+
+    let translation = translate_with_services(base.document, objects, options);
+    report.add_translation(&translation);
+    Ok((translation.configuration, report))
+}
+
+/// Reads all manifests. Reports invalid names, and objects with conflicting definitions.
+fn read_objects(options: &Options, report: &mut Report) -> Result<Objects, ControllerError> {
     let mut objects = Objects::default();
     for file in files_of(&options.paths)? {
         let (name, found) = read(&file, &options.namespace)?;
         for object in found {
             let key = object.key.clone();
             if !is_valid_name(&key.name) || (key.kind.is_namespaced() && !is_valid_name(&key.namespace)) {
-                report.add(&key, Level::Error, "A name must be at most 253 of a-z, 0-9, '-' and '.', and begin and end with a letter or a digit.");
+                let message = "A name must be at most 253 of a-z, 0-9, '-' and '.', and begin and end with a \
+                               letter or a digit.";
+                report.add(&key, Level::Error, message);
             }
+
             let earlier = report.files.insert(key.clone(), name.clone());
             if objects.insert(object)
                 && let Some(earlier) = earlier
@@ -88,11 +114,12 @@ fn evaluate(options: &Options) -> Result<(GatewayConfiguration, Report), Control
             }
         }
     }
-    if !report.files.keys().any(|key| key.kind == Kind::RoutePolicy || SERVED_KINDS.contains(&key.kind)) {
-        return Err(ControllerError::NothingToCheck);
-    }
-    add_classes(&mut objects, options);
-    for gateway in kubernetes::assumed_gateways(&objects, &options.gateway_class) {
+    Ok(objects)
+}
+
+/// Adds the Gateways that routes name but no manifest defines, so that those routes are checked too.
+fn add_missing_gateways(objects: &mut Objects, options: &Options, report: &mut Report) {
+    for gateway in kubernetes::assumed_gateways(objects, &options.gateway_class) {
         if options.complete {
             report.add(&gateway.key, Level::Error, "A route names it, but it is not among the manifests.");
         } else {
@@ -104,15 +131,10 @@ fn evaluate(options: &Options) -> Result<(GatewayConfiguration, Report), Control
         }
         objects.insert(gateway);
     }
-    for policy in objects.of_kind(Kind::RoutePolicy).filter(|_| options.config.is_none()).take(1) {
-        report.add(&policy.key, Level::Note, "Without --config, there are no issuers, quotas or teams.");
-    }
-    let translation = translate_with_services(base.document, objects, options);
-    report.add_translation(&translation);
-    Ok((translation.configuration, report))
 }
 
-/// Translates again once the Gateways' Services exist, as in a cluster. Only then does each served object have a status.
+/// Translates again once the Gateways' Services exist, as in a cluster. Only then does each served object
+/// have a status.
 fn translate_with_services(
     base: GatewayConfiguration,
     mut objects: Objects,
@@ -127,6 +149,7 @@ fn translate_with_services(
     let mut translator = Translator::new(base, settings);
     let mut observed = Observed { now: system::now(), ..Observed::default() };
     let first = translator.translate(&objects, &observed);
+
     observed.listeners =
         first.configuration.listeners.iter().map(|it| (it.name.to_string(), it.port)).collect();
     for mut service in first.services {
@@ -220,6 +243,7 @@ impl Report {
             self.add(&event.object, level, format!("{}: {}", event.reason, event.message));
             checked.insert(&event.object);
         }
+
         for key in self.files.keys().filter(|key| SERVED_KINDS.contains(&key.kind) && !checked.contains(key))
         {
             let why = match key.kind {
@@ -251,6 +275,7 @@ impl Report {
             };
             text += &format!("{}\n", printable::line(&format!("{file}{level}: {key}: {message}")));
         }
+
         let counts = [
             (self.files.len(), "object"),
             (self.count(Level::Error), "error"),

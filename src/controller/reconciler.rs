@@ -1,4 +1,5 @@
-//! Translates the objects, and writes the result to the gateway cluster: certificates and endpoint sets first, then the revision.
+//! Translates the objects, and writes the result to the gateway cluster: certificates and endpoint sets
+//! first, then the revision.
 //!
 //! There is no debounce. Changes that arrive during one pass are all handled by the next.
 
@@ -42,7 +43,8 @@ const REGRESSIONS_LOGGED_MAX: usize = 10;
 #[derive(Debug, thiserror::Error)]
 enum BaseError {
     #[error(
-        "they would break {count} of the Kubernetes objects. Change those first, or upgrade with controller.allowRouteLoss=true. {}",
+        "they would break {count} of the Kubernetes objects. Change those first, or upgrade with \
+         controller.allowRouteLoss=true. {}",
         examples.join(" ")
     )]
     RouteLoss { count: usize, examples: Vec<String> },
@@ -93,9 +95,10 @@ impl<'a> Reconciler<'a> {
         let mut specs = self.context.cache.spec_changes.subscribe();
         let mut statuses = self.context.cache.status_changes.subscribe();
         let mut activations = self.channels.activation.subscribe();
-        let mut candidates = self.channels.candidate.subscribe();
+        let mut candidates = self.channels.candidate_base.subscribe();
         let mut polls = interval(POLL_INTERVAL);
         polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
             let mut is_poll = false;
             let mut candidate = None;
@@ -105,9 +108,14 @@ impl<'a> Reconciler<'a> {
                 _ = specs.changed() => {}
                 _ = activations.changed() => {}
             }
-            let has_changed =
-                [&mut specs, &mut statuses].map(|it| it.borrow_and_update().has_changed()).contains(&true);
-            self.reconciled_at.take_if(|at| !is_poll || has_changed || at.elapsed() >= RESYNC_INTERVAL);
+
+            let has_new_spec = specs.borrow_and_update().has_changed();
+            let has_new_status = statuses.borrow_and_update().has_changed();
+            let is_idle = is_poll && !has_new_spec && !has_new_status;
+            if !is_idle || self.reconciled_at.is_some_and(|at| at.elapsed() >= RESYNC_INTERVAL) {
+                self.reconciled_at = None;
+            }
+
             if let Err(error) = self.step(is_poll, candidate).await {
                 self.back_off(&error).await;
                 polls.reset_immediately();
@@ -127,6 +135,7 @@ impl<'a> Reconciler<'a> {
         if self.reconciled_at.is_some() {
             return Ok(());
         }
+
         let Some(objects) = self.context.cache.snapshot(&Kind::ALL).map(Arc::new) else { return Ok(()) };
         if let Some(base) = candidate {
             let result = self.replace_base(base, &objects, &active).await;
@@ -134,13 +143,15 @@ impl<'a> Reconciler<'a> {
                 return Ok(());
             }
         }
+
         match self.merger.clone() {
             Some(merger) => self.pass(merger, &objects, &active).await,
             None => Ok(()),
         }
     }
 
-    /// Reads what the cluster has. After a failure even a known revision is read again, because the cluster may have been restored.
+    /// Reads what the cluster has. After a failure even a known revision is read again, because the cluster
+    /// may have been restored.
     async fn observe(&mut self) -> Result<Arc<Active>, AdminError> {
         let rollout = self.context.admin.rollout().await?;
         let protocol = rollout.protocol.unwrap_or(UNREPORTED_PROTOCOL);
@@ -150,8 +161,8 @@ impl<'a> Reconciler<'a> {
             self.reconciled_at = None;
         }
 
-        let is_current = |it: &Arc<Active>| {
-            self.failures == 0 && it.revision == rollout.revision && it.content_id == rollout.content_id
+        let is_current = |known: &Arc<Active>| {
+            self.failures == 0 && known.revision == rollout.revision && known.content_id == rollout.content_id
         };
         let active = match self.active.clone().filter(is_current) {
             Some(active) => active,
@@ -198,7 +209,9 @@ impl<'a> Reconciler<'a> {
         active: &Arc<Active>,
     ) -> Result<(), BaseError> {
         let merger = self.merger_of(base);
-        if let Some(current) = self.merger.as_ref().filter(|_| !self.context.options.allow_route_loss) {
+        if !self.context.options.allow_route_loss
+            && let Some(current) = &self.merger
+        {
             let before = self.translate(current, objects, active, Activation::default()).await;
             let after = self.translate(&merger, objects, active, Activation::default()).await;
             let regressions = after.regressions(&before);
@@ -208,9 +221,11 @@ impl<'a> Reconciler<'a> {
                 return Err(BaseError::RouteLoss { count: regressions.len(), examples });
             }
         }
+
         Ok(self.pass(merger, objects, active).await?)
     }
 
+    /// Translates the objects, writes the result to the gateway cluster, and publishes it to the other tasks.
     async fn pass(
         &mut self,
         merger: Merger,
@@ -223,15 +238,18 @@ impl<'a> Reconciler<'a> {
         while !self.certificates.upload(&translation).await? {
             translation = self.translate(&merger, objects, active, activation.clone()).await;
         }
+
         self.endpoints.prepare(&translation).await?;
         let active = self.apply(&merger.base, &translation, active).await?;
+
         self.set_active(&active);
         self.endpoints.commit();
         self.ports.clone_from(&translation.ports);
         self.context.usage.lock().clone_from(&translation.usage);
         self.merger = Some(merger);
         self.reconciled_at = Some(Instant::now());
-        self.channels.services.send_replace(Some(Arc::clone(&translation)));
+
+        self.channels.services_to_write.send_replace(Some(Arc::clone(&translation)));
         self.channels.committed.send_replace(Some(Committed {
             revision: active.revision,
             translation,
@@ -260,7 +278,8 @@ impl<'a> Reconciler<'a> {
             failed_listeners: activation.failed_listeners,
         };
 
-        // Only a translation shows which Secrets and ConfigMaps are needed, so it is repeated once it has named a new one.
+        // Only a translation shows which Secrets and ConfigMaps are needed, so it is repeated once it has
+        // named a new one.
         let Context { api_server, references, health, .. } = self.context;
         loop {
             references.refresh(api_server, &health.leader).await;
@@ -295,6 +314,7 @@ impl<'a> Reconciler<'a> {
     ) -> Result<Arc<Active>, AdminError> {
         let Context { options, admin, health, .. } = self.context;
         let is_new_base = base.content_id != active.content_id;
+
         let old = Arc::clone(active);
         let new = Arc::clone(translation);
         let compare = move || {
@@ -302,8 +322,9 @@ impl<'a> Reconciler<'a> {
             is_changed.then(|| new.configuration.clone())
         };
         let Some(document) = blocking(compare).await else { return Ok(Arc::clone(active)) };
-        let has_contracts = document.contracts == active.document.contracts;
-        let contracts = if has_contracts { Vec::new() } else { base.contracts.clone() };
+
+        let are_contracts_stored = document.contracts == active.document.contracts;
+        let contracts = if are_contracts_stored { Vec::new() } else { base.contracts.clone() };
         let change = ChangeOptions {
             expected: Some(active.revision),
             message: if is_new_base { options.message.clone() } else { "Kubernetes objects".to_owned() },
@@ -313,12 +334,17 @@ impl<'a> Reconciler<'a> {
             require_secrets: is_new_base,
             ..ChangeOptions::default()
         };
+
         let started = Instant::now();
-        let active =
-            revision::commit(admin, ConfigSource { document, text: None, contracts }, change, is_new_base)
-                .await?;
+        let source = ConfigSource { document, text: None, contracts };
+        let active = revision::commit(admin, source, change, is_new_base).await?;
         health.metrics.lock().revisions += 1;
-        tracing::info!(revision = active.revision, routes = active.document.routes.len(), took = ?started.elapsed(), "applied the configuration");
+        tracing::info!(
+            revision = active.revision,
+            routes = active.document.routes.len(),
+            took = ?started.elapsed(),
+            "applied the configuration"
+        );
         Ok(active)
     }
 
@@ -333,6 +359,7 @@ impl<'a> Reconciler<'a> {
             // This voter alone may lack a secret.
             self.context.admin.prefer_next_voter();
         }
+
         if self.failures >= FAILURES_UNTIL_PENDING
             && let (Some(merger), Some(active)) = (&self.merger, &self.active)
             && let Some(objects) = self.context.cache.snapshot(&Kind::ALL)
@@ -341,8 +368,9 @@ impl<'a> Reconciler<'a> {
             activation.pending = Some(PENDING_MESSAGE.to_owned());
             let translation = self.translate(merger, &Arc::new(objects), active, activation).await;
             self.channels.committed.send_replace(None);
-            self.channels.verified.send_replace(Some(translation));
+            self.channels.statuses_to_write.send_replace(Some(translation));
         }
+
         sleep(backoff(self.failures, BACKOFF_MAX)).await;
     }
 }

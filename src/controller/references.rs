@@ -1,7 +1,8 @@
 //! The Secrets and ConfigMaps that a translation names and the cache does not have.
 //!
-//! The cache has only Secrets of the type `kubernetes.io/tls`. Any other is fetched when an object first names it, fetched again after
-//! it changes, and dropped when no object names it. So the passwords and Helm releases of a cluster stay out of the controller's memory.
+//! The cache has only Secrets of the type `kubernetes.io/tls`. Any other is fetched when an object first
+//! names it, fetched again after it changes, and dropped when no object names it. So the passwords and Helm
+//! releases of a cluster stay out of the controller's memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -91,8 +92,8 @@ impl References {
         has_any
     }
 
-    /// Reads the new and the changed objects. It waits out a failure of the API server, as readers of the cache do, because an object
-    /// that could not be read must not count as deleted.
+    /// Reads the new and the changed objects. It waits out a failure of the API server, as readers of the
+    /// cache do, because an object that could not be read must not count as deleted.
     pub async fn refresh(&self, api_server: &ApiServer, failures: &Failures) {
         while let Err(error) = self.read_outdated(api_server).await {
             failures.fail(TASK, &error);

@@ -42,22 +42,25 @@ pub async fn commit(
     let message = options.message.clone();
     let content_id = options.content_id.clone();
     let (call, document) = blocking(move || (api::config::apply(&source, options), source.document)).await;
+
     let sender = admin.clone();
     let mut response = Box::pin(async move {
         let applied = sender.change(call).await?;
         if logs_warnings {
-            applied.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-            applied
-                .incomplete
-                .iter()
-                .for_each(|(node, why)| tracing::warn!("{node} cannot use all of the configuration: {why}"));
+            for warning in &applied.warnings {
+                tracing::warn!("{warning}");
+            }
+            for (node, why) in &applied.incomplete {
+                tracing::warn!("{node} cannot use all of the configuration: {why}");
+            }
         }
         Ok::<_, AdminError>(applied.revision)
     });
+
     let revision = tokio::select! {
         biased;
         revision = &mut response => revision?,
-        revision = appearance(admin, &message) => {
+        revision = wait_for_commit(admin, &message) => {
             // The request stays open, so that the node completes its audit entry.
             tokio::spawn(response);
             revision
@@ -66,8 +69,9 @@ pub async fn commit(
     Ok(Arc::new(Active { revision, content_id, document }))
 }
 
-/// Waits until the history has the change. The response takes 6 s while a node is down, and the next route must not wait for that.
-async fn appearance(admin: &Admin, message: &str) -> u64 {
+/// Waits until the history has the change. The response takes 6 s while a node is down, and the next route
+/// must not wait for that.
+async fn wait_for_commit(admin: &Admin, message: &str) -> u64 {
     loop {
         sleep(COMMIT_POLL_INTERVAL).await;
         let revisions =

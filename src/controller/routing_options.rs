@@ -1,4 +1,5 @@
-//! The flags that `run`, `check` and `translate` share. Each is also a value of the chart, under `controller`.
+//! The flags that `run`, `check` and `translate` share. Each is also a value of the chart, under
+//! `controller`.
 
 use config::profile::Profile;
 use kubernetes::{HostSharing, Settings};

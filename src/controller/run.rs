@@ -56,10 +56,12 @@ pub struct Options {
     /// What `quorumgate history` shows for a change of --config.
     #[arg(long, value_name = "TEXT", default_value = "Configuration files")]
     pub message: String,
-    /// The admin API of each voter, separated by commas. QUORUMGATE_CA and the other variables of `quorumgate` apply.
+    /// The admin API of each voter, separated by commas. QUORUMGATE_CA and the other variables of
+    /// `quorumgate` apply.
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',', required = true)]
     admin: Vec<AdminAddress>,
-    /// The Secret with the token of the voters' `admin.controller` listener. Each host of --admin must begin with its node's name.
+    /// The Secret with the token of the voters' `admin.controller` listener. Each host of --admin must begin
+    /// with its node's name.
     #[arg(long, value_name = "NAME")]
     token_secret: Option<String>,
     /// The namespace of the gateway pods.
@@ -68,7 +70,8 @@ pub struct Options {
     /// The unique name of this replica.
     #[arg(long, env = "POD_NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub identity: String,
-    /// The name of the Lease, and of an existing ConfigMap. Deleting that ConfigMap deletes the Lease and the Gateways' Services.
+    /// The name of the Lease, and of an existing ConfigMap. Deleting that ConfigMap deletes the Lease and the
+    /// Gateways' Services.
     #[arg(long, default_value = "quorumgate-controller")]
     pub name: String,
     /// The prefix of the names of the Gateways' Services.
@@ -80,13 +83,15 @@ pub struct Options {
     /// The labels, annotations and spec fields of the Gateways' Services, as a partial Service.
     #[arg(long, value_name = "JSON", default_value = "{}", value_parser = parse_template)]
     service_template: ServiceTemplate,
-    /// The `loadBalancerIP`, `externalIPs`, `nodePort`, `httpsNodePort` and `annotations` of the Service of Ingresses.
+    /// The `loadBalancerIP`, `externalIPs`, `nodePort`, `httpsNodePort` and `annotations` of the Service of
+    /// Ingresses.
     #[arg(long, value_name = "JSON", default_value = "{}", value_parser = parse_exposure)]
     ingress_service: IngressExposure,
     /// A proxy reports each client's address to the nodes, so do not warn that the Services hide it.
     #[arg(long, env = "QUORUMGATE_BEHIND_PROXY")]
     behind_proxy: bool,
-    /// Watch only these namespaces, separated by commas. The controller then needs no ClusterRole, and serves only --class-name.
+    /// Watch only these namespaces, separated by commas. The controller then needs no ClusterRole, and serves
+    /// only --class-name.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     watch_namespaces: Vec<String>,
     /// The name of this installation's GatewayClass and IngressClass.

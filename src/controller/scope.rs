@@ -1,4 +1,5 @@
-//! Which objects the controller watches: those of the whole cluster, or with Roles only those of some namespaces.
+//! Which objects the controller watches: those of the whole cluster, or with Roles only those of some
+//! namespaces.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,7 +13,8 @@ pub struct Collection {
     pub kind: Kind,
     /// `None`: the whole cluster.
     pub namespace: Option<String>,
-    /// Whether the controller continues without access to it. Deleting a namespace deletes its Role, which must not stall the others.
+    /// Whether the controller continues without access to it. Deleting a namespace deletes its Role, which
+    /// must not stall the others.
     pub is_optional: bool,
 }
 
@@ -70,7 +72,10 @@ impl WatchScope {
 
 /// Stand-ins for the chart's classes, which a Role cannot make readable.
 pub fn assumed_classes(name: &str, controller_name: &str, is_default: bool) -> [Object; 2] {
-    let metadata = json!({"name": name, "annotations": {"ingressclass.kubernetes.io/is-default-class": is_default.to_string()}});
+    let metadata = json!({
+        "name": name,
+        "annotations": {"ingressclass.kubernetes.io/is-default-class": is_default.to_string()},
+    });
     [
         Object::new(
             Kind::GatewayClass,

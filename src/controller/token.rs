@@ -1,7 +1,8 @@
 //! The token with which the controller calls the admin API.
 //!
-//! The chart creates an empty Secret, because a random value would change each time that Argo CD renders it. The controller fills the
-//! Secret, and the voters mount it. They see a new token up to 90 s later, so the previous one is used until a voter rejects it.
+//! The chart creates an empty Secret, because a random value would change each time that Argo CD renders it.
+//! The controller fills the Secret, and the voters mount it. They see a new token up to 90 s later, so the
+//! previous one is used until a voter rejects it.
 
 use std::time::Duration;
 
@@ -26,9 +27,17 @@ enum TokenError {
     #[error("the system has no source of randomness")]
     Random,
     #[error(
-        "its key `{KEY}` must have at least {TOKEN_BYTES_MIN} printable characters; remove the key to get a new token"
+        "its key `{KEY}` must have at least {TOKEN_BYTES_MIN} printable characters; remove the key to get a \
+         new token"
     )]
     Invalid,
+}
+
+impl TokenError {
+    fn is_conflict(&self) -> bool {
+        let Self::Api(error) = self else { return false };
+        matches!(&**error, kube::Error::Api(status) if status.code == 409)
+    }
 }
 
 /// A handle to the token. Cheap to clone.
@@ -39,29 +48,8 @@ impl AdminToken {
     /// Spawns a task that follows the Secret `name`, and fills it whenever it is empty.
     pub fn start(secrets: Api<Secret>, name: String) -> Self {
         let tokens = watch::Sender::new(Tokens::default());
-        let handle = Self(tokens.clone());
-        tokio::spawn(async move {
-            let mut has_warned = false;
-            loop {
-                let result = tokio::time::timeout(REQUEST_TIMEOUT, read_or_generate(&secrets, &name)).await;
-                match result.unwrap_or(Err(TokenError::TimedOut)) {
-                    Ok(token) => {
-                        tokens.send_modify(|tokens| tokens.observe(token));
-                        has_warned = false;
-                    }
-                    // The other replica was faster.
-                    Err(TokenError::Api(error)) if matches!(&*error, kube::Error::Api(status) if status.code == 409) =>
-                        {}
-                    Err(_) if has_warned => {}
-                    Err(error) => {
-                        warn!(secret = name, %error, "cannot read the admin token");
-                        has_warned = true;
-                    }
-                }
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        });
-        handle
+        tokio::spawn(follow_secret(secrets, name, tokens.clone()));
+        Self(tokens)
     }
 
     /// `None` until the Secret has been read.
@@ -98,6 +86,28 @@ impl Tokens {
     }
 }
 
+async fn follow_secret(secrets: Api<Secret>, name: String, tokens: watch::Sender<Tokens>) {
+    let mut has_warned = false;
+    loop {
+        let result = tokio::time::timeout(REQUEST_TIMEOUT, read_or_generate(&secrets, &name)).await;
+        match result.unwrap_or(Err(TokenError::TimedOut)) {
+            Ok(token) => {
+                tokens.send_modify(|tokens| tokens.observe(token));
+                has_warned = false;
+            }
+            // The other replica was faster.
+            Err(error) if error.is_conflict() => {}
+            Err(_) if has_warned => {}
+            Err(error) => {
+                warn!(secret = name, %error, "cannot read the admin token");
+                has_warned = true;
+            }
+        }
+
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
 async fn read_or_generate(secrets: &Api<Secret>, name: &str) -> Result<String, TokenError> {
     let secret = secrets.get(name).await.map_err(Box::new)?;
     if let Some(ByteString(bytes)) = secret.data.as_ref().and_then(|data| data.get(KEY)) {
@@ -105,9 +115,11 @@ async fn read_or_generate(secrets: &Api<Secret>, name: &str) -> Result<String, T
         let is_valid = token.len() >= TOKEN_BYTES_MIN && token.bytes().all(|byte| byte.is_ascii_graphic());
         return if is_valid { Ok(token) } else { Err(TokenError::Invalid) };
     }
+
     let mut random = [0; 32];
     aws_lc_rs::rand::fill(&mut random).map_err(|_| TokenError::Random)?;
     let token: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
+
     let patch = serde_json::json!({
         "metadata": {"resourceVersion": secret.metadata.resource_version},
         "data": {KEY: ByteString(token.clone().into_bytes())},

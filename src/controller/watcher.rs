@@ -28,7 +28,8 @@ use crate::system::backoff;
 
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 const CRD_POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// After this many responses with 403 in a row, an optional collection keeps its last objects. A starting API server sends fewer.
+/// After this many responses with 403 in a row, an optional collection keeps its last objects. A starting API
+/// server sends fewer.
 const DENIALS_MAX: u32 = 8;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A watch is renewed after this time, which reveals a connection that broke silently.
@@ -121,7 +122,8 @@ impl Watcher<'_> {
         Ok(self.api_server.get::<Crd>(&path).await?.served_version(kind.version()))
     }
 
-    /// A Role cannot make a CRD readable. Discovery needs no right, but is complete only once the API server is ready.
+    /// A Role cannot make a CRD readable. Discovery needs no right, but is complete only once the API server
+    /// is ready.
     async fn discovered_version(&self) -> Result<Option<String>, KubeError> {
         let kind = self.collection.kind;
         self.api_server.send(Method::GET, "/readyz", JSON, Vec::new()).await?;
@@ -143,6 +145,8 @@ impl Watcher<'_> {
         let mut config = watcher::Config::default().timeout(WATCH_TIMEOUT_S);
         config.field_selector = (kind == Kind::Secret).then(|| "type=kubernetes.io/tls".to_owned());
         let mut events = watcher::watcher(api, config).boxed();
+
+        // `Some` while a list is in progress. Only a list can time out, because a watch may have no events.
         let mut listed: Option<Vec<Object>> = None;
         loop {
             let event = match timeout(PAGE_TIMEOUT, events.next()).await {
@@ -151,6 +155,7 @@ impl Watcher<'_> {
                 Err(_) if listed.is_none() => continue,
                 Err(_) | Ok(None) => return KubeError::TimedOut,
             };
+
             match event {
                 Event::Init => listed = Some(Vec::new()),
                 Event::InitApply(raw) => listed.get_or_insert_default().push(raw.into_object(kind)),
@@ -158,6 +163,7 @@ impl Watcher<'_> {
                 Event::Apply(raw) => self.cache.insert(raw.into_object(kind)),
                 Event::Delete(raw) => self.cache.remove(&raw.into_object(kind).key),
             }
+
             // A flood of events must not starve the other kinds or the Lease.
             tokio::task::yield_now().await;
         }

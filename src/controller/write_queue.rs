@@ -1,6 +1,7 @@
 //! The order of writes to Kubernetes. Namespaces take turns, and each has its oldest write sent first.
 //!
-//! So one namespace with 5,000 new routes, or one object that keeps changing or failing, does not delay the others.
+//! So one namespace with 5,000 new routes, or one object that keeps changing or failing, does not delay the
+//! others.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;

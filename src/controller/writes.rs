@@ -1,7 +1,7 @@
 //! Writes Services, statuses and events to Kubernetes, each kind from a queue of its own.
 //!
-//! A write to an existing object carries the resource version that it was computed from. After a conflict it is not retried: the
-//! watch delivers the newer object, and the next translation starts from that.
+//! A write to an existing object carries the resource version that it was computed from. After a conflict it
+//! is not retried: the watch delivers the newer object, and the next translation starts from that.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,7 +28,8 @@ const CONCURRENT_WRITES: usize = 4;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const OWNER_POLL_INTERVAL: Duration = Duration::from_secs(10);
 const REPEAT_AFTER: Duration = Duration::from_secs(10);
-/// Kubernetes deletes an event after an hour, and an Ingress has no condition that shows its error. A repeat before then stores nothing.
+/// Kubernetes deletes an event after an hour, and an Ingress has no condition that shows its error. A repeat
+/// before then stores nothing.
 const REPEAT_ERROR_AFTER: Duration = Duration::from_secs(300);
 const EVENT_MESSAGE_BYTES_MAX: usize = 1_024;
 
@@ -54,7 +55,7 @@ pub async fn statuses(context: &Context, channels: &Channels) {
         let changed = translation.statuses.iter().filter(|update| update.is_changed());
         changed.map(|update| status(update, &context.cache.version(update.object.key.kind))).collect()
     };
-    run(context, "write a status", &channels.verified, &plan).await;
+    run(context, "write a status", &channels.statuses_to_write, &plan).await;
 }
 
 pub async fn events(context: &Context, channels: &Channels) {
@@ -65,7 +66,7 @@ pub async fn events(context: &Context, channels: &Channels) {
         let now = api::rfc3339(system::now());
         events.map(|it| event(it, &now)).collect()
     };
-    run(context, "create an event", &channels.verified, &plan).await;
+    run(context, "create an event", &channels.statuses_to_write, &plan).await;
 }
 
 pub async fn services(context: &Context, channels: &Channels) {
@@ -94,19 +95,21 @@ async fn next_owner(context: &Context, known: Option<&OwnerReference>) -> OwnerR
 async fn services_of(owner: &OwnerReference, context: &Context, channels: &Channels) {
     let Context { options, cache, .. } = context;
     let plan = |translation: &Translation| {
-        let outdated = Vec::from_iter(translation.services.iter().filter(|it| !it.is_current));
-        let is_needed = !outdated.is_empty() || !translation.stale_services.is_empty();
-        let Some(objects) = is_needed.then(|| cache.snapshot(&[Kind::Service])).flatten() else {
+        let outdated = Vec::from_iter(translation.services.iter().filter(|service| !service.is_current));
+        if outdated.is_empty() && translation.stale_services.is_empty() {
             return Vec::new();
-        };
+        }
+        let Some(objects) = cache.snapshot(&[Kind::Service]) else { return Vec::new() };
+
         let services =
             Services { objects: &objects, namespace: &options.namespace, release: &options.release, owner };
         let deletions = translation.stale_services.iter().filter_map(|name| services.delete(name));
-        deletions.chain(outdated.into_iter().map(|it| services.apply(it))).collect()
+        deletions.chain(outdated.into_iter().map(|service| services.apply(service))).collect()
     };
-    run(context, "write a Service", &channels.services, &plan).await;
+    run(context, "write a Service", &channels.services_to_write, &plan).await;
 }
 
+/// Sends the writes that `plan` derives from the latest translation in `source`, and retries those that fail.
 async fn run(
     context: &Context,
     task: &str,
@@ -118,12 +121,14 @@ async fn run(
     let mut queue = WriteQueue::default();
     let mut in_flight = FuturesUnordered::new();
     let mut retries = interval(RETRY_INTERVAL);
+
     loop {
         while in_flight.len() < CONCURRENT_WRITES
             && let Some(write) = queue.pop()
         {
             in_flight.push(async move { (attempt(context, task, &write).await, write.id) });
         }
+
         tokio::select! {
             Some((is_done, id)) = in_flight.next() => queue.finish(&id, is_done, Instant::now()),
             _ = translations.changed() => {
@@ -191,11 +196,13 @@ fn status(update: &StatusUpdate, version: &str) -> Write {
     }
 }
 
-/// Its name is a hash of the problem, so the API server rejects the duplicate that a restarted controller sends.
+/// Its name is a hash of the problem, so the API server rejects the duplicate that a restarted controller
+/// sends.
 fn event(event: &Event, now: &str) -> Write {
     let Event { object, uid, generation, reason, message, .. } = event;
     let hash = digest(&SHA256, format!("{object} {uid} {generation} {reason} {message}").as_bytes());
     let hash: String = hash.as_ref()[..12].iter().map(|byte| format!("{byte:02x}")).collect();
+
     let namespace = if object.kind.is_namespaced() { object.namespace.as_str() } else { "default" };
     let body = json!({
         "metadata": {"name": format!("quorumgate.{hash}")},
@@ -214,6 +221,7 @@ fn event(event: &Event, now: &str) -> Write {
         "lastTimestamp": now,
         "count": 1,
     });
+
     Write {
         id: hash,
         namespace: namespace.to_owned(),
@@ -251,11 +259,13 @@ impl Services<'_> {
         service.metadata.labels.get(OWNER_LABEL).is_some_and(|owner| owner == self.release)
     }
 
-    /// Server-side apply keeps the fields that others have set, such as node ports and a cloud provider's annotations.
+    /// Server-side apply keeps the fields that others have set, such as node ports and a cloud provider's
+    /// annotations.
     fn apply(&self, service: &DesiredService) -> Write {
         let name = &service.name;
         let gateway =
             service.gateway.as_ref().and_then(|key| self.objects.get(key.kind, &key.namespace, &key.name));
+
         let mut manifest = service.manifest.clone();
         manifest["metadata"]["ownerReferences"] = json!([self.owner]);
         if let Some(existing) = self.objects.get(Kind::Service, self.namespace, name) {
@@ -268,6 +278,7 @@ impl Services<'_> {
             }
             manifest["metadata"]["resourceVersion"] = existing.metadata.resource_version.as_str().into();
         }
+
         let mut write = self.write(Method::PATCH, name, &manifest);
         write.path += &format!("?fieldManager={MANAGER}&force=true");
         write.content_type = "application/apply-patch+yaml";
@@ -310,7 +321,12 @@ mod tests {
     fn a_service_of_another_owner_is_neither_changed_nor_deleted() {
         let mut objects = Objects::default();
         for name in ["ours", "theirs"] {
-            let metadata = json!({"namespace": "a", "name": name, "resourceVersion": "7", "labels": {OWNER_LABEL: name}});
+            let metadata = json!({
+                "namespace": "a",
+                "name": name,
+                "resourceVersion": "7",
+                "labels": {OWNER_LABEL: name},
+            });
             objects.insert(Object::new(Kind::Service, json!({"metadata": metadata, "spec": {}})));
         }
         let services = Services {
@@ -327,6 +343,7 @@ mod tests {
                 gateway: None,
             })
         };
+
         assert!(apply("ours").body.contains(r#""resourceVersion":"7""#));
         assert!(apply("theirs").path.ends_with("/events"));
         assert!(services.delete("ours").is_some());

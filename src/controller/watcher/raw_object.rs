@@ -1,6 +1,7 @@
 //! The one type in which every kind is watched.
 //!
-//! `kube`'s `DynamicObject` fails a whole list if one object is nested too deeply for `serde_json`, and a RoutePolicy can hold any JSON.
+//! `kube`'s `DynamicObject` fails a whole list if one object is nested too deeply for `serde_json`, and a
+//! RoutePolicy can hold any JSON.
 
 use std::borrow::Cow;
 
@@ -34,7 +35,8 @@ struct Identity {
 }
 
 impl RawObject {
-    /// An object that cannot be parsed has no spec, so the translator rejects it. Its status is kept, or it would be written forever.
+    /// An object that cannot be parsed has no spec, so the translator rejects it. Its status is kept, or it
+    /// would be written forever.
     pub fn into_object(self, kind: Kind) -> Object {
         #[derive(Deserialize)]
         struct WithStatus {

@@ -5,7 +5,8 @@ use tokio::net::TcpListener;
 
 use super::*;
 
-/// The cache after one attempt against an API server that gives these responses for the list and for the CRD, and fails each watch.
+/// The cache after one attempt against an API server that gives these responses for the list and for the CRD,
+/// and fails each watch.
 async fn cache_after(kind: Kind, list: (u16, &str), crd: (u16, &str)) -> Cache {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("http://{}", listener.local_addr().expect("an address"));
@@ -25,6 +26,7 @@ async fn cache_after(kind: Kind, list: (u16, &str), crd: (u16, &str)) -> Cache {
                 .await;
         }
     };
+
     let api_server = ApiServer::new(kube::Config::new(url.parse().expect("a URL"))).expect("a client");
     let cache = Cache::new(&crate::scope::WatchScope::default());
     let watcher = Watcher {
@@ -33,6 +35,7 @@ async fn cache_after(kind: Kind, list: (u16, &str), crd: (u16, &str)) -> Cache {
         health: &Health::default(),
         collection: kind.into(),
     };
+
     tokio::select! {
         () = serve => panic!("the server has stopped"),
         _ = watcher.attempt() => {}
