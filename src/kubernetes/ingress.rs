@@ -137,6 +137,7 @@ impl Ingresses {
     pub(crate) fn finish(self, builder: &mut Builder<'_>) {
         let Some(hosts) = &self.hosts else { return };
         let exposure = builder.expose(None);
+
         let failed = &builder.observed.failed_listeners;
         if let Some(failure) = [&hosts.http, &hosts.https].iter().find_map(|name| failed.get(name.as_str())) {
             for ingress in self.admitted.values() {
@@ -147,13 +148,16 @@ impl Ingresses {
         if exposure.addresses.is_empty() || !exposure.has_ports || builder.observed.pending.is_some() {
             return;
         }
+
         let entry = |address: &Address| match address {
             Address::Ip(ip) => json!({"ip": ip}),
             Address::Hostname(hostname) => json!({"hostname": hostname}),
         };
         let addresses: Value = exposure.addresses.iter().map(entry).collect();
+
         let objects = builder.objects;
         for object in objects.of_kind(Kind::Ingress) {
+            // A canary follows its main Ingress.
             let key = self.mains.get(&object.key).unwrap_or(&object.key);
             if self.served.contains(key) {
                 builder.set_status(object, json!({"loadBalancer": {"ingress": addresses}}));
@@ -175,8 +179,9 @@ impl Ingress {
         let class = builder.objects.get(Kind::IngressClass, "", classes.class_of(object)?)?;
         if classes.has_several() && !builder.settings.ingress_classes.contains(&class.key.name) {
             let message = format!(
-                "The IngressClass {0} shares the address of this release's other Ingresses, which may be public. For an address of its \
-                 own, install another release with `controller.className: {0}`.",
+                "The IngressClass {0} shares the address of this release's other Ingresses, \
+                 which may be public. For an address of its own, \
+                 install another release with `controller.className: {0}`.",
                 class.key.name
             );
             builder.warn(object, "SharedAddress", &message);
@@ -201,16 +206,19 @@ impl Ingress {
 /// Annotations with the same advice share an event, which bounds the events of an Ingress.
 fn report(object: &Object, annotations: &Annotations, builder: &mut Builder<'_>) {
     const NAMES_MAX: usize = 6;
+
     let mut groups: BTreeMap<Handling, Vec<&str>> = BTreeMap::new();
     for (name, handling) in &annotations.untranslated {
         groups.entry(*handling).or_default().push(name);
     }
+
     for (handling, mut names) in groups {
         if names.len() > NAMES_MAX {
             names.truncate(NAMES_MAX);
             names.push("and others");
         }
         let names = names.join(", ");
+
         match handling {
             Handling::Redundant => {}
             Handling::Ignore(advice) => {

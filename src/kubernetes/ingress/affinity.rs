@@ -47,7 +47,8 @@ impl Affinity {
         Some(Self(cookie))
     }
 
-    /// The cookie's default path is that of the rule. As in ingress-nginx, the cookie replaces `upstream-hash-by`.
+    /// The cookie's default path is that of the rule. As in ingress-nginx, the cookie replaces
+    /// `upstream-hash-by`.
     pub fn apply(&self, rule: &Rule, backend: &mut Backend) {
         let mut cookie = self.0.clone();
         if cookie.get("path").is_none()

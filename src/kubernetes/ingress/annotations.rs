@@ -143,7 +143,8 @@ impl Annotations {
     }
 }
 
-/// Whether the annotation also exists with the prefix of ingress-nginx and the same value. Harbor's chart writes both.
+/// Whether the annotation also exists with the prefix of ingress-nginx and the same value. Harbor's chart
+/// writes both.
 fn repeats_nginx(key: &str, all: &BTreeMap<String, String>) -> bool {
     key.split_once('/').is_some_and(|(_, name)| all.get(&format!("{NGINX_PREFIX}{name}")) == all.get(key))
 }
@@ -221,18 +222,21 @@ impl<'a> AnnotationParser<'a> {
     }
 
     fn redirects(&mut self) {
-        self.result.https_redirect = match (self.boolean("force-ssl-redirect"), self.boolean("ssl-redirect"))
-        {
+        let is_forced = self.boolean("force-ssl-redirect");
+        let is_enabled = self.boolean("ssl-redirect");
+        self.result.https_redirect = match (is_forced, is_enabled) {
             (Some(true), _) => HttpsRedirect::Always,
             (_, Some(false)) => HttpsRedirect::Never,
             _ => HttpsRedirect::WithTls,
         };
+
         // The temporary redirect wins, as in ingress-nginx.
         for (name, default) in [("permanent-redirect", 301), ("temporal-redirect", 302)] {
             let if_invalid = Handling::Ignore("Write 301, 302, 303, 307 or 308.");
             let status = self.value(&format!("{name}-code"), if_invalid, |value| {
                 value.parse().ok().filter(|status: &u16| matches!(status, 301..=303 | 307 | 308))
             });
+
             let if_invalid = Handling::ClosePaths(
                 "Write a URL with variables such as $scheme, $host, $request_uri or $1.",
             );
@@ -241,6 +245,7 @@ impl<'a> AnnotationParser<'a> {
                     Some(DirectResponse::Redirect { status: status.unwrap_or(default), location });
             }
         }
+
         let if_invalid = Handling::Ignore("Write a path such as /app.");
         self.result.app_root = self.value("app-root", if_invalid, |path| {
             (path.starts_with('/') && path != "/" && !path.contains('$')).then(|| path.to_owned())
@@ -306,6 +311,7 @@ impl<'a> AnnotationParser<'a> {
         // One timeout covers both directions of a body, so the longer one applies.
         let send_s = self.seconds("proxy-send-timeout");
         let idle_s = read_s.map(|read_s| read_s.max(send_s.unwrap_or(0))).filter(|idle_s| *idle_s > 0);
+
         let timeouts = [
             ("connect_timeout", connect_s),
             ("response_timeout", read_s),
@@ -317,11 +323,14 @@ impl<'a> AnnotationParser<'a> {
                 self.result.upstream.insert(key.into(), duration(timeout_s.min(TIMEOUT_S_MAX)));
             }
         }
-        if let Some(idle_s) = idle_s.filter(|idle_s| self.result.is_grpc || *idle_s > TIMEOUT_S_MAX) {
-            self.result
-                .route
-                .insert("stream_idle_timeout".into(), duration(idle_s.min(STREAM_TIMEOUT_S_MAX)));
+
+        if let Some(idle_s) = idle_s
+            && (self.result.is_grpc || idle_s > TIMEOUT_S_MAX)
+        {
+            let timeout = duration(idle_s.min(STREAM_TIMEOUT_S_MAX));
+            self.result.route.insert("stream_idle_timeout".into(), timeout);
         }
+
         if send_s.is_some() && read_s.is_none() {
             self.report("proxy-send-timeout", Handling::Ignore("Also set `proxy-read-timeout`."));
         }
@@ -349,7 +358,8 @@ impl<'a> AnnotationParser<'a> {
     }
 
     fn cors(&mut self) {
-        let default_headers = "dnt,keep-alive,user-agent,x-requested-with,if-modified-since,cache-control,content-type,range,authorization";
+        let default_headers = "dnt,keep-alive,user-agent,x-requested-with,if-modified-since,cache-control,\
+                               content-type,range,authorization";
         let origins = self.list("cors-allow-origin", "*");
         let cors = json!({
             "origins": origins,

@@ -1,6 +1,7 @@
 //! TLS to the Services of an Ingress: `backend-protocol` and the `proxy-ssl-*` annotations.
 //!
-//! As in ingress-nginx, a pod's certificate is verified only on request, and only against the CA in `proxy-ssl-secret`.
+//! As in ingress-nginx, a pod's certificate is verified only on request, and only against the CA in
+//! `proxy-ssl-secret`.
 
 use serde_json::{Value, json};
 
@@ -12,7 +13,8 @@ use crate::object::{Kind, Object};
 pub(super) const ANNOTATIONS: [&str; 4] =
     ["proxy-ssl-secret", "proxy-ssl-verify", "proxy-ssl-name", "proxy-ssl-server-name"];
 
-const UNVERIFIED: &str = "The certificates of the pods are not verified. That needs `proxy-ssl-verify: \"on\"`, and a CA in `proxy-ssl-secret`.";
+const UNVERIFIED: &str = "The certificates of the pods are not verified. That needs `proxy-ssl-verify: \
+    \"on\"`, and a CA in `proxy-ssl-secret`.";
 
 /// `AUTO_HTTP`: the connection to a pod has TLS if the client's has.
 pub(super) fn follows_client(ingress: &Object) -> bool {

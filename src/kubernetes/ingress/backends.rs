@@ -69,7 +69,8 @@ fn configured(
     Some(backend)
 }
 
-/// `service-upstream`. The cluster IP of a Service without a selector can lead to any address, past `endpoint_networks`.
+/// `service-upstream`. The cluster IP of a Service without a selector can lead to any address, past
+/// `endpoint_networks`.
 fn use_cluster_ip(backend: &mut Backend, object: &Object, builder: &mut Builder<'_>) {
     let is_allowed = matches!(backend.workload, Workload::Pods { .. })
         || builder.endpoint_grants(&object.key.namespace).is_none();

@@ -57,14 +57,17 @@ impl BasicAuth {
         }
         if unusable > 0 {
             let message = format!(
-                "{unusable} of the users in the Secret {} cannot log in, because their hashes are missing, unsupported or too \
-                 expensive. Create them with `htpasswd -B`.",
+                "{unusable} of the users in the Secret {} cannot log in, because their hashes are missing, \
+                 unsupported or too expensive. Create them with `htpasswd -B`.",
                 self.secret
             );
             builder.warn(object, "UnsupportedPasswordHash", message);
         }
 
-        let mut access = json!({"basic_auth": {"users": users}, "serve_stale_for": show_duration(builder.base.serve_for())});
+        let mut access = json!({
+            "basic_auth": {"users": users},
+            "serve_stale_for": show_duration(builder.base.serve_for()),
+        });
         if let Some(realm) = &self.realm {
             access["basic_auth"]["realm"] = json!(realm);
         }

@@ -1,7 +1,7 @@
 //! Canary Ingresses, which add a second backend to the paths of a main Ingress in the same namespace.
 //!
-//! The header decides first, then the cookie, and then the weight. All other settings are those of the main Ingress, so a canary
-//! cannot lift a protection.
+//! The header decides first, then the cookie, and then the weight. All other settings are those of the main
+//! Ingress, so a canary cannot lift a protection.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,7 +44,8 @@ pub(super) struct Canary {
 }
 
 impl CanaryPolicy {
-    /// An Ingress with only `canary-weight` is a canary without requests, because it was not meant to get all of them.
+    /// An Ingress with only `canary-weight` is a canary without requests, because it was not meant to get all
+    /// of them.
     pub fn parse(parser: &mut AnnotationParser<'_>) -> Option<Self> {
         let has_any = parser.has_unread("canary");
         let is_enabled = parser.boolean("canary");
@@ -184,7 +185,8 @@ pub(super) fn attach(
 
     for ((_, host, _), canary) in waiting {
         let message = format!(
-            "A path of the canary on {host} gets no requests, because no Ingress of this namespace has the same host and path."
+            "A path of the canary on {host} gets no requests, because no Ingress of this namespace has the \
+             same host and path."
         );
         builder.error(&canary.ingress.object, "NoMainIngress", message);
     }
@@ -229,7 +231,8 @@ fn warn_of_one_sided_affinity(canary: &Ingress, main: &Ingress, builder: &mut Bu
     let is_split = own.canary.as_ref().is_some_and(|it| (1..it.weight_total).contains(&it.weight));
     if is_split && own.affinity.is_some() && main.annotations.affinity.is_none() {
         let message = format!(
-            "Only the canary has sticky sessions, so every browser ends up there, whatever its weight. Add `affinity: cookie` to {}.",
+            "Only the canary has sticky sessions, so every browser ends up there, whatever its weight. Add \
+             `affinity: cookie` to {}.",
             main.object.key
         );
         builder.warn(&canary.object, "OneSidedAffinity", message);

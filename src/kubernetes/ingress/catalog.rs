@@ -1,7 +1,8 @@
 //! The annotations of ingress-nginx that are not translated.
 //!
-//! A protection that the gateway cannot apply keeps its Ingress from being served. A name that ingress-nginx does not know has
-//! never had an effect, so it causes only a warning, unless it looks like a protection that its author relies on.
+//! A protection that the gateway cannot apply keeps its Ingress from being served. A name that ingress-nginx
+//! does not know has never had an effect, so it causes only a warning, unless it looks like a protection that
+//! its author relies on.
 
 use config::reader::nearest;
 
@@ -17,17 +18,18 @@ pub(super) enum Handling {
 }
 
 /// The annotations whose misspellings fail closed.
-const PROTECTIONS: &str = "auth-type auth-secret auth-url auth-tls-secret auth-tls-match-cn allowlist-source-range whitelist-source-range \
-    denylist-source-range limit-rps limit-rpm limit-connections force-ssl-redirect ssl-passthrough configuration-snippet \
-    server-snippet enable-modsecurity";
+const PROTECTIONS: &str = "auth-type auth-secret auth-url auth-tls-secret auth-tls-match-cn \
+    allowlist-source-range whitelist-source-range denylist-source-range limit-rps limit-rpm \
+    limit-connections force-ssl-redirect ssl-passthrough configuration-snippet server-snippet \
+    enable-modsecurity";
 /// Parts of the names of protections in any controller, without `-`, `_` and `.`.
-const PROTECTION_WORDS: &str = "auth jwt oidc saml ldap passw allowlist whitelist denylist blacklist blocklist cidr sourcerange \
-    allowip allowedip denyip ratelimit limitr limitconn snippet waf modsec appprotect middlewares plugins policies clientca clientcert \
-    mtls verifyclient tlsoptions configbackend";
+const PROTECTION_WORDS: &str = "auth jwt oidc saml ldap passw allowlist whitelist denylist blacklist \
+    blocklist cidr sourcerange allowip allowedip denyip ratelimit limitr limitconn snippet waf modsec \
+    appprotect middlewares plugins policies clientca clientcert mtls verifyclient tlsoptions configbackend";
 
 const UNKNOWN: &str = "ingress-nginx has no such annotation. Check its spelling, or remove it.";
-const UNKNOWN_PROTECTION: &str = "It looks like a protection, but ingress-nginx has no such annotation. Check its spelling and its \
-    prefix `nginx.ingress.kubernetes.io/`, or remove it.";
+const UNKNOWN_PROTECTION: &str = "It looks like a protection, but ingress-nginx has no such annotation. \
+    Check its spelling and its prefix `nginx.ingress.kubernetes.io/`, or remove it.";
 pub(super) const BACKEND_TLS: &str =
     "Write `backend-protocol` with HTTP, HTTPS, GRPC or GRPCS, and use a port with that protocol.";
 pub(super) const SNIPPET: &str = "Only the snippets of ingress-nginx that consist of `more_set_headers`, \
@@ -44,8 +46,9 @@ pub(super) fn classify(name: &str, value: &str) -> Handling {
         // Charts render an unset value in this way.
         "" => true,
         "false" | "off" => is_listed(
-            "enable-modsecurity enable-owasp-core-rules enable-global-auth ssl-passthrough auth-tls-verify-client \
-             proxy-buffering proxy-request-buffering session-cookie-change-on-failure from-to-www-redirect",
+            "enable-modsecurity enable-owasp-core-rules enable-global-auth ssl-passthrough \
+             auth-tls-verify-client proxy-buffering proxy-request-buffering session-cookie-change-on-failure \
+             from-to-www-redirect",
         ),
         "1.1" => name == "proxy-http-version",
         "true" => name == "preserve-trailing-slash",
@@ -91,7 +94,8 @@ fn classify_unknown(name: &str, value: &str) -> Handling {
 const CATALOG: &[(&str, Handling)] = &[
     // Harmless, although they resemble a protection or a later entry.
     (
-        "limit-req-status-code limit-conn-status-code proxy-real-ip-cidr proxy-ssl-session-reuse session-cookie-hash",
+        "limit-req-status-code limit-conn-status-code proxy-real-ip-cidr proxy-ssl-session-reuse \
+         session-cookie-hash",
         Handling::Ignore(UNKNOWN),
     ),
     (
@@ -107,8 +111,8 @@ const CATALOG: &[(&str, Handling)] = &[
     (
         "ssl-passthrough",
         Handling::CloseHosts(
-            "Remove it, and terminate TLS with `spec.tls` and `backend-protocol: HTTPS`. If the Service verifies client \
-             certificates, give it a load balancer of its own instead.",
+            "Remove it, and terminate TLS with `spec.tls` and `backend-protocol: HTTPS`. If the Service \
+             verifies client certificates, give it a load balancer of its own instead.",
         ),
     ),
     ("configuration-snippet stream-snippet location-snippets", Handling::ClosePaths(SNIPPET)),
@@ -117,7 +121,8 @@ const CATALOG: &[(&str, Handling)] = &[
         Handling::ClosePaths("It needs a valid `auth-url`. The ConfigMap of ingress-nginx is not read."),
     ),
     (
-        "auth-method auth-response-headers auth-request-redirect auth-signin-redirect-param auth-proxy-set-headers",
+        "auth-method auth-response-headers auth-request-redirect auth-signin-redirect-param \
+         auth-proxy-set-headers",
         Handling::Ignore("It needs `auth-url`."),
     ),
     ("auth-cache-key auth-cache-duration", Handling::Ignore("The service is called for every request.")),
@@ -190,8 +195,8 @@ const CATALOG: &[(&str, Handling)] = &[
         Handling::Ignore("The platform team configures logs and traces for the whole gateway."),
     ),
     (
-        "connection-proxy-header proxy-http-version http2-push-preload preserve-trailing-slash relative-redirects \
-         use-port-in-redirects websocket-services",
+        "connection-proxy-header proxy-http-version http2-push-preload preserve-trailing-slash \
+         relative-redirects use-port-in-redirects websocket-services",
         Handling::Ignore("Remove it."),
     ),
 ];

@@ -65,7 +65,12 @@ impl ExternalAuth {
 
         let copied: BTreeSet<String> =
             parser.list("auth-response-headers", "").into_iter().map(str::to_ascii_lowercase).collect();
-        let mut settings = json!({"path": url.path, "copy_headers": copied, "original_request_headers": true, "timeout": "60s"});
+        let mut settings = json!({
+            "path": url.path,
+            "copy_headers": copied,
+            "original_request_headers": true,
+            "timeout": "60s",
+        });
         if let Some(method) = parser.string("auth-method") {
             settings["method"] = method.into();
         }

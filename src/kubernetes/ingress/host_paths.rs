@@ -1,8 +1,9 @@
 //! The paths that each Ingress has on each host.
 //!
-//! Say that an Ingress has a rule for `*.example.com`, and lists `shop.example.com` in `tls`. Its certificate needs a virtual host,
-//! which the routes for the wildcard cannot reach. So that host becomes an *alias*: it gets the wildcard's paths from all Ingresses of
-//! the namespace, including the protected ones. A host with a rule of its own gets only the certificate.
+//! Say that an Ingress has a rule for `*.example.com`, and lists `shop.example.com` in `tls`. Its certificate
+//! needs a virtual host, which the routes for the wildcard cannot reach. So that host becomes an *alias*: it
+//! gets the wildcard's paths from all Ingresses of the namespace, including the protected ones. A host with a
+//! rule of its own gets only the certificate.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,15 +75,20 @@ struct Aliases {
 }
 
 impl Aliases {
+    /// Records the aliases among the TLS hosts of an Ingress, or closes the Ingress if it would be too large.
     fn admit(&mut self, ingress: &mut Ingress) {
         let covered = ingress.spec.tls_hosts().filter(|host| closest_pattern(host, &ingress.paths).is_some());
         let covered: Vec<String> = covered.cloned().collect();
-        let patterns: BTreeMap<String, String> = covered
+
+        // A TLS host without a rule of its own is an alias of the closest pattern that has a rule.
+        let pattern_by_alias: BTreeMap<String, String> = covered
             .iter()
             .filter(|host| !self.path_counts.contains_key(*host))
             .filter_map(|host| Some((host.clone(), closest_pattern(host, &self.path_counts)?)))
             .collect();
-        let repeated: usize = patterns
+
+        // Each new alias repeats all paths of its pattern.
+        let repeated: usize = pattern_by_alias
             .iter()
             .filter(|(host, pattern)| {
                 !self.by_pattern.get(*pattern).is_some_and(|known| known.contains(*host))
@@ -94,11 +100,12 @@ impl Aliases {
             ingress.annotations.untranslated.insert("its size".to_owned(), Handling::ClosePaths(TOO_LARGE));
             return;
         }
+
         self.repeated_paths += repeated;
         for host in covered {
             ingress.paths.entry(host).or_default();
         }
-        for (host, pattern) in patterns {
+        for (host, pattern) in pattern_by_alias {
             self.by_pattern.entry(pattern).or_default().insert(host);
         }
     }

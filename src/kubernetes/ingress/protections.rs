@@ -1,7 +1,7 @@
 //! Turns the annotations that restrict access to the paths of an Ingress into settings of its rules.
 //!
-//! `satisfy: any` and `limit-allowlist` exempt some networks from a protection. Each exemption becomes a further rule that
-//! matches those networks, before the rule for all other clients.
+//! `satisfy: any` and `limit-allowlist` exempt some networks from a protection. Each exemption becomes a
+//! further rule that matches those networks, before the rule for all other clients.
 
 use std::net::IpAddr;
 
@@ -32,13 +32,15 @@ pub(super) enum ProtectionError {
     #[error("The Secret {0} has no usable user, or more than 1,000. Create its entries with `htpasswd -B`.")]
     Users(String),
     #[error(
-        "The Secret {0} needs PEM certificates in `ca.crt`, and may have PEM revocation lists in `ca.crl`, of at most 64 KiB each."
+        "The Secret {0} needs PEM certificates in `ca.crt`, and may have PEM revocation lists in `ca.crl`, \
+         of at most 64 KiB each."
     )]
     ClientCa(String),
     #[error("Client certificates cannot be requested until all nodes are upgraded.")]
     OlderNodes,
     #[error(
-        "{0} has the `auth-tls-*` settings of another Ingress, or belongs to another namespace. Give all its Ingresses the same settings."
+        "{0} has the `auth-tls-*` settings of another Ingress, or belongs to another namespace. Give all its \
+         Ingresses the same settings."
     )]
     ClientCaConflict(String),
     #[error(transparent)]

@@ -40,7 +40,8 @@ impl RateLimits {
         self.0.is_empty()
     }
 
-    /// The quotas by name. They protect a Service from overload, so a loss of quorum must not take that Service down.
+    /// The quotas by name. They protect a Service from overload, so a loss of quorum must not take that
+    /// Service down.
     pub fn quotas(&self, ingress: &ObjectKey) -> Map<String, Value> {
         let quota = |(annotation, mut quota): (&str, Value)| {
             quota["key"] = "address".into();

@@ -49,6 +49,8 @@ impl RegexPath {
             Some(("/*" | "/+", rest)) => ("/*", rest),
             _ => ("", path.strip_prefix('/').unwrap_or(path)),
         };
+
+        // Copies the expression, and names its capture groups `g1`, `g2` and so on.
         let mut expression = format!("/(?is){start}");
         let mut group_count = 0;
         let mut depth = 0;
@@ -73,6 +75,7 @@ impl RegexPath {
                 _ => {}
             }
         }
+
         if !is_exact {
             expression.push_str(".*");
         }

@@ -156,19 +156,22 @@ impl HostTranslator<'_, '_> {
         let text = path.text();
         let is_exact = path.path_type == PathType::Exact;
         let id = if is_exact { format!("{text} (Exact)") } else { text.to_owned() };
-        // In ingress-nginx, one expression turns all paths of its host into expressions. A restricted path must
-        // follow suit, or `/ADMIN` would bypass it.
+
+        // In ingress-nginx, one expression turns all paths of its host into expressions. A restricted path
+        // must follow suit, or `/ADMIN` would bypass it.
         let is_restricted = ingress.annotations.is_restricted() && text != "/";
         if ingress.annotations.makes_regex(text)
             || (self.host.has_regex && (is_restricted || has_operators(text)))
         {
             return self.regex_rule(&id, text, is_exact, variables);
         }
+
         if has_operators(text) {
             let message =
                 format!("The path {text} is matched literally. For a regular expression, set `use-regex`.");
             self.builder.warn(&ingress.object, "LiteralPath", message);
         }
+
         let tier = length_tier(text.trim_end_matches('/').len().max(1));
         match path.path_type {
             PathType::Exact => self.rule(&id, PathMatch::Exact(text.to_owned()), EXACT_TIER),
@@ -182,12 +185,13 @@ impl HostTranslator<'_, '_> {
 
     fn regex_rule(&mut self, id: &str, text: &str, is_exact: bool, variables: &mut PathVariables) -> Rule {
         let ingress = self.ingress;
-        // `/app(/|$)(.*)` is longer than a restricted `/app/admin`, but must not take its requests. A restricted `/.*/admin` keeps
-        // its rank, or it would also fall behind a public `/shop`.
+        // `/app(/|$)(.*)` is longer than a restricted `/app/admin`, but must not take its requests. A
+        // restricted `/.*/admin` keeps its rank, or it would also fall behind a public `/shop`.
         let yields = !ingress.annotations.is_restricted() || is_prefix_like(text);
-        let restricted_len = self.host.shortest_restricted_below(text).filter(|_| yields);
+        let restricted_len = if yields { self.host.shortest_restricted_below(text) } else { None };
         let len = restricted_len.map_or(text.len(), |len| text.len().min(len - 1));
         let tier = if is_exact { EXACT_TIER } else { length_tier(len) };
+
         let regex = match RegexPath::new(text, is_exact) {
             Ok(regex) => regex,
             Err(error) => {
@@ -219,7 +223,8 @@ impl HostTranslator<'_, '_> {
         Rule { failure: Some(message), ..rule }
     }
 
-    /// Gives `rule` its action, and adds it after its redirect to HTTPS. `protections` is `None` if they are invalid.
+    /// Gives `rule` its action, and adds it after its redirect to HTTPS. `protections` is `None` if they are
+    /// invalid.
     fn serve(
         &mut self,
         mut rule: Rule,

@@ -1,7 +1,8 @@
 //! `server-alias`: further names for the first host of an Ingress.
 //!
-//! An alias gets that host's paths from all Ingresses of the namespace, including the protected ones, and its certificate. The alias
-//! is then claimed like any other host, so it cannot take a host from another namespace.
+//! An alias gets that host's paths from all Ingresses of the namespace, including the protected ones, and its
+//! certificate. The alias is then claimed like any other host, so it cannot take a host from another
+//! namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,7 +50,8 @@ pub(super) fn add_hosts(oldest_first: &mut [Ingress], builder: &mut Builder<'_>)
     }
 }
 
-/// In ingress-nginx, an alias also has the paths of other namespaces. Here, no namespace can publish those under a name of its own.
+/// In ingress-nginx, an alias also has the paths of other namespaces. Here, no namespace can publish those
+/// under a name of its own.
 fn warn_other_namespaces(
     ingresses: &[Ingress],
     aliases: &BTreeMap<(String, String), Vec<String>>,
@@ -68,8 +70,9 @@ fn warn_other_namespaces(
             let Some(of_host) = first_aliases.get(host.as_str()) else { continue };
             if let Some((namespace, alias)) = of_host.iter().find(|it| it.0 != own) {
                 let message = format!(
-                    "The namespace {namespace} gives {host} the `server-alias` {alias}, and gets all requests for that name, even \
-                     for the paths of this Ingress. To serve them, replace the alias with a rule in each Ingress of the host."
+                    "The namespace {namespace} gives {host} the `server-alias` {alias}, and gets all \
+                     requests for that name, even for the paths of this Ingress. To serve them, replace the \
+                     alias with a rule in each Ingress of the host."
                 );
                 builder.warn(&ingress.object, "AliasNotShared", message);
             }

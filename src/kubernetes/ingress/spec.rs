@@ -133,7 +133,9 @@ impl IngressClasses {
                 defaults.insert(class.key.name.clone());
             }
         }
-        Self { default: defaults.first().filter(|_| defaults.is_subset(&names)).cloned(), names }
+
+        let default = if defaults.is_subset(&names) { defaults.first().cloned() } else { None };
+        Self { default, names }
     }
 
     pub fn has_several(&self) -> bool {

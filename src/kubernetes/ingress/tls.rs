@@ -7,18 +7,21 @@ use super::spec::IngressTls;
 use crate::builder::Builder;
 use crate::hosts::wildcard_of;
 
-/// A host gets the first entry that lists it, or else the first whose certificate is valid for it, as in ingress-nginx. An entry
-/// without hosts is for all others.
+/// A host gets the first entry that lists it, or else the first whose certificate is valid for it, as in
+/// ingress-nginx. An entry without hosts is for all others.
 pub(super) fn tls_entries<'a>(
     ingress: &'a Ingress,
     builder: &mut Builder<'_>,
 ) -> BTreeMap<&'a String, &'a IngressTls> {
     let object = &ingress.object;
     let entries = ingress.spec.tls.as_deref().unwrap_or_default();
+
+    // In reverse, so that an earlier entry overwrites a later one.
     let mut listed = BTreeMap::new();
     for tls in entries.iter().rev() {
         listed.extend(tls.hosts.iter().flatten().map(|host| (host.clone(), tls)));
     }
+
     let mut certified = BTreeMap::new();
     if ingress.paths.keys().any(|host| find(&listed, host).is_none()) {
         for tls in entries.iter().rev() {
@@ -30,6 +33,7 @@ pub(super) fn tls_entries<'a>(
             }
         }
     }
+
     let default = entries.iter().find(|tls| tls.hosts.as_ref().is_none_or(Vec::is_empty));
     let entry = |host: &str| find(&listed, host).or_else(|| find(&certified, host)).or(default);
     if let Some(plain) = ingress.paths.keys().find(|host| entry(host).is_none()) {

@@ -102,7 +102,8 @@ impl IngressHosts {
 
             let destination = match self.closest(host) {
                 Some(IngressHost { owner, .. }) => format!(
-                    "go to {} or another Ingress of that namespace, with their cookies, if a path there matches",
+                    "go to {} or another Ingress of that namespace, with their cookies, if a path there \
+                     matches",
                     owner.key
                 ),
                 None => "get 404".to_owned(),
@@ -113,8 +114,9 @@ impl IngressHosts {
             } else if host == ANY {
                 "Name a host, or let the platform team set `controller.hostSharing: merge`.".to_owned()
             } else {
-                "To serve both, the platform team can set `controller.hostSharing: merge`, or list the host in \
-                 `teams.NAMESPACE.hosts` for each namespace.".to_owned()
+                "To serve both, the platform team can set `controller.hostSharing: merge`, or list the host \
+                 in `teams.NAMESPACE.hosts` for each namespace."
+                    .to_owned()
             };
             builder.error(
                 object,
@@ -128,7 +130,8 @@ impl IngressHosts {
         self.hosts.get(host).or_else(|| self.hosts.get(&wildcard_of(host)?))
     }
 
-    /// Unless hosts are merged, namespaces share a host only if `teams` lists that very host for each of them.
+    /// Unless hosts are merged, namespaces share a host only if `teams` lists that very host for each of
+    /// them.
     fn is_available(&self, host: &str, namespace: &str, builder: &Builder<'_>) -> bool {
         if builder.settings.host_sharing == HostSharing::Merge {
             return builder.may_use_host(namespace, host);
@@ -162,24 +165,27 @@ impl IngressHosts {
             builder.add_virtual_host(&self.http, namespace, host, Vec::new())?;
             builder.add_virtual_host(&self.https, namespace, host, certificates)
         };
+
         let mut oldest_first: Vec<(String, IngressHost)> =
             std::mem::take(&mut self.hosts).into_iter().collect();
         oldest_first.sort_by(|(_, a), (_, b)| {
             a.owner.metadata.creation_timestamp.cmp(&b.owner.metadata.creation_timestamp)
         });
+
         for (name, host) in oldest_first {
-            match add(builder, &host.owner.key.namespace, &name, host.certificate.iter().cloned().collect()) {
-                Ok(()) => {
-                    // Only a Secret that is assumed to exist leaves `ca` empty.
-                    if let Some(client_auth) =
-                        host.client_auth.as_ref().filter(|it| !it.settings.ca.is_empty())
-                    {
-                        builder.request_client_certificates(&self.https, &name, client_auth.settings.clone());
-                    }
-                    self.hosts.insert(name, host);
-                }
-                Err(error) => builder.error(&host.owner, "LimitExceeded", error),
+            let certificates = host.certificate.iter().cloned().collect();
+            if let Err(error) = add(builder, &host.owner.key.namespace, &name, certificates) {
+                builder.error(&host.owner, "LimitExceeded", error);
+                continue;
             }
+
+            // Only a Secret that is assumed to exist leaves `ca` empty.
+            if let Some(client_auth) = &host.client_auth
+                && !client_auth.settings.ca.is_empty()
+            {
+                builder.request_client_certificates(&self.https, &name, client_auth.settings.clone());
+            }
+            self.hosts.insert(name, host);
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Decides where the requests for an `auth-url` go, and whether the namespace may send them there.
 //!
-//! A denial's body reaches the client, so an arbitrary URL would let a namespace read whatever the gateway pods can reach. Any DNS
-//! name can point to such an address. An external URL therefore needs HTTPS, where the certificate proves that the server has that
-//! name, or a grant in `teams`.
+//! A denial's body reaches the client, so an arbitrary URL would let a namespace read whatever the gateway
+//! pods can reach. Any DNS name can point to such an address. An external URL therefore needs HTTPS, where
+//! the certificate proves that the server has that name, or a grant in `teams`.
 
 use config::web_url::WebUrl;
 use serde_json::json;
@@ -26,28 +26,33 @@ pub(in crate::ingress) enum AuthUrlError {
     #[error("`auth-url` names a Service that cannot be used. {0}")]
     Backend(#[from] BackendError),
     #[error(
-        "`auth-url` names {service}, which is in another namespace. Its owner can create a ReferenceGrant with `from: [{{group: \
-         networking.k8s.io, kind: Ingress, namespace: {from}}}]` and `to: [{{group: \"\", kind: Service, name: {name}}}]`.",
+        "`auth-url` names {service}, which is in another namespace. Its owner can create a ReferenceGrant \
+         with `from: [{{group: networking.k8s.io, kind: Ingress, \
+         namespace: {from}}}]` and `to: [{{group: \"\", kind: Service, name: {name}}}]`.",
         name = service.name
     )]
     NoReferenceGrant { service: ObjectKey, from: String },
     #[error(
-        "`auth-url` may not name {host}. Write http://SERVICE.NAMESPACE.svc, or an https URL with a public name. The platform \
-         team can list other destinations in `endpoint_hosts` or `endpoint_networks` of `teams.{namespace}`."
+        "`auth-url` may not name {host}. Write http://SERVICE.NAMESPACE.svc, or an https URL with a public \
+         name. The platform team can list other destinations in `endpoint_hosts` or `endpoint_networks` of \
+         `teams.{namespace}`."
     )]
     NotGranted { host: String, namespace: String },
     #[error(
-        "`auth-url` names a path that itself requires `auth-url`. Serve that path with an Ingress without this annotation."
+        "`auth-url` names a path that itself requires `auth-url`. Serve that path with an Ingress without \
+         this annotation."
     )]
     Loop,
     #[error(
-        "No Ingress of {0} has a path for `auth-url`, so the site itself would answer, and any page would count as an approval. Add \
-         that path to an Ingress without this annotation, or write http://SERVICE.NAMESPACE.svc/PATH."
+        "No Ingress of {0} has a path for `auth-url`, so the site itself would answer, and any page would \
+         count as an approval. Add that path to an Ingress without this annotation, or write \
+         http://SERVICE.NAMESPACE.svc/PATH."
     )]
     CatchAll(String),
     #[error(
-        "The namespaces {namespaces} share {host}, so the wrong one could answer `auth-url` and approve requests. Write \
-         http://SERVICE.NAMESPACE.svc/PATH, or let the platform team list the host in `teams.NAMESPACE.hosts` for each trusted namespace."
+        "The namespaces {namespaces} share {host}, so the wrong one could answer `auth-url` and approve \
+         requests. Write http://SERVICE.NAMESPACE.svc/PATH, or let the platform team list the host in \
+         `teams.NAMESPACE.hosts` for each trusted namespace."
     )]
     SharedHost { host: String, namespaces: String },
     #[error("`auth-url` names a path of {0}, whose backend is invalid.")]
@@ -84,8 +89,9 @@ pub(super) fn find(
         return Err(AuthUrlError::CatchAll(url.host.clone()));
     }
 
-    // The pods may be unable to reach their own load balancer, so the namespace's own paths are called directly. Another
-    // namespace's are not: it could claim the name of an external service, and approve every request.
+    // The pods may be unable to reach their own load balancer, so the namespace's own paths are called
+    // directly. Another namespace's are not: it could claim the name of an external service, and approve
+    // every request.
     if let Some((ingress, path)) = serving_path(url, all)
         && ingress.object.key.namespace == from.namespace
     {
@@ -97,8 +103,8 @@ pub(super) fn find(
             && resembles_site(url, path, protected)
         {
             let message = format!(
-                "`auth-url` is answered by {}, which serves all of {}, so any public page there would count as an approval. \
-                 Name the authentication service as http://SERVICE.NAMESPACE.svc/PATH.",
+                "`auth-url` is answered by {}, which serves all of {}, so any public page there would count \
+                 as an approval. Name the authentication service as http://SERVICE.NAMESPACE.svc/PATH.",
                 ingress.object.key, url.host
             );
             builder.warn(&protected.object, "SuspiciousAuthUrl", message);

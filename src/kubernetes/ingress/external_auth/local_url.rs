@@ -11,7 +11,8 @@ use crate::ingress::spec::{IngressPath, PathType};
 use crate::ingress::{AdmittedIngresses, Ingress};
 use crate::object::ObjectKey;
 
-/// Parts of the usual names of authentication services and their hosts. `auth` covers Authelia, authentik and oauth2-proxy.
+/// Parts of the usual names of authentication services and their hosts. `auth` covers Authelia, authentik and
+/// oauth2-proxy.
 const AUTH_NAMES: [&str; 8] = ["auth", "sso", "login", "oidc", "vouch", "outpost", "keeper", "pomerium"];
 
 /// The path that gets the requests for `url`. A regular expression counts if it may match.
@@ -29,7 +30,8 @@ pub(super) fn serving_path<'a>(
     })
 }
 
-/// Whether `url` is on a host of the protected Ingress, and only a path such as `/` or a default backend serves it.
+/// Whether `url` is on a host of the protected Ingress, and only a path such as `/` or a default backend
+/// serves it.
 pub(super) fn reaches_catch_all(url: &WebUrl, from: &ObjectKey, all: &AdmittedIngresses) -> bool {
     let has_host = |ingress: &Ingress| ingress.paths.contains_key(&url.host);
     if !matches!(url.port, 80 | 443) || !all.get(from).is_some_and(has_host) {
@@ -48,7 +50,8 @@ fn is_catch_all(path: &IngressPath) -> bool {
     path.path_type != PathType::Exact && (text == "/" || (has_operators(text) && literal_prefix(text) == "/"))
 }
 
-/// Whether `path`, which serves `url`, seems to be a whole site and not an authentication service. Names are only a hint.
+/// Whether `path`, which serves `url`, seems to be a whole site and not an authentication service. Names are
+/// only a hint.
 pub(super) fn resembles_site(url: &WebUrl, path: &IngressPath, protected: &Ingress) -> bool {
     let Some(service) = &path.backend.service else { return false };
     if !is_catch_all(path) {
@@ -85,7 +88,8 @@ pub(super) fn claimants<'a>(url: &WebUrl, from: &ObjectKey, all: &'a AdmittedIng
     namespaces
 }
 
-/// Wider than [`may_match`], so that no spelling of a path is overlooked, whatever the annotations of its host make of it.
+/// Wider than [`may_match`], so that no spelling of a path is overlooked, whatever the annotations of its
+/// host make of it.
 fn may_claim(path: &IngressPath, target: &str) -> bool {
     let fold = |text: &str| text.replace('/', "").to_ascii_lowercase();
     let plain = path.text().split(['.', '%']).next().unwrap_or_default();

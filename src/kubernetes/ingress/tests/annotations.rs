@@ -14,7 +14,8 @@ teams: {shop: {upstreams: [login], quotas: [rate]}}";
 
 pub(super) fn policy(spec: &str) -> String {
     format!(
-        "\n---\n{{apiVersion: quorumgate.dev/v1alpha1, kind: RoutePolicy, metadata: {{namespace: shop, name: p}}, spec: {{{spec}}}}}\n"
+        "\n---\n{{apiVersion: quorumgate.dev/v1alpha1, kind: RoutePolicy, metadata: {{namespace: shop, \
+         name: p}}, spec: {{{spec}}}}}\n"
     )
 }
 
@@ -27,10 +28,12 @@ pub(super) fn siblings(name: &str, value: &str) -> [TestIngress; 2] {
 #[test]
 fn an_annotation_that_may_restrict_access_closes_its_paths_instead_of_leaving_them_to_a_sibling() {
     let names = "auth-url auth-type whitelist-source-range denylist-source-range limit-rps global-rate-limit \
-        configuration-snippet enable-modsecurity custom-headers backend-protocol auth-snippet auth-signin atuh-url limit_rps force-ssl-redirect \
-        whitelist-sourcerange nginx.org/basic-auth-secret nginx.com/jwt-key ingress.kubernetes.io/auth-url \
-        nginx.ingress.kubernetes.io.auth-url traefik.ingress.kubernetes.io/router.middlewares \
-        quorumgate.dev/polcy quorumgate.io/policy qourumgate.dev/policy alb.ingress.kubernetes.io/inbound-cidrs";
+                 configuration-snippet enable-modsecurity custom-headers backend-protocol auth-snippet \
+                 auth-signin atuh-url limit_rps force-ssl-redirect whitelist-sourcerange \
+                 nginx.org/basic-auth-secret nginx.com/jwt-key ingress.kubernetes.io/auth-url \
+                 nginx.ingress.kubernetes.io.auth-url traefik.ingress.kubernetes.io/router.middlewares \
+                 quorumgate.dev/polcy quorumgate.io/policy qourumgate.dev/policy \
+                 alb.ingress.kubernetes.io/inbound-cidrs";
     for name in names.split_whitespace() {
         let served = serve(&siblings(name, "x"));
         assert_eq!(served.events(), ["i1 error UnsupportedAnnotation"], "{name}");
@@ -97,6 +100,7 @@ fn harmless_annotations_give_at_most_a_warning() {
         served.assert_events(&["i1 warning IgnoredAnnotation"]);
         served.assert_routes(&[("a.test/admin", "shop.admin")]);
     }
+
     for name in [
         "enable-modsecurity",
         "canary",

@@ -13,7 +13,12 @@ fn object(kind: &str, namespace: &str, data: &Value) -> String {
     let key = if kind == "Secret" { "stringData" } else { "data" };
     format!(
         "\n---\n{}\n",
-        json!({"apiVersion": "v1", "kind": kind, "metadata": {"namespace": namespace, "name": "s"}, key: data})
+        json!({
+            "apiVersion": "v1",
+            "kind": kind,
+            "metadata": {"namespace": namespace, "name": "s"},
+            key: data,
+        })
     )
 }
 
@@ -151,8 +156,9 @@ fn external_auth_gets_its_login_and_its_headers() {
 
 #[test]
 fn auth_url_reaches_only_what_its_namespace_may_use() {
-    let grant = "\n---\n{apiVersion: gateway.networking.k8s.io/v1beta1, kind: ReferenceGrant, metadata: {namespace: blog, name: g}, spec: \
-                 {from: [{group: networking.k8s.io, kind: Ingress, namespace: shop}], to: [{group: '', kind: Service, name: api}]}}\n";
+    let grant = "\n---\n{apiVersion: gateway.networking.k8s.io/v1beta1, kind: ReferenceGrant, \
+                 metadata: {namespace: blog, name: g}, spec: {from: [{group: networking.k8s.io, \
+                 kind: Ingress, namespace: shop}], to: [{group: '', kind: Service, name: api}]}}\n";
     let team =
         "{routes: [], teams: {shop: {endpoint_hosts: [id.test, localhost], endpoint_networks: [0.0.0.0/0]}}}";
     for (base, url, expected) in [

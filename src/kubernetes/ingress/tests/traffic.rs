@@ -75,7 +75,11 @@ fn a_canary_without_ready_pods_uses_those_of_the_main_service() {
         let slice = json!({
             "apiVersion": "discovery.k8s.io/v1",
             "kind": "EndpointSlice",
-            "metadata": {"namespace": "shop", "name": service, "labels": {"kubernetes.io/service-name": service}},
+            "metadata": {
+                "namespace": "shop",
+                "name": service,
+                "labels": {"kubernetes.io/service-name": service},
+            },
             "ports": [{"name": "http", "port": 80}],
             "endpoints": [{"addresses": [address], "conditions": {"ready": is_ready}}],
         });
@@ -156,7 +160,8 @@ fn service_upstream_uses_the_cluster_ip_unless_that_could_evade_a_grant() {
         ("clusterIPs: [10.96.0.7]", None),
     ] {
         let service = format!(
-            "\n---\n{{apiVersion: v1, kind: Service, metadata: {{namespace: shop, name: mesh}}, spec: {{{fields}, ports: [{{name: http, port: 80}}]}}}}\n"
+            "\n---\n{{apiVersion: v1, kind: Service, metadata: {{namespace: shop, name: mesh}}, \
+             spec: {{{fields}, ports: [{{name: http, port: 80}}]}}}}\n"
         );
         let served = serve_with(
             team,
