@@ -1,4 +1,5 @@
-//! The state of one translation. The modules for backends, certificates, policies and Services add their own methods.
+//! The state of one translation. The modules for backends, certificates, policies and Services add their own
+//! methods.
 
 mod bypass;
 mod client_address;
@@ -63,7 +64,8 @@ pub(crate) struct Builder<'a> {
     pub services: Vec<DesiredService>,
     /// For each Service, the target port of each public port.
     pub service_ports: BTreeMap<String, BTreeMap<u16, u16>>,
-    /// Services that stay even without listeners, so that an invalid edit does not cost a Gateway its address.
+    /// Services that stay even without listeners, so that an invalid edit does not cost a Gateway its
+    /// address.
     pub retained_services: BTreeSet<String>,
     pub unrouted: UnroutedRules,
     named_policies: BTreeSet<ObjectKey>,
@@ -88,6 +90,7 @@ impl<'a> Builder<'a> {
             .flat_map(|(_, spec)| &spec.ports)
             .filter_map(|port| port.target_number());
         let ports = Ports::new(base, settings, observed, targeted);
+
         Self {
             objects,
             settings,
@@ -134,12 +137,14 @@ impl<'a> Builder<'a> {
         if self.listeners.contains_key(&name) {
             return Ok(name);
         }
+
         let service = service::name(self.settings, gateway);
         let existing = self.existing_services.get(service.as_str());
         let targeted = existing
-            .and_then(|(_, spec)| spec.ports.iter().find(|it| it.port == public_port)?.target_number());
+            .and_then(|(_, spec)| spec.ports.iter().find(|port| port.port == public_port)?.target_number());
         let port = self.ports.allocate(name.as_str(), gateway.map(|key| key.namespace.as_str()), targeted)?;
         self.service_ports.entry(service).or_default().insert(public_port, port);
+
         let listener = Listener {
             name: name.clone(),
             port,
@@ -163,11 +168,13 @@ impl<'a> Builder<'a> {
         if listener.hosts.contains_key(host) || !hosts::is_valid(host) {
             return Ok(());
         }
+
         let mut seen = BTreeSet::new();
         certificates.retain(|name| seen.insert(name.clone()));
         if certificates.len() > VirtualHost::CERTIFICATES_MAX {
             return Err(LimitExceeded(Resource::Certificates));
         }
+
         let virtual_host = VirtualHost { certificates, client_certificates: None };
         let bytes = json_bytes(&(host, &virtual_host));
         self.budget.take(
@@ -227,7 +234,8 @@ impl<'a> Builder<'a> {
         self.statuses.push(StatusUpdate { object: object.clone(), status });
     }
 
-    /// Replaces our entries in a `list` of the status that several controllers share. The field `reference` identifies an entry.
+    /// Replaces our entries in a `list` of the status that several controllers share. The field `reference`
+    /// identifies an entry.
     pub(crate) fn set_status_entries(
         &mut self,
         object: &Arc<Object>,

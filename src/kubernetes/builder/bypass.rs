@@ -1,8 +1,8 @@
 //! Keeps the requests of a protected rule from reaching its Service through another rule.
 //!
-//! Say that `*.php` has a policy, `/` has none, and both forward to `cart`. The expression is invalid, so no route can take its
-//! requests, and `/` would serve them without the policy. So `/` responds with 500. The rules of other namespaces, hosts and pods,
-//! and those with the same policy, stay as they are.
+//! Say that `*.php` has a policy, `/` has none, and both forward to `cart`. The expression is invalid, so no
+//! route can take its requests, and `/` would serve them without the policy. So `/` responds with 500. The
+//! rules of other namespaces, hosts and pods, and those with the same policy, stay as they are.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -20,7 +20,8 @@ use crate::object::ObjectKey;
 use crate::rule::{Handling, Rule, RuleMatch};
 use crate::validation::{self, RouteValidator};
 
-/// Each forwarding rule is compared with the workloads of its namespace's unrouted rules. Further workloads count as unknown.
+/// Each forwarding rule is compared with the workloads of its namespace's unrouted rules. Further workloads
+/// count as unknown.
 const WORKLOADS_MAX: usize = 256;
 
 /// Responds with 500. It still needs its name and its match.
@@ -31,14 +32,16 @@ static CLOSED_ROUTE: LazyLock<Route> = LazyLock::new(|| {
     validator.template(&validation::source(route, &upstreams, &quotas), None).expect("a valid constant").route
 });
 
-/// The protected rules that have a match without a route, by namespace and workload. `None`: the workload is unknown.
+/// The protected rules that have a match without a route, by namespace and workload. `None`: the workload is
+/// unknown.
 #[derive(Default)]
 pub(crate) struct UnroutedRules(BTreeMap<String, BTreeMap<Option<Workload>, Protection>>);
 
 /// The union of the unrouted rules for one workload.
 struct Protection {
     listeners: BTreeSet<ListenerName>,
-    /// Each with its oldest object. Includes the wider patterns, whose routes get the requests that match no closer route.
+    /// Each with its oldest object. Includes the wider patterns, whose routes get the requests that match no
+    /// closer route.
     hosts: BTreeMap<String, ObjectKey>,
     /// The policy that all of the rules name.
     policy: Option<String>,
@@ -50,17 +53,21 @@ impl UnroutedRules {
         if !rule.is_protected() || rule.responds_itself() || rule.hosts.is_empty() {
             return;
         }
+
         let by_workload = self.0.entry(object.namespace.clone()).or_default();
         let listed: BTreeSet<&String> = rule.hosts.values().flatten().collect();
         let has_unknown =
             rule.backends.is_empty() || rule.backends.iter().any(|(backend, _)| backend.is_none());
+
+        // The key `None` stands for a workload that is unknown, or for which the table has no room.
         for workload in rule.workloads().map(Some).chain(has_unknown.then_some(None)) {
-            let workload = workload.filter(|_| by_workload.len() < WORKLOADS_MAX);
+            let workload = if by_workload.len() < WORKLOADS_MAX { workload } else { None };
             let protection = by_workload.entry(workload).or_insert_with(|| Protection {
                 listeners: BTreeSet::new(),
                 hosts: BTreeMap::new(),
                 policy: rule.policy.clone(),
             });
+
             protection.listeners.extend(rule.hosts.keys().cloned());
             for host in listed.iter().flat_map(|host| hosts::enclosing(host)) {
                 protection.hosts.entry(host).or_insert_with(|| object.clone());
@@ -105,8 +112,8 @@ impl Builder<'_> {
                 };
             }
             let message = format!(
-                "A rule responds with 500, because it could serve the protected requests of {protected}, which has an error. \
-                 Correct that error."
+                "A rule responds with 500, because it could serve the protected requests of {protected}, \
+                 which has an error. Correct that error."
             );
             closed.insert(rule.object.clone(), Cause::new("PolicyBypass", message));
         }

@@ -1,4 +1,5 @@
-//! Keeps a namespace from undoing the header edits of `route_defaults`, and from choosing the key of a default quota.
+//! Keeps a namespace from undoing the header edits of `route_defaults`, and from choosing the key of a
+//! default quota.
 //!
 //! The grants are those that a team's operators need for the same change.
 

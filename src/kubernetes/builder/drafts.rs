@@ -23,7 +23,8 @@ pub(super) struct Draft {
     pub string_bytes: usize,
 }
 
-/// How to translate the rules of an object. The later modes are for objects that exceed the share of their namespace.
+/// How to translate the rules of an object. The later modes are for objects that exceed the share of their
+/// namespace.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Attempt {
     Serve,
@@ -48,6 +49,7 @@ impl Builder<'_> {
         if let Some(failure) = &rule.failure {
             return Err(RuleError::Failure(failure.clone()));
         }
+
         let policy = match &rule.policy {
             None => self.public_policy.clone(),
             Some(name) => self.policy(namespace, name)?,
@@ -57,6 +59,7 @@ impl Builder<'_> {
             None => rule.handling(),
         };
         let Some(handling) = handling else { return Ok(None) };
+
         let upstream_names = handling.bindings.iter().map(|binding| &binding.upstream);
         let string_bytes =
             rule.chosen_bytes() + policy.bytes + upstream_names.map(String::len).sum::<usize>();
@@ -78,8 +81,8 @@ impl Builder<'_> {
             .map_err(|error| RuleError::Policy(name.to_owned(), error))
     }
 
-    /// Routes that respond with 500, and the error of a match that cannot be expressed. Such a match is dropped, unless the
-    /// rule is protected and the match can be widened.
+    /// Routes that respond with 500, and the error of a match that cannot be expressed. Such a match is
+    /// dropped, unless the rule is protected and the match can be widened.
     pub(super) fn closed_drafts(
         &mut self,
         namespace: &str,
@@ -95,6 +98,8 @@ impl Builder<'_> {
                 let precedence = conditions.precedence().widened();
                 candidates.extend(conditions.widened().into_iter().map(|wider| (wider, precedence)));
             }
+
+            // The candidates go from narrow to wide, and the first valid one is used.
             let skipped = if attempt == Attempt::CloseProtectedPrefixes { candidates.len() - 1 } else { 0 };
             for (candidate, precedence) in candidates.into_iter().skip(skipped) {
                 match self.draft(namespace, attempt.portion(), &candidate, &handling, None) {
@@ -121,25 +126,34 @@ impl Builder<'_> {
         if rule_match.has_semicolon() {
             return Err(RuleError::Semicolon);
         }
+
         let (mut route, upstreams) = self.with_profile(handling, policy);
         route["match"] = rule_match.to_value();
         let conditions = route["match"].to_string();
+
         let values =
             rule_match.headers.values().chain(rule_match.query.values()).chain([&route["match"]["path"]]);
         let regexes = values.filter(|value| value.get("regex").is_some()).count();
         let source = validation::source(route, &upstreams, &handling.quotas);
         let bytes = source.len() + policy.map_or(0, |policy| policy.bytes) + regexes * REGEX_VALIDATION_BYTES;
         self.budget.take(namespace, portion, &[(Resource::ValidationBytes, bytes)])?;
+
+        // The route is validated with placeholders for its upstreams, so rules that differ only in their
+        // backends share one validation.
         let mut key = vec![source.as_str(), policy.map_or("", |policy| &policy.digest)];
-        let memo = &mut self.memos.routes;
+        let cache = &mut self.memos.routes;
         let unbound =
-            memo.get(names::digest(&key), || self.validator.template(&source, policy).map(Arc::new))?;
-        let bindings = handling.bindings.iter().map(|it| format!("{} {:?}", it.upstream, it.cluster_address));
+            cache.get(names::digest(&key), || self.validator.template(&source, policy).map(Arc::new))?;
+        let bindings = handling
+            .bindings
+            .iter()
+            .map(|binding| format!("{} {:?}", binding.upstream, binding.cluster_address));
         let bindings = Vec::from_iter(bindings);
         key.extend(bindings.iter().map(String::as_str));
-        let template = memo.get(names::digest(&key), || {
+        let template = cache.get(names::digest(&key), || {
             Ok(Arc::new(unbound.bind(&handling.bindings, &self.validator.base)))
         })?;
+
         self.check_protocol(&template)?;
         Ok(Draft {
             template,

@@ -1,8 +1,9 @@
 //! Divides the listeners and hosts of a rule into routes, and keeps wildcards away from reserved hosts.
 //!
-//! A request that matches no route for `shop.example.com` falls back to the routes for `*.example.com`. If `teams` reserves
-//! `shop.example.com`, a *guard* route responds with 404 before that happens. The owner's own wildcard routes are repeated for the
-//! reserved host, ahead of the guard. So is any namespace's redirect to HTTPS, which takes nothing from the owner.
+//! A request that matches no route for `shop.example.com` falls back to the routes for `*.example.com`. If
+//! `teams` reserves `shop.example.com`, a *guard* route responds with 404 before that happens. The owner's
+//! own wildcard routes are repeated for the reserved host, ahead of the guard. So is any namespace's redirect
+//! to HTTPS, which takes nothing from the owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,18 +53,15 @@ impl Builder<'_> {
     /// Also returns an error if a host had to be left out.
     pub(super) fn place(&self, namespace: &str, rule: &Rule) -> (Vec<Placement>, Option<RuleError>) {
         let is_single_label =
-            rule.matches.iter().any(|it| it.settings.contains_key("single_label_wildcards"));
+            rule.matches.iter().any(|conditions| conditions.settings.contains_key("single_label_wildcards"));
         let mut error = None;
         let mut by_source: BTreeMap<HostSource, ListenerHosts> = BTreeMap::new();
         for (listener, patterns) in &rule.hosts {
             let mut add = |source, host: &String| {
-                by_source
-                    .entry(source)
-                    .or_default()
-                    .entry(listener.clone())
-                    .or_default()
-                    .insert(host.clone());
+                let by_listener = by_source.entry(source).or_default();
+                by_listener.entry(listener.clone()).or_default().insert(host.clone());
             };
+
             for pattern in patterns {
                 if !hosts::is_valid(pattern) {
                     error = Some(InvalidHostname(pattern.clone()).into());
@@ -73,29 +71,44 @@ impl Builder<'_> {
                     error = Some(RuleError::ReservedHost(pattern.clone()));
                     continue;
                 }
+
                 add(HostSource::Listed, pattern);
-                let is_reached = |host: &&String| {
-                    let is_too_deep = is_single_label
-                        && pattern != ANY
-                        && host.matches('.').count() > pattern.matches('.').count();
-                    *host != pattern
-                        && hosts::covers(pattern, host)
-                        && !is_too_deep
-                        && self.virtual_host(listener, host) == self.virtual_host(listener, pattern)
-                };
+
+                let is_reached =
+                    |host: &&String| self.wildcard_reaches(listener, pattern, host, is_single_label);
                 let own = self.reserved.of(namespace);
                 for host in own.iter().filter(is_reached) {
                     add(HostSource::Wildcard(pattern.len()), host);
                 }
-                if rule.only_redirects_to_https() && self.listeners.get(listener).is_some_and(|it| !it.tls) {
-                    for host in self.reserved.below(pattern).filter(is_reached).filter(|it| !own.contains(it))
-                    {
+
+                if rule.only_redirects_to_https()
+                    && self.listeners.get(listener).is_some_and(|open| !open.tls)
+                {
+                    let foreign = self.reserved.below(pattern).filter(|host| !own.contains(host));
+                    for host in foreign.filter(is_reached) {
                         add(HostSource::HttpsRedirect, host);
                     }
                 }
             }
         }
+
         (by_source.into_iter().rev().flat_map(|(source, hosts)| group(source, hosts)).collect(), error)
+    }
+
+    /// Whether requests for the more specific `host` can fall back to a route for `pattern`.
+    fn wildcard_reaches(
+        &self,
+        listener: &ListenerName,
+        pattern: &str,
+        host: &str,
+        is_single_label: bool,
+    ) -> bool {
+        let is_too_deep =
+            is_single_label && pattern != ANY && host.matches('.').count() > pattern.matches('.').count();
+        host != pattern
+            && hosts::covers(pattern, host)
+            && !is_too_deep
+            && self.virtual_host(listener, host) == self.virtual_host(listener, pattern)
     }
 
     /// The guards that a route for `pattern` needs.

@@ -42,8 +42,8 @@ impl Builder<'_> {
                 && with_public_rules.contains(&policy.key.namespace)
                 && policy.metadata.creation_timestamp < recently
         });
-        let message = "No rule uses this policy, and the namespace has public rules. Name it in an `ExtensionRef` filter, or in the \
-                       annotation `quorumgate.dev/policy`.";
+        let message = "No rule uses this policy, and the namespace has public rules. Name it in an \
+                       `ExtensionRef` filter, or in the annotation `quorumgate.dev/policy`.";
         unused.map(|policy| (policy.key.clone(), message.to_owned())).collect()
     }
 
@@ -52,8 +52,8 @@ impl Builder<'_> {
             let policy = self.policy(&rule.object.namespace, rule.policy.as_ref()?).ok()?;
             let quota = policy.quota_per_route()?;
             let message = format!(
-                "A rule becomes {} routes, and the quota {quota} gives each its full limit. For one limit, use a quota without `route` \
-                 in its key.",
+                "A rule becomes {} routes, and the quota {quota} gives each its full limit. For one limit, \
+                 use a quota without `route` in its key.",
                 rule.routes.len()
             );
             Some((rule.object.clone(), message))
@@ -61,41 +61,42 @@ impl Builder<'_> {
         self.routes.forwarding.iter().filter(|rule| rule.routes.len() > 1).filter_map(warning).collect()
     }
 
-    /// An expression precedes every prefix of an HTTPRoute, so a public `/.*` takes the requests of a protected `/admin`. A public
-    /// `/admin/static/.*` is a deliberate exception.
+    /// An expression precedes every prefix of an HTTPRoute, so a public `/.*` takes the requests of a
+    /// protected `/admin`. A public `/admin/static/.*` is a deliberate exception.
     fn prefixes_behind_public_expressions(&self) -> Warnings {
-        let mut expressions: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        let mut prefixes = Vec::new();
+        let mut public_expressions: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut protected_prefixes = Vec::new();
         for rule in self.routes.forwarding.iter().filter(|rule| rule.object.kind == Kind::HttpRoute) {
             for (_, route) in &self.routes.routes[rule.routes.clone()] {
                 match (&route.matches.path, &rule.policy) {
                     (path @ Path::Regex(_), None) => {
                         let beginning = format!("/{}", literal_beginning(path.text())).to_ascii_lowercase();
-                        expressions.entry(&rule.object.namespace).or_default().push((
-                            rule,
-                            path.text(),
-                            beginning,
-                        ));
+                        let of_namespace = public_expressions.entry(&rule.object.namespace).or_default();
+                        of_namespace.push((rule, path.text(), beginning));
                     }
-                    (Path::Prefix(prefix), Some(_)) if prefix != "/" => prefixes.push((rule, prefix)),
+                    (Path::Prefix(prefix), Some(_)) if prefix != "/" => {
+                        protected_prefixes.push((rule, prefix))
+                    }
                     _ => {}
                 }
             }
         }
+
         let warning = |(protected, prefix): (&ForwardingRule, &String)| {
             let lower_case = prefix.to_ascii_lowercase();
-            let mut candidates = expressions.get(&protected.object.namespace)?.iter();
+            let mut candidates = public_expressions.get(&protected.object.namespace)?.iter();
             let (public, expression, _) = candidates.find(|(public, _, beginning)| {
                 lower_case.starts_with(beginning) && shares_host_and_workload(public, protected)
             })?;
+
             let message = format!(
-                "Requests below {prefix} skip their policy if they match the public expression {expression} of {}, which takes \
-                 precedence. Narrow that expression, or replace it with a PathPrefix.",
+                "Requests below {prefix} skip their policy if they match the public expression {expression} \
+                 of {}, which takes precedence. Narrow that expression, or replace it with a PathPrefix.",
                 public.object
             );
             Some((protected.object.clone(), message))
         };
-        prefixes.into_iter().filter_map(warning).collect()
+        protected_prefixes.into_iter().filter_map(warning).collect()
     }
 }
 

@@ -1,6 +1,7 @@
 //! Gives a route its profile, and the limits of its policy.
 //!
-//! The policy takes precedence, then the object's own annotations and fields, then `route_defaults`, and then the profile.
+//! The policy takes precedence, then the object's own annotations and fields, then `route_defaults`, and then
+//! the profile.
 
 use config::gateway::GatewayConfiguration;
 use config::profile::Profile;
@@ -58,7 +59,8 @@ impl Builder<'_> {
         (route, upstreams)
     }
 
-    /// During an upgrade, one route with a newer key would make the cluster reject the routes of all namespaces.
+    /// During an upgrade, one route with a newer key would make the cluster reject the routes of all
+    /// namespaces.
     pub(super) fn check_protocol(&self, template: &RouteTemplate) -> Result<(), RuleError> {
         let Some(protocol) = self.observed.protocol.filter(|it| *it < state::PROTOCOL_MAX) else {
             return Ok(());
@@ -75,7 +77,8 @@ impl Builder<'_> {
     }
 }
 
-/// Spells out the profile's `accept` without `underscores`, unless the route or its defaults replace that list.
+/// Spells out the profile's `accept` without `underscores`, unless the route or its defaults replace that
+/// list.
 fn drop_underscores(route: &mut Value, defaults: &[Accept]) {
     let mut listed: Vec<Value> = match route.get("accept") {
         None => defaults.iter().map(|it| Value::from(it.as_str())).collect(),

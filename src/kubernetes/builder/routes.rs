@@ -1,6 +1,7 @@
 //! Adds the routes of an object, and orders all routes by precedence.
 //!
-//! An object is charged to its namespace as a whole. Otherwise its rule for `/` could fit, and its protected rule for `/admin` not.
+//! An object is charged to its namespace as a whole. Otherwise its rule for `/` could fit, and its protected
+//! rule for `/admin` not.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -100,6 +101,7 @@ impl Builder<'_> {
         (0..rules.len()).map(|rule| RuleProblem { rule, error: error.clone() }).collect()
     }
 
+    /// Adds the routes of all rules or of none. Returns the problems of individual rules.
     fn try_rules(
         &mut self,
         object: &ObjectKey,
@@ -112,6 +114,8 @@ impl Builder<'_> {
             if attempt.portion() != Portion::Half && !rule.is_protected() {
                 continue;
             }
+
+            // A rule that cannot be served is closed: its routes respond with 500.
             let open =
                 if attempt == Attempt::Serve { self.open_drafts(&object.namespace, rule) } else { Ok(None) };
             let open_error = open.as_ref().err().cloned();
@@ -125,6 +129,7 @@ impl Builder<'_> {
             if drafts.len() < rule.matches.len() {
                 self.unrouted.insert(object, rule);
             }
+
             let (placements, host_error) = self.place(&object.namespace, rule);
             let errors = open_error.or(closed_error).into_iter().chain(host_error);
             problems.extend(errors.map(|error| RuleProblem { rule: index, error }));
@@ -133,28 +138,34 @@ impl Builder<'_> {
                 groups.push(RouteGroup { rule: Some((index, rule)), name, drafts, placements });
             }
         }
+
         let wildcards = self.unguarded_wildcards(&groups);
         for (listener, pattern) in &wildcards {
-            let draft = self.draft(
-                &object.namespace,
-                attempt.portion(),
-                &RuleMatch::default(),
-                &Handling::respond(404),
-                None,
-            )?;
-            let name = ["reserved".to_owned(), listener.to_string(), pattern.clone()];
-            groups.push(RouteGroup {
-                rule: None,
-                name,
-                drafts: vec![draft],
-                placements: self.guards(listener, pattern),
-            });
+            groups.push(self.guard_group(&object.namespace, attempt.portion(), listener, pattern)?);
         }
+
         self.charge(&object.namespace, attempt.portion(), &groups)?;
         problems.extend(self.routes.insert(object, &groups)?);
         self.routes.guarded.extend(wildcards);
         self.warn_of_hidden_address(object, groups.iter().flat_map(|group| &group.drafts));
         Ok(problems)
+    }
+
+    /// The routes that respond with 404 for the reserved hosts below the wildcard `pattern`.
+    fn guard_group<'r>(
+        &mut self,
+        namespace: &str,
+        portion: Portion,
+        listener: &ListenerName,
+        pattern: &str,
+    ) -> Result<RouteGroup<'r>, RuleError> {
+        let draft = self.draft(namespace, portion, &RuleMatch::default(), &Handling::respond(404), None)?;
+        Ok(RouteGroup {
+            rule: None,
+            name: ["reserved".to_owned(), listener.to_string(), pattern.to_owned()],
+            drafts: vec![draft],
+            placements: self.guards(listener, pattern),
+        })
     }
 
     fn unguarded_wildcards(&self, groups: &[RouteGroup<'_>]) -> BTreeSet<(ListenerName, String)> {
@@ -164,6 +175,7 @@ impl Builder<'_> {
         owned.filter(|pair| !self.routes.guarded.contains(pair)).collect()
     }
 
+    /// Takes what the groups add to the configuration from the namespace's budget.
     fn charge(
         &mut self,
         namespace: &str,
@@ -172,10 +184,12 @@ impl Builder<'_> {
     ) -> Result<(), LimitExceeded> {
         // Keys and values that the translator sets for each upstream, which compress well.
         const UPSTREAM_FIXED_BYTES: usize = 300;
+
         let mut amounts: BTreeMap<Resource, usize> = BTreeMap::new();
         let mut add = |resource, amount| *amounts.entry(resource).or_default() += amount;
         let mut new_quotas = BTreeSet::new();
         let mut new_upstreams = BTreeSet::new();
+
         for group in groups {
             let name_bytes = (group.name.iter().map(String::len).sum::<usize>() + 16).min(NAME_LEN_BYTES_MAX);
             for (draft, placement) in group.routes() {
@@ -187,25 +201,27 @@ impl Builder<'_> {
                 // The index of first users has an entry for each pair.
                 add(Resource::ValidationBytes, placement.listeners.len() * placement.hosts.len() * 128);
             }
-            for quota in group.drafts[0].template.quotas.iter().filter(|quota| new_quotas.insert(&quota.name))
-            {
+
+            // All drafts of a group have the same quotas and upstreams.
+            let template = &group.drafts[0].template;
+            for quota in template.quotas.iter().filter(|quota| new_quotas.insert(&quota.name)) {
                 add(Resource::Quotas, 1);
                 add(Resource::Bytes, json_bytes(quota) + 1);
                 add(Resource::StringBytes, quota.name.as_str().len());
             }
-            for (upstream, bytes) in &group.drafts[0].template.upstreams {
+
+            for (upstream, bytes) in &template.upstreams {
                 if !self.routes.upstreams.contains_key(&upstream.name) && new_upstreams.insert(&upstream.name)
                 {
                     add(Resource::Upstreams, 1);
                     add(Resource::Bytes, bytes + 1);
                     let name_bytes = upstream.name.as_str().len();
-                    add(
-                        Resource::StringBytes,
-                        name_bytes + bytes.saturating_sub(UPSTREAM_FIXED_BYTES + 2 * name_bytes),
-                    );
+                    let other_bytes = bytes.saturating_sub(UPSTREAM_FIXED_BYTES + 2 * name_bytes);
+                    add(Resource::StringBytes, name_bytes + other_bytes);
                 }
             }
         }
+
         self.budget.take(namespace, portion, &Vec::from_iter(amounts))
     }
 }
@@ -227,6 +243,7 @@ impl GeneratedRoutes {
             return Err(RuleError::DuplicateName(name.to_string()));
         }
         self.names.extend(names.iter().cloned());
+
         let mut names = names.into_iter();
         let mut shadowed = Vec::new();
         for group in groups {
@@ -238,12 +255,12 @@ impl GeneratedRoutes {
                 route.matches.hosts = placement.hosts.clone();
                 self.routes.push(((placement.source, Reverse(tier), draft.precedence), route));
             }
+
             let Some((index, rule)) = group.rule else { continue };
-            self.quotas.extend(
-                group.drafts[0].template.quotas.iter().map(|quota| (quota.name.clone(), quota.clone())),
-            );
-            if !group.drafts[0].template.upstreams.is_empty() {
-                self.add_upstreams(rule, &group.drafts[0]);
+            let draft = &group.drafts[0];
+            self.quotas.extend(draft.template.quotas.iter().map(|quota| (quota.name.clone(), quota.clone())));
+            if !draft.template.upstreams.is_empty() {
+                self.add_upstreams(rule, draft);
                 self.forwarding.push(ForwardingRule {
                     object: object.clone(),
                     hosts: rule.hosts.clone(),
@@ -252,9 +269,10 @@ impl GeneratedRoutes {
                     routes: start..self.routes.len(),
                 });
             }
-            let older = self.shadowing_object(object, group, tier);
-            shadowed
-                .extend(older.map(|older| RuleProblem { rule: index, error: RuleError::Shadowed(older) }));
+
+            if let Some(older) = self.shadowing_object(object, group, tier) {
+                shadowed.push(RuleProblem { rule: index, error: RuleError::Shadowed(older) });
+            }
         }
         Ok(shadowed)
     }
@@ -268,7 +286,8 @@ impl GeneratedRoutes {
         }
     }
 
-    /// Records the matches of a rule. Returns one of the older objects if they have all of them, or for a protected rule any.
+    /// Records the matches of a rule. Returns one of the older objects if they have all of them, or for a
+    /// protected rule any.
     fn shadowing_object(
         &mut self,
         object: &ObjectKey,
@@ -277,9 +296,8 @@ impl GeneratedRoutes {
     ) -> Option<ObjectKey> {
         let mut older = None;
         let mut is_reachable = false;
-        for (draft, placement) in
-            group.routes().filter(|(_, placement)| placement.source == HostSource::Listed)
-        {
+        let listed = group.routes().filter(|(_, placement)| placement.source == HostSource::Listed);
+        for (draft, placement) in listed {
             let conditions =
                 names::hash(&[&draft.conditions, &format!("{tier} {}", draft.precedence.is_widened)]);
             for (listener, host) in placement.pairs() {
@@ -292,7 +310,9 @@ impl GeneratedRoutes {
                 }
             }
         }
-        older.filter(|_| !is_reachable || group.rule.is_some_and(|(_, rule)| rule.is_protected()))
+
+        let is_protected = group.rule.is_some_and(|(_, rule)| rule.is_protected());
+        if is_protected || !is_reachable { older } else { None }
     }
 
     /// Returns the sources of the endpoint sets.
