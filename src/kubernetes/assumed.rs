@@ -10,37 +10,44 @@ use crate::spec::Spec;
 /// The first port of the listeners whose port no route names.
 const FIRST_PORT: u16 = 40_000;
 
-/// A Gateway of `class` for each parent that is not among `objects`. It has the listeners that routes name, and accepts any route.
+/// A Gateway of `class` for each parent that is not among `objects`. It has the listeners that routes name,
+/// and accepts any route.
 pub fn assumed_gateways(objects: &Objects, class: &str) -> Vec<Object> {
     let mut missing: BTreeMap<ObjectKey, BTreeMap<String, Option<u16>>> = BTreeMap::new();
     for route in objects.of_kind(Kind::HttpRoute).chain(objects.of_kind(Kind::GrpcRoute)) {
         let Spec::Route(spec) = &route.spec else { continue };
         for parent in &spec.parent_refs {
             let namespace = parent.namespace.as_ref().unwrap_or(&route.key.namespace);
-            if parent.group == Kind::Gateway.group()
-                && parent.kind == Kind::Gateway.name()
-                && objects.get(Kind::Gateway, namespace, &parent.name).is_none()
-            {
-                let listeners =
-                    missing.entry(ObjectKey::new(Kind::Gateway, namespace, &parent.name)).or_default();
-                let name = parent
-                    .section_name
-                    .clone()
-                    .unwrap_or_else(|| format!("port-{}", parent.port.unwrap_or_default()));
-                let port = listeners.entry(name).or_default();
-                *port = port.or(parent.port);
+            let is_gateway = parent.group == Kind::Gateway.group() && parent.kind == Kind::Gateway.name();
+            if !is_gateway || objects.get(Kind::Gateway, namespace, &parent.name).is_some() {
+                continue;
             }
+
+            let listener = match &parent.section_name {
+                Some(name) => name.clone(),
+                None => format!("port-{}", parent.port.unwrap_or_default()),
+            };
+            let ports = missing.entry(ObjectKey::new(Kind::Gateway, namespace, &parent.name)).or_default();
+            let port = ports.entry(listener).or_default();
+            *port = port.or(parent.port);
         }
     }
-    let gateway = |(key, ports): (ObjectKey, BTreeMap<String, Option<u16>>)| {
-        let listeners = ports.into_iter().zip(FIRST_PORT..=u16::MAX).map(|((name, port), free)| {
-            json!({"name": name, "port": port.unwrap_or(free), "protocol": "HTTP", "allowedRoutes": {"namespaces": {"from": "All"}}})
-        });
-        let spec = json!({"gatewayClassName": class, "listeners": Vec::from_iter(listeners)});
-        Object::new(
-            Kind::Gateway,
-            json!({"metadata": {"namespace": key.namespace, "name": key.name}, "spec": spec}),
-        )
-    };
-    missing.into_iter().map(gateway).collect()
+
+    missing.into_iter().map(|(key, ports)| open_gateway(&key, ports, class)).collect()
+}
+
+/// `ports` has an entry for each listener, with its port if a route names one.
+fn open_gateway(key: &ObjectKey, ports: BTreeMap<String, Option<u16>>, class: &str) -> Object {
+    let listeners = ports.into_iter().zip(FIRST_PORT..=u16::MAX).map(|((name, port), free)| {
+        json!({
+            "name": name,
+            "port": port.unwrap_or(free),
+            "protocol": "HTTP",
+            "allowedRoutes": {"namespaces": {"from": "All"}},
+        })
+    });
+
+    let spec = json!({"gatewayClassName": class, "listeners": Vec::from_iter(listeners)});
+    let manifest = json!({"metadata": {"namespace": key.namespace, "name": key.name}, "spec": spec});
+    Object::new(Kind::Gateway, manifest)
 }

@@ -54,7 +54,8 @@ pub(crate) enum BackendError {
     )]
     ExternalName { service: ObjectKey, host: String },
     #[error(
-        "{0} requires TLS by its `appProtocol`. Add a BackendTLSPolicy, or to an Ingress `backend-protocol: HTTPS`."
+        "{0} requires TLS by its `appProtocol`. Add a BackendTLSPolicy, or to an Ingress `backend-protocol: \
+         HTTPS`."
     )]
     Tls(ObjectKey),
     #[error("{0} is invalid: {1}")]
@@ -115,7 +116,8 @@ pub(crate) enum Workload {
 }
 
 impl Workload {
-    /// A pod can match both `app=cart` and `track=canary`, but not both `app=cart` and `app=docs`. The controller does not read pods.
+    /// A pod can match both `app=cart` and `track=canary`, but not both `app=cart` and `app=docs`. The
+    /// controller does not read pods.
     pub(crate) fn may_overlap(&self, other: &Self) -> bool {
         match (self, other) {
             (
@@ -155,7 +157,8 @@ impl Backend {
         }
     }
 
-    /// The upstream's name, and its keys except `endpoint_set`. Routes share an upstream only if they agree on its settings.
+    /// The upstream's name, and its keys except `endpoint_set`. Routes share an upstream only if they agree
+    /// on its settings.
     pub(crate) fn upstream(&self) -> (String, Value) {
         // The Gateway API requires it, whatever the profile.
         let mut upstream = json!({"preserve_host": true});
@@ -183,7 +186,8 @@ impl Builder<'_> {
         self.backend_with_tls(namespace, name, wanted, None)
     }
 
-    /// The upstream's keys for TLS. A BackendTLSPolicy replaces the `requested` verification, and keeps the client certificate.
+    /// The upstream's keys for TLS. A BackendTLSPolicy replaces the `requested` verification, and keeps the
+    /// client certificate.
     fn tls_settings(
         &self,
         service: &ObjectKey,

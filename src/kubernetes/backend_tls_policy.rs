@@ -1,7 +1,8 @@
 //! BackendTLSPolicy: TLS from the gateway to the pods of a Service.
 //!
-//! An invalid policy still holds its targets, which then respond with 500 instead of receiving plain HTTP. A policy has no class, so it
-//! gets a status and events only if one of our Gateways or Ingresses, its *ancestors*, uses a target.
+//! An invalid policy still holds its targets, which then respond with 500 instead of receiving plain HTTP. A
+//! policy has no class, so it gets a status and events only if one of our Gateways or Ingresses,
+//! its *ancestors*, uses a target.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

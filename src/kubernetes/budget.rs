@@ -1,7 +1,8 @@
 //! Shares the bounds of the gateway cluster between namespaces.
 //!
-//! Of 10,000 routes, one namespace can take 5,000, and a second one half of the rest, so there is room for another. What a
-//! namespace already uses stays reserved for it. Otherwise an older object could grow, and evict the routes of that namespace.
+//! Of 10,000 routes, one namespace can take 5,000, and a second one half of the rest, so there is room for
+//! another. What a namespace already uses stays reserved for it. Otherwise an older object could grow, and
+//! evict the routes of that namespace.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,7 +65,8 @@ pub(crate) enum Portion {
     TwoThirds,
 }
 
-/// The namespaces that [`NamespaceUsage`] lists for each resource. Every other one uses less than a 33rd of it.
+/// The namespaces that [`NamespaceUsage`] lists for each resource. Every other one uses less than a 33rd of
+/// it.
 const LARGEST_USERS: usize = 32;
 
 /// What the largest namespaces use of each resource, from one translation to the next.
@@ -94,11 +96,14 @@ impl Budget {
         const SPARE_BYTES: usize = 1 << 20;
         // Leaves room for base64, and for the compressed structure around the strings.
         const STRING_BYTES_MAX: usize = stored_json::REVISION_BYTES_MAX / 7 * 4;
+
         let json = base.to_canonical_json();
-        let packed = stored_json::pack(&json, Feature::CompressedConfigurations.since())
+        let packed_bytes = stored_json::pack(&json, Feature::CompressedConfigurations.since())
             .map_or(usize::MAX, |packed| packed.len());
         let regexes = base.routes.iter().flat_map(|route| route.matches.patterns()).count();
         let expressions = BTreeSet::from_iter(base.expressions().map(|(_, source)| source));
+
+        // Each resource, its bound, and how much of it the base uses.
         let bounds = [
             (Resource::Routes, GatewayConfiguration::ROUTES_MAX, base.routes.len()),
             (Resource::Upstreams, GatewayConfiguration::UPSTREAMS_MAX, base.upstreams.len()),
@@ -106,7 +111,7 @@ impl Budget {
             (Resource::Regexes, Pattern::ALL_MAX, regexes),
             (Resource::Expressions, ExpressionSource::ALL_MAX, expressions.len()),
             (Resource::Bytes, GatewayConfiguration::JSON_BYTES_MAX, json.len() + SPARE_BYTES),
-            (Resource::StringBytes, STRING_BYTES_MAX, packed),
+            (Resource::StringBytes, STRING_BYTES_MAX, packed_bytes),
             (Resource::ValidationBytes, 64 << 20, 0),
             (Resource::VirtualHosts, Listener::HOSTS_MAX, 0),
             // New certificates are stored before the unused ones are removed, and operators store their own.
@@ -154,8 +159,10 @@ impl Budget {
         portion: Portion,
         amounts: &[(Resource, usize)],
     ) -> Result<(), LimitExceeded> {
+        // The namespace may hold at most this multiple of what remains free afterwards.
         let factor = if portion == Portion::Half { 1 } else { 2 };
         let held = self.held.entry(namespace.to_owned()).or_default();
+
         for &(resource, amount) in amounts {
             let holding = held.entry(resource).or_default();
             let wanted = holding.used + amount;
@@ -164,6 +171,7 @@ impl Budget {
                 return Err(LimitExceeded(resource));
             }
         }
+
         for &(resource, amount) in amounts.iter().filter(|(_, amount)| *amount > 0) {
             let holding = held.entry(resource).or_default();
             holding.used += amount;

@@ -50,7 +50,12 @@ pub(crate) enum CertificateError {
     Reference(#[from] ReferenceError),
     #[error("{0}: {1}")]
     Invalid(ObjectKey, Arc<InvalidCertificate>),
-    #[error("The certificate in {} is only valid from {} to {}.", .0.secret, api::rfc3339(.0.not_before), api::rfc3339(.0.not_after))]
+    #[error(
+        "The certificate in {} is only valid from {} to {}.",
+        .0.secret,
+        api::rfc3339(.0.not_before),
+        api::rfc3339(.0.not_after)
+    )]
     OutsideValidity(Arc<Certificate>),
     #[error("The gateway rejected {0}: {1}")]
     Rejected(ObjectKey, String),
@@ -73,15 +78,18 @@ impl Builder<'_> {
                 chain: entries.get("tls.crt").unwrap_or_default(),
                 key: entries.get("tls.key").unwrap_or_default(),
             },
+            // The Secret is only assumed to exist.
             None if config::listener::is_certificate_name(&name) => return Ok(name),
             None => return Err(ReferenceError::NotFound(key).into()),
         };
+
         let digest = names::digest(&[&name, secret.chain, secret.key]);
         let parsed = self
             .memos
             .certificates
             .get(digest, || parse(&name, &key, &secret).map(Arc::new).map_err(Arc::new));
         let parsed = parsed.map_err(|error| CertificateError::Invalid(key, error));
+
         let upload = match parsed.and_then(|certificate| self.check_usable(&name, certificate)) {
             Ok(certificate) => Some(certificate),
             Err(error) if self.observed.certificates.contains(&name) => {
@@ -94,8 +102,10 @@ impl Builder<'_> {
             }
             Err(error) => return Err(error),
         };
+
         if !self.certificates.contains_key(&name) {
-            // The size of a certificate that stays is unknown, so it counts as the largest that the cluster stores.
+            // The size of a certificate that stays is unknown, so it counts as the largest that the cluster
+            // stores.
             let bytes = if upload.is_some() { secret.chain.len() + secret.key.len() } else { 96 << 10 };
             self.budget.take(
                 &user.key.namespace,
@@ -135,7 +145,8 @@ impl Builder<'_> {
             |name: &String| self.certificate_hosts(name).is_some_and(|all| !all.iter().any(covers));
         if !host.starts_with('*') && !names.is_empty() && names.iter().all(lacks_host) {
             let message = format!(
-                "The certificate is not valid for {host}, so clients will reject it. Check the name of the Secret."
+                "The certificate is not valid for {host}, so clients will reject it. Check the name of the \
+                 Secret."
             );
             self.warn(user, "CertificateHostMismatch", message);
         }

@@ -63,8 +63,8 @@ pub(crate) fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// The new `conditions` for `current`, a part of the object's status. Keeps the order, the conditions of other controllers, and the
-/// time of each condition whose status stays.
+/// The new `conditions` for `current`, a part of the object's status. Keeps the order, the conditions of
+/// other controllers, and the time of each condition whose status stays.
 pub(crate) fn merge(
     object: &Object,
     current: &Value,
@@ -72,33 +72,45 @@ pub(crate) fn merge(
     observed: &Observed,
 ) -> Value {
     let current = items(&current["conditions"]);
-    let generation = object.metadata.generation;
-    let render = |mut condition: StatusCondition<'_>| {
-        let old = current.iter().find(|old| old["type"] == condition.r#type).unwrap_or(&Value::Null);
-        if let Some(why) = &observed.pending
-            && condition.r#type == PROGRAMMED
-            && condition.status
-            && (old["status"] != "True" || old["observedGeneration"] != generation)
-        {
-            condition = StatusCondition::unless(PROGRAMMED, Some(&Cause::new("Pending", why)));
-        }
-        let status = if condition.status { "True" } else { "False" };
-        let since = old["lastTransitionTime"].as_str().filter(|_| old["status"] == status);
-        json!({
-            "type": condition.r#type,
-            "status": status,
-            "reason": condition.cause.reason,
-            "message": condition.cause.message,
-            "observedGeneration": generation,
-            "lastTransitionTime": since.map_or_else(|| api::rfc3339(UnixMs(observed.now.0 / 1_000 * 1_000)), str::to_owned),
-        })
-    };
-    let own_types: Vec<&str> = conditions.iter().map(|it| it.r#type).chain(PROBLEM_TYPES).collect();
+    let own_types: Vec<&str> = conditions.iter().map(|own| own.r#type).chain(PROBLEM_TYPES).collect();
     let foreign = current.iter().filter(|old| own_types.iter().all(|own| old["type"] != *own)).cloned();
-    let mut merged: Vec<Value> =
-        conditions.into_iter().map(render).chain(foreign).take(CONDITIONS_MAX).collect();
+
+    let rendered = conditions.into_iter().map(|condition| {
+        let old = current.iter().find(|old| old["type"] == condition.r#type).unwrap_or(&Value::Null);
+        render(condition, old, object, observed)
+    });
+
+    let mut merged: Vec<Value> = rendered.chain(foreign).take(CONDITIONS_MAX).collect();
     merged.sort_by_key(|new| current.iter().position(|old| old["type"] == new["type"]).unwrap_or(usize::MAX));
     merged.into()
+}
+
+/// `old` is the object's current condition of the same type, or null.
+fn render(mut condition: StatusCondition<'_>, old: &Value, object: &Object, observed: &Observed) -> Value {
+    // While a revision is pending, only a generation that was already programmed counts as programmed.
+    let generation = object.metadata.generation;
+    if let Some(why) = &observed.pending
+        && condition.r#type == PROGRAMMED
+        && condition.status
+        && (old["status"] != "True" || old["observedGeneration"] != generation)
+    {
+        condition = StatusCondition::unless(PROGRAMMED, Some(&Cause::new("Pending", why)));
+    }
+
+    let status = if condition.status { "True" } else { "False" };
+    let since = match old["lastTransitionTime"].as_str() {
+        Some(since) if old["status"] == status => since.to_owned(),
+        _ => api::rfc3339(UnixMs(observed.now.0 / 1_000 * 1_000)),
+    };
+
+    json!({
+        "type": condition.r#type,
+        "status": status,
+        "reason": condition.cause.reason,
+        "message": condition.cause.message,
+        "observedGeneration": generation,
+        "lastTransitionTime": since,
+    })
 }
 
 /// The object's status with these fields replaced.

@@ -1,4 +1,5 @@
-//! Turns EndpointSlices into endpoint sets. Nothing else depends on EndpointSlices, so their changes need no translation.
+//! Turns EndpointSlices into endpoint sets. Nothing else depends on EndpointSlices, so their changes need no
+//! translation.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -23,8 +24,8 @@ const TOTAL_MAX: usize = ENDPOINTS_MAX / 2;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct EndpointSets {
-    /// By name, in the form that the cluster stores. A set may be empty. While its port is being renamed, it is left out, so that
-    /// the cluster keeps its endpoints.
+    /// By name, in the form that the cluster stores. A set may be empty. While its port is being renamed, it
+    /// is left out, so that the cluster keeps its endpoints.
     pub sets: BTreeMap<String, Vec<SetEndpoint>>,
     pub events: Vec<Event>,
 }
@@ -52,8 +53,9 @@ impl Backends {
         let outdated = LazyCell::new(|| services_with_outdated_slices(objects));
         let mut renamed = Vec::new();
         let mut events = BTreeSet::new();
-        let mut by_namespace: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        let mut by_namespace = SetsByNamespace::new();
         let mut sets: BTreeMap<_, _> = self.ports.keys().map(|name| (name.clone(), Vec::new())).collect();
+
         for (own, set) in self.ports.values().zip(sets.values_mut()) {
             let port = match own.fallback.as_deref() {
                 Some(fallback) if self.needs_fallback(own, objects, &slices) => fallback,
@@ -64,39 +66,34 @@ impl Backends {
             let Spec::Service(spec) = &service.spec else { continue };
             let Some(slices) = slices.get(&(namespace, port.service.name.as_str(), port.current_name(spec)))
             else {
-                renamed.extend(outdated.contains(&port.service).then(|| own.endpoint_set()));
+                if outdated.contains(&port.service) {
+                    renamed.push(own.endpoint_set());
+                }
                 continue;
             };
+
             let (endpoints, forbidden) = self.usable_endpoints(namespace, slices);
-            events.extend(forbidden.map(|address| {
+            if let Some(address) = forbidden {
                 let message = format!(
-                    "The endpoint {address} is ignored. An endpoint must be an IP address that is not loopback or link-local, within \
-                     the team's `endpoint_networks` if it has any."
+                    "The endpoint {address} is ignored. An endpoint must be an IP address that is not \
+                     loopback or link-local, within the team's `endpoint_networks` if it has any."
                 );
-                Event::error(service, "InvalidEndpoint", message)
-            }));
+                events.insert(Event::error(service, "InvalidEndpoint", message));
+            }
+
             *set = of_one_family(endpoints, spec.ip_families.first().is_some_and(|family| family == "IPv6"));
             by_namespace.entry(namespace).or_default().push((service, set));
         }
-        let totals = by_namespace.values().map(|sets| sets.iter().map(|(_, set)| set.len()).sum());
-        let namespace_max = fair_limit(totals.collect(), TOTAL_MAX);
-        for sets in by_namespace.into_values() {
-            let limit = fair_limit(sets.iter().map(|(_, set)| set.len()).collect(), namespace_max)
-                .min(SET_ENDPOINTS_MAX);
-            for (service, set) in sets.into_iter().filter(|(_, set)| set.len() > limit) {
-                set.sort_by_key(|endpoint| endpoint.terminating);
-                *set = normalize(set[..limit].to_vec());
-                let message = "The Service has more endpoints than the gateway can store for it, so some get no traffic.";
-                events.insert(Event::error(service, "LimitExceeded", message));
-            }
-        }
+
+        truncate_fairly(by_namespace, &mut events);
         for name in renamed {
             sets.remove(&name);
         }
         EndpointSets { sets, events: events.into_iter().collect() }
     }
 
-    /// Whether the port has no ready endpoint. One with a forbidden address stays in use, so that the address is reported.
+    /// Whether the port has no ready endpoint. One with a forbidden address stays in use, so that the address
+    /// is reported.
     fn needs_fallback(&self, port: &ServicePort, objects: &Objects, slices: &SliceIndex<'_>) -> bool {
         let namespace = port.service.namespace.as_str();
         let name = port.service.name.as_str();
@@ -117,18 +114,25 @@ impl Backends {
         let networks = self.networks.get(namespace);
         let is_allowed =
             |ip: &IpAddr| is_remote(*ip) && networks.is_none_or(|all| all.iter().any(|net| net.contains(ip)));
+
         let mut usable = Vec::new();
         let mut forbidden = None;
         for &(slice, port) in slices {
             for endpoint in &slice.endpoints {
                 let state = endpoint.conditions;
                 let takes_traffic = state.ready || (state.serving && state.terminating);
-                let Some(address) = endpoint.addresses.first().filter(|_| takes_traffic) else { continue };
+                if !takes_traffic {
+                    continue;
+                }
+
+                let Some(address) = endpoint.addresses.first() else { continue };
                 let Some(ip) = address.parse().ok().map(|ip: IpAddr| ip.to_canonical()).filter(is_allowed)
                 else {
                     forbidden.get_or_insert(address.as_str());
                     continue;
                 };
+
+                // An endpoint with an invalid zone is used without the zone.
                 let mut endpoint = SetEndpoint {
                     address: SocketAddr::new(ip, port),
                     zone: endpoint.zone.clone(),
@@ -137,7 +141,9 @@ impl Backends {
                 if !endpoint.is_valid() {
                     endpoint.zone = None;
                 }
-                usable.extend(Some(endpoint).filter(SetEndpoint::is_valid));
+                if endpoint.is_valid() {
+                    usable.push(endpoint);
+                }
             }
         }
         (usable, forbidden)
@@ -159,7 +165,8 @@ fn slices_by_service_port(objects: &Objects) -> SliceIndex<'_> {
     index
 }
 
-/// The Services with a slice that names a port which they do not have. Kubernetes is about to correct such a slice.
+/// The Services with a slice that names a port which they do not have. Kubernetes is about to correct such a
+/// slice.
 fn services_with_outdated_slices(objects: &Objects) -> BTreeSet<&ObjectKey> {
     let outdated = |object: &Object| {
         let labels = &object.metadata.labels;
@@ -192,7 +199,31 @@ fn of_one_family(mut endpoints: Vec<SetEndpoint>, prefers_ipv6: bool) -> Vec<Set
     normalize(endpoints)
 }
 
-/// A limit for each size with which their sum is at most `total`, and which cuts only the largest (max-min fairness).
+/// The endpoint sets of each namespace, with their Services.
+type SetsByNamespace<'a> = BTreeMap<&'a str, Vec<(&'a Arc<Object>, &'a mut Vec<SetEndpoint>)>>;
+
+/// Divides the cluster's capacity among the namespaces, and each namespace's share among its sets. A set that
+/// is too large loses its terminating endpoints first.
+fn truncate_fairly(by_namespace: SetsByNamespace<'_>, events: &mut BTreeSet<Event>) {
+    let totals = by_namespace.values().map(|sets| sets.iter().map(|(_, set)| set.len()).sum());
+    let namespace_max = fair_limit(totals.collect(), TOTAL_MAX);
+
+    for sets in by_namespace.into_values() {
+        let sizes = sets.iter().map(|(_, set)| set.len()).collect();
+        let limit = fair_limit(sizes, namespace_max).min(SET_ENDPOINTS_MAX);
+        for (service, set) in sets.into_iter().filter(|(_, set)| set.len() > limit) {
+            set.sort_by_key(|endpoint| endpoint.terminating);
+            *set = normalize(set[..limit].to_vec());
+
+            let message =
+                "The Service has more endpoints than the gateway can store for it, so some get no traffic.";
+            events.insert(Event::error(service, "LimitExceeded", message));
+        }
+    }
+}
+
+/// A limit for each size with which their sum is at most `total`, and which cuts only the largest (max-min
+/// fairness).
 fn fair_limit(mut sizes: Vec<usize>, total: usize) -> usize {
     sizes.sort_unstable();
     let mut left = total;

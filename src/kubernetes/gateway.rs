@@ -82,12 +82,13 @@ impl<'a> Gateway<'a> {
             Ok(body) => body,
             Err(error) => return Self { rejection: Some(Cause::new("Invalid", error)), ..gateway },
         };
+
+        // The listeners of a rejected Gateway get a status too.
         let specs = body.listeners.iter().take(LISTENERS_MAX);
         gateway.listeners = specs.map(|spec| GatewayListener::new(object, body, spec, builder)).collect();
-        let address = match class
-            .and_then(|()| validate(object, body))
-            .and_then(|()| requested_address(body, builder.settings))
-        {
+
+        let validated = class.and_then(|()| validate(object, body));
+        let address = match validated.and_then(|()| requested_address(body, builder.settings)) {
             Ok(address) => address,
             Err(cause) => return Self { rejection: Some(cause), ..gateway },
         };
@@ -98,6 +99,7 @@ impl<'a> Gateway<'a> {
                 "`allowedListeners` and `defaultScope` are not supported, and have no effect.",
             );
         }
+
         listener::open_all(&object.key, &mut gateway.listeners, builder);
         gateway.requested_address = address;
         gateway.exposure = builder.expose(Some(ServiceRequest {
@@ -183,7 +185,8 @@ fn validate(object: &Object, body: &GatewayBody) -> Result<(), Cause> {
     }
 }
 
-/// Only a load balancer may assign an address. With `externalIPs`, a Gateway could intercept the traffic to any address.
+/// Only a load balancer may assign an address. With `externalIPs`, a Gateway could intercept the traffic to
+/// any address.
 fn requested_address(body: &GatewayBody, settings: &Settings) -> Result<Option<IpAddr>, Cause> {
     let unsupported = || {
         Cause::new(
@@ -191,15 +194,19 @@ fn requested_address(body: &GatewayBody, settings: &Settings) -> Result<Option<I
             "`addresses` may have one IP address, and only with Services of the type LoadBalancer.",
         )
     };
+
     let mut requested = None;
     for address in &body.addresses {
         if address.r#type.as_ref().is_some_and(|name| name != "IPAddress") {
             return Err(unsupported());
         }
-        if !address.value.is_empty() {
-            let is_possible = requested.is_none() && settings.service_type == "LoadBalancer";
-            requested = Some(address.value.parse().ok().filter(|_| is_possible).ok_or_else(unsupported)?);
+        if address.value.is_empty() {
+            continue;
         }
+        if requested.is_some() || settings.service_type != "LoadBalancer" {
+            return Err(unsupported());
+        }
+        requested = Some(address.value.parse().map_err(|_| unsupported())?);
     }
     Ok(requested)
 }

@@ -55,7 +55,8 @@ pub(crate) fn enclosing(host: &str) -> impl Iterator<Item = String> {
     once(host.to_owned()).chain(wildcards.chain(once(ANY.to_owned())).filter(move |pattern| pattern != host))
 }
 
-/// A host belongs to the teams that list the closest pattern for it. Without such a team, every namespace may use it.
+/// A host belongs to the teams that list the closest pattern for it. Without such a team, every namespace may
+/// use it.
 #[derive(Default)]
 pub(crate) struct ReservedHosts {
     owners: BTreeMap<String, BTreeSet<String>>,

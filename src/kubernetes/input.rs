@@ -70,7 +70,8 @@ pub struct Settings {
     pub is_namespaced: bool,
     /// The ports of the gateway pods that listeners may use.
     pub ports: RangeInclusive<u16>,
-    /// Whether missing Services and Secrets are assumed to exist, because the objects are only a part of a cluster.
+    /// Whether missing Services and Secrets are assumed to exist, because the objects are only a part of a
+    /// cluster.
     pub assumes_references: bool,
 }
 

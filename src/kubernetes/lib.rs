@@ -1,10 +1,11 @@
 //! Translates Gateway API and Ingress objects into a gateway configuration and their statuses.
 //!
-//! [`Translator::translate`] is a pure function: it has no clock and no I/O, and the order of its input does not matter. The
-//! controller calls it with the objects of a cluster, and a pipeline with those of files.
+//! [`Translator::translate`] is a pure function: it has no clock and no I/O, and the order of its input does
+//! not matter. The controller calls it with the objects of a cluster, and a pipeline with those of files.
 //!
-//! Namespaces do not trust each other, but share one configuration, which the gateway accepts or rejects as a whole. So each route
-//! is validated alone, and each bound of the configuration is shared out per namespace, oldest object first.
+//! Namespaces do not trust each other, but share one configuration, which the gateway accepts or rejects as a
+//! whole. So each route is validated alone, and each bound of the configuration is shared out per namespace,
+//! oldest object first.
 
 // Input and output.
 mod active_hosts;

@@ -32,6 +32,7 @@ pub fn read_manifests(yaml: &str, default_namespace: &str) -> Result<Vec<Object>
     let documents: Vec<Value> =
         serde_saphyr::from_multiple_with_options(yaml.trim_start_matches('\u{feff}'), options)
             .map_err(|error| ManifestError::Syntax(error.without_snippet().to_string()))?;
+
     let mut objects = Vec::new();
     for (index, mut document) in documents.into_iter().filter(|document| !document.is_null()).enumerate() {
         let is_list = document["kind"].as_str().is_some_and(|kind| kind.ends_with("List"));
@@ -51,19 +52,21 @@ fn read_object(
     document: usize,
     default_namespace: &str,
 ) -> Result<Option<Object>, ManifestError> {
-    let text = |field| value[field].as_str().ok_or(ManifestError::Missing { document, field });
-    let name = text("kind")?;
-    let api_version = text("apiVersion")?;
-    let Some(kind) = Kind::of(api_version, name) else {
-        if is_misspelled(api_version, name) || resembles_core_kind(api_version, name, &value) {
+    let required = |field| value[field].as_str().ok_or(ManifestError::Missing { document, field });
+    let kind_name = required("kind")?;
+    let api_version = required("apiVersion")?;
+
+    let Some(kind) = Kind::of(api_version, kind_name) else {
+        if is_misspelled(api_version, kind_name) || resembles_core_kind(api_version, kind_name, &value) {
             return Err(ManifestError::Unknown {
                 document,
                 api_version: api_version.to_owned(),
-                kind: name.to_owned(),
+                kind: kind_name.to_owned(),
             });
         }
         return Ok(None);
     };
+
     let mut object = Object::new(kind, value);
     if object.key.name.is_empty() {
         return Err(ManifestError::Missing { document, field: "metadata.name" });
@@ -74,7 +77,8 @@ fn read_object(
     Ok(Some(object))
 }
 
-/// Whether an unknown object was meant as a Secret, a ConfigMap or a Service. If it were skipped, it would be assumed to exist.
+/// Whether an unknown object was meant as a Secret, a ConfigMap or a Service. If it were skipped, it would be
+/// assumed to exist.
 fn resembles_core_kind(api_version: &str, name: &str, object: &Value) -> bool {
     let is_core = !api_version.contains('/');
     let has_similar_name = nearest(name, ["Secret", "ConfigMap", "Service"]).is_some();

@@ -1,7 +1,7 @@
 //! Names for what the translator generates, such as `shop.cart.80--k3v9q0c1m7ta`.
 //!
-//! A name depends only on its own object, because pools, counters and quotas keyed by route are kept by name. The hash
-//! distinguishes names whose readable parts are equal after truncation.
+//! A name depends only on its own object, because pools, counters and quotas keyed by route are kept by name.
+//! The hash distinguishes names whose readable parts are equal after truncation.
 
 use aws_lc_rs::digest::{Context, SHA256};
 use config::gateway::GatewayConfiguration;

@@ -149,7 +149,8 @@ impl Objects {
         self.kind_mut(key.kind).remove(key).is_some()
     }
 
-    /// Replaces all objects of a kind in one namespace, or with `None` in all. Returns false if there were and are none.
+    /// Replaces all objects of a kind in one namespace, or with `None` in all. Returns false if there were
+    /// and are none.
     pub fn replace(&mut self, kind: Kind, namespace: Option<&str>, objects: Vec<Object>) -> bool {
         let by_key = self.kind_mut(kind);
         let len_before = by_key.len();
@@ -173,7 +174,8 @@ impl Objects {
         self.0.get(&kind).into_iter().flat_map(|objects| objects.values())
     }
 
-    /// In the order by which the Gateway API resolves conflicts. An object that has not been created yet is the newest.
+    /// In the order by which the Gateway API resolves conflicts. An object that has not been created yet is
+    /// the newest.
     pub(crate) fn oldest_first(&self, kinds: &[Kind]) -> Vec<&Arc<Object>> {
         let mut objects: Vec<_> = kinds.iter().flat_map(|kind| self.of_kind(*kind)).collect();
         objects.sort_by_cached_key(|&object| {

@@ -73,7 +73,8 @@ pub(crate) enum PolicyError {
     #[error("Quota {0} is in `route_defaults`, so a policy cannot change its cost or its `when`.")]
     DefaultCost(QuotaName),
     #[error(
-        "`identity_headers` cannot be combined with `forward_auth`, because other routes to that service would lose these headers."
+        "`identity_headers` cannot be combined with `forward_auth`, because other routes to that service \
+         would lose these headers."
     )]
     SharedIdentityHeaders,
     #[error("The policies of a namespace may name at most {IDENTITY_NAMES_MAX} claims and identity headers.")]
@@ -173,6 +174,7 @@ impl Policy {
         {
             return Err(PolicyError::SharedIdentityHeaders);
         }
+
         let mut charges = validator.default_charges().to_vec();
         for charge in own {
             match charges.iter().find(|default| default.quota == charge.quota) {
@@ -181,6 +183,7 @@ impl Policy {
                 Some(_) => return Err(PolicyError::DefaultCost(charge.quota)),
             }
         }
+
         let text = spec.to_string();
         let digest = names::digest(&[&text]).map(|byte| format!("{byte:02x}")).concat();
         Ok(Self {
@@ -298,7 +301,8 @@ fn strings(value: &Value) -> Vec<&str> {
 impl Builder<'_> {
     /// Validates all policies, and sets their statuses.
     pub(crate) fn add_policies(&mut self) {
-        // A policy has no class, so all installations of a cluster see it. They must not overwrite each other's condition.
+        // A policy has no class, so all installations of a cluster see it. They must not overwrite each
+        // other's condition.
         let r#type = match self.settings.controller_name.as_str() {
             CONTROLLER_NAME => ACCEPTED.to_owned(),
             other => format!("{}/{ACCEPTED}", names::dns_label(&[other])),
@@ -349,7 +353,8 @@ impl Builder<'_> {
         Ok(policy)
     }
 
-    /// The `spec` of a policy. It follows `renamed_from`, because a quota and its policies cannot be changed at the same moment.
+    /// The `spec` of a policy. It follows `renamed_from`, because a quota and its policies cannot be changed
+    /// at the same moment.
     fn with_current_quota_names(&mut self, object: &Object) -> Value {
         let mut spec = object.raw_spec().clone();
         let base = self.base;
@@ -372,7 +377,8 @@ impl Builder<'_> {
         spec
     }
 
-    /// Only listed names count. Namespaces come and go, so `shop-api-daily` could be named after `shop` or after `shop-api`.
+    /// Only listed names count. Namespaces come and go, so `shop-api-daily` could be named after `shop` or
+    /// after `shop-api`.
     fn check_grants(&self, namespace: &str, policy: &Policy) -> Result<(), PolicyError> {
         let team = self.team(namespace);
         let check = |section, name: &str, is_granted: &dyn Fn(&Team) -> bool| {
@@ -381,6 +387,8 @@ impl Builder<'_> {
             }
             Err(PolicyError::NotGranted { namespace: namespace.to_owned(), section, name: name.to_owned() })
         };
+
+        // The default charges come first, and need no grant.
         for charge in &policy.charges[self.validator.default_charges().len()..] {
             let credit =
                 policy.context.quota(charge.quota.as_str()).and_then(|quota| quota.overflow.as_ref());
@@ -395,6 +403,7 @@ impl Builder<'_> {
                 check("quotas", name.as_str(), &|team| team.quotas.contains(name))?;
             }
         }
+
         if let Some(access) = policy.access.credentials() {
             for name in &access.issuers {
                 check("issuers", name.as_str(), &|team| team.issuers.contains(name))?;
@@ -406,6 +415,7 @@ impl Builder<'_> {
         if let Some(ForwardAuth { upstream, .. }) = policy.forward_auth.as_deref() {
             check("upstreams", upstream.as_str(), &|team| team.upstreams.contains(upstream))?;
         }
+
         if let Some(MissingGrant { section, name }) =
             self.base.redefined_default(&policy.require, &policy.values, None, team)
         {

@@ -1,7 +1,8 @@
 //! Allocates a port of the gateway pods to each listener.
 //!
-//! Services and load balancers lag behind the configuration. A port that changed hands too early would give one Gateway the
-//! connections of another, so a port is free only some time after its last listener and its last Service are gone.
+//! Services and load balancers lag behind the configuration. A port that changed hands too early would give
+//! one Gateway the connections of another, so a port is free only some time after its last listener and its
+//! last Service are gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,8 +18,8 @@ const QUARANTINE_MS: u64 = 300_000;
 /// Kept free for the listeners of Ingresses.
 const SPARE_PORTS: usize = 2;
 
-/// The ports that are in use or were recently. If the history is lost, reuse is still unlikely, because a port is chosen by the hash
-/// of its listener's name.
+/// The ports that are in use or were recently. If the history is lost, reuse is still unlikely, because a
+/// port is chosen by the hash of its listener's name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PortHistory(BTreeMap<u16, Assignment>);
 
@@ -50,8 +51,14 @@ impl Ports {
         let of_base: BTreeSet<u16> = base.listeners.iter().map(|listener| listener.port).collect();
         let usable = settings.ports.clone().filter(|port| !of_base.contains(port));
         let usable: Vec<u16> = usable.take(Listener::COUNT_MAX.saturating_sub(of_base.len())).collect();
+
+        // Every remembered port counts as released, unless a Service or an active listener still uses it. It
+        // is forgotten after its quarantine.
         let mut assigned = observed.ports.0.clone();
-        assigned.retain(|_, it| observed.now.0 < it.released.get_or_insert(observed.now).0 + QUARANTINE_MS);
+        assigned.retain(|_, assignment| {
+            let released = assignment.released.get_or_insert(observed.now);
+            observed.now.0 < released.0 + QUARANTINE_MS
+        });
         for port in targeted.chain(observed.listeners.values().copied()) {
             assigned.entry(port).or_default().released = None;
         }
@@ -59,13 +66,17 @@ impl Ports {
             assigned.entry(*port).or_default().listener = Some(name.clone());
         }
         assigned.retain(|port, _| usable.binary_search(port).is_ok());
-        let remembered = assigned.iter().filter_map(|(port, it)| Some((it.listener.clone()?, *port)));
+
+        let remembered =
+            assigned.iter().filter_map(|(port, assignment)| Some((assignment.listener.clone()?, *port)));
         let active = observed.listeners.clone().into_iter().filter(|(_, port)| assigned.contains_key(port));
         let by_listener = remembered.chain(active).collect();
+
         let mut held = BTreeMap::new();
-        for namespace in assigned.values().filter_map(|it| it.namespace.clone()) {
+        for namespace in assigned.values().filter_map(|assignment| assignment.namespace.clone()) {
             *held.entry(namespace).or_default() += 1;
         }
+
         let free = usable.iter().copied().filter(|port| !assigned.contains_key(port)).collect();
         Self { assigned, by_listener, held, usable, free }
     }
@@ -78,18 +89,19 @@ impl Ports {
         namespace: Option<&str>,
         targeted: Option<u16>,
     ) -> Result<u16, LimitExceeded> {
-        let targeted =
-            targeted.filter(|port| self.assigned.get(port).is_some_and(|it| it.listener.is_none()));
+        let targeted = targeted
+            .filter(|port| self.assigned.get(port).is_some_and(|assignment| assignment.listener.is_none()));
         let known = self.by_listener.get(listener).copied().or(targeted);
         let port =
             known.or_else(|| self.take_free(listener, namespace)).ok_or(LimitExceeded(Resource::Ports))?;
+
         let assignment = Assignment {
             listener: Some(listener.to_owned()),
             namespace: namespace.map(str::to_owned),
             released: None,
         };
         let was_counted = self.assigned.insert(port, assignment).is_some_and(|old| old.namespace.is_some());
-        if let Some(namespace) = namespace.filter(|_| !was_counted) {
+        if !was_counted && let Some(namespace) = namespace {
             *self.held.entry(namespace.to_owned()).or_default() += 1;
         }
         Ok(port)

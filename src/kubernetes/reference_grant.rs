@@ -34,7 +34,8 @@ impl<'a> ReferenceGrants<'a> {
         Self(permissions)
     }
 
-    /// Call it before looking up the target, so that a status does not reveal what another namespace contains.
+    /// Call it before looking up the target, so that a status does not reveal what another namespace
+    /// contains.
     pub(crate) fn check(
         &self,
         from: &ObjectKey,

@@ -1,7 +1,8 @@
 //! Reads the Secrets and ConfigMaps that other objects name.
 //!
-//! A cluster has many more of them than its routes need, so the controller does not cache them all. A translation records each one
-//! that it looks up. The controller fetches those, and translates again before it applies the result.
+//! A cluster has many more of them than its routes need, so the controller does not cache them all. A
+//! translation records each one that it looks up. The controller fetches those, and translates again before
+//! it applies the result.
 
 use auth::tls::upstream::ca_certificates;
 use config::upstream::UpstreamTls;
@@ -36,7 +37,8 @@ pub(crate) enum ReferenceError {
     )]
     NoGrant { target: ObjectKey, from: String },
     #[error(
-        "{0} is not read, because the namespace has used its share of Secrets and ConfigMaps. Name fewer or smaller ones."
+        "{0} is not read, because the namespace has used its share of Secrets and ConfigMaps. Name fewer or \
+         smaller ones."
     )]
     Limit(ObjectKey),
 }

@@ -36,7 +36,8 @@ struct RulesReport {
     ineffective: Option<Cause>,
 }
 
-/// A route whose rules have been added. Its status follows later, because a newer object can still close a rule.
+/// A route whose rules have been added. Its status follows later, because a newer object can still close a
+/// rule.
 pub(crate) struct AddedRoute<'a> {
     object: &'a Arc<Object>,
     attachments: Vec<Attachment<'a>>,
@@ -51,21 +52,25 @@ impl<'a> AddedRoute<'a> {
     ) -> Self {
         let unattached = Self { object, attachments: Vec::new(), report: RulesReport::default() };
         let Spec::Route(spec) = &object.spec else { return unattached };
+
         let hostnames = spec.body.0.as_ref().map_or(&[][..], |body| &body.hostnames);
         let attach = |parent| Attachment::new(object, parent, hostnames, gateways, builder);
         let attachments: Vec<Attachment<'a>> = spec.parent_refs.iter().filter_map(attach).collect();
         if attachments.is_empty() {
             return unattached;
         }
+
         let report = match &spec.body.0 {
             Ok(body) => add_rules(object, body, &attachments, builder),
             Err(error) => {
+                // The unreadable rules may be protected, so other routes must not serve their requests.
                 if let Ok(outline) = &spec.outline.0 {
                     builder.unrouted.insert(&object.key, &outlined_rule(object, outline, &attachments));
                 }
                 RulesReport { rejection: Some(Cause::unsupported(error)), ..RulesReport::default() }
             }
         };
+
         builder.report(object, report.rejection.iter().chain(&report.unresolved));
         if report.rejection.is_none() {
             attachment::record(&object.key, hostnames, &attachments, gateways, builder);
@@ -108,7 +113,7 @@ fn add_rules(
         }
     }
 
-    let count = rules.len();
+    let rule_count = rules.len();
     // The route of the other kind must not receive the requests that this one protects.
     let protected = rules.iter().filter(|rule| rule.is_protected() && !contested.is_empty());
     let closed: Vec<Rule> = protected
@@ -121,10 +126,10 @@ fn add_rules(
         })
         .collect();
     rules.extend(closed);
+
     let mut ineffective = BTreeMap::new();
-    for RuleProblem { rule, error } in
-        builder.add_rules(object, &rules).into_iter().filter(|it| it.rule < count)
-    {
+    let problems = builder.add_rules(object, &rules);
+    for RuleProblem { rule, error } in problems.into_iter().filter(|problem| problem.rule < rule_count) {
         let cause = Cause::new(error.reason(), &error).within(format_args!("Rule {rule}"));
         match error {
             // Already listed, with a more specific reason.
@@ -136,15 +141,28 @@ fn add_rules(
         ineffective.entry(rule).or_insert(cause);
     }
     builder.report(object, invalid.values());
-    let first = invalid.values().next();
-    let messages: Vec<&str> = invalid.values().map(|cause| cause.message.as_str()).collect();
+
     RulesReport {
-        rejection: first.filter(|_| invalid.len() == count).cloned(),
-        // The API requires the prefix "Dropped Rule".
-        dropped: first.map(|_| Cause::unsupported(format_args!("Dropped {}", messages.join(" ")))),
+        rejection: cause_if_all(&invalid, rule_count),
+        dropped: dropped_rules(&invalid),
         unresolved,
-        ineffective: ineffective.values().next().filter(|_| ineffective.len() == count).cloned(),
+        ineffective: cause_if_all(&ineffective, rule_count),
     }
+}
+
+/// The cause of the first rule, if every rule has a cause.
+fn cause_if_all(by_rule: &BTreeMap<usize, Cause>, rule_count: usize) -> Option<Cause> {
+    if by_rule.len() == rule_count { by_rule.values().next().cloned() } else { None }
+}
+
+fn dropped_rules(invalid: &BTreeMap<usize, Cause>) -> Option<Cause> {
+    if invalid.is_empty() {
+        return None;
+    }
+
+    // The API requires the prefix "Dropped Rule".
+    let messages: Vec<&str> = invalid.values().map(|cause| cause.message.as_str()).collect();
+    Some(Cause::unsupported(format_args!("Dropped {}", messages.join(" "))))
 }
 
 fn union<'a>(all: impl Iterator<Item = &'a ListenerHosts>) -> ListenerHosts {
@@ -168,12 +186,12 @@ fn parent_status(
         StatusCondition::unless(RESOLVED_REFS, report.unresolved.first()),
         StatusCondition::unless(PROGRAMMED, unserved),
     ];
-    let dropped = report.dropped.clone().filter(|_| rejection.is_none());
-    conditions.extend(dropped.map(|cause| StatusCondition {
-        r#type: PARTIALLY_INVALID,
-        status: true,
-        cause,
-    }));
+    if rejection.is_none()
+        && let Some(cause) = report.dropped.clone()
+    {
+        conditions.push(StatusCondition { r#type: PARTIALLY_INVALID, status: true, cause });
+    }
+
     let mut entry =
         json!({"parentRef": attachment.parent, "controllerName": builder.settings.controller_name});
     let is_same = |old: &&Value| ["parentRef", "controllerName"].iter().all(|key| old[key] == entry[key]);

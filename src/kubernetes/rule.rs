@@ -1,4 +1,5 @@
-//! A routing rule, as HTTPRoute, GRPCRoute and Ingress have it, and its form in the syntax of the configuration.
+//! A routing rule, as HTTPRoute, GRPCRoute and Ingress have it, and its form in the syntax of the
+//! configuration.
 
 mod matching;
 
@@ -89,12 +90,13 @@ pub(crate) enum RuleError {
     #[error("Host {0} is reserved for another namespace by `teams`.")]
     ReservedHost(String),
     #[error(
-        "The default quota {quota} counts by the header {header}. Do not set it, or let an operator add the quota to `teams.{namespace}.quotas`."
+        "The default quota {quota} counts by the header {header}. Do not set it, or let an operator add the \
+         quota to `teams.{namespace}.quotas`."
     )]
     DefaultQuotaKey { namespace: String, quota: String, header: String },
     #[error(
-        "{name} in `route_defaults.{section}` reads the header {header}. Do not supply it, or let an operator \
-         add {name} to `teams.{namespace}.{section}`."
+        "{name} in `route_defaults.{section}` reads the header {header}. Do not supply it, or let an \
+         operator add {name} to `teams.{namespace}.{section}`."
     )]
     DefaultInput { namespace: String, section: &'static str, name: String, header: String },
     #[error(
@@ -282,11 +284,13 @@ impl Rule {
     }
 
     fn forward(&self, handling: &mut Handling) {
+        // By upstream. The unusable backends share the key `None`.
         let mut weights: BTreeMap<Option<String>, u64> = BTreeMap::new();
         for (backend, weight) in self.backends.iter().filter(|(_, weight)| *weight > 0) {
             let upstream = backend.as_ref().map(|backend| handling.add_upstream(backend));
             *weights.entry(upstream).or_default() += u64::from(*weight);
         }
+
         if weights.len() == 1 {
             handling.route["upstream"] = json!(weights.keys().next());
         } else {
@@ -297,11 +301,13 @@ impl Rule {
             });
             handling.route["split"] = json!({"by": "request", "branches": Value::from_iter(branches)});
         }
+
         if let Some((backend, percentage)) = &self.mirror {
             let upstream = handling.add_upstream(backend);
             handling.route["mirror"] =
                 json!({"upstream": upstream, "percentage": percentage, "body_bytes_max": "1MiB"});
         }
+
         handling.route["rewrite_location"] = false.into();
         if self.targets().any(|backend| backend.is_http2) {
             handling.route["upgrades"] = json!([]);

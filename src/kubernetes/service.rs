@@ -97,6 +97,7 @@ impl Builder<'_> {
         let name = name(self.settings, gateway.as_ref());
         let Some(ports) = self.service_ports.get(&name).cloned() else { return Exposure::default() };
         let manifest = self.service_manifest(&name, &ports, request);
+
         let mut exposure = Exposure::default();
         let mut is_current = false;
         if let Some((service, spec)) = self.existing_services.get(name.as_str()) {
@@ -105,6 +106,7 @@ impl Builder<'_> {
             };
             exposure.has_ports = ports.iter().all(forwards) && spec.selector == self.settings.selector;
             exposure.addresses = addresses(service, spec);
+
             let mut fields = json!(spec.others);
             fields["type"] = json!(spec.r#type);
             fields["ipFamilies"] = json!(spec.ip_families);
@@ -115,6 +117,7 @@ impl Builder<'_> {
                 && includes(&json!(service.metadata.annotations), &manifest["metadata"]["annotations"])
                 && includes(&fields, &self.service_fields(request));
         }
+
         self.services.push(DesiredService { name, manifest, is_current, gateway });
         exposure
     }
@@ -158,7 +161,9 @@ impl Builder<'_> {
         spec["selector"] = json!(self.settings.selector);
         spec["ports"] = ports
             .iter()
-            .map(|(port, target)| json!({"name": format!("port-{port}"), "protocol": "TCP", "port": port, "targetPort": target}))
+            .map(|(port, target)| {
+                json!({"name": format!("port-{port}"), "protocol": "TCP", "port": port, "targetPort": target})
+            })
             .collect();
 
         if request.is_none() {
@@ -175,7 +180,12 @@ impl Builder<'_> {
         let mut manifest = json!({
             "apiVersion": "v1",
             "kind": "Service",
-            "metadata": {"name": name, "namespace": self.settings.namespace, "labels": labels, "annotations": annotations},
+            "metadata": {
+                "name": name,
+                "namespace": self.settings.namespace,
+                "labels": labels,
+                "annotations": annotations,
+            },
             "spec": spec,
         });
         manifest["metadata"]["annotations"][HASH_ANNOTATION] = names::hash(&[&manifest.to_string()]).into();

@@ -46,7 +46,11 @@ pub(crate) fn translate_at_protocol(protocol: u16, manifests: &str) -> Translati
 
 pub(crate) fn tls_secret(namespace: &str, name: &str, host: &str) -> String {
     let pair = rcgen::generate_simple_self_signed([host.to_owned()]).expect("a certificate");
-    let data = json!({"tls.crt": pair.cert.pem(), "ca.crt": pair.cert.pem(), "tls.key": pair.signing_key.serialize_pem()});
+    let data = json!({
+        "tls.crt": pair.cert.pem(),
+        "ca.crt": pair.cert.pem(),
+        "tls.key": pair.signing_key.serialize_pem(),
+    });
     manifest(
         Kind::Secret,
         &format!("{namespace}/{name}"),
@@ -63,7 +67,8 @@ fn manifest(kind: Kind, id: &str, fields: &str) -> String {
     let (namespace, name) = id.split_once('/').expect("a namespace and a name");
     let version = kind.api_version();
     format!(
-        "\n---\n{{apiVersion: {version}, kind: {kind}, metadata: {{namespace: '{namespace}', name: {name}}}, {fields}}}\n"
+        "\n---\n{{apiVersion: {version}, kind: {kind}, metadata: {{namespace: '{namespace}', name: {name}}}, \
+         {fields}}}\n"
     )
 }
 
@@ -229,7 +234,8 @@ fn rule(prefix: &str, fields: &str) -> String {
 
 fn with_policy(name: &str) -> String {
     format!(
-        "filters: [{{type: ExtensionRef, extensionRef: {{group: quorumgate.dev, kind: RoutePolicy, name: {name}}}}}]"
+        "filters: [{{type: ExtensionRef, extensionRef: {{group: quorumgate.dev, kind: RoutePolicy, \
+         name: {name}}}}}]"
     )
 }
 

@@ -30,11 +30,14 @@ impl Translator {
                 builder.error(object, "Invalid", error);
             }
         }
+
+        // Routes refer to these objects, so they come first.
         gateway_class::set_statuses(&mut builder);
         builder.add_policies();
         builder.add_backend_tls_policies();
         let mut ingresses = Ingresses::new(&mut builder);
         let mut gateways = Gateways::new(&mut builder);
+
         let mut routes = Vec::new();
         for object in objects.oldest_first(&[Kind::HttpRoute, Kind::GrpcRoute, Kind::Ingress]) {
             match (object.key.kind, &object.spec) {
@@ -43,6 +46,7 @@ impl Translator {
                 _ => routes.push(AddedRoute::add(object, &mut gateways, &mut builder)),
             }
         }
+
         builder.warn_about_policies();
         let closed = builder.close_bypasses();
         for route in routes {
@@ -51,6 +55,7 @@ impl Translator {
         ingresses.finish(&mut builder);
         gateways.set_statuses(&mut builder);
         builder.set_backend_tls_statuses();
+
         let translation = builder.finish();
         self.0.memos.routes.sweep();
         self.0.memos.policies.sweep();

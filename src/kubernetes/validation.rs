@@ -1,6 +1,7 @@
 //! Validates one route alone, with the parser, the checks and the compiler of the gateway.
 //!
-//! The route is placed in a small configuration that has only what it refers to, so the cost does not grow with the cluster.
+//! The route is placed in a small configuration that has only what it refers to, so the cost does not grow
+//! with the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -82,6 +83,7 @@ impl RouteTemplate {
             *name = UpstreamName::parse(&by_placeholder[name.as_str()].upstream)
                 .expect("generated names are valid");
         };
+
         let mut route = self.route.clone();
         match &mut route.action {
             Action::Upstream(name) => rename(name),
@@ -103,12 +105,14 @@ impl RouteTemplate {
         {
             rename(&mut forward_auth.upstream);
         }
+
         let mut upstreams: Vec<Upstream> =
             self.upstreams.iter().map(|(upstream, _)| upstream.clone()).collect();
         for upstream in &mut upstreams {
             let UpstreamBinding { endpoint_set: set, cluster_address, .. } =
                 by_placeholder[upstream.name.as_str()];
             rename(&mut upstream.name);
+
             let Some(set) = set else { continue };
             // A cluster that accepts `quorum_loss` also knows this key.
             if base.quorum_loss.is_some() {
@@ -116,6 +120,7 @@ impl RouteTemplate {
             }
             upstream.endpoint_set = Some(EndpointSetName::parse(set).expect("generated names are valid"));
         }
+
         Self::new(route, upstreams, self.quotas.clone())
     }
 }
@@ -202,6 +207,8 @@ impl RouteValidator {
                 }
             }
         }
+
+        // The route is validated and compiled in a configuration that has only what it refers to.
         let mut document = policy.map(|policy| policy.context.clone()).unwrap_or_default();
         document.listeners = parsed.listeners;
         document.routes = vec![route.clone()];
@@ -210,6 +217,7 @@ impl RouteValidator {
         document.quotas.extend(parsed.quotas.iter().cloned());
         document.quotas.sort_by(|a, b| a.name.cmp(&b.name));
         InvalidRoute::check(document.check())?;
+
         // Only nodes can load the keys of issuers, and a route compiles without them.
         document.issuers.clear();
         let source = Source {
@@ -221,6 +229,7 @@ impl RouteValidator {
         if let Some(problem) = compile(&source, None, |_| Err(SecretError::Empty)).problems.first() {
             return Err(InvalidRoute(problem.why.clone()));
         }
+
         Ok(RouteTemplate::new(route, parsed.upstreams, parsed.quotas))
     }
 }

@@ -45,36 +45,14 @@ impl<'a> GatewayListener<'a> {
     ) -> Self {
         let conflict = conflict(spec, &body.listeners);
         let mut unresolved = Vec::new();
-        let mut certificates = Vec::new();
-        let references = spec.tls.as_ref().map_or(&[][..], |tls| &tls.certificate_refs);
-        if is_https(spec) && references.is_empty() {
-            unresolved
-                .push(Cause::new("InvalidCertificateRef", "An HTTPS listener needs `tls.certificateRefs`."));
-        }
-        for reference in references.iter().filter(|_| is_https(spec)) {
-            match certificate(gateway, reference, builder) {
-                Ok(name) => certificates.push(name),
-                Err(cause) => unresolved.push(cause),
-            }
-        }
+
+        let certificates = resolve_certificates(gateway, spec, &mut unresolved, builder);
         if let Some(host) = &spec.hostname {
             builder.check_certificate_hosts(gateway, &host.0, &certificates);
             cert_manager::check_solver_host(gateway, &host.0, builder);
         }
-        let requested = spec.allowed_routes.kinds.iter();
-        let requested: Vec<_> = requested
-            .map(|it| Kind::in_group(it.group.as_deref().unwrap_or(GATEWAY_GROUP), &it.kind))
-            .collect();
-        let mut kinds = ROUTE_KINDS.to_vec();
-        kinds.retain(|kind| {
-            has_supported_protocol(spec) && (requested.is_empty() || requested.contains(&Some(*kind)))
-        });
-        if !requested.iter().all(|kind| kind.is_some_and(|kind| kinds.contains(&kind))) {
-            unresolved.push(Cause::new(
-                "InvalidRouteKinds",
-                "Only HTTPRoute and GRPCRoute are supported, on HTTP and HTTPS listeners.",
-            ));
-        }
+        let kinds = resolve_route_kinds(spec, &mut unresolved);
+
         Self {
             spec,
             rejection: validate(spec, body, builder.settings).err().or_else(|| conflict.clone()),
@@ -120,6 +98,7 @@ impl<'a> GatewayListener<'a> {
         for cause in self.rejection.iter().chain(&self.unresolved).chain(&self.node_failure) {
             builder.report(gateway, [&cause.within(format_args!("Listener {name}"))]);
         }
+
         let invalid =
             self.serving.is_none().then(|| Cause::new("Invalid", "The listener or its Gateway is invalid."));
         let mut conditions = vec![
@@ -127,21 +106,71 @@ impl<'a> GatewayListener<'a> {
             StatusCondition::unless(RESOLVED_REFS, self.unresolved.first()),
             StatusCondition::unless(PROGRAMMED, invalid.as_ref().or(self.node_failure.as_ref())),
         ];
-        conditions.extend(self.conflict.clone().map(|cause| StatusCondition {
-            r#type: CONFLICTED,
-            status: true,
-            cause,
-        }));
+        if let Some(cause) = self.conflict.clone() {
+            conditions.push(StatusCondition { r#type: CONFLICTED, status: true, cause });
+        }
+
         let current =
             condition::items(&gateway.status["listeners"]).iter().find(|entry| entry["name"] == *name);
+        let conditions =
+            condition::merge(gateway, current.unwrap_or(&Value::Null), conditions, builder.observed);
         let kinds = self.kinds.iter().map(|kind| json!({"group": kind.group(), "kind": kind.name()}));
         json!({
             "name": name,
             "supportedKinds": Value::from_iter(kinds),
             "attachedRoutes": self.attached_routes,
-            "conditions": condition::merge(gateway, current.unwrap_or(&Value::Null), conditions, builder.observed),
+            "conditions": conditions,
         })
     }
+}
+
+/// The stored names of an HTTPS listener's certificates. Adds the unusable references to `unresolved`.
+fn resolve_certificates(
+    gateway: &Object,
+    spec: &ListenerSpec,
+    unresolved: &mut Vec<Cause>,
+    builder: &mut Builder<'_>,
+) -> Vec<String> {
+    if !is_https(spec) {
+        return Vec::new();
+    }
+
+    let references = spec.tls.as_ref().map_or(&[][..], |tls| &tls.certificate_refs);
+    if references.is_empty() {
+        unresolved
+            .push(Cause::new("InvalidCertificateRef", "An HTTPS listener needs `tls.certificateRefs`."));
+    }
+
+    let mut certificates = Vec::new();
+    for reference in references {
+        match certificate(gateway, reference, builder) {
+            Ok(name) => certificates.push(name),
+            Err(cause) => unresolved.push(cause),
+        }
+    }
+    certificates
+}
+
+/// The kinds of routes that may attach to a listener. Adds a cause to `unresolved` if it requests another
+/// kind.
+fn resolve_route_kinds(spec: &ListenerSpec, unresolved: &mut Vec<Cause>) -> Vec<Kind> {
+    let requested = spec.allowed_routes.kinds.iter();
+    let requested: Vec<_> = requested
+        .map(|entry| Kind::in_group(entry.group.as_deref().unwrap_or(GATEWAY_GROUP), &entry.kind))
+        .collect();
+
+    let mut kinds = if has_supported_protocol(spec) { ROUTE_KINDS.to_vec() } else { Vec::new() };
+    if !requested.is_empty() {
+        kinds.retain(|kind| requested.contains(&Some(*kind)));
+    }
+
+    if !requested.iter().all(|kind| kind.is_some_and(|kind| kinds.contains(&kind))) {
+        unresolved.push(Cause::new(
+            "InvalidRouteKinds",
+            "Only HTTPRoute and GRPCRoute are supported, on HTTP and HTTPS listeners.",
+        ));
+    }
+    kinds
 }
 
 /// Opens each port that has an accepted listener.
@@ -154,11 +183,14 @@ pub(super) fn open_all(
     for listener in listeners {
         by_port.entry(listener.spec.port.get()).or_default().push(listener);
     }
+
     for mut group in by_port.into_values() {
+        // Accepted listeners come first.
         group.sort_by_key(|listener| listener.rejection.is_some());
         if group[0].rejection.is_some() {
             continue;
         }
+
         let opened = open_port(gateway, &group, builder);
         for listener in group.into_iter().filter(|listener| listener.rejection.is_none()) {
             let lacks_certificate = is_https(listener.spec) && listener.certificates.is_empty();
@@ -167,18 +199,16 @@ pub(super) fn open_all(
                 Ok(_) if lacks_certificate || listener.kinds.is_empty() => {}
                 Ok(name) => {
                     listener.serving = Some(name.clone());
-                    listener.node_failure = builder
-                        .observed
-                        .failed_listeners
-                        .get(name.as_str())
-                        .map(|why| Cause::new("Pending", why));
+                    let failure = builder.observed.failed_listeners.get(name.as_str());
+                    listener.node_failure = failure.map(|why| Cause::new("Pending", why));
                 }
             }
         }
     }
 }
 
-/// An invalid listener gets its virtual host too, so that its requests do not reach the routes of a wider listener.
+/// An invalid listener gets its virtual host too, so that its requests do not reach the routes of a wider
+/// listener.
 fn open_port(
     gateway: &ObjectKey,
     group: &[&mut GatewayListener<'_>],
@@ -208,6 +238,7 @@ fn validate(spec: &ListenerSpec, gateway: &GatewayBody, settings: &Settings) -> 
             format_args!("Protocol {} is not supported. Use HTTP or HTTPS.", spec.protocol),
         ));
     }
+
     if is_https(spec) && gateway.tls.validates_clients_on(spec.port.get()) {
         return Err(Cause::unsupported("Client certificate validation (`tls.frontend`) is not supported."));
     }
@@ -219,6 +250,7 @@ fn validate(spec: &ListenerSpec, gateway: &GatewayBody, settings: &Settings) -> 
             return Err(Cause::unsupported(format_args!("The TLS option {option} is not supported.")));
         }
     }
+
     let namespaces = &spec.allowed_routes.namespaces;
     match (namespaces.from, &namespaces.selector) {
         (FromNamespaces::Selector, None) => Err(Cause::unsupported("`from: Selector` needs a `selector`.")),
@@ -227,7 +259,8 @@ fn validate(spec: &ListenerSpec, gateway: &GatewayBody, settings: &Settings) -> 
             if settings.is_namespaced && selector.keys().any(|key| key != NAME_LABEL) =>
         {
             Err(Cause::unsupported(format_args!(
-                "With `controller.watchNamespaces`, the labels of namespaces are unknown. Select them by {NAME_LABEL}."
+                "With `controller.watchNamespaces`, the labels of namespaces are unknown. Select them by \
+                 {NAME_LABEL}."
             )))
         }
         _ => Ok(()),

@@ -73,6 +73,7 @@ impl<'a> Attachment<'a> {
         let namespace = parent.namespace.as_ref().unwrap_or(&route.key.namespace);
         let key = ObjectKey::new(Kind::in_group(&parent.group, &parent.kind)?, namespace, &parent.name);
         let gateway = gateways.0.get(&key)?;
+
         let mut attachment = Self {
             parent,
             rejection: None,
@@ -82,6 +83,8 @@ impl<'a> Attachment<'a> {
             gateway: key,
             listeners: Vec::new(),
         };
+
+        // Only the mismatch of the listener that came closest to accepting the route is reported.
         let mut closest = Mismatch::Section;
         for (index, listener) in gateway.listeners.iter().enumerate() {
             match attachment.attach(route, hostnames, listener, builder) {
@@ -92,6 +95,7 @@ impl<'a> Attachment<'a> {
         if attachment.listeners.is_empty() || !attachment.contested.is_empty() {
             attachment.report(route, &closest, builder);
         }
+
         if attachment.listeners.is_empty() {
             attachment.rejection = Some(closest.cause());
         } else if attachment.hosts.is_empty() {
@@ -105,6 +109,8 @@ impl<'a> Attachment<'a> {
         Some(attachment)
     }
 
+    /// Adds the hosts that the route shares with `listener`. They count as contested if an older route of the
+    /// other kind (HTTP or gRPC) lists one of them.
     fn attach(
         &mut self,
         route: &Object,
@@ -120,6 +126,7 @@ impl<'a> Attachment<'a> {
         if !listener.allows(&self.gateway, &route.key, builder.objects) {
             return Err(Mismatch::NotAllowed);
         }
+
         let common =
             listed_hosts(hostnames, listener.host()).chain(hostnames.is_empty().then(|| listener.host()));
         let (usable, reserved): (Vec<&str>, Vec<&str>) =
@@ -128,14 +135,18 @@ impl<'a> Attachment<'a> {
             self.report(route, &Mismatch::Reserved((*host).to_owned()), builder);
         }
         if usable.is_empty() {
-            return Err(reserved
-                .first()
-                .map_or(Mismatch::Hostname, |host| Mismatch::Reserved((*host).to_owned())));
+            return Err(match reserved.first() {
+                Some(host) => Mismatch::Reserved((*host).to_owned()),
+                None => Mismatch::Hostname,
+            });
         }
-        // Only equal, listed names conflict. Otherwise one route without `hostnames` would block all routes of the other kind.
+
+        // Only equal, listed names conflict. Otherwise one route without `hostnames` would block all routes
+        // of the other kind.
         let mut older = usable.iter().filter_map(|host| listener.first_routes.get(*host));
         let can_conflict = !hostnames.is_empty() && !cert_manager::is_solver(&route.key.name);
-        let rival = older.find(|older| older.kind != route.key.kind && can_conflict);
+        let rival = if can_conflict { older.find(|older| older.kind != route.key.kind) } else { None };
+
         if let Some(name) = &listener.serving {
             let target = if rival.is_some() { &mut self.contested } else { &mut self.hosts };
             // A host that is closer to another listener belongs to the routes of that listener.
@@ -143,9 +154,15 @@ impl<'a> Attachment<'a> {
             {
                 target.entry(name.clone()).or_default().insert((*host).to_owned());
             }
-            self.unserved = self.unserved.take().or_else(|| listener.node_failure.clone());
+            if self.unserved.is_none() {
+                self.unserved.clone_from(&listener.node_failure);
+            }
         }
-        rival.map_or(Ok(()), |older| Err(Mismatch::OtherKind(older.clone())))
+
+        match rival {
+            Some(older) => Err(Mismatch::OtherKind(older.clone())),
+            None => Ok(()),
+        }
     }
 
     fn report(&self, route: &Object, mismatch: &Mismatch, builder: &mut Builder<'_>) {

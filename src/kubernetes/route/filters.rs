@@ -1,4 +1,5 @@
-//! Converts the filters of a rule. A filter is never skipped: if one cannot be applied, the rule responds with 500.
+//! Converts the filters of a rule. A filter is never skipped: if one cannot be applied, the rule responds
+//! with 500.
 
 use std::collections::{BTreeSet, HashSet};
 use std::mem::discriminant;
@@ -10,7 +11,7 @@ use super::rules::RuleConverter;
 use crate::condition::Cause;
 use crate::object::Kind;
 use crate::rule::escape_path;
-use crate::spec::route::{CorsFilter, Filter, HeaderModifier, MirrorFilter, PathModifier};
+use crate::spec::route::{CorsFilter, Filter, HeaderModifier, MirrorFilter, PathModifier, RedirectFilter};
 use crate::spec::{ObjectRef, refers_to};
 
 /// The default of the CRD.
@@ -23,6 +24,7 @@ impl RuleConverter<'_> {
         let mut types = HashSet::new();
         let mut headers = Map::new();
         let mut rewrite = Map::new();
+
         for filter in filters {
             if !types.insert(discriminant(filter)) {
                 return Err(Cause::new(
@@ -30,6 +32,7 @@ impl RuleConverter<'_> {
                     "A rule may have only one filter of each type.",
                 ));
             }
+
             match filter {
                 Filter::UrlRewrite { .. } | Filter::RequestMirror { .. } if redirects => {
                     return Err(Cause::new(
@@ -40,6 +43,7 @@ impl RuleConverter<'_> {
                 // No request is forwarded.
                 Filter::RequestHeaderModifier { .. } if redirects => {}
                 Filter::RequestHeaderModifier { request_header_modifier } => {
+                    // Setting `Host` is a rewrite, and the hostname of a URLRewrite takes precedence.
                     let mut modifier = request_header_modifier.clone();
                     for host in modifier.set.extract_if(.., |header| header.name.eq_ignore_ascii_case("host"))
                     {
@@ -53,14 +57,7 @@ impl RuleConverter<'_> {
                 Filter::UrlRewrite { url_rewrite } => {
                     rewrite.extend(target(&url_rewrite.hostname, &url_rewrite.path))
                 }
-                Filter::RequestRedirect { request_redirect: filter } => {
-                    let mut redirect = target(&filter.hostname, &filter.path);
-                    redirect.insert("status".to_owned(), filter.status_code.unwrap_or(302).into());
-                    redirect
-                        .extend(filter.scheme.as_ref().map(|scheme| ("scheme".to_owned(), json!(scheme))));
-                    redirect.extend(filter.port.map(|port| ("port".to_owned(), json!(port))));
-                    self.set("redirect", redirect.into());
-                }
+                Filter::RequestRedirect { request_redirect } => self.apply_redirect(request_redirect),
                 Filter::RequestMirror { request_mirror } => {
                     self.rule.mirror =
                         self.backend(&request_mirror.backend_ref).zip(percentage(request_mirror));
@@ -69,12 +66,25 @@ impl RuleConverter<'_> {
                 Filter::ExtensionRef { extension_ref } => self.apply_extension(extension_ref),
             }
         }
+
         for (key, section) in [("headers", headers), ("rewrite", rewrite)] {
             if !section.is_empty() {
                 self.set(key, section.into());
             }
         }
         Ok(())
+    }
+
+    fn apply_redirect(&mut self, filter: &RedirectFilter) {
+        let mut redirect = target(&filter.hostname, &filter.path);
+        redirect.insert("status".to_owned(), filter.status_code.unwrap_or(302).into());
+        if let Some(scheme) = &filter.scheme {
+            redirect.insert("scheme".to_owned(), json!(scheme));
+        }
+        if let Some(port) = filter.port {
+            redirect.insert("port".to_owned(), json!(port));
+        }
+        self.set("redirect", redirect.into());
     }
 
     fn apply_cors(&mut self, filter: &CorsFilter) {
@@ -85,7 +95,10 @@ impl RuleConverter<'_> {
 
         let allows_any_origin = filter.allow_origins.iter().any(|origin| origin == "*");
         if allows_any_origin && filter.allow_credentials {
-            self.warnings.push("`allowCredentials` has no effect with the origin `*`, because any website could act as its visitors. List the origins.");
+            self.warnings.push(
+                "`allowCredentials` has no effect with the origin `*`, because any website could act as its \
+                 visitors. List the origins.",
+            );
         }
 
         // In the configuration, an empty list allows everything. Here it allows only what browsers always do.

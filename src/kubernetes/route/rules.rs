@@ -28,11 +28,12 @@ pub(super) fn convert(
     unresolved: &mut Vec<Cause>,
     builder: &mut Builder<'_>,
 ) -> (Vec<Rule>, BTreeMap<usize, Cause>) {
-    let default = (body.rules.is_empty() && object.key.kind == Kind::HttpRoute).then(|| RuleSpec {
-        name: None,
-        matches: Vec::new(),
-        body: Isolated(Ok(RuleBody::default())),
-    });
+    let default = if body.rules.is_empty() && object.key.kind == Kind::HttpRoute {
+        Some(RuleSpec { name: None, matches: Vec::new(), body: Isolated(Ok(RuleBody::default())) })
+    } else {
+        None
+    };
+
     let mut rules = Vec::new();
     let mut invalid = BTreeMap::new();
     let mut ids = BTreeSet::new();
@@ -42,15 +43,21 @@ pub(super) fn convert(
         if !ids.insert(id.clone()) {
             id = format!("{id}/{index}");
         }
-        let matches =
-            spec.matches.iter().map(rule_match).chain(spec.matches.is_empty().then(RuleMatch::default));
-        let rule = Rule { id, hosts: hosts.clone(), matches: matches.collect(), ..Rule::default() };
+
+        let matches = if spec.matches.is_empty() {
+            vec![RuleMatch::default()]
+        } else {
+            spec.matches.iter().map(rule_match).collect()
+        };
+        let rule = Rule { id, hosts: hosts.clone(), matches, ..Rule::default() };
+
         let mut converter =
             RuleConverter { route: &object.key, builder, rule, unresolved: Vec::new(), warnings: Vec::new() };
         if let Err(cause) = converter.convert(object, spec) {
             invalid.insert(index, cause.within(format_args!("Rule {index}")));
             converter.rule.failure = Some(cause.message);
         }
+
         unresolved
             .extend(converter.unresolved.iter().map(|cause| cause.within(format_args!("Rule {index}"))));
         rules.push(converter.rule);
@@ -78,6 +85,7 @@ impl RuleConverter<'_> {
         if body.retry.is_some() || body.session_persistence.is_some() {
             self.warnings.push("`retry` and `sessionPersistence` are not supported, and have no effect.");
         }
+
         for reference in &body.backend_refs {
             let backend = self.backend(reference);
             self.rule.backends.push((backend, reference.weight.unwrap_or(1)));
@@ -87,22 +95,28 @@ impl RuleConverter<'_> {
                 "Filters in `backendRefs` are not supported. Move them to the rule.",
             ));
         }
+
+        // An `ExtensionRef` filter replaces the policy of the annotation.
         self.rule.is_restricted =
             body.filters.iter().any(|filter| matches!(filter, Filter::ExtensionRef { .. }));
-        self.rule.policy = default_policy.filter(|_| !self.rule.is_restricted).cloned();
-        if !spec.matches.iter().all(|it| suits(it, self.route.kind)) {
+        self.rule.policy = if self.rule.is_restricted { None } else { default_policy.cloned() };
+
+        if !spec.matches.iter().all(|conditions| suits(conditions, self.route.kind)) {
             return Err(Cause::unsupported(format_args!(
                 "A match has a field that {} does not have.",
                 self.route.kind
             )));
         }
-        if self.rule.matches.iter().any(|it| matches!(it.method.as_deref(), Some("TRACE" | "CONNECT"))) {
+        let mut methods = self.rule.matches.iter().filter_map(|conditions| conditions.method.as_deref());
+        if methods.any(|method| matches!(method, "TRACE" | "CONNECT")) {
             return Err(Cause::unsupported("The methods TRACE and CONNECT are not supported."));
         }
+
         self.apply_filters(&body.filters)?;
         if self.rule.responds_itself() {
             return Ok(());
         }
+
         if self.route.kind == Kind::GrpcRoute {
             // A stream is one body.
             self.set("body_bytes_max", json!("1024GiB"));

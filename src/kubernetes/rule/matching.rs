@@ -100,8 +100,8 @@ impl RuleMatch {
         matches!(&self.path, PathMatch::Exact(path) | PathMatch::Prefix(path) if decoded(path).contains(';'))
     }
 
-    /// Ever wider matches that cover this one, for when it cannot be expressed. None of them covers a whole host, where
-    /// other namespaces may have routes.
+    /// Ever wider matches that cover this one, for when it cannot be expressed. None of them covers a whole
+    /// host, where other namespaces may have routes.
     pub(crate) fn widened(&self) -> Vec<Self> {
         let mut literal = self.clone();
         literal.headers.retain(|name, condition| name != "host" && condition.is_string());
@@ -169,8 +169,12 @@ impl PathMatch {
 
 /// What follows the first `/` in each path that an expression matches, in any case: `v` for `/v[0-9]/.*`.
 pub(crate) fn literal_beginning(expression: &str) -> &str {
-    let text = ["/(?is)", "/(?i)", "/"].iter().find_map(|start| expression.strip_prefix(start));
-    let text = text.filter(|_| !has_outer_alternative(expression)).unwrap_or_default();
+    let rest = ["/(?is)", "/(?i)", "/"].iter().find_map(|start| expression.strip_prefix(start));
+    let Some(text) = rest else { return "" };
+    if has_outer_alternative(expression) {
+        return "";
+    }
+
     let len = text.bytes().take_while(|byte| byte.is_ascii_alphanumeric() || b"/-_~".contains(byte)).count();
     // In `/ab?`, the `b` is optional.
     let optional = usize::from(text[len..].starts_with(['?', '*', '{']));

@@ -15,7 +15,8 @@ fn cluster() -> TestCluster {
 /// The host name is `NAME.test`.
 fn put_policy(cluster: &mut TestCluster, name: &str, target: &str, validation: &str) {
     let spec = format!(
-        "targetRefs: [{{group: '', kind: Service, name: cart, {target}}}], validation: {{hostname: {name}.test, {validation}}}"
+        "targetRefs: [{{group: '', kind: Service, name: cart, {target}}}], \
+         validation: {{hostname: {name}.test, {validation}}}"
     );
     cluster.put(Kind::BackendTlsPolicy, &format!("shop/{name}"), &spec);
 }

@@ -1,7 +1,8 @@
 //! The chart's schema of a RoutePolicy follows the declarations of a route. `WRITE_SCHEMAS=1` regenerates it.
 //!
-//! If a CRD does not list a key, the API server drops that key for every client that does not request strict validation. A misspelled
-//! restriction would then vanish. So the schema keeps unknown keys, and the CEL rules of an admission policy reject them.
+//! If a CRD does not list a key, the API server drops that key for every client that does not request strict
+//! validation. A misspelled restriction would then vanish. So the schema keeps unknown keys, and the CEL
+//! rules of an admission policy reject them.
 
 use std::path::Path;
 
@@ -48,7 +49,8 @@ fn structural(schema: &Value) -> Value {
     result
 }
 
-/// For each section within `schema`: a CEL expression that is false if `value` has an unknown key there, and its message.
+/// For each section within `schema`: a CEL expression that is false if `value` has an unknown key there, and
+/// its message.
 fn key_rules(schema: &Value, value: &str, path: &str) -> Vec<(String, String)> {
     let mut rules = Vec::new();
     let alternatives = items(&schema["anyOf"]);

@@ -26,7 +26,8 @@ fn endpoints(base: &str, slices: &[&str]) -> (Vec<String>, usize) {
 
 #[test]
 fn conditions_decide_which_endpoints_of_all_slices_are_used() {
-    let first = "[{addresses: [10.0.0.1, 10.9.9.9], conditions: {ready: null}}, {addresses: [10.0.0.2], conditions: {ready: false}},
+    let first = "[{addresses: [10.0.0.1, 10.9.9.9], conditions: {ready: null}}, {addresses: [10.0.0.2], \
+                 conditions: {ready: false}},
         {addresses: [10.0.0.3], conditions: {ready: false, terminating: true}},
         {addresses: [10.0.0.4], conditions: {ready: false, serving: false, terminating: true}},
         {addresses: [10.0.0.5], conditions: {ready: true, serving: false, terminating: true}}]";
@@ -59,7 +60,8 @@ fn local_addresses_and_those_outside_the_teams_networks_are_dropped() {
 
 #[test]
 fn renaming_a_port_never_empties_its_endpoint_set() {
-    let labels = "kubernetes.io/service-name: cart, endpointslice.kubernetes.io/managed-by: endpointslice-controller.k8s.io";
+    let labels = "kubernetes.io/service-name: cart, endpointslice.kubernetes.io/managed-by: \
+                  endpointslice-controller.k8s.io";
     let mut cluster = TestCluster::new("");
     cluster.route("shop/r", "", &rule("/", ""));
     let backends = cluster.translate().backends;

@@ -24,6 +24,7 @@ fn an_invalid_listener_has_the_reason_of_the_api_and_is_not_programmed() {
         "infra/broken",
         "type: kubernetes.io/tls, data: {tls.crt: YQ==, tls.key: '?'}",
     ));
+
     for (listener, r#type, expected) in [
         ("{name: a, port: 80, protocol: TCP}", "Accepted", "False UnsupportedProtocol"),
         ("{name: a, port: 80, protocol: HTTP}", "Conflicted", "True HostnameConflict"),
@@ -40,6 +41,7 @@ fn an_invalid_listener_has_the_reason_of_the_api_and_is_not_programmed() {
     ] {
         cluster.gateway("infra/web", &format!("{listener}, {OPEN_LISTENER}"));
         let translation = cluster.translate();
+
         let entry = &status(&translation, "web")["listeners"][0];
         assert_eq!(condition(entry, r#type), expected);
         assert_eq!(condition(entry, "Programmed"), "False Invalid");
@@ -52,6 +54,7 @@ fn an_unsupported_restriction_closes_the_gateway_but_keeps_its_service() {
     let mut cluster = TestCluster::new("");
     cluster.apply(&tls_secret("infra", "tls", "a.test"));
     cluster.reconcile();
+
     for (fields, reason) in [
         ("tls: {frontend: {default: {validation: {caCertificateRefs: []}}}}", "ListenersNotValid"),
         (
@@ -69,6 +72,7 @@ fn an_unsupported_restriction_closes_the_gateway_but_keeps_its_service() {
             &format!("gatewayClassName: ours, listeners: [{}], {fields}", https("name: tls")),
         );
         let translation = cluster.translate();
+
         assert_eq!(condition(status(&translation, "web"), "Accepted"), format!("False {reason}"));
         assert!(ports(&translation).is_empty() && translation.stale_services.is_empty(), "{fields}");
     }

@@ -38,6 +38,7 @@ fn a_namespace_cannot_use_up_routes_expressions_or_bytes() {
         "{{type: ResponseHeaderModifier, responseHeaderModifier: {{set: [{{name: a, value: {}}}]}}}}",
         "a".repeat(4_000)
     );
+
     for (objects, kind, filter) in [(90, "Exact", ""), (20, "RegularExpression", ""), (10, "Exact", &header)]
     {
         let mut cluster = TestCluster::new("");
@@ -52,7 +53,9 @@ fn a_namespace_cannot_use_up_routes_expressions_or_bytes() {
         }
         cluster.route("shop/protected", "secret", &large(&with_policy("absent")));
         cluster.route("blog/late", "blog", &large(&format!("filters: [{filter}]")));
+
         let translation = cluster.translate();
+
         assert_eq!(route_condition(&translation, "r0", "Accepted"), "False LimitExceeded");
         assert_eq!(route_condition(&translation, &format!("r{}", objects - 1), "Accepted"), "True Accepted");
         assert_eq!(["secret/p1", "blog/p1"].map(|url| outcome(&translation, url)), ["500", "blog.late.0"]);
@@ -132,7 +135,10 @@ fn five_thousand_routes_to_as_many_services_fit_into_ten_namespaces() {
         let route = json!({
             "parentRefs": [{"namespace": "infra", "name": "web"}],
             "hostnames": [format!("{name}.apps.example.com")],
-            "rules": [{"matches": [{"path": {"value": "/api/v1"}}], "backendRefs": [{"name": name, "port": 8080}]}],
+            "rules": [{
+                "matches": [{"path": {"value": "/api/v1"}}],
+                "backendRefs": [{"name": name, "port": 8080}],
+            }],
         });
         for (kind, spec) in [(Kind::HttpRoute, route), (Kind::Service, json!({"ports": [{"port": 8080}]}))] {
             cluster.objects.insert(Object::new(
@@ -164,20 +170,35 @@ fn corrupted(position: i32, replacement: &Value) -> [Object; 4] {
         "hostnames": ["*.test"],
         "rules": [{
             "name": "a",
-            "matches": [{"path": {"value": "/a"}, "method": "GET", "headers": [{"type": "RegularExpression", "name": "a", "value": "b"}]}],
+            "matches": [{
+                "path": {"value": "/a"},
+                "method": "GET",
+                "headers": [{"type": "RegularExpression", "name": "a", "value": "b"}],
+            }],
             "backendRefs": [{"name": "cart", "port": 80, "weight": 2}, {"name": "absent"}],
             "filters": [
                 {"type": "URLRewrite", "urlRewrite": {"hostname": "a"}},
-                {"type": "RequestHeaderModifier", "requestHeaderModifier": {"add": [{"name": "a", "value": "b"}]}},
+                {
+                    "type": "RequestHeaderModifier",
+                    "requestHeaderModifier": {"add": [{"name": "a", "value": "b"}]},
+                },
                 {"type": "ExtensionRef", "extensionRef": {"name": "bad"}},
             ],
         }],
     });
-    let gateway = json!({"gatewayClassName": "ours", "listeners": [{"name": "a", "port": 80, "protocol": "HTTP", "hostname": "a.test"}]});
+    let gateway = json!({
+        "gatewayClassName": "ours",
+        "listeners": [{"name": "a", "port": 80, "protocol": "HTTP", "hostname": "a.test"}],
+    });
     let policy = json!({"access": {"api_keys": true, "scopes": ["a"], "identity_headers": {"a": "tenant"}}});
-    let path = json!({"path": "/", "pathType": "Prefix", "backend": {"service": {"name": "cart", "port": {"number": 80}}}});
+    let path = json!({
+        "path": "/",
+        "pathType": "Prefix",
+        "backend": {"service": {"name": "cart", "port": {"number": 80}}},
+    });
     let ingress =
         json!({"ingressClassName": "ours", "rules": [{"host": "a.test", "http": {"paths": [path]}}]});
+
     [
         (Kind::HttpRoute, route),
         (Kind::Gateway, gateway),
@@ -217,7 +238,11 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn bad_objects_change_nothing_for_others_in_any_order(position in 0..48, replacement in replacement(), seed: u64) {
+    fn bad_objects_change_nothing_for_others_in_any_order(
+        position in 0..48,
+        replacement in replacement(),
+        seed: u64
+    ) {
         let mut cluster = TestCluster::new(RESERVING);
         cluster.put(Kind::IngressClass, "/ours", "controller: quorumgate.dev/controller");
         cluster.route("shop/good", "shop.test", &rule("/a", ""));
@@ -231,7 +256,10 @@ proptest! {
         shuffled.sort_by_key(|object| crate::names::digest(&[&format!("{seed} {}", object.key)]));
         let shuffled = shuffled.into_iter().map(|object| Object::clone(object)).collect();
         let fresh = TestCluster::empty(RESERVING).translator.translate(&shuffled, &cluster.observed);
-        prop_assert_eq!((&fresh.configuration, &fresh.statuses, &fresh.events), (&after.configuration, &after.statuses, &after.events));
+        prop_assert_eq!(
+            (&fresh.configuration, &fresh.statuses, &fresh.events),
+            (&after.configuration, &after.statuses, &after.events)
+        );
 
         prop_assert_eq!(status(&after, "good"), status(&before, "good"));
         prop_assert!(after.events.iter().all(|event| event.object.name == "bad"));

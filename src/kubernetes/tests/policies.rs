@@ -41,8 +41,8 @@ fn quotas<'t>(translation: &'t Translation, url: &str) -> Vec<&'t str> {
 
 #[test]
 fn a_policy_adds_its_protections_to_the_default_quotas() {
-    let policy = "access: {issuers: [main]}, quotas: [granted, shop-own], ip_restriction: {allow: [10.0.0.0/8]}, \
-                  forward_auth: {upstream: sso, path: /check}";
+    let policy = "access: {issuers: [main]}, quotas: [granted, shop-own], \
+                  ip_restriction: {allow: [10.0.0.0/8]}, forward_auth: {upstream: sso, path: /check}";
     let translation = protect("shop", policy);
     assert_eq!(translation.events, []);
     let route = find(&translation, "h/admin").expect("a route");
@@ -153,9 +153,11 @@ fn a_protected_rule_that_cannot_be_matched_closes_only_the_other_routes_to_its_s
         cluster.route("shop/same-policy", "h", &rule("/account", &with_policy("p")));
         cluster.route("shop/other-service", "h", &rule("/docs", "").replace("cart", "docs"));
         cluster.route("shop/other-host", "g", &rule("/", ""));
+
         let protected = format!("{{matches: [{{{conditions}}}], {TO_CART}, {}}}", with_policy("p"));
         cluster.route("shop/r", "h", &protected);
         let translation = cluster.translate();
+
         assert_eq!(
             ["h/api/a.php", "h/", "h/account", "h/docs", "g/"].map(|url| outcome(&translation, url)),
             ["500", "blog.home.0", "shop.same-policy.0", "shop.other-service.0", "shop.other-host.0"],

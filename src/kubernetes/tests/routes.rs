@@ -72,8 +72,10 @@ fn an_unusable_backend_gives_500_with_the_reason() {
     );
     cluster.apply(&service("shop", "secure"));
     cluster.put(Kind::BackendTlsPolicy, "shop/tls", "targetRefs: [{group: '', kind: Service, name: secure}]");
-    let grant = "from: [{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: shop}], to: [{group: '', kind: Service, name: cart}]";
+    let grant = "from: [{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: shop}], \
+                 to: [{group: '', kind: Service, name: cart}]";
     cluster.put(Kind::ReferenceGrant, "blog/grant", grant);
+
     for (backend, resolved, expected) in [
         ("", "True ResolvedRefs", "500"),
         ("{name: cart, port: 80, weight: 0}", "True ResolvedRefs", "500"),
@@ -88,6 +90,7 @@ fn an_unusable_backend_gives_500_with_the_reason() {
     ] {
         cluster.route("shop/r", "", &format!("{{backendRefs: [{backend}]}}"));
         let translation = cluster.translate();
+
         assert_eq!(route_condition(&translation, "r", "Accepted"), "True Accepted", "{backend}");
         assert_eq!(route_condition(&translation, "r", "ResolvedRefs"), resolved, "{backend}");
         assert_eq!(outcome(&translation, "h/"), expected, "{backend}");
@@ -98,15 +101,21 @@ fn an_unusable_backend_gives_500_with_the_reason() {
 fn filters_weights_and_timeouts_become_keys_of_the_route() {
     let mut cluster = TestCluster::new("");
     let rules = "
-        {backendRefs: [{name: cart, port: 80, weight: 1000000}, {name: cart, port: 80, weight: 1000000}, {name: absent, port: 80, weight: 10}],
+        {backendRefs: [{name: cart, port: 80, weight: 1000000}, {name: cart, port: 80, weight: 1000000}, \
+            {name: absent, port: 80, weight: 10}],
          timeouts: {request: 0s, backendRequest: 1m30s},
          filters: [{type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: ''}}},
-           {type: RequestHeaderModifier, requestHeaderModifier: {set: [{name: Host, value: b.test}, {name: X-B, value: '1'}]}},
-           {type: RequestMirror, requestMirror: {backendRef: {name: cart, port: 80}, fraction: {numerator: 1, denominator: 3}}}]},
-        {matches: [{path: {value: /old}}], filters: [{type: RequestRedirect, requestRedirect: {scheme: https}}]}";
+           {type: RequestHeaderModifier, requestHeaderModifier: {set: [{name: Host, value: b.test}, \
+               {name: X-B, value: '1'}]}},
+           {type: RequestMirror, requestMirror: {backendRef: {name: cart, port: 80}, \
+               fraction: {numerator: 1, denominator: 3}}}]},
+        {matches: [{path: {value: /old}}], filters: [{type: RequestRedirect, \
+            requestRedirect: {scheme: https}}]}";
     cluster.route("shop/r", "", rules);
+
     let translation = cluster.translate();
     let yaml = config::export::to_yaml(&translation.configuration);
+
     for part in [
         "weight: 1000000}",
         "{status: 500, weight: 5}",
@@ -128,19 +137,40 @@ fn an_invalid_rule_gives_500_while_the_other_rules_are_served() {
     let mut cluster = TestCluster::new("");
     let policy = with_policy("open");
     cluster.put(Kind::RoutePolicy, "shop/open", "access: public");
+
     for invalid in [
         rule("/admin", "filters: [{type: ExternalAuth, externalAuth: {}}]"),
         rule("/admin", "filter: []"),
         rule("/admin", "timeouts: {request: soon}"),
-        rule("/admin", "filters: [{type: ResponseHeaderModifier, responseHeaderModifier: {remove: [Connection]}}]"),
-        "{matches: [{path: {value: /admin}}], backendRefs: [{name: cart, port: 80, filters: [{type: ExtensionRef}]}]}".to_owned(),
-        format!("{{matches: [{{path: {{type: RegularExpression, value: '/admin/(?!a|b).*'}}}}], {TO_CART}, {policy}}}"),
-        format!("{{matches: [{{path: {{value: /admin}}, headers: [{{name: Host, value: h}}]}}], {TO_CART}, {policy}}}"),
+        rule(
+            "/admin",
+            "filters: [{type: ResponseHeaderModifier, responseHeaderModifier: {remove: [Connection]}}]",
+        ),
+        "{matches: [{path: {value: /admin}}], backendRefs: [{name: cart, port: 80, \
+         filters: [{type: ExtensionRef}]}]}"
+            .to_owned(),
+        format!(
+            "{{matches: [{{path: {{type: RegularExpression, value: '/admin/(?!a|b).*'}}}}], {TO_CART}, \
+             {policy}}}"
+        ),
+        format!(
+            "{{matches: [{{path: {{value: /admin}}, headers: [{{name: Host, value: h}}]}}], {TO_CART}, \
+             {policy}}}"
+        ),
     ] {
         cluster.route("shop/r", "", &format!("{}, {invalid}", rule("/", "")));
         let translation = cluster.translate();
-        assert_eq!(["h/", "h/admin/x"].map(|url| outcome(&translation, url)), ["shop.r.0", "500"], "{invalid}");
-        assert_eq!(route_condition(&translation, "r", "PartiallyInvalid"), "True UnsupportedValue", "{invalid}");
+
+        assert_eq!(
+            ["h/", "h/admin/x"].map(|url| outcome(&translation, url)),
+            ["shop.r.0", "500"],
+            "{invalid}"
+        );
+        assert_eq!(
+            route_condition(&translation, "r", "PartiallyInvalid"),
+            "True UnsupportedValue",
+            "{invalid}"
+        );
         assert_eq!(translation.events.iter().filter(|event| event.is_error).count(), 1, "{invalid}");
     }
 }
@@ -164,7 +194,8 @@ fn a_route_attaches_only_where_the_listener_allows_it() {
     let selector =
         "{from: Selector, selector: {matchExpressions: [{key: tier, operator: In, values: [web]}]}}";
     let wide = format!(
-        "{{name: wide, port: 80, protocol: HTTP, hostname: '*.test', allowedRoutes: {{namespaces: {selector}}}}}"
+        "{{name: wide, port: 80, protocol: HTTP, hostname: '*.test', \
+         allowedRoutes: {{namespaces: {selector}}}}}"
     );
     cluster.gateway(
         "infra/web",
@@ -172,6 +203,7 @@ fn a_route_attaches_only_where_the_listener_allows_it() {
     );
     cluster.put(Kind::Namespace, "/shop, labels: {tier: web}", "");
     cluster.route("blog/unlabeled", "", &rule("/", ""));
+
     for (parent, hosts, accepted) in [
         ("sectionName: absent", "", "False NoMatchingParent"),
         ("sectionName: wide, port: 81", "", "False NoMatchingParent"),
@@ -180,11 +212,13 @@ fn a_route_attaches_only_where_the_listener_allows_it() {
         ("", "own.test, '*.test'", "True Accepted"),
     ] {
         let spec = format!(
-            "parentRefs: [{{namespace: infra, name: web, {parent}}}], hostnames: [{hosts}], rules: [{{{TO_CART}}}]"
+            "parentRefs: [{{namespace: infra, name: web, {parent}}}], hostnames: [{hosts}], \
+             rules: [{{{TO_CART}}}]"
         );
         cluster.put(Kind::HttpRoute, "shop/r", &spec);
         assert_eq!(route_condition(&cluster.translate(), "r", "Accepted"), accepted);
     }
+
     let translation = cluster.translate();
     assert_eq!(["a.b.test/", "own.test/"].map(|url| outcome(&translation, url)), ["shop.r.0", "404"]);
 }
