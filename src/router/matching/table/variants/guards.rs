@@ -14,7 +14,8 @@ use ipnet::IpNet;
 
 use crate::matching::match_input::MatchInput;
 
-/// The protections of a route that a variant of its path must not avoid.
+/// The protections of a route that a variant of its path must not avoid. [`Self::lack_any_of`] must compare
+/// every field.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) struct Guards<'a> {
     is_blocking: bool,
@@ -55,6 +56,7 @@ impl<'a> Guards<'a> {
             hedge_after: _,
             idempotent: _,
         } = route.protections();
+
         Self {
             is_blocking,
             access: access.credentials(),
@@ -76,32 +78,38 @@ impl<'a> Guards<'a> {
 
     /// Whether `other` could reject or charge this request where these guards do not.
     pub(super) fn lack_any_of(&self, other: &Self, request: &MatchInput<'_>) -> bool {
-        let Self {
-            is_blocking,
-            access,
-            ip_restriction,
-            forward_auth,
-            require,
-            contract,
-            body_limit,
-            charges,
-            values,
-            meter,
-        } = *other;
+        other.is_blocking
+            || self.lack_authorization_of(other)
+            || self.lack_charges_of(other)
+            || self.lack_validation_of(other, request)
+            || (excludes(other.ip_restriction, request.address)
+                && !excludes(self.ip_restriction, request.address))
+    }
 
-        is_blocking
-            || access.is_some_and(|it| {
-                self.access.is_none_or(|own| it.missing_in(own) != MissingAccess::default())
-            })
-            || forward_auth.is_some_and(|it| self.forward_auth.is_none_or(|own| !own.has_same_policy(it)))
-            || !has_rules_of(self.require, require)
-            || !charges.iter().all(|it| self.charges.iter().any(|own| covers(own, it)))
-            || (!charges.is_empty() && redefines(self.values, values))
-            || (meter.is_some() && meter != self.meter)
-            || (contract.is_some() && contract != self.contract)
-            || body_limit
-                .is_some_and(|it| it < self.body_limit.unwrap_or(u64::MAX) && may_exceed(request, it))
-            || (excludes(ip_restriction, request.address) && !excludes(self.ip_restriction, request.address))
+    fn lack_authorization_of(&self, other: &Self) -> bool {
+        if let Some(access) = other.access
+            && self.access.is_none_or(|own| access.missing_in(own) != MissingAccess::default())
+        {
+            return true;
+        }
+        if let Some(forward_auth) = other.forward_auth
+            && self.forward_auth.is_none_or(|own| !own.has_same_policy(forward_auth))
+        {
+            return true;
+        }
+        !has_rules_of(self.require, other.require)
+    }
+
+    fn lack_charges_of(&self, other: &Self) -> bool {
+        !other.charges.iter().all(|charge| self.charges.iter().any(|own| covers(own, charge)))
+            || (!other.charges.is_empty() && redefines(self.values, other.values))
+            || (other.meter.is_some() && other.meter != self.meter)
+    }
+
+    fn lack_validation_of(&self, other: &Self, request: &MatchInput<'_>) -> bool {
+        let own_limit = self.body_limit.unwrap_or(u64::MAX);
+        (other.contract.is_some() && other.contract != self.contract)
+            || other.body_limit.is_some_and(|limit| limit < own_limit && may_exceed(request, limit))
     }
 }
 
