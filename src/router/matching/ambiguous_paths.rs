@@ -22,7 +22,8 @@ pub enum Ambiguity<'t, 'p, T> {
     NotAccepted(&'t Entry<T>, Accept),
     /// Interpreted as this path, the request matches another route.
     Another(&'t Entry<T>, &'p str),
-    /// In another letter case, or with or without a trailing slash, the path belongs to a better protected route.
+    /// In another letter case, or with or without a trailing slash, the path belongs to a better protected
+    /// route.
     Variant { matched: &'t Entry<T>, protected: &'t Entry<T>, needed: Accept },
 }
 
@@ -108,7 +109,8 @@ impl<T> Table<T> {
     }
 }
 
-/// What the upstream can read once `prefix` is stripped, if it takes the next segment for a host. Each has the prefix again.
+/// What the upstream can read once `prefix` is stripped, if it takes the next segment for a host. Each has
+/// the prefix again.
 pub(super) fn readings_without_host(prefix: &str, path: &NormalizedPath) -> Vec<String> {
     let shorten = |reading: &str| without_host(prefix, reading).map(|(whole, _)| whole);
     let mut readings: Vec<String> = path.readings().filter_map(shorten).collect();

@@ -51,7 +51,8 @@ enum Kind {
     Regex,
 }
 
-/// How closely a route's host matches a request's. The greater one is preferred: the exact host, then the longest wildcard.
+/// How closely a route's host matches a request's. The greater one is preferred: the exact host, then the
+/// longest wildcard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct HostFit(usize);
 

@@ -39,32 +39,23 @@ impl<T> Table<T> {
         let has = |name: &str, text: &str| has(claims, name, text);
         let has_claims = |entry: &Entry<T>| entry.unmet_claim(has).is_none();
         let (searched, _) = self.search(request, &mut { has_claims });
-        let found = searched.best;
-        let mut with_path = BTreeSet::new();
-        for root in self.roots() {
-            self.walk(root, request.path, &mut |bucket| {
-                with_path.extend(bucket.all().filter(|index| self.entries[*index].fits_path(request.path)));
-            });
-        }
+        let best = searched.best;
+
+        let with_path = self.entries_with_path(request);
+        let with_host = self.entries_with_host(request);
         let scope = self.scope(request.listener, request.host);
-        let mut with_host: BTreeMap<usize, HostFit> = BTreeMap::new();
-        for (host, indexes) in self.buckets().flat_map(|bucket| bucket.of_host(request.host)) {
-            for index in indexes.iter().filter(|index| self.entries[**index].fits_labels(host, request.host))
-            {
-                let closest = with_host.entry(*index).or_insert(host);
-                *closest = host.max(*closest);
-            }
-        }
+
         let mut others = Vec::new();
         for (index, entry) in self.entries.iter().enumerate() {
             let fits_path = with_path.contains(&index);
             let host = with_host.get(&index).copied();
-            let wins = found.is_some_and(|found| std::ptr::eq(found.entry, entry));
+            let wins = best.is_some_and(|best| std::ptr::eq(best.entry, entry));
             let is_in_scope = self.roots_of(entry.matches()).contains(&scope.root);
             let is_near = if is_in_scope { fits_path || host.is_some() } else { fits_path && host.is_some() };
             if wins || !is_near {
                 continue;
             }
+
             let unmet = match host {
                 _ if !fits_path => Some(Unmet::Path),
                 None => Some(Unmet::Host),
@@ -73,24 +64,50 @@ impl<T> Table<T> {
                 Some(_) if !entry.fits_method(request.method) => Some(Unmet::Method),
                 Some(_) => entry.unmet(request).or_else(|| entry.unmet_claim(has)),
             };
-            let why = match (unmet, host, found) {
-                (None, Some(host), Some(found)) => {
-                    Why::Lost(found.compare(&Candidate::new(entry, host, request.method)).1)
+            let why = match (unmet, host, best) {
+                (None, Some(host), Some(best)) => {
+                    Why::Lost(best.compare(&Candidate::new(entry, host, request.method)).1)
                 }
                 (unmet, ..) => Why::Unmet(unmet.expect("if a route matches, there is a winner")),
             };
             others.push((entry, why));
         }
-        let winner = found
-            .map(|found| found.entry)
-            .ok_or_else(|| self.no_match(request, searched.lacking, &mut { has_claims }));
+
+        let winner = match best {
+            Some(best) => Ok(best.entry),
+            None => Err(self.no_match(request, searched.lacking, &mut { has_claims })),
+        };
         Explanation { winner, others }
+    }
+
+    /// The indexes of the entries that match the request's path, on any listener.
+    fn entries_with_path(&self, request: &MatchInput<'_>) -> BTreeSet<usize> {
+        let mut with_path = BTreeSet::new();
+        for root in self.roots() {
+            self.walk(root, request.path, &mut |bucket| {
+                with_path.extend(bucket.all().filter(|index| self.entries[*index].fits_path(request.path)));
+            });
+        }
+        with_path
+    }
+
+    /// The indexes of the entries that match the request's host, each with its closest match.
+    fn entries_with_host(&self, request: &MatchInput<'_>) -> BTreeMap<usize, HostFit> {
+        let mut with_host: BTreeMap<usize, HostFit> = BTreeMap::new();
+        for (host, indexes) in self.buckets().flat_map(|bucket| bucket.of_host(request.host)) {
+            for index in indexes.iter().filter(|index| self.entries[**index].fits_labels(host, request.host))
+            {
+                let closest = with_host.entry(*index).or_insert(host);
+                *closest = host.max(*closest);
+            }
+        }
+        with_host
     }
 }
 
 impl<T> Table<T> {
-    /// Checks the path of a request whose token has these claims. Returns the protected route that serves it in place of the
-    /// matching one, if any.
+    /// Checks the path of a request whose token has these claims. Returns the protected route that serves it
+    /// in place of the matching one, if any.
     ///
     /// # Errors
     /// Why the path is rejected.
@@ -128,6 +145,7 @@ impl Unmet<'_> {
     ) -> String {
         let matches = entry.matches();
         let list = |texts: &[String]| texts.join(", ");
+
         let (key, found, expected) = match self {
             Self::Path => ("path".to_owned(), request.path.to_owned(), {
                 format!("{} {}", matches.path.kind(), matches.path.text())
@@ -175,6 +193,7 @@ impl Unmet<'_> {
                 (format!("claims.{name}"), found, expected.join(" or "))
             }
         };
+
         format!("{key}: found {found}, expected {expected}")
     }
 }

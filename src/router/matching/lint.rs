@@ -1,8 +1,8 @@
 //! Finds routes that are valid, but do not get the requests that they were written for. Pure.
 //!
-//! It builds example requests from the routes, and looks them up in the real route table. So precedence is defined in one place,
-//! and every warning comes with a request that shows the problem. The examples are a sample: a conflict on an unusual path can
-//! go unnoticed.
+//! It builds example requests from the routes, and looks them up in the real route table. So precedence is
+//! defined in one place, and every warning comes with a request that shows the problem. The examples are a
+//! sample: a conflict on an unusual path can go unnoticed.
 
 mod detours;
 mod example;
@@ -26,7 +26,8 @@ use self::subject::Subject;
 use crate::matching::entry::{Candidate, HostFit};
 use crate::matching::table::Table;
 
-/// Bounds the analysis, which is quadratic in the routes that overlap. A step is about one comparison of two routes.
+/// Bounds the analysis, which is quadratic in the routes that overlap. A step is about one comparison of two
+/// routes.
 const STEPS_MAX: usize = 20_000_000;
 /// The steps that building one example request counts as.
 const EXAMPLE_STEPS: usize = 20;
@@ -38,7 +39,8 @@ pub fn warnings(listeners: &[Listener], routes: &[Route]) -> Vec<Diagnostic> {
     Analysis::new(listeners, routes, STEPS_MAX).run()
 }
 
-/// Like [`warnings`], but continues past a suppressed warning, which therefore does not hide the route's next one.
+/// Like [`warnings`], but continues past a suppressed warning, which therefore does not hide the route's next
+/// one.
 pub fn warnings_except(
     listeners: &[Listener],
     routes: &[Route],
@@ -76,47 +78,59 @@ impl<'a> Analysis<'a> {
     }
 
     fn run(&self) -> Vec<Diagnostic> {
-        let mut found = BTreeMap::new();
+        let mut by_route = BTreeMap::new();
         for subject in &self.subjects {
-            if self.is_exhausted() || found.len() > DIAGNOSTICS_MAX {
+            if self.is_exhausted() || by_route.len() > DIAGNOSTICS_MAX {
                 break;
             }
             if subject.entry.position.is_some() {
-                found.extend(self.check_ordered(subject).map(|warning| (subject.index, warning)));
+                by_route.extend(self.check_ordered(subject).map(|warning| (subject.index, warning)));
                 continue;
             }
+
             let own = self
                 .never_wins(subject)
                 .or_else(|| self.stops_short(subject))
                 .or_else(|| self.open_over_http(subject))
                 .or_else(|| self.open_through_rewrite(subject))
                 .or_else(|| self.loops(subject));
-            found.extend(own.map(|warning| (subject.index, warning)));
-            let differs = |other: &Route| {
-                self.spend(protection::comparison_steps(subject.route, other));
-                protection::missing(subject.route, other)
-                    .or(protection::missing(other, subject.route))
-                    .is_some()
-            };
-            for other in self.rivals(subject, differs) {
-                for (protected, open) in [(subject, other), (other, subject)] {
-                    if found.len() <= DIAGNOSTICS_MAX && !found.contains_key(&protected.index) {
-                        found.extend(self.bypass(protected, open).map(|warning| (protected.index, warning)));
-                    }
-                }
+            if let Some(warning) = own {
+                by_route.insert(subject.index, warning);
             }
+
+            self.add_bypasses(subject, &mut by_route);
             if let Some(warning) = self.loses_to_prefix(subject) {
-                found.entry(subject.index).or_insert(warning);
+                by_route.entry(subject.index).or_insert(warning);
             }
         }
-        let incomplete = self.is_exhausted().then(|| {
-            Diagnostic::warning_at(
+
+        let mut warnings = Vec::new();
+        if self.is_exhausted() {
+            warnings.push(Diagnostic::warning_at(
                 "routes",
                 "Too many routes overlap, so only some were checked for conflicts.",
                 "give the routes distinct hosts or path prefixes, or select upstreams with `partition`",
-            )
-        });
-        incomplete.into_iter().chain(found.into_values()).collect()
+            ));
+        }
+        warnings.extend(by_route.into_values());
+        warnings
+    }
+
+    /// Checks in both directions whether the subject and an overlapping route bypass each other's
+    /// protections. A route that already has a warning keeps it.
+    fn add_bypasses(&self, subject: &Subject<'a>, by_route: &mut BTreeMap<usize, Diagnostic>) {
+        let has_other_protections = |other: &Route| {
+            self.spend(protection::comparison_steps(subject.route, other));
+            protection::missing(subject.route, other).or(protection::missing(other, subject.route)).is_some()
+        };
+
+        for other in self.rivals(subject, has_other_protections) {
+            for (protected, open) in [(subject, other), (other, subject)] {
+                if by_route.len() <= DIAGNOSTICS_MAX && !by_route.contains_key(&protected.index) {
+                    by_route.extend(self.bypass(protected, open).map(|warning| (protected.index, warning)));
+                }
+            }
+        }
     }
 
     /// `None` if the warning is suppressed.
@@ -164,7 +178,8 @@ impl<'a> Analysis<'a> {
         )
     }
 
-    /// Warns of a regular expression that never wins on some host, because of that host's route for the prefix around it.
+    /// Warns of a regular expression that never wins on some host, because of that host's route for the
+    /// prefix around it.
     fn loses_to_prefix(&self, subject: &Subject<'_>) -> Option<Diagnostic> {
         let Route { matches, priority, .. } = subject.route;
         if !matches!(matches.path, Path::Regex(_)) {
@@ -187,7 +202,8 @@ impl<'a> Analysis<'a> {
         })
     }
 
-    /// Warns of a regular expression that was probably meant to match the paths below it too, as in nginx and Kong.
+    /// Warns of a regular expression that was probably meant to match the paths below it too, as in nginx and
+    /// Kong.
     fn stops_short(&self, subject: &Subject<'_>) -> Option<Diagnostic> {
         let path = &subject.route.matches.path;
         let regex = path.text();
@@ -242,10 +258,14 @@ impl<'a> Analysis<'a> {
         if adds_query && !matches.query.is_empty() {
             return None;
         }
+
+        // Follows the redirects of an example request for as long as this route matches them.
         let first = Example::all(subject, subject, &subject.paths).next()?;
         let mut next = first.clone();
         for _ in 0..REDIRECTS_MAX {
-            self.winner(&next).filter(|winner| winner.index == subject.index)?;
+            if self.winner(&next)?.index != subject.index {
+                return None;
+            }
             next.scheme = redirect.scheme.unwrap_or(next.scheme);
             next.host = redirect.host.as_deref().unwrap_or(next.host);
             if redirect.status <= 303 {
@@ -255,6 +275,7 @@ impl<'a> Analysis<'a> {
                 next.path = paths::rewrite(new, &matches.path, &next.path);
             }
         }
+
         let help = if next.scheme == first.scheme {
             "narrow `match` so that it excludes the target, or add a route for the target"
         } else {
@@ -266,11 +287,13 @@ impl<'a> Analysis<'a> {
         ))
     }
 
-    /// The routes that pass `is_rival`, and whose paths can overlap the subject's, and are no longer. In configuration order.
+    /// The routes that pass `is_rival`, and whose paths can overlap the subject's, and are no longer. In
+    /// configuration order.
     fn rivals(&self, subject: &Subject<'_>, is_rival: impl Fn(&Route) -> bool) -> Vec<&Subject<'a>> {
         let matches = &subject.route.matches;
         let has_exact_hosts =
-            !matches.hosts.is_empty() && !matches.hosts.iter().any(|it| it.starts_with('*'));
+            !matches.hosts.is_empty() && !matches.hosts.iter().any(|host| host.starts_with('*'));
+
         let mut rivals = Vec::new();
         let mut consider = |entry: usize| {
             self.spend(1);
@@ -279,6 +302,7 @@ impl<'a> Analysis<'a> {
                 rivals.push(other);
             }
         };
+
         for bucket in self.table.buckets_along(&matches.path) {
             self.spend(1);
             if has_exact_hosts {
@@ -288,6 +312,7 @@ impl<'a> Analysis<'a> {
                 bucket.all().for_each(&mut consider);
             }
         }
+
         rivals.sort_by_key(|rival| rival.index);
         rivals.dedup_by_key(|rival| rival.index);
         rivals
@@ -296,15 +321,19 @@ impl<'a> Analysis<'a> {
     /// Warns if `open` takes requests from `protected`, and is not written as an exception to it.
     fn bypass(&self, protected: &Subject<'_>, open: &Subject<'_>) -> Option<Diagnostic> {
         let missing = protection::missing(protected.route, open.route)?;
+        // `open` takes nothing if it loses even with the closest possible host.
         let at_best = Candidate::new(&open.entry, HostFit::EXACT, "GET");
         if self.is_exhausted() || at_best.compare(&Candidate::of_any_host(&protected.entry)).0.is_gt() {
             return None;
         }
+
         self.spend(open.hosts.len() * protected.hosts.len());
         let hosts = open.common_hosts(protected);
         if hosts.iter().all(|host| protection::is_exception(open, protected, host)) {
             return None;
         }
+
+        // The warning needs a request that both routes match, and that `open` wins.
         self.spend(EXAMPLE_STEPS * (protected.paths.len() + open.paths.len()));
         let paths = protected.common_paths(open);
         let example =
@@ -312,6 +341,7 @@ impl<'a> Analysis<'a> {
                 self.winner(example).is_some_and(|winner| winner.index == open.index)
                     && !protection::is_exception(open, protected, example.host)
             })?;
+
         let mut help = outrank(protected, open.route.priority);
         if open.host_fit(example.host) < protected.host_fit(example.host) {
             help = format!("list the hosts of route {open} in its `match.hosts`, or {help}");

@@ -1,11 +1,12 @@
 //! The route table: route matching and precedence. Pure.
 //!
-//! If several routes match, they are compared by these rules, in this order, until one of them prefers a route:
+//! If several routes match, they are compared by these rules, in this order, until one of them prefers a
+//! route:
 //!
 //! 1. the higher priority;
 //! 2. an exact path before all others;
-//! 3. the longest path: more literal segments, then more segments. Of a regular expression, only the whole literal segments at
-//!    its beginning count;
+//! 3. the longest path: more literal segments, then more segments. Of a regular expression, only the whole
+//!    literal segments at its beginning count;
 //! 4. a template before a prefix before a regular expression;
 //! 5. the closest host: the exact one, then the longest wildcard, then any;
 //! 6. listed methods before any. A route for GET also matches HEAD, but after one that lists HEAD;
@@ -17,11 +18,12 @@
 //!
 //! Listeners of the configuration have other rules; see `table/ordered.rs`.
 //!
-//! Paths form a tree of segments; a regular expression is at the node of its literal segments. A search visits every node
-//! that the path reaches: one for each segment, and more only where a template has a capture beside a literal. At a node, the
-//! routes of one host are sorted by the rules above: the first that matches is the best of them, and the search ends there
-//! once the best so far is preferred to the next one. So its cost grows with the path, and with the routes that share a path
-//! and a host, but not with the number of routes.
+//! Paths form a tree of segments; a regular expression is at the node of its literal segments. A search
+//! visits every node that the path reaches: one for each segment, and more only where a template has a
+//! capture beside a literal. At a node, the routes of one host are sorted by the rules above: the first that
+//! matches is the best of them, and the search ends there once the best so far is preferred to the next one.
+//! So its cost grows with the path, and with the routes that share a path and a host, but not with the number
+//! of routes.
 
 mod ordered;
 mod resource;
@@ -91,7 +93,8 @@ pub struct NoMatch<'t, T> {
 pub(crate) struct Search<'t, T> {
     /// The best matching route.
     pub(crate) best: Option<Candidate<'t, T>>,
-    /// The best route that would match if the token had its claims. All of them were compared if no route matches.
+    /// The best route that would match if the token had its claims. All of them were compared if no route
+    /// matches.
     pub(crate) lacking: Option<Candidate<'t, T>>,
 }
 
@@ -278,8 +281,8 @@ impl<T> Table<T> {
         NoMatch { allowed: allowed.into_iter().collect(), lacking }
     }
 
-    /// The route that a rejected request was probably meant for: the best one for its host and path, whatever the other
-    /// conditions. Routes for its method come first.
+    /// The route that a rejected request was probably meant for: the best one for its host and path, whatever
+    /// the other conditions. Routes for its method come first.
     pub fn nearest(&self, method: &str, host: &str, path: &str) -> Option<&T> {
         self.nearest_on("http", method, host, path)
     }
@@ -363,7 +366,8 @@ impl<T> Table<T> {
     }
 }
 
-/// The first segment, and what follows its `/`. Segments are short, so this is several times faster than `split_once`.
+/// The first segment, and what follows its `/`. Segments are short, so this is several times faster than
+/// `split_once`.
 #[inline]
 fn split_segment(rest: &str) -> (&str, Option<&str>) {
     match rest.bytes().position(|byte| byte == b'/') {

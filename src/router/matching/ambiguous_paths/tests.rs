@@ -160,10 +160,13 @@ proptest! {
                 _ => format!("{{regex: '{}(/.*)?'}}", path.replace('+', "%2B")),
             };
             // Two of these routes may have the same path.
-            routes.push((format!("g{number}"), format!("match: {{path: {path}}}, priority: {number}, {LAX}")));
+            let keys = format!("match: {{path: {path}}}, priority: {number}, {LAX}");
+            routes.push((format!("g{number}"), keys));
         }
-        let routes: Vec<(&str, &str)> = routes.iter().map(|(name, rest)| (name.as_str(), rest.as_str())).collect();
+        let routes: Vec<(&str, &str)> =
+            routes.iter().map(|(name, rest)| (name.as_str(), rest.as_str())).collect();
         let table = table(&routes);
+
         for (chosen, below, encodings) in requests {
             // when a path below one of them is requested as it is, and in another spelling
             let segments = [chosen.get(&guards).as_slice(), &below].concat();
@@ -171,8 +174,12 @@ proptest! {
             let expected = outcome(&table, &plain);
             let path = spelled(&segments, &encodings);
             let found = outcome(&table, &path);
+
             // then it matches the same route, or is rejected
-            prop_assert!(found == expected || found.starts_with("400"), "{} is {}, but {} is {}", plain, expected, path, found);
+            prop_assert!(
+                found == expected || found.starts_with("400"),
+                "{} is {}, but {} is {}", plain, expected, path, found
+            );
         }
     }
 }

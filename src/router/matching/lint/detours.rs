@@ -1,4 +1,5 @@
-//! Finds requests that do not match a protected route, but reach the same path of its upstream through another route.
+//! Finds requests that do not match a protected route, but reach the same path of its upstream through
+//! another route.
 
 use std::collections::BTreeMap;
 
@@ -97,7 +98,8 @@ impl Analysis<'_> {
         ))
     }
 
-    /// Warns if a wider route rewrites some request to this route's path, as a stripped `/v1` does with `/v1/admin`.
+    /// Warns if a wider route rewrites some request to this route's path, as a stripped `/v1` does with
+    /// `/v1/admin`.
     pub(super) fn open_through_rewrite(&self, protected: &Subject<'_>) -> Option<Diagnostic> {
         let target = forwarded_path(protected.route, protected.paths.first()?);
         let target = target.trim_end_matches('/');
@@ -116,7 +118,8 @@ impl Analysis<'_> {
                 lists.flatten().map(|index| &self.subjects[*index]).take_while(|_| !self.is_exhausted())
             {
                 self.spend(1);
-                // A route that maps its prefix to the whole of the protected one offers the same API on other terms.
+                // A route that maps its prefix to the whole of the protected one offers the same API on other
+                // terms.
                 if prefix == target && fixed_path(open.route).is_none() {
                     continue;
                 }
@@ -154,8 +157,8 @@ impl Analysis<'_> {
             };
             return self.report(protected.warning(
                 format!(
-                    "Route {protected} can be bypassed through route {open}, which {missing}. For example, {example} \
-                     reaches the same upstream as {target}."
+                    "Route {protected} can be bypassed through route {open}, which {missing}. For example, \
+                     {example} reaches the same upstream as {target}."
                 ),
                 format!("add a route that protects or rejects {}", example.path),
             ));
@@ -163,7 +166,8 @@ impl Analysis<'_> {
         None
     }
 
-    /// Upstream paths of `protected`. For `/admin` and the template `/{page*}.php`, they include `/admin/x.php`.
+    /// Upstream paths of `protected`. For `/admin` and the template `/{page*}.php`, they include
+    /// `/admin/x.php`.
     fn targets(&self, protected: &Subject<'_>, template: &[Part]) -> Vec<String> {
         let Some(first) = protected.paths.first() else { return Vec::new() };
         let mut paths = vec![first.clone()];

@@ -55,31 +55,37 @@ impl<'a> Example<'a> {
             .flat_map(|it| paths.iter().map(move |path| Self { path: path.clone(), ..it.clone() }))
     }
 
-    /// A request with a value for each condition. The caller verifies it, because conditions can contradict each other.
+    /// A request with a value for each condition. The caller verifies it, because conditions can contradict
+    /// each other.
     fn with_conditions(both: [&'a Match; 2]) -> Option<Self> {
         let mut headers = HeaderMap::new();
-        for (name, value) in values(both.map(|it| &it.headers)) {
+        for (name, value) in values(both.map(|route| &route.headers)) {
             headers.append(HeaderName::try_from(name).ok()?, value.try_into().ok()?);
         }
-        for (name, value) in values(both.map(|it| &it.cookies)) {
+        for (name, value) in values(both.map(|route| &route.cookies)) {
             headers.append(COOKIE, format!("{name}={value}").try_into().ok()?);
         }
+
         let is_common = |address: &IpAddr| {
-            both.iter().all(|it| it.sources.is_empty() || it.sources.iter().any(|net| net.contains(address)))
+            both.iter().all(|route| {
+                route.sources.is_empty() || route.sources.iter().any(|net| net.contains(address))
+            })
         };
-        let mut addresses = both.iter().flat_map(|it| &it.sources).filter_map(|net| net.hosts().next());
-        let listeners = both.into_iter().flat_map(|it| &it.listeners).map(|name| name.as_str());
+        let mut addresses = both.iter().flat_map(|route| &route.sources).filter_map(|net| net.hosts().next());
+
+        let listeners = both.into_iter().flat_map(|route| &route.listeners).map(|name| name.as_str());
         let mut listeners = listeners.filter(|name| !["http", "https"].contains(name));
-        let claims = both.into_iter().flat_map(|it| &it.claims);
+
+        let claims = both.into_iter().flat_map(|route| &route.claims);
         Some(Self {
             method: "GET",
             scheme: Scheme::Http,
             host: "",
             path: String::new(),
-            query: serde_urlencoded::to_string(values(both.map(|it| &it.query))).ok()?,
+            query: serde_urlencoded::to_string(values(both.map(|route| &route.query))).ok()?,
             headers,
             address: addresses.find(is_common).unwrap_or(ANY_ADDRESS),
-            listener: listeners.find(|name| both.iter().all(|it| it.has_listener(name))),
+            listener: listeners.find(|name| both.iter().all(|route| route.has_listener(name))),
             claims: claims
                 .filter_map(|(name, values)| Some((name.as_str(), values.first()?.as_str())))
                 .collect(),

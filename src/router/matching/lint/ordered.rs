@@ -17,7 +17,7 @@ impl Analysis<'_> {
             .or_else(|| self.never_wins(subject))
             .or_else(|| self.follows_open_route(subject))
             .or_else(|| self.stops_short(subject))
-            .or_else(|| may_loop.then(|| self.loops(subject))?)
+            .or_else(|| if may_loop { self.loops(subject) } else { None })
     }
 
     /// Warns if one of the route's listeners gives it no host.

@@ -9,8 +9,8 @@ use config::route::{Match, MissingAccess, Protections, Route, has_rules_of};
 use super::subject::Subject;
 use crate::policy::ip_restriction::admits_excluded;
 
-/// The protections that a route lacks, displayed as the predicate of a sentence. It names all of them, so that a suppressed warning
-/// returns when the route loses another.
+/// The protections that a route lacks, displayed as the predicate of a sentence. It names all of them, so
+/// that a suppressed warning returns when the route loses another.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Missing {
     reachability: Option<&'static str>,
@@ -47,7 +47,8 @@ pub(super) fn missing(route: &Route, other: &Route) -> Option<Missing> {
         ip_restriction,
         forward_auth,
         require,
-        // The warning is about who is admitted. Routes often differ on purpose in what they forward and charge.
+        // The warning is about who is admitted. Routes often differ on purpose in what they forward and
+        // charge.
         matches: _,
         contract: _,
         body_limit: _,
@@ -128,11 +129,13 @@ fn missing_access(access: &CredentialAccess, other: &CredentialAccess) -> [Optio
     ]
 }
 
-/// Whether `open` is evidently meant to take requests for `host` from `protected`, as `/admin/login` does from `/admin`.
+/// Whether `open` is evidently meant to take requests for `host` from `protected`, as `/admin/login` does
+/// from `/admin`.
 pub(super) fn is_exception(open: &Subject<'_>, protected: &Subject<'_>, host: &str) -> bool {
     let own = &open.route.matches;
     let theirs = &protected.route.matches;
-    // CORS preflights carry no credential, and a route that matches by claims leaves other callers to other routes.
+    // CORS preflights carry no credential, and a route that matches by claims leaves other callers to other
+    // routes.
     if own.methods == ["OPTIONS"] || !theirs.claims.is_empty() {
         return true;
     }

@@ -26,7 +26,8 @@ pub(super) fn request_paths(subject: &Subject<'_>, template: &[Part], target: &s
     paths
 }
 
-/// Splits `target` at the template's literals: at the first occurrence of each, or with `is_greedy` at the last.
+/// Splits `target` at the template's literals: at the first occurrence of each, or with `is_greedy` at the
+/// last.
 fn capture_values<'a>(template: &'a [Part], target: &'a str, is_greedy: bool) -> Option<Values<'a>> {
     let mut values = Values::new();
     let mut rest = target;

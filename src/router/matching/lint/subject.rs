@@ -22,7 +22,8 @@ pub(super) struct Subject<'a> {
     pub index: usize,
     pub route: &'a Route,
     pub entry: Entry<()>,
-    /// Normalized. The first is the closest to the path as it is written. Empty if no example of a regex was found.
+    /// Normalized. The first is the closest to the path as it is written. Empty if no example of a regex was
+    /// found.
     pub paths: Vec<String>,
     pub hosts: Vec<String>,
 }
@@ -88,7 +89,8 @@ impl<'a> Subject<'a> {
         all.filter(|path| self.matches_path(path) && other.matches_path(path)).collect()
     }
 
-    /// This route's examples, adapted to the path of `other`: with `/v2`, `/v1/admin` becomes `/v2/admin` and `/v2/v1/admin`.
+    /// This route's examples, adapted to the path of `other`: with `/v2`, `/v1/admin` becomes `/v2/admin` and
+    /// `/v2/v1/admin`.
     fn paths_moved_into(&self, other: &Subject<'_>) -> impl Iterator<Item = String> {
         let literals = self.route.matches.path.segments().count();
         let base = other.paths.first().map_or("", |path| path.trim_end_matches('/'));
@@ -100,8 +102,8 @@ impl<'a> Subject<'a> {
         })
     }
 
-    /// Whether all of this route's requests meet the conditions of `other`, given that one example does. Paths, hosts, methods and
-    /// schemes are not compared, because the examples vary them.
+    /// Whether all of this route's requests meet the conditions of `other`, given that one example does.
+    /// Paths, hosts, methods and schemes are not compared, because the examples vary them.
     pub fn implies_conditions_of(&self, other: &Subject<'_>) -> bool {
         let own = &self.route.matches;
         let theirs = &other.route.matches;

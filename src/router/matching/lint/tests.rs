@@ -1,6 +1,7 @@
 use super::*;
 
-/// Routes named `r0`, `r1` and so on, each from `MATCH; OTHER KEYS`. By default, a route is public and has an upstream.
+/// Routes named `r0`, `r1` and so on, each from `MATCH; OTHER KEYS`. By default, a route is public and has an
+/// upstream.
 fn routes(lines: &[&str]) -> Vec<Route> {
     let mut text = "upstreams: {u: {endpoints: \"http://u\"}}\nroutes:\n".to_owned();
     for (index, line) in lines.iter().enumerate() {

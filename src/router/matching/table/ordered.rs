@@ -2,11 +2,12 @@
 //!
 //! Such a listener serves only the routes that name it, which are called ordered routes:
 //!
-//! 1. A request belongs to the listener's closest virtual host. A route's host counts only if it is at least as close.
+//! 1. A request belongs to the listener's closest virtual host. A route's host counts only if it is at least
+//!    as close.
 //! 2. Of the matching routes, the one with the closest host wins, then the first in the configuration.
 //!
-//! Methods match exactly, only the first value of a query parameter counts, and there is no 405. Each listener has its own
-//! tree of paths, so its routes add nothing to the cost of a search on another listener.
+//! Methods match exactly, only the first value of a query parameter counts, and there is no 405. Each
+//! listener has its own tree of paths, so its routes add nothing to the cost of a search on another listener.
 
 use config::listener::Listener;
 use config::route::Match;

@@ -5,8 +5,8 @@ use crate::matching::entry::Candidate;
 use crate::matching::match_input::MatchInput;
 
 impl<T> Table<T> {
-    /// The best route that satisfies `is_wanted`, and that this client can reach at the request's host and path with some method,
-    /// headers and token. `None` also if another route takes all those requests.
+    /// The best route that satisfies `is_wanted`, and that this client can reach at the request's host and
+    /// path with some method, headers and token. `None` also if another route takes all those requests.
     pub fn find_resource(&self, request: &MatchInput<'_>, is_wanted: impl Fn(&T) -> bool) -> Option<&T> {
         let scope = self.scope(request.listener, request.host);
         let mut best = None;

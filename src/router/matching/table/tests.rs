@@ -121,6 +121,7 @@ fn each_kind_of_path_matches_as_documented() {
         ("{template: '/f/{rest*}'}", &["/f/a", "/f/a/", "/f/a/b/c"], &["/f", "/f/", "/g/a"]),
         ("{regex: '/v[0-9]+/.*'}", &["/v1/", "/v20/a/b"], &["/v/a", "/v1", "/x/v1/a", "/v1x/a"]),
     ];
+
     for (path, takes, leaves) in cases {
         let table = table(&routes(&[("r", &format!("match: {{path: {path}}}"))]));
         for (paths, expected) in [(takes, "r"), (leaves, "none")] {
@@ -278,16 +279,19 @@ fn a_token_is_verified_only_if_a_route_with_claims_would_win() {
         (found.cloned().map_err(|none| (none.allowed.join(" "), none.lacking.cloned())), count)
     };
     let get = |path| TestRequest::get("h", path);
+
     // another path, and a route that is preferred in any case
     assert_eq!(lookup(&get("/b")), (Err((String::new(), None)), 0));
     assert_eq!(lookup(&get("/a/b").header("x", b"1")), (Ok("by-header".to_owned()), 0));
     assert_eq!(lookup(&get("/a/b").claim("plan", "gold")), (Ok("gold".to_owned()), 1));
+
     // where a claim decides, a client without it gets that route, and does not learn about methods
     let lacks = |name: &str| Err((String::new(), Some(name.to_owned())));
     assert_eq!(lookup(&get("/a")).0, lacks("gold"));
     let put = |path| TestRequest { method: "PUT", ..get(path) };
     assert_eq!(lookup(&put("/c")).0, lacks("get"));
     assert_eq!(lookup(&put("/c").claim("plan", "gold")).0, Err(("GET HEAD".to_owned(), None)));
+
     // and no token is verified if a route without claims has other methods
     assert_eq!(lookup(&put("/d")), (Err(("POST".to_owned(), None)), 0));
 }
@@ -339,17 +343,20 @@ fn each_precedence_rule_breaks_the_ties_of_earlier_ones() {
         ("match: {path: /a, sources: [10.0.0.0/8]}", "match: {path: /a, scheme: http}", Preference::Sources),
         ("match: {path: /a, scheme: http}", "match: {path: /a}", Preference::Scheme),
     ];
+
     for (better, worse, preference) in cases {
         // when the preferred one has the later name, and comes second
         let table = table(&routes(&[("a", worse), ("b", better)]));
         let request = TestRequest::get("h.x", "/a/b").claim("plan", "gold");
         let explained = table.explain(&request.input(), &request.claims);
+
         // then it wins, by that rule
         assert_eq!(winner(&table, &request), "b", "{better}");
         assert_eq!(explained.winner.map(|entry| entry.name().to_string()).as_deref(), Ok("b"));
         assert_eq!(explained.others.len(), 1);
         assert_eq!(explained.others[0].1, Why::Lost(preference), "{better}");
     }
+
     let alike = table(&routes(&[
         ("b", "match: {path: /a, headers: {x: {present: false}}}"),
         ("a", "match: {path: /a, headers: {y: {present: false}}}"),
@@ -430,6 +437,7 @@ fn lookups_in_ten_thousand_routes_are_cheap_and_order_independent() {
         .collect();
     let made: Vec<(&str, &str)> = made.iter().map(|(name, rest)| (name.as_str(), rest.as_str())).collect();
     let mut routes = routes(&made);
+
     let mut requests = Vec::new();
     for group in (0..1_000).step_by(37) {
         for path in ["", "/", "/x", "/x/y", "/7", "/v1/a", "/7/8/9", "/g3"] {
@@ -439,6 +447,7 @@ fn lookups_in_ten_thousand_routes_are_cheap_and_order_independent() {
             }
         }
     }
+
     let winners = |routes: &[Route]| -> Vec<String> {
         let table = table(routes);
         let found = |request: &TestRequest| {
@@ -451,6 +460,7 @@ fn lookups_in_ten_thousand_routes_are_cheap_and_order_independent() {
     };
     let expected = winners(&routes);
     assert!(expected.iter().collect::<BTreeSet<_>>().len() > 100);
+
     // when the configuration has another order, then the winners are the same
     let mut state = 1;
     for _ in 0..4 {
@@ -529,35 +539,40 @@ fn naive<'r>(
     routes: &'r [SizedRoute],
     request: &TestRequest,
 ) -> Result<&'r str, (Vec<String>, Option<&'r str>)> {
-    let but_claims = || routes.iter().filter(|(route, ..)| naive_but_method(&route.matches, request));
+    let ignoring_claims = || routes.iter().filter(|(route, ..)| naive_but_method(&route.matches, request));
     let satisfies_claims = |(route, ..): &&SizedRoute| {
         route.matches.claims.iter().all(|(name, expected)| {
             request.claims.get(name).into_iter().flatten().any(|text| expected.contains(text))
         })
     };
-    let here = || but_claims().filter(satisfies_claims);
-    let names = |route: &Route, method| route.matches.methods.iter().any(|it| it == method);
+    let with_claims = || ignoring_claims().filter(satisfies_claims);
+    let lists_method = |route: &Route, method| route.matches.methods.iter().any(|it| it == method);
     let is_head = request.method == "HEAD";
-    let takes = |(route, ..): &&SizedRoute| {
-        let as_get = is_head && names(route, "GET");
-        route.matches.methods.is_empty() || names(route, request.method) || as_get
+    let takes_method = |(route, ..): &&SizedRoute| {
+        let as_get = is_head && lists_method(route, "GET");
+        route.matches.methods.is_empty() || lists_method(route, request.method) || as_get
     };
-    let order = |(route, literals, segments): &&SizedRoute| {
-        let it = &route.matches;
-        let kind = ["template", "prefix", "regex"].iter().position(|kind| *kind == it.path.kind());
-        let host = it.hosts.iter().filter(|host| naive_host(host, &request.host));
+
+    let precedence = |(route, literals, segments): &&SizedRoute| {
+        let matches = &route.matches;
+        let kind = ["template", "prefix", "regex"].iter().position(|kind| *kind == matches.path.kind());
+        let host = matches.hosts.iter().filter(|host| naive_host(host, &request.host));
         let host = host.map(|host| if host.starts_with('*') { host.len() } else { 1_000 }).max();
-        let path = (it.path.kind() != "exact", Reverse(*literals), Reverse(*segments), kind);
-        let conditions = (Reverse(it.headers.len()), Reverse(it.query.len()), Reverse(it.cookies.len()));
-        let conditions = (conditions, Reverse(it.claims.len()));
-        let as_get = is_head && names(route, "GET") && !names(route, "HEAD");
-        let named = (Reverse(host), it.methods.is_empty(), as_get, conditions, it.sources.is_empty());
+        let path = (matches.path.kind() != "exact", Reverse(*literals), Reverse(*segments), kind);
+        let conditions =
+            (Reverse(matches.headers.len()), Reverse(matches.query.len()), Reverse(matches.cookies.len()));
+        let conditions = (conditions, Reverse(matches.claims.len()));
+        let as_get = is_head && lists_method(route, "GET") && !lists_method(route, "HEAD");
+        let named =
+            (Reverse(host), matches.methods.is_empty(), as_get, conditions, matches.sources.is_empty());
         (Reverse(route.priority), path, named, route.name.clone())
     };
+
     let name = |(route, ..): &'r SizedRoute| route.name.as_str();
-    if let Some(best) = here().filter(takes).min_by_key(order) {
+    if let Some(best) = with_claims().filter(takes_method).min_by_key(precedence) {
         return Ok(name(best));
     }
+
     let has_claims = |(route, ..): &&SizedRoute| !route.matches.claims.is_empty();
     let methods = |routes: Vec<&SizedRoute>| -> BTreeSet<String> {
         let mut all: BTreeSet<String> =
@@ -567,11 +582,11 @@ fn naive<'r>(
         }
         all
     };
-    let open = methods(here().filter(|it| !has_claims(it)).collect());
-    let lacking = || but_claims().filter(|it| !satisfies_claims(it));
-    let but_method = || lacking().filter(|_| open.is_empty()).min_by_key(order);
-    let lacking = lacking().filter(takes).min_by_key(order).or_else(but_method).map(name);
-    let allowed = if open.is_empty() { methods(here().collect()) } else { open.clone() };
+    let open = methods(with_claims().filter(|it| !has_claims(it)).collect());
+    let lacking = || ignoring_claims().filter(|it| !satisfies_claims(it));
+    let but_method = || if open.is_empty() { lacking().min_by_key(precedence) } else { None };
+    let lacking = lacking().filter(takes_method).min_by_key(precedence).or_else(but_method).map(name);
+    let allowed = if open.is_empty() { methods(with_claims().collect()) } else { open.clone() };
     Err((allowed.into_iter().collect(), lacking))
 }
 
@@ -582,7 +597,7 @@ fn naive_host(expected: &str, host: &str) -> bool {
     }
 }
 
-fn naive_but_method(it: &Match, request: &TestRequest) -> bool {
+fn naive_but_method(matches: &Match, request: &TestRequest) -> bool {
     let text = |bytes: &[u8]| std::str::from_utf8(bytes).ok().map(str::to_owned);
     let header = |name: &str| -> Vec<Option<String>> {
         let fields = request.headers.iter().filter(|(field, _)| field.as_str() == name);
@@ -604,6 +619,7 @@ fn naive_but_method(it: &Match, request: &TestRequest) -> bool {
         let pairs = parts.filter_map(|part| part.split_once('=')).filter(|(key, _)| *key == name);
         pairs.map(|(_, value)| Some(value.to_owned())).collect()
     };
+
     let all = |expected: &BTreeMap<String, Condition>, values: &dyn Fn(&str) -> Vec<Option<String>>| {
         expected.iter().all(|(name, condition)| match condition {
             Condition::Present(present) => values(name).is_empty() != *present,
@@ -611,13 +627,14 @@ fn naive_but_method(it: &Match, request: &TestRequest) -> bool {
             Condition::Regex(pattern) => values(name).iter().flatten().any(|value| pattern.is_match(value)),
         })
     };
-    naive_path(&it.path, &request.path)
-        && (it.hosts.is_empty() || it.hosts.iter().any(|host| naive_host(host, &request.host)))
-        && all(&it.headers, &header)
-        && all(&it.query, &parameter)
-        && all(&it.cookies, &cookie)
-        && (it.sources.is_empty()
-            || it.sources.iter().any(|net| net.contains(&request.address.to_canonical())))
+
+    naive_path(&matches.path, &request.path)
+        && (matches.hosts.is_empty() || matches.hosts.iter().any(|host| naive_host(host, &request.host)))
+        && all(&matches.headers, &header)
+        && all(&matches.query, &parameter)
+        && all(&matches.cookies, &cookie)
+        && (matches.sources.is_empty()
+            || matches.sources.iter().any(|net| net.contains(&request.address.to_canonical())))
 }
 
 fn naive_path(expected: &Path, path: &str) -> bool {
@@ -646,6 +663,7 @@ fn paths() -> impl Strategy<Value = (Path, usize, usize)> {
     let slashed = |segments: &[String]| format!("/{}", segments.join("/"));
     let prefix = plain().prop_map(move |it| (Path::Prefix(slashed(&it)), it.len(), it.len()));
     let exact = plain().prop_map(move |it| (Path::Exact(slashed(&it)), it.len(), it.len()));
+
     let template = (vec(select(vec!["a", "b", "*"]), 0..3), any::<bool>()).prop_map(|(segments, rest)| {
         let mut text = String::new();
         for (at, segment) in segments.iter().enumerate() {
@@ -655,6 +673,7 @@ fn paths() -> impl Strategy<Value = (Path, usize, usize)> {
         let literals = segments.iter().filter(|segment| **segment != "*").count();
         (Path::Template(Template::parse(&text).expect(&text)), literals, segments.len() + 1)
     });
+
     let regexes = [
         ("/.*", 0),
         ("/[ab]", 0),
@@ -668,6 +687,7 @@ fn paths() -> impl Strategy<Value = (Path, usize, usize)> {
     ];
     let compile = |(text, length)| (Path::Regex(PathPattern::parse(text).expect(text)), length, length);
     let regex = select(regexes.map(compile).to_vec());
+
     prop_oneof![prefix, exact, template, regex]
 }
 
@@ -698,10 +718,12 @@ fn all_routes() -> impl Strategy<Value = Vec<SizedRoute>> {
     let priority = prop_oneof![3 => Just(0), 1 => -1..=1_i16];
     let conditions = (conditions(), conditions(), conditions(), claims());
     let one = (paths(), hosts, methods, conditions, sources, priority);
+
     vec(one, 0..16).prop_map(|all| {
         let owned = |texts: Vec<&str>| texts.into_iter().map(str::to_owned).collect();
         let made = |(number, (path, hosts, methods, conditions, sources, priority)): (usize, _)| {
-            let ((path, literals, segments), (headers, query, cookies, claims)) = (path, conditions);
+            let (path, literals, segments) = path;
+            let (headers, query, cookies, claims) = conditions;
             let sources: Vec<&str> = sources;
             let sources = sources.iter().map(|net| net.parse().expect("a network")).collect();
             let matches = Match {
@@ -739,6 +761,7 @@ fn requests() -> impl Strategy<Value = TestRequest> {
     let addresses = ["10.0.0.1", "10.1.0.1", "192.0.2.1", "::1", "::ffff:10.0.0.1"];
     let addresses: Vec<IpAddr> = addresses.iter().map(|text| text.parse().expect("an address")).collect();
     let methods = select(vec!["GET", "HEAD", "PUT", "POST", "DELETE"]);
+
     (methods, select(hosts), path, query, headers, cookies, (select(addresses), claims())).prop_map(
         move |(method, host, path, query, headers, cookies, (address, claims))| {
             let query = (!query.is_empty()).then(|| pairs(query, "&"));
@@ -778,6 +801,9 @@ proptest! {
         let reversed: Vec<Route> = plain.iter().rev().cloned().collect();
         let one = table(&plain);
         let other = table(&reversed);
-        prop_assert_eq!(one.find(&request.input(), |it| request.has_claims(it)), other.find(&request.input(), |it| request.has_claims(it)));
+        prop_assert_eq!(
+            one.find(&request.input(), |entry| request.has_claims(entry)),
+            other.find(&request.input(), |entry| request.has_claims(entry))
+        );
     }
 }

@@ -1,8 +1,9 @@
 //! Guards a path that differs from a protected one only in letter case or in a trailing slash. Pure.
 //!
-//! Express serves `/Admin` and `/admin/` from its handler for `/admin`. But capitals and trailing slashes are also common in ordinary
-//! requests. So a request is affected only if, read in that way, it would go to a route that has the same upstream or blocks the path,
-//! and that has a protection which the matched route lacks. The request is then rejected, or in harmless cases served by that route.
+//! Express serves `/Admin` and `/admin/` from its handler for `/admin`. But capitals and trailing slashes are
+//! also common in ordinary requests. So a request is affected only if, read in that way, it would go to a
+//! route that has the same upstream or blocks the path, and that has a protection which the matched route
+//! lacks. The request is then rejected, or in harmless cases served by that route.
 //!
 //! Each route records whether such a route can exist at all, so most requests need no second lookup.
 
@@ -95,7 +96,8 @@ impl<T> Table<T> {
             entry.exposure.services.sort_unstable();
         }
 
-        // The routes of a service are rivals unless they all have the same guards. A blocking route is a rival of all routes.
+        // The routes of a service are rivals unless they all have the same guards. A blocking route is a
+        // rival of all routes.
         let mut blocking = Rivals::default();
         let mut by_service = vec![Rivals::default(); upstreams.len()];
         let mut first_guards: Vec<Option<Guards<'_>>> = vec![None; upstreams.len()];
@@ -130,8 +132,8 @@ impl<T> Table<T> {
         self
     }
 
-    /// The route that serves a request: `matched`, unless the path is a variant of a protected one. `has_claims` is as in
-    /// [`Table::find`].
+    /// The route that serves a request: `matched`, unless the path is a variant of a protected one.
+    /// `has_claims` is as in [`Table::find`].
     #[inline]
     pub(crate) fn resolve_variant<'t, 'p>(
         &'t self,
@@ -218,8 +220,8 @@ impl<'t, T> VariantSearch<'t, '_, T> {
         Err(Ambiguity::Variant { matched, protected, needed })
     }
 
-    /// Whether `protected` can serve the request. That keeps Django's redirect from `/login` to `/login/` working, and a page
-    /// `/Search` beside a rate-limited `/search`.
+    /// Whether `protected` can serve the request. That keeps Django's redirect from `/login` to `/login/`
+    /// working, and a page `/Search` beside a rate-limited `/search`.
     fn can_hand_over_to(&self, protected: &Entry<T>) -> bool {
         let path = self.request.path;
         let own = (self.route_of)(&self.matched.entry.value);
@@ -250,7 +252,8 @@ impl<'t, T> VariantSearch<'t, '_, T> {
         spelled.readings().chain(shortened.iter().map(String::as_str)).find_map(|path| self.check_path(path))
     }
 
-    /// An upstream may ignore the case, the trailing slash or both, and each reading can select another route.
+    /// An upstream may ignore the case, the trailing slash or both, and each reading can select another
+    /// route.
     fn check_path(&mut self, path: &str) -> Option<(&'t Entry<T>, Accept)> {
         if let Some(protected) = self.check_other_case(path, false) {
             return Some((protected, Accept::OtherCase));
@@ -300,7 +303,8 @@ impl<'t, T> VariantSearch<'t, '_, T> {
         None
     }
 
-    /// The route that would take this reading from the matched route, among those that share its upstream or block the path.
+    /// The route that would take this reading from the matched route, among those that share its upstream or
+    /// block the path.
     fn best_rival(&mut self, reading: Reading<'_>) -> Option<&'t Entry<T>> {
         let Self { table, matched, request, route_of, .. } = *self;
         let scope = table.scope(request.listener, request.host);
@@ -360,7 +364,8 @@ fn service_numbers(upstreams: &[Upstream]) -> FxHashMap<&str, usize> {
     numbers
 }
 
-/// Whether two routes differ only in the case or trailing slash of their paths, which shows that the operator distinguishes them.
+/// Whether two routes differ only in the case or trailing slash of their paths, which shows that the operator
+/// distinguishes them.
 fn are_twins(one: &Match, other: &Match) -> bool {
     let spelling = |path: &Path| decoded(path.text().trim_end_matches('/')).to_lowercase();
     one.path.kind() == other.path.kind()

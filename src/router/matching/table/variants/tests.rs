@@ -7,7 +7,8 @@ use http::HeaderMap;
 use super::*;
 
 const SECTIONS: &str = "
-upstreams: {u: {endpoint_set: pods}, same-pods: {endpoint_set: pods}, other: {endpoints: 'http://other'}, alias: {endpoints: 'http://other'}}
+upstreams: {u: {endpoint_set: pods}, same-pods: {endpoint_set: pods}, other: {endpoints: 'http://other'}, \
+    alias: {endpoints: 'http://other'}}
 quotas: {q: {key: all, limit: 5/s}}
 routes:
 ";
