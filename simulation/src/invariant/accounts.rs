@@ -1,9 +1,10 @@
 //! The invariants of calendar quotas, concurrency limits, late costs and shadow mode. Source:
 //! `docs/internals/accounts.md`.
 //!
-//! They are evaluated together at the end of the run, against books that the simulator keeps itself: from what
-//! its clients sent, what its upstreams served, and which processes it crashed. Where that leaves a request's
-//! period or cost open, the books have a lower and an upper bound, and each check uses the lenient one.
+//! They are evaluated together at the end of the run, against books that the simulator keeps itself: from
+//! what its clients sent, what its upstreams served, and which processes it crashed. Where that leaves a
+//! request's period or cost open, the books have a lower and an upper bound, and each check uses the lenient
+//! one.
 //!
 //! A key is not checked if a revision changes its quota's kind, period, unit or mode.
 

@@ -19,8 +19,8 @@ use crate::revision::costs::{Bounds, scaled};
 
 const LARGE_DRAW_HOLDERS_MAX: u128 = 8;
 
-/// The requests of one key in one period, or in two consecutive ones. Requests around the start of a period may
-/// belong to either, so only the sum of both is exact.
+/// The requests of one key in one period, or in two consecutive ones. Requests around the start of a period
+/// may belong to either, so only the sum of both is exact.
 pub struct Account<'b> {
     pub key: &'b Key<'b>,
     /// Indexes in the key's periods.
@@ -267,9 +267,13 @@ impl<'b> Account<'b> {
         let voided =
             |trace: &AdjustmentTrace| if trace.void_sent <= until { self.voided(trace).max } else { 0 };
         let grants = certain().filter_map(|trace| Some(self.grant_amount(trace)? - voided(trace))).sum();
-        let used_before = |trace: &AdjustmentTrace| self.used_before(trace.sent);
+        if !self.is_single() || !self.key.is_enforced() {
+            return grants;
+        }
+
+        // A reset raises the grants to what was used.
         let resets = certain().filter(|trace| trace.adjustment.grant.is_none());
-        resets.filter(|_| self.is_single() && self.key.is_enforced()).map(used_before).fold(grants, u128::max)
+        resets.map(|trace| self.used_before(trace.sent)).fold(grants, u128::max)
     }
 }
 

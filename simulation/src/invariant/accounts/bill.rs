@@ -1,11 +1,13 @@
 //! The usage that the admin API reports agrees with the simulator's books.
 //!
-//! * `bill`: the billed amount is the sum of the settled costs, in the period that admitted each request. Only
-//!   what a crashed process had not reported may be missing, and what local shares admitted beyond the limit.
+//! * `bill`: the billed amount is the sum of the settled costs, in the period that admitted each request.
+//!   Only what a crashed process had not reported may be missing, and what local shares admitted beyond the
+//!   limit.
 //! * `loss`: no more is lost than the reservations of failed requests, and for each crash a draw, L/256 and
 //!   the node's unreported reservations. No reservation without a cost is returned.
 //! * `waivers`: nothing is waived of a delivered response, or of one that its client has cut.
-//! * `grants`: each grant and each reset is applied once, although it is sent again. A void takes back what it reports.
+//! * `grants`: each grant and each reset is applied once, although it is sent again. A void takes back what
+//!   it reports.
 
 use super::account::Account;
 use super::books::{Books, Entry};
@@ -40,10 +42,14 @@ impl Reading {
         let mut reading = Self { complete_until: NEVER, ..Self::default() };
         for start in account.starts() {
             let Some((at, row)) = books.row(&key.bucket, start) else {
+                if !account.is_kept() {
+                    return None;
+                }
                 reading.at = books.history.now;
-                reading.complete_until = audited_until.filter(|_| account.is_kept())?;
+                reading.complete_until = audited_until?;
                 continue;
             };
+
             reading.at = reading.at.max(*at);
             reading.billed += key.parse(&row.used) + key.parse(&row.overage);
             reading.paid_by_credit += row.paid_by_credit.as_ref().map_or(0, |paid| key.parse(paid));
@@ -98,6 +104,7 @@ pub(super) fn check_bill(books: &Books<'_>, coverage: &mut Coverage) -> Result<(
             max: account.possible().map(|entry| entry.booking.used.max).sum(),
         };
         reading.compare(&account, "billed", reading.billed, expected)?;
+
         if account.is_single() && reading.billed > 0 {
             coverage.count("bills checked", true);
             coverage.count("bills checked to the unit", expected.min == expected.max);
@@ -113,32 +120,37 @@ pub(super) fn check_loss(books: &Books<'_>, coverage: &mut Coverage) -> Result<(
     for (account, reading) in readings(books) {
         let in_requests: u128 = account.possible().map(|entry| entry.booking.lost_max).sum();
         let local = account.possible().filter(|entry| entry.may_be_local);
-        let unbilled = if account.may_exceed_limit() { local.map(|it| it.booking.used.max).sum() } else { 0 };
+        let unbilled =
+            if account.may_exceed_limit() { local.map(|entry| entry.booking.used.max).sum() } else { 0 };
         let lost = Bounds::up_to(in_requests + unbilled + account.crash_loss_max(NEVER));
         reading.compare(&account, "lost", reading.lost, lost)?;
+
         if account.key.is_enforced() {
             let included = account.certain().filter(|entry| reading.includes(entry));
-            let spent =
-                Bounds { min: included.map(|it| it.booking.spent.min).sum(), max: account.spent_max(NEVER) };
+            let spent = Bounds {
+                min: included.map(|entry| entry.booking.spent.min).sum(),
+                max: account.spent_max(NEVER),
+            };
             reading.compare(&account, "used and lost", reading.billed + reading.lost, spent)?;
         }
+
         let has_crashes = !books.history.disruptions.crashes.is_empty();
-        coverage.count(
-            "accounts with a loss after a crash",
-            account.is_single() && reading.lost > 0 && has_crashes,
-        );
-        coverage.count(
-            "accounts with a loss without a crash",
-            account.is_single() && reading.lost > 0 && !has_crashes,
-        );
+        let has_loss = account.is_single() && reading.lost > 0;
+        coverage.count("accounts with a loss after a crash", has_loss && has_crashes);
+        coverage.count("accounts with a loss without a crash", has_loss && !has_crashes);
     }
+
+    count_scripted_responses(books, coverage);
+    Ok(())
+}
+
+fn count_scripted_responses(books: &Books<'_>, coverage: &mut Coverage) {
     for trace in books.history.traces.iter().filter(|trace| !trace.exchanges.is_empty()) {
         let Some(script) = &trace.script else { continue };
         let kind = if script.usage.is_some() { "metered" } else { "scripted" };
-        coverage
-            .count(&format!("{kind} responses: {}", script.failure.map_or("complete", |it| it.word())), true);
+        let outcome = script.failure.map_or("complete", |failure| failure.word());
+        coverage.count(&format!("{kind} responses: {outcome}"), true);
     }
-    Ok(())
 }
 
 pub(super) fn check_waivers(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {

@@ -1,7 +1,8 @@
-//! `bill-history`: between two readings of a row, each amount changes only by what the requests and the operator's commands explain.
+//! `bill-history`: between two readings of a row, each amount changes only by what the requests and the
+//! operator's commands explain.
 //!
-//! With 2,000 of overage, a grant of 500 may leave 1,500, but a reset must leave all 2,000. The last row alone cannot show that,
-//! because a reset also raises `granted`.
+//! With 2,000 of overage, a grant of 500 may leave 1,500, but a reset must leave all 2,000. The last row
+//! alone cannot show that, because a reset also raises `granted`.
 //!
 //! | amount | falls by at most | rises by at most |
 //! |---|---|---|

@@ -1,4 +1,5 @@
-//! What the gateway may book for one request in one quota, by the outcome that its client and its upstream saw.
+//! What the gateway may book for one request in one quota, by the outcome that its client and its upstream
+//! saw.
 //!
 //! ```text
 //! outcome                                        used              lost
@@ -14,7 +15,7 @@ use config::cost::{Cost, OnDisconnect};
 use config::quota::{Quota, QuotaKind};
 use config::route::Route;
 
-use super::history::{History, Trace};
+use super::history::{Exchange, History, Trace};
 use crate::history::event::RequestEnd;
 use crate::history::script::Failure;
 use crate::revision::costs::{Bounds, Price};
@@ -45,33 +46,17 @@ impl Booking {
         cost: &Cost,
         price: Price,
     ) -> Self {
-        let Price { reservation, cost: true_cost } = price;
         let is_fixed = matches!(cost, Cost::Fixed(_));
+        let is_sent = !trace.exchanges.is_empty();
         let has_refunds = !is_fixed || quota.kind() != QuotaKind::Rate || route.refund_on.is_some();
         let refunds = if has_refunds { route.refunded_statuses() } else { &[] };
         let is_refunded = |status: u16| refunds.iter().any(|pattern| pattern.matches(status));
-        let nothing = Self { reserved: reservation.max, ..Self::default() };
-        let is_sent = !trace.exchanges.is_empty();
-        let used = Bounds::up_to(true_cost.filter(|_| is_sent || is_fixed).map_or(0, |cost| cost.max));
-        let spent = Bounds::up_to(used.max.max(reservation.max));
-        let overrun_max = used.max.saturating_sub(reservation.min);
-        let waived_max = if is_fixed || refunds.is_empty() { 0 } else { spent.max };
-        let unknown = Self {
-            used,
-            lost_max: reservation.max.max(waived_max),
-            waived_max,
-            overrun_max,
-            spent,
-            ..nothing
-        };
-        let counted = true_cost.map_or(reservation.min, |cost| cost.min.min(reservation.min));
-        // The gateway has seen all that the upstream sent.
-        let delivered = match true_cost {
-            Some(cost) => Self { used: cost, spent: cost, overrun_max, counted, ..nothing },
-            // A response without a body need not report a cost.
-            None if matches!(trace.request.route.method.as_str(), "HEAD" | "OPTIONS") => unknown,
-            None => Self { spent: reservation, counted, waived_max: 0, ..unknown },
-        };
+
+        let nothing = Self { reserved: price.reservation.max, ..Self::default() };
+        let may_be_used = is_sent || is_fixed;
+        let may_be_waived = !is_fixed && !refunds.is_empty();
+        let unknown = Self::unknown(price, may_be_used, may_be_waived);
+
         match &trace.end {
             RequestEnd::Responded { status: 400..=499, echo: None, .. } if !is_sent => nothing,
             RequestEnd::Responded { status, echo, .. }
@@ -79,37 +64,85 @@ impl Booking {
             {
                 nothing
             }
-            RequestEnd::Responded { echo: Some(_), .. } => delivered,
+            RequestEnd::Responded { echo: Some(_), .. } => unknown.delivered(trace, price),
             RequestEnd::Responded { .. } => unknown,
             RequestEnd::ConnectionFailed { .. } | RequestEnd::TimedOut => {
-                let last =
-                    trace.exchanges.last().filter(|_| trace.exchanges.len() == 1 || trace.has_fallbacks());
-                let Some(exchange) = last else { return unknown };
-                let finished = history.finished(trace);
-                let is_paused =
-                    history.disruptions.pauses(exchange.node).any(|it| it.overlaps(trace.sent, finished));
-                if is_paused || exchange.status.is_none_or(is_refunded) {
+                // After a retry, it is unknown which attempt the node has settled.
+                if trace.exchanges.len() > 1 && !trace.has_fallbacks() {
                     return unknown;
                 }
-                let is_healthy = history.disruptions.is_healthy(trace.sent, finished);
-                let reads_on = !is_fixed && route.on_disconnect == OnDisconnect::Finish;
-                let is_truncated =
-                    trace.script.as_ref().is_some_and(|it| it.failure == Some(Failure::Truncated));
-                let has_client_left =
-                    trace.script.as_ref().is_some_and(|it| it.failure == Some(Failure::Disconnect));
-                if is_healthy && reads_on && exchange.is_complete {
-                    delivered
-                } else if trace.has_fallbacks() {
-                    // The node may have moved on to a fallback that it could not reach.
-                    unknown
-                } else if is_healthy && is_truncated && *cost == Cost::Metered {
-                    Self { spent: Bounds { min: counted, ..spent }, ..unknown }
-                } else if waived_max == 0 || (is_healthy && has_client_left && !reads_on) {
-                    Self { counted, waived_max: 0, ..unknown }
-                } else {
-                    unknown
+                let Some(exchange) = trace.exchanges.last() else { return unknown };
+                if exchange.status.is_none_or(is_refunded) {
+                    return unknown;
                 }
+                unknown.interrupted(history, trace, exchange, route, cost, price)
             }
+        }
+    }
+
+    /// The widest bounds, for a request whose outcome at the gateway is unknown.
+    fn unknown(price: Price, may_be_used: bool, may_be_waived: bool) -> Self {
+        let reservation = price.reservation;
+        let used_max = if may_be_used { price.cost.map_or(0, |cost| cost.max) } else { 0 };
+        let spent_max = used_max.max(reservation.max);
+        let waived_max = if may_be_waived { spent_max } else { 0 };
+
+        Self {
+            reserved: reservation.max,
+            used: Bounds::up_to(used_max),
+            lost_max: reservation.max.max(waived_max),
+            waived_max,
+            overrun_max: used_max.saturating_sub(reservation.min),
+            spent: Bounds::up_to(spent_max),
+            counted: 0,
+        }
+    }
+
+    /// Narrows [`Self::unknown`] for a response of which the gateway has seen all that the upstream sent.
+    fn delivered(self, trace: &Trace, price: Price) -> Self {
+        let counted = counted_amount(price);
+        match price.cost {
+            Some(cost) => Self { used: cost, spent: cost, lost_max: 0, waived_max: 0, counted, ..self },
+            // A response without a body need not report a cost.
+            None if matches!(trace.request.route.method.as_str(), "HEAD" | "OPTIONS") => self,
+            None => Self { spent: price.reservation, counted, waived_max: 0, ..self },
+        }
+    }
+
+    /// Narrows [`Self::unknown`] for a response that the upstream began in `exchange`, with a status that is
+    /// not refunded, and that the client did not receive completely.
+    fn interrupted(
+        self,
+        history: &History,
+        trace: &Trace,
+        exchange: &Exchange,
+        route: &Route,
+        cost: &Cost,
+        price: Price,
+    ) -> Self {
+        let finished = history.finished(trace);
+        if history.disruptions.pauses(exchange.node).any(|pause| pause.overlaps(trace.sent, finished)) {
+            return self;
+        }
+
+        let is_healthy = history.disruptions.is_healthy(trace.sent, finished);
+        let reads_on = !matches!(cost, Cost::Fixed(_)) && route.on_disconnect == OnDisconnect::Finish;
+        let failure = trace.script.as_ref().and_then(|script| script.failure);
+        let is_truncated = failure == Some(Failure::Truncated);
+        let has_client_left = failure == Some(Failure::Disconnect);
+        let counted = counted_amount(price);
+
+        if is_healthy && reads_on && exchange.is_complete {
+            self.delivered(trace, price)
+        } else if trace.has_fallbacks() {
+            // The node may have moved on to a fallback that it could not reach.
+            self
+        } else if is_healthy && is_truncated && *cost == Cost::Metered {
+            Self { spent: Bounds { min: counted, ..self.spent }, ..self }
+        } else if self.waived_max == 0 || (is_healthy && has_client_left && !reads_on) {
+            Self { counted, waived_max: 0, ..self }
+        } else {
+            self
         }
     }
 
@@ -148,4 +181,10 @@ impl Booking {
             counted: self.counted.min(other.counted),
         }
     }
+}
+
+/// The smaller of a request's true cost and its reservation.
+fn counted_amount(price: Price) -> u128 {
+    let reserved = price.reservation.min;
+    price.cost.map_or(reserved, |cost| cost.min.min(reserved))
 }

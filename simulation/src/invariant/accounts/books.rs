@@ -116,11 +116,18 @@ impl<'h> Books<'h> {
             charges: Vec::new(),
             rows: BTreeMap::new(),
         };
+
+        // The rows come first, because the periods of a key depend on them.
         for read @ (_, row) in &history.rows {
             let Some(bucket) = books.bucket_of(row) else { continue };
             books.rows.entry((bucket, period::parse(row.period_start.as_deref()))).or_default().push(read);
         }
-        history.traces.iter().for_each(|trace| books.enter(trace));
+
+        for trace in &history.traces {
+            books.enter(trace);
+        }
+
+        // A key without requests may still have adjustments or rows. Rows of unchecked keys are dropped.
         for AdjustmentTrace { adjustment, .. } in &history.adjustments {
             let key = vec![(KeyPart::Tenant, adjustment.tenant.clone())];
             books.key(&Bucket { quota: adjustment.quota.clone(), key });
@@ -130,50 +137,39 @@ impl<'h> Books<'h> {
                 books.rows.remove(&account);
             }
         }
+
         subscriptions::separate(&mut books);
         overflow::enter(&mut books);
         books
     }
 
+    /// Adds a request to every checked key that it may have been charged to.
     fn enter(&mut self, trace: &'h Trace) {
         let history = self.history;
-        let gateway = &history.setup.gateway;
         let finished = history.finished(trace);
         let admitted_by = history.decided(trace);
         let revisions: Vec<usize> =
             history.revisions().between(history.known_until(trace), admitted_by).collect();
-        let mut requester = Requester::of(&trace.request, gateway);
-        if let Some(candidate) = trace.served_by() {
-            requester.model.clone_from(&candidate.model);
-        }
-        let mut bookings: BTreeMap<Bucket, (&Quota, Vec<Booking>)> = BTreeMap::new();
-        let mut credits: BTreeMap<Bucket, BTreeSet<Option<Bucket>>> = BTreeMap::new();
-        for revision in revisions.iter().map(|number| &gateway[*number]) {
-            let Some(route) = revision.takes(&trace.request.route) else { continue };
-            for (bucket, quota, cost) in charged_keys(revision, route, &requester) {
-                let price =
-                    revision.price(route, cost, quota.unit, trace.script.as_deref(), trace.served_by());
-                let booking = Booking::new(history, trace, route, quota, cost, price)
-                    .with_failed_attempts(history, trace, cost);
-                credits.entry(bucket.clone()).or_default().insert(overflow::credit_of(quota, &bucket));
-                bookings.entry(bucket).or_insert((quota, Vec::new())).1.push(booking);
-            }
-        }
-        self.charges.push(bookings.iter().map(|(bucket, (quota, _))| (bucket.clone(), *quota)).collect());
+
+        let charges = possible_charges(history, trace, &revisions);
+        self.charges.push(charges.iter().map(|(bucket, charge)| (bucket.clone(), charge.quota)).collect());
         if history.was_never_received(trace) {
             return;
         }
+
         let calendar = &history.calendar;
         let steps = calendar.oldest_step_at(trace.node(), trace.sent)..=calendar.step_at(admitted_by);
-        for (bucket, (_, mut bookings)) in bookings {
-            let credits = credits.remove(&bucket).unwrap_or_default();
+        for (bucket, PossibleCharge { mut bookings, credits, .. }) in charges {
             for credit in credits.iter().flatten() {
                 self.key(credit);
             }
             let Some(key) = self.key(&bucket) else { continue };
+
+            // A revision that does not charge this key books nothing.
             let is_certain = bookings.len() == revisions.len();
             bookings.resize(revisions.len(), Booking::default());
             let booking = bookings.into_iter().reduce(Booking::or).unwrap_or_default();
+
             let mut entry = Entry {
                 trace,
                 booking,
@@ -253,33 +249,92 @@ impl<'h> Books<'h> {
     }
 }
 
+/// How the revisions that may have been active charge one request to one key.
+struct PossibleCharge<'h> {
+    quota: &'h Quota,
+    /// One for each revision that charges the key.
+    bookings: Vec<Booking>,
+    /// See [`Entry::credits`].
+    credits: BTreeSet<Option<Bucket>>,
+}
+
+fn possible_charges<'h>(
+    history: &'h History,
+    trace: &Trace,
+    revisions: &[usize],
+) -> BTreeMap<Bucket, PossibleCharge<'h>> {
+    let gateway = &history.setup.gateway;
+    let mut requester = Requester::of(&trace.request, gateway);
+    if let Some(candidate) = trace.served_by() {
+        requester.model.clone_from(&candidate.model);
+    }
+
+    let mut charges = BTreeMap::new();
+    for revision in revisions.iter().map(|number| &gateway[*number]) {
+        let Some(route) = revision.takes(&trace.request.route) else { continue };
+        for (bucket, quota, cost) in charged_keys(revision, route, &requester) {
+            let price = revision.price(route, cost, quota.unit, trace.script.as_deref(), trace.served_by());
+            let booking = Booking::new(history, trace, route, quota, cost, price)
+                .with_failed_attempts(history, trace, cost);
+            let credit = overflow::credit_of(quota, &bucket);
+
+            let empty = PossibleCharge { quota, bookings: Vec::new(), credits: BTreeSet::new() };
+            let charge = charges.entry(bucket).or_insert(empty);
+            charge.bookings.push(booking);
+            charge.credits.insert(credit);
+        }
+    }
+    charges
+}
+
+/// The quotas of all revisions.
+fn all_quotas(history: &History) -> impl Iterator<Item = &Quota> {
+    history.setup.gateway.iter().flat_map(|revision| &revision.document.quotas)
+}
+
+/// Whether no revision changes how a quota counts.
+fn is_stable<'h>(history: &'h History, quota: &'h Quota) -> bool {
+    let identity = |quota: &'h Quota| {
+        let Quota { unit, mode, on_crash, overdraft, key, time_zone, .. } = quota;
+        (quota.kind(), unit, mode, on_crash, overdraft, key, time_zone.name())
+    };
+    let is_unchanged = |one: &'h Quota| {
+        all_quotas(history).all(|other| other.name != one.name || identity(other) == identity(one))
+    };
+
+    // Credit can only be checked together with the quotas that overflow into it.
+    let overflowing = all_quotas(history).filter(|other| other.overflow.as_ref() == Some(&quota.name));
+    overflowing.chain([quota]).all(is_unchanged)
+}
+
+/// Whether the tenant's anchor may have changed before protocol 6, where that starts a new period.
+fn may_be_renewed(history: &History, quota: &str, tenant: &str) -> bool {
+    let has_quota = |revision: usize| history.setup.gateway[revision].quota(quota).is_some();
+    let from = if has_quota(0) {
+        0
+    } else {
+        let added = history.revisions().windows().find(|window| has_quota(window.revision));
+        added.and_then(|window| window.active).unwrap_or(0)
+    };
+
+    let until = history.billing_from;
+    from < until && history.anchors(tenant, Interval { from, until }).len() > 1
+}
+
 impl<'h> Key<'h> {
+    /// `None` if the key is not checked.
     fn new(history: &'h History, bucket: &Bucket, rows: &[&UsageRow]) -> Option<Self> {
         let gateway = &history.setup.gateway;
         let quota = gateway.iter().find_map(|revision| revision.quota(&bucket.quota))?;
         let tenant = bucket.tenant().unwrap_or_default();
-        let all = || gateway.iter().flat_map(|revision| &revision.document.quotas);
-        let identity = |it: &'h Quota| {
-            (it.kind(), it.unit, it.mode, it.on_crash, it.overdraft, &it.key, it.time_zone.name())
-        };
-        // Credit can only be checked together with the quotas that overflow into it.
-        let mut charged = all().filter(|it| it.overflow.as_ref() == Some(&quota.name)).chain([quota]);
-        let is_stable =
-            charged.all(|one| all().all(|other| other.name != one.name || identity(other) == identity(one)));
-        let revisions = || gateway.iter().filter(|revision| revision.quota(&bucket.quota).is_some());
-        // Before protocol 6, a change of the anchor starts a new period.
-        let added =
-            history.revisions().windows().find(|it| gateway[it.revision].quota(&bucket.quota).is_some());
-        let from =
-            added.and_then(|it| it.active).filter(|_| gateway[0].quota(&bucket.quota).is_none()).unwrap_or(0);
-        let is_renewed = from < history.billing_from
-            && history.anchors(tenant, Interval { from, until: history.billing_from }).len() > 1;
-        if !is_stable || is_renewed || revisions().all(|revision| revision.is_plain(&bucket.quota)) {
+
+        let mut with_quota = gateway.iter().filter(|revision| revision.quota(&bucket.quota).is_some());
+        let is_plain = with_quota.all(|revision| revision.is_plain(&bucket.quota));
+        if is_plain || !is_stable(history, quota) || may_be_renewed(history, &bucket.quota, tenant) {
             return None;
         }
+
         let periods = key_periods::of(history, quota, tenant, rows);
-        let has_shares =
-            all().any(|it| it.name == quota.name && it.on_quorum_loss == OnQuorumLoss::LocalShare);
         let key = Self {
             history,
             bucket: bucket.clone(),
@@ -288,6 +343,9 @@ impl<'h> Key<'h> {
             entries: Vec::new(),
             periods,
         };
+
+        let has_shares = all_quotas(history)
+            .any(|other| other.name == quota.name && other.on_quorum_loss == OnQuorumLoss::LocalShare);
         let is_unlimited = || quota.period.is_some() && key.limit(0, NEVER).max >= UNLIMITED;
         Some(Self { needs_no_quorum: has_shares || !key.is_enforced() || is_unlimited(), ..key })
     }

@@ -24,19 +24,26 @@ pub(super) fn check_budget(books: &Books<'_>, coverage: &mut Coverage) -> Result
                 ));
             }
         }
+
         if account.is_single() && total > 0 {
-            coverage.count("accounts checked", true);
-            coverage.count("accounts spent to the last unit", total == bound);
-            coverage.count("fixed windows checked", account.key.quota.is_fixed_window());
-            coverage.count("accounts of a later period", *account.periods.start() > 0);
-            let is_local = !account.key.quota.time_zone.name().starts_with("UTC");
-            coverage
-                .count("accounts of a later period in a time zone", *account.periods.start() > 0 && is_local);
-            let limit = account.key.limit(0, account.ended());
-            coverage.count("accounts whose limit changed", limit.min != limit.max);
+            count_budget(&account, total == bound, coverage);
         }
     }
     Ok(())
+}
+
+fn count_budget(account: &Account<'_>, is_used_up: bool, coverage: &mut Coverage) {
+    coverage.count("accounts checked", true);
+    coverage.count("accounts spent to the last unit", is_used_up);
+    coverage.count("fixed windows checked", account.key.quota.is_fixed_window());
+
+    let is_later = *account.periods.start() > 0;
+    let is_local = !account.key.quota.time_zone.name().starts_with("UTC");
+    coverage.count("accounts of a later period", is_later);
+    coverage.count("accounts of a later period in a time zone", is_later && is_local);
+
+    let limit = account.key.limit(0, account.ended());
+    coverage.count("accounts whose limit changed", limit.min != limit.max);
 }
 
 pub(super) fn check_overdraft(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
@@ -62,6 +69,7 @@ pub(super) fn check_overdraft(books: &Books<'_>, coverage: &mut Coverage) -> Res
                 ));
             }
         }
+
         coverage.count("accounts with an overdraft checked", total > 0);
         coverage.count("accounts overdrawn by one request", total > limit);
     }
@@ -74,16 +82,20 @@ pub(super) fn check_overruns(books: &Books<'_>, coverage: &mut Coverage) -> Resu
         if account.may_exceed_limit() {
             continue;
         }
+
         let is_overrun =
             |entry: &&Entry<'_>| entry.is_reported && entry.booking.used.min > entry.booking.reserved;
         let mut overruns: Vec<&Entry<'_>> = account.certain().filter(is_overrun).collect();
         overruns.sort_by_key(|entry| entry.finished);
+
+        // The total starts without the overruns, and gains each one in the order in which they were booked.
         let bound = account.spendable_max();
         let mut total: u128 = account.certain().map(|entry| entry.booking.counted).sum();
         for overrun in overruns {
             coverage.count("overruns booked", true);
             total += overrun.booking.used.min - overrun.booking.counted;
             coverage.count("overruns beyond the limit", total > bound);
+
             let booked = overrun.finished + disruptions.report_ns;
             if total > bound
                 && disruptions.is_healthy(overrun.finished, booked)

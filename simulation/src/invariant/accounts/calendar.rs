@@ -1,5 +1,6 @@
-//! `calendar`: no period begins before the clocks of a majority of the voters have reached it, and the calendar
-//! never decreases. In a healthy cluster it follows those clocks within seconds, also after all nodes were down.
+//! `calendar`: no period begins before the clocks of a majority of the voters have reached it, and the
+//! calendar never decreases. In a healthy cluster it follows those clocks within seconds, also after all
+//! nodes were down.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +8,7 @@ use config::period::PeriodKind;
 use config::quota::Quota;
 
 use super::books::Books;
+use super::history::History;
 use super::period::timestamp;
 use super::{Coverage, Finding};
 use crate::history::event::Event;
@@ -67,18 +69,19 @@ impl Calendar {
                 let step = self.step_at(at);
                 self.applied.entry(host).or_default().push((at, step));
             }
-            Event::CalendarApplied { host, minute } => {
-                if self.steps.last().is_none_or(|(_, newest)| minute > *newest) {
-                    self.steps.push((at, minute));
-                }
-                match self.steps.iter().position(|(_, known)| *known == minute) {
-                    Some(step) => self.applied.entry(host).or_default().push((at, step)),
-                    None => {
-                        self.decrease = Some((at, format!("the calendar decreased to {}", timestamp(minute))))
-                    }
-                }
-            }
+            Event::CalendarApplied { host, minute } => self.minute_applied(at, host, minute),
             _ => {}
+        }
+    }
+
+    fn minute_applied(&mut self, at: TrueNs, host: HostNumber, minute: i64) {
+        if self.steps.last().is_none_or(|(_, newest)| minute > *newest) {
+            self.steps.push((at, minute));
+        }
+
+        match self.steps.iter().position(|(_, known)| *known == minute) {
+            Some(step) => self.applied.entry(host).or_default().push((at, step)),
+            None => self.decrease = Some((at, format!("the calendar decreased to {}", timestamp(minute)))),
         }
     }
 
@@ -106,11 +109,16 @@ impl Calendar {
 }
 
 pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
-    let history = books.history;
-    let calendar = &history.calendar;
-    if let Some(finding) = &calendar.decrease {
+    if let Some(finding) = &books.history.calendar.decrease {
         return Err(finding.clone());
     }
+
+    check_not_early(&books.history.calendar, coverage)?;
+    check_not_late(books.history, coverage)
+}
+
+/// A majority of the clocks had reached each minute before the calendar did.
+fn check_not_early(calendar: &Calendar, coverage: &mut Coverage) -> Result<(), Finding> {
     for (index, (at, minute)) in calendar.steps.iter().enumerate() {
         let seen =
             &calendar.clocks[..calendar.clocks.partition_point(|(from, _)| *from <= at + RECORDED_WITHIN_NS)];
@@ -122,8 +130,15 @@ pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Fi
         }
         coverage.count("calendar advances", index > 0);
     }
+    Ok(())
+}
+
+/// In a healthy cluster, the calendar follows each change of the clocks within the time of a report.
+fn check_not_late(history: &History, coverage: &mut Coverage) -> Result<(), Finding> {
+    let calendar = &history.calendar;
     let Some(needed_from) = calendar.needed_from else { return Ok(()) };
     let disruptions = &history.disruptions;
+
     let ends = calendar.clocks.iter().skip(1).map(|(at, _)| *at).chain([history.now]);
     for ((at, clocks), until) in calendar.clocks.iter().zip(ends) {
         let from = disruptions.healthy_from(needed_from.max(*at));
@@ -131,6 +146,7 @@ pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Fi
         if due > until || !disruptions.is_healthy(from, due) {
             continue;
         }
+
         let minute = calendar.earliest(clocks);
         if !calendar.steps.iter().any(|(at, reached)| *at <= due && *reached >= minute) {
             return Err((
@@ -138,6 +154,7 @@ pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Fi
                 format!("the calendar has not reached {}, but most clocks have", timestamp(minute)),
             ));
         }
+
         coverage.count("calendars checked with a wrong clock", clocks[clocks.len() - 1] - clocks[0] > 1);
         let is_down = |node| disruptions.downtimes(node).any(|down| down.overlaps(*at, *at));
         coverage

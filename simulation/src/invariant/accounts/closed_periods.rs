@@ -1,5 +1,5 @@
-//! `closed-periods`: each request is billed once, on its own side of each closure. A closed row keeps its plan and becomes final,
-//! and a repeated closure ends no further period.
+//! `closed-periods`: each request is billed once, on its own side of each closure. A closed row keeps its
+//! plan and becomes final, and a repeated closure ends no further period.
 
 use api::usage::UsageRow;
 use config::ids::PlanName;

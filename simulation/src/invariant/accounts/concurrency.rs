@@ -1,9 +1,9 @@
 //! Concurrency limits.
 //!
-//! * `concurrency`: upstreams never serve more than C requests of a key at once for running nodes. Not checked
-//!   with excessive clock drift, nor with local shares once a fault has begun.
-//! * `slots`: in a healthy cluster, `concurrency-exceeded` only if all C slots are in use. The slots of a dead
-//!   node count for 7 s.
+//! * `concurrency`: upstreams never serve more than C requests of a key at once for running nodes. Not
+//!   checked with excessive clock drift, nor with local shares once a fault has begun.
+//! * `slots`: in a healthy cluster, `concurrency-exceeded` only if all C slots are in use. The slots of a
+//!   dead node count for 7 s.
 
 use config::quota::{Mode, OnQuorumLoss, QuotaKind};
 
@@ -32,10 +32,14 @@ pub(super) fn check_limit(books: &Books<'_>, coverage: &mut Coverage) -> Result<
         if may_share || history.exceeds_drift_bound {
             continue;
         }
+
         // Earlier exchanges of a request have failed.
-        let exchanges =
-            key.entries.iter().filter(|it| it.is_certain).filter_map(|it| it.trace.exchanges.last());
-        exchanges.clone().for_each(|exchange| count_disturbances(key, exchange, coverage));
+        let certain = key.entries.iter().filter(|entry| entry.is_certain);
+        let exchanges = certain.filter_map(|entry| entry.trace.exchanges.last());
+        for exchange in exchanges.clone() {
+            count_disturbances(key, exchange, coverage);
+        }
+
         for (at, count) in counts(exchanges.map(|exchange| while_running(history, exchange))) {
             let limit = key.limit(at.saturating_sub(VIEW_LAG_NS), at).max;
             if count > limit {
@@ -99,6 +103,7 @@ pub(super) fn check_slots_return(books: &Books<'_>, coverage: &mut Coverage) -> 
         {
             continue;
         }
+
         let mut limits =
             charges.iter().filter(|(_, it)| it.kind() == QuotaKind::Concurrency && it.mode == Mode::Enforce);
         if !limits.any(|(bucket, _)| books.keys.get(bucket).is_none_or(|key| may_be_full(key, trace))) {
@@ -123,6 +128,7 @@ fn may_be_full(key: &Key<'_>, trace: &Trace) -> bool {
             Interval { from: entry.finished.saturating_sub(commit_ns), until: entry.finished + commit_ns }
         }
     };
+
     let others = key.entries.iter().filter(|entry| entry.trace.request.number != trace.request.number);
     let held = others.map(held).filter(|held| held.overlaps(trace.sent, trace.ended));
     let most = counts(held).into_iter().map(|(_, count)| count).max().unwrap_or(0);

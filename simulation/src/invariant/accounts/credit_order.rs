@@ -1,5 +1,5 @@
-//! `credit-order`: with `overflow_after: included`, each cost is billed once, the credit pays no more than it has, and a key has
-//! overage only once its credit is spent.
+//! `credit-order`: with `overflow_after: included`, each cost is billed once, the credit pays no more than it
+//! has, and a key has overage only once its credit is spent.
 
 use config::quota::Quota;
 
@@ -41,7 +41,8 @@ fn check_order(
     }
     coverage.count("keys whose credit paid before overage", paid > 0);
 
-    // A grant may come after the overage, and a request that charges the credit itself holds a part of it for a while.
+    // A grant may come after the overage, and a request that charges the credit itself holds a part of it for
+    // a while.
     let is_only_use =
         spent == paid && credit.key.entries.is_empty() && credit.rows().all(|row| row.lost == "0");
     let has_fixed_order = key.definitions().all(Quota::spends_credit_before_overage);

@@ -102,19 +102,8 @@ impl Disruptions {
                     self.disrupted[index].until = at + SETTLE_NS;
                 }
             }
-            Event::Majority { host, reached: false } => {
-                self.alone.entry(host).or_default().push(Interval { from: at, until: NEVER });
-                let index = self.disrupt(at, NEVER);
-                self.without_majority.insert(host, index);
-                self.until_recovery.push(index);
-            }
-            Event::Majority { host, reached: true } => {
-                close(self.alone.entry(host).or_default(), at);
-                if let Some(index) = self.without_majority.remove(&host) {
-                    self.disrupted[index].until = at + SETTLE_NS;
-                    self.until_recovery.retain(|other| *other != index);
-                }
-            }
+            Event::Majority { host, reached: false } => self.majority_lost(host, at),
+            Event::Majority { host, reached: true } => self.majority_regained(host, at),
             Event::ProcessStarted { host, .. } => self.process_started(host, at),
             Event::ProcessPaused { host, paused: true } => {
                 self.paused.entry(host).or_default().push(Interval { from: at, until: NEVER });
@@ -136,6 +125,21 @@ impl Disruptions {
                 self.disrupt(at, at + SETTLE_NS);
             }
             _ => {}
+        }
+    }
+
+    fn majority_lost(&mut self, host: HostNumber, at: TrueNs) {
+        self.alone.entry(host).or_default().push(Interval { from: at, until: NEVER });
+        let index = self.disrupt(at, NEVER);
+        self.without_majority.insert(host, index);
+        self.until_recovery.push(index);
+    }
+
+    fn majority_regained(&mut self, host: HostNumber, at: TrueNs) {
+        close(self.alone.entry(host).or_default(), at);
+        if let Some(index) = self.without_majority.remove(&host) {
+            self.disrupted[index].until = at + SETTLE_NS;
+            self.until_recovery.retain(|other| *other != index);
         }
     }
 
@@ -202,7 +206,8 @@ impl Disruptions {
         !self.disrupted.iter().any(|interval| interval.overlaps(from, until))
     }
 
-    /// Whether the cluster and all upstreams were healthy. Otherwise an attempt can fail before an upstream records it.
+    /// Whether the cluster and all upstreams were healthy. Otherwise an attempt can fail before an upstream
+    /// records it.
     pub fn records_every_attempt(&self, from: TrueNs, until: TrueNs) -> bool {
         self.is_healthy(from, until) && !self.upstream_faults.iter().any(|fault| fault.overlaps(from, until))
     }

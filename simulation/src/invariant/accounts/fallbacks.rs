@@ -1,6 +1,6 @@
-//! `fallbacks`: a request reaches each model at most once, at that model's upstream, and only if the tenant's plan includes it.
-//! In a healthy cluster, a client sees an outage only after all such models were tried. Usage is booked under the model
-//! that served.
+//! `fallbacks`: a request reaches each model at most once, at that model's upstream, and only if the tenant's
+//! plan includes it. In a healthy cluster, a client sees an outage only after all such models were tried.
+//! Usage is booked under the model that served.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +17,7 @@ pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Fi
         check_attempts(books.history, trace, call, coverage)
             .map_err(|what| (trace.sent, format!("request {} {what}", trace.request.number)))?;
     }
+
     for (account, (at, row)) in books.billed_accounts() {
         for (model, billed) in &row.models {
             let served = account
@@ -56,12 +57,15 @@ fn check_attempts(
             return Err(format!("reached {model} twice"));
         }
     }
+
+    // An upstream's failure reaches the client only after every permitted model was tried.
     let RequestEnd::Responded { status, echo: Some(_), .. } = trace.end else { return Ok(()) };
     let has_failed = status >= 500 || trace.served_by().is_some_and(|candidate| candidate.outage.is_some());
     let is_exhausted = permitted.iter().any(|models| models.len() <= tried.len());
     if has_failed && !is_exhausted && history.disruptions.records_every_attempt(trace.sent, trace.ended) {
         return Err(format!("failed after {} models, although a fallback was left", tried.len()));
     }
+
     coverage.count("requests served by a fallback", !has_failed && tried.len() > 1);
     let is_restricted = permitted.iter().all(|models| models.len() < call.candidates.len());
     coverage.count("fallbacks that a plan excluded", tried.len() > 1 && is_restricted);
@@ -71,6 +75,7 @@ fn check_attempts(
 /// The models that may serve a request, for each revision and plan that may have applied to it.
 fn permitted_models(history: &History, trace: &Trace, call: &ModelCall) -> Vec<BTreeSet<String>> {
     let during = Interval { from: history.known_until(trace), until: history.decided(trace) };
+
     let mut permitted = Vec::new();
     for number in history.revisions().between(during.from, during.until) {
         let revision = &history.setup.gateway[number];
@@ -80,18 +85,16 @@ fn permitted_models(history: &History, trace: &Trace, call: &ModelCall) -> Vec<B
         } else {
             vec![None]
         };
+
         for name in plans {
             let plan = revision.document.plans.iter().find(|plan| Some(&plan.name) == name);
             let listed = plan.and_then(|plan| plan.models.as_ref());
-            let models = revision
-                .candidates(route, &call.model, Some(call.api))
-                .into_iter()
-                .map(|candidate| candidate.model);
-            permitted.push(
-                models
-                    .filter(|model| listed.is_none_or(|all| all.iter().any(|it| it.as_str() == model)))
-                    .collect(),
-            );
+            let is_in_plan =
+                |model: &String| listed.is_none_or(|listed| listed.iter().any(|name| name.as_str() == model));
+
+            let candidates = revision.candidates(route, &call.model, Some(call.api));
+            let models = candidates.into_iter().map(|candidate| candidate.model);
+            permitted.push(models.filter(is_in_plan).collect());
         }
     }
     permitted

@@ -1,5 +1,5 @@
-//! `final`: a final row never changes. A row becomes final once its period and its own requests have ended, whatever the requests
-//! of other keys do.
+//! `final`: a final row never changes. A row becomes final once its period and its own requests have ended,
+//! whatever the requests of other keys do.
 
 use api::usage::UsageRow;
 
@@ -9,6 +9,12 @@ use super::{Coverage, Finding, period};
 use crate::machine::clock::TrueNs;
 
 pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    check_unchanged(books, coverage)?;
+    check_timely(books, coverage)
+}
+
+/// A final row is the same in every later reading.
+fn check_unchanged(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     for rows in books.rows.values() {
         let mut from_final = rows.iter().skip_while(|(_, row)| !row.is_final);
         let Some((_, first)) = from_final.next() else { continue };
@@ -17,11 +23,17 @@ pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Fi
             return Err((*at, format!("a final row changed from {first:?} to {later:?}")));
         }
     }
+    Ok(())
+}
+
+/// A row is final soon after its requests have ended, both during the traffic and in the audit.
+fn check_timely(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     let history = books.history;
     let grace_ns = 2 * history.disruptions.report_ns;
     let overdue = |account: &Account<'_>, at: TrueNs, row: &UsageRow| {
         Err((at, format!("{account} is not final, although its requests have ended: {row:?}")))
     };
+
     for (at, row) in &history.pending_rows {
         let from = at.saturating_sub(grace_ns);
         if let Some(account) = books.account_of(row)
@@ -31,25 +43,31 @@ pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Fi
             return overdue(&account, *at, row);
         }
     }
+
     for (account, (at, row)) in books.billed_accounts().filter(|(account, _)| account.ended() < history.now) {
         if !row.is_final
             && history.audited.is_some_and(|audited| finished(books, &account) + grace_ns < audited)
         {
             return overdue(&account, *at, row);
         }
-        let (first_read, first) =
-            books.rows[&(account.key.bucket.clone(), period::parse(row.period_start.as_deref()))][0];
-        let is_open = |entry: &Entry<'_>| {
-            // Other costs are settled with the response headers.
-            let is_metered = entry.trace.script.as_ref().is_some_and(|script| script.usage.is_some());
-            is_metered
-                && entry.trace.exchanges.iter().any(|it| it.began < account.ended() && it.ended > *first_read)
-        };
-        let mut entries = books.keys.values().flat_map(|key| &key.entries);
-        coverage
-            .count("rows final during another key's long request", first.is_final && entries.any(is_open));
+        count_long_requests(books, &account, row, coverage);
     }
     Ok(())
+}
+
+fn count_long_requests(books: &Books<'_>, account: &Account<'_>, row: &UsageRow, coverage: &mut Coverage) {
+    let start = period::parse(row.period_start.as_deref());
+    let (first_read, first) = books.rows[&(account.key.bucket.clone(), start)][0];
+    let is_open = |entry: &Entry<'_>| {
+        // Other costs are settled with the response headers.
+        let is_metered = entry.trace.script.as_ref().is_some_and(|script| script.usage.is_some());
+        let mut exchanges = entry.trace.exchanges.iter();
+        is_metered
+            && exchanges.any(|exchange| exchange.began < account.ended() && exchange.ended > *first_read)
+    };
+
+    let mut entries = books.keys.values().flat_map(|key| &key.entries);
+    coverage.count("rows final during another key's long request", first.is_final && entries.any(is_open));
 }
 
 /// When the period and the requests that can delay its row have ended.

@@ -29,7 +29,8 @@ const CANCELLED_WITHIN_NS: TrueNs = 200 * MS_NS;
 /// No node becomes absent in a shorter calendar minute, even by a fast clock.
 const MISSED_MINUTE_MIN_NS: TrueNs = 20_000 * MS_NS;
 
-/// From this protocol on, accounts record their terms, become final one by one, and outlast a change of their anchor.
+/// From this protocol on, accounts record their terms, become final one by one, and outlast a change of their
+/// anchor.
 const BILLING_PROTOCOL: u64 = Feature::Billing.since() as u64;
 
 /// One request, as its client and the upstreams saw it.
@@ -157,6 +158,7 @@ impl History {
         self.observe_tenants(at, event);
         self.calendar.observe(at, event);
         self.disruptions.observe(at, event);
+
         match event {
             Event::RequestSent(request) => {
                 self.indexes.insert(request.number, self.traces.len());
@@ -197,6 +199,7 @@ impl History {
         }
     }
 
+    /// Adds an event to the trace of its request. `None` if that request or its exchange is unknown.
     fn observe_request(&mut self, at: TrueNs, event: &Event) -> Option<()> {
         match event {
             Event::Scripted { number, script } => self.trace(*number)?.script = Some(script.clone()),
@@ -269,6 +272,7 @@ impl History {
         if matches!(trace.end, RequestEnd::Responded { .. }) {
             return trace.ended;
         }
+
         let node = trace.node();
         let (received, done) = match trace.exchanges.last() {
             // The node may still be trying to reach a fallback.
@@ -278,6 +282,8 @@ impl History {
             Some(exchange) => (exchange.began, exchange.ended),
             None => (trace.ended, self.disruptions.healthy_from(trace.ended) + CANCELLED_WITHIN_NS),
         };
+
+        // A pause of the node delays the end, and an exit brings it forward.
         let done = done + self.transit_ns();
         let pauses = self.disruptions.pauses(node).filter(|pause| pause.overlaps(done, done));
         let done = pauses.map(|pause| pause.until + self.transit_ns()).fold(done, TrueNs::max);
@@ -289,10 +295,14 @@ impl History {
 
     /// When its node has certainly admitted or rejected a request.
     pub fn decided(&self, trace: &Trace) -> TrueNs {
-        trace.exchanges.first().map_or_else(|| self.finished(trace), |exchange| exchange.began)
+        match trace.exchanges.first() {
+            Some(exchange) => exchange.began,
+            None => self.finished(trace),
+        }
     }
 
-    /// The request's node knew of the revisions and suspensions that the cluster had acknowledged by this time.
+    /// The request's node knew of the revisions and suspensions that the cluster had acknowledged by this
+    /// time.
     pub fn known_until(&self, trace: &Trace) -> TrueNs {
         // A partitioned node keeps serving some routes from its stale view.
         let mut routes =

@@ -6,38 +6,47 @@
 use config::quota::QuotaKind;
 use state::perfect_bucket::CLOCK_ERROR_PPM;
 
-use super::books::{Books, Entry};
+use super::books::{Books, Entry, Key};
 use super::{Coverage, Finding};
-use crate::history::script::Usage;
 use crate::invariant::over_admission::below_zero;
 use crate::invariant::reference_bucket::levels;
+use crate::machine::clock::TrueNs;
 
 pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     if books.history.exceeds_drift_bound {
         return Ok(());
     }
+
     for key in books.keys.values().filter(|key| key.quota.kind() == QuotaKind::Rate && key.is_enforced()) {
-        let mut admissions = Vec::new();
-        for Entry { trace, booking, is_certain, .. } in &key.entries {
-            let Some(exchange) = trace.exchanges.first().filter(|_| *is_certain) else { continue };
-            let Some(charge) = exchange.charges.iter().find(|charge| charge.quota == key.bucket.quota) else {
-                let number = trace.request.number;
-                return Err((exchange.began, format!("request {number} was not charged to {}", key.bucket)));
-            };
-            if !charge.shared {
-                let counted = u64::try_from(booking.counted).unwrap_or(u64::MAX);
-                // A request for a model may reserve less than its estimate.
-                let is_model =
-                    trace.script.as_ref().is_some_and(|it| matches!(it.usage, Some(Usage::Model(_))));
-                admissions.push((charge.at, if is_model { counted.min(charge.cost) } else { counted }));
-                coverage.count("late costs checked in token buckets", true);
-            }
-        }
-        admissions.sort_unstable();
+        let admissions = admissions(key, coverage)?;
         let levels = levels(&books.history.limits.of(&key.bucket), CLOCK_ERROR_PPM, &admissions);
         if let Some((at, how)) = below_zero(&levels) {
             return Err((at, format!("{}: {how}", key.bucket)));
         }
     }
     Ok(())
+}
+
+/// The time and the counted cost of each admission that no local share paid, in order.
+fn admissions(key: &Key<'_>, coverage: &mut Coverage) -> Result<Vec<(TrueNs, u64)>, Finding> {
+    let mut admissions = Vec::new();
+    for Entry { trace, booking, .. } in key.entries.iter().filter(|entry| entry.is_certain) {
+        let Some(exchange) = trace.exchanges.first() else { continue };
+        let Some(charge) = exchange.charges.iter().find(|charge| charge.quota == key.bucket.quota) else {
+            let number = trace.request.number;
+            return Err((exchange.began, format!("request {number} was not charged to {}", key.bucket)));
+        };
+        if charge.shared {
+            continue;
+        }
+
+        let counted = u64::try_from(booking.counted).unwrap_or(u64::MAX);
+        // A request for a model may reserve less than its estimate.
+        let is_model = trace.call().is_some();
+        admissions.push((charge.at, if is_model { counted.min(charge.cost) } else { counted }));
+        coverage.count("late costs checked in token buckets", true);
+    }
+
+    admissions.sort_unstable();
+    Ok(admissions)
 }

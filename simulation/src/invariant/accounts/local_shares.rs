@@ -1,8 +1,9 @@
 //! Local shares of calendar quotas and concurrency limits. Source: `docs/operate/quorum-loss.md`.
 //!
-//! * `account-shares`: in one outage, a node admits at most 1/N of what was left, rounded up, however often it restarts. It uses at
-//!   most 1/N of the slots. With `rate_limits: whole`, N is 1 for slots, minutes and hours, except for money. In a plan with disk
-//!   faults, each process may spend the share again. Full or hung disks on a majority are an outage too.
+//! * `account-shares`: in one outage, a node admits at most 1/N of what was left, rounded up, however often
+//!   it restarts. It uses at most 1/N of the slots. With `rate_limits: whole`, N is 1 for slots, minutes and
+//!   hours, except for money. In a plan with disk faults, each process may spend the share again. Full or
+//!   hung disks on a majority are an outage too.
 //! * `hard-limit`: what exceeds the limit because of local shares is not billed.
 
 use std::collections::BTreeMap;
@@ -62,6 +63,11 @@ fn disk_outage_from(history: &History, entry: &Entry<'_>, after_ns: TrueNs) -> O
 }
 
 pub(super) fn check_shares(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    check_shares_of_accounts(books, coverage)?;
+    check_shares_of_slots(books, coverage)
+}
+
+fn check_shares_of_accounts(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     let history = books.history;
     for account in books.accounts().filter(|account| account.key.is_enforced()) {
         let share_count = history.setup.share_count(account.key.quota, history.members_min);
@@ -89,6 +95,7 @@ pub(super) fn check_shares(books: &Books<'_>, coverage: &mut Coverage) -> Result
                     format!("node {node} has admitted {spent} for {account}, but its share is {share}"),
                 ));
             }
+
             let has_restarted = history.disruptions.downtimes(node).any(|down| down.overlaps(from, until));
             coverage.count("local shares of accounts checked", spent > 0);
             coverage.count(
@@ -97,7 +104,11 @@ pub(super) fn check_shares(books: &Books<'_>, coverage: &mut Coverage) -> Result
             );
         }
     }
+    Ok(())
+}
 
+fn check_shares_of_slots(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    let history = books.history;
     for key in
         books.keys.values().filter(|key| key.quota.kind() == QuotaKind::Concurrency && key.is_enforced())
     {
@@ -108,6 +119,7 @@ pub(super) fn check_shares(books: &Books<'_>, coverage: &mut Coverage) -> Result
         let outages = by_outage(history, entries, |entry| {
             entry.outage_from.or_else(|| disk_outage_from(history, entry, LEASE_EXPIRED_NS))
         });
+
         for (NodeOutage { node, .. }, entries) in outages {
             let exchanges = entries.iter().filter_map(|entry| entry.trace.exchanges.last());
             let counts = counts(exchanges.map(|exchange| while_running(history, exchange)));

@@ -20,7 +20,10 @@ use crate::revision::costs::Bounds;
 
 /// The key that pays once `bucket` is exhausted.
 pub fn credit_of(quota: &Quota, bucket: &Bucket) -> Option<Bucket> {
-    let credit = quota.overflow.as_ref().filter(|_| quota.mode == Mode::Enforce)?;
+    if quota.mode != Mode::Enforce {
+        return None;
+    }
+    let credit = quota.overflow.as_ref()?;
     Some(Bucket { quota: credit.to_string(), key: bucket.key.clone() })
 }
 
@@ -49,6 +52,7 @@ pub fn enter(books: &mut Books<'_>) {
             overflowed.push(Entry { booking, pooled: Booking::default(), ..entry.clone() });
         }
     }
+
     for mut entry in overflowed {
         for credit in std::mem::take(&mut entry.credits).iter().flatten() {
             let Some(key) = books.keys.get_mut(credit) else { continue };
@@ -110,7 +114,8 @@ fn check_order(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding
 pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     check_order(books, coverage)?;
 
-    // Keys with the same values and unit are checked together, because revisions may connect them in different ways.
+    // Keys with the same values and unit are checked together, because revisions may connect them in
+    // different ways.
     let mut pools: BTreeMap<_, BTreeMap<&Bucket, Option<&Key<'_>>>> = BTreeMap::new();
     for key in books.keys.values() {
         for credit in key.entries.iter().flat_map(|entry| entry.credits.iter().flatten()) {
@@ -132,6 +137,8 @@ fn check_pool(books: &Books<'_>, pool: &[&Key<'_>], coverage: &mut Coverage) -> 
         ))
     };
     let entries = || pool.iter().flat_map(|key| &key.entries);
+
+    // No single account pays more than it has.
     let mut capacity = 0;
     let mut readings = Vec::new();
     for account in pool.iter().flat_map(|key| key.accounts()) {
@@ -139,14 +146,15 @@ fn check_pool(books: &Books<'_>, pool: &[&Key<'_>], coverage: &mut Coverage) -> 
         capacity += bound;
         let reading = Reading::of(books, &account);
         let overruns: u128 = account.possible().map(|entry| entry.booking.overrun_max).sum();
-        if let Some(reading) = reading.as_ref().filter(|it| it.billed > bound + overruns) {
+        if let Some(reading) = reading.as_ref().filter(|reading| reading.billed > bound + overruns) {
             let [billed, bound] = [reading.billed, bound].map(|amount| account.key.show(amount));
             return Err((reading.at, format!("{account} has paid {billed} of {bound}")));
         }
+
         let is_credit = account.possible().any(|entry| entry.credits.is_empty());
         coverage.count(
             "credit that paid for an exhausted quota",
-            is_credit && reading.as_ref().is_some_and(|it| it.billed > 0),
+            is_credit && reading.as_ref().is_some_and(|reading| reading.billed > 0),
         );
         readings.push(reading);
     }
@@ -159,16 +167,19 @@ fn check_pool(books: &Books<'_>, pool: &[&Key<'_>], coverage: &mut Coverage) -> 
     if counted > capacity {
         return fail("spent", counted, Bounds::up_to(capacity));
     }
+
+    // Together, the accounts bill each cost once. That can only be checked if all of them were read.
     let Some(readings) = readings.into_iter().collect::<Option<Vec<_>>>() else { return Ok(()) };
     let included = || entries().filter(|entry| readings.iter().all(|reading| reading.includes(entry)));
     let expected = Bounds {
-        min: included().filter(is_covered).map(|it| it.pooled.used.min).sum(),
-        max: entries().map(|it| it.pooled.used.max).sum(),
+        min: included().filter(is_covered).map(|entry| entry.pooled.used.min).sum(),
+        max: entries().map(|entry| entry.pooled.used.max).sum(),
     };
     let billed = readings.iter().map(|reading| reading.billed).sum();
     if !(expected.min..=expected.max).contains(&billed) {
         return fail("billed", billed, expected);
     }
+
     let spent = billed + readings.iter().map(|reading| reading.lost).sum::<u128>();
     let spent_min = included().map(|entry| entry.pooled.spent.min).sum();
     if spent < spent_min {

@@ -34,10 +34,13 @@ fn starts(
     minute: i64,
     step_days: i8,
 ) -> impl Iterator<Item = i64> {
-    let anchor =
-        anchor.filter(|_| has_anchor(quota)).map_or_else(|| "2000-01-01".to_owned(), |it| it.to_string());
+    let anchor = match anchor {
+        Some(anchor) if has_anchor(quota) => anchor.to_string(),
+        _ => "2000-01-01".to_owned(),
+    };
     let zone = if anchor.ends_with('Z') { TimeZone::UTC } else { zone(quota) };
     let anchor: DateTime = anchor.trim_end_matches('Z').parse().expect("a date, with or without a time");
+
     let is_first_day = move |date: &Date| {
         let is_anchor_day = date.day() == anchor.day().min(date.days_in_month());
         match quota.period {
@@ -47,9 +50,11 @@ fn starts(
             _ => true,
         }
     };
+
     let today = zone.to_datetime(timestamp(minute)).date();
     today.series(step_days.days()).filter(is_first_day).map(move |day| {
-        // If midnight is skipped, this is the first instant after the gap; if it is repeated, the earlier one.
+        // If midnight is skipped, this is the first instant after the gap; if it is repeated, the earlier
+        // one.
         zone.to_timestamp(day.to_datetime(anchor.time())).expect("a date of this century").as_second() / 60
     })
 }

@@ -1,9 +1,9 @@
 //! Calendar quotas reject a request only with a reason.
 //!
 //! * `full-use`: `quota-exhausted` only if what was used and lost leaves no room for the reservation, within
-//!   the current limit and grants. In a healthy cluster, `quota-reserved` only if requests in progress and spare
-//!   leases can hold the rest. If the quota overflows into credit, both must lack room.
-//!   In a minute or an hour, what unreachable nodes may hold counts as lost.
+//!   the current limit and grants. In a healthy cluster, `quota-reserved` only if requests in progress and
+//!   spare leases can hold the rest. If the quota overflows into credit, both must lack room. In a minute or
+//!   an hour, what unreachable nodes may hold counts as lost.
 //! * `shadow`: a quota in shadow mode rejects nothing, and books what exceeds its limit as overage.
 
 use std::collections::BTreeMap;
@@ -27,20 +27,10 @@ pub(super) fn check_full_use(books: &Books<'_>, coverage: &mut Coverage) -> Resu
     let mut spent = Spent::new();
     for (trace, charges) in books.history.traces.iter().zip(&books.charges) {
         let Some((_, why @ (EXHAUSTED | RESERVED))) = trace.rejection() else { continue };
+
         let mut budgets =
             charges.iter().filter(|(_, quota)| quota.period.is_some() && quota.mode == Mode::Enforce);
-        let has_reason = budgets.any(|(bucket, _)| {
-            let find = |bucket| books.keys.get(bucket).and_then(|key| Some((key, key.entry(trace)?)));
-            let mut is_short = |bucket| {
-                find(bucket).is_none_or(|(key, entry)| {
-                    key.accounts_of(entry).any(|account| may_reject(&account, entry, why, &mut spent))
-                })
-            };
-            let Some((key, entry)) = find(bucket) else { return true };
-            is_short(bucket)
-                && ((why == RESERVED && !is_backed_by_credit(books, key))
-                    || entry.credits.iter().any(|credit| credit.as_ref().is_none_or(&mut is_short)))
-        });
+        let has_reason = budgets.any(|(bucket, _)| explains_rejection(books, bucket, trace, why, &mut spent));
         if !has_reason {
             let keys: Vec<String> = charges.iter().map(|(bucket, _)| bucket.to_string()).collect();
             return Err(rejected(trace, why, &format!("there was room in {}", keys.join(", "))));
@@ -48,6 +38,35 @@ pub(super) fn check_full_use(books: &Books<'_>, coverage: &mut Coverage) -> Resu
         coverage.count(&format!("rejections checked: {why}"), true);
     }
     Ok(())
+}
+
+/// Whether a key, together with its credit, may have lacked room for a request. An unchecked key always may.
+fn explains_rejection(
+    books: &Books<'_>,
+    bucket: &Bucket,
+    trace: &Trace,
+    why: &str,
+    spent: &mut Spent,
+) -> bool {
+    let Some(key) = books.keys.get(bucket) else { return true };
+    let Some(entry) = key.entry(trace) else { return true };
+
+    if !may_lack_room(key, trace, why, spent) {
+        return false;
+    }
+    if why == RESERVED && !is_backed_by_credit(books, key) {
+        return true;
+    }
+
+    entry.credits.iter().any(|credit| {
+        let credit = credit.as_ref().and_then(|credit| books.keys.get(credit));
+        credit.is_none_or(|credit| may_lack_room(credit, trace, why, spent))
+    })
+}
+
+fn may_lack_room(key: &Key<'_>, trace: &Trace, why: &str, spent: &mut Spent) -> bool {
+    let Some(entry) = key.entry(trace) else { return true };
+    key.accounts_of(entry).any(|account| may_reject(&account, entry, why, spent))
 }
 
 /// Whether a request that the key's credit has room for need not wait for open reservations. The overdraft of
@@ -58,7 +77,8 @@ fn is_backed_by_credit(books: &Books<'_>, key: &Key<'_>) -> bool {
     books.history.has_newest_protocol() && credits.all(|credit| credit.quota.overdraft == key.quota.overdraft)
 }
 
-/// The least that an account has left beside a request that was decided by `until`. `None` if the request may not fit.
+/// The least that an account has left beside a request that was decided by `until`. `None` if the request may
+/// not fit.
 pub fn room(account: &Account<'_>, entry: &Entry<'_>, until: TrueNs, spent: &mut Spent) -> Option<u128> {
     let disruptions = &account.key.history.disruptions;
     let recently = entry.trace.sent.saturating_sub(disruptions.report_ns);
@@ -71,12 +91,14 @@ pub fn room(account: &Account<'_>, entry: &Entry<'_>, until: TrueNs, spent: &mut
         entry.trace.sent.saturating_sub(VIEW_LAG_NS)
     };
     let capacity = account.key.limit(known_until, until).min + account.granted_min(known_until, until);
-    // Most rejections follow another one, whose figure is enough to justify them.
-    let known = spent.entry((account.key.bucket.clone(), *account.periods.start())).or_default();
+
     let own = entry.booking.spent.max;
     let reserved = entry.booking.reserved;
     let required = if account.key.quota.has_overdraft() { reserved.min(1) } else { reserved };
     let room = |spent: u128| capacity.checked_sub(spent.saturating_sub(own) + required);
+
+    // Most rejections follow another one, whose figure is enough to justify them.
+    let known = spent.entry((account.key.bucket.clone(), *account.periods.start())).or_default();
     if known.0 > until || room(known.1).is_some() {
         *known = (until, account.spent_max(until));
     }
@@ -87,6 +109,7 @@ fn may_reject(account: &Account<'_>, entry: &Entry<'_>, why: &str, spent: &mut S
     let history = account.key.history;
     let Trace { sent, ended, .. } = *entry.trace;
     let Some(room) = room(account, entry, ended, spent) else { return true };
+
     let recently = sent.saturating_sub(history.disruptions.report_ns);
     let is_healthy = history.disruptions.is_healthy(recently, ended);
     if why != RESERVED {
@@ -96,6 +119,7 @@ fn may_reject(account: &Account<'_>, entry: &Entry<'_>, why: &str, spent: &mut S
             && !is_healthy
             && room < account.held_max(Interval { from: sent, until: ended });
     }
+
     if !is_healthy || !history.is_responsive(account.key.quota.wait) {
         return true;
     }
@@ -105,6 +129,12 @@ fn may_reject(account: &Account<'_>, entry: &Entry<'_>, why: &str, spent: &mut S
 }
 
 pub(super) fn check_shadow(books: &Books<'_>, _: &mut Coverage) -> Result<(), Finding> {
+    check_shadow_rejections(books)?;
+    check_shadow_overage(books)
+}
+
+/// Of the quotas that may have caused a rejection, at least one is enforced.
+fn check_shadow_rejections(books: &Books<'_>) -> Result<(), Finding> {
     for (trace, charges) in books.history.traces.iter().zip(&books.charges) {
         let Some((_, why)) = trace.rejection() else { continue };
         let may_cause = |quota: &Quota| match why {
@@ -113,19 +143,27 @@ pub(super) fn check_shadow(books: &Books<'_>, _: &mut Coverage) -> Result<(), Fi
             "over-quota" => quota.kind() == QuotaKind::Rate,
             _ => why == "quota-undecided",
         };
-        // A revision may have changed the mode.
-        let revisions = || books.history.setup.gateway.iter();
-        let is_shadow =
-            |name: &str| revisions().filter_map(|it| it.quota(name)).all(|it| it.mode == Mode::Shadow);
         let causes: Vec<&str> =
-            charges.iter().filter(|(_, it)| may_cause(it)).map(|(key, _)| key.quota.as_str()).collect();
+            charges.iter().filter(|(_, quota)| may_cause(quota)).map(|(key, _)| key.quota.as_str()).collect();
+
+        // A revision may have changed the mode.
+        let is_shadow = |name: &str| {
+            let revisions = books.history.setup.gateway.iter();
+            revisions.filter_map(|revision| revision.quota(name)).all(|quota| quota.mode == Mode::Shadow)
+        };
         if !causes.is_empty() && causes.iter().all(|name| is_shadow(name)) {
             return Err(rejected(trace, why, &format!("{} is in shadow mode", causes.join(" and "))));
         }
     }
+    Ok(())
+}
+
+/// In a healthy cluster, a quota in shadow mode books no more than its limit as `used`.
+fn check_shadow_overage(books: &Books<'_>) -> Result<(), Finding> {
     for (account, (at, row)) in books.billed_accounts().filter(|(account, _)| !account.key.is_enforced()) {
         let key = account.key;
-        let overruns = account.possible().map(|it| it.booking.used.max.saturating_sub(it.booking.counted));
+        let overruns =
+            account.possible().map(|entry| entry.booking.used.max.saturating_sub(entry.booking.counted));
         let is_over_limit = key.parse(&row.used) > account.spendable_max() + overruns.sum::<u128>();
         let is_healthy = books.history.disruptions.is_healthy(0, NEVER);
         if is_over_limit && is_healthy {

@@ -1,8 +1,9 @@
 //! `starvation`: a node that waits for a slot gets one before the other nodes have taken many.
 //!
-//! With a limit of 2 and three nodes, a node without a slot waits for at most 5 admissions elsewhere: each slot may be reused
-//! once before its node learns of the wait, and each node may have waited longer. Checked in a healthy cluster, for requests
-//! that have no other quota. Source: `docs/internals/accounts.md`, concurrency slots.
+//! With a limit of 2 and three nodes, a node without a slot waits for at most 5 admissions elsewhere: each
+//! slot may be reused once before its node learns of the wait, and each node may have waited longer. Checked
+//! in a healthy cluster, for requests that have no other quota. Source: `docs/internals/accounts.md`,
+//! concurrency slots.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +30,8 @@ pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Fi
     Ok(())
 }
 
-/// For each key and node, the intervals in which the node always had a request waiting that was rejected in the end.
+/// For each key and node, the intervals in which the node always had a request waiting that was rejected in
+/// the end.
 fn waits<'b>(books: &'b Books<'_>) -> BTreeMap<(&'b Bucket, HostNumber), Vec<Interval>> {
     let history = books.history;
     let mut all = BTreeMap::<_, Vec<Interval>>::new();
@@ -64,6 +66,7 @@ fn without_own_slot(key: &Key<'_>, node: HostNumber, wait: Interval) -> Vec<Inte
     });
     let mut held: Vec<Interval> = held.filter(|held| held.overlaps(wait.from, wait.until)).collect();
     held.sort_by_key(|held| held.from);
+
     let mut parts = Vec::new();
     let mut from = wait.from;
     for held in held {
@@ -85,6 +88,7 @@ fn check_wait(
     let until = wait.until.saturating_sub(handover_ns(key.history));
     let admissions = key.entries.iter().filter_map(|entry| entry.trace.exchanges.first());
     let elsewhere = admissions.filter(|exchange| (from..until).contains(&exchange.began)).count() as u128;
+
     let mut nodes: Vec<HostNumber> = key.entries.iter().map(|entry| entry.trace.node()).collect();
     nodes.sort_unstable();
     nodes.dedup();
@@ -100,6 +104,7 @@ fn check_wait(
             ),
         ));
     }
+
     coverage.count("waits for a slot while other nodes took one", elsewhere > 0);
     Ok(())
 }

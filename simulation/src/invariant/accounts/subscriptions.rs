@@ -1,7 +1,7 @@
 //! The books of keys whose periods are closed, or whose credit pays before overage.
 //!
-//! The other checks find a request's row by the calendar, and expect the whole cost there. Neither holds for these keys, so
-//! `closed-periods` and `credit-order` compare sums of their rows instead.
+//! The other checks find a request's row by the calendar, and expect the whole cost there. Neither holds for
+//! these keys, so `closed-periods` and `credit-order` compare sums of their rows instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -149,6 +149,7 @@ impl Subscription<'_> {
                 return Err((*at, format!("a final row changed from {first:?} to {later:?}")));
             }
         }
+
         let may_forgive = key.may_forgive_crashes() || !key.credits().is_empty();
         let may_spend_twice = may_forgive && key.history.possible_absences().next().is_some();
         if !key.is_enforced() || key.has_schedule() || may_spend_twice {

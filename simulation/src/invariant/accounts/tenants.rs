@@ -1,7 +1,8 @@
 //! The settings that a tenant may have had at a given time.
 //!
-//! The cluster applies a change between the operator's request and the response, so a setting can have several possible values.
-//! A scheduled plan becomes a change at the instant at which the calendar passes the end of the tenant's period.
+//! The cluster applies a change between the operator's request and the response, so a setting can have
+//! several possible values. A scheduled plan becomes a change at the instant at which the calendar passes the
+//! end of the tenant's period.
 
 use config::amount::Amount;
 use config::ids::{PlanName, QuotaName};
@@ -41,22 +42,26 @@ impl History {
                 self.tenant_changes.entry(tenant.clone()).or_default().push(trace);
             }
             Event::TenantChangeAccepted { id, may_recur } => {
-                for trace in self.tenant_changes.values_mut().flatten().filter(|it| it.id == Some(*id)) {
+                for trace in self.tenant_changes.values_mut().flatten().filter(|trace| trace.id == Some(*id))
+                {
                     trace.accepted = at;
                     trace.last_chance = if *may_recur { NEVER } else { at };
                 }
             }
-            Event::CalendarApplied { minute, .. } => {
-                let Some(&(_, before)) = self.calendar.steps.last().filter(|(_, before)| before < minute)
-                else {
-                    return;
-                };
-                for tenant in Vec::from_iter(self.tenant_changes.keys().cloned()) {
-                    let due = self.due_changes(&tenant, at, before, *minute);
-                    self.tenant_changes.entry(tenant).or_default().extend(due);
-                }
-            }
+            Event::CalendarApplied { minute, .. } => self.apply_due_changes(at, *minute),
             _ => {}
+        }
+    }
+
+    fn apply_due_changes(&mut self, at: TrueNs, minute: i64) {
+        let Some(&(_, before)) = self.calendar.steps.last() else { return };
+        if minute <= before {
+            return;
+        }
+
+        for tenant in Vec::from_iter(self.tenant_changes.keys().cloned()) {
+            let due = self.due_changes(&tenant, at, before, minute);
+            self.tenant_changes.entry(tenant).or_default().extend(due);
         }
     }
 
@@ -65,19 +70,23 @@ impl History {
         let now = Interval::at(at);
         let mut has_ended = Vec::new();
         for quota in self.billing_quotas() {
-            has_ended.extend(
-                self.anchors(tenant, now)
-                    .into_iter()
-                    .map(|anchor| period::start(quota, anchor, minute) > before),
-            );
+            for anchor in self.anchors(tenant, now) {
+                has_ended.push(period::start(quota, anchor, minute) > before);
+            }
         }
+        if !has_ended.contains(&true) {
+            return Vec::new();
+        }
+
         let scheduled = self.values(tenant, now, vec![None], |change| match change {
             TenantChange::Schedule(plan) => Some(Some(plan)),
             TenantChange::Unschedule => Some(None),
             _ => None,
         });
+        // The change is certain only if the schedule is, and the period has ended by every possible anchor.
         let accepted = if scheduled.len() == 1 && !has_ended.contains(&false) { at } else { NEVER };
-        let plans = scheduled.into_iter().flatten().filter(|_| has_ended.contains(&true));
+
+        let plans = scheduled.into_iter().flatten();
         let changes = plans.flat_map(|plan| [TenantChange::Plan(plan.clone()), TenantChange::Unschedule]);
         changes.map(|change| ChangeTrace { id: None, change, sent: at, accepted, last_chance: at }).collect()
     }
@@ -116,7 +125,8 @@ impl History {
         values
     }
 
-    /// A setting of the tenant's entry in the configuration. A record keeps the entry of the time at which it was created.
+    /// A setting of the tenant's entry in the configuration. A record keeps the entry of the time at which it
+    /// was created.
     fn configured<'h, T>(
         &'h self,
         tenant: &str,

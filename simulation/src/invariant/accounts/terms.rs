@@ -1,9 +1,9 @@
 //! The plan and the limit on a bill, and its division into `used` and `overage`.
 //!
-//! * `terms`: a row has the plan and the limit that its tenant had at the end of the period. A scheduled plan applies to the whole
-//!   next period, and not before it.
-//! * `overage`: under a soft limit or in shadow mode, overage is what exceeds the included amount and the grants. A downgrade turns
-//!   no earlier usage into overage. A hard limit has none.
+//! * `terms`: a row has the plan and the limit that its tenant had at the end of the period. A scheduled plan
+//!   applies to the whole next period, and not before it.
+//! * `overage`: under a soft limit or in shadow mode, overage is what exceeds the included amount and the
+//!   grants. A downgrade turns no earlier usage into overage. A hard limit has none.
 
 use api::usage::UsageRow;
 use config::amount::Amount;
@@ -31,41 +31,47 @@ impl<'h> Key<'h> {
     pub fn terms(&self, revisions: Interval, changes: Interval) -> Vec<Terms<'h>> {
         let history = self.history;
         let tenant = self.tenant();
-        let scale = |amount| scaled(self.quota.unit, amount).max;
-        let terms = |plan: Option<&'h PlanName>, limit: LimitValue| {
-            let (limit, included) = match limit.amount()? {
-                Amount::Finite(limit) => (Some(limit), None),
-                Amount::Unlimited => (None, None),
-                Amount::Soft(soft) => (soft.up_to, Some(soft.included)),
-            };
-            Some(Terms {
-                plan: plan.map(PlanName::as_str),
-                limit: limit.map_or(UNLIMITED, scale),
-                included: included.map(scale),
-            })
-        };
+
         let mut all = Vec::new();
         for number in history.revisions().between(revisions.from, revisions.until) {
             let revision = &history.setup.gateway[number];
             let Some(quota) = revision.quota(&self.bucket.quota) else { continue };
+
             if history.changes_of(tenant).is_empty() {
                 let plan = revision.tenant(tenant).and_then(|entry| entry.plan.as_ref());
                 let limit = revision.limit_value(&self.bucket.quota, tenant).unwrap_or(quota.limit);
-                all.extend(terms(plan, limit));
-                // Around a revision, the operator gives these tenants a record without a plan.
-                all.extend(terms(None, limit).filter(|_| number > 0));
+                all.extend(self.terms_with(plan, limit));
+                if number > 0 {
+                    // Around a revision, the operator gives these tenants a record without a plan.
+                    all.extend(self.terms_with(None, limit));
+                }
                 continue;
             }
+
             for own in history.own_limits(tenant, &quota.name, changes) {
-                let plans = history.plans(tenant, changes).into_iter();
-                all.extend(
-                    plans.filter_map(|plan| {
-                        terms(plan, revision.limit_under(quota, own.map(Into::into), plan))
-                    }),
-                );
+                for plan in history.plans(tenant, changes) {
+                    let limit = revision.limit_under(quota, own.map(Into::into), plan);
+                    all.extend(self.terms_with(plan, limit));
+                }
             }
         }
         all
+    }
+
+    /// `None` if the limit is not an amount.
+    fn terms_with(&self, plan: Option<&'h PlanName>, limit: LimitValue) -> Option<Terms<'h>> {
+        let (limit, included) = match limit.amount()? {
+            Amount::Finite(limit) => (Some(limit), None),
+            Amount::Unlimited => (None, None),
+            Amount::Soft(soft) => (soft.up_to, Some(soft.included)),
+        };
+
+        let scale = |amount| scaled(self.quota.unit, amount).max;
+        Some(Terms {
+            plan: plan.map(PlanName::as_str),
+            limit: limit.map_or(UNLIMITED, scale),
+            included: included.map(scale),
+        })
     }
 
     /// What could be used without grants and without overage, at some time of an interval.
@@ -92,54 +98,44 @@ pub(super) fn check_terms(books: &Books<'_>, coverage: &mut Coverage) -> Result<
         if key.quota.key != [KeyPart::Tenant] || is_removed || last.from < history.billing_from {
             continue;
         }
+
         let found = Terms {
             plan: row.plan.as_deref(),
             limit: key.parse(&row.limit),
-            included: row.included.as_ref().map(|it| key.parse(it)),
+            included: row.included.as_ref().map(|included| key.parse(included)),
         };
         let expected = key.terms(revisions, last);
         if !expected.contains(&found) {
             return Err((*at, format!("{account} has {found:?}, expected one of {expected:?}")));
         }
-        for trace in history.changes_of(key.tenant()) {
-            let is_scheduled = trace.id.is_none() && matches!(trace.change, TenantChange::Plan(_));
-            coverage.count(
-                "periods that began with a scheduled plan",
-                is_scheduled && trace.accepted == account.began(),
-            );
-            let is_cancelled = trace.id.is_some() && trace.change == TenantChange::Unschedule;
-            coverage.count(
-                "periods that began after a cancelled schedule",
-                is_cancelled && trace.accepted < account.began(),
-            );
-        }
+        count_schedules(&account, coverage);
     }
     Ok(())
+}
+
+fn count_schedules(account: &Account<'_>, coverage: &mut Coverage) {
+    for trace in account.key.history.changes_of(account.key.tenant()) {
+        let is_scheduled = trace.id.is_none() && matches!(trace.change, TenantChange::Plan(_));
+        coverage.count(
+            "periods that began with a scheduled plan",
+            is_scheduled && trace.accepted == account.began(),
+        );
+
+        let is_cancelled = trace.id.is_some() && trace.change == TenantChange::Unschedule;
+        coverage.count(
+            "periods that began after a cancelled schedule",
+            is_cancelled && trace.accepted < account.began(),
+        );
+    }
 }
 
 pub(super) fn check_overage(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     for (account, (at, row)) in books.billed_accounts() {
         let key = account.key;
-        let terms = key.terms(Interval { from: account.began(), until: *at }, account.lifetime());
-        let allows_overage = |terms: &Terms<'_>| terms.included.is_some() || !key.is_enforced();
         let overage = key.parse(&row.overage);
         let billed = key.parse(&row.used) + overage;
-        let mut expected = Bounds::default();
-        if terms.iter().all(allows_overage) {
-            // A void can follow usage that its grant has covered.
-            let granted =
-                key.parse(&row.granted) + account.grants().map(|it| account.voided(it).max).sum::<u128>();
-            expected.min = billed.saturating_sub(included(&terms).max + granted);
-        }
-        if terms.iter().any(allows_overage) {
-            expected.max = billed.saturating_sub(included(&terms).min.max(covered_min(&account, row)));
-        }
-        // Before protocol 6, a shadow quota books every request that it would have rejected as overage.
-        if !key.is_enforced()
-            && account.possible().any(|it| it.is_certain && it.trace.sent < books.history.billing_from)
-        {
-            expected = Bounds::up_to(billed);
-        }
+
+        let expected = expected_overage(&account, *at, row, billed);
         if !(expected.min..=expected.max).contains(&overage) {
             let [billed, min, max] = [billed, expected.min, expected.max].map(|amount| key.show(amount));
             return Err((
@@ -147,12 +143,39 @@ pub(super) fn check_overage(books: &Books<'_>, coverage: &mut Coverage) -> Resul
                 format!("{account} bills {} of {billed} as overage, expected {min} to {max}", row.overage),
             ));
         }
+
         let is_soft = overage > 0 && key.is_enforced();
         coverage.count("accounts with overage", overage > 0);
         coverage.count("overage of soft limits checked to the unit", is_soft && expected.min == expected.max);
         coverage.count("soft limits used up", is_soft && billed == account.capacity_max());
     }
     Ok(())
+}
+
+/// How much of `billed` may be overage, in a row that was read at `at`.
+fn expected_overage(account: &Account<'_>, at: TrueNs, row: &UsageRow, billed: u128) -> Bounds {
+    let key = account.key;
+    // Before protocol 6, a shadow quota books every request that it would have rejected as overage.
+    if !key.is_enforced()
+        && account.possible().any(|entry| entry.is_certain && entry.trace.sent < key.history.billing_from)
+    {
+        return Bounds::up_to(billed);
+    }
+
+    let terms = key.terms(Interval { from: account.began(), until: at }, account.lifetime());
+    let allows_overage = |terms: &Terms<'_>| terms.included.is_some() || !key.is_enforced();
+
+    let mut expected = Bounds::default();
+    if terms.iter().all(allows_overage) {
+        // A void can follow usage that its grant has covered.
+        let granted =
+            key.parse(&row.granted) + account.grants().map(|grant| account.voided(grant).max).sum::<u128>();
+        expected.min = billed.saturating_sub(included(&terms).max + granted);
+    }
+    if terms.iter().any(allows_overage) {
+        expected.max = billed.saturating_sub(included(&terms).min.max(covered_min(account, row)));
+    }
+    expected
 }
 
 /// An amount that cannot be overage: what the row's own terms cover, or what was booked within earlier terms.
@@ -166,6 +189,7 @@ fn covered_min(account: &Account<'_>, row: &UsageRow) -> u128 {
     } else {
         key.parse(row.included.as_ref().unwrap_or(&row.limit)) + key.parse(&row.granted)
     };
+
     let changes = history
         .changes_of(key.tenant())
         .iter()

@@ -197,6 +197,7 @@ fn periods_follow_daylight_saving_time_and_anchors() {
         period::timestamp(period::start(revision.quota("calls").expect("a quota"), anchor, minute(at)))
             .to_string()
     };
+
     assert_eq!(start("period: day, time_zone: Europe/Berlin", None, "2026-03-29T21:59:00Z"), FIRST_DAY);
     assert_eq!(
         start("period: day, time_zone: America/Santiago", None, "2026-09-06T12:00:00Z"),
@@ -206,6 +207,7 @@ fn periods_follow_daylight_saving_time_and_anchors() {
         start("period: day, time_zone: America/Havana", None, "2027-11-07T12:00:00Z"),
         "2027-11-07T04:00:00Z"
     );
+
     assert_eq!(start("period: week", None, "2026-01-01T00:00:00Z"), "2025-12-29T00:00:00Z");
     assert_eq!(start("period: month", Some("2026-01-31"), "2026-03-30T00:00:00Z"), "2026-02-28T00:00:00Z");
     assert_eq!(start("period: year", Some("2024-02-29"), "2028-02-28T12:00:00Z"), "2027-02-28T00:00:00Z");

@@ -1,7 +1,7 @@
 //! `voids`: a void takes back what is left of its grant, and reports the same amount when it is repeated.
 //!
-//! A key spends its limit first, and then its grants, oldest first. With a limit of 10, grants of 5 and 20, and 12 used, a void of
-//! the first grant takes back 3. What nodes hold is not taken back.
+//! A key spends its limit first, and then its grants, oldest first. With a limit of 10, grants of 5 and 20,
+//! and 12 used, a void of the first grant takes back 3. What nodes hold is not taken back.
 
 use super::account::Account;
 use super::books::Books;
