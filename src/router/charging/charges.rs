@@ -1,7 +1,7 @@
 //! The quotas of a route, compiled: which are charged in which phase, and what a request costs in each.
 //!
-//! Only token buckets with a fixed cost can be charged before authentication. Accounts and late costs always come after
-//! it, so a request with an invalid credential is never billed and holds no reservation.
+//! Only token buckets with a fixed cost can be charged before authentication. Accounts and late costs always
+//! come after it, so a request with an invalid credential is never billed and holds no reservation.
 
 use std::sync::Arc;
 
@@ -116,8 +116,8 @@ impl ChargePhase {
         }
     }
 
-    /// Whether a hedged request would escape a limit: it would share one concurrency slot, or have a cost that no response
-    /// reports.
+    /// Whether a hedged request would escape a limit: it would share one concurrency slot, or have a cost
+    /// that no response reports.
     pub(crate) fn forbids_hedging(&self) -> bool {
         self.needing_completion().is_some()
     }

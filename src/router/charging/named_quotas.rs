@@ -121,7 +121,12 @@ impl NamedQuotas {
 }
 
 fn pseudo_route() -> Route {
-    let route = json!({"name": "quota-service", "matches": {"path": "/"}, "respond": {"status": 200}, "access": "Public"});
+    let route = json!({
+        "name": "quota-service",
+        "matches": {"path": "/"},
+        "respond": {"status": 200},
+        "access": "Public",
+    });
     serde_json::from_value(route).expect("this is the stored form of a route")
 }
 

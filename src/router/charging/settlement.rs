@@ -1,8 +1,8 @@
 //! Settles what a request has reserved in accounts and token buckets, exactly once.
 //!
-//! Each cost is settled as soon as it is known, so that a long response blocks neither other requests nor the end of a
-//! period: fixed costs, refunds and cost headers with the response head, trailers and metered costs with the end of the
-//! body. Concurrency slots last until the settlement is dropped with its exchange.
+//! Each cost is settled as soon as it is known, so that a long response blocks neither other requests nor the
+//! end of a period: fixed costs, refunds and cost headers with the response head, trailers and metered costs
+//! with the end of the body. Concurrency slots last until the settlement is dropped with its exchange.
 
 mod billing;
 mod failed_attempts;
@@ -33,8 +33,8 @@ use self::failed_attempts::FailedAttempts;
 pub use self::waiver::Transfer;
 use crate::charging::charges::{ChargePhase, ChargeRule, CostRule, CostSource};
 
-/// How long the slots of a cancelled request stay taken. The upstream must see its connection close, or its stream reset,
-/// before the next request arrives on another connection.
+/// How long the slots of a cancelled request stay taken. The upstream must see its connection close, or its
+/// stream reset, before the next request arrives on another connection.
 const SLOT_RELEASE_DELAY: Duration = Duration::from_millis(100);
 
 /// The reservations of one request, and what became of them.
@@ -176,7 +176,8 @@ impl Settlement {
         self.buckets.push(BucketGroup::new(rules, reserved, BucketGuard::Shadow(guard)));
     }
 
-    /// Refunds what the request has reserved in the quotas of `phase`, which are about to be charged for another model.
+    /// Refunds what the request has reserved in the quotas of `phase`, which are about to be charged for
+    /// another model.
     pub fn refund(&mut self, phase: &ChargePhase) {
         self.accounts.retain(|account| {
             if !phase.has(&account.line.cost.quota) {
@@ -220,7 +221,8 @@ impl Settlement {
 
 /// The response.
 impl Settlement {
-    /// Settles every cost that is decided once the response head is known, or once it is known that there will be none.
+    /// Settles every cost that is decided once the response head is known, or once it is known that there
+    /// will be none.
     pub fn on_head(&mut self, delivery: Delivery<'_>, refunded: &[StatusPattern]) {
         self.is_cancelled = !matches!(delivery, Delivery::NotSent | Delivery::Responded { .. });
         self.has_refunds = !refunded.is_empty();
@@ -244,7 +246,8 @@ impl Settlement {
         }
     }
 
-    /// After the head: refunds the late costs that the response does not report, unless the route refunds nothing.
+    /// After the head: refunds the late costs that the response does not report, unless the route refunds
+    /// nothing.
     pub fn expect_no_cost(&mut self) {
         self.is_cost_optional = self.has_refunds;
     }
@@ -277,7 +280,8 @@ impl Settlement {
         self.settle(Stage::End(Evidence { trailers, measurement, is_cost_optional }), failure);
     }
 
-    /// Settles whatever is left as missing, and collects the decisions of the shadow quotas. Slots stay taken.
+    /// Settles whatever is left as missing, and collects the decisions of the shadow quotas. Slots stay
+    /// taken.
     pub fn finish(&mut self) {
         if self.has_pending_cost() {
             self.on_body(None, None, Transfer { has_data: true, ..Transfer::default() });
@@ -335,7 +339,8 @@ impl Settlement {
         slots.filter_map(|account| account.hold.as_ref()).find_map(AccountHold::expired)
     }
 
-    /// For the `RateLimit` headers: the name of each charged quota, and the state of that quota or of its overflow.
+    /// For the `RateLimit` headers: the name of each charged quota, and the state of that quota or of its
+    /// overflow.
     pub fn account_statuses(&self) -> impl Iterator<Item = (&QuotaName, (&AccountRule, AccountStatus))> {
         self.accounts
             .iter()

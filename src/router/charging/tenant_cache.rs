@@ -1,8 +1,8 @@
-//! What requests need to know about their tenant: whether it is suspended, which rate limits it is exempt from,
-//! and the settings of its API keys.
+//! What requests need to know about their tenant: whether it is suspended, which rate limits it is exempt
+//! from, and the settings of its API keys.
 //!
-//! Each worker thread has its own cache, so requests do not contend for the lock of the cluster's view. Every read checks the
-//! view's version, so a change applies as soon as this node confirms it to the leader.
+//! Each worker thread has its own cache, so requests do not contend for the lock of the cluster's view. Every
+//! read checks the view's version, so a change applies as soon as this node confirms it to the leader.
 
 use std::sync::Arc;
 
@@ -92,8 +92,8 @@ impl TenantCache {
         self.current().limits.own_bucket(bucket).unwrap_or(bucket)
     }
 
-    /// `phase` without the rate limits that are `unlimited` for the tenant. `None` if it has no such limit. The own limit of an
-    /// API key still applies.
+    /// `phase` without the rate limits that are `unlimited` for the tenant. `None` if it has no such limit.
+    /// The own limit of an API key still applies.
     pub fn without_exemptions(
         &self,
         phase: &ChargePhase,

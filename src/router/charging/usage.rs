@@ -1,7 +1,7 @@
 //! Selects the accounts that a route with `usage: true` shows to its caller. Pure.
 //!
-//! A caller sees only accounts that its own credential names. Quotas that all callers share would reveal the traffic of
-//! others, and quotas in shadow mode are not advertised.
+//! A caller sees only accounts that its own credential names. Quotas that all callers share would reveal the
+//! traffic of others, and quotas in shadow mode are not advertised.
 
 use std::sync::Arc;
 
@@ -112,7 +112,8 @@ impl PeriodFilter {
             Some("all") => Ok(Self::All),
             Some(name) if is_period_name(name) => Ok(Self::Named(name.to_owned())),
             _ => Err(Rejection::Malformed {
-                why: "`period` must be one of `current`, `previous`, `all`, `never`, or a name such as 2026-01 or 2026-01-31",
+                why: "`period` must be one of `current`, `previous`, `all`, `never`, or a name such as \
+                      2026-01 or 2026-01-31",
             }),
         }
     }

@@ -1,7 +1,7 @@
 //! What a route adds to the plain `Bearer` challenge in `WWW-Authenticate`.
 //!
-//! git and wget send a password only after a `Basic` challenge. A browser opens a password dialog for one, even when a script made the
-//! request, so browsers get that challenge only for a navigation.
+//! git and wget send a password only after a `Basic` challenge. A browser opens a password dialog for one,
+//! even when a script made the request, so browsers get that challenge only for a navigation.
 
 use auth::AccessRule;
 use config::access::CredentialLocation;
@@ -55,7 +55,8 @@ impl Challenge {
         if rule.resource_metadata.is_some() {
             challenge.metadata_url =
                 Some(ResourceMetadata::url(&request.visit().origin, request.sent_path()));
-            // `scope` cannot express alternatives. Without it, a client requests the scopes that the metadata lists.
+            // `scope` cannot express alternatives. Without it, a client requests the scopes that the metadata
+            // lists.
             if access.any_scope.is_empty() {
                 challenge.scope = access.scopes.join(" ");
             }
@@ -110,7 +111,8 @@ fn is_from_web_page(request: &Received) -> bool {
         return true;
     }
 
-    // Browsers send no `Sec-Fetch-Mode` over plain HTTP. Tools that call themselves Mozilla, such as PowerShell, name no language.
+    // Browsers send no `Sec-Fetch-Mode` over plain HTTP. Tools that call themselves Mozilla, such as
+    // PowerShell, name no language.
     let is_browser = headers.get(header::USER_AGENT).is_some_and(|it| it.as_bytes().starts_with(b"Mozilla/"))
         && headers.contains_key(header::ACCEPT_LANGUAGE);
     is_browser && !headers.contains_key(header::UPGRADE_INSECURE_REQUESTS)

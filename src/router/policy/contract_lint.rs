@@ -23,41 +23,44 @@ pub fn warnings(configuration: &GatewayConfiguration, contracts: &ContractSet) -
         let Some(contract) = configuration.contract(&settings.name) else { continue };
         let Ok(compiled) = contracts.get(contract) else { continue };
         let operations = operations_of(configuration, route, compiled, base(contract, &compiled.base));
+
         let mut messages = match route.access.credentials() {
             Some(access) => of_schemes(compiled, &operations, access, settings),
-            None => of_public_route(&operations, settings)
-                .filter(|_| route.forward_auth.is_none())
-                .into_iter()
-                .collect(),
+            None if route.forward_auth.is_some() => Vec::new(),
+            None => Vec::from_iter(of_public_route(&operations, settings)),
         };
+
         if settings.allow_anonymous
             && !route.charges.is_empty()
             && configuration.anonymous_variant(route).charges.is_empty()
-            && let Some(operation) = operations.iter().find(|it| it.allows_anonymous())
+            && let Some(operation) = operations.iter().find(|operation| operation.allows_anonymous())
         {
             messages.push(format!(
-                "No quota limits anonymous requests to operations such as {}. Add a quota with `key: address`.",
+                "No quota limits anonymous requests to operations such as {}. Add a quota with `key: \
+                 address`.",
                 operation.id
             ));
         }
-        let spans = |it: &&&Operation| {
-            it.multi_segment.is_some()
-                || it.has_resource_names()
-                || settings.operations.get(&*it.id).is_some_and(|it| it.multi_segment.is_some())
+
+        let spans_segments = |operation: &&&Operation| {
+            operation.multi_segment.is_some()
+                || operation.has_resource_names()
+                || settings.operations.get(&*operation.id).is_some_and(|own| own.multi_segment.is_some())
         };
         if !route.accepts(Accept::EncodedSlashes)
-            && let Some(operation) = operations.iter().find(spans)
+            && let Some(operation) = operations.iter().find(spans_segments)
         {
             messages.push(format!(
-                "Generated clients send the slashes in the multi-segment parameter of {} as %2F, which the route rejects. \
-                 Add `accept: [encoded-slashes]`.",
+                "Generated clients send the slashes in the multi-segment parameter of {} as %2F, \
+                 which the route rejects. Add `accept: [encoded-slashes]`.",
                 operation.id
             ));
         }
+
         let path = format!("routes[{index}].contract");
-        warnings.extend(
-            messages.iter().map(|it| Unusable { path: path.clone(), why: printable::line(it).to_string() }),
-        );
+        for message in &messages {
+            warnings.push(Unusable { path: path.clone(), why: printable::line(message).to_string() });
+        }
     }
     warnings
 }
@@ -104,40 +107,52 @@ fn of_schemes(
     settings: &RouteContract,
 ) -> Vec<String> {
     let policy = SecurityPolicy::new(&contract.schemes, access, &settings.schemes);
-    let schemes = operations.iter().flat_map(|it| &it.security).flat_map(|it| &it.schemes);
+    let requirements = operations.iter().flat_map(|operation| &operation.security);
+    let schemes = requirements.flat_map(|requirement| &requirement.schemes);
     let names: BTreeSet<&str> = schemes.map(|scheme| scheme.name.as_str()).collect();
-    // Whether an operation needs no scope for the scheme `name`, and is not meant for those who only hold `other`.
-    let is_exposed = |operation: &Operation, name: &str, other: &str| {
-        let is_open = |it: &Requirement| it.schemes.iter().any(|it| it.name == name && it.scopes.is_empty());
-        operation.security.iter().any(is_open)
-            && !operation.security.iter().any(|it| it.schemes.iter().all(|it| it.name == other))
-    };
+
     let warning = |name: &&str| {
         if policy.is_closed(name) {
             return Some(format!(
-                "No credential that the route accepts meets the security scheme {name}, so operations that require it are \
-                 rejected. Accept its type in `access`, or set `contract.schemes.{name}`."
+                "No credential that the route accepts meets the security scheme {name}, so operations that \
+                 require it are rejected. Accept its type in `access`, or set `contract.schemes.{name}`."
             ));
         }
         if settings.schemes.contains_key(*name) {
             return None;
         }
+
         let mut others = names.iter().filter(|other| *other != name && policy.also_meets(other, name));
-        let exposed =
-            others.find_map(|other| Some((other, operations.iter().find(|it| is_exposed(it, name, other))?)));
+        let exposed = others.find_map(|other| {
+            Some((other, operations.iter().find(|operation| is_exposed(operation, name, other))?))
+        });
         if let Some((other, operation)) = exposed {
             return Some(format!(
-                "A credential for the security scheme {other} also meets {name}, which operations such as {} require. \
-                 Set `scopes` or `issuers` in `contract.schemes.{name}`.",
+                "A credential for the security scheme {other} also meets {name}, which operations such as {} \
+                 require. Set `scopes` or `issuers` in `contract.schemes.{name}`.",
                 operation.id
             ));
         }
-        policy.is_substituted(name).then(|| {
-            format!(
-                "The route does not accept the type of the security scheme {name}, so its other credentials meet that scheme. \
-                 To confirm this, set `api_keys` or `issuers` in `contract.schemes.{name}`."
-            )
-        })
+
+        if policy.is_substituted(name) {
+            return Some(format!(
+                "The route does not accept the type of the security scheme {name}, so its other credentials \
+                 meet that scheme. To confirm this, set `api_keys` or `issuers` in \
+                 `contract.schemes.{name}`."
+            ));
+        }
+        None
     };
     names.iter().filter_map(warning).collect()
+}
+
+/// Whether an operation needs no scope for the scheme `name`, and is not meant for clients that only hold
+/// `other`.
+fn is_exposed(operation: &Operation, name: &str, other: &str) -> bool {
+    let needs_no_scope = |requirement: &Requirement| {
+        requirement.schemes.iter().any(|scheme| scheme.name == name && scheme.scopes.is_empty())
+    };
+    let needs_only_other =
+        |requirement: &Requirement| requirement.schemes.iter().all(|scheme| scheme.name == other);
+    operation.security.iter().any(needs_no_scope) && !operation.security.iter().any(needs_only_other)
 }

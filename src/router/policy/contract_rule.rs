@@ -1,4 +1,5 @@
-//! Binds compiled contracts to the routes of a revision: base path, operation costs, and the published document.
+//! Binds compiled contracts to the routes of a revision: base path, operation costs, and the published
+//! document.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -55,25 +56,28 @@ pub(crate) fn serve_all(
     for contract in &source.document.contracts {
         let mut report =
             |key, why| problems.push(Unusable { path: format!("contracts.{}.{key}", contract.name), why });
-        let Ok(compiled) = source.contracts.get(contract).map_err(|error| report("file", error.to_string()))
-        else {
-            continue;
+        let compiled = match source.contracts.get(contract) {
+            Ok(compiled) => compiled,
+            Err(error) => {
+                report("file", error.to_string());
+                continue;
+            }
         };
+
         let base = base(contract, &compiled.base).to_owned();
-        let publication = contract.publish.as_ref().and_then(|path| {
-            let publication = publish(&source.document, contract, compiled, &base, path);
+        let mut publication = None;
+        if let Some(path) = &contract.publish {
+            publication = publish(&source.document, contract, compiled, &base, path);
             if publication.is_none() {
                 report(
                     "publish",
                     format!("no route with contract {} matches the path {path}", contract.name),
                 );
             }
-            publication
-        });
-        all.insert(
-            contract.name.clone(),
-            Arc::new(Served { compiled: Arc::clone(compiled), base, publication }),
-        );
+        }
+
+        let served = Served { compiled: Arc::clone(compiled), base, publication };
+        all.insert(contract.name.clone(), Arc::new(served));
     }
     all
 }
@@ -97,8 +101,8 @@ fn publish(
     Some(Publication { path: path.to_owned(), json })
 }
 
-/// The sunset date that the route of each operation has, by the operation's pointer. If routes for several hosts or headers serve it,
-/// all need a date, and the latest one counts.
+/// The sunset date that the route of each operation has, by the operation's pointer. If routes for several
+/// hosts or headers serve it, all need a date, and the latest one counts.
 pub fn sunsets(
     configuration: &GatewayConfiguration,
     contract: &Contract,
@@ -155,24 +159,33 @@ impl ContractRule {
         compile: impl Fn(&Route) -> Result<RouteRule, RouteError>,
     ) -> Result<Self, RouteError> {
         check_names(settings, &served.compiled)?;
+
         let costs: BTreeSet<u64> = settings.costs.values().copied().collect();
         let mut variants = BTreeMap::new();
         for cost in costs {
             variants.insert(cost, Arc::new(compile(&variant(configuration, route, cost))?));
         }
-        let paths = settings.operations.values().any(|it| it.multi_segment.is_some()).then(|| {
-            contract::path_tree(served.compiled.operations(), |operation| {
+
+        // The route needs its own path tree only if it lets a parameter span several segments.
+        let paths = if settings.operations.values().any(|operation| operation.multi_segment.is_some()) {
+            Some(contract::path_tree(served.compiled.operations(), |operation| {
                 let name = settings.operations.get(&*operation.id)?.multi_segment.as_ref()?;
                 operation.path_parameters.iter().position(|found| found == name)
-            })
-        });
+            }))
+        } else {
+            None
+        };
+
         let policy = |access| SecurityPolicy::new(&served.compiled.schemes, access, &settings.schemes);
         let security = route.access.credentials().map(policy).unwrap_or_default();
+
+        // A header that the route removes and then adds has none of the client's values.
         let edits = &route.headers.request;
         let (mut supplied_headers, appended_headers): (Vec<String>, Vec<String>) =
             edits.add.keys().cloned().partition(|name| edits.remove.contains(name));
         supplied_headers.extend(edits.set.keys().chain(identity_headers(route)).cloned());
         supplied_headers.extend_from_slice(route.access.headers_from_service(&configuration.issuers));
+
         Ok(Self {
             settings: settings.clone(),
             served,
@@ -204,7 +217,8 @@ impl ContractRule {
         self.variants.get(self.settings.costs.get(operation)?)
     }
 
-    /// Validates the parameters as the upstream gets them, except for values that the client cannot influence.
+    /// Validates the parameters as the upstream gets them, except for values that the client cannot
+    /// influence.
     ///
     /// # Errors
     /// The invalid and missing parameters.
@@ -291,11 +305,15 @@ mod tests {
         let text = "{x-route: &route {respond: {status: 200}, access: public, contract: api},
             upstreams: {}, contracts: {api: {file: a}}, routes: [
             {<<: *route, name: all, match: {path: /}},
-            {<<: *route, name: a, match: {path: /a}, lifecycle: &old {version: v1, deprecated: 2026-01-01, sunset: 2027-01-01}},
+            {<<: *route, name: a, match: {path: /a}, lifecycle: &old {version: v1, deprecated: 2026-01-01, \
+                sunset: 2027-01-01}},
             {<<: *route, name: b, match: {path: /b}, lifecycle: *old},
             {<<: *route, name: partner, match: {path: /b, hosts: [partner.example]}}]}";
         let configuration = config::gateway::parse(text).expect("it is valid").value;
-        let document = serde_json::json!({"openapi": "3.1.0", "paths": {"/a": {"get": {}}, "/b": {"get": {}}, "/c": {"get": {}}}});
+        let document = serde_json::json!({
+            "openapi": "3.1.0",
+            "paths": {"/a": {"get": {}}, "/b": {"get": {}}, "/c": {"get": {}}},
+        });
         let found = sunsets(
             &configuration,
             &configuration.contracts[0],

@@ -9,9 +9,10 @@ use http::{Response, StatusCode};
 use crate::error::RouteError;
 
 /// The response headers that the gateway itself may set, other than those that browsers expose anyway.
-const ALWAYS_EXPOSED: &str = "age, allow, cache-status, deprecation, grpc-message, grpc-status, idempotency-replayed, \
-    link, proxy-status, ratelimit, ratelimit-policy, retry-after, sunset, www-authenticate, x-ratelimit-limit, \
-    x-ratelimit-remaining, x-ratelimit-reset, x-ratelimit-unit, x-request-id, x-should-retry";
+const ALWAYS_EXPOSED: &str = "age, allow, cache-status, deprecation, grpc-message, grpc-status, \
+    idempotency-replayed, link, proxy-status, ratelimit, ratelimit-policy, retry-after, sunset, \
+    www-authenticate, x-ratelimit-limit, x-ratelimit-remaining, x-ratelimit-reset, x-ratelimit-unit, \
+    x-request-id, x-should-retry";
 
 /// The response headers that [`CorsRule::mark`] controls.
 const RESPONSE_HEADERS: [HeaderName; 3] = [

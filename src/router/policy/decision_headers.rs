@@ -1,8 +1,9 @@
 //! The request headers that a route's quotas, split, partition, flags and `balance.hash` read. Pure.
 //!
-//! If the gateway sets such a header itself, these decisions read the gateway's value and never the client's. Otherwise a client
-//! could choose its bucket or its upstream with a value that the upstream never sees. A header that the route only lists under
-//! `remove` is still the client's: reading a header and then hiding it from the upstream is a common setup.
+//! If the gateway sets such a header itself, these decisions read the gateway's value and never the client's.
+//! Otherwise a client could choose its bucket or its upstream with a value that the upstream never sees. A
+//! header that the route only lists under `remove` is still the client's: reading a header and then hiding it
+//! from the upstream is a common setup.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -115,8 +116,11 @@ impl Source {
     ) -> Vec<HeaderValue> {
         let all = |headers: &HeaderMap, name: &str| headers.get_all(name).iter().cloned().collect::<Vec<_>>();
         let caller = &received.arrival().caller;
+
         match self {
-            Self::ForwardAuth(name) => auth.forward_auth.map(|it| all(it, name)).unwrap_or_default(),
+            Self::ForwardAuth(name) => {
+                auth.forward_auth.map(|headers| all(headers, name)).unwrap_or_default()
+            }
             Self::Identity(name) => {
                 let mut headers = HeaderMap::new();
                 identity_headers.apply(&mut headers, auth.identity);
@@ -145,30 +149,36 @@ impl Source {
 fn source(route: &Route, from_service: &[String], name: &str, is_removed: bool) -> Option<Source> {
     let plain = |name: &str| lookalike_of(name).unwrap_or_else(|| name.to_owned());
     let is_same = |other: &str| plain(other) == plain(name);
+
     let copied = route.forward_auth.iter().flat_map(|forward_auth| &forward_auth.copy_headers);
-    if let Some(copied) = copied.chain(from_service).find(|it| is_same(it)) {
+    if let Some(copied) = copied.chain(from_service).find(|other| is_same(other)) {
         return Some(Source::ForwardAuth(copied.clone()));
     }
+
     let mut identity =
         route.access.credentials().into_iter().flat_map(|access| access.identity_headers.keys());
-    if let Some(identity) = identity.find(|it| is_same(it)) {
+    if let Some(identity) = identity.find(|other| is_same(other)) {
         return Some(Source::Identity(identity.clone()));
     }
+
     let edits = &route.headers.request;
-    if let Some((_, value)) = edits.set.iter().chain(&edits.add).find(|(it, _)| is_same(it)) {
+    if let Some((_, value)) = edits.set.iter().chain(&edits.add).find(|(other, _)| is_same(other)) {
         return Some(ValueRule::compile(value).map_or(Source::Removed, Source::Route));
     }
+
     match name {
         "x-forwarded-for" | "forwarded" => Some(Source::ClientAddress),
         "x-real-ip" => Some(Source::RealIp),
         "x-forwarded-proto" | "x-forwarded-host" | "x-forwarded-port" => Some(Source::Forwarding),
         "x-request-id" => Some(Source::RequestId),
         "quorumgate-client-certificate" => Some(Source::Certificate),
-        _ => (is_removed && !edits.remove.iter().any(|it| is_same(it))).then_some(Source::Removed),
+        _ if is_removed && !edits.remove.iter().any(|other| is_same(other)) => Some(Source::Removed),
+        _ => None,
     }
 }
 
-/// The names of the headers that a route reads once it has matched, given the quotas, flags and upstreams that it uses.
+/// The names of the headers that a route reads once it has matched, given the quotas, flags and upstreams
+/// that it uses.
 pub fn headers_read<'a>(
     route: &'a Route,
     quotas: impl Iterator<Item = &'a Quota>,

@@ -51,6 +51,7 @@ impl Direct {
                 let request = (received.scheme(), received.host(), received.sent_path(), query.as_deref());
                 let absolute = for_configured_listener(redirect, received);
                 let redirect = absolute.as_ref().unwrap_or(redirect);
+
                 let mut response = Response::new(Bytes::new());
                 *response.status_mut() = *status;
                 if let Ok(location) = HeaderValue::try_from(location(redirect, matched, request)?) {
@@ -77,10 +78,15 @@ impl Direct {
     }
 }
 
-/// On a listener of the configuration, a redirect without a scheme is absolute too, and keeps the listener's public port.
+/// On a listener of the configuration, a redirect without a scheme is absolute too, and keeps the listener's
+/// public port.
 fn for_configured_listener(redirect: &Redirect, received: &Received) -> Option<Redirect> {
     let caller = &received.arrival().caller;
-    let public_port = caller.public_port.filter(|_| redirect.scheme.is_none())?;
+    let public_port = caller.public_port?;
+    if redirect.scheme.is_some() {
+        return None;
+    }
+
     // If a load balancer has terminated TLS, the client did not connect to this port.
     let port = redirect.port.or((received.scheme() == caller.scheme).then_some(public_port));
     Some(Redirect { scheme: Some(received.scheme()), port, ..redirect.clone() })
@@ -130,7 +136,8 @@ impl Fallback {
 /// The response to an admitted request whose route has no upstream.
 ///
 /// # Errors
-/// [`Rejection::Malformed`] if the target of a redirect is invalid. [`Rejection::Internal`] if the route has no response either, which is a bug.
+/// [`Rejection::Malformed`] if the target of a redirect is invalid. [`Rejection::Internal`] if the route has
+/// no response either, which is a bug.
 pub fn respond_directly(rule: &RouteRule, received: &Received) -> Result<Response<Bytes>, Rejection> {
     let direct = rule.direct.as_ref();
     let direct = direct
@@ -138,8 +145,8 @@ pub fn respond_directly(rule: &RouteRule, received: &Received) -> Result<Respons
     direct.to(rule, received)
 }
 
-/// The response to an OPTIONS request that must not be forwarded (`Max-Forwards: 0`): the methods that its route names, if
-/// any.
+/// The response to an OPTIONS request that must not be forwarded (`Max-Forwards: 0`): the methods that its
+/// route names, if any.
 pub fn options(rule: &RouteRule) -> Response<Bytes> {
     let mut response = Response::new(Bytes::new());
     let mut methods: BTreeSet<&str> = rule.route.matches.methods.iter().map(String::as_str).collect();

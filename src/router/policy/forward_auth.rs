@@ -78,7 +78,8 @@ pub struct ForwardAuthRule {
     /// Removes the client's headers that the service would trust as the gateway's.
     untrusted: HeaderEdits,
     edits: ForwardAuthEdits,
-    /// Whether `cache_by` alone cannot separate callers: it is empty, or names a header that is not the client's to send.
+    /// Whether `cache_by` alone cannot separate callers: it is empty, or names a header that is not the
+    /// client's to send.
     needs_default_cache_by: bool,
 }
 
@@ -147,14 +148,16 @@ impl ForwardAuthRule {
     /// # Errors
     /// If a name is not a valid header name.
     pub fn removing<'n>(mut self, names: impl Iterator<Item = &'n String>) -> Result<Self, RouteError> {
-        // The service authenticates by the client's cookies, even where its response replaces them for the upstream.
+        // The service authenticates by the client's cookies, even where its response replaces them for the
+        // upstream.
         let names: Vec<&String> = names.filter(|name| *name != "cookie").collect();
         self.needs_default_cache_by |= names.iter().any(|name| self.settings.cache_by.contains(name));
         self.untrusted = self.untrusted.removing(names.into_iter())?;
         Ok(self)
     }
 
-    /// The head of the forward-auth request: the client's headers, its identity, and its method, host and target.
+    /// The head of the forward-auth request: the client's headers, its identity, and its method, host and
+    /// target.
     ///
     /// `verified` is the index of the location that holds the verified credential. Credentials in the route's
     /// other locations are removed.
@@ -169,16 +172,19 @@ impl ForwardAuthRule {
         parts.headers.clone_from(received.headers());
         let mut query = received.query().map(str::to_owned);
         if let AccessRule::Credential(access) = &rule.access {
+            // A credential may be in the query, so the URI holds the client's query during the removal.
             head::replace_query(&mut parts.uri, received.query().unwrap_or_default());
             credential::remove(&access.locations, verified.into_iter().collect(), &mut parts);
             query = parts.uri.query().map(str::to_owned);
         }
         parts.uri = self.path.clone();
         parts.extensions.insert(CallerId::new(identity, [], received.host()));
+
         let headers = &mut parts.headers;
         head::remove_sessions(headers);
         head::strip_hop_by_hop(headers);
-        // The edits come before the removals, so that a path capture cannot fill a header that the service trusts.
+        // The edits come before the removals, so that a path capture cannot fill a header that the service
+        // trusts.
         self.edits.apply(headers, received.variables().map(AsRef::as_ref));
         headers.extend(self.headers.clone());
         let caller = &received.arrival().caller;
@@ -187,12 +193,14 @@ impl ForwardAuthRule {
                 || (forwarded::is_forwarding_header(name) && !caller.is_trusted)
         });
         self.untrusted.remove(headers);
+
         // The service must evaluate the host by which the request was routed. Many proxies pass on a client's
         // `X-Forwarded-Host` and `Forwarded` unchanged, so not even a trusted proxy's are kept.
         headers.remove(HOST);
         forwarded::set_headers(headers, caller, received.requested_host());
         headers.remove(header::FORWARDED);
         headers.remove(header::HOST);
+
         let method = if received.preflight().is_some() { &Method::OPTIONS } else { received.method() };
         let query = query.map(|query| format!("?{query}")).unwrap_or_default();
         let values = [
@@ -202,11 +210,14 @@ impl ForwardAuthRule {
         ];
         for (name, value) in values {
             headers.remove(&name);
-            HeaderValue::try_from(value).ok().map(|value| headers.insert(name, value));
+            if let Ok(value) = HeaderValue::try_from(value) {
+                headers.insert(name, value);
+            }
         }
         if self.settings.original_request_headers {
             self.describe_original_request(headers, received);
         }
+
         headers.insert(X_REQUEST_ID, received.request_id());
         rule.identity_headers.apply(headers, identity);
         parts.method = if self.settings.preserve_method { method } else { &self.method }.clone();

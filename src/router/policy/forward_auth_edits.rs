@@ -1,7 +1,8 @@
 //! A route's request header edits, as its forward auth service sees them. Pure.
 //!
-//! The service must not approve a client's value that the route replaces for the upstream. It gets the value of a template, but is
-//! never given a literal: that may be the upstream's secret, which the service could accept as the client's credential.
+//! The service must not approve a client's value that the route replaces for the upstream. It gets the value
+//! of a template, but is never given a literal: that may be the upstream's secret, which the service could
+//! accept as the client's credential.
 
 use config::access::{CredentialLocation, ForwardAuth};
 use config::route::Route;

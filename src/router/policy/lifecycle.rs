@@ -1,8 +1,8 @@
 //! Deprecation and sunset of API versions: the response headers, and the sunset check. Pure; the time is an
 //! argument.
 //!
-//! `Deprecation` is from RFC 9745 and `Sunset` from RFC 8594, with the relations of `Link` for their documentation.
-//! `successor-version` is from RFC 5829.
+//! `Deprecation` is from RFC 9745 and `Sunset` from RFC 8594, with the relations of `Link` for their
+//! documentation. `successor-version` is from RFC 5829.
 
 use std::time::{Duration, SystemTime};
 
@@ -36,21 +36,20 @@ impl LifecycleRule {
         let value = |text: String| {
             HeaderValue::try_from(&text).map_err(|_| RouteError::invalid("header value", &text))
         };
+        let link_to = |address: &str, relation: &str| format!("<{address}>; rel=\"{relation}\"");
+
         let mut set = Vec::new();
+        let mut links = Vec::new();
         if let Some(deprecated) = deprecated {
             set.push((DEPRECATION, value(format!("@{}", u64::from(*deprecated)))?));
+            links.extend(info.as_ref().map(|info| link_to(info, "deprecation")));
         }
         if let Some(sunset) = sunset {
             set.push((SUNSET, value(date(*sunset))?));
+            links.extend(info.as_ref().map(|info| link_to(info, "sunset")));
         }
-        let links = [
-            (info.as_ref().filter(|_| deprecated.is_some()), "deprecation"),
-            (info.as_ref().filter(|_| sunset.is_some()), "sunset"),
-            (successor.as_ref(), "successor-version"),
-        ];
-        let links = links.into_iter().filter_map(|(address, relation)| Some((address?, relation)));
-        let links: Vec<String> =
-            links.map(|(address, relation)| format!("<{address}>; rel=\"{relation}\"")).collect();
+        links.extend(successor.as_ref().map(|successor| link_to(successor, "successor-version")));
+
         let link = if links.is_empty() { None } else { Some(value(links.join(", "))?) };
         let sunset = sunset.map(|sunset| UnixMs(u64::from(sunset) * 1000));
         Ok(Self { version: version.clone(), sunset, set: set.into(), link })
@@ -61,7 +60,8 @@ impl LifecycleRule {
         self.sunset.is_some_and(|sunset| now >= sunset)
     }
 
-    /// Adds the headers to a response. An upstream's links stay; its other headers of the same name are replaced.
+    /// Adds the headers to a response. An upstream's links stay; its other headers of the same name are
+    /// replaced.
     pub fn mark(&self, headers: &mut HeaderMap) {
         for (name, value) in &self.set {
             headers.insert(name, value.clone());
@@ -106,8 +106,8 @@ mod tests {
         assert_eq!(headers["deprecation"], "@1767225600");
         assert_eq!(headers["sunset"], "Thu, 31 Dec 2026 12:00:00 GMT");
         let links: Vec<_> = headers.get_all("link").iter().collect();
-        let ours = "<https://docs.example/v1>; rel=\"deprecation\", <https://docs.example/v1>; rel=\"sunset\", \
-                    <https://api.example/v2>; rel=\"successor-version\"";
+        let ours = "<https://docs.example/v1>; rel=\"deprecation\", <https://docs.example/v1>; \
+                    rel=\"sunset\", <https://api.example/v2>; rel=\"successor-version\"";
         assert_eq!(links, ["</a>; rel=next", ours]);
         // and without dates, their headers are not set
         let headers = marked(&lifecycle(None, None));

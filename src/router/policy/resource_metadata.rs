@@ -1,7 +1,8 @@
-//! OAuth 2.0 protected resource metadata (RFC 9728), from which a client learns where to get a token for a route.
+//! OAuth 2.0 protected resource metadata (RFC 9728), from which a client learns where to get a token for a
+//! route.
 //!
-//! A client discards a document whose `resource` is not the URL that it called. A route can match many hosts and paths, so each of
-//! them has its own document.
+//! A client discards a document whose `resource` is not the URL that it called. A route can match many hosts
+//! and paths, so each of them has its own document.
 
 use config::access::CredentialAccess;
 use config::identity::Issuer;
@@ -54,7 +55,8 @@ impl ResourceMetadata {
         utf8_percent_encode(&format!("{origin}{WELL_KNOWN_PATH}{path}"), UNQUOTABLE).to_string()
     }
 
-    /// The path of the resource that the document at `path` describes, which is empty for the root. `None`: no document has this path.
+    /// The path of the resource that the document at `path` describes, which is empty for the root. `None`:
+    /// no document has this path.
     #[inline]
     pub fn resource_path(path: &str) -> Option<&str> {
         path.strip_prefix(WELL_KNOWN_PATH).filter(|rest| rest.is_empty() || rest.starts_with('/'))

@@ -74,8 +74,8 @@ impl SplitRule {
         Some(self.branches[..branch].iter().filter(|(upstream, _)| upstream.is_some()).count())
     }
 
-    /// The index of the upstream that has the request's sticky session. An override takes precedence, and a branch without weight
-    /// loses its sessions, so that a rollback is complete.
+    /// The index of the upstream that has the request's sticky session. An override takes precedence, and a
+    /// branch without weight loses its sessions, so that a rollback is complete.
     pub(crate) fn sticky_upstream(
         &self,
         upstreams: &[Arc<Upstream>],

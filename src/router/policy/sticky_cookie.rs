@@ -1,8 +1,9 @@
 //! Reads and writes the cookie of an upstream's `sticky_cookie`. Pure.
 //!
-//! The cookie names an endpoint, so a session stays where it is when endpoints are added, and every node agrees without shared state.
-//! Several upstreams may use the same cookie. Its value therefore has one `UPSTREAM-ENDPOINT` entry for each, newest first.
-//! A forged value can only select another endpoint that is in service.
+//! The cookie names an endpoint, so a session stays where it is when endpoints are added, and every node
+//! agrees without shared state. Several upstreams may use the same cookie. Its value therefore has one
+//! `UPSTREAM-ENDPOINT` entry for each, newest first. A forged value can only select another endpoint that is
+//! in service.
 
 use std::sync::Arc;
 

@@ -1,8 +1,9 @@
-//! Which request headers each service trusts as the gateway's, so that no route passes it a client's own. Pure.
+//! Which request headers each service trusts as the gateway's, so that no route passes it a client's own.
+//! Pure.
 //!
 //! A service trusts the headers that any route sets for it with `identity_headers` or
-//! an auth service's `copy_headers`, whether it is that route's upstream, mirror or forward auth service. Services
-//! are compared by endpoint or endpoint set, because several upstreams may name the same one.
+//! an auth service's `copy_headers`, whether it is that route's upstream, mirror or forward auth service.
+//! Services are compared by endpoint or endpoint set, because several upstreams may name the same one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,27 +22,28 @@ impl<'c> TrustedHeaders<'c> {
         let mut by_upstream: BTreeMap<&UpstreamName, Names<'_>> = BTreeMap::new();
         for route in &configuration.routes {
             let from_service = route.access.headers_from_service(&configuration.issuers);
-            for upstream in route
-                .upstreams_with_models(&configuration.models)
-                .chain(route.mirror.iter().map(|mirror| &mirror.upstream))
-            {
+            let mirror = route.mirror.iter().map(|mirror| &mirror.upstream);
+            for upstream in route.upstreams_with_models(&configuration.models).chain(mirror) {
                 by_upstream.entry(upstream).or_default().extend(identity_headers(route).chain(from_service));
             }
             if let Some(forward_auth) = &route.forward_auth {
                 by_upstream.entry(&forward_auth.upstream).or_default().extend(access_headers(route));
             }
         }
-        let mut by_endpoint: BTreeMap<Service<'_>, Names<'_>> = BTreeMap::new();
+
+        // Several upstreams may reach one service, which then trusts the headers of all of them.
+        let mut by_service: BTreeMap<Service<'_>, Names<'_>> = BTreeMap::new();
         for upstream in &configuration.upstreams {
             let Some(names) = by_upstream.get(&upstream.name).filter(|names| !names.is_empty()) else {
                 continue;
             };
             for service in services(upstream) {
-                by_endpoint.entry(service).or_default().extend(names);
+                by_service.entry(service).or_default().extend(names);
             }
         }
+
         let of_upstreams = configuration.upstreams.iter().map(|upstream| {
-            let names = services(upstream).filter_map(|service| by_endpoint.get(&service));
+            let names = services(upstream).filter_map(|service| by_service.get(&service));
             (&upstream.name, names.flatten().copied().collect())
         });
         Self(of_upstreams.collect())
@@ -49,7 +51,8 @@ impl<'c> TrustedHeaders<'c> {
 
     /// The headers that some endpoint of `upstream` trusts.
     pub(crate) fn by(&self, upstream: &UpstreamName) -> impl Iterator<Item = &'c String> + use<'_, 'c> {
-        // A service verifies `Authorization` itself, and the clients of its other routes must be able to send it.
+        // A service verifies `Authorization` itself, and the clients of its other routes must be able to send
+        // it.
         self.0.get(upstream).into_iter().flatten().copied().filter(|name| *name != "authorization")
     }
 }

@@ -1,7 +1,8 @@
-//! The checks of recent calls, by the bytes of their message. A proxy sends the same message for every request of a tenant, and
-//! decoding it and hashing its keys costs more than the decision.
+//! The checks of recent calls, by the bytes of their message. A proxy sends the same message for every
+//! request of a tenant, and decoding it and hashing its keys costs more than the decision.
 //!
-//! A message replaces another that has the same slot, so the size is fixed, and a flood of new keys only causes misses.
+//! A message replaces another that has the same slot, so the size is fixed, and a flood of new keys only
+//! causes misses.
 
 use std::hash::BuildHasher;
 use std::sync::{Arc, OnceLock};

@@ -1,4 +1,5 @@
-//! One call to the quota service, compiled into [`ChargePhase`]s, so that the same code charges it and a route's quotas. Pure.
+//! One call to the quota service, compiled into [`ChargePhase`]s, so that the same code charges it and a
+//! route's quotas. Pure.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Finds the rule for a descriptor of Envoy, as envoyproxy/ratelimit does. Pure.
 //!
-//! The rules of a domain form a tree. Each entry selects a branch: the one with its value, else the first wildcard that matches, else
-//! the one without a value. The search never backtracks.
+//! The rules of a domain form a tree. Each entry selects a branch: the one with its value, else the first
+//! wildcard that matches, else the one without a value. The search never backtracks.
 
 use std::collections::BTreeMap;
 

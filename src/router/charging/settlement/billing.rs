@@ -1,8 +1,8 @@
 //! Decides how much of a reservation is used, lost or refunded. Pure.
 //!
-//! Used and lost amounts both count against the limit, but only used ones are billed. A cost that the upstream may have
-//! incurred without reporting it is lost, so neither the budget nor the bill is ever too high. A loss that the
-//! client has not caused is then waived: see [`super::waiver`].
+//! Used and lost amounts both count against the limit, but only used ones are billed. A cost that the
+//! upstream may have incurred without reporting it is lost, so neither the budget nor the bill is ever too
+//! high. A loss that the client has not caused is then waived: see [`super::waiver`].
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -173,8 +173,9 @@ impl Bill {
     }
 }
 
-/// Whether a response with this status is free unless it reports a cost. Frameworks send redirects and client errors before the
-/// code that computes a cost has run. For a meter, `refund_on` alone decides about client errors.
+/// Whether a response with this status is free unless it reports a cost. Frameworks send redirects and client
+/// errors before the code that computes a cost has run. For a meter, `refund_on` alone decides about client
+/// errors.
 pub(super) fn is_cost_optional(status: StatusCode, is_metered: bool) -> bool {
     /// The client may have cancelled after the work was done.
     const CANCELLED: u16 = 499;
@@ -237,7 +238,11 @@ impl InvalidCost {
         let now = Instant::now();
         if LOGGED_AT.get().is_none_or(|logged_at| now - logged_at >= LOG_INTERVAL) {
             LOGGED_AT.set(Some(now));
-            tracing::warn!(id = %request, %quota, "invalid cost: {self}; the reservation counts as lost and is not billed");
+            tracing::warn!(
+                id = %request,
+                %quota,
+                "invalid cost: {self}; the reservation counts as lost and is not billed"
+            );
         }
     }
 }
@@ -289,6 +294,7 @@ mod tests {
         let full = Some((RESERVED, 0, Charged));
         let refund = Some((0, 0, Refunded));
         let lost = Some((0, RESERVED, CostMissing));
+
         for (delivery, fixed, late) in [
             (Delivery::NotSent, refund, refund),
             (responded(200, &seven), full, Some((7, 0, Charged))),

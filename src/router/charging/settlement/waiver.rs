@@ -42,7 +42,8 @@ impl Settlement {
         self.client_deadline.is_some_and(|deadline| deadline <= Instant::now())
     }
 
-    /// What the client has received of a body that the upstream or the gateway has cut. `None` if neither did.
+    /// What the client has received of a body that the upstream or the gateway has cut. `None` if neither
+    /// did.
     pub(super) fn delivered_before_failure(
         &self,
         measurement: Option<&Measurement>,

@@ -59,7 +59,8 @@ fn check_content_type(content_type: &str, body: &[u8]) -> Result<(), NotJson> {
         }
     }
 
-    // `curl -d` declares JSON as a form, which is harmless unless a string hides a field: `{"a":"&email=b&"}`.
+    // `curl -d` declares JSON as a form, which is harmless unless a string hides a field:
+    // `{"a":"&email=b&"}`.
     let has_fields = || body.contains(&b'=') && (body.contains(&b'&') || body.contains(&b';'));
     if content_type.contains("multipart/") || (content_type.contains("urlencoded") && has_fields()) {
         return Err(NotJson::Form);

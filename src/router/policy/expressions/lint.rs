@@ -175,7 +175,8 @@ fn hidden_credential(
     Some(Diagnostic::warning_at(path, sentence, "read `caller.client` or `caller.authenticated`"))
 }
 
-/// Warns if an upstream gets a fact about the caller in a header that a client can send through another route.
+/// Warns if an upstream gets a fact about the caller in a header that a client can send through another
+/// route.
 fn forgeable_headers(document: &GatewayConfiguration, programs: &Programs) -> Vec<Diagnostic> {
     let mut trusted = BTreeMap::<&UpstreamName, BTreeMap<&String, &Route>>::new();
     for route in document.routes.iter().filter(|route| !route.values.is_empty()) {

@@ -1,7 +1,7 @@
 //! Compiles each distinct expression once, however many routes and revisions have it.
 //!
-//! An expression takes about a millisecond to compile, and 10,000 routes may inherit it. So a program does not
-//! depend on its route, and the process shares it for as long as anything uses it.
+//! An expression takes about a millisecond to compile, and 10,000 routes may inherit it. So a program does
+//! not depend on its route, and the process shares it for as long as anything uses it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

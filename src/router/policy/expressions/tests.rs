@@ -100,6 +100,7 @@ fn forwarded(key: &str, expression: &str, received: &Received) -> String {
 fn expressions_see_what_routing_saw_and_the_gateways_own_headers() {
     let headers = [("x-user", "forged"), ("x-v", "sent"), ("x-a", "1"), ("x-a", "2"), ("cookie", "c=1; c=2")];
     let received = request("/%61cme/a/b?q=a+b&twice=1&%74wice=2&crlf=+a%0D%0Ab", &headers);
+
     for (expression, expected) in [
         ("request.params.org", "acme"),
         ("request.params.rest", "a/b"),
@@ -117,6 +118,7 @@ fn expressions_see_what_routing_saw_and_the_gateways_own_headers() {
     ] {
         assert_eq!(forwarded(API_KEYS, expression, &received), expected, "{expression}");
     }
+
     assert_eq!(
         forwarded("match: {path: {regex: '/a(?<id>[a-z]+)/.*'}}", "request.params.id", &received),
         "cme"
