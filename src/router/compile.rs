@@ -2,8 +2,8 @@
 //! secrets.
 //!
 //! A revision's routes, quotas and keys are compiled and published together, so no request sees a mix of two
-//! revisions. Unchanged routes, quotas and verification keys are shared with the previous revision, which keeps
-//! verified tokens cached.
+//! revisions. Unchanged routes, quotas and verification keys are shared with the previous revision, which
+//! keeps verified tokens cached.
 //!
 //! Only this module decides whether a configuration is usable. `quorumgate check` calls it, the node that
 //! receives a configuration calls it before proposing it, and every node calls it on activation. A node
@@ -128,22 +128,13 @@ pub fn compile(
 ) -> Published {
     let document = &source.document;
     let mut problems = Vec::new();
+
     let programs = Programs::compile(document.expressions());
     for invalid in programs.errors_in_defaults(document) {
         problems.push(Unusable { path: "route_defaults".to_owned(), why: invalid.to_string() });
     }
-    let counted = document.quotas.iter().flat_map(|quota| &quota.key).filter_map(|part| match part {
-        KeyPart::Claim(name) => Some(name.as_str()),
-        _ => None,
-    });
-    let claims: BTreeSet<String> = document
-        .routes
-        .iter()
-        .flat_map(Route::claims)
-        .chain(counted)
-        .chain(programs.claims())
-        .map(str::to_owned)
-        .collect();
+
+    let claims = claims_read(document, &programs);
     let verifiers = match last {
         Some(last)
             if last.issuers == document.issuers
@@ -158,17 +149,15 @@ pub fn compile(
             Arc::new(verifiers.keeping(claims.iter().map(String::as_str)))
         }
     };
+
     let quotas: BTreeMap<LimitId, Arc<QuotaRule>> =
         document.quotas.iter().filter_map(|quota| rule_of(quota, last)).collect();
-    let known =
-        |upstream: &Upstream| last?.upstreams.get(&upstream.name).filter(|it| ***it == *upstream).cloned();
-    let shared = |upstream: &Upstream| known(upstream).unwrap_or_else(|| Arc::new(upstream.clone()));
-    let upstreams: BTreeMap<UpstreamName, Arc<Upstream>> =
-        document.upstreams.iter().map(|upstream| (upstream.name.clone(), shared(upstream))).collect();
+    let upstreams = share_upstreams(document, last);
     let responses = ResponseRules::top_level(document).unwrap_or_else(|error| {
         problems.push(Unusable { path: "error_responses".to_owned(), why: error.to_string() });
         ResponseRules::default()
     });
+
     let compiler = Compiler {
         source,
         responses: &responses,
@@ -184,73 +173,26 @@ pub fn compile(
         usage: OnceCell::new(),
         ip_restriction: document.ip_restriction.as_ref().map(IpRule::top_level).map(Arc::new),
     };
-    let mut rules = Vec::with_capacity(document.routes.len());
-    let reusable = last.and_then(|last| Reusable::of(last, &compiler));
-    for (index, route) in document.routes.iter().enumerate() {
-        if let Some(rule) = reusable.as_ref().and_then(|reusable| reusable.rule(route)) {
-            rules.push(rule);
-            continue;
-        }
-        let rule = compiler.route_with_variants(&llm::with_defaults(route)).unwrap_or_else(|error| {
-            problems.push(Unusable { path: format!("routes[{index}]"), why: error.to_string() });
-            RouteRule {
-                responses: responses.clone(),
-                cors: compiler.cors(route).unwrap_or_default(),
-                edits: Arc::new(RouteEdits::compile(route, HeaderEdits::default()).unwrap_or_default()),
-                ..RouteRule::closed(route.clone(), source.revision)
-            }
-        });
-        rules.push(Arc::new(rule));
-    }
-    drop(reusable);
-    let header_names = Arc::clone(&compiler.header_names);
+
+    let rules = compiler.all_routes(last, &mut problems);
     let table =
         Table::with_listeners(&document.listeners, rules.iter().map(|rule| (&rule.route, Arc::clone(rule))))
             .with_variants(&document.upstreams, |rule| &rule.route);
-    let by_claims = document.routes.iter().filter(|route| !route.matches.claims.is_empty());
-    let by_claims: Vec<&CredentialAccess> =
-        by_claims.filter_map(|route| route.access.credentials()).collect();
-    let uses_introspection = |access: &&CredentialAccess| {
-        verifiers.introspection_issuer().is_some_and(|issuer| access.issuers.contains(issuer))
-    };
-    let who_first = Arc::new(PreRoutingAuth {
-        places: by_claims.first().map(|access| access.credential_locations()).unwrap_or_default().into(),
-        may_introspect: by_claims.iter().any(uses_introspection),
-        verifiers: Arc::clone(&verifiers),
-    });
-    let cors = document.cors.as_ref().map(CorsRule::compile).transpose();
-    let cors = cors.unwrap_or_else(|error| {
-        problems.push(Unusable { path: "cors".to_owned(), why: error.to_string() });
-        None
-    });
-    let always = document.route_defaults.as_ref().map(|it| HeaderEdits::setting(&it.headers.response.always));
-    let response_edits = always.transpose().unwrap_or_else(|error| {
-        problems.push(Unusable { path: "route_defaults".to_owned(), why: error.to_string() });
-        None
-    });
-    let common = Arc::new(Common {
-        response_edits: response_edits.unwrap_or_default(),
-        cors,
-        ip_restriction: compiler.ip_restriction.clone(),
-        responses,
-        verifiers: verifiers.clone(),
-        cookie_cipher: CookieCipher::new(source.secret),
-        credential_parameters: Arc::new(credential_parameters(document)),
-        named_quotas: NamedQuotas::compile(source, &quotas, &rules),
-    });
-    let problems = problems.into();
-    let issuers = document.issuers.clone();
+    let pre_routing_auth = Arc::new(pre_routing_auth(document, &verifiers));
+    let common = Arc::new(compiler.common(&rules, &mut problems));
+    let header_names = Arc::clone(&compiler.header_names);
+
     Published {
         revision: source.revision,
         table,
         verifiers,
-        pre_routing_auth: who_first,
+        pre_routing_auth,
         common,
         quotas,
         contracts: source.contracts.clone(),
         upstreams,
-        problems,
-        issuers,
+        problems: problems.into(),
+        issuers: document.issuers.clone(),
         claims,
         source: source.clone(),
         header_names,
@@ -270,30 +212,73 @@ pub fn prepare(
     let mut problems = secrets::resolve_public_files(document, read_file);
     problems.extend(secrets::fill_fingerprints(document, &mut read_secret));
     for upstream in &document.upstreams {
-        if let Some(Err(error)) =
-            upstream.credential.as_ref().map(|credential| read_secret(&credential.source))
+        if let Some(credential) = &upstream.credential
+            && let Err(error) = read_secret(&credential.source)
         {
             problems.push(Unusable::of_credential(&upstream.name, error.to_string()));
         }
     }
     problems.extend(auth::tls::client_certificates::problems(&document.listeners));
-    // The cluster secret affects only hashes, so any value will do. That of `active` lets its routes be reused.
+
+    // The cluster secret affects only hashes, so any value will do. That of `active` lets its routes be
+    // reused.
     let source = Source {
         revision: Revision(active.map_or(0, |active| active.revision.0 + 1)),
         document: Arc::new(std::mem::take(document)),
         contracts: contracts.clone(),
         secret: active.map_or(SecretKey::new([0; 16]), |active| active.source.secret),
     };
+
     // Reused verifiers would hide that a secret has disappeared since they were compiled.
-    let active = active.filter(|_| {
-        Verifiers::compile(source.revision, &source.document.issuers, &mut read_secret).1.is_empty()
-    });
-    let unusable = compile(&source, active, read_secret).problems;
+    let can_reuse = active.is_some() && {
+        let (_, unusable_keys) =
+            Verifiers::compile(source.revision, &source.document.issuers, &mut read_secret);
+        unusable_keys.is_empty()
+    };
+    let last = if can_reuse { active } else { None };
+    let unusable = compile(&source, last, read_secret).problems;
     *document = Arc::unwrap_or_clone(source.document);
+
     let is_new = |problem: &Unusable| problems.iter().all(|known| known.path != problem.path);
     let others: Vec<Unusable> = unusable.into_iter().filter(is_new).collect();
     problems.extend(others);
     problems
+}
+
+/// The claims that routes, quota keys and expressions read.
+fn claims_read(document: &GatewayConfiguration, programs: &Programs) -> BTreeSet<String> {
+    let of_routes = document.routes.iter().flat_map(Route::claims);
+    let of_quotas = document.quotas.iter().flat_map(|quota| &quota.key).filter_map(|part| match part {
+        KeyPart::Claim(name) => Some(name.as_str()),
+        _ => None,
+    });
+    of_routes.chain(of_quotas).chain(programs.claims()).map(str::to_owned).collect()
+}
+
+/// The upstreams by name. Unchanged ones are shared with the last revision.
+fn share_upstreams(
+    document: &GatewayConfiguration,
+    last: Option<&Published>,
+) -> BTreeMap<UpstreamName, Arc<Upstream>> {
+    let share = |upstream: &Upstream| match last.and_then(|last| last.upstreams.get(&upstream.name)) {
+        Some(known) if **known == *upstream => Arc::clone(known),
+        _ => Arc::new(upstream.clone()),
+    };
+    document.upstreams.iter().map(|upstream| (upstream.name.clone(), share(upstream))).collect()
+}
+
+fn pre_routing_auth(document: &GatewayConfiguration, verifiers: &Arc<Verifiers>) -> PreRoutingAuth {
+    let by_claims = document.routes.iter().filter(|route| !route.matches.claims.is_empty());
+    let accesses: Vec<&CredentialAccess> = by_claims.filter_map(|route| route.access.credentials()).collect();
+    let uses_introspection = |access: &&CredentialAccess| {
+        verifiers.introspection_issuer().is_some_and(|issuer| access.issuers.contains(issuer))
+    };
+
+    PreRoutingAuth {
+        places: accesses.first().map(|access| access.credential_locations()).unwrap_or_default().into(),
+        may_introspect: accesses.iter().any(uses_introspection),
+        verifiers: Arc::clone(verifiers),
+    }
 }
 
 /// Compiles a rate limit, reusing the rule of the last revision if it is unchanged.
@@ -330,6 +315,66 @@ struct Compiler<'a> {
 }
 
 impl Compiler<'_> {
+    /// A rule for each route, in order. A route that does not compile fails closed, and is added to
+    /// `problems`.
+    fn all_routes(&self, last: Option<&Published>, problems: &mut Vec<Unusable>) -> Vec<Arc<RouteRule>> {
+        let routes = &self.source.document.routes;
+        let reusable = last.and_then(|last| Reusable::of(last, self));
+
+        let mut rules = Vec::with_capacity(routes.len());
+        for (index, route) in routes.iter().enumerate() {
+            if let Some(rule) = reusable.as_ref().and_then(|reusable| reusable.rule(route)) {
+                rules.push(rule);
+                continue;
+            }
+
+            let rule = self.route_with_variants(&llm::with_defaults(route)).unwrap_or_else(|error| {
+                problems.push(Unusable { path: format!("routes[{index}]"), why: error.to_string() });
+                self.closed_route(route)
+            });
+            rules.push(Arc::new(rule));
+        }
+        rules
+    }
+
+    /// Rejects every request, with the route's CORS and response headers if those compile.
+    fn closed_route(&self, route: &Route) -> RouteRule {
+        RouteRule {
+            responses: self.responses.clone(),
+            cors: self.cors(route).unwrap_or_default(),
+            edits: Arc::new(RouteEdits::compile(route, HeaderEdits::default()).unwrap_or_default()),
+            ..RouteRule::closed(route.clone(), self.source.revision)
+        }
+    }
+
+    /// The settings that do not depend on the route. Those that do not compile are added to `problems`.
+    fn common(&self, routes: &[Arc<RouteRule>], problems: &mut Vec<Unusable>) -> Common {
+        let document = &self.source.document;
+        let cors = document.cors.as_ref().map(CorsRule::compile).transpose();
+        let cors = cors.unwrap_or_else(|error| {
+            problems.push(Unusable { path: "cors".to_owned(), why: error.to_string() });
+            None
+        });
+
+        let defaults = document.route_defaults.as_ref();
+        let always = defaults.map(|defaults| HeaderEdits::setting(&defaults.headers.response.always));
+        let response_edits = always.transpose().unwrap_or_else(|error| {
+            problems.push(Unusable { path: "route_defaults".to_owned(), why: error.to_string() });
+            None
+        });
+
+        Common {
+            response_edits: response_edits.unwrap_or_default(),
+            cors,
+            ip_restriction: self.ip_restriction.clone(),
+            responses: self.responses.clone(),
+            verifiers: Arc::clone(self.verifiers),
+            cookie_cipher: CookieCipher::new(self.source.secret),
+            credential_parameters: Arc::new(credential_parameters(document)),
+            named_quotas: NamedQuotas::compile(self.source, self.rules, routes),
+        }
+    }
+
     fn route_with_contract(&self, route: &Route) -> Result<RouteRule, RouteError> {
         let mut rule = self.route(route)?;
         if let Some(settings) = &route.contract {
@@ -347,20 +392,18 @@ impl Compiler<'_> {
         Ok(rule)
     }
 
-    // References were validated at parse time. One can be dangling here only if a node of another version accepted it.
+    // References were validated at parse time. One can be dangling here only if a node of another version
+    // accepted it.
     fn route(&self, route: &Route) -> Result<RouteRule, RouteError> {
         for pattern in route.matches.patterns() {
             pattern
                 .validate()
                 .map_err(|rule| RouteError::Pattern { pattern: pattern.as_str().to_owned(), rule })?;
         }
-        let upstream = |name: &UpstreamName| {
-            self.upstreams.get(name).cloned().ok_or_else(|| RouteError::undefined("upstream", name))
-        };
-        let upstreams = route
-            .upstreams_with_models(&self.source.document.models)
-            .map(upstream)
-            .collect::<Result<_, _>>()?;
+
+        let document = &self.source.document;
+        let upstream_names = || route.upstreams_with_models(&document.models);
+        let upstreams = upstream_names().map(|name| self.upstream(name)).collect::<Result<_, _>>()?;
         let (choice, direct) = match &route.action {
             Action::Upstream(_) | Action::Usage(_) => (None, None),
             Action::Split(split) => {
@@ -372,61 +415,32 @@ impl Compiler<'_> {
             Action::Redirect(redirect) => (None, Some(Direct::redirect(redirect)?)),
             Action::Respond(respond) => (None, Some(Direct::respond(respond)?)),
         };
-        // A copy would cost what no quota has reserved.
-        let mirror = match route.mirror.as_ref().filter(|_| route.meter.is_none()) {
-            Some(mirror) => {
-                let mut rule =
-                    MirrorRule::new(mirror.clone(), upstream(&mirror.upstream)?, self.source.secret);
-                // The copy is made after the route has set its own headers.
-                let is_set = |name: &String| {
-                    route.headers.request.set.contains_key(name)
-                        || identity_headers(route).any(|own| own == name)
-                        || route.access.headers_from_service(&self.source.document.issuers).contains(name)
-                };
-                let untrusted = self.trusted.by(&mirror.upstream).filter(|name| !is_set(name));
-                rule.untrusted = HeaderEdits::default().removing(untrusted)?;
-                Some(rule)
-            }
-            None => None,
-        };
-        let flag = |name: &FlagName| {
-            self.flags.get(name).cloned().ok_or_else(|| RouteError::undefined("flag", name))
-        };
-        let flags = route.flags.iter().map(flag).collect::<Result<_, _>>()?;
-        let request_edits = HeaderEdits::of_request(&route.headers.request)?.removing(
-            route.upstreams_with_models(&self.source.document.models).flat_map(|name| self.trusted.by(name)),
-        )?;
+        let mirror = self.mirror(route)?;
+        let flags = route.flags.iter().map(|name| self.flag(name)).collect::<Result<_, _>>()?;
+
+        // A client must not supply a header that one of the upstreams trusts.
+        let trusted_headers = upstream_names().flat_map(|name| self.trusted.by(name));
+        let request_edits = HeaderEdits::of_request(&route.headers.request)?.removing(trusted_headers)?;
         let decision_headers = self.decision_headers(route, &request_edits);
-        let expressions =
-            RouteExpressions::compile(&self.source.document, route, self.programs, &self.trusted)?;
+
+        let expressions = RouteExpressions::compile(document, route, self.programs, &self.trusted)?;
         let (pre_auth_charges, charges) = self.charges(route, &decision_headers, expressions.as_ref())?;
+        let hedge_after = if charges.forbids_hedging() { None } else { route.hedge_after };
+
         let quotas = route.charges.iter().filter_map(|charge| self.quotas.get(&charge.quota));
-        let mut parts: Vec<KeyPart> = quotas.flat_map(|quota| quota.key.iter().cloned()).collect();
-        let is_usage = matches!(route.action, Action::Usage(_));
-        if route.access == Access::Public && is_usage {
-            return Err(RouteError::NeedsAuthentication { feature: "`usage`" });
+        let mut key_parts: Vec<KeyPart> = quotas.flat_map(|quota| quota.key.iter().cloned()).collect();
+        key_parts.extend(split_part(&route.action));
+        if route.access == Access::Public
+            && let Some(feature) = feature_needing_identity(route, &key_parts)
+        {
+            return Err(RouteError::NeedsAuthentication { feature });
         }
-        if route.access == Access::Public && route.deciding_claims().next().is_some() {
-            return Err(RouteError::NeedsAuthentication { feature: "claims" });
-        }
-        let by = split_part(&route.action);
-        if route.access == Access::Public && by.is_some() {
-            return Err(RouteError::NeedsAuthentication { feature: "a split by tenant or client" });
-        }
-        parts.extend(by);
-        if route.access == Access::Public && parts.iter().any(KeyPart::is_authenticated) {
-            return Err(RouteError::NeedsAuthentication {
-                feature: "a quota keyed by tenant, client or claim",
-            });
-        }
+
         Ok(RouteRule {
-            route: Route {
-                hedge_after: route.hedge_after.filter(|_| !charges.forbids_hedging()),
-                ..route.clone()
-            },
+            route: Route { hedge_after, ..route.clone() },
             upstreams,
             choice,
-            mirror: mirror.map(Box::new),
+            mirror,
             contract: None,
             meter: self.meter(route)?,
             flags: FlagsRule::new(flags, self.source.secret),
@@ -440,7 +454,7 @@ impl Compiler<'_> {
             lifecycle: route.lifecycle.as_deref().map(LifecycleRule::compile).transpose()?.map(Box::new),
             fallback: route.fallback.as_deref().map(Fallback::compile).transpose()?.map(Box::new),
             direct,
-            usage: is_usage.then(|| self.usage()),
+            usage: if matches!(route.action, Action::Usage(_)) { Some(self.usage()) } else { None },
             host: host_of(route)?,
             lookalikes: Lookalikes {
                 keeps_underscores: route.accepts(Accept::Underscores),
@@ -455,10 +469,38 @@ impl Compiler<'_> {
             decision_headers,
             revision: self.source.revision,
             reused_in: Default::default(),
-            access: self.access(&route.access, &parts),
+            access: self.access(&route.access, &key_parts),
             pre_auth_charges,
             charges,
         })
+    }
+
+    fn upstream(&self, name: &UpstreamName) -> Result<Arc<Upstream>, RouteError> {
+        self.upstreams.get(name).cloned().ok_or_else(|| RouteError::undefined("upstream", name))
+    }
+
+    fn flag(&self, name: &FlagName) -> Result<Arc<Flag>, RouteError> {
+        self.flags.get(name).cloned().ok_or_else(|| RouteError::undefined("flag", name))
+    }
+
+    fn mirror(&self, route: &Route) -> Result<Option<Box<MirrorRule>>, RouteError> {
+        let Some(mirror) = &route.mirror else { return Ok(None) };
+        // A copy would cost what no quota has reserved.
+        if route.meter.is_some() {
+            return Ok(None);
+        }
+
+        let mut rule = MirrorRule::new(mirror.clone(), self.upstream(&mirror.upstream)?, self.source.secret);
+
+        // The copy is made after the route has set its own headers.
+        let is_set = |name: &String| {
+            route.headers.request.set.contains_key(name)
+                || identity_headers(route).any(|own| own == name)
+                || route.access.headers_from_service(&self.source.document.issuers).contains(name)
+        };
+        let untrusted = self.trusted.by(&mirror.upstream).filter(|name| !is_set(name));
+        rule.untrusted = HeaderEdits::default().removing(untrusted)?;
+        Ok(Some(Box::new(rule)))
     }
 
     fn meter(&self, route: &Route) -> Result<Option<Box<MeterRule>>, RouteError> {
@@ -512,12 +554,14 @@ impl Compiler<'_> {
             && route.access == Access::Public
             && route.forward_auth.is_none()
             && route.require.is_empty();
+
         for (index, charge) in route.charges.iter().enumerate() {
             let quota = self.quotas.get(&charge.quota);
             let quota = quota.ok_or_else(|| RouteError::undefined("quota", &charge.quota))?;
             if route.charges[..index].iter().any(|earlier| earlier.quota == charge.quota) {
                 return Err(RouteError::DuplicateQuota { quota: charge.quota.clone() });
             }
+
             let cost = Arc::new(CostRule::compile(quota, &charge.cost)?);
             let key = QuotaKey::new(
                 Arc::clone(quota),
@@ -525,9 +569,13 @@ impl Compiler<'_> {
                 self.source.secret,
                 headers.needs_authentication(quota),
             );
+
+            // A rate limit has a bucket. Any other quota has an account, which is charged after
+            // authentication.
             match self.rules.get(&limit_id(quota)) {
                 Some(bucket) => {
-                    let is_delayed = validates_first || expressions.is_some_and(|it| it.delays(&quota.name));
+                    let is_delayed = validates_first
+                        || expressions.is_some_and(|expressions| expressions.delays(&quota.name));
                     let phase = if key.is_pre_auth() && !cost.is_late() && !is_delayed {
                         &mut pre_auth
                     } else {
@@ -557,6 +605,21 @@ fn credential_parameters(document: &GatewayConfiguration) -> BTreeSet<String> {
         _ => None,
     });
     parameters.collect()
+}
+
+/// The first feature of a route that works only for authenticated clients, as an error message names it.
+fn feature_needing_identity(route: &Route, key_parts: &[KeyPart]) -> Option<&'static str> {
+    if matches!(route.action, Action::Usage(_)) {
+        Some("`usage`")
+    } else if route.deciding_claims().next().is_some() {
+        Some("claims")
+    } else if split_part(&route.action).is_some() {
+        Some("a split by tenant or client")
+    } else if key_parts.iter().any(KeyPart::is_authenticated) {
+        Some("a quota keyed by tenant, client or claim")
+    } else {
+        None
+    }
 }
 
 /// The identity attribute that a split needs to choose a branch.

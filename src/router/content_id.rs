@@ -4,8 +4,8 @@ use aws_lc_rs::digest::{SHA256, digest};
 use config::gateway::GatewayConfiguration;
 use config::identity::KeyMaterial;
 
-/// Covers the settings and the public keys, but not comments, layout or file names. What nodes fill in does not count either, so a
-/// revision has the ID of the files that it came from.
+/// Covers the settings and the public keys, but not comments, layout or file names. What nodes fill in does
+/// not count either, so a revision has the ID of the files that it came from.
 pub fn content_id(document: &GatewayConfiguration) -> String {
     let mut document = document.clone();
     for issuer in &mut document.issuers {

@@ -12,7 +12,8 @@ use state::ids::Revision;
 
 use crate::policy::expressions::InvalidExpression;
 
-/// Why a route cannot be compiled. Validation rules these out, unless a node of another version accepted the configuration.
+/// Why a route cannot be compiled. Validation rules these out, unless a node of another version accepted the
+/// configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum RouteError {
     #[error("found {pattern:?}, expected {rule}")]

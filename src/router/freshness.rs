@@ -9,8 +9,9 @@
 //! ```
 //! A process that has just started knows only the gateway configuration on its disk, which the cluster may
 //! have replaced long ago. It keeps its client ports closed until a leader has confirmed the view. After
-//! [`Freshness::CONTACT_WITHIN`] it serves without confirmation, and reports that in its health status. A node that fails open
-//! knows the age of that configuration, and continues with an expired view lease as soon as it finds no leader.
+//! [`Freshness::CONTACT_WITHIN`] it serves without confirmation, and reports that in its health status. A
+//! node that fails open knows the age of that configuration, and continues with an expired view lease as soon
+//! as it finds no leader.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -81,8 +82,8 @@ impl Freshness {
         (self.outages)(self.world.clock.boot()).is_some_and(|outage| outage.is_certain())
     }
 
-    /// Waits if the view lease has expired although no probe has failed, which happens when this node was paused. Returns whether
-    /// the lease is valid now.
+    /// Waits if the view lease has expired although no probe has failed, which happens when this node was
+    /// paused. Returns whether the lease is valid now.
     pub async fn wait_for_renewal(&self) -> bool {
         let clock = &self.world.clock;
         let deadline = clock.boot().plus(FAILOVER_MAX);
@@ -125,7 +126,8 @@ impl Freshness {
         (self.until)().is_some() || !matches!(self.age(), Age::Expected(_))
     }
 
-    /// Whether a token may be accepted with this view, on a route that serves for `stale_for` after the lease.
+    /// Whether a token may be accepted with this view, on a route that serves for `stale_for` after the
+    /// lease.
     pub fn trusts(&self, stale_for: Duration) -> bool {
         match self.age() {
             Age::Fresh => true,

@@ -108,9 +108,11 @@ impl Active {
     }
 
     /// The revision that serves this cohort.
-    fn of(&self, tried: Option<&Cohort>) -> &Arc<Published> {
-        let is_baseline = tried.is_some_and(|tried| !tried.is_canary);
-        self.baseline.as_ref().filter(|_| is_baseline).map_or(&self.newest, |baseline| &baseline.published)
+    fn of(&self, cohort: Option<&Cohort>) -> &Arc<Published> {
+        match (&self.baseline, cohort) {
+            (Some(baseline), Some(cohort)) if !cohort.is_canary => &baseline.published,
+            _ => &self.newest,
+        }
     }
 }
 
@@ -274,17 +276,18 @@ impl FindRoute for Routes {
         active.cohort(received.address())
     }
 
-    fn find(&self, received: &Received, looked: Option<&Verification>) -> Result<Found, Rejection> {
+    /// Matches a request to a route. If that depends on claims and `token` is `None`, returns
+    /// [`Found::NeedsToken`], and the caller tries again with the result of verifying the token.
+    fn find(&self, received: &Received, token: Option<&Verification>) -> Result<Found, Rejection> {
         let active = self.shared.active.load();
         let active = active.as_ref().ok_or(Rejection::NoConfiguration)?;
-        let tried = if active.baseline.is_some() { active.cohort(received.address()) } else { None };
-        let published = active.of(tried.as_ref());
+        let cohort = if active.baseline.is_some() { active.cohort(received.address()) } else { None };
+        let published = active.of(cohort.as_ref());
         listeners::check_connection(&published.source.document, received)?;
+
         // If the token was verified with the keys of another revision, it is verified again.
-        let looked = looked.filter(|looked| looked.is_from(&published.verifiers));
-        let who_first = || Ok(Found::NeedsToken(Arc::clone(&published.pre_routing_auth)));
-        let method = received.method();
-        let request = match_input(published, received);
+        let token = token.filter(|token| token.is_from(&published.verifiers));
+        let verify_token_first = || Ok(Found::NeedsToken(Arc::clone(&published.pre_routing_auth)));
         let mut needs_token = false;
         let mut has_claims = |entry: &Entry<Arc<RouteRule>>| {
             let rule = match &entry.value().access {
@@ -293,55 +296,62 @@ impl FindRoute for Routes {
                 // A fail-closed route still matches, and then rejects the request.
                 AccessRule::Closed => return true,
             };
-            needs_token |= looked.is_none();
-            let identity = looked
-                .and_then(|looked| looked.identity().ok())
-                .filter(|caller| rule.accepts_kind_of(caller));
+            needs_token |= token.is_none();
+            let identity =
+                token.and_then(|token| token.identity().ok()).filter(|caller| rule.accepts_kind_of(caller));
             identity.is_some_and(|caller| entry.unmet_claim(|claim, text| caller.has(claim, text)).is_none())
         };
+
+        let request = match_input(published, received);
         let table = &published.table;
-        let spelled = received.spelled();
         let (search, _) = table.search(&request, &mut has_claims);
-        let mut doubt = spelled.and_then(|spelled| table.ambiguity(&request, spelled, &mut has_claims));
+
+        // Another reading of the path may select another route, or make the request ambiguous.
+        let spelled = received.spelled();
+        let mut ambiguity = spelled.and_then(|spelled| table.ambiguity(&request, spelled, &mut has_claims));
         let mut serving = search.best.map(|best| best.entry);
-        if doubt.is_none()
+        if ambiguity.is_none()
             && let Some(best) = search.best
         {
             match table.resolve_variant(best, &request, spelled, |rule| &rule.route, &mut has_claims) {
                 Ok(entry) => serving = Some(entry),
-                Err(ambiguity) => doubt = Some(ambiguity),
+                Err(conflict) => ambiguity = Some(conflict),
             }
         }
         let found = match serving {
             Some(entry) => Ok(entry.value()),
             None => Err(table.no_match(&request, search.lacking, &mut has_claims)),
         };
+
         if needs_token {
-            return who_first();
+            return verify_token_first();
         }
-        if let Some(why) = looked.and_then(Verification::unavailable) {
+        if let Some(why) = token.and_then(Verification::unavailable) {
             // The route may depend on the token's claims.
             return Err(why.clone().into());
         }
-        if let Some(doubt) = doubt {
-            return Err(path_rejection::of(&doubt));
+        if let Some(ambiguity) = ambiguity {
+            return Err(path_rejection::of(&ambiguity));
         }
-        let none = match found {
+
+        let no_match = match found {
             Ok(rule) => return Ok(Found::Route(Arc::clone(rule))),
-            Err(none) => none,
+            Err(no_match) => no_match,
         };
         // With a valid token the request might match this route. So this route rejects the invalid one, after
         // charging its pre-authentication quotas. A valid token with other claims does not match.
-        if let Some(rule) = none.lacking {
-            let Some(looked) = looked else { return who_first() };
-            if looked.identity().is_err() {
+        if let Some(rule) = no_match.lacking {
+            let Some(token) = token else { return verify_token_first() };
+            if token.identity().is_err() {
                 return Ok(Found::Route(Arc::clone(rule)));
             }
         }
-        if none.allowed.is_empty() {
+
+        let method = received.method();
+        if no_match.allowed.is_empty() {
             return Err(Rejection::NoRoute { method: method.clone(), path: received.sent_path().to_owned() });
         }
-        Err(Rejection::MethodNotAllowed { method: method.clone(), allowed: none.allowed })
+        Err(Rejection::MethodNotAllowed { method: method.clone(), allowed: no_match.allowed })
     }
 }
 
@@ -446,8 +456,14 @@ impl Shared {
     async fn update(&self, view: &View) -> Retry {
         let (Some(document), Some(secret)) = (&view.configuration, view.secret) else { return Retry::No };
         let last = self.newest();
-        let trial = view.trial.filter(|trial| trial.clients.is_some());
-        if let Some(newest) = last.clone().filter(|last| trial.is_none() && last.revision == view.revision) {
+        let last_revision = last.as_ref().map_or(Revision(0), |last| last.revision);
+        let canary = view.trial.filter(|trial| trial.clients.is_some());
+
+        // An active revision is compiled again only if it has problems, such as a missing secret.
+        let already_active = last.as_ref().filter(|last| last.revision == view.revision);
+        if canary.is_none()
+            && let Some(newest) = already_active.cloned()
+        {
             // The canary, if there was one, has been confirmed.
             let previous = self.active.swap(Some(Arc::new(Active { newest, baseline: None })));
             if previous.is_some_and(|previous| previous.baseline.is_some()) {
@@ -455,29 +471,30 @@ impl Shared {
                 self.report(view.revision, self.problem());
             }
         }
-        let same = last.as_ref().filter(|last| last.revision == view.revision);
-        if same.is_some_and(|same| same.problems.is_empty()) {
+        if already_active.is_some_and(|active| active.problems.is_empty()) {
             return Retry::No;
         }
-        let published =
-            match self.compile(view, view.revision, Arc::clone(document), secret, last.clone()).await {
-                Ok(published) => published,
-                Err(why) => {
-                    // The leader does not renew the view lease of a node that serves an old revision, so this
-                    // node soon stops accepting tokens.
-                    let why = format!("revision {} cannot be compiled: {why}", view.revision.0);
-                    self.report(last.as_ref().map_or(Revision(0), |last| last.revision), Some(why));
-                    return Retry::Yes;
-                }
-            };
+
+        let compiled = self.compile(view, view.revision, Arc::clone(document), secret, last.clone()).await;
+        let published = match compiled {
+            Ok(published) => published,
+            Err(why) => {
+                // The leader does not renew the view lease of a node that serves an old revision, so this
+                // node soon stops accepting tokens.
+                let why = format!("revision {} cannot be compiled: {why}", view.revision.0);
+                self.report(last_revision, Some(why));
+                return Retry::Yes;
+            }
+        };
         let problem = published.problem();
-        if same.is_some_and(|same| same.problem() == problem) {
+        if already_active.is_some_and(|active| active.problem() == problem) {
             return Retry::Yes;
         }
+
         let retry = if problem.is_some() { Retry::Yes } else { Retry::No };
         let keys = published.verifiers.since();
         let newest = Arc::new(published);
-        let baseline = match trial {
+        let baseline = match canary {
             // After a restart there is no last revision. The newest one usually has the same keys, so reuse
             // those.
             Some(trial) => {
@@ -485,13 +502,14 @@ impl Shared {
                     Ok(baseline) => Some(baseline),
                     Err(why) => {
                         let why = format!("the canary of revision {} cannot start: {why}", view.revision.0);
-                        self.report(last.as_ref().map_or(Revision(0), |last| last.revision), Some(why));
+                        self.report(last_revision, Some(why));
                         return Retry::Yes;
                     }
                 }
             }
             None => None,
         };
+
         newest.rules.iter().for_each(|rule| rule.activate_in(view.revision));
         self.active.store(Some(Arc::new(Active { newest, baseline })));
         self.keys.send_if_modified(|current| std::mem::replace(current, keys) != keys);
@@ -538,8 +556,8 @@ impl Shared {
         self.problem.load_full().map(|problem| problem.as_ref().clone())
     }
 
-    /// Compiles on a blocking thread, because secrets are read from disk. If the disk hangs, the secrets count as missing: the
-    /// previous revision must not stay active.
+    /// Compiles on a blocking thread, because secrets are read from disk. If the disk hangs, the secrets
+    /// count as missing: the previous revision must not stay active.
     async fn compile(
         &self,
         view: &View,
@@ -556,6 +574,7 @@ impl Shared {
             contracts = self.run_blocking(move || known.load(&document, &[], &store)).await?;
         }
         let source = Source { revision, document, contracts, secret };
+
         let disk = Arc::clone(&self.world.disk);
         let folder = self.secrets.clone();
         let read = move |secret: &SecretSource| secrets::load(secret, &folder, disk.as_ref());
@@ -565,6 +584,7 @@ impl Shared {
             Err(CompileError::TimedOut { .. }) => {}
             result => return result,
         }
+
         let timed_out = |_: &SecretSource| Err(secrets::SecretError::TimedOut { after: COMPILE_TIMEOUT });
         self.run_blocking(move || compile(&retry_source, retry_last.as_deref(), timed_out)).await
     }

@@ -40,8 +40,8 @@ use crate::policy::split::SplitRule;
 /// A route, compiled from one revision of the gateway configuration.
 pub struct RouteRule {
     pub route: config::route::Route,
-    /// Its upstreams: one, or one for each branch, in the configuration's order, and then those of its models.
-    /// Empty: see `direct`.
+    /// Its upstreams: one, or one for each branch, in the configuration's order, and then those of its
+    /// models. Empty: see `direct`.
     pub upstreams: Box<[Arc<config::upstream::Upstream>]>,
     /// Chooses one of several upstreams. None: there is at most one.
     pub choice: Option<Choice>,
@@ -132,7 +132,8 @@ impl RouteRule {
         }
     }
 
-    /// The newest activated revision that has this compiled route. Revisions share the routes that do not change.
+    /// The newest activated revision that has this compiled route. Revisions share the routes that do not
+    /// change.
     pub fn newest_revision(&self) -> Revision {
         self.revision.max(Revision(self.reused_in.load(Relaxed)))
     }
@@ -179,7 +180,8 @@ impl RouteRule {
         if query.is_empty() { None } else { Some(query) }
     }
 
-    /// The headers that the route's decisions read: the request's, with the gateway's values in place of the client's.
+    /// The headers that the route's decisions read: the request's, with the gateway's values in place of the
+    /// client's.
     pub fn headers_for_decisions<'r>(
         &self,
         received: &'r Received,

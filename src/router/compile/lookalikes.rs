@@ -1,6 +1,7 @@
 //! The request headers that a client must not imitate with another spelling, such as `x_user` for `x-user`.
 //!
-//! Most routes share one set. An ordered route has its own, so that one author's route cannot make another's drop a header.
+//! Most routes share one set. An ordered route has its own, so that one author's route cannot make another's
+//! drop a header.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,9 +39,11 @@ impl Compiler<'_> {
             let own = self.upstreams.get(name).into_iter().flat_map(|upstream| names_set_for(upstream));
             self.trusted.by(name).chain(own).cloned()
         });
+
         let evaluated = expressions.into_iter().flat_map(RouteExpressions::headers_read);
         let evaluated = evaluated.filter(|name| lookalike_of(name).is_none()).cloned();
         let trusted = trusted.chain(self.validated_names(route)).chain(evaluated);
+
         if is_ordered(document, route) {
             let flags = route.flags.iter().filter_map(|name| self.flags.get(name));
             let quotas = route.charges.iter().filter_map(|charge| self.quotas.get(&charge.quota));
@@ -49,6 +52,7 @@ impl Compiler<'_> {
             let names = trusted.chain(matched).chain(names_of(route));
             return Arc::new(normalized(names, flags.map(Arc::as_ref), quotas.map(Arc::as_ref)));
         }
+
         // An ordered route may set further identity headers for the same service.
         let mut names = Arc::clone(&self.header_names);
         for name in trusted.map(normalize).filter(|name| !self.header_names.contains(name)) {
@@ -133,7 +137,8 @@ listeners: {web: {port: 1}}
 upstreams: {a: {endpoint_set: a}, a-too: {endpoint_set: a}, b: {endpoint_set: b}}
 route_defaults: {accept: underscores}
 routes:
-- {name: own, match: {listeners: web, path: /, headers: {x-beta: a, user_id: a}}, upstream: a, access: {api_keys: true, identity_headers: {x-user: client}}}
+- {name: own, match: {listeners: web, path: /, headers: {x-beta: a, user_id: a}}, upstream: a, \
+    access: {api_keys: true, identity_headers: {x-user: client}}}
 - {name: same-service, match: {listeners: web, path: /a}, upstream: a-too, access: public}
 - {name: other, match: {listeners: web, path: /b}, upstream: b, access: public}
 - {name: unordered-same-service, match: {path: /a}, upstream: a, access: public}
@@ -146,7 +151,9 @@ routes:
             contracts: Default::default(),
             secret: SecretKey::new([0; 16]),
         };
+
         let rules = compile(&source, None, |_| unreachable!("there are no secrets")).rules;
+
         let drops =
             |name| Vec::from_iter(rules.iter().map(|it| it.lookalikes.drops(&HeaderName::from_static(name))));
         assert_eq!(drops("user_id"), [false; 5]);

@@ -1,7 +1,7 @@
 //! Incremental compilation: finds the compiled routes of the previous revision whose inputs are unchanged.
 //!
-//! Besides saving time, this lets all WebSockets of a route share one compiled form across revisions, and keeps the route's cached
-//! forward auth decisions.
+//! Besides saving time, this lets all WebSockets of a route share one compiled form across revisions, and
+//! keeps the route's cached forward auth decisions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -65,7 +65,8 @@ impl<'a> Reusable<'a> {
             && self.trusted.by(name).eq(self.compiler.trusted.by(name))
     }
 
-    /// A route depends on whether the configuration or the node file defines its listener, but not on the listener's settings.
+    /// A route depends on whether the configuration or the node file defines its listener, but not on the
+    /// listener's settings.
     fn has_same_kind_of_listener(&self, name: &ListenerName) -> bool {
         let defines = |document: &GatewayConfiguration| {
             document.listeners.binary_search_by(|it| it.name.cmp(name)).is_ok()
@@ -100,6 +101,7 @@ fn has_same_shared_sections(before: &GatewayConfiguration, after: &GatewayConfig
         acme: _,
         quorum_loss: _,
     } = before;
+
     *quotas == after.quotas
         && *plans == after.plans
         && *tenants == after.tenants

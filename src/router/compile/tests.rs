@@ -213,8 +213,10 @@ fn an_unusable_route_fails_closed() {
             serde_json::from_value(path).expect("deserializing does not compile patterns");
         document.routes[0].charges = charges;
         document.routes.push(open);
+
         // when it is compiled
         let published = compile(&source(1, document), None, |_| Ok(secret()));
+
         // then the public route does not get its requests, and still serves its own
         assert_eq!(published.problems.iter().map(|it| &*it.path).collect::<Vec<_>>(), ["routes[0]"]);
         assert!(matches!(find(&published).access, AccessRule::Closed));
@@ -248,6 +250,7 @@ fn a_split_by_tenant_requires_a_tenant_claim() {
     let split = |by, other: &str| {
         Action::Split(Split { by, branches: vec![branch("echo"), branch(other)], chosen_by: None })
     };
+
     // given a route without quotas that is split by tenant
     let mut split_by_tenant = document();
     split_by_tenant.upstreams.push(Upstream {
@@ -256,6 +259,7 @@ fn a_split_by_tenant_requires_a_tenant_claim() {
     });
     let route = &mut split_by_tenant.routes[0];
     (route.charges, route.action) = (vec![], split(SplitBy::Tenant, "other"));
+
     // when it is compiled, then it has both upstreams, and requires a tenant in the token
     let published = compiled(1, split_by_tenant.clone(), None);
     let rule = find(&published);
@@ -264,6 +268,7 @@ fn a_split_by_tenant_requires_a_tenant_claim() {
     assert!(
         matches!(&rule.access, AccessRule::Credential(token) if token.needs_tenant && !token.needs_client)
     );
+
     // and invalid actions, which a node of another version may have accepted, are reported
     for (action, access, words) in [
         (split(SplitBy::Tenant, "gone"), None, "upstream gone is not defined"),

@@ -1,4 +1,5 @@
-//! The listeners of the active revisions: which ones a node must have open, and which requests their connections may send.
+//! The listeners of the active revisions: which ones a node must have open, and which requests their
+//! connections may send.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -46,7 +47,8 @@ impl Routes {
         all.map(ListenerId::of).filter(|id| seen.insert(id.clone())).collect()
     }
 
-    /// Reads a listener's settings in the revision that serves `client`, or else in the other revision of a canary.
+    /// Reads a listener's settings in the revision that serves `client`, or else in the other revision of a
+    /// canary.
     pub fn read_listener<T>(
         &self,
         id: &ListenerId,
@@ -75,9 +77,11 @@ impl Routes {
     }
 }
 
-/// Rejects a request that needs another connection: its listener is gone, or its host has other certificates than the handshake.
+/// Rejects a request that needs another connection: its listener is gone, or its host has other certificates
+/// than the handshake.
 ///
-/// Hosts with the same certificates may share a connection, as browsers expect. A client without SNI has not selected a host.
+/// Hosts with the same certificates may share a connection, as browsers expect. A client without SNI has not
+/// selected a host.
 #[inline]
 pub(super) fn check_connection(
     configuration: &GatewayConfiguration,
@@ -85,6 +89,7 @@ pub(super) fn check_connection(
 ) -> Result<(), Rejection> {
     let caller = &received.arrival().caller;
     let Some(connection) = &caller.configured else { return Ok(()) };
+
     let listener = configuration.listener(caller.listener()).filter(|listener| {
         listener.port == connection.port
             && listener.tls == (caller.scheme == Scheme::Https)
@@ -92,6 +97,7 @@ pub(super) fn check_connection(
     });
     let listener =
         listener.ok_or(Rejection::Misdirected { why: "the listener of this connection is not active" })?;
+
     let host = received.host();
     if let Some(server_name) = connection.server_name.as_deref()
         && server_name != host
@@ -102,6 +108,7 @@ pub(super) fn check_connection(
             why: "the host has other certificates than the TLS server name",
         });
     }
+
     if listener.tls { check_client_certificate(listener, host, caller, connection) } else { Ok(()) }
 }
 

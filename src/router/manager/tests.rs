@@ -128,6 +128,7 @@ async fn a_revision_with_problems_still_replaces_the_previous_one() {
     let fixture = fixture(Some(vec![b's'; 32])).await;
     fixture.apply(1);
     fixture.until(|routes| routes.load().is_some()).await;
+
     // when revision 2 requires another scope on its route, and a secret that this node does not have
     let mut changed = document();
     changed.issuers[0].keys[0].kid = Some("new".into());
@@ -142,6 +143,7 @@ async fn a_revision_with_problems_still_replaces_the_previous_one() {
     };
     put_secret(&fixture.small, &[b'x'; 32]);
     fixture.views.send_replace(Arc::new(view));
+
     // then revision 2 is active, and the problem is reported
     fixture.until(|routes| routes.problem().is_some()).await;
     let published = fixture.routes.load().expect("active");
@@ -185,6 +187,7 @@ async fn unauthenticated_requests_to_a_claims_route_are_charged_and_rejected() {
     };
     fixture.views.send_replace(Arc::new(view));
     fixture.until(|routes| routes.load().is_some()).await;
+
     // when requests come without a token, or with a bad one
     let tokens = Authenticator::without_keyring(10);
     for (method, token) in [("GET", None), ("GET", Some("Bearer a.b.c")), ("PUT", Some("Bearer a.b.c"))] {
@@ -196,19 +199,21 @@ async fn unauthenticated_requests_to_a_claims_route_are_charged_and_rejected() {
         let caller = Arc::new(Caller::plain(([127, 0, 0, 1], 4000).into()));
         let arrival = Arrival { id: RequestId(7), caller, at: tokio::time::Instant::now() };
         let received = Received::check(parts, ClientBody::empty(), arrival).expect("well-formed");
-        let Ok(Found::NeedsToken(who)) = fixture.routes.find(&received, None) else {
+
+        let Ok(Found::NeedsToken(pre_routing_auth)) = fixture.routes.find(&received, None) else {
             panic!("the route wants claims")
         };
-        let verifiers = &who.verifiers;
-        let places = &who.places;
+        let verifiers = &pre_routing_auth.verifiers;
+        let places = &pre_routing_auth.places;
         let credential = |places: &[_]| find_credential(places, received.headers(), None);
-        let looked = tokens.verify_for_routing(verifiers, places, credential(places), UnixMs(0));
-        let Ok(Found::Route(rule)) = fixture.routes.find(&received, Some(&looked)) else {
+        let verification = tokens.verify_for_routing(verifiers, places, credential(places), UnixMs(0));
+        let Ok(Found::Route(rule)) = fixture.routes.find(&received, Some(&verification)) else {
             panic!("the route")
         };
+
         // then the route's own quota is charged, and the first verification's result rejects them
         assert_eq!(rule.pre_auth_charges.buckets.len(), 1);
-        let known = tokens.authenticate(&rule.access, credential, Some(looked), None, UnixMs(0));
-        assert!(known.is_err(), "{method} {token:?}: {known:?}");
+        let result = tokens.authenticate(&rule.access, credential, Some(verification), None, UnixMs(0));
+        assert!(result.is_err(), "{method} {token:?}: {result:?}");
     }
 }
