@@ -4,7 +4,8 @@
 //! 2. An order that the cluster has stored is continued, not replaced.
 //! 3. No order precedes the end of a `Retry-After` that a healthy cluster received.
 //! 4. In a healthy cluster, every node responds to a challenge.
-//! 5. If the CA is healthy too, a renewal starts in the suggested window, and names the certificate that it replaces.
+//! 5. If the CA is healthy too, a renewal starts in the suggested window, and names the certificate that it
+//!    replaces.
 //! 6. After the recovery, an order that is due makes progress.
 //! 7. A healthy cluster makes no second attempt with a deactivated account.
 //!
@@ -97,6 +98,7 @@ impl AcmeOrders {
         let delays_s: u64 =
             (0..orders.count.saturating_sub(pauses)).map(|retry| 15 * 4_u64.pow(retry.min(4))).sum();
         orders.count += 1;
+
         // The second covers clock drift.
         if at + S_NS < orders.since + delays_s * S_NS {
             Err(format!("{host} has {} orders within {} s", orders.count, (at - orders.since) / S_NS))
@@ -123,10 +125,12 @@ impl AcmeOrders {
     }
 
     fn listed(&mut self, at: TrueNs, is_due: bool) -> Verdict {
-        self.stalled_since = (is_due && self.has_converged).then(|| self.stalled_since.unwrap_or(at));
+        self.stalled_since =
+            if is_due && self.has_converged { Some(self.stalled_since.unwrap_or(at)) } else { None };
         if self.stalled_since.is_some_and(|since| since + STALL_NS < at) {
             return Err("an order is due, but no node calls the CA".to_owned());
         }
+
         match self.hosts.iter().find(|(_, orders)| orders.renew_by.is_some_and(|by| by + STALL_NS < at)) {
             Some((host, _)) if self.is_flawless() => {
                 Err(format!("{host} was not renewed in the suggested window"))

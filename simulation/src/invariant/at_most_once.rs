@@ -1,13 +1,13 @@
 //! At-most-once delivery: a non-idempotent request reaches upstreams at most once, an idempotent one at most
 //! twice, and a safe one at most four times. A call of a language model is sent once for each of its models.
 //!
-//! Source: RFC 9110 section 9.2.2. The gateway retries a request without a body over a new connection if an idle
-//! connection turns out to be closed, and a safe one at two other endpoints.
+//! Source: RFC 9110 section 9.2.2. The gateway retries a request without a body over a new connection if an
+//! idle connection turns out to be closed, and a safe one at two other endpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Invariant, Verdict};
-use crate::history::event::Event;
+use crate::history::event::{Event, Request};
 use crate::history::recorder::Counts;
 use crate::history::request::RequestNumber;
 use crate::machine::clock::TrueNs;
@@ -39,6 +39,15 @@ impl AtMostOnce {
             ..Self::default()
         }
     }
+
+    fn attempts_max(&self, request: &Request) -> u32 {
+        match (request.idempotent, request.route.method.as_str()) {
+            (true, "GET" | "HEAD" | "OPTIONS") => 4 + self.extra_attempts,
+            _ if self.idempotent_routes.contains(&request.route.route) => 4 + self.extra_attempts,
+            (true, _) => 2,
+            (false, _) => 1,
+        }
+    }
 }
 
 impl Invariant for AtMostOnce {
@@ -49,16 +58,13 @@ impl Invariant for AtMostOnce {
     fn observe(&mut self, _: TrueNs, event: &Event) -> Verdict {
         match event {
             Event::RequestSent(request) => {
-                let most = match (request.idempotent, request.route.method.as_str()) {
-                    (true, "GET" | "HEAD" | "OPTIONS") => 4 + self.extra_attempts,
-                    _ if self.idempotent_routes.contains(&request.route.route) => 4 + self.extra_attempts,
-                    (true, _) => 2,
-                    (false, _) => 1,
-                };
+                let most = self.attempts_max(request);
                 self.sent.insert(request.number, (most, 0));
             }
             Event::Scripted { number, script } => {
-                if let Some(((most, _), call)) = self.sent.get_mut(number).zip(script.call()) {
+                if let Some((most, _)) = self.sent.get_mut(number)
+                    && let Some(call) = script.call()
+                {
                     *most = u32::try_from(call.candidates.len()).expect("a small number").max(*most);
                 }
             }
@@ -66,6 +72,7 @@ impl Invariant for AtMostOnce {
                 let (most, count) = self.sent.entry(*number).or_insert((1, 0));
                 *count += 1;
                 self.again += u64::from(*count > 1);
+
                 if count > most {
                     return Err(format!(
                         "request {number} reached {upstream} {count} times, expected at most {most}"

@@ -79,9 +79,36 @@ impl Authorization {
             return;
         }
         let newest = self.revisions.between(sent.at, sent.at).max().unwrap_or(0);
-        let was_let = (0..newest).any(|revision| self.authorizing_route(revision, sent, None).is_some());
+        let was_authorized =
+            (0..newest).any(|revision| self.authorizing_route(revision, sent, None).is_some());
         self.unauthorized += 1;
-        self.revoked += u64::from(was_let);
+        self.revoked += u64::from(was_authorized);
+    }
+
+    fn check_arrival(&self, at: TrueNs, number: RequestNumber, node: HostNumber, upstream: &str) -> Verdict {
+        let Some(sent) = self.sent.get(&number) else {
+            return Err(format!("request {number} reached {upstream}, but no client sent it"));
+        };
+
+        let authorizing_route = |revision| self.authorizing_route(revision, sent, Some(upstream));
+        if self.revisions.between(sent.at, at).any(|revision| authorizing_route(revision).is_some()) {
+            return Ok(());
+        }
+
+        // An unconfirmed node may still follow an older revision on some routes.
+        let newest = self.revisions.between(at, at).max().unwrap_or(0);
+        let older = (0..newest).rev().find_map(|revision| Some((revision, authorizing_route(revision)?)));
+        if self.unconfirmed.contains(&node) && older.is_some_and(|(_, route)| outlives_contact(route)) {
+            return Ok(());
+        }
+
+        let Sent { target, token, .. } = sent;
+        let explanation = older
+            .map(|(revision, _)| format!(", as allowed by revision {revision}, which is no longer active"));
+        Err(format!(
+            "request {number} for {target:?} reached {upstream} through node {node} with token {token:?}{}",
+            explanation.unwrap_or_default()
+        ))
     }
 }
 
@@ -97,6 +124,7 @@ impl Invariant for Authorization {
 
     fn observe(&mut self, at: TrueNs, event: &Event) -> Verdict {
         self.revisions.observe(at, event);
+
         match event {
             Event::RequestSent(request) => {
                 let sent = Sent { target: request.route.clone(), token: request.token, at };
@@ -109,28 +137,7 @@ impl Invariant for Authorization {
             Event::RevisionActivated { .. } => self.unconfirmed = std::mem::take(&mut self.named),
             Event::Converged { .. } => self.unconfirmed.clear(),
             Event::Arrived { number, node, upstream, .. } => {
-                let Some(sent) = self.sent.get(number) else {
-                    return Err(format!("request {number} reached {upstream}, but no client sent it"));
-                };
-                let authorizing_route = |revision| self.authorizing_route(revision, sent, Some(upstream));
-                if self.revisions.between(sent.at, at).any(|revision| authorizing_route(revision).is_some()) {
-                    return Ok(());
-                }
-                let newest = self.revisions.between(at, at).max().unwrap_or(0);
-                let older =
-                    (0..newest).rev().find_map(|revision| Some((revision, authorizing_route(revision)?)));
-                let excused = self.unconfirmed.contains(node);
-                if excused && older.is_some_and(|(_, route)| outlives_contact(route)) {
-                    return Ok(());
-                }
-                let Sent { target, token, .. } = sent;
-                let as_by = older.map(|(revision, _)| {
-                    format!(", as allowed by revision {revision}, which is no longer active")
-                });
-                return Err(format!(
-                    "request {number} for {target:?} reached {upstream} through node {node} with token {token:?}{}",
-                    as_by.unwrap_or_default()
-                ));
+                return self.check_arrival(at, *number, *node, upstream);
             }
             _ => {}
         }

@@ -98,6 +98,7 @@ impl AutomaticRollback {
             if self.shows_errors && errors >= ERRORS {
                 trial.failed.get_or_insert(at);
             }
+
             trial.met.insert(from);
             if trial.met.len() == PROBERS.count() {
                 return Err(format!(
@@ -105,12 +106,28 @@ impl AutomaticRollback {
                 ));
             }
         }
+
         match self.ends(&self.trials[&number]) {
             Some(ends) if ends < at && !self.alone.contains(&node) => Err(format!(
                 "node {node} serves unconfirmed trial {number} {} ms after its rollback was due",
                 (at - ends) / MS_NS
             )),
             _ => Ok(()),
+        }
+    }
+
+    /// A node's process started or ended, or, with `is_pause`, was paused or resumed.
+    fn process_changed(&mut self, at: TrueNs, host: HostNumber, is_pause: bool) {
+        self.changed = at;
+        if self.has_wall_jumps || is_pause {
+            self.runs_since.insert(host, at);
+        }
+
+        if !is_pause {
+            // Its error counts start over.
+            for trial in self.trials.values_mut() {
+                trial.served.remove(&host);
+            }
         }
     }
 }
@@ -126,9 +143,14 @@ impl Invariant for AutomaticRollback {
                 self.disturbed_until = self.disturbed_until.max(at + DISK_RECOVERY_NS + SETTLE_NS);
             }
             Event::TrialSent { trial, within_ms, is_canary } => {
-                let within_ns = within_ms * MS_NS;
-                let (served, met) = Default::default();
-                let sent = Trial { within_ns, is_canary, since: None, served, met, failed: None };
+                let sent = Trial {
+                    within_ns: within_ms * MS_NS,
+                    is_canary,
+                    since: None,
+                    served: BTreeMap::new(),
+                    met: BTreeSet::new(),
+                    failed: None,
+                };
                 self.trials.insert(trial, sent);
             }
             Event::TrialActivated { trial } => {
@@ -157,14 +179,7 @@ impl Invariant for AutomaticRollback {
             | Event::ProcessPaused { host, .. }
                 if host <= NODES_MAX =>
             {
-                self.changed = at;
-                if self.has_wall_jumps || matches!(event, Event::ProcessPaused { .. }) {
-                    self.runs_since.insert(host, at);
-                }
-                if !matches!(event, Event::ProcessPaused { .. }) {
-                    // Its error counts start over.
-                    self.trials.values_mut().for_each(|trial| drop(trial.served.remove(&host)));
-                }
+                self.process_changed(at, host, matches!(event, Event::ProcessPaused { .. }));
             }
             Event::Majority { host, reached } => {
                 self.changed = at;

@@ -45,7 +45,8 @@ pub fn slack(plan: &Plan) -> Slack {
     let fastest = errors(plan).fold(PPM_MAX, i64::max);
     let slowest = errors(plan).fold(-PPM_MAX, i64::min);
     let is_late = |error: i64| (MILLION + fastest) * 100 > (MILLION + error) * MARGIN_PERCENT;
-    // If the leader's clock is that fast, any node may be late. Otherwise each slow clock may have been another node's.
+    // If the leader's clock is that fast, any node may be late. Otherwise each slow clock may have been
+    // another node's.
     let late_leases = if is_late(-PPM_MAX) {
         u32::from(NODES_MAX)
     } else {

@@ -27,10 +27,12 @@ impl Invariant for ConfigDurability {
             Event::RevisionActivated { revision, cluster_revision } => {
                 if cluster_revision < self.revision {
                     return Err(format!(
-                        "configuration {revision} became revision {cluster_revision}, after revision {} was acknowledged",
+                        "configuration {revision} became revision {cluster_revision}, after revision {} was \
+                         acknowledged",
                         self.revision
                     ));
                 }
+
                 self.revision = cluster_revision;
                 Ok(())
             }

@@ -1,7 +1,7 @@
 //! There is at most one leader in a term.
 //!
-//! Source: Raft (Ongaro 2014, section 3.4, election safety). A restarted node counts as another one: if it forgot its
-//! vote, it might lead a term twice.
+//! Source: Raft (Ongaro 2014, section 3.4, election safety). A restarted node counts as another one: if it
+//! forgot its vote, it might lead a term twice.
 
 use std::collections::BTreeMap;
 

@@ -17,7 +17,8 @@ use crate::plan::Plan;
 const RECOVERABLE: [&str; 6] = ["refuses", "resets", "fails", "garbage", "trickles", "wavers"];
 
 pub struct EndpointFailover {
-    /// Upstreams with several endpoints, at least the default retries and no session affinity in every revision.
+    /// Upstreams with several endpoints, at least the default retries and no session affinity in every
+    /// revision.
     several: BTreeSet<String>,
     /// Another fault has begun.
     is_over: bool,
@@ -42,6 +43,20 @@ impl EndpointFailover {
         let several = plan.setup.upstreams().into_iter().filter(|name| !has_one(name)).collect();
         Self { several, is_over: false, endpoint: None, safe: BTreeSet::new(), count: 0 }
     }
+
+    /// Ends the check, unless retries recover from the fault and no other endpoint has had a fault.
+    fn fault_began(&mut self, sentence: &str) {
+        let words: Vec<&str> = sentence.split(' ').collect();
+        let index = words.iter().position(|word| *word == "upstream");
+        let endpoint = index
+            .and_then(|index| words.get(index + 1))
+            .filter(|name| name.split_once('/').is_some_and(|(upstream, _)| self.several.contains(upstream)));
+
+        let is_recoverable = endpoint.is_some() && words.iter().any(|word| RECOVERABLE.contains(word));
+        let is_other = self.endpoint.as_ref().is_some_and(|held| Some(&held.as_str()) != endpoint);
+        self.is_over |= !is_recoverable || is_other;
+        self.endpoint = endpoint.map(|name| (*name).to_owned());
+    }
 }
 
 impl Invariant for EndpointFailover {
@@ -51,17 +66,7 @@ impl Invariant for EndpointFailover {
 
     fn observe(&mut self, _: TrueNs, event: &Event) -> Verdict {
         match event {
-            Event::FaultBegan(sentence) => {
-                let words: Vec<&str> = sentence.split(' ').collect();
-                let at = words.iter().position(|word| *word == "upstream");
-                let endpoint = at.and_then(|at| words.get(at + 1)).filter(|name| {
-                    name.split_once('/').is_some_and(|(upstream, _)| self.several.contains(upstream))
-                });
-                let is_such = endpoint.is_some() && words.iter().any(|word| RECOVERABLE.contains(word));
-                let is_other = self.endpoint.as_ref().is_some_and(|held| Some(&held.as_str()) != endpoint);
-                self.is_over |= !is_such || is_other;
-                self.endpoint = endpoint.map(|name| (*name).to_owned());
-            }
+            Event::FaultBegan(sentence) => self.fault_began(sentence),
             Event::ProcessEnded { .. } => self.is_over = true,
             Event::RequestSent(request) if matches!(request.route.method.as_str(), "GET" | "HEAD") => {
                 self.safe.insert(request.number);
@@ -76,11 +81,13 @@ impl Invariant for EndpointFailover {
                 if self.is_over || !is_safe || self.endpoint.is_none() {
                     return Ok(());
                 }
+
                 self.count += 1;
                 // An upstream's own 503 has the number of its request.
                 if matches!(status, 502 | 504) || (*status == 503 && echo.is_some()) {
                     return Err(format!(
-                        "safe request {number} to node {node} got {status}, although only one endpoint is faulty"
+                        "safe request {number} to node {node} got {status}, although only one endpoint is \
+                         faulty"
                     ));
                 }
             }

@@ -1,5 +1,6 @@
-//! A node that has confirmed a write of an endpoint set sends no new request to an endpoint that the write removed, and neither does
-//! any node once the cluster has recovered. No request finds a set missing, because the sets are written before the first revision.
+//! A node that has confirmed a write of an endpoint set sends no new request to an endpoint that the write
+//! removed, and neither does any node once the cluster has recovered. No request finds a set missing, because
+//! the sets are written before the first revision.
 //!
 //! Source: `docs/guides/load-balancing.md`.
 
@@ -39,7 +40,14 @@ impl EndpointSets {
     pub fn new(plan: &Plan) -> Self {
         let nodes = plan.setup.nodes;
         let keeps_members = nodes > 1 && plan.members_min() == u64::from(nodes);
-        Self { members: (1..=nodes).filter(|_| keeps_members).collect(), ..Self::default() }
+        let members = if keeps_members { (1..=nodes).collect() } else { BTreeSet::new() };
+        Self { members, ..Self::default() }
+    }
+
+    /// The oldest generation that a node may still use.
+    fn oldest_generation(&self, at: TrueNs, node: HostNumber) -> u64 {
+        let is_settled = self.converged_at.is_some_and(|since| since + SETTLES_WITHIN_NS < at);
+        if is_settled { self.accepted } else { self.confirmed.get(&node).copied().unwrap_or(0) }
     }
 
     fn check(&mut self, number: RequestNumber, endpoint: u16) -> Verdict {
@@ -86,12 +94,7 @@ impl Invariant for EndpointSets {
             }
             Event::Converged { .. } => self.converged_at = Some(at),
             Event::RequestSent(request) => {
-                let is_settled = self.converged_at.is_some_and(|since| since + SETTLES_WITHIN_NS < at);
-                let oldest = if is_settled {
-                    self.accepted
-                } else {
-                    self.confirmed.get(&request.node).copied().unwrap_or(0)
-                };
+                let oldest = self.oldest_generation(at, request.node);
                 if oldest > 0 {
                     self.requests.insert(request.number, (request.node, oldest));
                 }

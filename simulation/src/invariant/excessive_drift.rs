@@ -5,8 +5,8 @@
 //! A fast leader clock raises r by its drift. A node uses a lease for 0.8 of the time that the ledger keeps
 //! it, so no lease is late as long as (1 + fastest) / (1 − slowest) is at most 1.25. In any interval, a node
 //! has at most one lease per key that was late when the interval began, because the next one was granted
-//! later. [`token_conservation`](super::token_conservation) holds for any drift. Source: `docs/internals/quota-algorithm.md`,
-//! faults and exceptions.
+//! later. [`token_conservation`](super::token_conservation) holds for any drift. Source:
+//! `docs/internals/quota-algorithm.md`, faults and exceptions.
 
 use super::clock_drift::slack;
 use super::over_admission::OverAdmission;

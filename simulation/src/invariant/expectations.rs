@@ -1,7 +1,8 @@
 //! Evaluates a plan's expectations at the end of the run.
 //!
-//! A run must not pass without having tested anything. If every request gets 401, for example, `refused: 0` is true but means nothing.
-//! So a run fails if it served no valid client, and an expectation fails if its clients never got past routing and authentication.
+//! A run must not pass without having tested anything. If every request gets 401, for example, `refused: 0`
+//! is true but means nothing. So a run fails if it served no valid client, and an expectation fails if its
+//! clients never got past routing and authentication.
 
 use std::collections::BTreeSet;
 
@@ -136,7 +137,7 @@ impl ExpectationChecker {
             {
                 return Err(NoFigure::not_served(&requests));
             }
-            requests.retain(|it| (from..=until).contains(&it.sent));
+            requests.retain(|request| (from..=until).contains(&request.sent));
             if requests.is_empty() {
                 return Err(NoFigure::NotSent);
             }
@@ -144,8 +145,10 @@ impl ExpectationChecker {
 
         let share = |count: usize| Figure { found: count as f64, of: Some(requests.len() as f64) };
         match expectation.measure {
-            Measure::Admitted => Ok(share(requests.iter().filter(|it| it.is_admitted).count())),
-            Measure::Responses(class) => Ok(share(requests.iter().filter(|it| it.class == class).count())),
+            Measure::Admitted => Ok(share(requests.iter().filter(|request| request.is_admitted).count())),
+            Measure::Responses(class) => {
+                Ok(share(requests.iter().filter(|request| request.class == class).count()))
+            }
             Measure::Utilisation => {
                 let quota = expectation.quota.as_deref().unwrap_or_default();
                 if !self.plan.setup.gateway.iter().any(|revision| revision.is_plain(quota)) {
@@ -210,13 +213,14 @@ mod tests {
 
     const S: TrueNs = 1_000 * MS_NS;
 
-    /// Twelve requests of tenant-1, one a second from the first second on, answered after 100 ms each: six 200, three 429,
-    /// 401, 500, and one that was not even sent.
+    /// Twelve requests of tenant-1, one a second from the first second on, answered after 100 ms each: six
+    /// 200, three 429, 401, 500, and one that was not even sent.
     fn checked(expect: &str) -> Outcome {
         let mut plan = Plan::draw(3, Some(3), 20_000, &[]);
         limit_second(&mut plan, "{rate: 1/s, burst: 2}");
         let text = plan.text().replace("expect: []", &format!("expect: [{expect}]"));
         let plan = Plan::parse(&text).unwrap_or_else(|diagnostics| panic!("{diagnostics}"));
+
         let mut expected = ExpectationChecker::new(&plan);
         expected.observe(S, &Event::TrafficBegan);
         for number in 0..11 {
@@ -231,11 +235,13 @@ mod tests {
                 expected.observe(at + S / 10, &responded(number, status, None));
             }
         }
+
         let Event::RequestSent(Request { from, route, client, .. }) = sent(11, Token::Good) else {
             unreachable!("it was sent")
         };
         expected
             .observe(12 * S, &Event::RequestNotSent { from, route, tenant: "tenant-1".to_owned(), client });
+
         expected.observe(15 * S, &Event::Recovered { after_ms: 2_000 });
         expected.outcomes(&[], false).remove(0)
     }

@@ -8,8 +8,9 @@
 //! twice, and refill is ignored. Source: `docs/internals/limit-changes.md` and
 //! `docs/internals/lease-sizing.md`.
 //!
-//! A limit per minute or hour that has draws and has not changed is checked without that margin: a tenant gets no 429 until it has
-//! requested more than its burst, less one draw for each permit that faults may have let expire.
+//! A limit per minute or hour that has draws and has not changed is checked without that margin: a tenant
+//! gets no 429 until it has requested more than its burst, less one draw for each permit that faults may have
+//! let expire.
 //!
 //! Not checked: quotas that are not keyed by tenant, routes that a node serves without a valid view, local
 //! shares, limits that may have changed before protocol 4, and plans with excessive clock drift.
@@ -125,7 +126,8 @@ impl FalseRejection {
         Some(limits.into_iter().flatten().collect())
     }
 
-    /// The most that a bucket with this history of limits may lack after requests of this cost. `None` if it is not checked.
+    /// The most that a bucket with this history of limits may lack after requests of this cost. `None` if it
+    /// is not checked.
     fn lacks_at_most(&self, history: &[Limit], requested: u64) -> Option<u64> {
         if let [limit] = history
             && self.has_draws
@@ -141,7 +143,8 @@ impl FalseRejection {
         history.iter().all(is_slow).then_some(lost + 2 * requested)
     }
 
-    /// If all buckets of a request must have tokens under this revision: whether any of their limits has changed.
+    /// If all buckets of a request must have tokens under this revision: whether any of their limits has
+    /// changed.
     fn must_admit(&self, number: usize, request: &Request) -> Option<bool> {
         let revision = &self.limits.gateway()[number];
         let access = &revision.takes(&request.route).filter(|route| revision.is_plain_route(route))?.access;
@@ -169,7 +172,8 @@ impl FalseRejection {
         self.checked_after_a_change += u64::from(changed.contains(&true));
         if matches!(end, RequestEnd::Responded { why, .. } if why == "over-quota") {
             return Err(format!(
-                "request {number} of {} on route {} was rejected with 429 by node {}, although its quotas must have tokens left",
+                "request {number} of {} on route {} was rejected with 429 by node {}, although its quotas \
+                 must have tokens left",
                 request.tenant, request.route.route, request.node
             ));
         }

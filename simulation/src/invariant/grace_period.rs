@@ -1,5 +1,5 @@
-//! A node without a quorum accepts credentials for no longer than its view lease and the route's `serve_stale_for`, whatever restarts
-//! and wall clocks do. Source: `docs/operate/quorum-loss.md`.
+//! A node without a quorum accepts credentials for no longer than its view lease and the route's
+//! `serve_stale_for`, whatever restarts and wall clocks do. Source: `docs/operate/quorum-loss.md`.
 
 use std::collections::BTreeMap;
 
@@ -41,10 +41,26 @@ impl GracePeriod {
 
     /// The longest of all revisions. `None` if the request may need no credentials.
     fn grace_ns(&self, request: &Request) -> Option<u128> {
-        let mut routes = self.gateway.iter().filter_map(|revision| revision.takes(&request.route));
-        routes.try_fold(0, |longest, route| {
-            (route.access != Access::Public).then(|| route.access.serve_stale_for().as_nanos().max(longest))
-        })
+        let mut longest = 0;
+        for route in self.gateway.iter().filter_map(|revision| revision.takes(&request.route)) {
+            if route.access == Access::Public {
+                return None;
+            }
+            longest = route.access.serve_stale_for().as_nanos().max(longest);
+        }
+        Some(longest)
+    }
+
+    fn request_sent(&mut self, at: TrueNs, request: &Request) {
+        let Some(&since) = self.alone_since.get(&request.node) else { return };
+        let Some(grace_ns) = self.grace_ns(request) else { return };
+
+        // The thousandth covers clock drift.
+        if u128::from(at - since) > u128::from(LEASE_EXPIRED_NS) + grace_ns + grace_ns / 1_000 {
+            self.late.insert(request.number, since);
+            *self.counts.entry("requests after a grace period".to_owned()).or_default() +=
+                u64::from(grace_ns > 0);
+        }
     }
 }
 
@@ -61,18 +77,10 @@ impl Invariant for GracePeriod {
             Event::Majority { host, reached: true } => {
                 self.alone_since.remove(host);
             }
-            Event::RequestSent(request) => {
-                if let Some(&since) = self.alone_since.get(&request.node)
-                    && let Some(grace_ns) = self.grace_ns(request)
-                    && u128::from(at - since) > u128::from(LEASE_EXPIRED_NS) + grace_ns + grace_ns / 1_000
-                {
-                    self.late.insert(request.number, since);
-                    *self.counts.entry("requests after a grace period".to_owned()).or_default() +=
-                        u64::from(grace_ns > 0);
-                }
-            }
+            Event::RequestSent(request) => self.request_sent(at, request),
             Event::Arrived { number, node, .. } => {
-                if let Some(since) = self.late.get(number).filter(|it| self.alone_since.get(node) == Some(it))
+                if let Some(since) = self.late.get(number)
+                    && self.alone_since.get(node) == Some(since)
                 {
                     return Err(format!(
                         "node {node} forwarded request {number} after {:.3} s without a majority",

@@ -39,6 +39,7 @@ impl Invariant for HeaderTimeout {
             }
             Event::Status { .. } => {
                 let Some(recovered) = self.recovered_at else { return Ok(()) };
+
                 let late = self.open.iter().find(|(_, (since, _))| recovered.max(*since) + TIMEOUT_NS < at);
                 if let Some((number, (since, node))) = late {
                     let for_ms = (at - since) / MS_NS;

@@ -47,6 +47,15 @@ impl JwksRotation {
         }
     }
 
+    /// Whether the request has a valid token, whose published key every node must know by now.
+    fn must_know_key(&self, at: TrueNs, request: &Request) -> bool {
+        request.key > 0
+            && request.token == Token::Good
+            && self.faults == 0
+            && at > self.last_change + KNOWN_WITHIN_NS
+            && self.admits(request)
+    }
+
     /// Whether all revisions authorize this request's token.
     fn admits(&self, request: &Request) -> bool {
         let credential = access::credential_sent(&self.gateway, &request.route.route, request.token);
@@ -64,8 +73,14 @@ impl Invariant for JwksRotation {
 
     fn observe(&mut self, at: TrueNs, event: &Event) -> Verdict {
         match event {
-            Event::FaultBegan(_) => (self.last_change, self.faults) = (at, self.faults + 1),
-            Event::FaultEnded(_) => (self.last_change, self.faults) = (at, self.faults.saturating_sub(1)),
+            Event::FaultBegan(_) => {
+                self.last_change = at;
+                self.faults += 1;
+            }
+            Event::FaultEnded(_) => {
+                self.last_change = at;
+                self.faults = self.faults.saturating_sub(1);
+            }
             Event::ProcessEnded { .. } | Event::DiskFailed { .. } => self.last_change = at,
             Event::ProcessStarted { host, .. } => {
                 self.last_change = at;
@@ -83,21 +98,17 @@ impl Invariant for JwksRotation {
                     return Err(format!("node {node} fetched the JWKS of {issuer} twice within 7 s"));
                 }
             }
-            Event::RequestSent(request)
-                if request.key > 0
-                    && request.token == Token::Good
-                    && self.faults == 0
-                    && at > self.last_change + KNOWN_WITHIN_NS
-                    && self.admits(request) =>
-            {
+            Event::RequestSent(request) if self.must_know_key(at, request) => {
                 self.checked.insert(request.number, request.key);
             }
             Event::RequestEnded { number, node, end } => {
                 let Some(key) = self.checked.remove(number) else { return Ok(()) };
                 self.count += u64::from(key > 1);
+
                 if matches!(end, RequestEnd::Responded { status: 401, .. }) {
                     return Err(format!(
-                        "node {node} does not know key {key} of the identity provider, which has published it for 13 s"
+                        "node {node} does not know key {key} of the identity provider, which has published \
+                         it for 13 s"
                     ));
                 }
             }

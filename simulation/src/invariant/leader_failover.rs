@@ -103,7 +103,8 @@ pub(super) const BETWEEN_NODES: [&str; 13] = [
     "disk-error",
 ];
 
-/// How long a fault has an effect. A write that begins just before a disk recovers is still slow, and can have two syncs.
+/// How long a fault has an effect. A write that begins just before a disk recovers is still slow, and can
+/// have two syncs.
 pub(super) fn disturbance_ns(fault: &Fault) -> TrueNs {
     let afterwards_ns = match fault.kind {
         FaultKind::SlowDisk { by_ms, .. } => 2 * by_ms * MS_NS,
@@ -202,17 +203,24 @@ impl LeaderFailover {
         if ELSEWHERE.contains(&name) {
             return;
         }
+
         self.lost = None;
         self.is_checked &= BETWEEN_NODES.contains(&name);
+        let affected = self.affected_nodes(fault);
+        self.disturb(&affected, at + disturbance_ns(fault));
+    }
+
+    fn affected_nodes(&self, fault: &Fault) -> Vec<HostNumber> {
         let voters: Vec<HostNumber> = self.voters.keys().copied().collect();
         let leader = self.leader.map_or(1, |(leader, _)| leader);
-        let of_one = |node| match node {
+        let resolve = |node| match node {
             WhichNode::Node(number) => vec![number],
             WhichNode::Leader => vec![leader],
             WhichNode::Follower => vec![voters.iter().copied().find(|node| *node > leader).unwrap_or(1)],
             WhichNode::Holder => vec![self.holder],
         };
-        let hit = match fault.kind {
+
+        match fault.kind {
             FaultKind::Isolate { node }
             | FaultKind::Deaf { node }
             | FaultKind::Mute { node }
@@ -220,10 +228,9 @@ impl LeaderFailover {
             | FaultKind::DiskHang { node }
             | FaultKind::DiskError { node, .. }
             | FaultKind::SlowDisk { node, .. }
-            | FaultKind::SlowSnapshot { node, .. } => of_one(node),
+            | FaultKind::SlowSnapshot { node, .. } => resolve(node),
             _ => fault.kind.nodes(),
-        };
-        self.disturb(&hit, at + disturbance_ns(fault));
+        }
     }
 
     /// Marks all links of one node, or the link between two nodes.
@@ -241,6 +248,35 @@ impl LeaderFailover {
         }
     }
 
+    /// A node's process started, ended, was paused or resumed.
+    fn process_changed(&mut self, host: HostNumber, at: TrueNs, event: &Event) {
+        let Some(voter) = self.voters.get_mut(&host) else { return };
+
+        match event {
+            Event::ProcessPaused { paused: true, .. } => {
+                voter.paused_at.get_or_insert(at);
+            }
+            Event::ProcessPaused { .. } => {
+                if voter.paused_at.take().is_some_and(|since| since + SHORT_PAUSE_NS < at) {
+                    voter.runs_since = Some(at);
+                }
+            }
+            Event::ProcessStarted { .. } => {
+                *voter = Voter { runs_since: Some(at), paused_at: None };
+                self.leader.take_if(|(leader, _)| *leader == host);
+            }
+            _ => {
+                *voter = Voter::default();
+                self.replaced.take_if(|replaced| replaced.leader == host);
+            }
+        }
+
+        self.lost = None;
+        if matches!(event, Event::ProcessKilled { .. } | Event::ProcessPaused { paused: true, .. }) {
+            self.stopped_running(host, at);
+        }
+    }
+
     /// A process stopped running. If it was the leader and the other running voters are healthy, they must
     /// elect a new one.
     fn stopped_running(&mut self, node: HostNumber, at: TrueNs) {
@@ -252,10 +288,12 @@ impl LeaderFailover {
             voter.runs_since.is_some() && voter.paused_at.is_none()
         };
         let running: Vec<HostNumber> = others().filter(runs).collect();
+
         let is_in_order = |one: &HostNumber| {
             let connected = |other: &HostNumber| one == other || self.are_connected(*one, *other, at);
             self.is_steady(*one, at) && connected(&node) && running.iter().all(connected)
         };
+
         if led && self.formed && self.is_majority(running.len()) && running.iter().all(is_in_order) {
             let silent_voters = if running.len() == others().count() { 0 } else { VOTER_SILENT_NS };
             let until = at + SILENT_NS + silent_voters + self.election_ns;
@@ -263,14 +301,16 @@ impl LeaderFailover {
         }
     }
 
-    fn is_elected(&mut self, node: HostNumber, term: u64, at: TrueNs) {
+    fn elected(&mut self, node: HostNumber, term: u64, at: TrueNs) {
         // A node that was cut off may learn late that an old term was its own.
         if term < self.term {
             return;
         }
+
         self.term = term;
         self.successors += u64::from(self.lost.take().is_some());
         let Some((leader, since)) = self.leader.replace((node, at)) else { return };
+
         let reach = |voter: &&HostNumber| {
             self.is_steady(**voter, at) && (**voter == leader || self.are_connected(leader, **voter, at))
         };
@@ -305,6 +345,7 @@ impl Invariant for LeaderFailover {
             return Ok(());
         }
         self.check(at)?;
+
         match *event {
             Event::RevisionActivated { .. } => self.formed = true,
             Event::Arrived { node, .. } => self.holder = node,
@@ -316,37 +357,11 @@ impl Invariant for LeaderFailover {
                 self.lost = None;
                 self.disturb(&[host], at + DISK_RECOVERY_NS);
             }
-            Event::Leads { host, term } => self.is_elected(host, term, at),
+            Event::Leads { host, term } => self.elected(host, term, at),
             Event::ProcessStarted { host, .. }
             | Event::ProcessEnded { host, .. }
             | Event::ProcessKilled { host }
-            | Event::ProcessPaused { host, .. } => {
-                let Some(voter) = self.voters.get_mut(&host) else { return Ok(()) };
-                match event {
-                    Event::ProcessPaused { paused: true, .. } => {
-                        voter.paused_at.get_or_insert(at);
-                    }
-                    Event::ProcessPaused { .. } => {
-                        if voter.paused_at.take().is_some_and(|since| since + SHORT_PAUSE_NS < at) {
-                            voter.runs_since = Some(at);
-                        }
-                    }
-                    Event::ProcessStarted { .. } => {
-                        *voter = Voter { runs_since: Some(at), paused_at: None };
-                        self.leader.take_if(|(leader, _)| *leader == host);
-                    }
-                    _ => {
-                        *voter = Voter::default();
-                        self.replaced.take_if(|replaced| replaced.leader == host);
-                    }
-                }
-                let still =
-                    matches!(event, Event::ProcessKilled { .. } | Event::ProcessPaused { paused: true, .. });
-                self.lost = None;
-                if still {
-                    self.stopped_running(host, at);
-                }
-            }
+            | Event::ProcessPaused { host, .. } => self.process_changed(host, at, event),
             _ => {}
         }
         Ok(())
@@ -387,7 +402,8 @@ mod tests {
         Event::FaultBegan(sentence.to_owned())
     }
 
-    /// Node 1 of three has led for long when these events happen, each this many milliseconds after second 10.
+    /// Node 1 of three has led for long when these events happen, each this many milliseconds after
+    /// second 10.
     fn check(events: &[(u64, Event)]) -> Verdict {
         let mut plan = Plan::draw(1, Some(3), 9_000, &[]);
         (plan.setup.delay_ms, plan.setup.sync_ms) = ((1, 2), (0, 1));

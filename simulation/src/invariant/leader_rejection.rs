@@ -1,12 +1,12 @@
-//! A 429 needs a recent ledger: that of a leader, or the node's replica while the node has a permit. 503 means
-//! that no decision was possible.
+//! A 429 needs a recent ledger: that of a leader, or the node's replica while the node has a permit. 503
+//! means that no decision was possible.
 //!
 //! A node without a majority cannot renew its permit, which lasts 5 s. A leader's rejection expires sooner. A
 //! node that has had no majority for longer than that must therefore not respond with 429. The simulated
 //! network determines whether it has a majority.
 //!
-//! A node rejects requests for accounts from its own replica, so those rejections are exempt. So are routes with a
-//! local share under `rate_limits: whole`, which [`outage_service`](super::outage_service) checks.
+//! A node rejects requests for accounts from its own replica, so those rejections are exempt. So are routes
+//! with a local share under `rate_limits: whole`, which [`outage_service`](super::outage_service) checks.
 //!
 //! The converse is not guaranteed: a request that needs tokens of two contended quotas may stay undecided
 //! although there is a leader.
@@ -74,11 +74,14 @@ impl Invariant for LeaderRejection {
                 let Some(sent_at) = self.sent.remove(number) else { return Ok(()) };
                 let alone = self.alone.get(node).filter(|since| sent_at > **since + REJECTION_VALID_NS);
                 self.checked += u64::from(alone.is_some());
-                if let (Some(since), 429) = (alone, status)
+
+                if let Some(since) = alone
+                    && *status == 429
                     && !ACCOUNT_REJECTIONS.contains(&why.as_str())
                 {
                     return Err(format!(
-                        "request {number} got 429 from node {node}, which has reached no majority since {:.3} s",
+                        "request {number} got 429 from node {node}, which has reached no majority since \
+                         {:.3} s",
                         *since as f64 / 1e9
                     ));
                 }

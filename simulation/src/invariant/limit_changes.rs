@@ -1,10 +1,11 @@
-//! When the limit of a bucket changes, and what each change may give or must take. Not an invariant; invariants use it.
+//! When the limit of a bucket changes, and what each change may give or must take. Not an invariant;
+//! invariants use it.
 //!
-//! The ledger applies a revision at some moment between the operator's request and the cluster's response. The reference bucket
-//! takes the most generous view of that window: it has the higher rate and the larger burst throughout, gains a raise when the
-//! window opens, and loses a lowering when it closes. Likewise, if the cluster switches to protocol 4 within the window, the more
-//! generous of the two rules holds. Source: `docs/internals/limit-changes.md`, limit changes and removed
-//! quotas.
+//! The ledger applies a revision at some moment between the operator's request and the cluster's response.
+//! The reference bucket takes the most generous view of that window: it has the higher rate and the larger
+//! burst throughout, gains a raise when the window opens, and loses a lowering when it closes. Likewise, if
+//! the cluster switches to protocol 4 within the window, the more generous of the two rules holds. Source:
+//! `docs/internals/limit-changes.md`, limit changes and removed quotas.
 
 use config::protocol::Feature;
 use config::quota::Limit;
@@ -36,12 +37,12 @@ pub struct LimitChanges {
 
 impl LimitChanges {
     pub fn new(plan: &Plan, slack: Slack) -> Self {
+        let keeps_spent = !plan.has_upgrades() || plan.setup.upgrade_from >= KEEPS_SPENT_PROTOCOL;
         Self {
             gateway: plan.setup.gateway.clone(),
             revisions: ActiveRevisions::new(0),
             slack,
-            keeps_spent_from: (!plan.has_upgrades() || plan.setup.upgrade_from >= KEEPS_SPENT_PROTOCOL)
-                .then_some(0),
+            keeps_spent_from: if keeps_spent { Some(0) } else { None },
             // The session of a node that was wiped or replaced outlives it.
             allowances_max: match (plan.starts_without(Feature::Draws), plan.has_non_voters()) {
                 (false, _) => 0,
@@ -81,25 +82,36 @@ impl LimitChanges {
             let limit = bucket.limit(&self.gateway[revision])?;
             Some(Limit { burst: limit.burst * u64::from(1 + self.slack.late_leases), ..limit })
         };
-        let mut last = limit_in(0);
-        let mut changes = Vec::from_iter(last.map(|limit| Change { at: 0, limit, effect: Effect::Fill }));
+
+        let mut last_limit = limit_in(0);
+        let mut changes =
+            Vec::from_iter(last_limit.map(|limit| Change { at: 0, limit, effect: Effect::Fill }));
         let mut is_removed = false;
+        // Whether the ledger may have dropped the bucket while it had no limit, so that it returns full.
         let mut may_be_forgotten = true;
+
         for window in self.revisions.windows() {
             if !is_removed {
-                may_be_forgotten = last.is_none() || !self.keeps_spent(&window);
+                may_be_forgotten = last_limit.is_none() || !self.keeps_spent(&window);
             }
-            let was_removed = is_removed || last.is_none();
+            let was_removed = is_removed || last_limit.is_none();
             let new = limit_in(window.revision);
             is_removed = new.is_none();
             may_be_forgotten |=
                 self.gateway[window.revision].exempts(&bucket.quota, bucket.tenant().unwrap_or_default());
+
             let Some(new) = new else {
-                let removal = window.active.zip(last).filter(|_| !was_removed);
-                changes.extend(removal.map(|(at, limit)| Change { at, limit, effect: Effect::Remove }));
+                if !was_removed
+                    && let Some(at) = window.active
+                    && let Some(limit) = last_limit
+                {
+                    changes.push(Change { at, limit, effect: Effect::Remove });
+                }
                 continue;
             };
-            let old = last.replace(new).unwrap_or(new);
+
+            // A raise applies when the window opens.
+            let old = last_limit.replace(new).unwrap_or(new);
             let effect = if was_removed && may_be_forgotten {
                 Effect::Fill
             } else if self.may_keep_spent(&window) {
@@ -108,6 +120,8 @@ impl LimitChanges {
                 Effect::Add(0)
             };
             changes.push(Change { at: window.sent, limit: larger(old, new), effect });
+
+            // A lowering applies when it closes.
             if let Some(at) = window.active {
                 let effect = Effect::Take {
                     tokens: self.taken(&window, old, new),
@@ -120,7 +134,8 @@ impl LimitChanges {
         changes
     }
 
-    /// The least that a lowering takes. The ledger does not know what was spent from allowances, nor from late leases.
+    /// The least that a lowering takes. The ledger does not know what was spent from allowances, nor from
+    /// late leases.
     fn taken(&self, window: &Window, old: Limit, new: Limit) -> u64 {
         if !self.keeps_spent(window) || self.slack.late_leases > 0 {
             return 0;
@@ -150,7 +165,8 @@ pub(super) mod testing {
             let charges = if limit.is_some() { ", quotas: [q]" } else { "" };
             let text = format!(
                 "upstreams: {{first: {{endpoints: [\"http://first.example\"]}}}}
-issuers: {{dev: {{issuer: i, audiences: [q], keys: [{{kid: dev, algorithm: HS256, secret: {{file: dev.secret}}}}]}}}}
+issuers: {{dev: {{issuer: i, audiences: [q], \
+    keys: [{{kid: dev, algorithm: HS256, secret: {{file: dev.secret}}}}]}}}}
 {quotas}
 routes: [{{name: orders, match: {{path: /orders}}, upstream: first, access: {{issuers: [dev]}}{charges}}}]"
             );

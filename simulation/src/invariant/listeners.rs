@@ -1,4 +1,5 @@
-//! A node that accepts traffic has exactly the listeners of its active revision, and each serves its own routes.
+//! A node that accepts traffic has exactly the listeners of its active revision, and each serves its own
+//! routes.
 //!
 //! Source: `docs/guides/listeners.md`.
 
@@ -43,7 +44,8 @@ impl Invariant for Listeners {
                 let expected = &self.planned[*index];
                 if open != expected && !self.excused.insert((*host, *cluster_revision)) {
                     return Err(format!(
-                        "node {host} serves revision {cluster_revision} with the listeners {open:?}, expected {expected:?}"
+                        "node {host} serves revision {cluster_revision} with the listeners {open:?}, \
+                         expected {expected:?}"
                     ));
                 }
             }

@@ -1,14 +1,15 @@
 //! During quorum loss, a node admits only its local share: for a quota with `on_quorum_loss: local-share`, at
 //! most ⌊B/N⌋ + r/N·(1 + ε)·t in any interval of true length t, with a burst of one token if B < N.
 //!
-//! The interval covers the requests that were both sent and admitted in it. The share is empty at the first start
-//! and after a crash. With `quorum_loss`, it may be full once the node has reached a majority.
+//! The interval covers the requests that were both sent and admitted in it. The share is empty at the first
+//! start and after a crash. With `quorum_loss`, it may be full once the node has reached a majority.
 //!
-//! With `rate_limits: whole`, N is 1, and the bucket may be full in each process whose predecessor could not save it.
+//! With `rate_limits: whole`, N is 1, and the bucket may be full in each process whose predecessor could not
+//! save it.
 //!
 //! Otherwise N is the fewest members that the cluster can have had. A partitioned node does not learn of
-//! new revisions, so the largest limit so far applies. [`charging`](super::charging) checks that only such nodes
-//! use a share.
+//! new revisions, so the largest limit so far applies. [`charging`](super::charging) checks that only such
+//! nodes use a share.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -94,6 +95,7 @@ impl LocalShare {
         if at < began {
             return Ok(());
         }
+
         let share = self.share(&bucket, at);
         let speed_ppm = 1_000_000 + u128::from(self.fast_ppm);
         let refill = |from: TrueNs| {
@@ -110,7 +112,8 @@ impl LocalShare {
             let bound = if was_full { if_full } else { if_full.min(refill(began)) };
             if total > bound {
                 return Err(format!(
-                    "the local share of node {node} in {bucket} has paid {total} since {:.3} s, expected at most {bound}",
+                    "the local share of node {node} in {bucket} has paid {total} since {:.3} s, expected at \
+                     most {bound}",
                     *from as f64 / 1e9
                 ));
             }
@@ -127,6 +130,7 @@ impl Invariant for LocalShare {
     fn observe(&mut self, at: TrueNs, event: &Event) -> Verdict {
         self.revisions.observe(at, event);
         let payments = self.payments.observe(at, event).unwrap_or_default();
+
         match event {
             Event::ProcessStarted { host, .. } => {
                 self.began.entry(*host).or_insert((at, self.is_whole));
@@ -175,7 +179,8 @@ mod tests {
 
     const S: TrueNs = 1_000 * MS_NS;
 
-    /// A node of three that starts at the first second admits at these instants from its local share of 3/s, 6 at once.
+    /// A node of three that starts at the first second admits at these instants from its local share of 3/s,
+    /// 6 at once.
     fn check(instants: &[TrueNs]) -> Verdict {
         check_raised(None, instants)
     }

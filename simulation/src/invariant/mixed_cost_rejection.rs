@@ -1,11 +1,12 @@
 //! No request gets 429 from a slow bucket that can pay its cost, whatever other requests of the bucket cost.
 //!
-//! The invariant keeps a lower bound of the tokens in each slow bucket whose limit never changes. It ignores the refill, and
-//! counts every request as paid unless it was rejected. Source: `docs/internals/leases.md`,
+//! The invariant keeps a lower bound of the tokens in each slow bucket whose limit never changes. It ignores
+//! the refill, and counts every request as paid unless it was rejected. Source: `docs/internals/leases.md`,
 //! rejections and slow buckets.
 //!
-//! Faults lose leases. So with faults, only buckets without a lease ahead of demand are checked, and a rejected request counts
-//! as paid if it waited together with another one, for which the leader may have granted a part of its cost.
+//! Faults lose leases. So with faults, only buckets without a lease ahead of demand are checked, and a
+//! rejected request counts as paid if it waited together with another one, for which the leader may have
+//! granted a part of its cost.
 
 use std::collections::BTreeMap;
 
@@ -59,25 +60,29 @@ impl MixedCostRejection {
     }
 
     fn sent(&mut self, request: &Request) {
-        let who = Requester::of(request, &self.gateway);
+        let requester = Requester::of(request, &self.gateway);
         let mut costs: BTreeMap<Bucket, u64> = BTreeMap::new();
         let mut is_plain = true;
         for revision in &self.gateway {
             let Some(route) = revision.takes(&request.route) else { continue };
             is_plain &= revision.is_plain_route(route);
-            for charge in expected_charges(revision, route, &who) {
+            for charge in expected_charges(revision, route, &requester) {
                 let cost = costs.entry(charge.bucket).or_default();
                 *cost = charge.cost.max(*cost);
             }
         }
         let has_one_bucket = is_plain && costs.len() == 1;
+
         costs.retain(|bucket, _| self.unleased_burst(bucket).is_some());
         if costs.is_empty() {
             return;
         }
+
+        // The request counts as paid until it is rejected.
         for (bucket, cost) in &costs {
             *self.paid.entry(bucket.clone()).or_default() += cost;
         }
+
         let mut overlapped = false;
         for other in self.in_flight.values_mut().filter(|other| other.node == request.node) {
             if costs.keys().any(|bucket| other.costs.contains_key(bucket)) {
@@ -91,18 +96,22 @@ impl MixedCostRejection {
 
     fn rejected(&mut self, number: RequestNumber, request: &InFlight) -> Verdict {
         // With several quotas, this bucket may have been charged before another one rejected the request.
-        let Some((bucket, cost)) = request.costs.first_key_value().filter(|_| request.has_one_bucket) else {
+        if !request.has_one_bucket {
             return Ok(());
-        };
+        }
+        let Some((bucket, cost)) = request.costs.first_key_value() else { return Ok(()) };
+
         let paid_for_others = self.paid[bucket] - cost;
         let left = self.unleased_burst(bucket).unwrap_or(0).saturating_sub(paid_for_others);
         if !(self.has_faults && request.overlapped) {
             self.paid.insert(bucket.clone(), paid_for_others);
         }
+
         self.checked += 1;
         if left >= *cost {
             return Err(format!(
-                "request {number} of cost {cost} got 429 from node {}, but {bucket} had at least {left} tokens",
+                "request {number} of cost {cost} got 429 from node {}, but {bucket} had at least {left} \
+                 tokens",
                 request.node
             ));
         }

@@ -2,11 +2,11 @@
 //!
 //! 1. No non-voter is elected, or listed as a voter.
 //! 2. There are at most 25 of them, and at most 30 members, or 31 while a wiped voter is replaced.
-//! 3. Until the first fault other than `scale`, no running non-voter is removed, and one that has shut down is no member a second
-//!    later.
+//! 3. Until the first fault other than `scale`, no running non-voter is removed, and one that has shut down
+//!    is no member a second later.
 //!
-//! A run converges only once the members are exactly the nodes that run, so removal and rejoining are checked too. Source:
-//! `docs/operate/autoscaling.md`.
+//! A run converges only once the members are exactly the nodes that run, so removal and rejoining are checked
+//! too. Source: `docs/operate/autoscaling.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

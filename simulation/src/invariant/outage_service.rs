@@ -1,12 +1,14 @@
-//! With `quorum_loss`, a tenant within its local shares gets no 503: not when the quorum is lost, not after a restart, and not when it
-//! returns. Source: `docs/operate/quorum-loss.md`.
+//! With `quorum_loss`, a tenant within its local shares gets no 503: not when the quorum is lost, not after a
+//! restart, and not when it returns. Source: `docs/operate/quorum-loss.md`.
 //!
-//! It is checked for rate limits and calendar quotas with fixed costs, in plans with one revision whose faults only stop or cut off nodes.
+//! It is checked for rate limits and calendar quotas with fixed costs, in plans with one revision whose
+//! faults only stop or cut off nodes.
 //!
-//! It is also checked in plans whose faults only fill or hang disks, except for the first 10 s of each fault. No node may exit there.
+//! It is also checked in plans whose faults only fill or hang disks, except for the first 10 s of each fault.
+//! No node may exit there.
 //!
-//! With `rate_limits: whole`, the share is the whole limit, less what the tenant has requested from other nodes. Within it, a node
-//! without a quorum returns no `over-quota` either, unless it has restarted.
+//! With `rate_limits: whole`, the share is the whole limit, less what the tenant has requested from other
+//! nodes. Within it, a node without a quorum returns no `over-quota` either, unless it has restarted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,7 +49,8 @@ pub struct OutageService {
     alone_since: BTreeMap<HostNumber, TrueNs>,
     for_ms: u64,
     restarted: BTreeMap<HostNumber, TrueNs>,
-    /// For each share of a rate limit, the time from which it refills, if it had paid every request. A whole limit has no node.
+    /// For each share of a rate limit, the time from which it refills, if it had paid every request. A whole
+    /// limit has no node.
     empty_at: BTreeMap<(Option<HostNumber>, Bucket), i128>,
     /// What was requested of each calendar quota, at all nodes.
     requested: BTreeMap<Bucket, u128>,
@@ -161,6 +164,24 @@ impl OutageService {
         let is_alone = self.alone_since.get(&node).is_some_and(|since| since + LEASE_EXPIRED_NS < at);
         self.setup.has_whole_limits() && (is_alone || self.is_in_disk_outage)
     }
+
+    /// Checks the outcome of a request that was within its shares.
+    fn check_response(
+        &mut self,
+        at: TrueNs,
+        number: RequestNumber,
+        node: HostNumber,
+        end: &RequestEnd,
+    ) -> Verdict {
+        if let RequestEnd::Responded { status, echo: None, why } = end
+            && (*status == 503 || (why == "over-quota" && self.decides_alone(node, at)))
+        {
+            return Err(format!("request {number} got {why} from node {node}, but was within its shares"));
+        }
+
+        self.served += u64::from(matches!(end, RequestEnd::Responded { echo: Some(_), .. }));
+        Ok(())
+    }
 }
 
 impl Invariant for OutageService {
@@ -194,14 +215,7 @@ impl Invariant for OutageService {
                 }
             }
             Event::RequestEnded { number, node, end } if self.entitled.contains(number) => {
-                if let RequestEnd::Responded { status, echo: None, why } = end
-                    && (*status == 503 || (why == "over-quota" && self.decides_alone(*node, at)))
-                {
-                    return Err(format!(
-                        "request {number} got {why} from node {node}, but was within its shares"
-                    ));
-                }
-                self.served += u64::from(matches!(end, RequestEnd::Responded { echo: Some(_), .. }));
+                return self.check_response(at, *number, *node, end);
             }
             _ => {}
         }

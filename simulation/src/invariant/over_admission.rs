@@ -12,7 +12,8 @@
 //! bursts, a lowering takes it, and a restored quota continues as if it had never been removed. Tokens leased
 //! before a lowering may be spent until their leases expire.
 //!
-//! ε is 1/1000 for clocks within their bound. [`excessive_drift`](super::excessive_drift) covers other clocks.
+//! ε is 1/1000 for clocks within their bound. [`excessive_drift`](super::excessive_drift) covers other
+//! clocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -39,7 +40,8 @@ pub struct OverAdmission {
     broken_at: Option<TrueNs>,
 }
 
-/// True time, request and cost of each admission. A request that was sent to an upstream twice was admitted once.
+/// True time, request and cost of each admission. A request that was sent to an upstream twice was admitted
+/// once.
 type Admissions = BTreeSet<(TrueNs, RequestNumber, u64)>;
 
 /// The level of one bucket over time, for the HTML report.
@@ -86,15 +88,18 @@ impl OverAdmission {
             let used = within.map(|(.., cost)| *cost as f64).sum();
             (used, allowed(&self.limits.of(bucket), &instants(admissions), &time))
         };
-        let sum =
-            selected.map(of_bucket).reduce(|(used, may), (more, may_more)| (used + more, may + may_more));
+
+        let sum = selected.map(of_bucket).reduce(|sum, next| (sum.0 + next.0, sum.1 + next.1));
+        if sum.is_some() {
+            return sum;
+        }
+
         // A tenant without any admission has no bucket yet, but might have had all of it.
-        sum.or_else(|| {
-            let key = &self.limits.gateway().iter().find_map(|revision| revision.quota(quota))?.key;
-            let key = key.iter().map(|part| (part.clone(), tenant.unwrap_or_default().to_owned())).collect();
-            tenant?;
-            Some((0.0, allowed(&self.limits.of(&Bucket { quota: quota.to_owned(), key }), &[], &time)))
-        })
+        let tenant = tenant?;
+        let parts = &self.limits.gateway().iter().find_map(|revision| revision.quota(quota))?.key;
+        let key = parts.iter().map(|part| (part.clone(), tenant.to_owned())).collect();
+        let bucket = Bucket { quota: quota.to_owned(), key };
+        Some((0.0, allowed(&self.limits.of(&bucket), &[], &time)))
     }
 
     /// The levels of all buckets, for clocks within their bound.
@@ -162,13 +167,15 @@ impl Invariant for OverAdmission {
     }
 }
 
-/// The tokens that an ideal bucket has at the start of `time`, and those that the refill and raises add until its end.
+/// The tokens that an ideal bucket has at the start of `time`, and those that the refill and raises add until
+/// its end.
 fn allowed(changes: &[Change], admissions: &[(TrueNs, u64)], time: &RangeInclusive<TrueNs>) -> f64 {
     let from = *time.start();
     let until = *time.end();
     let before = admissions.iter().copied().take_while(|(at, _)| *at < from);
     let look: Vec<(TrueNs, u64)> = before.chain([(from, 0)]).collect();
     let mut allowed = levels(changes, 0, &look).last().map_or(0, |level| level.after.max(0));
+
     for (index, change) in changes.iter().enumerate().filter(|(_, change)| change.effect != Effect::Remove) {
         let ends = changes.get(index + 1).map_or(TrueNs::MAX, |next| next.at);
         allowed += refill(change.limit, 0, ends.min(until).saturating_sub(change.at.max(from)));
@@ -231,8 +238,9 @@ mod tests {
         assert_eq!(overdraw(&amounts, CLOCK_ERROR_PPM, &clock), None);
     }
 
-    /// Revisions become active at 10 s, 20 s, …, and the cluster switches to protocol 4 at `switched`, if it has not yet. After
-    /// `earlier` admissions, each a time in seconds and a count, how many does the invariant accept at `at_s`?
+    /// Revisions become active at 10 s, 20 s, …, and the cluster switches to protocol 4 at `switched`, if it
+    /// has not yet. After `earlier` admissions, each a time in seconds and a count, how many does the
+    /// invariant accept at `at_s`?
     fn most(plan: &Plan, switched: Option<TrueNs>, earlier: &[(u64, u64)], at_s: u64) -> u64 {
         let mut exact = OverAdmission::new(plan);
         if let Some(at) = switched {
@@ -294,6 +302,7 @@ mod tests {
                 };
                 let request = crate::history::event::Request { tenant: "tenant-1".to_owned(), ..request };
                 exact.observe(S, &Event::RequestSent(request)).expect("checked at the end");
+
                 // The gateway's key for the bucket is irrelevant.
                 let Event::Arrived { node, upstream, mut charges, .. } = paid(number, &ORDERS, S, false)
                 else {
@@ -305,6 +314,7 @@ mod tests {
             }
             (exact.end().is_ok(), exact.broken_at())
         };
+
         assert_eq!(check(2), (true, None));
         assert_eq!(check(3), (false, Some(S)), "when it happened, not when it was checked");
     }

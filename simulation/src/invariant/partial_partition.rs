@@ -44,7 +44,8 @@ impl Invariant for PartialPartition {
                 if self.is_checked && why == STALE =>
             {
                 return Err(format!(
-                    "node {node} rejected request {number} with {STALE}, although it reaches all nodes but one"
+                    "node {node} rejected request {number} with {STALE}, although it reaches all nodes but \
+                     one"
                 ));
             }
             _ => {}

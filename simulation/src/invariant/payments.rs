@@ -17,7 +17,7 @@ use crate::history::request::RequestNumber;
 use crate::machine::clock::{MS_NS, TrueNs};
 use crate::plan::Plan;
 use crate::revision::Revision;
-use crate::revision::bucket::{Bucket, Requester, expected_charges};
+use crate::revision::bucket::{Bucket, ExpectedCharge, Requester, expected_charges};
 
 /// The 5 s view lease in real time, on the slowest clock that a plan can draw. With other clocks, no node
 /// follows an older revision once `apply` has returned.
@@ -52,7 +52,8 @@ impl Payments {
         Self { gateway, revisions: ActiveRevisions::new(older_end_ns), sent: BTreeMap::new() }
     }
 
-    /// Sees an event. Returns the payments for a request that reached an upstream, and nothing for other events.
+    /// Sees an event. Returns the payments for a request that reached an upstream, and nothing for other
+    /// events.
     ///
     /// # Errors
     /// If no revision that may have been active explains the charges that the gateway reports.
@@ -71,54 +72,44 @@ impl Payments {
     fn paid(&self, at: TrueNs, number: RequestNumber, charges: &[Charge]) -> Result<Vec<Payment>, String> {
         // [`authorization`](super::authorization) reports requests that no client sent.
         let Some((sent_at, request)) = self.sent.get(&number) else { return Ok(Vec::new()) };
+
         // Converted clock readings are some nanoseconds off, and hosts act at whole milliseconds.
         let in_flight = sent_at.saturating_sub(MS_NS)..=at + MS_NS;
         if let Some(charge) = charges.iter().find(|charge| !in_flight.contains(&charge.at)) {
             return Err(format!(
-                "request {number} was admitted by {} at {:.3} s of true time, but was in flight from {:.3} s until {:.3} s",
+                "request {number} was admitted by {} at {:.3} s of true time, but was in flight from \
+                 {:.3} s until {:.3} s",
                 charge.quota,
                 charge.at as f64 / 1e9,
                 *sent_at as f64 / 1e9,
                 at as f64 / 1e9
             ));
         }
-        let who = Requester::of(request, &self.gateway);
+
+        // One revision must explain all charges to plain quotas.
+        let requester = Requester::of(request, &self.gateway);
         let mut candidates = Vec::new();
         for revision in self.possible(*sent_at, at, request) {
             let revision = &self.gateway[revision];
             let Some(route) = revision.takes(&request.route) else { continue };
-            let expected = expected_charges(revision, route, &who);
-            let is_other = |charge: &&Charge| {
+            let expected = expected_charges(revision, route, &requester);
+            let is_not_plain = |charge: &&Charge| {
                 revision.quota(&charge.quota).is_some() && !revision.is_plain(&charge.quota)
             };
-            let plain_charges = charges.len() - charges.iter().filter(is_other).count();
-            let payments: Option<Vec<Payment>> = expected
-                .iter()
-                .map(|expected| {
-                    let charge = charges
-                        .iter()
-                        .find(|it| it.quota == expected.bucket.quota && it.cost == expected.cost)?;
-                    let may_share = expected.quota.on_quorum_loss == OnQuorumLoss::LocalShare;
-                    (may_share || !charge.shared).then(|| Payment {
-                        bucket: expected.bucket.clone(),
-                        cost: expected.cost,
-                        sent: *sent_at,
-                        at: charge.at,
-                        shared: charge.shared,
-                        name: charge.key.clone(),
-                    })
-                })
-                .collect();
-            match payments {
-                Some(payments) if payments.len() == plain_charges => return Ok(payments),
-                _ => candidates.push(
-                    expected
-                        .iter()
-                        .map(|expected| format!("{} from {}", expected.cost, expected.bucket))
-                        .collect::<Vec<_>>(),
-                ),
+            let plain_charges = charges.len() - charges.iter().filter(is_not_plain).count();
+
+            let payments: Option<Vec<Payment>> =
+                expected.iter().map(|expected| find_payment(expected, charges, *sent_at)).collect();
+            if let Some(payments) = payments
+                && payments.len() == plain_charges
+            {
+                return Ok(payments);
             }
+
+            let described = expected.iter().map(|charge| format!("{} from {}", charge.cost, charge.bucket));
+            candidates.push(described.collect::<Vec<_>>());
         }
+
         candidates.dedup();
         Err(format!(
             "request {number} of {} for {:?} was charged {charges:?}, expected {candidates:?}",
@@ -141,4 +132,23 @@ impl Payments {
         all.dedup();
         all
     }
+}
+
+/// `None` if the gateway reports no such charge, or a local share that the quota does not allow.
+fn find_payment(expected: &ExpectedCharge<'_>, charges: &[Charge], sent: TrueNs) -> Option<Payment> {
+    let charge = charges
+        .iter()
+        .find(|charge| charge.quota == expected.bucket.quota && charge.cost == expected.cost)?;
+    if charge.shared && expected.quota.on_quorum_loss != OnQuorumLoss::LocalShare {
+        return None;
+    }
+
+    Some(Payment {
+        bucket: expected.bucket.clone(),
+        cost: expected.cost,
+        sent,
+        at: charge.at,
+        shared: charge.shared,
+        name: charge.key.clone(),
+    })
 }

@@ -18,7 +18,8 @@ impl Invariant for PeerAuthorization {
     fn observe(&mut self, _: TrueNs, event: &Event) -> Verdict {
         match event {
             Event::NonMemberAccepted { host, id, lane, kind } => Err(format!(
-                "node {host} accepted a non-member that claimed Raft ID {id}: message kind {kind} on lane {lane}"
+                "node {host} accepted a non-member that claimed Raft ID {id}: message kind {kind} on lane \
+                 {lane}"
             )),
             _ => Ok(()),
         }

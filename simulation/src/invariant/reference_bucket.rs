@@ -1,4 +1,5 @@
-//! A perfect bucket that follows limit changes, from which [`over_admission`](super::over_admission) takes all admissions. Not an invariant.
+//! A perfect bucket that follows limit changes, from which [`over_admission`](super::over_admission) takes
+//! all admissions. Not an invariant.
 
 use config::quota::Limit;
 use state::perfect_bucket::PerfectBucket;
@@ -33,8 +34,8 @@ pub enum Effect {
     Fill,
     /// A raise adds this many tokens.
     Add(u64),
-    /// A lowering takes `tokens`, but leaves `floor` millionths, and cuts the level to the burst. What it takes may have been lent,
-    /// so it can still be spent until `lent_until`.
+    /// A lowering takes `tokens`, but leaves `floor` millionths, and cuts the level to the burst. What it
+    /// takes may have been lent, so it can still be spent until `lent_until`.
     Take { tokens: u64, floor: i128, lent_until: TrueNs },
     /// The quota is removed. Its bucket goes on refilling, in case the quota is restored.
     Remove,
@@ -91,8 +92,8 @@ impl ReferenceBucket {
     }
 }
 
-/// The levels of a bucket as it goes through `changes` and pays for `admissions`: true time and cost, in order. It is empty before
-/// the first change.
+/// The levels of a bucket as it goes through `changes` and pays for `admissions`: true time and cost, in
+/// order. It is empty before the first change.
 pub fn levels(changes: &[Change], fast_ppm: u32, admissions: &[(TrueNs, u64)]) -> Vec<Level> {
     let mut bucket =
         ReferenceBucket { bucket: PerfectBucket::empty(NOTHING, fast_ppm, 0), lent: 0, lent_until: 0 };

@@ -1,8 +1,8 @@
 //! Every request completes exactly once: with its own response, or with a visible connection failure. Without
 //! faults, none times out, unless its route lets it queue for longer than the client waits.
 //!
-//! A 200 comes from the upstream that the request reached, and echoes the request's number, unless its route has a stored
-//! response or a fallback. Every wait in the gateway has a deadline.
+//! A 200 comes from the upstream that the request reached, and echoes the request's number, unless its route
+//! has a stored response or a fallback. Every wait in the gateway has a deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +11,7 @@ use config::quota::Quota;
 use super::{Invariant, Verdict};
 use crate::history::event::{Event, RequestEnd};
 use crate::history::request::RequestNumber;
+use crate::machine::addresses::HostNumber;
 use crate::machine::clock::TrueNs;
 use crate::revision::Revision;
 
@@ -34,6 +35,30 @@ impl RequestCompletion {
             routes_with_queues: routes_with_queues(revisions),
             routes_with_substitutes: with_substitutes.map(|route| route.name.to_string()).collect(),
             ..Self::default()
+        }
+    }
+
+    fn request_ended(&mut self, number: RequestNumber, node: HostNumber, end: &RequestEnd) -> Verdict {
+        let Some((sent_at, reached)) = self.open.remove(&number) else {
+            return Err(format!("request {number} completed twice at node {node}: {end:?}"));
+        };
+        let may_queue = self.may_queue.remove(&number);
+        let needs_own_response = !self.may_get_substitute.remove(&number);
+        let was_calm = self.calm_since.is_some_and(|calm| sent_at > calm + SETTLE_NS);
+
+        match end {
+            RequestEnd::Responded { status: 200, echo, .. }
+                if needs_own_response && (*echo != Some(number) || reached == 0) =>
+            {
+                Err(format!(
+                    "request {number} got 200 from node {node} with the response to {echo:?}, having \
+                     reached an upstream {reached} times"
+                ))
+            }
+            RequestEnd::TimedOut if was_calm && !may_queue => {
+                Err(format!("request {number} to node {node} timed out, although no fault was active"))
+            }
+            _ => Ok(()),
         }
     }
 }
@@ -78,31 +103,7 @@ impl Invariant for RequestCompletion {
                     *reached += 1;
                 }
             }
-            Event::RequestEnded { number, node, end } => {
-                let Some((sent_at, reached)) = self.open.remove(number) else {
-                    return Err(format!("request {number} completed twice at node {node}: {end:?}"));
-                };
-                let may_queue = self.may_queue.remove(number);
-                let needs_own_response = !self.may_get_substitute.remove(number);
-                match end {
-                    RequestEnd::Responded { status: 200, echo, .. }
-                        if needs_own_response && (*echo != Some(*number) || reached == 0) =>
-                    {
-                        return Err(format!(
-                            "request {number} got 200 from node {node} with the response to {echo:?}, having \
-                             reached an upstream {reached} times"
-                        ));
-                    }
-                    RequestEnd::TimedOut
-                        if !may_queue && self.calm_since.is_some_and(|calm| sent_at > calm + SETTLE_NS) =>
-                    {
-                        return Err(format!(
-                            "request {number} to node {node} timed out, although no fault was active"
-                        ));
-                    }
-                    _ => {}
-                }
-            }
+            Event::RequestEnded { number, node, end } => return self.request_ended(*number, *node, end),
             _ => {}
         }
         Ok(())

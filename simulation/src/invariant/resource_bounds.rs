@@ -3,8 +3,8 @@
 //! * Buckets: at most those that any request so far is charged to.
 //! * Sessions: one per node start, plus one per minute, since the ledger forgets a session after a minute of
 //!   silence.
-//! * After recovery, waiting requests: at most those recently sent to the node, since no wait exceeds 2.5 s. On a route with a
-//!   queue, a request counts until it reaches an upstream or its client has given up.
+//! * After recovery, waiting requests: at most those recently sent to the node, since no wait exceeds 2.5 s.
+//!   On a route with a queue, a request counts until it reaches an upstream or its client has given up.
 //! * After recovery, cells: at most the recently charged buckets. An unused cell lingers for 5 s, or until
 //!   its local share has refilled. With a rate share, it stays for up to 30 s.
 //! * After recovery, log entries: those between two snapshots, those retained behind one, and those that
@@ -114,7 +114,8 @@ impl ResourceBounds {
         LINGERS_NS + u64::from(is_settled_later) * RESPONSE_NS + burst.saturating_mul(token_ns)
     }
 
-    /// How much longer a rate share may keep the cell of a bucket that has been in use for `in_use_ns`, on the slowest clock.
+    /// How much longer a rate share may keep the cell of a bucket that has been in use for `in_use_ns`, on
+    /// the slowest clock.
     fn rate_share_lingers_ns(&self, bucket: &Bucket, in_use_ns: TrueNs) -> TrueNs {
         let mut limits = self.gateway.iter().filter_map(|revision| bucket.limit(revision));
         let may_have_share = in_use_ns > 0 && limits.any(|limit| share_limit(&limit, 1).is_some());

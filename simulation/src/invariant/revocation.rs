@@ -62,17 +62,20 @@ impl Invariant for Revocation {
                     && request.token.is_genuine()
                     && !self.has_route(&request.route, |access| *access == Access::Public) =>
             {
-                let is_stale =
+                let may_be_stale =
                     self.has_route(&request.route, |access| access.serve_stale_for() > Duration::ZERO);
-                self.sent.insert(request.number, (request.tenant.clone(), is_stale));
+                self.sent.insert(request.number, (request.tenant.clone(), may_be_stale));
                 self.count += 1;
             }
             Event::Arrived { number, node, upstream, .. } => {
-                let Some((tenant, is_stale)) = self.sent.get(number) else { return Ok(()) };
+                let Some((tenant, may_be_stale)) = self.sent.get(number) else { return Ok(()) };
+
                 let is_unconfirmed = self.revoked.get(tenant).is_some_and(|nodes| nodes.contains(node));
-                if !(is_unconfirmed && (*is_stale || self.exceeds_drift_bound)) {
+                let is_excused = is_unconfirmed && (*may_be_stale || self.exceeds_drift_bound);
+                if !is_excused {
                     return Err(format!(
-                        "request {number} of {tenant}, whose tokens were revoked before, reached {upstream} through node {node}"
+                        "request {number} of {tenant}, whose tokens were revoked before, reached {upstream} \
+                         through node {node}"
                     ));
                 }
             }

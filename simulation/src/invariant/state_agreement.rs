@@ -1,4 +1,5 @@
-//! At the same log index, all nodes have applied the same entries and have the same state, before and after restarts.
+//! At the same log index, all nodes have applied the same entries and have the same state, before and after
+//! restarts.
 //!
 //! Source: Raft (Ongaro 2014, section 3.6.3, state machine safety). The digest covers the whole state.
 
@@ -30,8 +31,8 @@ impl Invariant for StateAgreement {
             return Ok(());
         }
         Err(format!(
-            "at index {index} node {host} has term {term} and state {digest:016x}, node {first} had term {first_term} \
-             and state {first_digest:016x}"
+            "at index {index} node {host} has term {term} and state {digest:016x}, node {first} had term \
+             {first_term} and state {first_digest:016x}"
         ))
     }
 

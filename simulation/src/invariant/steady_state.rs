@@ -12,7 +12,7 @@ use std::time::Duration;
 use config::action::Action;
 use config::ids::UpstreamName;
 use config::quota::Limit;
-use config::route::Access;
+use config::route::{Access, Route};
 use config::upstream::Upstream;
 
 use super::accounts::SUSPENDED;
@@ -62,33 +62,53 @@ pub struct SteadyState {
 impl SteadyState {
     pub fn new(plan: &Plan) -> Self {
         let setup = &plan.setup;
-        let who = |client: &ClientPlan| (client.tenant.clone(), client.route.clone());
-        // An average rate says nothing about the bursts of a log, and comparing all pairs of many clients would take too long.
+        // An average rate says nothing about the bursts of a log, and comparing all pairs of many clients
+        // would take too long.
         let is_checked =
             setup.clients.len() <= CLIENT_HOSTS && setup.clients.iter().all(|client| client.replay.is_none());
         let checked = if is_checked { &setup.clients[..] } else { &[] };
-        let all = || checked.iter().enumerate();
-        let is_modest = |number| setup.gateway.iter().all(|revision| is_modest(setup, revision, number));
-        // Events do not distinguish clients with the same tenant and route.
-        let immodest: BTreeSet<ClientKey> =
-            all().filter(|(number, _)| !is_modest(*number)).map(|(_, client)| who(client)).collect();
-        let modest = all().map(|(_, client)| who(client)).filter(|who| !immodest.contains(who)).collect();
-        let alone = |client: &ClientPlan| all().filter(|(_, other)| who(other) == who(client)).count() == 1;
-        let greedy = all().filter(|(_, client)| plan.faults.is_empty() && alone(client)).filter_map(
-            |(number, client)| {
-                Some((who(client), exceeded_limits(setup, setup.gateway.first()?, number, plan.for_ms)?))
-            },
-        );
+
+        let is_calm = plan.faults.is_empty();
         Self {
-            modest,
-            greedy: greedy.collect(),
+            modest: modest_clients(setup, checked),
+            greedy: if is_calm { greedy_clients(plan, checked) } else { BTreeMap::new() },
             suspended: plan.changed_tenants(),
             for_ns: plan.for_ms * MS_NS,
             open: BTreeMap::new(),
             admitted: BTreeMap::new(),
-            recovered_at: plan.faults.is_empty().then_some(0),
+            recovered_at: if is_calm { Some(0) } else { None },
         }
     }
+}
+
+fn client_key(client: &ClientPlan) -> ClientKey {
+    (client.tenant.clone(), client.route.clone())
+}
+
+/// Events do not distinguish clients with the same tenant and route, so all of them must be modest.
+fn modest_clients(setup: &Setup, clients: &[ClientPlan]) -> BTreeSet<ClientKey> {
+    let mut modest: BTreeSet<ClientKey> = clients.iter().map(client_key).collect();
+    for (number, client) in clients.iter().enumerate() {
+        if !setup.gateway.iter().all(|revision| is_modest(setup, revision, number)) {
+            modest.remove(&client_key(client));
+        }
+    }
+    modest
+}
+
+/// The clients above their limits that have their tenant and route to themselves.
+fn greedy_clients(plan: &Plan, clients: &[ClientPlan]) -> BTreeMap<ClientKey, Vec<(Limit, u64)>> {
+    let mut greedy = BTreeMap::new();
+    let Some(revision) = plan.setup.gateway.first() else { return greedy };
+
+    for (number, client) in clients.iter().enumerate() {
+        let key = client_key(client);
+        let is_alone = clients.iter().filter(|other| client_key(other) == key).count() == 1;
+        if is_alone && let Some(limits) = exceeded_limits(&plan.setup, revision, number, plan.for_ms) {
+            greedy.insert(key, limits);
+        }
+    }
+    greedy
 }
 
 /// A bucket that pays for a client's requests.
@@ -103,15 +123,12 @@ struct Charged {
 /// The buckets that client `number` is charged to, or `None` if no route matches, or if more than plain
 /// quotas decide its responses.
 fn charged(setup: &Setup, revision: &Revision, number: usize) -> Option<Vec<Charged>> {
-    let buckets = |number: usize| {
-        let client = &setup.clients[number];
-        let route = revision.document.routes.iter().find(|route| route.name.as_str() == client.route)?;
-        let who = bucket::Requester::of_client(client, number, &setup.gateway);
-        Some(expected_charges(revision, route, &who))
-    };
     let client = &setup.clients[number];
-    let route = revision.document.routes.iter().find(|route| route.name.as_str() == client.route)?;
-    let has_failing_branch = matches!(&route.action, Action::Split(split) if split.branches.iter().any(|it| it.upstream().is_none()));
+    let route = revision.route(&client.route)?;
+    let has_failing_branch = match &route.action {
+        Action::Split(split) => split.branches.iter().any(|branch| branch.upstream().is_none()),
+        _ => false,
+    };
     if has_failing_branch
         || !revision.is_plain_route(route)
         || client.tenants > 1
@@ -119,14 +136,23 @@ fn charged(setup: &Setup, revision: &Revision, number: usize) -> Option<Vec<Char
     {
         return None;
     }
-    let all: Vec<_> = (0..setup.clients.len()).map(buckets).collect();
-    let own = all[number].as_ref()?.iter().map(|due| {
-        let same = |other: usize| all[other].iter().flatten().any(|held| held.bucket == due.bucket);
+
+    let charges_of = |number: usize| {
+        let client = &setup.clients[number];
+        let route = revision.route(&client.route)?;
+        let requester = bucket::Requester::of_client(client, number, &setup.gateway);
+        Some(expected_charges(revision, route, &requester))
+    };
+    let by_client: Vec<_> = (0..setup.clients.len()).map(charges_of).collect();
+
+    let own = by_client[number].as_ref()?.iter().map(|charge| {
+        let shares_bucket =
+            |other: usize| by_client[other].iter().flatten().any(|theirs| theirs.bucket == charge.bucket);
         Charged {
-            limit: due.bucket.limit(revision).expect("expected charges are rate limits of this revision"),
-            cost: due.cost,
-            wait: due.quota.wait,
-            sharers: (0..all.len()).filter(|other| same(*other)).collect(),
+            limit: charge.bucket.limit(revision).expect("expected charges are rate limits of this revision"),
+            cost: charge.cost,
+            wait: charge.quota.wait,
+            sharers: (0..by_client.len()).filter(|other| shares_bucket(*other)).collect(),
         }
     });
     Some(own.collect())
@@ -141,33 +167,46 @@ fn is_modest(setup: &Setup, revision: &Revision, number: usize) -> bool {
     let client = &setup.clients[number];
     // A client without a limit is not checked: a new identity provider key, for example, may take a while to
     // arrive.
-    let Some(charges) = charged(setup, revision, number).filter(|it| !it.is_empty()) else { return false };
-    let routes = &revision.document.routes;
-    let Some(route) = routes.iter().find(|route| route.name.as_str() == client.route) else { return false };
+    let Some(charges) = charged(setup, revision, number) else { return false };
+    if charges.is_empty() {
+        return false;
+    }
+    let Some(route) = revision.route(&client.route) else { return false };
+
+    let credential = access::credential_sent(&setup.gateway, &client.route, client.token);
+    revision.admits(route, client.token, credential.as_ref())
+        && has_roomy_upstreams(setup, revision, route)
+        && setup.delay_ms.1 <= DELAY_MS_MAX
+        && charges.iter().all(|charge| is_far_below_limit(setup, charge))
+}
+
+/// Whether a route has upstreams, each with enough connections and time for all clients.
+fn has_roomy_upstreams(setup: &Setup, revision: &Revision, route: &Route) -> bool {
     let upstreams = &revision.document.upstreams;
-    let named = |name: &UpstreamName| upstreams.iter().find(|it| it.name == *name);
+    let named = |name: &UpstreamName| upstreams.iter().find(|upstream| upstream.name == *name);
     // Any branch of a split may get all requests.
     let Some(all) = route.upstreams().map(named).collect::<Option<Vec<_>>>() else { return false };
-    let credential = access::credential_sent(&setup.gateway, &client.route, client.token);
-    let is_authorized = revision.admits(route, client.token, credential.as_ref());
+
     let at_once: u64 = setup.clients.iter().map(|client| client.at_once).sum();
     let is_roomy = |upstream: &Upstream| {
         u64::from(upstream.connections_max) >= at_once
             && upstream.connect_timeout >= TIMEOUT_MIN
             && route.timeout.unwrap_or(upstream.response_timeout) >= TIMEOUT_MIN
     };
-    let roomy = !all.is_empty() && all.into_iter().all(is_roomy) && setup.delay_ms.1 <= DELAY_MS_MAX;
-    is_authorized
-        && roomy
-        && charges.iter().all(|Charged { limit, cost, wait, sharers }| {
-            let sharers = || sharers.iter().map(|sharer| &setup.clients[*sharer]);
-            let demand = sharers().map(|it| per_s(it) * *cost as f64).sum::<f64>();
-            let at_once = sharers().map(|it| it.at_once * cost).sum::<u64>();
-            limit.tokens as f64 * 1e9 / limit.per_ns as f64 >= PART_OF_RATE * demand
-                && limit.burst as f64 >= BURST_LASTS_S * demand
-                && limit.burst >= BURST_AT_ONCE * at_once
-                && wait.is_none_or(|wait| wait >= WAIT_MIN)
-        })
+    !all.is_empty() && all.into_iter().all(is_roomy)
+}
+
+/// Whether all clients of a bucket together stay far below its limit, and may wait for a lease.
+fn is_far_below_limit(setup: &Setup, charge: &Charged) -> bool {
+    let Charged { limit, cost, wait, sharers } = charge;
+    let sharers = || sharers.iter().map(|sharer| &setup.clients[*sharer]);
+    let demand = sharers().map(|client| per_s(client) * *cost as f64).sum::<f64>();
+    let at_once = sharers().map(|client| client.at_once * cost).sum::<u64>();
+
+    limit.tokens as f64 * 1e9 / limit.per_ns as f64 >= PART_OF_RATE * demand
+        && limit.burst as f64 >= BURST_LASTS_S * demand
+        && limit.burst >= BURST_AT_ONCE * at_once
+        && wait.is_none_or(|wait| wait >= WAIT_MIN)
 }
 
 /// The limits of a client that always sends well above them and shares no bucket. Excludes clients that hop
@@ -181,20 +220,27 @@ fn exceeded_limits(
     let client = &setup.clients[number];
     let charges = charged(setup, revision, number)?;
     let route = revision.document.routes.iter().find(|route| route.name.as_str() == client.route)?;
-    let may = |it: &Charged| it.limit.tokens as f64 * 1e9 / it.limit.per_ns as f64 / it.cost as f64;
-    let least = charges.iter().map(may).reduce(f64::min)?;
+
+    let allowed_per_s =
+        |charge: &Charged| charge.limit.tokens as f64 * 1e9 / charge.limit.per_ns as f64 / charge.cost as f64;
+    let least = charges.iter().map(allowed_per_s).reduce(f64::min)?;
     // A large burst may outlast the run.
-    let is_exhausted = |it: &Charged| {
-        (per_s(client) - may(it)) * for_ms as f64 / 1e3 >= it.limit.burst as f64 / it.cost as f64
+    let is_exhausted = |charge: &Charged| {
+        (per_s(client) - allowed_per_s(charge)) * for_ms as f64 / 1e3
+            >= charge.limit.burst as f64 / charge.cost as f64
     };
-    let fits = client.token == Token::Good
+
+    let is_greedy = client.token == Token::Good
         && client.during_ms.is_none()
         && charges.iter().any(is_exhausted)
         && route.access != Access::Public
         && !matches!(client.spread, Spread::HopsEachMs(_))
-        && charges.iter().all(|it| it.sharers == [number])
+        && charges.iter().all(|charge| charge.sharers == [number])
         && per_s(client) > 2.0 * least;
-    fits.then(|| charges.iter().map(|it| (it.limit, it.cost)).collect())
+    if !is_greedy {
+        return None;
+    }
+    Some(charges.iter().map(|charge| (charge.limit, charge.cost)).collect())
 }
 
 impl Invariant for SteadyState {
@@ -208,25 +254,29 @@ impl Invariant for SteadyState {
                 self.recovered_at.get_or_insert(at + SETTLE_NS);
             }
             Event::RequestSent(request) => {
-                let who = (request.tenant.clone(), request.route.route.clone());
-                self.open.insert(request.number, (who, at));
+                let client = (request.tenant.clone(), request.route.route.clone());
+                self.open.insert(request.number, (client, at));
             }
             Event::RequestEnded { number, node, end } => {
-                let Some((who, sent_at)) = self.open.remove(number) else { return Ok(()) };
-                let responded = matches!(end, RequestEnd::Responded { status: 200, .. });
-                let is_recovered = self.recovered_at.is_some_and(|is_recovered| sent_at > is_recovered);
+                let Some((client, sent_at)) = self.open.remove(number) else { return Ok(()) };
+
+                let is_served = matches!(end, RequestEnd::Responded { status: 200, .. });
+                let is_recovered = self.recovered_at.is_some_and(|recovered_at| sent_at > recovered_at);
                 // A machine that lost power resets connections that it does not know.
                 let is_excused = matches!(end, RequestEnd::ConnectionFailed { reused: true });
                 let is_suspended = matches!(end, RequestEnd::Responded { why, .. } if why == SUSPENDED)
-                    && self.suspended.contains(&who.0);
-                if self.modest.contains(&who) && is_recovered && !responded && !is_excused && !is_suspended {
-                    let (tenant, route) = who;
+                    && self.suspended.contains(&client.0);
+                if self.modest.contains(&client) && is_recovered && !is_served && !is_excused && !is_suspended
+                {
+                    let (tenant, route) = client;
                     return Err(format!(
-                        "{tenant}, far below its limits on {route}, got {end:?} from node {node}, although no fault was active"
+                        "{tenant}, far below its limits on {route}, got {end:?} from node {node}, although \
+                         no fault was active"
                     ));
                 }
-                if responded {
-                    *self.admitted.entry(who).or_default() += 1;
+
+                if is_served {
+                    *self.admitted.entry(client).or_default() += 1;
                 }
             }
             _ => {}
@@ -235,16 +285,17 @@ impl Invariant for SteadyState {
     }
 
     fn end(&mut self) -> Verdict {
-        for (who, limits) in &self.greedy {
+        for (client, limits) in &self.greedy {
             let allowed = |(limit, cost): &(Limit, u64)| {
-                let came = u128::from(limit.tokens) * u128::from(self.for_ns) / u128::from(limit.per_ns);
-                (came + u128::from(limit.burst)) / u128::from(*cost)
+                let refill = u128::from(limit.tokens) * u128::from(self.for_ns) / u128::from(limit.per_ns);
+                (refill + u128::from(limit.burst)) / u128::from(*cost)
             };
             let floor = limits.iter().map(allowed).min().unwrap_or(0) * u128::from(FLOOR_PERCENT) / 100;
-            let admitted = self.admitted.get(who).copied().unwrap_or(0);
+
+            let admitted = self.admitted.get(client).copied().unwrap_or(0);
             // A token or two may still be in leases.
             if u128::from(admitted) + 2 < floor {
-                let (tenant, route) = who;
+                let (tenant, route) = client;
                 let limits: Vec<String> = limits.iter().map(|(limit, _)| limit.to_string()).collect();
                 return Err(format!(
                     "{tenant} was admitted {admitted} times on {route}, expected {floor} or more of {}",

@@ -41,8 +41,8 @@ struct Sent {
 struct Part(f64, f64);
 
 impl Part {
-    /// The part that an upstream's branches cover. `None` if it has no branch with a weight. Equal shares give equal
-    /// numbers, because quotients are always rounded in the same way.
+    /// The part that an upstream's branches cover. `None` if it has no branch with a weight. Equal shares
+    /// give equal numbers, because quotients are always rounded in the same way.
     fn of(split: &Split, upstream: &str) -> Option<Self> {
         let sum: f64 = split.branches.iter().map(|branch| f64::from(branch.weight)).sum();
         let mut from = 0.0;
@@ -104,6 +104,7 @@ impl Invariant for StickySplit {
 
     fn observe(&mut self, at: TrueNs, event: &Event) -> Verdict {
         self.revisions.observe(at, event);
+
         match event {
             Event::RequestSent(Request { number, route, tenant, client, .. }) => {
                 let target = route.clone();
@@ -116,15 +117,19 @@ impl Invariant for StickySplit {
             Event::Arrived { number, node, upstream, .. } => {
                 let Some(sent) = self.sent.get(number) else { return Ok(()) };
                 let Some((route, split, by)) = self.split(sent, at) else { return Ok(()) };
+
+                // The branch that was reached narrows the interval that contains the sender's point.
                 let key = (route.to_owned(), by.to_owned());
                 let known = self.parts.get(&key).copied().unwrap_or(Part(0.0, 1.0));
                 let Some(part) = Part::of(split, upstream).and_then(|part| part.and(known)) else {
                     return Err(format!(
-                        "request {number} of {by} for {route} reached {upstream} through node {node}, expected the branch that \
-                         covers {:.3} to {:.3} of the hash range, where {by} was before",
+                        "request {number} of {by} for {route} reached {upstream} through node {node}, \
+                         expected the branch that covers {:.3} to {:.3} of the hash range, where {by} was \
+                         before",
                         known.0, known.1
                     ));
                 };
+
                 self.parts.insert(key, part);
                 self.checked += 1;
             }
@@ -144,7 +149,8 @@ mod tests {
     use super::*;
     use crate::history::request::Token;
 
-    /// Whether a tenant may go to these upstreams, one after the other, each under a revision with these weights.
+    /// Whether a tenant may go to these upstreams, one after the other, each under a revision with these
+    /// weights.
     fn may_go(way: &[((u32, u32), &str)]) -> bool {
         let mut plan = Plan::draw(1, Some(3), 9_000, &[]);
         let text = plan.setup.gateway[0].text.clone();

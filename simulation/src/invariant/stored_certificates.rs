@@ -1,5 +1,5 @@
-//! Once the cluster has recovered, every node lists the certificate that the operator added last under a name, none that was removed,
-//! and the one that the cluster downloaded last from the CA.
+//! Once the cluster has recovered, every node lists the certificate that the operator added last under a
+//! name, none that was removed, and the one that the cluster downloaded last from the CA.
 //!
 //! Source: `docs/guides/tls.md` and `docs/guides/acme.md`.
 
@@ -35,17 +35,21 @@ impl Invariant for StoredCertificates {
                 if !self.uncertain.contains(name) =>
             {
                 self.expected.insert(name.clone(), (at, *expires));
-                self.uncertain.extend(may_recur.then(|| name.clone()));
+                if *may_recur {
+                    self.uncertain.insert(name.clone());
+                }
             }
             Event::Certificate(CertificateEvent::Downloaded { host, expires }) => {
                 self.expected.insert(format!("acme:{host}"), (at, Some(*expires)));
             }
             Event::Certificate(CertificateEvent::Listed { node, certificates }) => {
                 for (name, (since, expected)) in &self.expected {
-                    let is_settled =
-                        self.converged_at.is_some_and(|it| it.max(*since) + SETTLES_WITHIN_NS < at);
+                    let is_settled = self
+                        .converged_at
+                        .is_some_and(|converged| converged.max(*since) + SETTLES_WITHIN_NS < at);
                     // A revision may have removed the host.
                     let is_unlisted = name.starts_with("acme:") && !certificates.contains_key(name);
+
                     let found = certificates.get(name).copied().unwrap_or_default();
                     if is_settled && !is_unlisted && !found.has_error && found.expires != *expected {
                         return Err(format!(

@@ -4,8 +4,9 @@
 //! The ledger counts an expired lease as spent, and those tokens never return, so this holds for any clock
 //! drift. The ledger's totals are those after the newest entry that any node has applied. Each node reports
 //! them, and checks for itself that all refilled tokens are in buckets, spent or capped. Admissions are those
-//! that upstreams saw. Local shares bypass the ledger (see [`local_share`](super::local_share)), and so do draws and
-//! rate shares, which only count in [`over_admission`](super::over_admission). Source: `docs/internals/quota-proof.md`, I5 and I8.
+//! that upstreams saw. Local shares bypass the ledger (see [`local_share`](super::local_share)), and so do
+//! draws and rate shares, which only count in [`over_admission`](super::over_admission). Source:
+//! `docs/internals/quota-proof.md`, I5 and I8.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,12 +21,14 @@ use crate::plan::Plan;
 pub struct TokenConservation {
     /// Quotas that may spend less than they charge at admission.
     unchecked: BTreeSet<String>,
-    /// By millisecond of true time: the most that may have been spent at some moment within it, and at its end.
+    /// By millisecond of true time: the most that may have been spent at some moment within it, and at its
+    /// end.
     given: BTreeMap<u64, (u64, u64)>,
     newest: u64,
     /// By index: what the first node reported.
     reported: BTreeMap<u64, u64>,
-    /// True time, request, quota and bucket, cost. A request that was sent to an upstream twice was admitted once.
+    /// True time, request, quota and bucket, cost. A request that was sent to an upstream twice was admitted
+    /// once.
     admissions: BTreeSet<(TrueNs, RequestNumber, String, String, u64)>,
 }
 
@@ -51,20 +54,25 @@ impl Invariant for TokenConservation {
                 let first = *self.reported.entry(*index).or_insert(*tokens);
                 if first != *tokens {
                     return Err(format!(
-                        "at index {index} node {host} has given {tokens} tokens, and another had given {first}"
+                        "at index {index} node {host} has given {tokens} tokens, and another had given \
+                         {first}"
                     ));
                 }
+
                 if *index > self.newest {
                     self.newest = *index;
                     let before = self.given.values().next_back().map_or(0, |(_, last)| *last);
                     let (most, last) = self.given.entry(at / MS_NS).or_insert((before, before));
-                    (*most, *last) = ((*most).max(*tokens), *tokens);
+                    *most = (*most).max(*tokens);
+                    *last = *tokens;
                 }
             }
             Event::Arrived { number, charges, .. } => {
-                for Charge { quota, key, cost, at, .. } in charges.iter().filter(|charge| {
-                    !charge.shared && !charge.allowed && !self.unchecked.contains(&charge.quota)
-                }) {
+                let is_leased = |charge: &&Charge| !charge.shared && !charge.allowed;
+                for Charge { quota, key, cost, at, .. } in charges.iter().filter(is_leased) {
+                    if self.unchecked.contains(quota) {
+                        continue;
+                    }
                     self.admissions.insert((*at, *number, quota.clone(), key.clone(), *cost));
                 }
             }
@@ -76,18 +84,20 @@ impl Invariant for TokenConservation {
     fn end(&mut self) -> Verdict {
         let mut spent = 0;
         for (at, number, quota, _, cost) in &self.admissions {
-            // Hosts act at whole milliseconds; a clock reading converted to true time is some nanoseconds off.
+            // Hosts act at whole milliseconds; a clock reading converted to true time is some nanoseconds
+            // off.
             let ms = (at + MS_NS / 2) / MS_NS;
             let most = match self.given.range(..=ms).next_back() {
                 Some((since, (most, _))) if *since == ms => *most,
                 Some((_, (_, last))) => *last,
                 None => 0,
             };
+
             spent += cost;
             if spent > most {
                 return Err(format!(
-                    "request {number} was charged to {quota} at {:.3} s of true time: {spent} tokens were spent by then, \
-                     and {most} given",
+                    "request {number} was charged to {quota} at {:.3} s of true time: {spent} tokens were \
+                     spent by then, and {most} given",
                     *at as f64 / 1e9
                 ));
             }

@@ -1,4 +1,5 @@
-//! A valid token never gets 401, and a request that needs no token never fails because of a missing key or contract.
+//! A valid token never gets 401, and a request that needs no token never fails because of a missing key or
+//! contract.
 //!
 //! A node that lacks a key responds with 503, since a 401 would make clients discard valid tokens. Checked
 //! for requests that all revisions admit, with or without a token. A newly published key counts from a while
@@ -9,9 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use config::route::{Access, Route};
 
 use super::{Invariant, Verdict};
-use crate::history::event::{Event, RequestEnd};
+use crate::history::event::{Event, Request, RequestEnd};
 use crate::history::recorder::Counts;
 use crate::history::request::{RequestNumber, Target, Token};
+use crate::machine::addresses::HostNumber;
 use crate::machine::clock::{MS_NS, TrueNs};
 use crate::plan::Plan;
 use crate::revision::Revision;
@@ -75,6 +77,43 @@ impl ValidTokens {
             None
         }
     }
+
+    fn request_sent(&mut self, at: TrueNs, request: &Request) {
+        let (newest, since) = self.known;
+        let is_known = request.key <= FIRST_KEY
+            || request.key < newest
+            || (request.key == newest && at > since + HEARD_WITHIN_NS);
+        if is_known && let Some(never) = self.never(&request.route, request.token) {
+            self.open.insert(request.number, (never, request.tenant.clone()));
+        }
+
+        if request.key > newest {
+            self.published.insert(request.number, request.key);
+        }
+    }
+
+    fn request_ended(&mut self, number: RequestNumber, node: HostNumber, end: &RequestEnd) -> Verdict {
+        self.published.remove(&number);
+        let open = self.open.remove(&number);
+        let RequestEnd::Responded { status, why, .. } = end else { return Ok(()) };
+        self.incomplete += u64::from(why == INCOMPLETE);
+
+        let Some((never, tenant)) = open else { return Ok(()) };
+        if self.revoked.contains(&tenant) {
+            return Ok(());
+        }
+
+        match never {
+            Never::Unauthorized if *status == 401 => {
+                Err(format!("request {number} had a valid token, but got 401 from node {node}"))
+            }
+            Never::Incomplete if why == INCOMPLETE => Err(format!(
+                "request {number} needs no token, but node {node} lacked a part of the \
+                 configuration for it"
+            )),
+            _ => Ok(()),
+        }
+    }
 }
 
 impl Invariant for ValidTokens {
@@ -84,48 +123,20 @@ impl Invariant for ValidTokens {
 
     fn observe(&mut self, at: TrueNs, event: &Event) -> Verdict {
         match event {
-            Event::RequestSent(request) => {
-                let (newest, since) = self.known;
-                let is_known = request.key <= FIRST_KEY
-                    || request.key < newest
-                    || (request.key == newest && at > since + HEARD_WITHIN_NS);
-                if let Some(never) = self.never(&request.route, request.token).filter(|_| is_known) {
-                    self.open.insert(request.number, (never, request.tenant.clone()));
-                }
-                if request.key > newest {
-                    self.published.insert(request.number, request.key);
-                }
-                Ok(())
-            }
-            // It was accepted.
+            Event::RequestSent(request) => self.request_sent(at, request),
+            // A node has accepted the request's key.
             Event::Arrived { number, .. } => {
                 if let Some(key) = self.published.remove(number).filter(|key| *key > self.known.0) {
                     self.known = (key, at);
                 }
-                Ok(())
             }
-            Event::RequestEnded { number, node, end } => {
-                self.published.remove(number);
-                let never = self.open.remove(number).filter(|(_, tenant)| !self.revoked.contains(tenant));
-                let never = never.map(|(never, _)| never);
-                let RequestEnd::Responded { status, why, .. } = end else { return Ok(()) };
-                self.incomplete += u64::from(why == INCOMPLETE);
-                match never {
-                    Some(Never::Unauthorized) if *status == 401 => {
-                        Err(format!("request {number} had a valid token, but got 401 from node {node}"))
-                    }
-                    Some(Never::Incomplete) if why == INCOMPLETE => Err(format!(
-                        "request {number} needs no token, but node {node} lacked a part of the configuration for it"
-                    )),
-                    _ => Ok(()),
-                }
-            }
+            Event::RequestEnded { number, node, end } => return self.request_ended(*number, *node, end),
             Event::RevocationSent { tenant } => {
                 self.revoked.insert(tenant.clone());
-                Ok(())
             }
-            _ => Ok(()),
+            _ => {}
         }
+        Ok(())
     }
 
     fn counts(&self) -> Counts {
