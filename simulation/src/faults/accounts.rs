@@ -22,6 +22,7 @@ pub fn with_accounts(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) 
         random.shuffle(&mut faults);
         faults.truncate(usize::try_from(random.within(0..=2)).expect("a small number"));
     }
+
     if !setup.gateway[0].has_accounts() {
         let upgrades = upgrades(setup.nodes);
         let upgraded_ms = upgrades.last().map_or(0, |fault| fault.at_ms);
@@ -29,15 +30,18 @@ pub fn with_accounts(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) 
         faults.extend(upgrades);
     } else if setup.gateway.len() > 1 {
         // A downgrade and an upgrade of a plan.
-        let revision = |_| momentary(random.within(0..=until_ms), FaultKind::Revision);
-        faults.extend((0..2).map(revision));
+        for _ in 0..2 {
+            faults.push(momentary(random.within(0..=until_ms), FaultKind::Revision));
+        }
     }
+
     faults.extend(adjustments(setup, until_ms, &mut random));
     faults.extend(around_the_boundary(setup, &mut random));
     if random.one_in(4) {
         let node = which_node(setup.nodes, &mut random);
         faults.push(momentary(random.within(0..=until_ms), FaultKind::AccountPanic { node }));
     }
+
     faults.retain(|fault| allowed.contains(&fault.kind.name()) && fault.at_ms + fault.for_ms <= until_ms);
     faults.sort_by_key(|fault| fault.at_ms);
     faults
@@ -68,7 +72,8 @@ fn used_budgets(setup: &Setup) -> Vec<(String, String)> {
     accounts
 }
 
-/// In a third of the plans, a long series of grants, voids and resets of one budget, whose effects depend on their order.
+/// In a third of the plans, a long series of grants, voids and resets of one budget, whose effects depend on
+/// their order.
 pub fn many_adjustments(seed: u64, setup: &Setup, until_ms: u64) -> Vec<Fault> {
     let mut random = Random::new(seed, "many adjustments");
     let accounts = used_budgets(setup);

@@ -1,4 +1,5 @@
-//! Generates the faults of the workload `billing`: those of any plan with accounts, and what support staff do to each tenant.
+//! Generates the faults of the workload `billing`: those of any plan with accounts, and what support staff do
+//! to each tenant.
 
 use config::period::{BillingAnchor, PeriodKind};
 use config::quota::Quota;

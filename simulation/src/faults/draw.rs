@@ -39,6 +39,7 @@ pub fn draw(seed: u64, nodes: u8, until_ms: u64, allowed: &[&str], upstreams: &[
     if kinds.is_empty() || until_ms == 0 {
         return Vec::new();
     }
+
     let mut random = Random::new(seed, "weather"); // Released seeds depend on this label.
     random.shuffle(&mut kinds);
     kinds.truncate(usize::try_from(random.within(KINDS_MIN..=KINDS_MAX)).expect("a small number"));
@@ -49,15 +50,16 @@ pub fn draw(seed: u64, nodes: u8, until_ms: u64, allowed: &[&str], upstreams: &[
             kinds.push(name);
         }
     }
-    let count = random.within(FAULTS_MIN..=FAULTS_MAX);
-    let fault = |name, random: &mut Random| {
-        let kind = one(name, nodes, upstreams, random);
+
+    let mut faults = Vec::new();
+    for _ in 0..random.within(FAULTS_MIN..=FAULTS_MAX) {
+        let name = *random.pick::<&str>(&kinds);
+        let kind = draw_kind(name, nodes, upstreams, &mut random);
         let at_ms = random.within(0..=until_ms * 9 / 10);
-        let for_ms = duration_ms(&kind, random).min(until_ms - at_ms);
-        Fault { at_ms, for_ms, kind }
-    };
-    let mut faults: Vec<Fault> =
-        (0..count).map(|_| fault(*random.pick::<&str>(&kinds), &mut random)).collect();
+        let for_ms = duration_ms(&kind, &mut random).min(until_ms - at_ms);
+        faults.push(Fault { at_ms, for_ms, kind });
+    }
+
     add_rollbacks(&mut faults, seed, until_ms);
     faults.sort_by_key(|fault| fault.at_ms);
     keep_a_majority_of_disks(&mut faults, nodes);
@@ -106,10 +108,13 @@ fn duration_ms(kind: &FaultKind, random: &mut Random) -> u64 {
     }
 }
 
-fn one(name: &str, nodes: u8, upstreams: &[String], random: &mut Random) -> FaultKind {
+/// Draws the parameters of the kind that is called `name`.
+fn draw_kind(name: &str, nodes: u8, upstreams: &[String], random: &mut Random) -> FaultKind {
+    // These are drawn even for kinds that do not use them. Released seeds depend on that.
     let node = which_node(nodes, random);
-    let (one, other) = two(nodes, random);
+    let (one, other) = two_nodes(nodes, random);
     let unsynced = *random.pick(&[Unsynced::Lost, Unsynced::Kept, Unsynced::Torn]);
+
     match name {
         "kill" => FaultKind::Kill { node },
         "power-cut" => FaultKind::PowerCut { node, unsynced },
@@ -142,28 +147,7 @@ fn one(name: &str, nodes: u8, upstreams: &[String], random: &mut Random) -> Faul
         }
         "rolling-restart" => FaultKind::RollingRestart,
         "upgrade" => FaultKind::Upgrade { node },
-        "upstream" => {
-            let faults = [
-                UpstreamFault::Refuses,
-                UpstreamFault::Resets,
-                UpstreamFault::Hangs,
-                UpstreamFault::Crawls,
-                UpstreamFault::Trickles,
-                UpstreamFault::Garbage,
-                UpstreamFault::Fails,
-                UpstreamFault::Wavers,
-                UpstreamFault::Closes,
-                UpstreamFault::Truncates,
-                UpstreamFault::Doubles,
-                UpstreamFault::Interim,
-                UpstreamFault::Switches,
-            ];
-            // A single failing endpoint tests failover. An upstream with fewer endpoints stays healthy.
-            let endpoint = random.one_in(2).then(|| u16::try_from(random.within(1..=2)).expect("small"));
-            let name = random.pick(upstreams).clone();
-            let fault = *random.pick(&faults);
-            FaultKind::Upstream { name, endpoint, fault }
-        }
+        "upstream" => upstream_fault(upstreams, random),
         "provider" => {
             let faults = [
                 ProviderFault::Refuses,
@@ -206,6 +190,31 @@ fn one(name: &str, nodes: u8, upstreams: &[String], random: &mut Random) -> Faul
     }
 }
 
+fn upstream_fault(upstreams: &[String], random: &mut Random) -> FaultKind {
+    let faults = [
+        UpstreamFault::Refuses,
+        UpstreamFault::Resets,
+        UpstreamFault::Hangs,
+        UpstreamFault::Crawls,
+        UpstreamFault::Trickles,
+        UpstreamFault::Garbage,
+        UpstreamFault::Fails,
+        UpstreamFault::Wavers,
+        UpstreamFault::Closes,
+        UpstreamFault::Truncates,
+        UpstreamFault::Doubles,
+        UpstreamFault::Interim,
+        UpstreamFault::Switches,
+    ];
+
+    // A single failing endpoint tests failover. An upstream with fewer endpoints stays healthy.
+    let endpoint =
+        if random.one_in(2) { Some(u16::try_from(random.within(1..=2)).expect("small")) } else { None };
+    let name = random.pick(upstreams).clone();
+    let fault = *random.pick(&faults);
+    FaultKind::Upstream { name, endpoint, fault }
+}
+
 pub(super) fn which_node(nodes: u8, random: &mut Random) -> WhichNode {
     match random.within(0..=5) {
         0 => WhichNode::Leader,
@@ -219,7 +228,7 @@ fn number(nodes: u8, random: &mut Random) -> u8 {
     u8::try_from(random.within(1..=u64::from(nodes))).expect("a node's number")
 }
 
-fn two(nodes: u8, random: &mut Random) -> (u8, u8) {
+fn two_nodes(nodes: u8, random: &mut Random) -> (u8, u8) {
     let one = number(nodes, random);
     let other = if nodes == 1 { 1 } else { one % nodes + 1 };
     if random.one_in(2) { (one, other) } else { (other, one) }

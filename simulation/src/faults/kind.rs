@@ -173,7 +173,8 @@ pub enum FaultKind {
     DiskError { node: WhichNode, after_ops: u64 },
     /// Adds latency to syncs and file reads.
     SlowDisk { node: WhichNode, by_ms: u64 },
-    /// Each snapshot that the node begins to write takes longer, as that of a large state does. Its log is not affected.
+    /// Each snapshot that the node begins to write takes longer, as that of a large state does. Its log is
+    /// not affected.
     SlowSnapshot { node: WhichNode, by_ms: u64 },
     /// A node's clocks drift from now on, within the bound that quotas assume.
     ClockRate { node: WhichNode, ppm: i64 },
@@ -209,7 +210,8 @@ pub enum FaultKind {
     Leave { node: WhichNode },
     /// The operator replaces a member with a new node.
     Replace { node: WhichNode },
-    /// A node loses its disk and starts with an empty one, and `cluster init` is run on it. Once in a run: two could lose a majority.
+    /// A node loses its disk and starts with an empty one, and `cluster init` is run on it. Once in a run:
+    /// two could lose a majority.
     Wipe { node: WhichNode },
     /// Copies a node's data directory. When the fault ends, the node loses power and starts from that copy.
     Revert { node: WhichNode },
@@ -217,7 +219,8 @@ pub enum FaultKind {
     Clone { node: WhichNode },
     /// A second machine runs with a node's name and an empty data directory.
     EmptyClone { node: WhichNode },
-    /// Restarts a node with an advertised address at which nothing listens, and with the right one when the fault ends.
+    /// Restarts a node with an advertised address at which nothing listens, and with the right one when the
+    /// fault ends.
     WrongAddress { node: WhichNode },
     /// One tenant sends requests as fast as it can.
     HotKey { every_ms: u64 },
@@ -236,7 +239,8 @@ pub enum FaultKind {
     /// Cuts the power, and `times` more times while the node restarts: after a delay, or in the middle of a
     /// commit.
     CrashLoop { node: WhichNode, times: u64, within_ms: u64, unsynced: Unsynced },
-    /// The operator grants a tenant whole units of a calendar quota, and repeats the request with the same ID.
+    /// The operator grants a tenant whole units of a calendar quota, and repeats the request with the same
+    /// ID.
     QuotaGrant { quota: String, tenant: String, amount: u64 },
     /// The operator resets a tenant's calendar quota, and repeats the request with the same ID.
     QuotaReset { quota: String, tenant: String },

@@ -1,4 +1,5 @@
-//! Generates the faults of the workload `non-voters`: scaling, failures of non-voters, and a few general faults.
+//! Generates the faults of the workload `non-voters`: scaling, failures of non-voters, and a few general
+//! faults.
 
 use crate::faults::draw::draw;
 use crate::faults::kind::{Fault, FaultKind, NonVoterFault};

@@ -1,4 +1,5 @@
-//! Generates the faults of the targeted workloads: those that cause the situation, and up to two general ones.
+//! Generates the faults of the targeted workloads: those that cause the situation, and up to two general
+//! ones.
 //!
 //! Each function returns faults of the kinds in `allowed` that end by `until_ms`, sorted by start time.
 
@@ -15,7 +16,8 @@ const OUTAGE_ROUND_MS: u64 = 10_500;
 /// A slow snapshot, a restart, and the time to catch up.
 const SNAPSHOT_ROUND_MS: u64 = 10_500;
 
-/// Cuts off or pauses a node until its slots have expired, removes a node that may be cut off, or lowers the limit.
+/// Cuts off or pauses a node until its slots have expired, removes a node that may be cut off, or lowers the
+/// limit.
 pub fn with_held_slots(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
     let mut random = Random::new(seed, "held slot faults");
     let mut faults = Vec::new();
@@ -23,13 +25,16 @@ pub fn with_held_slots(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]
     if lowers_limit {
         faults.push(Fault { at_ms: random.within(1_000..=4_000), for_ms: 0, kind: FaultKind::Revision });
     }
+
     // An outage returns the excess slots, which would hide a node that keeps them.
     let rounds = if lowers_limit && !random.one_in(4) { 0 } else { until_ms / OUTAGE_ROUND_MS };
     for round in 0..rounds {
         let at_ms = round * OUTAGE_ROUND_MS + random.within(1_500..=2_500);
         // Slots are valid for 5 s at their node, and for 6.25 s in the ledger.
         let for_ms = random.within(5_500..=8_000);
-        if round + 1 == rounds && setup.nodes >= 3 && random.one_in(2) {
+
+        let removes_node = round + 1 == rounds && setup.nodes >= 3 && random.one_in(2);
+        if removes_node {
             // Not the first node, to which the operator sends the request first.
             let node = WhichNode::Node(setup.nodes);
             if random.one_in(2) {
@@ -50,11 +55,12 @@ pub fn with_held_slots(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]
             faults.push(Fault { at_ms, for_ms, kind: random.pick(&kinds).clone() });
         }
     }
+
     with_general(faults, seed, setup, until_ms, allowed)
 }
 
-/// Shortly before the first surge, the last node fails while it has rate shares or may draw. The leader may fail and the limit
-/// may be lowered too.
+/// Shortly before the first surge, the last node fails while it has rate shares or may draw. The leader may
+/// fail and the limit may be lowered too.
 ///
 /// A quarter of the plans instead upgrade every node from the protocol before that feature.
 pub fn with_surges(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
@@ -64,9 +70,11 @@ pub fn with_surges(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) ->
         faults.retain(|fault| allowed.contains(&fault.kind.name()) && fault.at_ms <= until_ms);
         return faults;
     }
+
     let surges = setup.clients.iter().filter_map(|client| client.during_ms);
     let surge_ms = surges.map(|(from_ms, _)| from_ms).min().unwrap_or(until_ms / 3);
     let start_ms = surge_ms.saturating_sub(random.within(0..=1_000));
+
     let mut faults = Vec::new();
     if !random.one_in(5) {
         let node = WhichNode::Node(setup.nodes);
@@ -81,12 +89,14 @@ pub fn with_surges(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) ->
         let for_ms = random.within(4_000..=8_500);
         faults.push(Fault { at_ms: start_ms, for_ms, kind: random.pick(&kinds).clone() });
     }
+
     if faults.is_empty() || random.one_in(4) {
         let node = WhichNode::Leader;
         let kinds = [FaultKind::Kill { node }, FaultKind::Stop { node }, FaultKind::Isolate { node }];
         let at_ms = start_ms + random.within(0..=1_500);
         faults.push(Fault { at_ms, for_ms: random.within(1_000..=3_000), kind: random.pick(&kinds).clone() });
     }
+
     // The first revision lowers the limit, and the second restores it.
     let revisions: u8 = *random.pick(&[0, 0, 1, 2]);
     let mut at_ms = start_ms.saturating_sub(1_000);
@@ -94,11 +104,12 @@ pub fn with_surges(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) ->
         at_ms += random.within(100..=3_000);
         faults.push(Fault { at_ms, for_ms: 0, kind: FaultKind::Revision });
     }
+
     with_general(faults, seed, setup, until_ms, allowed)
 }
 
-/// The last node is cut off, or a majority is down, for about 15 s. Meanwhile that node may restart, with its wall clock set back. It
-/// may also crash while it reports its usage afterwards.
+/// The last node is cut off, or a majority is down, for about 15 s. Meanwhile that node may restart, with its
+/// wall clock set back. It may also crash while it reports its usage afterwards.
 pub fn with_quorum_loss(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
     let mut random = Random::new(seed, "quorum loss faults");
     let last = WhichNode::Node(setup.nodes);
@@ -130,7 +141,8 @@ pub fn with_quorum_loss(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str
     with_general(faults, seed, setup, until_ms, allowed)
 }
 
-/// The disks of all nodes, of a majority or of the last node are full or hang for about 16 s. That node may restart meanwhile.
+/// The disks of all nodes, of a majority or of the last node are full or hang for about 16 s. That node may
+/// restart meanwhile.
 ///
 /// A third of the plans have the faults of [`with_quorum_loss`] instead.
 pub fn with_outages(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
@@ -174,8 +186,8 @@ pub fn with_slot_queues(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str
     with_general(Vec::new(), seed, setup, until_ms, allowed)
 }
 
-/// A node begins a slow snapshot, is cut off until the leader has purged its log, and installs the leader's snapshot. Once its own
-/// snapshot is complete, it must restart from whichever one it has kept.
+/// A node begins a slow snapshot, is cut off until the leader has purged its log, and installs the leader's
+/// snapshot. Once its own snapshot is complete, it must restart from whichever one it has kept.
 pub fn with_snapshots(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
     let mut random = Random::new(seed, "snapshot faults");
     let mut faults = Vec::new();
@@ -196,14 +208,17 @@ pub fn with_snapshots(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str])
     with_general(faults, seed, setup, until_ms, allowed)
 }
 
-/// A node is cloned. Then a follower is reverted, all nodes get wrong addresses, all nodes stop, or the leader's disk hangs.
+/// A node is cloned. Then a follower is reverted, all nodes get wrong addresses, all nodes stop, or the
+/// leader's disk hangs.
 ///
-/// There are no general faults, because together with a reverted disk they could lose a majority of the copies of an entry.
+/// There are no general faults, because together with a reverted disk they could lose a majority of the
+/// copies of an entry.
 pub fn with_machines(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
     let mut random = Random::new(seed, "machine faults");
     let node = which_node(setup.nodes, &mut random);
     let clone = random.pick(&[FaultKind::Clone { node }, FaultKind::EmptyClone { node }]).clone();
     let mut faults = vec![Fault { at_ms: random.within(500..=1_500), for_ms: 5_000, kind: clone }];
+
     let nodes = (1..=setup.nodes).map(WhichNode::Node);
     let choices = [
         Vec::from_iter((setup.nodes >= 3).then_some(FaultKind::Revert { node: WhichNode::Follower })),
@@ -217,38 +232,36 @@ pub fn with_machines(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) 
         faults.push(Fault { at_ms, for_ms: random.within(4_000..=6_000), kind });
         at_ms += random.within(0..=pause_ms_max);
     }
+
     faults.retain(|fault| allowed.contains(&fault.kind.name()) && fault.at_ms + fault.for_ms <= until_ms);
     faults
 }
 
-/// A revision lists hosts for ACME. The leader fails up to three times during their orders, the CA misbehaves, and the operator changes
-/// certificates.
+/// A revision lists hosts for ACME. The leader fails up to three times during their orders, the CA
+/// misbehaves, and the operator changes certificates.
 pub fn with_certificates(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
     let mut random = Random::new(seed, "certificate faults");
     let mut at_ms = 1_000;
     let mut faults = vec![Fault { at_ms, for_ms: 0, kind: FaultKind::Revision }];
+
     for _ in 0..random.within(0..=3) {
-        let node = WhichNode::Leader;
-        let kinds = [
-            FaultKind::Kill { node },
-            FaultKind::Isolate { node },
-            FaultKind::Pause { node },
-            FaultKind::AllPower { unsynced: Unsynced::Torn },
-        ];
         let delay_ms_max = *random.pick(&[300, 3_000]);
         at_ms += random.within(0..=delay_ms_max);
         let for_ms = random.within(500..=3_000);
-        faults.push(Fault { at_ms, for_ms, kind: random.pick(&kinds).clone() });
+        faults.push(Fault { at_ms, for_ms, kind: interruption(WhichNode::Leader, &mut random) });
         at_ms += for_ms;
     }
+
     for _ in 0..random.within(0..=2) {
         let kind = FaultKind::Ca { fault: random.pick(&CA_FAULTS).1 };
         faults.push(Fault { at_ms: random.within(0..=3_000), for_ms: random.within(500..=12_000), kind });
     }
+
     for _ in 0..6 {
         let kind = FaultKind::Certificate { number: *random.pick(&[1, 2, 3]), is_added: !random.one_in(3) };
         faults.push(Fault { at_ms: random.within(0..=until_ms * 3 / 4), for_ms: 0, kind });
     }
+
     with_general(faults, seed, setup, until_ms, allowed)
 }
 
@@ -256,28 +269,33 @@ pub fn with_certificates(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&st
 pub fn with_rollouts(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
     let mut random = Random::new(seed, "rollout faults");
     let mut faults = vec![Fault { at_ms: random.within(0..=until_ms), for_ms: 0, kind: FaultKind::Revision }];
+
     let mut at_ms = 500;
     while at_ms < until_ms {
         faults.push(Fault { at_ms, for_ms: 0, kind: FaultKind::Rollout });
         if random.one_in(3) {
             let node = which_node(setup.nodes, &mut random);
-            let kinds = [
-                FaultKind::Kill { node },
-                FaultKind::Isolate { node },
-                FaultKind::Pause { node },
-                FaultKind::AllPower { unsynced: Unsynced::Torn },
-            ];
             let for_ms = random.within(500..=3_000);
-            faults.push(Fault {
-                at_ms: at_ms + random.within(0..=100),
-                for_ms,
-                kind: random.pick(&kinds).clone(),
-            });
+            let delay_ms = random.within(0..=100);
+            faults.push(Fault { at_ms: at_ms + delay_ms, for_ms, kind: interruption(node, &mut random) });
             at_ms += for_ms;
         }
+
         at_ms += random.within(200..=2_500);
     }
+
     with_general(faults, seed, setup, until_ms, allowed)
+}
+
+/// Draws a fault that interrupts whatever `node` is doing.
+fn interruption(node: WhichNode, random: &mut Random) -> FaultKind {
+    let kinds = [
+        FaultKind::Kill { node },
+        FaultKind::Isolate { node },
+        FaultKind::Pause { node },
+        FaultKind::AllPower { unsynced: Unsynced::Torn },
+    ];
+    random.pick(&kinds).clone()
 }
 
 fn with_general(
@@ -294,6 +312,7 @@ fn with_general(
     let mut general = draw(seed, setup.nodes, until_ms, &kinds, &setup.upstreams());
     random.shuffle(&mut general);
     faults.extend(general.into_iter().take(*random.pick(&[0, 0, 1, 2])));
+
     faults.retain(|fault| allowed.contains(&fault.kind.name()) && fault.at_ms + fault.for_ms <= until_ms);
     faults.sort_by_key(|fault| fault.at_ms);
     faults
