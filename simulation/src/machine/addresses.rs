@@ -10,7 +10,8 @@ pub type HostNumber = u8;
 pub const NODES_MAX: HostNumber = 7;
 /// Hosts that probe which trial each node serves.
 pub const PROBERS: RangeInclusive<HostNumber> = 8..=20;
-/// Upstreams are this host and those after it, in the order of their names. The ninth shares the first one's host.
+/// Upstreams are this host and those after it, in the order of their names. The ninth shares the first one's
+/// host.
 pub const FIRST_UPSTREAM: HostNumber = 21;
 /// Applies gateway configurations, changes the membership and monitors all nodes.
 pub const OPERATOR: HostNumber = 30;
@@ -29,7 +30,8 @@ pub const CLIENTS: HostNumber = 40;
 pub const FIRST_CLIENT: HostNumber = 41;
 /// The hosts of a plan's clients. Those after them are for the clients that faults start.
 pub const CLIENT_HOSTS: usize = 150;
-/// Hosts of non-voters. There are more of them than a cluster admits, so that some can start while others stop.
+/// Hosts of non-voters. There are more of them than a cluster admits, so that some can start while others
+/// stop.
 pub const NON_VOTERS: RangeInclusive<HostNumber> = 226..=255;
 
 /// Where nodes talk to each other.

@@ -178,7 +178,8 @@ impl SimDisk {
         self.inner().is_full = is_full;
     }
 
-    /// Keeps syncs from returning until [`SimDisk::end_hang`]. Their data is written, but the process cannot know that.
+    /// Keeps syncs from returning until [`SimDisk::end_hang`]. Their data is written, but the process cannot
+    /// know that.
     pub fn begin_hang(&self) {
         self.inner().hangs += 1;
     }

@@ -1,4 +1,5 @@
-//! A simulated machine. It runs one process at a time, on a single-threaded runtime whose time the simulator moves.
+//! A simulated machine. It runs one process at a time, on a single-threaded runtime whose time the simulator
+//! moves.
 //!
 //! In each millisecond of true time, a process runs until it is idle. All tokio timers, including those of
 //! libraries, follow the machine's clock: if it is fast, they fire early in true time. A paused process does
@@ -102,22 +103,17 @@ impl Host {
             return Ok(None);
         }
         let Some(process) = &mut self.process else { return Ok(None) };
+
         let due_ms = ((self.clock.mono_ns() - process.began_ns) / MS_NS).saturating_sub(process.moved_ms);
         if due_ms > 0 {
             process.moved_ms += due_ms;
-            let step = async {
-                if due_ms > 2 {
-                    tokio::time::advance(Duration::from_millis(due_ms - 1)).await;
-                    tokio::time::sleep(Duration::from_millis(1)).await;
-                } else {
-                    tokio::time::sleep(Duration::from_millis(due_ms)).await;
-                }
-            };
+            let step = advance_runtime(due_ms);
             let ran = std::panic::catch_unwind(AssertUnwindSafe(|| process.runtime.block_on(step)));
             if let Err(panic) = ran {
                 return Err(HostPanic { host: self.number, message: panic_message(panic.as_ref()) });
             }
         }
+
         if !process.main.is_finished() {
             return Ok(None);
         }
@@ -144,6 +140,17 @@ impl Host {
     fn sync_clocks(&self, now: TrueNs) {
         self.clock.advance(now);
         libc_overrides::set_clocks(self.clock.mono_ns(), self.clock.wall_ns());
+    }
+}
+
+/// Moves the runtime's paused time, and lets its tasks run until they are idle.
+async fn advance_runtime(due_ms: u64) {
+    if due_ms > 2 {
+        // The process was paused, so its overdue timers fire at once.
+        tokio::time::advance(Duration::from_millis(due_ms - 1)).await;
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    } else {
+        tokio::time::sleep(Duration::from_millis(due_ms)).await;
     }
 }
 

@@ -1,8 +1,9 @@
 //! Replaces the C library's random numbers and clocks, for the thread that simulates.
 //!
-//! Libraries call `getrandom` and `syscall(SYS_getrandom)` for random numbers, and `clock_gettime` for the time: for
-//! keys of hash maps, thread-local generators, hyper's `Date` and log lines. The symbols below replace these functions
-//! in this binary. A thread that has not called [`activate`] still gets the real ones.
+//! Libraries call `getrandom` and `syscall(SYS_getrandom)` for random numbers, and `clock_gettime` for the
+//! time: for keys of hash maps, thread-local generators, hyper's `Date` and log lines. The symbols below
+//! replace these functions in this binary. A thread that has not called [`activate`] still gets the real
+//! ones.
 //!
 //! Only for Linux on x86-64 and arm64, and never linked into the product.
 #![allow(unsafe_code)]
@@ -72,7 +73,8 @@ pub unsafe extern "C" fn getrandom(
 }
 
 /// # Safety
-/// As for the C library's function. It is variadic there; six register arguments are all that any system call takes.
+/// As for the C library's function. It is variadic there; six register arguments are all that any system call
+/// takes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn syscall(
     number: libc::c_long,

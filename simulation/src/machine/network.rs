@@ -1,8 +1,8 @@
 //! The simulated network: ordered byte streams like TCP's, and their faults.
 //!
-//! What one end of a connection writes arrives at the other end after a delay, in order, or not at all. Each direction
-//! between two hosts is a link. Faults of a link are counted, so that the end of one does not end another that overlaps
-//! it:
+//! What one end of a connection writes arrives at the other end after a delay, in order, or not at all. Each
+//! direction between two hosts is a link. Faults of a link are counted, so that the end of one does not end
+//! another that overlaps it:
 //!
 //! * *blocked*: nothing arrives. Sent data arrives when the link reopens, as with TCP retransmission.
 //! * *lossy*: sent data is lost, and that direction of the connection stays silent permanently. Only
@@ -13,8 +13,8 @@
 //! When a process exits, its connections are closed or reset, as the kernel would do. A machine without power
 //! sends nothing. When it is back, it resets connections that it does not know.
 //!
-//! Not modelled: acknowledgements (the window opens when the reader reads, even over a blocked link), and a limit on half-open
-//! connections.
+//! Not modelled: acknowledgements (the window opens when the reader reads, even over a blocked link), and a
+//! limit on half-open connections.
 
 mod stream;
 
@@ -275,7 +275,8 @@ impl Network {
         Ok(self.listen_too(host, port))
     }
 
-    /// Listens on a port of `host` that several listeners share (`SO_REUSEPORT`): each connection goes to one of them.
+    /// Listens on a port of `host` that several listeners share (`SO_REUSEPORT`): each connection goes to one
+    /// of them.
     pub fn listen_too(&self, host: HostNumber, port: u16) -> SimListener {
         let place = self.with(|inner| {
             let last = inner.listening(host, port).next_back();
@@ -434,6 +435,7 @@ impl Inner {
         if source.severed || self.without_power.contains(&from_host) {
             return;
         }
+
         let len = if let Segment::Data(bytes) = &what { bytes.len() as u64 } else { 0 };
         let delay_ms = self.random.within(self.delay_ms.0..=self.delay_ms.1);
         let now = self.now;
@@ -443,13 +445,16 @@ impl Inner {
             at = at.max(link.free_at) + len * 1_000_000_000 / bytes_per_s;
             link.free_at = at;
         }
+
+        // Each loss costs one retransmission timeout, which then doubles.
         let slower_ms = link.slower_ms;
-        let losing = link.losing.iter().max().copied().unwrap_or(0);
+        let loss_percent = link.losing.iter().max().copied().unwrap_or(0);
         let mut rto_ms = (4 * (delay_ms + slower_ms)).max(RTO_MIN_MS.0);
-        while losing > 0 && self.random.within(1..=100) <= losing.into() {
+        while loss_percent > 0 && self.random.within(1..=100) <= loss_percent.into() {
             at += rto_ms * MS_NS;
             rto_ms = (2 * rto_ms).max(RTO_MIN_MS.1);
         }
+
         self.schedule(InTransit { connection, to, what, tries: 0 }, at);
     }
 
@@ -474,20 +479,23 @@ impl Inner {
 
     fn arrive(&mut self, order: u64, arrival: InTransit) {
         let InTransit { connection, to, .. } = arrival;
-        let Some(held) = self.connections.get(&connection) else { return };
-        let from_host = held.ends[1 - to].host;
-        let to_host = held.ends[to].host;
+        let Some(Connection { ends }) = self.connections.get(&connection) else { return };
+        let from_host = ends[1 - to].host;
+        let to_host = ends[to].host;
+
         let link = self.link(from_host, to_host);
         if link.blocked > 0 {
             link.held.insert(order, arrival);
             self.counts.held += 1;
             return;
         }
+
         let lossy = link.lossy > 0;
         if lossy || self.without_power.contains(&to_host) {
             self.counts.lost += 1;
             return self.lost(arrival, lossy);
         }
+
         match arrival.what {
             Segment::Syn => self.syn_arrived(connection),
             Segment::Accepted if self.end(connection, to).gone => {
@@ -532,6 +540,7 @@ impl Inner {
             let end = self.end(connection, 1);
             (end.host, end.port)
         };
+
         let all: Vec<ListenerKey> = self.listening(host, port).collect();
         // The kernel chooses by a hash of both addresses.
         let place = all.get(usize::try_from(connection).unwrap_or(0) % all.len().max(1));
@@ -541,6 +550,7 @@ impl Inner {
             self.counts.refused += 1;
             return self.send(connection, 0, Segment::Refused);
         };
+
         backlog.waiting.push_back(connection);
         self.wakers.extend(backlog.waker.take());
         self.counts.connections += 1;

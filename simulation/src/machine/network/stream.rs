@@ -36,18 +36,21 @@ impl AsyncRead for SimStream {
                 let count = end.inbox.len().min(out.remaining());
                 out.put_slice(&end.inbox[..count]);
                 end.inbox.advance(count);
+
                 let other = inner.end(connection, 1 - side);
                 other.unread = other.unread.saturating_sub(count);
                 let writer = other.writer.take();
                 inner.wakers.extend(writer);
                 return Poll::Ready(Ok(()));
             }
+
             if end.reset {
                 return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
             }
             if end.ended {
                 return Poll::Ready(Ok(()));
             }
+
             end.reader = Some(cx.waker().clone());
             Poll::Pending
         })
