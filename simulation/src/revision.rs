@@ -123,8 +123,8 @@ impl Revision {
         self.document.quotas.iter().find(|quota| quota.name.as_str() == name)
     }
 
-    /// Whether a quota is an enforced rate limit whose costs are all fixed and never refunded. Other quotas are
-    /// checked by [`crate::invariant::accounts`].
+    /// Whether a quota is an enforced rate limit whose costs are all fixed and never refunded. Other quotas
+    /// are checked by [`crate::invariant::accounts`].
     pub fn is_plain(&self, quota: &str) -> bool {
         self.plain.contains(quota)
     }
@@ -160,9 +160,13 @@ impl Revision {
 
     /// [`Revision::limit_value`] of a tenant with this own limit and plan.
     pub fn limit_under(&self, quota: &Quota, own: Option<LimitValue>, plan: Option<&PlanName>) -> LimitValue {
+        if !quota.key.contains(&KeyPart::Tenant) {
+            return quota.limit;
+        }
+
         let of_plan =
             || self.document.plans.iter().find(|it| Some(&it.name) == plan)?.limits.get(&quota.name).copied();
-        own.or_else(of_plan).filter(|_| quota.key.contains(&KeyPart::Tenant)).unwrap_or(quota.limit)
+        own.or_else(of_plan).unwrap_or(quota.limit)
     }
 
     /// Whether `unlimited` exempts a tenant from a rate limit.
@@ -180,18 +184,18 @@ impl Revision {
     /// `tenants` section. Empty if the two revisions have different or renamed quotas, since their limits are
     /// then not comparable.
     pub fn limits_by_tenant(&self, before: &Self) -> BTreeMap<String, Value> {
-        let by_tenant = |revision: &Self| {
+        let tenant_quotas = |revision: &Self| {
             let quotas = revision.document.quotas.iter().filter(|quota| quota.key.contains(&KeyPart::Tenant));
             quotas
                 .map(|quota| (quota.name.clone(), (quota.key.clone(), quota.kind(), quota.unit)))
                 .collect::<Vec<_>>()
         };
-        let quotas = by_tenant(self);
+        let quotas = tenant_quotas(self);
         let has_renames = !self.renames.is_empty() || !before.renames.is_empty();
-        if quotas.is_empty() || has_renames || quotas != by_tenant(before) {
+        if quotas.is_empty() || has_renames || quotas != tenant_quotas(before) {
             return BTreeMap::new();
         }
-        let named = self.document.tenants.iter().chain(&before.document.tenants);
+
         let limits = |tenant: &str| {
             let limit = |quota: &QuotaName| {
                 Some((quota.to_string(), self.limit_value(quota.as_str(), tenant)?.to_json()))
@@ -202,6 +206,8 @@ impl Revision {
                 None => json!({ "limits": limits }),
             }
         };
+
+        let named = self.document.tenants.iter().chain(&before.document.tenants);
         named.map(|tenant| (tenant.id.to_string(), limits(tenant.id.as_str()))).collect()
     }
 

@@ -1,5 +1,5 @@
-//! The events of stored certificates and of the simulated CA. A certificate is identified by its expiry in Unix milliseconds, because
-//! its key does not follow from the seed.
+//! The events of stored certificates and of the simulated CA. A certificate is identified by its expiry in
+//! Unix milliseconds, because its key does not follow from the seed.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +49,8 @@ pub enum CertificateEvent {
     ChangeSent {
         name: String,
     },
-    /// `expires` is `None` for a removal. `may_recur`: an earlier attempt had no clear result, and may still be applied.
+    /// `expires` is `None` for a removal. `may_recur`: an earlier attempt had no clear result, and may still
+    /// be applied.
     ChangeAccepted {
         name: String,
         expires: Option<u64>,

@@ -89,8 +89,8 @@ pub enum RequestEnd {
         /// The gateway's problem type. Empty if there is none, or the response is the upstream's.
         why: String,
     },
-    /// The connection failed or was never made. `reused`: it had served a request before, and may have been closed
-    /// since.
+    /// The connection failed or was never made. `reused`: it had served a request before, and may have been
+    /// closed since.
     ConnectionFailed { reused: bool },
     /// The client timed out.
     TimedOut,
@@ -161,8 +161,8 @@ pub enum Event {
     FaultEnded(String),
     /// All faults have ended.
     Calm,
-    /// A node applied an entry. `given`: the tokens that gateways may have spent by then, which are those that the
-    /// ledger counts as spent and those in leases.
+    /// A node applied an entry. `given`: the tokens that gateways may have spent by then, which are those
+    /// that the ledger counts as spent and those in leases.
     Applied {
         host: HostNumber,
         index: u64,
@@ -250,8 +250,8 @@ pub enum Event {
         status: Option<u16>,
         is_complete: bool,
     },
-    /// The wall clocks of all nodes that were ever started, in minutes since the Unix epoch. Recorded when they
-    /// change, and only in plans with accounts.
+    /// The wall clocks of all nodes that were ever started, in minutes since the Unix epoch. Recorded when
+    /// they change, and only in plans with accounts.
     WallClocks {
         minutes: Vec<i64>,
     },
@@ -279,7 +279,8 @@ pub enum Event {
         id: u64,
         amount: String,
     },
-    /// The cluster reports the minute with which a change of a tenant has closed a period. Also recorded when the request is repeated.
+    /// The cluster reports the minute with which a change of a tenant has closed a period. Also recorded when
+    /// the request is repeated.
     PeriodClosed {
         id: u64,
         quota: String,
@@ -387,7 +388,8 @@ pub enum Event {
     Recovered {
         after_ms: u64,
     },
-    /// In the fault-free period, every node is ready and serves the same revision, and no change is in progress.
+    /// In the fault-free period, every node is ready and serves the same revision, and no change is in
+    /// progress.
     Converged {
         revision: u64,
         applied: u64,

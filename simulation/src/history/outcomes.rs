@@ -113,26 +113,10 @@ impl Outcomes {
     pub fn observe(&mut self, at: TrueNs, event: &Event) {
         match event {
             Event::TrafficBegan => self.begun = Some(at),
-            Event::RequestSent(request) => {
-                let event::Request { number, from, tenant, client, route, token, waited_ms, .. } =
-                    request.clone();
-                let outcome = RequestOutcome {
-                    node: Some(request.node),
-                    lacked_quorum: self.is_in_disk_outage || self.cut_off.contains(&request.node),
-                    is_valid: token == Token::Good,
-                    result: Err(Cause::TimedOut),
-                    ..RequestOutcome::new(at - waited_ms * MS_NS, from, tenant, client, route)
-                };
-                self.sent.insert(number, outcome);
-            }
+            Event::RequestSent(request) => self.request_sent(at, request),
             Event::RequestNotSent { from, route, tenant, client } => {
-                self.not_sent.push(RequestOutcome::new(
-                    at,
-                    *from,
-                    tenant.clone(),
-                    client.clone(),
-                    route.clone(),
-                ));
+                let outcome = RequestOutcome::new(at, *from, tenant.clone(), client.clone(), route.clone());
+                self.not_sent.push(outcome);
             }
             Event::Arrived { number, .. } => {
                 if let Some(outcome) = self.sent.get_mut(number) {
@@ -154,6 +138,19 @@ impl Outcomes {
             Event::Recovered { after_ms } => self.recovery_ms = Some(*after_ms),
             _ => {}
         }
+    }
+
+    /// The request counts as timed out until its end is observed.
+    fn request_sent(&mut self, at: TrueNs, request: &event::Request) {
+        let event::Request { number, from, tenant, client, route, token, waited_ms, .. } = request.clone();
+        let outcome = RequestOutcome {
+            node: Some(request.node),
+            lacked_quorum: self.is_in_disk_outage || self.cut_off.contains(&request.node),
+            is_valid: token == Token::Good,
+            result: Err(Cause::TimedOut),
+            ..RequestOutcome::new(at - waited_ms * MS_NS, from, tenant, client, route)
+        };
+        self.sent.insert(number, outcome);
     }
 
     /// Adds the requests whose response the plan knows, for traffic that starts at `begun`.

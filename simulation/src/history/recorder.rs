@@ -75,11 +75,13 @@ impl Recorder {
     pub fn record(&self, event: Event) {
         let now = NOW.get();
         let line = format!("{:>9} {event:?}\n", now / 1_000);
+
         let mut inner = self.inner();
         inner.write_line(&line);
         if let Some(what) = counted(&event) {
             *inner.counts.entry(what).or_default() += 1;
         }
+
         match &event {
             Event::Leads { host, .. } => inner.leader = Some(*host),
             Event::Arrived { node, .. } => inner.holder = Some(*node),
@@ -173,6 +175,7 @@ impl Recorder {
             // Without a log, spans are disabled, because they cost time even when unused.
             return Ok(tracing::subscriber::set_default(registry.with(history).with(layer)));
         };
+
         let file = Arc::new(Mutex::new(BufWriter::new(File::create(log)?)));
         let log = tracing_subscriber::fmt::layer()
             .with_ansi(false)
@@ -235,10 +238,12 @@ impl<S: tracing::Subscriber> Layer<S> for HistoryLayer {
         if event.metadata().target() != HISTORY {
             return;
         }
+
         let mut fields = Fields::default();
         event.record(&mut fields);
         let host = HOST.get();
         let number = |name| fields.numbers.get(name).copied().unwrap_or(0);
+
         match fields.message.as_str() {
             "applied" => {
                 self.recorder.record(Event::Applied {

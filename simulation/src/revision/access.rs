@@ -39,7 +39,8 @@ pub struct TokenClaims {
     pub is_published: bool,
 }
 
-/// The credential that a route's clients send. It is valid for the first revision that has the route; a later revision may reject it.
+/// The credential that a route's clients send. It is valid for the first revision that has the route; a later
+/// revision may reject it.
 pub fn credential_sent(revisions: &[Revision], route: &str, token: Token) -> Option<Credential> {
     let (revision, route) = revision::first_with(revisions, route)?;
     let lacks_scopes = token == Token::Unscoped && required_scopes(route).next().is_some();
@@ -123,7 +124,8 @@ impl Revision {
         })
     }
 
-    /// Whether a route of this revision authorizes a client. `credential` describes what it sends, even if that is invalid.
+    /// Whether a route of this revision authorizes a client. `credential` describes what it sends, even if
+    /// that is invalid.
     pub fn admits(&self, route: &Route, token: Token, credential: Option<&Credential>) -> bool {
         let Some(access) = route.access.credentials() else { return true };
         if !token.is_genuine() {

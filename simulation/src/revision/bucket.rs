@@ -17,7 +17,8 @@ use crate::revision::access::Credential;
 use crate::revision::{Revision, access};
 use crate::setup::client::ClientPlan;
 
-/// One key of a quota: a bucket, or the account of each period. A revision that changes the quota's key has different buckets.
+/// One key of a quota: a bucket, or the account of each period. A revision that changes the quota's key has
+/// different buckets.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Bucket {
     pub quota: String,
@@ -131,16 +132,19 @@ pub fn charged_keys<'e>(
         KeyPart::Header(name) => identity_header(name).unwrap_or_default(),
         KeyPart::Claim(_) | KeyPart::Value(_) => String::new(),
     };
-    let charge = |charge: &'e config::route::Charge| {
-        let quota = revision.quota(charge.quota.as_str())?;
-        if is_anonymous && quota.key.iter().any(KeyPart::is_authenticated) {
-            return None;
+
+    let mut keys = Vec::new();
+    for charge in &route.charges {
+        let Some(quota) = revision.quota(charge.quota.as_str()) else { continue };
+        let lacks_identity = is_anonymous && quota.key.iter().any(KeyPart::is_authenticated);
+        if lacks_identity || revision.exempts(charge.quota.as_str(), requester.tenant) {
+            continue;
         }
+
         let key = quota.key.iter().map(|part| (part.clone(), value(part))).collect();
-        Some((Bucket { quota: quota.name.to_string(), key }, quota, &charge.cost))
-    };
-    let charges = route.charges.iter().filter(|it| !revision.exempts(it.quota.as_str(), requester.tenant));
-    charges.filter_map(charge).collect()
+        keys.push((Bucket { quota: quota.name.to_string(), key }, quota, &charge.cost));
+    }
+    keys
 }
 
 impl Bucket {
@@ -183,7 +187,8 @@ quotas:
   per-address: {key: address, limit: 20/s}
 tenants: {acme: {limits: {per-app: 3/s}}}
 routes:
-  - {name: a, match: {path: /a}, upstream: a, access: {issuers: [dev]}, quotas: [{quota: per-app, cost: 2}, per-address]}
+  - {name: a, match: {path: /a}, upstream: a, access: {issuers: [dev]}, \
+     quotas: [{quota: per-app, cost: 2}, per-address]}
 ";
 
     #[test]
@@ -197,7 +202,9 @@ routes:
             address: [127, 0, 0, 41].into(),
             model: String::new(),
         };
+
         let charges = expected_charges(&revision, &revision.document.routes[0], &requester);
+
         let found: Vec<(String, u64, String)> = charges
             .iter()
             .map(|charge| {
@@ -211,6 +218,7 @@ routes:
             found,
             [("per-app of acme and app (dev)", 2, "3/s"), ("per-address of 127.0.0.41", 1, "20/s")]
         );
+
         // and a quota with another key has other buckets
         let other = TEXT.replace("key: [tenant, client]", "key: tenant");
         let other = Revision::parse("other", &other).unwrap_or_else(|why| panic!("{why}"));

@@ -1,4 +1,5 @@
-//! Late and metered costs: the scripts that a route's clients draw, and the amounts that follow from a script.
+//! Late and metered costs: the scripts that a route's clients draw, and the amounts that follow from a
+//! script.
 
 use config::amount::{Decimal, Unit};
 use config::cost::{ComputedCost, Cost, Settle};
@@ -67,8 +68,7 @@ impl CostSources {
     pub fn of(revisions: &[Revision], route: &str, requested: Option<&RequestedModel>) -> Self {
         let mut sources = Self { requested: requested.cloned(), ..Self::default() };
         for revision in revisions {
-            let routes = &revision.document.routes;
-            let Some(route) = routes.iter().find(|held| held.name.as_str() == route) else { continue };
+            let Some(route) = revision.route(route) else { continue };
             for charge in &route.charges {
                 let Cost::Late(late) = &charge.cost else { continue };
                 let Settle::Header(header) = &late.settle;
@@ -76,11 +76,14 @@ impl CostSources {
                     sources.headers.push((header.clone(), late.reserve));
                 }
             }
+
             if sources.meter.is_none() {
                 sources.meter = route.meter.as_deref().cloned();
                 sources.model = revision.called_model(route, requested).cloned();
             }
         }
+
+        // Any revision may add fallbacks for the model.
         let Some(model) = sources.model_name() else { return sources };
         let api = requested.map(|model| model.api);
         for revision in revisions {
@@ -133,6 +136,7 @@ impl CostSources {
                 cost: share(meter.reserve?, percent),
             });
         };
+
         let api = self.requested.as_ref().map_or(api, |model| model.api);
         let model = self.model.as_ref()?;
         let has_output = api != Api::OpenaiEmbeddings;
@@ -141,18 +145,15 @@ impl CostSources {
             ..=100 => ModelCall::INPUT_TOKENS.min(model.max_input_tokens),
             _ => ModelCall::INPUT_RESERVED_MAX * percent / 100,
         };
+
         let is_streamed = has_output && !random.one_in(4);
         let mut candidates = self.candidates.clone();
         if has_errors && candidates.len() > 1 {
             for candidate in &mut candidates {
-                candidate.outage = match random.within(1..=20) {
-                    1 => Some(Outage::RateLimited),
-                    2..=5 if is_streamed => Some(Outage::ErrorEvent),
-                    2..=8 => Some(Outage::Unavailable),
-                    _ => None,
-                };
+                candidate.outage = draw_outage(is_streamed, random);
             }
         }
+
         Some(Usage::Model(ModelCall {
             api,
             model: self.model_name()?,
@@ -163,6 +164,15 @@ impl CostSources {
             input_tokens,
             output_tokens: output_tokens_max * percent / 100,
         }))
+    }
+}
+
+fn draw_outage(is_streamed: bool, random: &mut Random) -> Option<Outage> {
+    match random.within(1..=20) {
+        1 => Some(Outage::RateLimited),
+        2..=5 if is_streamed => Some(Outage::ErrorEvent),
+        2..=8 => Some(Outage::Unavailable),
+        _ => None,
     }
 }
 
@@ -202,13 +212,17 @@ impl Revision {
     pub fn candidates(&self, route: &Route, name: &str, api: Option<Api>) -> Vec<Candidate> {
         let models = &self.document.models;
         let candidate = |model: &str, provider_model: String, own: Option<&UpstreamName>| {
-            let upstreams =
-                route.upstreams().filter(|_| own.is_none()).chain(own).map(ToString::to_string).collect();
+            let upstreams = match own {
+                Some(own) => vec![own.to_string()],
+                None => route.upstreams().map(ToString::to_string).collect(),
+            };
             Candidate { model: model.to_owned(), provider_model, upstreams, outage: None }
         };
+
         let Some((meter, requested)) = route.meter.as_ref().zip(ModelMatch::find(models, name)) else {
             return vec![candidate(name, name.to_owned(), None)];
         };
+
         let all = std::iter::once(requested.clone()).chain(requested.fallbacks(models));
         let api = api.or(meter.api.first().copied());
         all.filter(|it| api.is_none_or(|api| meter.apis_of(it.model).any(|own| own == api)))
@@ -216,7 +230,8 @@ impl Revision {
             .collect()
     }
 
-    /// The price of a request on a route, in a quota of this unit. `served_by` is the last model that it reached.
+    /// The price of a request on a route, in a quota of this unit. `served_by` is the last model that it
+    /// reached.
     pub fn price(
         &self,
         route: &Route,
@@ -239,7 +254,11 @@ impl Revision {
             (Cost::Metered, Some(Usage::Model(call))) => {
                 let price = |model: &str| self.price_of_call(call, model, unit).unwrap_or_default();
                 let (own, cost) = price(served_by.map_or(&call.model, |candidate| &candidate.model));
-                let max = call.candidates.iter().map(|it| price(&it.model).0.max).fold(own.max, u128::max);
+
+                // The reservation may be that of the most expensive candidate.
+                let reservations = call.candidates.iter().map(|candidate| price(&candidate.model).0.max);
+                let max = reservations.fold(own.max, u128::max);
+
                 let is_free = served_by.is_some_and(|candidate| candidate.outage == Some(Outage::ErrorEvent));
                 let cost = if is_free { Some(Bounds::default()) } else { reported.map(|_| cost) };
                 Price { reservation: Bounds { max, ..own }, cost }
@@ -265,6 +284,7 @@ impl Revision {
         } else {
             [1_000_000; 3]
         };
+
         let amount = |input_tokens: u64, input_price: u128, output_tokens: u64| {
             let millionths = u128::from(input_tokens) * input_price + u128::from(output_tokens) * output;
             Bounds { min: millionths / 1_000_000, max: millionths.div_ceil(1_000_000) }
@@ -273,6 +293,7 @@ impl Revision {
             let output_tokens = call.output_tokens_max.min(model.max_output_tokens);
             amount(input_tokens.min(model.max_input_tokens), input_max, output_tokens)
         };
+
         let reservation = Bounds {
             min: reserved(ModelCall::INPUT_TOKENS).min,
             max: reserved(ModelCall::INPUT_RESERVED_MAX).max,
@@ -307,6 +328,7 @@ routes:
             time_ms: (0, 0),
             failures: vec![Failure::Overrun, Failure::NoUsage],
         };
+
         // (400 + 256) tokens at 150 billionths and 100 at 600; and 0.05.
         for (route, reserved) in document.routes.iter().zip([158_400, 50_000_000]) {
             let sources = CostSources::of(&revisions, route.name.as_str(), None);
@@ -314,6 +336,7 @@ routes:
             for script in (0..100).map(|_| sources.script(&plan, &mut random)) {
                 let unit = document.quotas[0].unit;
                 let price = revisions[0].price(route, &route.charges[0].cost, unit, Some(&script), None);
+
                 assert_eq!(price.reservation.max, reserved);
                 let is_expected = match script.failure {
                     Some(Failure::NoUsage) => price.cost.is_none(),

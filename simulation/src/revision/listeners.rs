@@ -1,4 +1,5 @@
-//! Simulated listeners of the gateway configuration. Each speaks plaintext, and gets a route that responds with its name.
+//! Simulated listeners of the gateway configuration. Each speaks plaintext, and gets a route that responds
+//! with its name.
 
 use std::collections::BTreeMap;
 
@@ -28,8 +29,8 @@ pub(super) fn simulate(document: &mut GatewayConfiguration) {
         listener.tls = false;
         listener.hosts.clear();
         let text = format!(
-            "routes: [{{name: which-listener-{port}, match: {{path: /, hosts: {LISTENER_HOST}, listeners: \"{name}\"}}, \
-             access: public, respond: {{status: 200, body: \"{name}\"}}}}]",
+            "routes: [{{name: which-listener-{port}, match: {{path: /, hosts: {LISTENER_HOST}, listeners: \
+             \"{name}\"}}, access: public, respond: {{status: 200, body: \"{name}\"}}}}]",
             port = listener.port,
             name = listener.name,
         );

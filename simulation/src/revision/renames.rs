@@ -1,7 +1,7 @@
 //! Follows `renamed_from` through the revisions of a run.
 //!
-//! A rename must change nothing but the name. Invariants therefore see each quota under its first name, and hold across a rename
-//! as if there were none. Only the nodes get the new names.
+//! A rename must change nothing but the name. Invariants therefore see each quota under its first name, and
+//! hold across a rename as if there were none. Only the nodes get the new names.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

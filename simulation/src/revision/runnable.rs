@@ -38,8 +38,8 @@ impl Trial {
     fn route(self) -> Route {
         let status = if self.fails { 500 } else { 200 };
         let text = format!(
-            "upstreams: {{}}\nroutes: [{{name: which-trial, priority: 1000, match: {{path: /, hosts: [{TRIAL_HOST}]}}, access: public, \
-             respond: {{status: {status}, body: \"{}\"}}}}]",
+            "upstreams: {{}}\nroutes: [{{name: which-trial, priority: 1000, match: {{path: /, hosts: \
+             [{TRIAL_HOST}]}}, access: public, respond: {{status: {status}, body: \"{}\"}}}}]",
             self.number
         );
         let parsed = config::gateway::parse(&text).unwrap_or_else(|diagnostics| panic!("{diagnostics:?}"));
@@ -65,6 +65,7 @@ impl Revision {
         }
         super::listeners::simulate(&mut document);
         document.routes.push(trial.route());
+
         if let Some(acme) = &mut document.acme {
             let directory = Some(WebUrl::parse(&ca_url("directory")).expect("a valid URL"));
             *acme = Acme {
@@ -75,21 +76,27 @@ impl Revision {
                 external_account: None,
             };
         }
+
         for issuer in &mut document.issuers {
-            let is_published = issuer.has_published_keys();
-            // Keep every key ID, because a later revision may remove one.
-            let own: BTreeSet<String> =
-                if is_published { BTreeSet::new() } else { kids(issuer).into_iter().collect() };
-            *issuer = Issuer {
-                audiences: issuer.audiences.clone(),
-                keys: own.into_iter().map(simulated_key).collect(),
-                jwks_url: is_published.then(|| keys_url(issuer)),
-                leeway: Duration::from_secs(number as u64 % 10),
-                ..Issuer::of(issuer.name.clone(), issuer.issuer.clone())
-            };
+            simulate_issuer(issuer, number);
         }
         document
     }
+}
+
+fn simulate_issuer(issuer: &mut Issuer, number: usize) {
+    let is_published = issuer.has_published_keys();
+    // Keep every key ID, because a later revision may remove one.
+    let own: BTreeSet<String> =
+        if is_published { BTreeSet::new() } else { kids(issuer).into_iter().collect() };
+
+    *issuer = Issuer {
+        audiences: issuer.audiences.clone(),
+        keys: own.into_iter().map(simulated_key).collect(),
+        jwks_url: is_published.then(|| keys_url(issuer)),
+        leeway: Duration::from_secs(number as u64 % 10),
+        ..Issuer::of(issuer.name.clone(), issuer.issuer.clone())
+    };
 }
 
 fn simulate_upstream(upstream: &mut Upstream, index: usize) {

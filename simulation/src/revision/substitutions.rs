@@ -25,7 +25,8 @@ const STAND_IN: &str = "simulated-response";
 const CONDITIONS_HEADER: &str = "x-simulated-conditions";
 /// Every token has its own values of these claims.
 const RESERVED_CLAIMS: [&str; 8] = ["iss", "aud", "sub", "tenant", "scope", "iat", "exp", "nbf"];
-/// Clients have their own values of these headers, or could not read the response that the header would cause.
+/// Clients have their own values of these headers, or could not read the response that the header would
+/// cause.
 const RESERVED_HEADERS: [&str; 16] = [
     "accept-encoding",
     "authorization",
@@ -166,6 +167,7 @@ impl Substitutions {
         self.note(!route.error_responses.is_empty(), name, "Custom error responses are left out");
         route.error_responses.clear();
 
+        // Requests and responses keep the header by which the simulator identifies them.
         let config::headers::Headers { request, response } = &mut route.headers;
         for removed in [&mut request.remove, &mut response.remove] {
             removed.retain(|header| header != NUMBER);
@@ -217,6 +219,7 @@ impl Substitutions {
         let has_anonymous_callers = routes.iter().any(|route| {
             route.access.required().is_none() && route.charges.iter().any(|it| it.quota.as_str() == name)
         });
+
         for part in std::mem::take(&mut quota.key) {
             let part = match part {
                 KeyPart::Header(header) if !names_the_caller(&header) => {

@@ -1,7 +1,7 @@
 //! Predicts which route a client's request matches, and finds a request for each route.
 //!
-//! The product's own routing table matches requests to routes. A client sends the path, headers, cookies, query and claims
-//! that its route requires, with an example for each regular expression.
+//! The product's own routing table matches requests to routes. A client sends the path, headers, cookies,
+//! query and claims that its route requires, with an example for each regular expression.
 
 use std::collections::BTreeMap;
 
@@ -113,12 +113,14 @@ impl Revision {
         if paths.is_empty() {
             return Err(Unreachable::NoExample);
         }
+
         let methods = match method {
             Some(method) => vec![method],
             None if inference.is_some() && conditions.methods.iter().any(|it| it == "POST") => vec!["POST"],
             None => strs(&conditions.methods, if inference.is_some() { &["POST"] } else { &METHODS }),
         };
 
+        // Try each scheme, method, host and path, until no other route takes the request.
         for (is_https, method) in
             [false, true].into_iter().flat_map(|it| methods.iter().map(move |method| (it, method)))
         {

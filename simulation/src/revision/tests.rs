@@ -71,6 +71,7 @@ fn clients_meet_the_conditions_of_their_routes() {
         + "  - {name: gone, match: {path: /gone}, access: public, respond: {status: 410}}\n";
     let revision = Revision::parse("text", &text).unwrap_or_else(|why| panic!("{why}"));
     let target = |route: &str| revision.target(route, None).expect("there is one");
+
     // then they have requests that reach them
     for (route, host, path) in [
         ("exact", "api.example", "/exact"),
@@ -84,6 +85,7 @@ fn clients_meet_the_conditions_of_their_routes() {
     assert_eq!(target("cookie").expect("it is reached").headers["cookie"], "a=b");
     assert_eq!(target("query").expect("it is reached").query.as_deref(), Some("a=b"));
     assert!(target("https").expect("it is reached").is_https);
+
     // and the exceptions are listed
     assert_eq!(revision.unreachable_routes(), ["gone (it only responds with an error)"]);
     assert!(revision.substitutions.lines().any(|line| line.ends_with("count as met: away, caller")));
@@ -99,6 +101,7 @@ fn routes_without_an_upstream_or_with_several_have_clients() {
         assert_ne!(text, TEXT);
         Revision::parse("text", &text).unwrap_or_else(|why| panic!("{why}"))
     };
+
     // then all have clients, and all branches of the split are right
     let revision = of(split);
     assert!(revision.target("one", None).expect("there is one").is_ok());
@@ -109,6 +112,7 @@ fn routes_without_an_upstream_or_with_several_have_clients() {
         assert!(revision.target("one", None).expect("there is one").is_ok());
         assert!(revision.substitutions.lines().any(|line| line.ends_with("in place of the gateway: one")));
     }
+
     // and a route does not change the header that identifies requests
     let edits = TEXT.replace(
         "path: /1}, upstream: web",
@@ -129,8 +133,9 @@ fn tenant_limits_override_plan_limits_which_override_quota_limits() {
 
 #[test]
 fn an_issuer_whose_keys_are_published_has_those_of_the_simulated_provider() {
-    let text = "upstreams: {web: {endpoints: [\"http://a\"]}}\nissuers: {main: {issuer: \"https://id.example\", audiences: [api]}}\n\
-                    routes: [{name: a, match: {path: /}, upstream: web, access: {issuers: [main]}}]";
+    let text = "upstreams: {web: {endpoints: [\"http://a\"]}}\n\
+        issuers: {main: {issuer: \"https://id.example\", audiences: [api]}}\n\
+        routes: [{name: a, match: {path: /}, upstream: web, access: {issuers: [main]}}]";
     let revision = Revision::parse("open", text).expect("a good one");
     let runnable = revision.runnable(&["web".into()], 0, Trial::default());
     let runnable = GatewayConfiguration::from_canonical_json(&runnable.to_canonical_json());
