@@ -145,7 +145,7 @@ pub fn compile(
         }
         _ => {
             let (verifiers, unusable) = Verifiers::compile(source.revision, &document.issuers, read);
-            problems = unusable;
+            problems.extend(unusable);
             Arc::new(verifiers.keeping(claims.iter().map(String::as_str)))
         }
     };

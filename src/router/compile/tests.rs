@@ -228,6 +228,23 @@ fn an_unusable_route_fails_closed() {
 }
 
 #[test]
+fn an_invalid_default_expression_is_reported_whether_or_not_verifiers_are_reused() {
+    // given an invalid default rule that no route uses
+    let text = "routes: []\nroute_defaults: {require: {a: reqest.path == '/'}}";
+    let document = config::gateway::parse(text).expect("the parser does not compile expressions").value;
+
+    // when it is compiled with new verifiers, and again with those verifiers
+    let first = compile(&source(1, document.clone()), None, |_| Ok(secret()));
+    let second = compile(&source(2, document), Some(&first), |_| Ok(secret()));
+
+    // then both revisions have the problem
+    for published in [first, second] {
+        let paths: Vec<&str> = published.problems.iter().map(|problem| problem.path.as_str()).collect();
+        assert_eq!(paths, ["route_defaults"]);
+    }
+}
+
+#[test]
 fn unusable_keys_are_retried_for_the_same_revision() {
     // given a revision without its secret
     let none = compile(&source(1, document()), None, |_| {
