@@ -104,8 +104,8 @@ impl Plan {
         read("plan", text, &Flags::default(), &none)
     }
 
-    /// Generates faults of the selected kinds. `revision` needs a second configuration, and identity provider faults
-    /// need an issuer with a JWKS.
+    /// Generates faults of the selected kinds. `revision` needs a second configuration, and identity provider
+    /// faults need an issuer with a JWKS.
     fn faults(seed: u64, workload: Workload, setup: &Setup, until_ms: u64, flags: &Flags) -> Vec<Fault> {
         let possible = |kind: &&'static str| match *kind {
             "revision" => setup.gateway.len() > 1,
@@ -207,6 +207,7 @@ impl Plan {
             range(setup.sync_ms),
             setup.snapshot_after,
         );
+
         if !setup.bounds.is_empty() {
             text += &format!("bounds: {}\n", bounds::yaml(&setup.bounds));
         }
@@ -221,11 +222,13 @@ impl Plan {
         }
         if let Some(BalancerPlan { checks, interval_ms, fall, rise, retries }) = &setup.load_balancer {
             text += &format!(
-                "load_balancer: {{checks: [{}], interval: {}, fall: {fall}, rise: {rise}, retries: {retries}}}\n",
+                "load_balancer: {{checks: [{}], interval: {}, fall: {fall}, rise: {rise}, \
+                 retries: {retries}}}\n",
                 checks.join(", "),
                 duration::show(*interval_ms)
             );
         }
+
         list(&mut text, "faults", faults.iter().map(ToString::to_string));
         list(&mut text, "traffic", setup.clients.iter().map(client));
         list(&mut text, "expect", expect.iter().map(Expectation::yaml));
@@ -298,8 +301,8 @@ fn client(client: &ClientPlan) -> String {
     }
     let client = client.as_ref().map(|client| format!(", client: {}", word(client))).unwrap_or_default();
     format!(
-        "{{route: {}, tenant: {}{client}, {times}, at_once: {at_once}, spread: {spread}, method: {}, token: {}, \
-         protocol: {}{optional}}}",
+        "{{route: {}, tenant: {}{client}, {times}, at_once: {at_once}, spread: {spread}, method: {}, \
+         token: {}, protocol: {}{optional}}}",
         word(route),
         word(tenant),
         word(method),

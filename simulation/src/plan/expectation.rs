@@ -66,11 +66,22 @@ impl Measure {
         Self::ALL.iter().find(|(_, measure)| *measure == self).expect("every measure has a key").0
     }
 
+    /// Whether an expectation of this measure may have `filter`, which is one of [`FILTERS`].
+    fn accepts(self, filter: &str) -> bool {
+        match filter {
+            "quota" => self == Self::Utilisation,
+            "percentile" => self == Self::Latency,
+            "client" | "route" => !matches!(self, Self::Utilisation | Self::Recovery),
+            _ => self != Self::Recovery,
+        }
+    }
+
     fn units(self) -> (&'static [Unit], &'static str) {
         match self {
             Self::Admitted | Self::Responses(_) => (
                 &[Unit::Count, Unit::Percent],
-                "requests, or a percentage of those sent, such as `at least 95%`, `at most 3`, `40 to 45` or `0`",
+                "requests, or a percentage of those sent, such as `at least 95%`, `at most 3`, \
+                 `40 to 45` or `0`",
             ),
             Self::Utilisation => (&[Unit::Percent], "a percentage, such as `at least 98%` or `90% to 101%`"),
             Self::Latency | Self::Recovery => (&[Unit::Time], "a time, such as `at most 200ms`"),
@@ -78,7 +89,8 @@ impl Measure {
     }
 }
 
-/// The allowed range of a figure, both ends included. In thousandths of a request, of a percent or of a millisecond.
+/// The allowed range of a figure, both ends included. In thousandths of a request, of a percent or of a
+/// millisecond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bound {
     low: Option<u64>,
@@ -118,7 +130,11 @@ pub struct Figure {
 impl Bound {
     /// Whether a figure lies in the range. If nothing was sent, it never does.
     pub fn holds(&self, figure: Figure) -> bool {
-        let Some(found) = self.of(figure).filter(|_| figure.of != Some(0.0)) else { return false };
+        if figure.of == Some(0.0) {
+            return false;
+        }
+        let Some(found) = self.of(figure) else { return false };
+
         // Tolerates rounding.
         let found = found * 1_000.0;
         self.low.is_none_or(|low| found >= low as f64 - 1e-6)
@@ -154,6 +170,7 @@ impl Bound {
             let (low, high) = text.split_once(" to ").unwrap_or((text, text));
             (Some(one(low)?), Some(one(high)?))
         };
+
         let unit = low.or(high)?.1;
         let fits =
             low.is_none_or(|low| low.1 == unit && high.is_none_or(|high| high.1 == unit && low.0 <= high.0));
@@ -166,14 +183,21 @@ fn amount(text: &str) -> Option<(u64, Unit)> {
     if let Ok(ms) = duration::parse(text) {
         return Some((ms.checked_mul(1_000)?, Unit::Time));
     }
+
     let (number, unit) = text.strip_suffix('%').map_or((text, Unit::Count), |number| (number, Unit::Percent));
-    let (valid, part) = number.split_once('.').unwrap_or((number, ""));
-    let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-    let fits = !valid.is_empty() && digits(valid) && digits(part) && part.len() <= 3;
-    let fits =
-        fits && (number.contains('.') != part.is_empty()) && (part.is_empty() || unit == Unit::Percent);
-    let valid: u64 = fits.then(|| valid.parse().ok())??;
-    Some((valid.checked_mul(1_000)?.checked_add(format!("{part:0<3}").parse().ok()?)?, unit))
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    if !is_digits(whole) {
+        return None;
+    }
+    let has_valid_fraction = unit == Unit::Percent && is_digits(fraction) && fraction.len() <= 3;
+    if number.contains('.') && !has_valid_fraction {
+        return None;
+    }
+
+    let whole: u64 = whole.parse().ok()?;
+    let thousandths: u64 = format!("{fraction:0<3}").parse().ok()?;
+    Some((whole.checked_mul(1_000)?.checked_add(thousandths)?, unit))
 }
 
 impl fmt::Display for Bound {
@@ -267,87 +291,114 @@ impl Expectation {
     ) -> Option<Self> {
         let keys: Vec<&'static str> = Measure::ALL.iter().map(|(key, _)| *key).chain(FILTERS).collect();
         let mut fields = entry.fields(diagnostics, &keys)?;
-        let named: Vec<_> = Measure::ALL
-            .iter()
-            .filter_map(|(key, measure)| Some((*measure, fields.optional(key)?)))
-            .collect();
-        let [(measure, bound)] = named.as_slice() else {
-            let measures: Vec<&str> = Measure::ALL.iter().map(|(key, _)| *key).collect();
-            entry.report(diagnostics, format!("one of {}, and only one", measures.join(", ")));
-            return None;
-        };
-        let measure = *measure;
-        let bound = read_bound(bound, measure, diagnostics);
-        let has_quota = measure == Measure::Utilisation;
-        let has_percentile = measure == Measure::Latency;
-        let of_requests = measure != Measure::Recovery;
-        let mut fits = true;
-        for (key, fitting) in FILTERS.into_iter().zip([
-            of_requests,
-            of_requests && !has_quota,
-            of_requests && !has_quota,
-            has_quota,
-            has_percentile,
-            of_requests,
-            of_requests,
-        ]) {
-            if !fitting && let Some(entry) = fields.optional(key) {
-                entry.report_key(
-                    diagnostics,
-                    format!("`{key}`"),
-                    format!("no `{key}` beside `{}`", measure.name()),
-                );
-                fits = false;
-            }
-        }
+        let (measure, bound) = read_measure(entry, &mut fields, diagnostics)?;
+        let mut is_consistent = check_filters(measure, &mut fields, diagnostics);
+
+        // Each filter is `None` if it is absent, and `Some(None)` if it is invalid.
         let tenant =
             fields.optional("tenant").map(|entry| entry.parse(diagnostics, |text| known_tenant(setup, text)));
         let client =
             fields.optional("client").map(|entry| entry.parse(diagnostics, |text| known_client(setup, text)));
-        // If no configuration could be read, names cannot be checked.
-        let readable = !setup.gateway.is_empty();
-        let route = |text: &str| match readable {
-            true => revision::known_route(&setup.gateway, text),
-            false => Ok(text.to_owned()),
+        let route =
+            fields.optional("route").map(|entry| entry.parse(diagnostics, |text| known_route(setup, text)));
+        let quota = if measure.accepts("quota") {
+            let name = fields.required(diagnostics, "quota");
+            Some(name.and_then(|name| name.parse(diagnostics, |text| known_quota(setup, text))))
+        } else {
+            None
         };
-        let route = fields.optional("route").map(|entry| entry.parse(diagnostics, route));
-        let quota = |text: &str| if readable { known_quota(setup, text) } else { Ok(text.to_owned()) };
-        let quota = has_quota.then(|| fields.required(diagnostics, "quota")?.parse(diagnostics, quota));
-        let percentile = has_percentile.then(|| {
-            fields.or(diagnostics, "percentile", PERCENTILE, |diagnostics, entry| {
+
+        let percentile = if measure.accepts("percentile") {
+            Some(fields.or(diagnostics, "percentile", PERCENTILE, |diagnostics, entry| {
                 entry.integer(diagnostics, 1..=100)
-            })
-        });
+            }))
+        } else {
+            None
+        };
         let after_ms = time(&mut fields, diagnostics, "after", 0, for_ms);
         let earliest = after_ms.flatten().map_or(1, |after| after + 1);
         let before_ms = time(&mut fields, diagnostics, "before", earliest, for_ms);
-        // Whether the quota is keyed by tenant in some revision.
-        let by_tenant = quota.as_ref().and_then(|quota| Some(counts_by_tenant(setup, quota.as_ref()?)));
-        if by_tenant.is_some_and(|by_tenant| by_tenant != tenant.is_some()) {
-            let (a, counts) = if tenant.is_none() { ("a", "counts") } else { ("no", "does not count") };
-            entry.report(diagnostics, format!("{a} `tenant`: the quota {counts} by tenant"));
-            fits = false;
+
+        if let Some(Some(quota)) = &quota
+            && counts_by_tenant(setup, quota) != tenant.is_some()
+        {
+            let wanted = if tenant.is_none() {
+                "a `tenant`: the quota counts by tenant"
+            } else {
+                "no `tenant`: the quota does not count by tenant"
+            };
+            entry.report(diagnostics, wanted);
+            is_consistent = false;
         }
-        let is = |field: &Option<Option<String>>, held: &str| match field {
-            Some(Some(wanted)) => wanted == held,
-            _ => true,
+
+        let is_selected = |sender: &ClientPlan| {
+            selects(&tenant, &sender.tenant)
+                && selects(&client, sender.name())
+                && selects(&route, &sender.route)
         };
-        let calls =
-            |it: &ClientPlan| is(&tenant, &it.tenant) && is(&client, it.name()) && is(&route, &it.route);
         let is_filtered = tenant.is_some() || client.is_some() || route.is_some();
-        if is_filtered && !setup.clients.iter().any(calls) {
+        if is_filtered && !setup.clients.iter().any(is_selected) {
             entry.report(diagnostics, "tenant, client and route of one client in `traffic`");
-            fits = false;
+            is_consistent = false;
         }
-        // A key with a wrong value was reported already.
-        let tenant = valid(tenant)?;
-        let client = valid(client)?;
-        let route = valid(route)?;
-        let quota = valid(quota)?;
-        let after_ms = valid(after_ms)?;
-        let before_ms = valid(before_ms)?;
-        let bound = bound.filter(|_| fits)?;
-        Some(Self { measure, bound, tenant, client, route, quota, percentile, after_ms, before_ms })
+
+        // Every error has been reported by now.
+        if !is_consistent {
+            return None;
+        }
+        Some(Self {
+            measure,
+            bound: bound?,
+            tenant: valid(tenant)?,
+            client: valid(client)?,
+            route: valid(route)?,
+            quota: valid(quota)?,
+            percentile,
+            after_ms: valid(after_ms)?,
+            before_ms: valid(before_ms)?,
+        })
+    }
+}
+
+/// Reads the only measure of an expectation, with its bound if that is valid.
+fn read_measure(
+    entry: &ConfigValue<'_>,
+    fields: &mut Fields<'_>,
+    diagnostics: &mut Diagnostics,
+) -> Option<(Measure, Option<Bound>)> {
+    let named: Vec<_> =
+        Measure::ALL.iter().filter_map(|(key, measure)| Some((*measure, fields.optional(key)?))).collect();
+    let [(measure, bound)] = named.as_slice() else {
+        let measures: Vec<&str> = Measure::ALL.iter().map(|(key, _)| *key).collect();
+        entry.report(diagnostics, format!("one of {}, and only one", measures.join(", ")));
+        return None;
+    };
+    Some((*measure, read_bound(bound, *measure, diagnostics)))
+}
+
+/// Removes and reports the filters that `measure` does not accept. Returns `true` if there were none.
+fn check_filters(measure: Measure, fields: &mut Fields<'_>, diagnostics: &mut Diagnostics) -> bool {
+    let mut is_valid = true;
+    for key in FILTERS {
+        if !measure.accepts(key)
+            && let Some(entry) = fields.optional(key)
+        {
+            entry.report_key(
+                diagnostics,
+                format!("`{key}`"),
+                format!("no `{key}` beside `{}`", measure.name()),
+            );
+            is_valid = false;
+        }
+    }
+    is_valid
+}
+
+/// An absent or invalid filter selects every name.
+fn selects(filter: &Option<Option<String>>, name: &str) -> bool {
+    match filter {
+        Some(Some(wanted)) => wanted == name,
+        _ => true,
     }
 }
 
@@ -392,6 +443,7 @@ fn time(
     fields.optional(key).map(|entry| entry.parse(diagnostics, between))
 }
 
+/// Whether the quota is keyed by tenant in some revision.
 fn counts_by_tenant(setup: &Setup, quota: &str) -> bool {
     let mut held = setup.gateway.iter().filter_map(|revision| revision.quota(quota));
     held.any(|quota| quota.key.contains(&KeyPart::Tenant))
@@ -419,7 +471,20 @@ fn known_client(setup: &Setup, text: &str) -> Result<String, Expected> {
     }
 }
 
+/// Accepts any name if no configuration could be read.
+fn known_route(setup: &Setup, text: &str) -> Result<String, Expected> {
+    if setup.gateway.is_empty() {
+        return Ok(text.to_owned());
+    }
+    revision::known_route(&setup.gateway, text)
+}
+
+/// Accepts any name if no configuration could be read.
 fn known_quota(setup: &Setup, text: &str) -> Result<String, Expected> {
+    if setup.gateway.is_empty() {
+        return Ok(text.to_owned());
+    }
+
     let quotas = || setup.gateway.iter().flat_map(|revision| &revision.document.quotas);
     let known = || quotas().map(|quota| quota.name.as_str());
     match known().any(|quota| quota == text) {

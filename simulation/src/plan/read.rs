@@ -4,7 +4,7 @@ mod clients;
 mod replay;
 
 use std::io;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use config::diagnostic::conclude;
 use config::reader::{ConfigValue, Diagnostics, Expected, Fields};
@@ -109,9 +109,11 @@ pub fn read(
     if let Some(for_ms) = flags.for_ms.filter(|for_ms| *for_ms > FOR_MS_MAX) {
         return Err(PlanError::TooLong { for_ms });
     }
+
     let tree = yaml::read(text).map_err(|diagnostic| InvalidFile::new(name, text, vec![diagnostic]))?;
     let mut reader = Reader { name, open, diagnostics: Diagnostics::default(), invalid_files: Vec::new() };
     let plan = reader.plan(&ConfigValue::root(&tree), flags);
+
     let Reader { diagnostics, mut invalid_files, .. } = reader;
     match conclude(diagnostics.list, plan) {
         Ok(checked) if invalid_files.is_empty() => return Ok(checked.value),
@@ -120,6 +122,9 @@ pub fn read(
     }
     Err(PlanError::Invalid(invalid_files))
 }
+
+/// A fault of a plan file, with its position.
+type ListedFault<'s> = (Fault, ConfigValue<'s>);
 
 struct Reader<'r> {
     name: &'r str,
@@ -132,45 +137,19 @@ struct Reader<'r> {
 impl Reader<'_> {
     fn plan(&mut self, root: &ConfigValue<'_>, flags: &Flags) -> Option<Plan> {
         let mut fields = root.fields(&mut self.diagnostics, &FIELDS)?;
-        let whole = |reader: &mut Self, fields: &mut Fields<'_>, key, range| {
-            fields.optional(key).and_then(|entry| entry.integer(&mut reader.diagnostics, range))
-        };
-        let seed = whole(self, &mut fields, "seed", 0..=u64::MAX);
+        let seed = self.integer(&mut fields, "seed", 0..=u64::MAX);
         let seed = flags.seed.or(seed).unwrap_or(0);
-        let nodes = whole(self, &mut fields, "nodes", 1..=u64::from(NODES_MAX));
+        let nodes = self.integer(&mut fields, "nodes", 1..=u64::from(NODES_MAX));
         let nodes = flags.nodes.or(nodes.and_then(|nodes| u8::try_from(nodes).ok()));
         let workload =
             fields.optional("workload").and_then(|entry| entry.word(&mut self.diagnostics, &Workload::WORDS));
         let workload = flags.workload.or(workload).unwrap_or(Workload::RateLimits);
+
         let mut setup = workload.setup(seed, nodes);
         if flags.is_varied {
             setup.vary(seed);
         }
-
-        if let Some(start) =
-            fields.optional("start").and_then(|entry| entry.parse(&mut self.diagnostics, start))
-        {
-            setup.start = start;
-        }
-        // The bounds of the node file.
-        if let Some(entries) = whole(self, &mut fields, "snapshot_after_entries", 8..=1_000_000) {
-            setup.snapshot_after = entries;
-        }
-        if let Some(protocol) = whole(self, &mut fields, "upgrade_from", UPGRADE_FROM_MIN..=UPGRADE_FROM_MAX)
-        {
-            setup.upgrade_from = protocol;
-        }
-        if let Some(range) = self.range(&mut fields, "network", "delay") {
-            setup.delay_ms = range;
-        }
-        if let Some(range) = self.range(&mut fields, "disk", "sync") {
-            setup.sync_ms = range;
-        }
-        if let Some(ms) =
-            fields.optional("drain_delay").and_then(|entry| entry.parse(&mut self.diagnostics, drain_delay))
-        {
-            setup.drain_delay_ms = ms;
-        }
+        self.machines(&mut fields, &mut setup);
 
         let own = fields.optional("gateway").map(|entry| self.gateway(&entry));
         let own = if flags.gateway.is_empty() { own } else { Some(flags.gateway.clone()) };
@@ -187,52 +166,20 @@ impl Reader<'_> {
         let for_ms = fields.optional("for").and_then(|entry| entry.parse(&mut self.diagnostics, time));
         let calm = fields.optional("calm");
         let calm_ms = calm.as_ref().and_then(|entry| entry.parse(&mut self.diagnostics, time));
-        let for_ms = flags.for_ms.or(for_ms);
-        let faults = fields.optional("faults");
-        let old = fields.optional(OLD_FAULTS);
-        if let (Some(_), Some(old)) = (&faults, &old) {
-            let wanted = "nothing beside `faults`, which is its new name";
-            old.report_key(&mut self.diagnostics, format!("`{OLD_FAULTS}`"), wanted.to_owned());
+        let listed = self.faults_entry(&mut fields).map(|entry| self.faults(&entry, &setup, flags));
+        let for_ms =
+            flags.for_ms.or(for_ms).unwrap_or_else(|| default_for_ms(workload, listed.as_deref(), calm_ms));
+        let mut calm_ms = calm_ms.unwrap_or(default_calm_ms(for_ms));
+        if let Some(entry) = calm
+            && calm_ms > for_ms
+        {
+            entry.report(&mut self.diagnostics, format!("no more than `for`, {}", duration::show(for_ms)));
+            calm_ms = default_calm_ms(for_ms);
         }
-        let faults = faults.or(old).map(|entry| self.faults(&entry, &setup, flags));
-        let ends = |faults: &Vec<(Fault, ConfigValue<'_>)>| {
-            faults.iter().map(|(fault, _)| fault.at_ms + fault.for_ms).max().unwrap_or(0)
-        };
-        let calm_or = |for_ms: u64| calm_ms.unwrap_or(CALM_MS.min(for_ms / 3));
-        // By default, the run covers the file's faults and a fault-free period.
-        let for_ms = for_ms.unwrap_or_else(|| {
-            let calm_ms = calm_or(FOR_MS);
-            let generated_ms = if workload == Workload::NonVoters { NON_VOTERS_FOR_MS } else { FOR_MS };
-            faults.as_ref().map_or(generated_ms, |faults| FOR_MS.max(ends(faults) + calm_ms))
-        });
-        let calm_ms = match calm {
-            Some(entry) if calm_or(for_ms) > for_ms => {
-                entry
-                    .report(&mut self.diagnostics, format!("no more than `for`, {}", duration::show(for_ms)));
-                CALM_MS.min(for_ms / 3)
-            }
-            _ => calm_or(for_ms),
-        };
-        let faults_end_ms = for_ms - calm_ms;
-        let faults = match faults {
-            Some(faults) => {
-                for (fault, entry) in &faults {
-                    if fault.at_ms + fault.for_ms > faults_end_ms {
-                        let until = duration::show(faults_end_ms);
-                        let wanted =
-                            format!("a fault that ends by {until}, when the fault-free period starts");
-                        entry.report(&mut self.diagnostics, wanted).help = Some(format!(
-                            "`for` is {}, of which the last {} are `calm`",
-                            duration::show(for_ms),
-                            duration::show(calm_ms)
-                        ));
-                    }
-                }
-                let mut faults: Vec<Fault> = faults.into_iter().map(|(fault, _)| fault).collect();
-                faults.sort_by_key(|fault| fault.at_ms);
-                faults
-            }
-            None => Plan::faults(seed, workload, &setup, faults_end_ms, flags),
+
+        let faults = match listed {
+            Some(listed) => self.schedule(listed, for_ms, calm_ms),
+            None => Plan::faults(seed, workload, &setup, for_ms - calm_ms, flags),
         };
 
         if let Some(entry) = fields.optional("bounds") {
@@ -241,20 +188,95 @@ impl Reader<'_> {
             setup.bounds = bounds::draw(seed, &setup, &faults);
         }
 
-        let own = fields.optional("expect");
-        let expect = match &flags.expect {
-            Some((name, text)) => expectations(name, text, &setup, for_ms).unwrap_or_else(|invalid| {
-                self.invalid_files.push(invalid);
-                Vec::new()
-            }),
-            None => own
-                .map(|entry| Expectation::list(&entry, &mut self.diagnostics, &setup, for_ms))
-                .unwrap_or_default(),
-        };
+        let expect = self.expectations(&mut fields, flags, &setup, for_ms);
         Some(Plan { seed, for_ms, calm_ms, setup, faults, expect })
     }
 
-    /// Sets the clients and the load balancer. With a `seed`, a plan without `traffic` gets clients for its own configuration.
+    fn integer(&mut self, fields: &mut Fields<'_>, key: &str, range: RangeInclusive<u64>) -> Option<u64> {
+        fields.optional(key)?.integer(&mut self.diagnostics, range)
+    }
+
+    /// Overrides the generated settings of nodes, network and disks with those of the file.
+    fn machines(&mut self, fields: &mut Fields<'_>, setup: &mut Setup) {
+        if let Some(start) =
+            fields.optional("start").and_then(|entry| entry.parse(&mut self.diagnostics, start))
+        {
+            setup.start = start;
+        }
+
+        // The bounds of the node file.
+        if let Some(entries) = self.integer(fields, "snapshot_after_entries", 8..=1_000_000) {
+            setup.snapshot_after = entries;
+        }
+        if let Some(protocol) = self.integer(fields, "upgrade_from", UPGRADE_FROM_MIN..=UPGRADE_FROM_MAX) {
+            setup.upgrade_from = protocol;
+        }
+
+        if let Some(range) = self.range(fields, "network", "delay") {
+            setup.delay_ms = range;
+        }
+        if let Some(range) = self.range(fields, "disk", "sync") {
+            setup.sync_ms = range;
+        }
+        if let Some(ms) =
+            fields.optional("drain_delay").and_then(|entry| entry.parse(&mut self.diagnostics, drain_delay))
+        {
+            setup.drain_delay_ms = ms;
+        }
+    }
+
+    /// The value of `faults` or of its alias. Reports a file that has both.
+    fn faults_entry<'s>(&mut self, fields: &mut Fields<'s>) -> Option<ConfigValue<'s>> {
+        let faults = fields.optional("faults");
+        let old = fields.optional(OLD_FAULTS);
+        if let (Some(_), Some(old)) = (&faults, &old) {
+            let wanted = "nothing beside `faults`, which is its new name";
+            old.report_key(&mut self.diagnostics, format!("`{OLD_FAULTS}`"), wanted.to_owned());
+        }
+        faults.or(old)
+    }
+
+    /// Sorts the file's faults by start time, and reports those that last into the fault-free period.
+    fn schedule(&mut self, faults: Vec<ListedFault<'_>>, for_ms: u64, calm_ms: u64) -> Vec<Fault> {
+        let faults_end_ms = for_ms - calm_ms;
+        for (fault, entry) in &faults {
+            if fault.at_ms + fault.for_ms > faults_end_ms {
+                let until = duration::show(faults_end_ms);
+                let wanted = format!("a fault that ends by {until}, when the fault-free period starts");
+                entry.report(&mut self.diagnostics, wanted).help = Some(format!(
+                    "`for` is {}, of which the last {} are `calm`",
+                    duration::show(for_ms),
+                    duration::show(calm_ms)
+                ));
+            }
+        }
+
+        let mut faults: Vec<Fault> = faults.into_iter().map(|(fault, _)| fault).collect();
+        faults.sort_by_key(|fault| fault.at_ms);
+        faults
+    }
+
+    /// The expectations of the file in `flags`, or else the plan's own.
+    fn expectations(
+        &mut self,
+        fields: &mut Fields<'_>,
+        flags: &Flags,
+        setup: &Setup,
+        for_ms: u64,
+    ) -> Vec<Expectation> {
+        if let Some((name, text)) = &flags.expect {
+            return expectations(name, text, setup, for_ms).unwrap_or_else(|invalid| {
+                self.invalid_files.push(invalid);
+                Vec::new()
+            });
+        }
+
+        let Some(entry) = fields.optional("expect") else { return Vec::new() };
+        Expectation::list(&entry, &mut self.diagnostics, setup, for_ms)
+    }
+
+    /// Sets the clients and the load balancer. With a `seed`, a plan without `traffic` gets clients for its
+    /// own configuration.
     fn traffic(
         &mut self,
         root: &ConfigValue<'_>,
@@ -349,6 +371,7 @@ impl Reader<'_> {
                 return None;
             }
         };
+
         parsed.map_err(|invalid| self.invalid_files.push(invalid)).ok()
     }
 
@@ -365,13 +388,8 @@ impl Reader<'_> {
     }
 
     /// The file's faults of the selected kinds, each with its position.
-    fn faults<'s>(
-        &mut self,
-        entry: &ConfigValue<'s>,
-        setup: &Setup,
-        flags: &Flags,
-    ) -> Vec<(Fault, ConfigValue<'s>)> {
-        let mut faults: Vec<(Fault, ConfigValue<'s>)> = Vec::new();
+    fn faults<'s>(&mut self, entry: &ConfigValue<'s>, setup: &Setup, flags: &Flags) -> Vec<ListedFault<'s>> {
+        let mut faults: Vec<ListedFault<'s>> = Vec::new();
         for entry in entry.items(&mut self.diagnostics, FAULTS_MAX) {
             let read = entry.parse(&mut self.diagnostics, |text| faults::parse_all(text, setup.nodes));
             let selected =
@@ -387,6 +405,20 @@ impl Reader<'_> {
         }
         faults
     }
+}
+
+/// The duration of a plan without `for`. It covers the file's faults and a fault-free period.
+fn default_for_ms(workload: Workload, listed: Option<&[ListedFault<'_>]>, calm_ms: Option<u64>) -> u64 {
+    let Some(listed) = listed else {
+        return if workload == Workload::NonVoters { NON_VOTERS_FOR_MS } else { FOR_MS };
+    };
+
+    let faults_end_ms = listed.iter().map(|(fault, _)| fault.at_ms + fault.for_ms).max().unwrap_or(0);
+    FOR_MS.max(faults_end_ms + calm_ms.unwrap_or(default_calm_ms(FOR_MS)))
+}
+
+fn default_calm_ms(for_ms: u64) -> u64 {
+    CALM_MS.min(for_ms / 3)
 }
 
 /// Reads a file that only has expectations, for a run of `for_ms`.
@@ -437,8 +469,10 @@ fn start(text: &str) -> Result<Timestamp, Expected> {
 mod tests {
     use super::*;
 
-    const GATEWAY: &str = "upstreams: {db: {endpoints: [\"http://10.0.0.1:80\"]}}\nquotas: {all: {key: all, limit: 5/s}}\n\
-         routes: [{name: orders, match: {path: /orders, methods: [GET]}, upstream: db, access: public, quotas: [all]}]\n";
+    const GATEWAY: &str = "upstreams: {db: {endpoints: [\"http://10.0.0.1:80\"]}}\n\
+         quotas: {all: {key: all, limit: 5/s}}\n\
+         routes: [{name: orders, match: {path: /orders, methods: [GET]}, upstream: db, \
+             access: public, quotas: [all]}]\n";
 
     fn read_as(text: &str, flags: &Flags) -> Result<Plan, String> {
         let open = |name: &str| match name {
@@ -518,25 +552,35 @@ faults:
   - at 10s pause node-4 for 8s
   - at 1s upstream dd hangs for 1s
 ";
+
         let found = read_as(text, &Flags::default()).expect_err("it is full of errors");
+
         let expected = [
             "plan.yaml:1:7: error: seed: found -1, expected an integer from 0 to",
             "plan.yaml:2:7: error: calm: found \"40s\", expected no more than `for`, 30s",
             "plan.yaml:5:1: error: netwrk: found the unknown key \"netwrk\"",
             "  help: did you mean `network`?",
-            "plan.yaml:6:14: error: disk.sync: found \"4ms to 1ms\", expected the shortest and the longest time",
-            "plan.yaml:10:12: error: gateway[2].file: found \"missing.yaml\", expected a file that can be read",
+            "plan.yaml:6:14: error: disk.sync: found \"4ms to 1ms\", \
+             expected the shortest and the longest time",
+            "plan.yaml:10:12: error: gateway[2].file: found \"missing.yaml\", \
+             expected a file that can be read",
             "  help: missing.yaml is not there",
-            "plan.yaml:12:13: error: traffic[0].route: found \"ordres\", expected the name of a route: orders",
+            "plan.yaml:12:13: error: traffic[0].route: found \"ordres\", \
+             expected the name of a route: orders",
             "  help: did you mean `orders`?",
             "plan.yaml:13:27: error: traffic[1].rate: found \"20000/s\", expected a rate such as",
             "plan.yaml:13:44: error: traffic[1].spread: found \"to node-8\", expected `in turn`",
-            "plan.yaml:13:63: error: traffic[1].method: found \"POST\", expected a method of route orders: GET",
-            "plan.yaml:13:76: error: traffic[1].token: found \"stale\", expected one of good, none, forged, expired",
-            "plan.yaml:15:5: error: faults[0]: found \"at 10s isolat leader for 5s\", expected after `at TIME` one of",
+            "plan.yaml:13:63: error: traffic[1].method: found \"POST\", \
+             expected a method of route orders: GET",
+            "plan.yaml:13:76: error: traffic[1].token: found \"stale\", \
+             expected one of good, none, forged, expired",
+            "plan.yaml:15:5: error: faults[0]: found \"at 10s isolat leader for 5s\", \
+             expected after `at TIME` one of",
             "  help: did you mean `isolate`?",
-            "plan.yaml:16:5: error: faults[1]: found \"at 10s pause node-4 for 8s\", expected an existing node: node-1 to node-3",
-            "plan.yaml:17:5: error: faults[2]: found \"at 1s upstream dd hangs for 1s\", expected one of the upstreams db",
+            "plan.yaml:16:5: error: faults[1]: found \"at 10s pause node-4 for 8s\", \
+             expected an existing node: node-1 to node-3",
+            "plan.yaml:17:5: error: faults[2]: found \"at 1s upstream dd hangs for 1s\", \
+             expected one of the upstreams db",
             "broken.yaml:3:75: error: routes[0].upstream: found \"bd\", expected the name of an upstream",
         ];
         for line in expected {
@@ -550,6 +594,7 @@ faults:
             plan("{nodes: 3, expect: [{admitted: at least 5%, tenant: tenant-1}, {refused: 0, after: 2s}]}");
         assert_eq!(own.expect.len(), 2);
         assert_eq!(Plan::parse(&own.text()).expect("a valid plan"), own);
+
         let file = |text: &str| {
             let flags =
                 Flags { expect: Some(("expect.yaml".to_owned(), text.to_owned())), ..Flags::default() };
@@ -559,24 +604,38 @@ faults:
             "expect: [{utilisation: at least 98%, quota: lobby}, {latency: at most 1s, percentile: 50}]",
         );
         assert_eq!(other.map(|plan| plan.expect.len()), Ok(2));
+
         let found = file(
-            "expect:\n- {admited: 5}\n- {admitted: 5, refused: 3}\n- {admitted: 5s}\n- {recovery: at most 5s, tenant: tenant-1}\n\
-             - {served: 100%, tenant: tenant-one, route: ordres, before: 31s}\n- {utilisation: at least 98%}\n- {refused: 0, after: 9s, before: 8s}\n\
-             - {utilisation: 5%, quota: per-tenant}\n- {served: 5, tenant: tenant-1, route: orders}\n",
+            "expect:\n\
+             - {admited: 5}\n\
+             - {admitted: 5, refused: 3}\n\
+             - {admitted: 5s}\n\
+             - {recovery: at most 5s, tenant: tenant-1}\n\
+             - {served: 100%, tenant: tenant-one, route: ordres, before: 31s}\n\
+             - {utilisation: at least 98%}\n\
+             - {refused: 0, after: 9s, before: 8s}\n\
+             - {utilisation: 5%, quota: per-tenant}\n\
+             - {served: 5, tenant: tenant-1, route: orders}\n",
         )
         .expect_err("it is full of errors");
+
         let expected = [
             "expect.yaml:2:4: error: expect[0].admited: found the unknown key \"admited\"",
             "expect.yaml:3:3: error: expect[1]: found a map, expected one of admitted, served",
             "expect.yaml:4:14: error: expect[2].admitted: found \"5s\", expected requests, or a percentage",
-            "expect.yaml:5:26: error: expect[3].tenant: found `tenant`, expected no `tenant` beside `recovery`",
-            "expect.yaml:6:26: error: expect[4].tenant: found \"tenant-one\", expected the tenant of a client",
+            "expect.yaml:5:26: error: expect[3].tenant: found `tenant`, \
+             expected no `tenant` beside `recovery`",
+            "expect.yaml:6:26: error: expect[4].tenant: found \"tenant-one\", \
+             expected the tenant of a client",
             "expect.yaml:6:45: error: expect[4].route: found \"ordres\", expected the name of a route",
-            "expect.yaml:6:61: error: expect[4].before: found \"31s\", expected a time from 1ms to 30s, the end of the run",
+            "expect.yaml:6:61: error: expect[4].before: found \"31s\", \
+             expected a time from 1ms to 30s, the end of the run",
             "expect.yaml:7:3: error: expect[5].quota: found nothing, expected a value for `quota`",
-            "expect.yaml:8:35: error: expect[6].before: found \"8s\", expected a time from 9.001s to 30s, the end of the run",
+            "expect.yaml:8:35: error: expect[6].before: found \"8s\", \
+             expected a time from 9.001s to 30s, the end of the run",
             "expect.yaml:9:3: error: expect[7]: found a map, expected a `tenant`: the quota counts by tenant",
-            "expect.yaml:10:3: error: expect[8]: found a map, expected tenant, client and route of one client in `traffic`",
+            "expect.yaml:10:3: error: expect[8]: found a map, \
+             expected tenant, client and route of one client in `traffic`",
         ];
         for line in expected {
             assert!(found.contains(line), "no {line:?} in\n{found}");

@@ -1,5 +1,5 @@
-//! The JSON Schemas of plan files and of files with expectations, for editors. They describe formats; [`super::read()`]
-//! also checks what depends on other parts of the plan.
+//! The JSON Schemas of plan files and of files with expectations, for editors. They describe formats;
+//! [`super::read()`] also checks what depends on other parts of the plan.
 //!
 //! `WRITE_SCHEMAS=1 cargo test -p quorumgate-simulation --lib schema` regenerates the files.
 
@@ -17,12 +17,21 @@ use crate::plan::{Plan, bounds};
 use crate::setup::client::ADDRESS_MAX;
 use crate::setup::{BalancerPlan, CLIENTS_MAX, UPGRADE_FROM_MAX, UPGRADE_FROM_MIN, Workload};
 
-fn schema() -> Value {
-    let time = || json!({"type": "string", "pattern": "^([0-9]+(ms|s|m|min|h|d)|[0-9]+\\.[0-9]{1,3}s)$"});
-    let range = || json!({"type": "string", "pattern": "^[0-9.]+[a-z]+( to [0-9.]+[a-z]+)?$"});
+fn time() -> Value {
+    json!({"type": "string", "pattern": "^([0-9]+(ms|s|m|min|h|d)|[0-9]+\\.[0-9]{1,3}s)$"})
+}
+
+fn range() -> Value {
+    json!({"type": "string", "pattern": "^[0-9.]+[a-z]+( to [0-9.]+[a-z]+)?$"})
+}
+
+/// One entry of `traffic`.
+fn client() -> Value {
     let tokens: Vec<&str> = Token::WORDS.iter().map(|(word, _)| *word).collect();
     let protocols: Vec<&str> = Protocol::WORDS.iter().map(|(word, _)| *word).collect();
-    let spread = json!({"type": "string", "pattern": format!("^(in turn|balanced|skewed|to node-[1-{NODES_MAX}]|hops every [0-9.]+[a-z]+)$")});
+    let spreads = format!("^(in turn|balanced|skewed|to node-[1-{NODES_MAX}]|hops every [0-9.]+[a-z]+)$");
+    let spread = json!({"type": "string", "pattern": spreads});
+
     let client = [
         ("route", text(), "The name of a route of the gateway configuration."),
         ("tenant", text(), "The tenant in its token; by default `tenant-N` for client number N, from 0."),
@@ -37,7 +46,8 @@ fn schema() -> Value {
         (
             "spread",
             spread,
-            "How each request selects a node. Default: `balanced` in a plan with a `load_balancer`, else `in turn`.",
+            "How each request selects a node. \
+             Default: `balanced` in a plan with a `load_balancer`, else `in turn`.",
         ),
         (
             "address",
@@ -87,21 +97,29 @@ fn schema() -> Value {
             "Failures that each affect a tenth of its requests.",
         ),
     ];
+
     let mut client = object(&["route"], client);
     client["oneOf"] = json!([{"required": ["rate"]}, {"required": ["replay"]}]);
-    let traffic = json!({"type": "array", "items": client, "maxItems": CLIENTS_MAX});
+    client
+}
+
+fn schema() -> Value {
+    let traffic = json!({"type": "array", "items": client(), "maxItems": CLIENTS_MAX});
     let file = object(
         &["file"],
         [("file", text(), "A file or directory with a gateway configuration, relative to the plan.")],
     );
     let gateway =
         json!({"type": "array", "items": {"anyOf": [text(), file]}, "minItems": 1, "maxItems": 100});
+
     let kinds = [&NAMES[..], &ALIASES.map(|(alias, _)| alias)].concat().join("|");
     let fault = json!({"type": "string", "pattern": format!("^at [0-9.]+[a-z]+ ({kinds})( .*|,.*)?$")});
     let faults = json!({"type": "array", "items": fault, "maxItems": 10_000});
+
     let sizes = bounds::ALL.each_ref().map(|bound| {
         (bound.name, integer(bound.size_min as u64, bounds::SIZE_MAX as u64), "By default the real size.")
     });
+
     let sections = [
         (
             "expect",
@@ -121,12 +139,14 @@ fn schema() -> Value {
         (
             "start",
             text(),
-            "The wall clock when the nodes start, such as `2026-03-31T23:59:45+02:00`; by default the start of 2026.",
+            "The wall clock when the nodes start, such as `2026-03-31T23:59:45+02:00`; \
+             by default the start of 2026.",
         ),
         (
             "for",
             time(),
-            "How long clients send requests; by default 30s, or as long as the faults last and some time after them.",
+            "How long clients send requests; by default 30s, \
+             or as long as the faults last and some time after them.",
         ),
         (
             "calm",
@@ -159,12 +179,14 @@ fn schema() -> Value {
         (
             "gateway",
             gateway,
-            "Gateway configurations, as strings or files. If there are several, the `revision` fault applies them in order.",
+            "Gateway configurations, as strings or files. \
+             If there are several, the `revision` fault applies them in order.",
         ),
         (
             "upgrade_from",
             integer(UPGRADE_FROM_MIN, UPGRADE_FROM_MAX),
-            "The protocol that nodes start on in a plan with `upgrade` faults; by default 3, or 4 for `rate-shares` and 8 for `draws`.",
+            "The protocol that nodes start on in a plan with `upgrade` faults; \
+             by default 3, or 4 for `rate-shares` and 8 for `draws`.",
         ),
         (
             "drain_delay",
@@ -173,7 +195,7 @@ fn schema() -> Value {
         ),
         (
             "load_balancer",
-            load_balancer(time()),
+            load_balancer(),
             "A load balancer between the clients and the nodes; by default none.",
         ),
         (
@@ -185,10 +207,11 @@ fn schema() -> Value {
         ("weather", faults.clone(), "A deprecated alias of `faults`."),
         ("faults", faults, "Faults such as `at 10s isolate leader for 5s`."),
     ];
+
     document("quorumgate: simulation plan", object(&[], sections))
 }
 
-fn load_balancer(time: Value) -> Value {
+fn load_balancer() -> Value {
     let count = |least| integer(least, BalancerPlan::COUNT_MAX);
     let checks = json!({"type": "array", "items": {"enum": BalancerPlan::PATHS}});
     object(
@@ -197,9 +220,10 @@ fn load_balancer(time: Value) -> Value {
             (
                 "checks",
                 checks,
-                "Requests go to the nodes that pass the first check that any node passes; by default `/readyz/tokens` and `/readyz`.",
+                "Requests go to the nodes that pass the first check that any node passes; \
+                 by default `/readyz/tokens` and `/readyz`.",
             ),
-            ("interval", time, "The interval and the timeout of the checks; by default 1s."),
+            ("interval", time(), "The interval and the timeout of the checks; by default 1s."),
             ("fall", count(1), "Failed checks that remove a node; by default 2."),
             ("rise", count(1), "Passed checks that bring it back; by default 1."),
             (
@@ -212,51 +236,58 @@ fn load_balancer(time: Value) -> Value {
 }
 
 fn expectations() -> Value {
-    let bound = |unit: &str| {
-        let text =
-            json!({"type": "string", "pattern": format!("^(at least |at most )?{unit}$|^{unit} to {unit}$")});
-        // In YAML, `refused: 0` is a number.
-        if unit.contains("[0-9]+|") {
-            json!({"anyOf": [{"type": "integer", "minimum": 0}, text]})
-        } else {
-            text
-        }
-    };
     let count = "[0-9]+";
     let percent = "[0-9]+(\\.[0-9]{1,3})?%";
     let time = "[0-9.]+(ms|s|m|min|h|d)";
-    let of = |unit: &str, fields: &[&'static str], measure: &'static str| {
-        let described = |field: &'static str| match field {
-            "percentile" => (integer(1, 100), "The latency percentile; by default 99."),
-            "after" => (
-                json!({"type": "string"}),
-                "Only requests that were sent after this time; clients start at 0s.",
-            ),
-            "before" => (json!({"type": "string"}), "Only requests that were sent before this time."),
-            "tenant" => (text(), "Only this tenant."),
-            "client" => (text(), "Only this client."),
-            "route" => (text(), "Only this route."),
-            _ => (text(), "The quota."),
-        };
-        let mut properties = serde_json::Map::from_iter([(measure.to_owned(), bound(unit))]);
-        for field in fields {
-            let (mut schema, about) = described(field);
-            schema["description"] = about.into();
-            properties.insert((*field).to_owned(), schema);
-        }
-        let quota: &[&str] = if fields.contains(&"quota") { &["quota"] } else { &[] };
-        let required = [&[measure], quota].concat();
-        json!({"type": "object", "properties": properties, "required": required, "additionalProperties": false})
-    };
+
     let all = Measure::ALL.map(|(name, measure)| match measure {
-        Measure::Admitted | Measure::Responses(_) => {
-            of(&format!("({count}|{percent})"), &["tenant", "client", "route", "after", "before"], name)
+        Measure::Admitted | Measure::Responses(_) => expectation(
+            name,
+            &format!("({count}|{percent})"),
+            &["tenant", "client", "route", "after", "before"],
+        ),
+        Measure::Utilisation => expectation(name, percent, &["quota", "tenant", "after", "before"]),
+        Measure::Latency => {
+            expectation(name, time, &["percentile", "tenant", "client", "route", "after", "before"])
         }
-        Measure::Utilisation => of(percent, &["quota", "tenant", "after", "before"], name),
-        Measure::Latency => of(time, &["percentile", "tenant", "client", "route", "after", "before"], name),
-        Measure::Recovery => of(time, &[], name),
+        Measure::Recovery => expectation(name, time, &[]),
     });
     json!({"type": "array", "items": {"anyOf": all}, "maxItems": EXPECTATIONS_MAX})
+}
+
+/// An expectation of one measure. `unit` is the pattern of each end of its bound.
+fn expectation(measure: &str, unit: &str, filters: &[&str]) -> Value {
+    let mut properties = serde_json::Map::from_iter([(measure.to_owned(), bound(unit))]);
+    for name in filters {
+        let (mut schema, about) = filter(name);
+        schema["description"] = about.into();
+        properties.insert((*name).to_owned(), schema);
+    }
+
+    let required = if filters.contains(&"quota") { vec![measure, "quota"] } else { vec![measure] };
+    json!({"type": "object", "properties": properties, "required": required, "additionalProperties": false})
+}
+
+fn bound(unit: &str) -> Value {
+    let text =
+        json!({"type": "string", "pattern": format!("^(at least |at most )?{unit}$|^{unit} to {unit}$")});
+    // In YAML, `refused: 0` is a number.
+    if unit.contains("[0-9]+|") { json!({"anyOf": [{"type": "integer", "minimum": 0}, text]}) } else { text }
+}
+
+/// The schema and the description of an expectation's filter.
+fn filter(name: &str) -> (Value, &'static str) {
+    match name {
+        "percentile" => (integer(1, 100), "The latency percentile; by default 99."),
+        "after" => {
+            (json!({"type": "string"}), "Only requests that were sent after this time; clients start at 0s.")
+        }
+        "before" => (json!({"type": "string"}), "Only requests that were sent before this time."),
+        "tenant" => (text(), "Only this tenant."),
+        "client" => (text(), "Only this client."),
+        "route" => (text(), "Only this route."),
+        _ => (text(), "The quota."),
+    }
 }
 
 /// A file that only has expectations.
@@ -296,18 +327,24 @@ fn the_schemas_accept_valid_plans_and_reject_invalid_ones() {
             }
         }
     }
+
     for text in texts {
-        let errors: Vec<String> =
-            validator.iter_errors(&value(&text)).map(|it| format!("{}: {it}", it.instance_path())).collect();
+        let errors: Vec<String> = validator
+            .iter_errors(&value(&text))
+            .map(|error| format!("{}: {error}", error.instance_path()))
+            .collect();
         assert!(errors.is_empty(), "{errors:?}\n{text}");
     }
+
     for invalid in
         ["{sed: 1}", "{for: 30}", "{nodes: 8}", "{faults: [at 1s isolat leader]}", "{traffic: [{route: a}]}"]
     {
         assert!(!validator.is_valid(&value(invalid)), "{invalid}");
     }
+
     let validator = jsonschema::validator_for(&expect()).expect("it is a schema");
-    let good = "{expect: [{admitted: at least 95.5%}, {refused: 0, tenant: a}, {latency: 1ms to 2s, percentile: 50}]}";
+    let good = "{expect: [{admitted: at least 95.5%}, {refused: 0, tenant: a}, \
+                {latency: 1ms to 2s, percentile: 50}]}";
     assert!(validator.is_valid(&value(good)));
     for invalid in [
         "{}",
