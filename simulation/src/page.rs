@@ -10,10 +10,11 @@ use std::fmt::Write as _;
 use crate::history::event::ResponseClass;
 use crate::invariant::expectations::Outcome;
 use crate::invariant::over_admission::BucketLevels;
+use crate::machine::addresses::HostNumber;
 use crate::machine::clock::{MS_NS, TrueNs};
 pub use crate::page::chart::escape;
 use crate::page::chart::{Axis, LEFT, Span, number, svg};
-use crate::page::timeline::{NODES_END, ProcessState, SECOND, Second, Timeline};
+use crate::page::timeline::{FaultSpan, NODES_END, ProcessState, SECOND, Second, Timeline};
 use crate::run::report::Report;
 
 const STYLE: &str = include_str!("page/page.css");
@@ -34,8 +35,9 @@ pub fn page(run: &Timeline, report: &Report, charts: &str) -> String {
 
 pub fn document(title: &str, body: &str) -> String {
     format!(
-        "<!doctype html>\n<html lang=en><meta charset=utf-8><meta name=viewport content=\"width=device-width\">\
-         <title>quorumgate: {}</title><style>{STYLE}</style>\n<main>\n{body}</main></html>\n",
+        "<!doctype html>\n<html lang=en><meta charset=utf-8>\
+         <meta name=viewport content=\"width=device-width\"><title>quorumgate: {}</title>\
+         <style>{STYLE}</style>\n<main>\n{body}</main></html>\n",
         escape(title)
     )
 }
@@ -48,14 +50,15 @@ fn span(run: &Timeline, report: &Report) -> Span {
 pub fn charts(run: &Timeline, report: &Report) -> String {
     let span = span(run, report);
     // An unmet expectation applies to the whole run, not to an instant.
-    let broken = report.broken.as_ref().filter(|_| !report.is_unexpected());
+    let broken = if report.is_unexpected() { None } else { report.broken.as_ref() };
     let broken_at = broken.map(|broken| broken.at_ms * MS_NS);
 
     let mut html = section("Nodes and faults", NODES_KEY, &timeline(run, span, broken_at));
     html += &section("Responses per second", &legend(), &responses(run, span, broken_at));
     html += &section(
         "Latency of successful requests",
-        "<span class=\"key p50\"></span>median <span class=\"key p99\"></span>99th percentile per second, in ms",
+        "<span class=\"key p50\"></span>median \
+         <span class=\"key p99\"></span>99th percentile per second, in ms",
         &latency(run, span, broken_at),
     );
     html += &limits(run, span, broken_at);
@@ -77,7 +80,6 @@ fn section(title: &str, about: &str, inside: &str) -> String {
 }
 
 fn verdict(run: &Timeline, report: &Report, span: Span) -> String {
-    let count = |what: &str| report.counts.get(what).copied().unwrap_or(0);
     let (class, text) = match &report.broken {
         None => ("kept", "All invariants held.".to_owned()),
         Some(_) if report.is_unexpected() => {
@@ -86,8 +88,8 @@ fn verdict(run: &Timeline, report: &Report, span: Span) -> String {
         Some(broken) => (
             "lost",
             format!(
-                "Violation: <b>{}</b> at {}: {} <small>(True time counts from the first process, {:.3} s before the first \
-                 request.)</small>",
+                "Violation: <b>{}</b> at {}: {} <small>(True time counts from the first process, {:.3} s \
+                 before the first request.)</small>",
                 escape(&broken.promise),
                 seconds(span, broken.at_ms * MS_NS),
                 escape(&broken.how),
@@ -95,8 +97,27 @@ fn verdict(run: &Timeline, report: &Report, span: Span) -> String {
             ),
         ),
     };
+
+    let expected: String = report.expected.iter().map(outcome).collect();
+    let expected =
+        if expected.is_empty() { expected } else { format!("<table class=expected>{expected}</table>") };
+
+    let tiles = tiles(run, report);
+    format!(
+        "<header><h1>{} nodes, seed {}, {} s</h1><p class=\"verdict {class}\">{text}</p>{expected}\
+         <div class=tiles>{tiles}</div></header>\n",
+        run.plan.setup.nodes,
+        report.seed,
+        report.simulated_ms / 1000
+    )
+}
+
+/// The headline figures of a run.
+fn tiles(run: &Timeline, report: &Report) -> String {
+    let count = |what: &str| report.counts.get(what).copied().unwrap_or(0);
     let served: Vec<f64> =
         run.seconds.values().flat_map(|second| second.latencies_ms.iter().copied()).collect();
+
     let tiles = [
         ("requests", count("requests sent").to_string()),
         ("admissions", count("admissions checked").to_string()),
@@ -108,19 +129,10 @@ fn verdict(run: &Timeline, report: &Report, span: Span) -> String {
         ("elections", count("elections won").to_string()),
         ("log entries", run.highest_entry.to_string()),
     ];
-    let tiles: String = tiles
+    tiles
         .iter()
         .map(|(name, value)| format!("<div class=tile><b>{value}</b><span>{name}</span></div>"))
-        .collect();
-    let expected: String = report.expected.iter().map(outcome).collect();
-    let expected =
-        if expected.is_empty() { expected } else { format!("<table class=expected>{expected}</table>") };
-    format!(
-        "<header><h1>{} nodes, seed {}, {} s</h1><p class=\"verdict {class}\">{text}</p>{expected}<div class=tiles>{tiles}</div></header>\n",
-        run.plan.setup.nodes,
-        report.seed,
-        report.simulated_ms / 1000
-    )
+        .collect()
 }
 
 fn outcome(Outcome { expected, found, met }: &Outcome) -> String {
@@ -140,41 +152,21 @@ fn seconds(span: Span, at: TrueNs) -> String {
     format!("{:.3} s", at.saturating_sub(span.from) as f64 / 1e9)
 }
 
+/// One lane for each node, and below them one for each fault.
 fn timeline(run: &Timeline, span: Span, broken_at: Option<TrueNs>) -> String {
-    let busiest =
-        run.seconds.values().flat_map(|second| second.forwarded.values()).max().copied().unwrap_or(1);
     let rows = run.nodes.len() + run.faults.len();
     let bottom = rows as f64 * LANE + 8.0;
     let mut inside = span.grid(0.0, bottom);
+
     let mut top = 4.0;
     for (host, states) in &run.nodes {
         inside += &lane_name(&format!("node-{host}"), top);
-        for (index, (from, state)) in states.iter().enumerate() {
-            let until = states.get(index + 1).map_or(span.to, |next| next.0);
-            let (class, what) = match state {
-                ProcessState::Up => ("up", "is running"),
-                ProcessState::Down => ("down", "is down"),
-                ProcessState::Paused => ("paused", "is paused"),
-            };
-            if until > span.from {
-                let title =
-                    format!("node-{host} {what}: {} to {}", seconds(span, *from), seconds(span, until));
-                inside += &span.bar(*from, until, top, LANE - 8.0, class, &title);
-            }
-        }
-        let most = run.leases.values().flatten().map(|(_, tokens)| *tokens).fold(1.0, f64::max);
-        let axis = Axis { low: 0.0, high: most, top, bottom: top + LANE - 9.0 };
-        inside += &axis.line(span, run.leases.get(host).map_or(&[], Vec::as_slice), "leases");
-        for (second, held) in &run.seconds {
-            if let Some(forwarded) = held.forwarded.get(host) {
-                let height = (LANE - 10.0) * *forwarded as f64 / busiest as f64;
-                let from = second * SECOND;
-                let title = format!("node-{host} admitted {forwarded} requests in this second");
-                inside += &span.bar(from, from + SECOND, top + LANE - 9.0 - height, height, "share", &title);
-            }
-        }
+        inside += &state_bars(span, *host, states, top);
+        inside += &lease_line(run, span, *host, top);
+        inside += &admission_bars(run, span, *host, top);
         top += LANE;
     }
+
     for (host, term, from, until) in run.leaderships(span.to) {
         if host < NODES_END && until > span.from {
             let row = run.nodes.keys().position(|node| *node == host).unwrap_or(0);
@@ -182,22 +174,65 @@ fn timeline(run: &Timeline, span: Span, broken_at: Option<TrueNs>) -> String {
             inside += &span.bar(from, until, 4.0 + row as f64 * LANE, 4.0, "leads", &title);
         }
     }
+
     for fault in &run.faults {
-        let title = format!("{}, until {}", fault.what, seconds(span, fault.until));
-        inside += &span.bar(fault.from, fault.until, top + 3.0, LANE - 14.0, "fault", &title);
-        let x = span.x(fault.until).max(span.x(fault.from) + 2.5);
-        let (x, anchor) = if x > 640.0 { (span.x(fault.from) - 5.0, "end") } else { (x + 5.0, "start") };
-        write!(
-            inside,
-            "<text class=what x={x:.1} y={:.1} text-anchor={anchor}>{}</text>",
-            top + LANE / 2.0 + 1.0,
-            escape(&fault.what)
-        )
-        .expect("into a String");
+        inside += &fault_lane(span, fault, top);
         top += LANE;
     }
+
     inside += &marks(run, span, broken_at, bottom);
     svg(bottom + 20.0, "Node states and faults over time", &inside)
+}
+
+fn state_bars(span: Span, host: HostNumber, states: &[(TrueNs, ProcessState)], top: f64) -> String {
+    let mut bars = String::new();
+    for (index, (from, state)) in states.iter().enumerate() {
+        let until = states.get(index + 1).map_or(span.to, |next| next.0);
+        let (class, what) = match state {
+            ProcessState::Up => ("up", "is running"),
+            ProcessState::Down => ("down", "is down"),
+            ProcessState::Paused => ("paused", "is paused"),
+        };
+        if until > span.from {
+            let title = format!("node-{host} {what}: {} to {}", seconds(span, *from), seconds(span, until));
+            bars += &span.bar(*from, until, top, LANE - 8.0, class, &title);
+        }
+    }
+    bars
+}
+
+/// The tokens in a node's leases. All nodes have the same scale.
+fn lease_line(run: &Timeline, span: Span, host: HostNumber, top: f64) -> String {
+    let most = run.leases.values().flatten().map(|(_, tokens)| *tokens).fold(1.0, f64::max);
+    let axis = Axis { low: 0.0, high: most, top, bottom: top + LANE - 9.0 };
+    axis.line(span, run.leases.get(&host).map_or(&[], Vec::as_slice), "leases")
+}
+
+/// A node's admissions per second. All nodes have the same scale.
+fn admission_bars(run: &Timeline, span: Span, host: HostNumber, top: f64) -> String {
+    let busiest =
+        run.seconds.values().flat_map(|second| second.forwarded.values()).max().copied().unwrap_or(1);
+
+    let mut bars = String::new();
+    for (number, second) in &run.seconds {
+        let Some(forwarded) = second.forwarded.get(&host) else { continue };
+        let height = (LANE - 10.0) * *forwarded as f64 / busiest as f64;
+        let from = number * SECOND;
+        let title = format!("node-{host} admitted {forwarded} requests in this second");
+        bars += &span.bar(from, from + SECOND, top + LANE - 9.0 - height, height, "share", &title);
+    }
+    bars
+}
+
+fn fault_lane(span: Span, fault: &FaultSpan, top: f64) -> String {
+    let title = format!("{}, until {}", fault.what, seconds(span, fault.until));
+    let bar = span.bar(fault.from, fault.until, top + 3.0, LANE - 14.0, "fault", &title);
+
+    // The label follows the bar, or precedes it near the right edge.
+    let x = span.x(fault.until).max(span.x(fault.from) + 2.5);
+    let (x, anchor) = if x > 640.0 { (span.x(fault.from) - 5.0, "end") } else { (x + 5.0, "start") };
+    let y = top + LANE / 2.0 + 1.0;
+    format!("{bar}<text class=what x={x:.1} y={y:.1} text-anchor={anchor}>{}</text>", escape(&fault.what))
 }
 
 fn lane_name(name: &str, top: f64) -> String {
@@ -245,9 +280,11 @@ fn limits(run: &Timeline, span: Span, broken_at: Option<TrueNs>) -> String {
             )
         })
         .collect();
+
     let about = format!(
-        "The tokens left in an ideal token bucket that is charged for every admission in the cluster, in true time. A level \
-         below zero violates the limit. Showing the {} of {count} buckets that came closest.",
+        "The tokens left in an ideal token bucket that is charged for every admission in the cluster, in \
+         true time. A level below zero violates the limit. Showing the {} of {count} buckets that came \
+         closest.",
         bucket_levels.len().min(LIMITS_MAX)
     );
     section("Admissions against the bound", &about, &shown)
@@ -340,7 +377,8 @@ fn tally(run: &Timeline) -> String {
         })
         .collect();
     format!(
-        "<details><summary>{} rows</summary><table><tr><th>tenant<th>response<th>count</tr>{rows}</table></details>",
+        "<details><summary>{} rows</summary>\
+         <table><tr><th>tenant<th>response<th>count</tr>{rows}</table></details>",
         run.tally.len()
     )
 }

@@ -1,4 +1,5 @@
-//! `quorumgate simulate`: runs an operator's configuration and traffic with and without faults, and compares what customers saw.
+//! `quorumgate simulate`: runs an operator's configuration and traffic with and without faults, and compares
+//! what customers saw.
 //!
 //! ```text
 //! access_log     the busiest minute of a log
@@ -51,7 +52,11 @@ const JOBS_MAX: usize = 8;
 pub enum SimulateError {
     #[error(transparent)]
     Log(#[from] access_log::LogError),
-    #[error("--fault {sentence:?}: expected {}{}", .why.expected, .why.help.iter().map(|it| format!("\n  help: {it}")).collect::<String>())]
+    #[error(
+        "--fault {sentence:?}: expected {}{}",
+        .why.expected,
+        .why.help.iter().map(|help| format!("\n  help: {help}")).collect::<String>()
+    )]
     Fault { sentence: String, why: Expected },
     #[error("The configuration has no routes. Calls to the quota service cannot be simulated.")]
     NoRoutes,
@@ -125,6 +130,7 @@ fn run_cases(experiment: &Experiment, has_charts: bool) -> Result<Vec<Vec<Run>>,
 
     progress(0);
     let runs = process::run_all(plans.iter(), jobs, &Files { has_charts, ..Files::default() }, &progress)?;
+
     let mut runs = runs.into_iter();
     let mut by_case: Vec<Vec<Run>> = Vec::new();
     for case in cases {

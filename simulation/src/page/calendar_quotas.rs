@@ -24,7 +24,8 @@ pub fn charts(run: &Timeline, span: Span, broken_at: Option<TrueNs>) -> String {
     accounts.sort_by(|a, b| spent(b).total_cmp(&spent(a)));
     let charts: String =
         accounts.iter().take(LIMITS_MAX).map(|readings| chart(run, span, broken_at, readings)).collect();
-    let about = "The billed usage of the busiest keys of up to eight quotas. The dashed line is the limit with its grants. Usage cannot be read without a quorum.";
+    let about = "The billed usage of the busiest keys of up to eight quotas. The dashed line is the limit \
+                 with its grants. Usage cannot be read without a quorum.";
     section("Calendar quotas", about, &charts)
 }
 

@@ -41,7 +41,8 @@ impl Span {
             let x = self.x(self.from + (second * 1e9) as TrueNs);
             write!(
                 svg,
-                "<line class=grid x1={x:.1} x2={x:.1} y1={top:.1} y2={bottom:.1} /><text class=tick x={x:.1} y={:.1} text-anchor=middle>{second:.0} s</text>",
+                "<line class=grid x1={x:.1} x2={x:.1} y1={top:.1} y2={bottom:.1} />\
+                 <text class=tick x={x:.1} y={:.1} text-anchor=middle>{second:.0} s</text>",
                 bottom + 13.0
             )
             .expect("into a String");
@@ -64,7 +65,8 @@ impl Span {
         let left = self.x(from);
         let right = self.x(to);
         format!(
-            "<rect class=\"{class}\" x={left:.1} y={top:.1} width={:.1} height={height:.1} rx=2><title>{}</title></rect>",
+            "<rect class=\"{class}\" x={left:.1} y={top:.1} width={:.1} height={height:.1} rx=2>\
+             <title>{}</title></rect>",
             (right - left).max(2.5),
             escape(title)
         )

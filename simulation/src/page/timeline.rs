@@ -113,17 +113,15 @@ impl Timeline {
         if !matches!(event, Event::Applied { .. } | Event::Status { .. } | Event::Holdings(_)) {
             self.events.push((at, format!("{event:?}")));
         }
+
         match event {
             Event::ProcessStarted { host, .. } => self.process_changed(*host, at, ProcessState::Up),
             Event::ProcessEnded { host, .. } | Event::ProcessKilled { host } => {
                 self.process_changed(*host, at, ProcessState::Down)
             }
             Event::ProcessPaused { host, paused } => {
-                self.process_changed(
-                    *host,
-                    at,
-                    if *paused { ProcessState::Paused } else { ProcessState::Up },
-                );
+                let state = if *paused { ProcessState::Paused } else { ProcessState::Up };
+                self.process_changed(*host, at, state);
             }
             Event::Leads { host, term } => self.leads.push((at, *host, *term)),
             Event::FaultBegan(what) => self.fault_began(at, what),

@@ -30,7 +30,8 @@ pub enum LogError {
     #[error("{}: no line is an entry of an access log. {why}", .path.display())]
     NoEntries { path: PathBuf, why: &'static str },
     #[error(
-        "No request in the access log reached a quota or an upstream. All had no route, or were rejected as invalid."
+        "No request in the access log reached a quota or an upstream. All had no route, or were rejected as \
+         invalid."
     )]
     NoRequests,
     #[error("The access logs cover more than three months. Use a part of them.")]

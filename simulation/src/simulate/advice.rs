@@ -40,27 +40,30 @@ fn for_cause(cause: &Cause, plan: &Plan) -> String {
             "Add endpoints and a `health_check`, or give the route `stale_if_error` or a `fallback`."
         }
         Cause::ConnectionFailed | Cause::NoNode if drains_too_briefly(plan, &balancer) => {
-            "Make `limits.drain_delay` longer than the health check's interval times its failures (try --drain-delay)."
+            "Make `limits.drain_delay` longer than the health check's interval times its failures (try \
+             --drain-delay)."
         }
         Cause::ConnectionFailed => {
-            "They were in progress when their node or upstream failed. Only a retry by the client or the load balancer helps; \
-             `idempotency_keys` makes that safe for a POST."
+            "They were in progress when their node or upstream failed. Only a retry by the client or the \
+             load balancer helps; `idempotency_keys` makes that safe for a POST."
         }
         Cause::TimedOut if plan.faults.is_empty() => {
             "Simulated clients wait 15 s. Shorten the quota's `wait`, or raise its limit."
         }
         Cause::TimedOut => {
-            "Simulated clients wait 15 s. For a silent node, check its health more often (try --check-interval). For a silent upstream, \
-             shorten the route's `timeout`."
+            "Simulated clients wait 15 s. For a silent node, check its health more often (try \
+             --check-interval). For a silent upstream, shorten the route's `timeout`."
         }
         Cause::NoNode if balancer.retries == 0 => {
             "Let the load balancer retry a failed connection (try --connect-retries)."
         }
         Cause::NoNode if !balancer.checks.iter().any(|path| path == "/readyz" || path == "/livez") => {
-            "No node passes this health check without a quorum. Let the load balancer fall back to `/readyz` (try --health-check twice)."
+            "No node passes this health check without a quorum. Let the load balancer fall back to \
+             `/readyz` (try --health-check twice)."
         }
         Cause::NoNode => {
-            "No node was both running and known to be healthy. Run more nodes, in separate zones (try --nodes)."
+            "No node was both running and known to be healthy. Run more nodes, in separate zones (try \
+             --nodes)."
         }
     };
     advice.to_owned()
@@ -79,15 +82,18 @@ fn without_leader(problem: &str, plan: &Plan, balancer: &BalancerPlan) -> String
     let mut advice = if plan.faults.is_empty() {
         "The leader did not decide in time. Lengthen the quota's `wait`, or raise its `burst`."
     } else if configuration.serve_for().is_zero() {
-        "A node that cannot reach a leader fails closed. Add `quorum_loss: {serve_for: 1h, rate_limits: whole}` to keep serving."
+        "A node that cannot reach a leader fails closed. Add `quorum_loss: {serve_for: 1h, rate_limits: \
+         whole}` to keep serving."
     } else if problem == "stale-view" {
         "The outage outlasted `quorum_loss.serve_for` or the route's `serve_stale_for`. Raise that."
     } else if !plan.setup.has_whole_limits() {
-        "Without a leader, a node admits only its share of each limit, and nothing with `on_quorum_loss: deny`. Add \
-         `rate_limits: whole` to `quorum_loss`. For money, or a period of a day or more, raise the quota's `limit`."
+        "Without a leader, a node admits only its share of each limit, and nothing with `on_quorum_loss: \
+         deny`. Add `rate_limits: whole` to `quorum_loss`. For money, or a period of a day or more, raise \
+         the quota's `limit`."
     } else {
-        "Without a leader, a node admits only its share of money and of periods of a day or more, and nothing with \
-         `on_quorum_loss: deny`. Raise the quota's `limit`, or place the nodes so that no such fault hits a majority."
+        "Without a leader, a node admits only its share of money and of periods of a day or more, and \
+         nothing with `on_quorum_loss: deny`. Raise the quota's `limit`, or place the nodes so that no such \
+         fault hits a majority."
     }
     .to_owned();
 
@@ -101,7 +107,8 @@ fn for_problem(problem: &str) -> &'static str {
     match problem {
         "over-quota" => "Raise the rate limit's `limit` or `burst`, or change the tenant's plan.",
         "quota-exhausted" => {
-            "Raise the calendar quota's `limit`, or give it `up_to` or an `overflow`. --tenants can stand in for credit."
+            "Raise the calendar quota's `limit`, or give it `up_to` or an `overflow`. --tenants can stand \
+             in for credit."
         }
         "quota-reserved" | "reservation-too-large" => {
             "Raise the quota's `limit` or `wait`, or reserve less for each request."

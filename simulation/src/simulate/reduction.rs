@@ -1,7 +1,8 @@
 //! Reduces heavy traffic to what a run can simulate in reasonable time.
 //!
-//! With every second request, a tenant would no longer reach its limit. So tenants are kept whole or left out: first the busiest of each
-//! route and the busiest overall, and then a sample of the others. Only a tenant that would take most of the run is thinned.
+//! With every second request, a tenant would no longer reach its limit. So tenants are kept whole or left
+//! out: first the busiest of each route and the busiest overall, and then a sample of the others. Only a
+//! tenant that would take most of the run is thinned.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,8 +39,9 @@ pub fn reduce(flows: Vec<Flow>, requests_max: usize, notes: &mut Vec<String>) ->
     let flows = senders.concat();
 
     notes.push(format!(
-        "The traffic is reduced from {all_requests} to {} requests, of {kept_senders} of {all_senders} tenants and anonymous addresses: the \
-         busiest, and a sample of the others. Limits that they share are reached later than in reality. --max-rate allows more",
+        "The traffic is reduced from {all_requests} to {} requests, of {kept_senders} of {all_senders} \
+         tenants and anonymous addresses: the busiest, and a sample of the others. Limits that they share \
+         are reached later than in reality. --max-rate allows more",
         total(&flows)
     ));
     let thinned = Vec::from_iter(
@@ -95,6 +97,8 @@ fn thin_largest(senders: &mut [Sender], requests_max: usize) -> Vec<(String, usi
 
 /// `senders` has the busiest first.
 fn select(senders: Vec<Sender>, requests_max: usize) -> Vec<Sender> {
+    // Senders with a new route rank first, and so do the busiest, up to half of the requests. The others
+    // follow in random order.
     let mut routes = BTreeSet::new();
     let mut busier_requests = 0;
     let mut random = Random::new(0, "sample of senders");
@@ -107,6 +111,7 @@ fn select(senders: Vec<Sender>, requests_max: usize) -> Vec<Sender> {
                 .flat_map(|flow| &flow.destinations)
                 .map(|to| (to.route.clone(), to.rejection.clone())),
         );
+
         busier_requests += total(&sender);
         let is_first = routes.len() > known_routes || busier_requests <= requests_max / 2;
         ranked.push((if is_first { 0 } else { random.draw() }, sender));

@@ -215,6 +215,7 @@ fn sentences(case: &CaseSummary<'_>) -> Vec<String> {
 
     sentences.extend(case.failures.iter().map(|it| format!("{} × {}: {}", it.count, it.cause, it.advice)));
     sentences.extend_from_slice(&case.findings);
+
     match case.recovery_ms {
         Some(0) if case.has_faults => sentences.push("All nodes were ready when the fault ended.".to_owned()),
         Some(ms) if case.has_faults => {
@@ -230,6 +231,7 @@ fn sentences(case: &CaseSummary<'_>) -> Vec<String> {
         }
         _ => {}
     }
+
     sentences.extend(case.expectations.iter().map(ToString::to_string));
     sentences.extend_from_slice(&case.untested);
     sentences

@@ -110,11 +110,11 @@ impl<'r> CaseSummary<'r> {
         let grown = tally
             .unserved
             .iter()
-            .filter(|it| same_cause(it, baseline).is_none_or(|was| was.count < it.count));
-        let failures = grown.map(|it| Failure {
-            cause: &it.cause,
-            count: it.count,
-            advice: advice::for_requests(it, &case.plan),
+            .filter(|unserved| same_cause(unserved, baseline).is_none_or(|was| was.count < unserved.count));
+        let failures = grown.map(|unserved| Failure {
+            cause: &unserved.cause,
+            count: unserved.count,
+            advice: advice::for_requests(unserved, &case.plan),
         });
 
         let has_faults = !case.plan.faults.is_empty();

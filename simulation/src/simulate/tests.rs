@@ -104,7 +104,8 @@ fn a_request_calls_the_model_that_was_tried_first() {
     let before = "
 upstreams: {llm: {endpoints: 'http://llm.internal'}}
 models: {a: {max_input_tokens: 900, max_output_tokens: 9}, b: {max_input_tokens: 900, max_output_tokens: 9}}
-routes: [{name: llm, match: {path: /v1}, upstream: llm, access: public, meter: {api: [openai-chat, anthropic]}}]";
+routes: [{name: llm, match: {path: /v1}, upstream: llm, access: public, \
+    meter: {api: [openai-chat, anthropic]}}]";
     let log = line(json!({
         "method": "POST", "path": "/v1/messages", "usage": {"model": "a"}, "failed_models": [{"model": "b"}],
     }));
@@ -122,6 +123,7 @@ fn what_the_log_cannot_show_is_not_tested() {
     let nginx = nginx_line("/orders/1", 200, "");
     let slow_at_night = line(json!({"upstream_us": 9, "total_us": 9})) + &own.replace("T12", "T23");
     let setting = |text: &str| SHOP.replace("upstream: shop", &format!("upstream: shop, {text}"));
+
     for (after, log, ending) in [
         (with_route("path: /orders, headers: {x-beta: x}"), &own, "which requests match the route: new"),
         (with_route("path: /orders, hosts: [a.example]"), &nginx, "which requests match the route: new"),
@@ -142,6 +144,7 @@ fn what_the_log_cannot_show_is_not_tested() {
         (format!("quorum_loss: {{serve_for: 1h}}{SHOP}"), &own, ""),
     ] {
         let untested = prepare(&[SHOP, &after], log).cases[1].untested.concat();
+
         assert!(
             untested.ends_with(ending) && untested.is_empty() == ending.is_empty(),
             "{untested}\n{after}"

@@ -71,6 +71,7 @@ pub fn describe(flows: &[Flow], unknown: &Unknown, before: &Revision, after: &Re
         *slowest_ms = flow.slowest_headers_ms().max(*slowest_ms);
     }
 
+    // Changes whose effect the replayed requests cannot show.
     let mut reasons: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
     for (&[from, to], slowest_ms) in &moves {
         let Some(new) = new_routes.get(to) else { continue };
@@ -89,6 +90,7 @@ pub fn describe(flows: &[Flow], unknown: &Unknown, before: &Revision, after: &Re
         }
     }
 
+    // Routes that lack the requests to test their change.
     let [used_before, used_after] = [0, 1].map(|side| BTreeSet::from_iter(moves.keys().map(|it| it[side])));
     for name in BTreeSet::from_iter(old_routes.keys().chain(new_routes.keys()).copied()) {
         let old = old_routes.get(name).copied();
@@ -99,11 +101,13 @@ pub fn describe(flows: &[Flow], unknown: &Unknown, before: &Revision, after: &Re
         }
     }
 
+    // Changes outside the routes.
     let mut sections = changed_keys(&*before.written, &*after.written, SECTIONS);
     sections.retain(|key| key != "ip_restriction" || unknown.addresses);
     if let Some(reason) = no_effect_shown(sections) {
         reasons.entry(reason).or_default().insert("all routes");
     }
+
     reasons
         .iter()
         .map(|(why, names)| format!("Not tested, because {why}: {}", text::some_of(names)))

@@ -64,7 +64,11 @@ fn clients(revision: &Revision) -> Vec<ClientPlan> {
             ));
         }
     }
+    pace(revision, clients, routes.len())
+}
 
+/// Gives each client evenly spaced requests, at a rate that uses at most half of each rate limit.
+fn pace(revision: &Revision, clients: Vec<(&Route, ClientPlan)>, route_count: usize) -> Vec<ClientPlan> {
     // What one request of every client costs each bucket.
     let mut costs: BTreeMap<Bucket, u64> = BTreeMap::new();
     let mut buckets = Vec::new();
@@ -81,21 +85,22 @@ fn clients(revision: &Revision) -> Vec<ClientPlan> {
     }
 
     // With many routes, each gets a request every five seconds.
-    let most = if routes.len() <= 2 * GENERATED_CLIENTS { 30 } else { 6 };
+    let most = if route_count <= 2 * GENERATED_CLIENTS { 30 } else { 6 };
     let half_of_limit = |bucket: &Bucket| {
         let limit = bucket.limit(revision)?;
         let refill =
             u128::from(limit.tokens) * u128::from(GENERATED_EVERY_MS * MS_NS) / u128::from(limit.per_ns);
         u64::try_from(refill / 2).ok()?.checked_div(costs[bucket])
     };
+
     let mut random = Random::new(0, "generated traffic");
-    let paced = clients.into_iter().zip(buckets).map(|((_, it), buckets)| {
+    let paced = clients.into_iter().zip(buckets).map(|((_, client), buckets)| {
         let count = buckets.iter().filter_map(half_of_limit).fold(most, u64::min).max(1);
         let interval_ms = GENERATED_EVERY_MS / count;
         let first_ms = random.within(0..=interval_ms - 1);
         let at_ms = (0..count).map(|index| first_ms + index * interval_ms).collect();
         let replay = Replay { every_ms: GENERATED_EVERY_MS, at_ms, ..Replay::default() };
-        ClientPlan { rate: replay.rate(), replay: Some(replay), ..it }
+        ClientPlan { rate: replay.rate(), replay: Some(replay), ..client }
     });
     paced.collect()
 }
