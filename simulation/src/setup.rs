@@ -93,29 +93,17 @@ impl Setup {
         let mut random = Random::new(seed, "scene");
         let machines = Self::machines(nodes, &mut random);
         let nodes = machines.nodes;
+
         let (mut limits, mut clients): (Vec<Vec<String>>, Vec<ClientPlan>) =
             (0..CLIENTS_DRAWN).map(|_| client(nodes, &mut random)).unzip();
         // The first client stays far below its limit, so it must never be rejected while there are no faults.
         limits[0] = vec!["{rate: 100/s, burst: 500}".to_owned()];
-        clients[0] = ClientPlan {
-            route: "orders".to_owned(),
-            tenant: String::new(),
-            client: None,
-            rate: every(100),
-            at_once: 1,
-            spread: Spread::Turns,
-            method: "GET".to_owned(),
-            token: Token::Good,
-            protocol: Protocol::Http1,
-            tenants: 1,
-            responses: ResponsePlan::default(),
-            during_ms: None,
-            address: None,
-            replay: None,
-        };
+        clients[0] = ClientPlan::new("orders", every(100));
+
         let rate = *random.pick(&[5, 10]);
         let burst = *random.pick(&[10, 20]);
         [clients[1], clients[2]] = steady_and_bursty(burst);
+
         // Not at the end: the last client is the one that hot keys compete with.
         let mut random = Random::new(seed, "guests");
         for guest in changing_access::clients(&mut random) {
@@ -125,8 +113,9 @@ impl Setup {
         for (number, client) in clients.iter_mut().enumerate() {
             client.tenant = ClientPlan::tenant(number);
         }
-        let first = clients.len() - 3;
-        share_tenants(&mut clients[first..], &mut random);
+        let shared_from = clients.len() - 3;
+        share_tenants(&mut clients[shared_from..], &mut random);
+
         let lobby = format!("{{rate: {rate}/s, burst: {burst}}}");
         let quotas = Quotas::draw(REVISIONS, lobby, &mut random);
         if quotas.share_in_public
@@ -135,9 +124,11 @@ impl Setup {
             // Some client has to use the quota, and on every node.
             *last = ClientPlan { route: "open".to_owned(), spread: Spread::Turns, ..last.clone() };
         }
+
         let mixed = MixedCosts::draw(seed);
-        clients.splice(first..first, mixed.clients.clone());
-        clients.splice(first..first, changing_limits::clients());
+        clients.splice(shared_from..shared_from, mixed.clients.clone());
+        clients.splice(shared_from..shared_from, changing_limits::clients());
+
         let monthly = ChangingLimits::draw(REVISIONS, &mut Random::new(seed, "limits"));
         let gateway = (0..REVISIONS).map(|revision| {
             let changing = changing_access::draw(revision == 0, &mut random);
@@ -258,8 +249,8 @@ impl Setup {
     }
 }
 
-/// Revision number `revision`, from 0. `limits[i]` has the limits of the tenant of client i, one for each revision; the
-/// last one stays.
+/// Revision number `revision`, from 0. `limits[i]` has the limits of the tenant of client i, one for each
+/// revision; the last one stays.
 fn document(
     revision: usize,
     limits: &[Vec<String>],
@@ -277,17 +268,21 @@ fn document(
         let name = ClientPlan::tenant(number);
         writeln!(tenants, "  {name}: {{limits: {{per-tenant: {limit}}}}}").expect("into a String");
     }
+
     let timeouts = "response_timeout: 2s, body_idle_timeout: 2s, connect_timeout: 1s";
     let text = format!(
         "upstreams:
   first: {{endpoints: [\"http://first.example\", \"http://another.example\"], {timeouts}}}
   second: {{endpoints: [\"http://second.example\"], protocol: http2, {timeouts}}}
 issuers:
-  dev: {{issuer: quorumgate-dev, audiences: [quorumgate], keys: [{{kid: dev, algorithm: HS256, secret: {{file: dev.secret}}}}]}}
+  dev: {{issuer: quorumgate-dev, audiences: [quorumgate], \
+      keys: [{{kid: dev, algorithm: HS256, secret: {{file: dev.secret}}}}]}}
 {issuers}{}{quotas}tenants:
 {tenants}routes:
-{routes}{}  - {{name: orders, match: {{path: /orders}}, upstream: first, access: {{issuers: [dev], scopes: []}}, quotas: [per-tenant, per-client]}}
-  - {{name: reports, match: {{path: /reports}}, upstream: second, access: {{issuers: [dev], scopes: []}}, quotas: [per-tenant]}}
+{routes}{}  - {{name: orders, match: {{path: /orders}}, upstream: first, \
+    access: {{issuers: [dev], scopes: []}}, quotas: [per-tenant, per-client]}}
+  - {{name: reports, match: {{path: /reports}}, upstream: second, \
+      access: {{issuers: [dev], scopes: []}}, quotas: [per-tenant]}}
   - {{name: open, match: {{path: /open}}, upstream: first, access: public, quotas: [per-address]}}
   - {{name: lobby, match: {{path: /lobby}}, upstream: second, access: public, quotas: [lobby]}}
 ",
@@ -307,6 +302,7 @@ fn client(nodes: u8, random: &mut Random) -> (Vec<String>, ClientPlan) {
         2 => Spread::Skewed,
         _ => Spread::Turns,
     };
+
     let client = ClientPlan {
         tenant: String::new(),
         client: None,
@@ -361,20 +357,9 @@ fn share_tenants(clients: &mut [ClientPlan], random: &mut Random) {
 /// authenticated requests before its leases expire.
 fn steady_and_bursty(burst: u64) -> [ClientPlan; 2] {
     let steady = ClientPlan {
-        route: "lobby".to_owned(),
         tenant: ClientPlan::tenant(1),
-        client: None,
-        rate: every(250),
-        at_once: 1,
-        spread: Spread::Turns,
-        method: "GET".to_owned(),
         token: Token::None,
-        protocol: Protocol::Http1,
-        tenants: 1,
-        responses: ResponsePlan::default(),
-        during_ms: None,
-        address: None,
-        replay: None,
+        ..ClientPlan::new("lobby", every(250))
     };
     let at_once = 2 * burst;
     let bursty =

@@ -83,6 +83,7 @@ fn generate(seed: u64, machines: Setup, has_fallbacks: bool) -> Setup {
     let zone = boundary.time_zone.map(|zone| format!(", time_zone: {zone}")).unwrap_or_default();
     let lead = SignedDuration::from_secs(i64::try_from(random.within(7..=24)).expect("a small number"));
     let start = boundary.at.parse::<Timestamp>().expect("a valid timestamp") - lead;
+
     let mut parts: [fn(&mut Generator); 8] = [
         Generator::small,
         Generator::large,
@@ -94,10 +95,14 @@ fn generate(seed: u64, machines: Setup, has_fallbacks: bool) -> Setup {
         Generator::metered,
     ];
     if has_fallbacks {
+        // `metered` comes first, so that it is always selected.
         parts.rotate_right(1);
+        random.shuffle(&mut parts[1..]);
+    } else {
+        random.shuffle(&mut parts);
     }
-    random.shuffle(&mut parts[usize::from(has_fallbacks)..]);
     let count = usize::try_from(random.within(PARTS_MIN..=PARTS_MAX)).expect("a small number");
+
     // A cluster that starts on the previous protocol gets its quotas after the upgrade.
     let is_upgraded = machines.nodes <= 3 && random.one_in(8);
     let period = format!("period: {}{zone}", boundary.period);
@@ -107,12 +112,18 @@ fn generate(seed: u64, machines: Setup, has_fallbacks: bool) -> Setup {
         period,
         document: Document { has_fallbacks, ..Document::default() },
     };
-    parts[..count].iter().for_each(|part| part(&mut generator));
+    for add_part in &parts[..count] {
+        add_part(&mut generator);
+    }
     if Random::new(seed, "short periods").one_in(3) {
         generator.short();
     }
+
     let Generator { document, mut random, .. } = generator;
-    let mut gateway = Vec::from_iter(is_upgraded.then(|| document.without_quotas()));
+    let mut gateway = Vec::new();
+    if is_upgraded {
+        gateway.push(document.without_quotas());
+    }
     gateway.extend((0..REVISIONS).map(|_| document.with_quotas(boundary.billing_anchor, &mut random)));
     Setup { start, gateway, clients: document.clients, ..machines }
 }
@@ -122,9 +133,11 @@ const TENANT: &str = "acme";
 
 /// The plan `free` does not include `premium`. The last fallback is served by the route's upstream.
 const FALLBACKS: &str = "
-  main-*: {upstream: first, provider_model: real-*, fallbacks: [premium, small], max_input_tokens: 8000, max_output_tokens: 1000,
+  main-*: {upstream: first, provider_model: real-*, fallbacks: [premium, small], max_input_tokens: 8000, \
+      max_output_tokens: 1000,
     per_million: {input: 50, output: 200}}
-  premium: {upstream: second, max_input_tokens: 8000, max_output_tokens: 1000, per_million: {input: 300, output: 1100}}";
+  premium: {upstream: second, max_input_tokens: 8000, max_output_tokens: 1000, \
+      per_million: {input: 300, output: 1100}}";
 
 #[derive(Default)]
 struct Document {
@@ -146,6 +159,7 @@ impl Document {
         let [free, gold] = self.plans.each_ref().map(|limits| limits.join(", "));
         let plan = *random.pick(&["free", "standard", "standard", "gold"]);
         let anchor = billing_anchor.map(|date| format!(", billing_anchor: \"{date}\"")).unwrap_or_default();
+
         let (models, listed) =
             if self.has_fallbacks { (FALLBACKS, ", models: [main-*, small]") } else { ("", "") };
         let sections = format!(
@@ -156,7 +170,8 @@ impl Document {
 tenants:
   {TENANT}: {{plan: {plan}{anchor}}}
 models:{models}
-  small: {{max_input_tokens: 8000, max_output_tokens: 1000, per_million: {{input: 150, cache_read: 75, output: 600}}}}
+  small: {{max_input_tokens: 8000, max_output_tokens: 1000, \
+      per_million: {{input: 150, cache_read: 75, output: 600}}}}
 ",
             self.quotas
         );
@@ -171,10 +186,12 @@ models:{models}
   second: {{endpoints: [\"http://second.example\"], protocol: http2, {timeouts}}}
   third: {{endpoints: [\"http://third.example\"], {timeouts}}}
 issuers:
-  dev: {{issuer: quorumgate-dev, audiences: [quorumgate], keys: [{{kid: dev, algorithm: HS256, secret: {{file: dev.secret}}}}]}}
+  dev: {{issuer: quorumgate-dev, audiences: [quorumgate], \
+      keys: [{{kid: dev, algorithm: HS256, secret: {{file: dev.secret}}}}]}}
 {sections}routes:
 "
         );
+
         for (name, upstream, settings) in &self.routes {
             let settings = if has_quotas { format!(", {settings}") } else { String::new() };
             let access = "access: {issuers: [dev]}";
@@ -184,6 +201,7 @@ issuers:
             )
             .expect("into a String");
         }
+
         Revision::parse("generated gateway document", &text)
             .unwrap_or_else(|diagnostics| panic!("{diagnostics}"))
     }

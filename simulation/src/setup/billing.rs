@@ -8,7 +8,8 @@
 //! umbrella  has metered streams that outlast its period
 //! wayne     subscribes, changes its plan and cancels, each of which closes its period
 //! ```
-//! The second revision renames two quotas, the third renames one again and changes a billing anchor, and the last is a rollback.
+//! The second revision renames two quotas, the third renames one again and changes a billing anchor, and the
+//! last is a rollback.
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -81,6 +82,7 @@ pub fn draw(seed: u64, machines: Setup) -> Setup {
             ..client
         });
     }
+
     let boundary_ms = setup.next_minute_ms();
     setup.clients.push(ClientPlan {
         tenant: "umbrella".to_owned(),
@@ -88,6 +90,7 @@ pub fn draw(seed: u64, machines: Setup) -> Setup {
         during_ms: Some((boundary_ms - 2_000, boundary_ms + 1_000)),
         ..targeted::client(500, Spread::Turns, (7_000, 10_000), &mut random)
     });
+
     let time_ms = *random.pick(&[(0, 0), (200, 2_000)]);
     setup.clients.push(ClientPlan {
         tenant: SUBSCRIBER.to_owned(),
@@ -116,12 +119,15 @@ impl Pricing {
         let cost = if *has_late_costs { "{reserve: 10, settle: {header: x-cost}}" } else { "1" };
         let [small, medium, large] =
             [10, 25, 50].map(|requests| if *has_late_costs { 6 * requests } else { requests });
+
         let route = "upstream: api, access: {issuers: [dev]}";
         let text = format!(
             "upstreams:
-  api: {{endpoints: [\"http://api.example\"], response_timeout: 4s, body_idle_timeout: 6s, connect_timeout: 1s}}
+  api: {{endpoints: [\"http://api.example\"], response_timeout: 4s, body_idle_timeout: 6s, \
+      connect_timeout: 1s}}
 issuers:
-  dev: {{issuer: quorumgate-dev, audiences: [quorumgate], keys: [{{kid: dev, algorithm: HS256, secret: {{file: dev.secret}}}}]}}
+  dev: {{issuer: quorumgate-dev, audiences: [quorumgate], \
+      keys: [{{kid: dev, algorithm: HS256, secret: {{file: dev.secret}}}}]}}
 quotas:
   {calls}: {{key: tenant, limit: {{included: {medium}, up_to: {large}}}, {period}{calls_renamed}}}
   bundle: {{key: tenant, limit: {medium}, {period}, overflow: {credit}}}
@@ -129,21 +135,25 @@ quotas:
   output: {{key: tenant, unit: tokens, limit: {{included: 100, up_to: 5000}}, {period}}}
 plans:
   free: {{limits: {{{calls}: {small}, bundle: {small}}}}}
-  starter: {{limits: {{{calls}: {{included: {small}, up_to: {medium}}}, bundle: {{included: {small}, up_to: {medium}}}}}}}
+  starter: {{limits: {{{calls}: {{included: {small}, up_to: {medium}}}, \
+      bundle: {{included: {small}, up_to: {medium}}}}}}}
   standard: {{limits: {{}}}}
   gold: {{limits: {{{calls}: {{included: {large}, up_to: unlimited}}, bundle: {large}}}}}
 tenants:
   acme: {{plan: standard, billing_anchor: \"{anchor}\"}}
   globex: {{plan: standard, billing_anchor: \"{anchor}\"}}
-  initech: {{limits: {{{calls}: {{included: {medium}, up_to: 50000}}}}, billing_anchor: \"{changing_anchor}\"}}
+  initech: {{limits: {{{calls}: {{included: {medium}, up_to: 50000}}}}, \
+      billing_anchor: \"{changing_anchor}\"}}
   umbrella: {{plan: gold, billing_anchor: \"{anchor}\"}}
 routes:
-  - {{name: stream, match: {{path: /stream}}, {route}, meter: {{pointer: /cost, reserve: 100}}, quotas: [output]}}
+  - {{name: stream, match: {{path: /stream}}, {route}, meter: {{pointer: /cost, reserve: 100}}, \
+      quotas: [output]}}
   - {{name: prepaid, match: {{path: /prepaid}}, {route}, quotas: [{{quota: {credit}, cost: {cost}}}]}}
   - {{name: calls, match: {{path: /calls}}, {route}, quotas: [{{quota: {calls}, cost: {cost}}}]}}
   - {{name: bundle, match: {{path: /bundle}}, {route}, quotas: [{{quota: bundle, cost: {cost}}}]}}
 "
         );
+
         Revision::parse("generated gateway document", &text)
             .unwrap_or_else(|diagnostics| panic!("{diagnostics}"))
     }

@@ -1,7 +1,8 @@
 //! Routes whose access changes between revisions, and clients whose tokens are valid for the first revision.
 //!
 //! ```text
-//! files   public, or for tokens of one issuer or the other, with a scope or without; missing in some revisions
+//! files   public, or for tokens of one issuer or the other, with a scope or without; missing in some
+//!         revisions
 //! vault   only for tokens; split over both upstreams by tenant; costs more than one token of its quota
 //! people  only for tokens of an issuer with a JWKS; the same in all revisions
 //! payments  executed once per Idempotency-Key; the same in all revisions
@@ -10,7 +11,7 @@
 
 use crate::history::request::{Protocol, Token};
 use crate::machine::random::Random;
-use crate::setup::client::{ClientPlan, ResponsePlan, Spread, every};
+use crate::setup::client::{ClientPlan, every};
 
 pub struct ChangingAccess {
     /// The issuers' section.
@@ -40,6 +41,7 @@ pub fn draw(is_first: bool, random: &mut Random) -> ChangingAccess {
     let keys = *random.pick(&[&["spring"][..], &["spring", "autumn"], &["autumn"]]);
     let key = |kid: &&str| format!("{{kid: {kid}, algorithm: HS256, secret: {{file: partner.secret}}}}");
     let keys = keys.iter().map(key).collect::<Vec<_>>().join(", ");
+
     let files = *random.pick(&[
         Some("public"),
         Some("public"),
@@ -48,9 +50,14 @@ pub fn draw(is_first: bool, random: &mut Random) -> ChangingAccess {
         Some("{issuers: [partner], scopes: []}"),
         None,
     ]);
-    let files = files.or(is_first.then_some("public")).map(|access| {
-        format!("  - {{name: files, match: {{path: /files}}, upstream: first, access: {access}, quotas: [per-address]}}\n")
+    let files = if is_first { files.or(Some("public")) } else { files };
+    let files = files.map(|access| {
+        format!(
+            "  - {{name: files, match: {{path: /files}}, upstream: first, \
+            access: {access}, quotas: [per-address]}}\n"
+        )
     });
+
     let issuers = *random.pick(&["partner", "partner", "partner, dev", "dev"]);
     let scopes = *random.pick(&["", "read", "read", "read, write"]);
     let (first, second) = *random.pick(&[(1, 1), (1, 1), (9, 1), (1, 3), (0, 1)]);
@@ -59,6 +66,7 @@ pub fn draw(is_first: bool, random: &mut Random) -> ChangingAccess {
         "  - {{name: vault, match: {{path: /vault}}, split: {{by: tenant, branches: [{branches}]}}, \
          access: {{issuers: [{issuers}], scopes: [{scopes}]}}, quotas: [{{quota: bulk, cost: {COST}}}]}}\n"
     );
+
     ChangingAccess {
         issuers: format!(
             "  partner: {{issuer: quorumgate-partner, audiences: [quorumgate], keys: [{keys}]}}\n  \
@@ -72,37 +80,22 @@ pub fn draw(is_first: bool, random: &mut Random) -> ChangingAccess {
 /// One client per route. They use all nodes in turn, at a high rate, so that they hit any node that still
 /// grants revoked access.
 pub fn clients(random: &mut Random) -> [ClientPlan; 4] {
+    let rate = every(*random.pick(&[300, 600]));
     let payments = ClientPlan {
-        route: "payments".to_owned(),
-        tenant: String::new(),
-        client: None,
-        rate: every(*random.pick(&[300, 600])),
-        at_once: 1,
-        spread: Spread::Turns,
         method: "POST".to_owned(),
-        token: Token::Good,
         protocol: *random.pick(&[Protocol::Http1, Protocol::Http2]),
-        tenants: 1,
-        responses: ResponsePlan::default(),
-        during_ms: None,
-        address: None,
-        replay: None,
+        ..ClientPlan::new("payments", rate)
     };
-    let mut client = |route: &str, tokens: &[Token]| ClientPlan {
-        route: route.to_owned(),
-        tenant: String::new(),
-        client: None,
-        rate: every(*random.pick(&[40, 80])),
-        at_once: *random.pick(&[1, 3]),
-        spread: Spread::Turns,
-        method: (*random.pick(&["GET", "POST"])).to_owned(),
-        token: *random.pick(tokens),
-        protocol: *random.pick(&[Protocol::Http1, Protocol::Http2]),
-        tenants: 1,
-        responses: ResponsePlan::default(),
-        during_ms: None,
-        address: None,
-        replay: None,
+
+    let mut client = |route: &str, tokens: &[Token]| {
+        let rate = every(*random.pick(&[40, 80]));
+        ClientPlan {
+            at_once: *random.pick(&[1, 3]),
+            method: (*random.pick(&["GET", "POST"])).to_owned(),
+            token: *random.pick(tokens),
+            protocol: *random.pick(&[Protocol::Http1, Protocol::Http2]),
+            ..ClientPlan::new(route, rate)
+        }
     };
     [
         client("files", &[Token::Good, Token::Good, Token::None]),

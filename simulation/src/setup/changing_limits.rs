@@ -4,12 +4,11 @@
 //! subscriber   on the paid plan in some revisions, and far below its limit: it must not be rejected then
 //! free-tier    has the default limit and exhausts it: no change may give it more than the difference
 //! ```
-//! Every other revision makes one change, and the next one mostly rolls it back. Nothing refills within a run, so every token that a
-//! change adds or takes shows.
+//! Every other revision makes one change, and the next one mostly rolls it back. Nothing refills within a
+//! run, so every token that a change adds or takes shows.
 
-use crate::history::request::{Protocol, Token};
 use crate::machine::random::Random;
-use crate::setup::client::{ClientPlan, ResponsePlan, Spread, every};
+use crate::setup::client::{ClientPlan, every};
 
 const DEFAULTS: [u64; 4] = [3, 20, 50, 90];
 /// The first one is a typo.
@@ -67,9 +66,11 @@ impl ChangingLimits {
     /// Its line in the quotas' section, and the plans' section, which must follow that.
     pub fn quota_and_plans(&self) -> String {
         let Self { default, paid, .. } = self;
-        self.name.map_or_else(String::new, |name| {
-            format!("  {name}: {{key: tenant, limit: {default}/30d}}\nplans:\n  paid: {{limits: {{{name}: {paid}/30d}}}}\n")
-        })
+        let Some(name) = self.name else { return String::new() };
+        format!(
+            "  {name}: {{key: tenant, limit: {default}/30d}}\n\
+             plans:\n  paid: {{limits: {{{name}: {paid}/30d}}}}\n"
+        )
     }
 
     /// Its line in the tenants' section.
@@ -81,28 +82,15 @@ impl ChangingLimits {
     pub fn route(&self) -> String {
         let quotas = self.name.map_or_else(String::new, |name| format!(", quotas: [{name}]"));
         format!(
-            "  - {{name: metered, match: {{path: /metered}}, upstream: first, access: {{issuers: [dev], scopes: []}}{quotas}}}\n"
+            "  - {{name: metered, match: {{path: /metered}}, upstream: first, \
+             access: {{issuers: [dev], scopes: []}}{quotas}}}\n"
         )
     }
 }
 
 pub fn clients() -> [ClientPlan; 2] {
-    ["subscriber", "free-tier"].map(|tenant| ClientPlan {
-        route: "metered".to_owned(),
-        tenant: tenant.to_owned(),
-        client: None,
-        rate: every(250),
-        at_once: 1,
-        spread: Spread::Turns,
-        method: "GET".to_owned(),
-        token: Token::Good,
-        protocol: Protocol::Http1,
-        tenants: 1,
-        responses: ResponsePlan::default(),
-        during_ms: None,
-        address: None,
-        replay: None,
-    })
+    ["subscriber", "free-tier"]
+        .map(|tenant| ClientPlan { tenant: tenant.to_owned(), ..ClientPlan::new("metered", every(250)) })
 }
 
 #[cfg(test)]

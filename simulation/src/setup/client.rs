@@ -22,7 +22,8 @@ pub struct ClientPlan {
     pub client: Option<String>,
     /// The average request rate.
     pub rate: Rate,
-    /// Sends this many requests together and then pauses, so that buckets fill up and are emptied everywhere at once.
+    /// Sends this many requests together and then pauses, so that buckets fill up and are emptied everywhere
+    /// at once.
     pub at_once: u64,
     pub spread: Spread,
     /// In upper case.
@@ -97,6 +98,26 @@ pub struct ResponsePlan {
 }
 
 impl ClientPlan {
+    /// Sends `GET` requests with a valid token over HTTP/1.1, to every node in turn. It has no tenant yet.
+    pub(super) fn new(route: &str, rate: Rate) -> Self {
+        Self {
+            route: route.to_owned(),
+            tenant: String::new(),
+            client: None,
+            rate,
+            at_once: 1,
+            spread: Spread::Turns,
+            method: "GET".to_owned(),
+            token: Token::Good,
+            protocol: Protocol::Http1,
+            tenants: 1,
+            responses: ResponsePlan::default(),
+            during_ms: None,
+            address: None,
+            replay: None,
+        }
+    }
+
     /// The tenant of a client that names none.
     pub fn tenant(number: usize) -> String {
         format!("tenant-{number}")
@@ -166,10 +187,10 @@ impl FromStr for Spread {
             "in turn" => Ok(Self::Turns),
             "balanced" => Ok(Self::Balanced),
             "skewed" => Ok(Self::Skewed),
-            _ => node(text)
-                .map(Self::One)
-                .or_else(|| hops(text).map(Self::HopsEachMs))
-                .ok_or("`in turn`, `balanced`, `skewed` (nine of ten to the first), `to node-2` or `hops every 100ms`"),
+            _ => node(text).map(Self::One).or_else(|| hops(text).map(Self::HopsEachMs)).ok_or(
+                "`in turn`, `balanced`, `skewed` (nine of ten to the first), \
+                    `to node-2` or `hops every 100ms`",
+            ),
         }
     }
 }

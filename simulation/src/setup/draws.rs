@@ -2,9 +2,11 @@
 //!
 //! ```text
 //! modest   stays far below its limit
-//! entitled asks the first node for nearly its whole burst after the last node has failed, and must not get 429
+//! entitled asks the first node for nearly its whole burst after the last node has failed, and must not get
+//!          429
 //! early    exceeds its limit at all nodes just after that fault, while the last node may still draw
-//! late     draws at the last node around that fault, and exceeds its limit about when that node's permit has expired
+//! late     draws at the last node around that fault, and exceeds its limit about when that node's permit
+//!          has expired
 //! ```
 //! The refill is slow, so a single token that is both drawn and granted exceeds the bound.
 

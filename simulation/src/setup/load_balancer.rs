@@ -1,4 +1,5 @@
-//! The settings of the simulated load balancer. The defaults are those of `docs/guides/behind-a-load-balancer.md`.
+//! The settings of the simulated load balancer. The defaults are those of
+//! `docs/guides/behind-a-load-balancer.md`.
 
 use std::ops::RangeInclusive;
 

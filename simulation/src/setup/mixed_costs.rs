@@ -1,9 +1,9 @@
-//! Two routes that charge one slow bucket different costs. The costly client soon leaves fewer tokens than it needs, and
-//! keeps sending; the cheap client must still get the rest.
+//! Two routes that charge one slow bucket different costs. The costly client soon leaves fewer tokens than it
+//! needs, and keeps sending; the cheap client must still get the rest.
 
-use crate::history::request::{Protocol, Token};
+use crate::history::request::Token;
 use crate::machine::random::Random;
-use crate::setup::client::{ClientPlan, ResponsePlan, Spread, every};
+use crate::setup::client::{ClientPlan, Spread, every};
 
 /// The same in all revisions.
 pub struct MixedCosts {
@@ -19,6 +19,7 @@ impl MixedCosts {
         let mut random = Random::new(seed, "mixed costs");
         // Below 50 the lease cap is 0, so that the `justified` invariant also applies to plans with faults.
         let burst = *random.pick(&[19, 29, 39, 49]);
+
         let route = |name: &str, cost: u64| {
             format!(
                 "  - {{name: {name}, match: {{path: /{name}}}, upstream: first, access: public, \
@@ -26,22 +27,17 @@ impl MixedCosts {
             )
         };
         let routes = route("export", *random.pick(&[10, 15])) + &route("lookup", *random.pick(&[1, 1, 2]));
-        let mut client = |route: &str, every_ms: &[u64]| ClientPlan {
-            route: route.to_owned(),
-            tenant: format!("{route}-client"),
-            client: None,
-            rate: every(*random.pick(every_ms)),
-            at_once: 1,
-            spread: *random.pick(&[Spread::Turns, Spread::Turns, Spread::One(1)]),
-            method: "GET".to_owned(),
-            token: Token::None,
-            protocol: Protocol::Http1,
-            tenants: 1,
-            responses: ResponsePlan::default(),
-            during_ms: None,
-            address: None,
-            replay: None,
+
+        let mut client = |route: &str, every_ms: &[u64]| {
+            let rate = every(*random.pick(every_ms));
+            ClientPlan {
+                tenant: format!("{route}-client"),
+                spread: *random.pick(&[Spread::Turns, Spread::Turns, Spread::One(1)]),
+                token: Token::None,
+                ..ClientPlan::new(route, rate)
+            }
         };
+
         Self {
             quota: format!("  credits: {{key: all, limit: {{rate: 1/h, burst: {burst}}}}}\n"),
             routes,

@@ -4,7 +4,8 @@
 //! modest   stays within its shares at all nodes, and must get no 503
 //! greedy   asks the last node for more than its share, before and after that node restarts
 //! ```
-//! In some plans, `greedy` also uses up its whole limit at the first node, or a period starts during the outage.
+//! In some plans, `greedy` also uses up its whole limit at the first node, or a period starts during the
+//! outage.
 
 use std::time::Duration;
 

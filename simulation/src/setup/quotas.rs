@@ -1,5 +1,5 @@
-//! The quotas of a generated gateway configuration. Their limits change from revision to revision, some requests cost more
-//! than a token, and some quotas allow local shares.
+//! The quotas of a generated gateway configuration. Their limits change from revision to revision, some
+//! requests cost more than a token, and some quotas allow local shares.
 
 use crate::machine::random::Random;
 
@@ -48,12 +48,13 @@ impl Quotas {
         )
     }
 
-    /// The route that is also charged to the client. Without `serve_stale_for` its tokens would not be accepted long
-    /// enough for a local share to matter.
+    /// The route that is also charged to the client. Without `serve_stale_for` its tokens would not be
+    /// accepted long enough for a local share to matter.
     pub fn route(&self) -> String {
         let stale = if self.share_with_tenants { ", serve_stale_for: 10m" } else { "" };
         format!(
-            "  - {{name: apps, match: {{path: /apps}}, upstream: second, access: {{issuers: [dev], scopes: []{stale}}}, \
+            "  - {{name: apps, match: {{path: /apps}}, upstream: second, \
+             access: {{issuers: [dev], scopes: []{stale}}}, \
              quotas: [per-tenant, {{quota: per-app, cost: {}}}]}}\n",
             self.cost
         )

@@ -1,12 +1,14 @@
 //! Tenants that stay well below their limit until they have rate shares, and then exceed it.
 //!
 //! ```text
-//! modest   sends to the last node and never surges, so it must not be rejected once the cluster has recovered
+//! modest   sends to the last node and never surges, so it must not be rejected once the cluster has
+//!          recovered
 //! pinned   has one large share, at the last node
 //! spread   has a small share at every node
 //! ```
-//! A surge empties a full bucket in about a second, so a token that is both in a share and in the ledger exceeds the bound. One tenant
-//! surges just after the last node fails, and the other about when that node's shares expire. Both surge again after the faults.
+//! A surge empties a full bucket in about a second, so a token that is both in a share and in the ledger
+//! exceeds the bound. One tenant surges just after the last node fails, and the other about when that node's
+//! shares expire. Both surge again after the faults.
 
 use config::protocol::Feature;
 

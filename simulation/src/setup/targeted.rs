@@ -10,7 +10,8 @@ use crate::revision::Revision;
 
 const LATE_CREDITS: &str = "{quota: credits, cost: {reserve: 100, settle: {header: x-cost}}}";
 
-/// Every slot is in use all the time, so one slot too many exceeds the limit. The second revision lowers the limit.
+/// Every slot is in use all the time, so one slot too many exceeds the limit. The second revision lowers the
+/// limit.
 pub fn held_slots(seed: u64, machines: Setup) -> Setup {
     let mut random = Random::new(seed, "held slots");
     let slots = u64::from(machines.nodes) * random.within(1..=3);
@@ -50,7 +51,8 @@ fn budget_queues(seed: u64, machines: Setup) -> Setup {
     Setup { gateway, clients: (1..=machines.nodes).map(queue).collect(), ..machines }
 }
 
-/// Budgets of a few reservations each. One tenant sends bursts to all nodes, and 31 others run out one after the other.
+/// Budgets of a few reservations each. One tenant sends bursts to all nodes, and 31 others run out one after
+/// the other.
 pub fn overruns(seed: u64, machines: Setup) -> Setup {
     let mut random = Random::new(seed, "overruns");
     let limit = *random.pick(&[300, 600, 1_200]);
@@ -88,7 +90,8 @@ pub fn snapshots(seed: u64, machines: Setup) -> Setup {
 
 /// One tenant that stays far below its limits, so that any rejection or loss is the cluster's fault.
 pub fn steady(seed: u64, machines: Setup) -> Setup {
-    let quotas = "rate: {key: tenant, limit: {rate: 100/s, burst: 100}}, calls: {key: tenant, limit: 100000, period: month}";
+    let quotas = "rate: {key: tenant, limit: {rate: 100/s, burst: 100}}, \
+        calls: {key: tenant, limit: 100000, period: month}";
     let clients = vec![client(60, Spread::Turns, (0, 50), &mut Random::new(seed, "steady"))];
     Setup { gateway: vec![document(quotas, "rate, calls")], clients, ..machines }
 }
@@ -108,7 +111,8 @@ pub fn certificates(seed: u64, machines: Setup) -> Setup {
     }
 }
 
-/// An upstream with an endpoint set. The second revision changes its protocol, and draws new ports for two listeners.
+/// An upstream with an endpoint set. The second revision changes its protocol, and draws new ports for two
+/// listeners.
 pub fn rollouts(seed: u64, machines: Setup) -> Setup {
     let mut random = Random::new(seed, "rollouts");
     let mut protocols = ["http1", "http2"];
@@ -141,9 +145,11 @@ fn concurrency_limit(slots: u64) -> Revision {
 pub(super) fn document(quotas: &str, charges: &str) -> Revision {
     let text = format!(
         "upstreams:
-  api: {{endpoints: [\"http://api.example\"], response_timeout: 4s, body_idle_timeout: 6s, connect_timeout: 1s}}
+  api: {{endpoints: [\"http://api.example\"], response_timeout: 4s, body_idle_timeout: 6s, \
+      connect_timeout: 1s}}
 issuers:
-  dev: {{issuer: quorumgate-dev, audiences: [quorumgate], keys: [{{kid: dev, algorithm: HS256, secret: {{file: dev.secret}}}}]}}
+  dev: {{issuer: quorumgate-dev, audiences: [quorumgate], \
+      keys: [{{kid: dev, algorithm: HS256, secret: {{file: dev.secret}}}}]}}
 quotas: {{{quotas}}}
 routes:
   - {{name: jobs, match: {{path: /jobs}}, upstream: api, access: {{issuers: [dev]}}, quotas: [{charges}]}}

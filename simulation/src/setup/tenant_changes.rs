@@ -26,22 +26,33 @@ impl Setup {
     }
 
     /// # Errors
-    /// If the change names an unknown plan or quota, or affects a rate limit. The invariants of rate limits follow only revisions.
+    /// If the change names an unknown plan or quota, or affects a rate limit. The invariants of rate limits
+    /// follow only revisions.
     pub fn check_change(&self, tenant: &str, change: &TenantChange) -> Result<(), Expected> {
         let plan = match change {
             TenantChange::Plan(plan) | TenantChange::Schedule(plan) => Some(plan),
             TenantChange::ClosePeriod(plan) => plan.as_ref(),
-            TenantChange::Limit(quota, _) => self.check_budget(quota.as_str()).map(|()| None)?,
+            TenantChange::Limit(quota, _) => {
+                self.check_budget(quota.as_str())?;
+                None
+            }
             _ => None,
         };
-        for revision in self.gateway.iter().filter(|_| change.writes_record()) {
-            if let Some(plan) = plan.filter(|plan| revision.document.plan(plan).is_none()) {
+        if !change.writes_record() {
+            return Ok(());
+        }
+
+        for revision in &self.gateway {
+            if let Some(plan) = plan
+                && revision.document.plan(plan).is_none()
+            {
                 let known = revision.document.plans.iter().map(|plan| plan.name.as_str());
                 return Err(Expected {
                     expected: "a plan that every gateway configuration has".to_owned(),
                     help: nearest(plan.as_str(), known),
                 });
             }
+
             let mut rates = revision.document.quotas.iter().filter(|quota| quota.kind() == QuotaKind::Rate);
             if let Some(quota) = rates.find(|quota| self.record_changes(revision, quota, tenant, plan)) {
                 return Err(Expected {
@@ -56,7 +67,8 @@ impl Setup {
         Ok(())
     }
 
-    /// Whether a record, which starts as a copy of the tenant's entry in any revision, can change its limit in `revision`.
+    /// Whether a record, which starts as a copy of the tenant's entry in any revision, can change its limit
+    /// in `revision`.
     fn record_changes(
         &self,
         revision: &Revision,

@@ -1,7 +1,8 @@
 //! Varies the costs, counts and features of any workload.
 //!
-//! A workload fixes the settings that its situation does not depend on, but a bug may need just one of those to differ. Each variation
-//! is drawn by itself, so some plans stay as their workload made them, and others combine several.
+//! A workload fixes the settings that its situation does not depend on, but a bug may need just one of those
+//! to differ. Each variation is drawn by itself, so some plans stay as their workload made them, and others
+//! combine several.
 
 use std::time::Duration;
 
@@ -61,7 +62,8 @@ impl Setup {
             }
         }
 
-        // Workloads upgrade from the protocol before their feature, but most clusters come from the last release.
+        // Workloads upgrade from the protocol before their feature, but most clusters come from the last
+        // release.
         if random.one_in(3) {
             self.upgrade_from = UPGRADE_FROM_MAX;
         }
@@ -125,7 +127,8 @@ impl Setup {
         self.insert_client(ClientPlan { route: NAME.to_owned(), ..client });
     }
 
-    /// One route gets another rate limit. In some plans, the second revision removes it and the third brings it back.
+    /// One route gets another rate limit. In some plans, the second revision removes it and the third brings
+    /// it back.
     fn add_rate_limit(&mut self, random: &mut Random) {
         const LATE: &str = "{reserve: 10, settle: {header: x-weight}}";
 

@@ -8,9 +8,11 @@ use crate::machine::random::Random;
 pub enum Workload {
     /// Token buckets, authentication and routing.
     RateLimits,
-    /// Tenants get rate shares and then exceed their limit, while a node with shares fails or the limit is lowered.
+    /// Tenants get rate shares and then exceed their limit, while a node with shares fails or the limit is
+    /// lowered.
     RateShares,
-    /// Tenants use up limits per minute or hour, while a node with unreported draws fails or the limit is lowered.
+    /// Tenants use up limits per minute or hour, while a node with unreported draws fails or the limit is
+    /// lowered.
     Draws,
     /// Calendar quotas, budgets, concurrency limits and late costs.
     Accounts,
@@ -67,6 +69,7 @@ impl Workload {
 
     /// The workload of a seed whose plan is generated entirely.
     pub fn of_seed(seed: u64) -> Self {
+        // Each of these decisions has its own stream, so that a new one leaves the others as they are.
         if Random::new(seed, "certificate workload").one_in(25) {
             return Self::Certificates;
         }
@@ -82,14 +85,24 @@ impl Workload {
         if Random::new(seed, "quorum loss workload").one_in(8) {
             return Self::QuorumLoss;
         }
+
         let mut random = Random::new(seed, "workload");
-        let has_shares = Random::new(seed, "rate share workload").one_in(3);
-        let buckets = if has_shares { Self::RateShares } else { Self::RateLimits };
-        let buckets = if Random::new(seed, "outage workload").one_in(4) { Self::Outages } else { buckets };
-        let has_fallbacks = Random::new(seed, "fallback workload").one_in(4);
-        let accounts = if has_fallbacks { Self::Fallbacks } else { Self::Accounts };
-        let general = if random.one_in(3) { accounts } else { buckets };
-        if random.one_in(3) { *random.pick(&Self::TARGETED) } else { general }
+        let has_accounts = random.one_in(3);
+        if random.one_in(3) {
+            return *random.pick(&Self::TARGETED);
+        }
+        if has_accounts {
+            let has_fallbacks = Random::new(seed, "fallback workload").one_in(4);
+            return if has_fallbacks { Self::Fallbacks } else { Self::Accounts };
+        }
+
+        if Random::new(seed, "outage workload").one_in(4) {
+            Self::Outages
+        } else if Random::new(seed, "rate share workload").one_in(3) {
+            Self::RateShares
+        } else {
+            Self::RateLimits
+        }
     }
 
     /// Generates the setup of a seed, including the number of nodes if `nodes` is `None`.
