@@ -13,7 +13,7 @@ use gateway_io::{print, say};
 use crate::error::{FileError, PlanError, SimulatorError};
 use crate::plan::{Plan, duration};
 use crate::run::report::{Files, Report};
-use crate::run::sweep::{COVERAGE, Sweep, seeds};
+use crate::run::sweep::{COVERAGE, Sweep, Swept, seeds};
 use crate::run::{junit, process, repeat, shrink};
 use crate::setup::Workload;
 use crate::simulation::Simulation;
@@ -28,7 +28,8 @@ struct Cli {
 }
 
 const EXIT_CODES: &str = "\
-Exit codes: 0 all invariants held and all expectations were met; 1 an invariant was violated, or a sweep missed a required
+Exit codes: 0 all invariants held and all expectations were met; 1 an invariant was violated, or a sweep \
+missed a required
 event; 2 invalid arguments or files; 3 all invariants held, but an expectation was not met";
 const EXIT_VIOLATION: u8 = 1;
 const EXIT_UNMET: u8 = 3;
@@ -135,8 +136,8 @@ enum Command {
 /// The inputs of a plan, other than the seed.
 #[derive(Clone, Debug, Args)]
 struct PlanArgs {
-    /// Use this gateway configuration, a file or a directory, instead of generated ones. If repeated, the `revision` fault applies
-    /// them in order.
+    /// Use this gateway configuration, a file or a directory, instead of generated ones. If repeated, the
+    /// `revision` fault applies them in order.
     #[arg(long, value_name = "FILE")]
     gateway: Vec<PathBuf>,
     /// A simulation plan: faults, clients or a complete run. Anything omitted is generated from the seed.
@@ -189,8 +190,8 @@ struct OutputArgs {
 }
 
 impl From<OutputArgs> for Files {
-    fn from(it: OutputArgs) -> Self {
-        Self { trace: it.trace, log: it.log, report: it.report, has_charts: false }
+    fn from(args: OutputArgs) -> Self {
+        Self { trace: args.trace, log: args.log, report: args.report, has_charts: false }
     }
 }
 
@@ -245,8 +246,10 @@ fn run(
     if plans.len() > 1 && files != Files::default() {
         return Err(SimulatorError::SeveralPlans { count: plans.len() });
     }
+
     let runs = process::run_all(plans.iter().map(|(_, plan)| plan), jobs, &files, &|_| {})?;
     let reports: Vec<Report> = runs.into_iter().map(|run| run.report).collect();
+
     for ((name, plan), report) in plans.iter().zip(&reports) {
         if plans.len() > 1 {
             say!("\n{name}");
@@ -254,10 +257,12 @@ fn run(
         print_report(report)?;
         print_substitutions(plan)?;
     }
+
     if let Some(file) = junit {
         let named = plans.iter().zip(&reports);
         junit::write(file, named.map(|((name, _), report)| junit::of_plan(name, report)).collect())?;
     }
+
     if plans.len() > 1 {
         let passed = reports.iter().filter(|report| report.broken.is_none()).count();
         say!("\n{passed} of {} plans passed", plans.len());
@@ -301,20 +306,13 @@ impl Cli {
                 let plan_source = Arc::new(draw.simulation().load()?);
                 // Most errors in a file affect every seed, so report them before the sweep starts.
                 print_substitutions(&plan_source.plan(Some(seeds.start))?)?;
-                let itself = std::env::current_exe()?;
-                let drawn = plan_source.clone();
-                let plan = Box::new(move |seed| drawn.plan(Some(seed)));
-                let sweep = Sweep { seeds, jobs, keep_going, program: itself, plan };
+
+                let source = plan_source.clone();
+                let plan = Box::new(move |seed| source.plan(Some(seed)));
+                let sweep = Sweep { seeds, jobs, keep_going, program: std::env::current_exe()?, plan };
                 let swept = sweep.run()?;
-                say!("{}{}{}", swept.table(), swept.bounds_table(), swept.speed());
-                for report in &swept.broken {
-                    print_report(report)?;
-                    say!("to reproduce: {} run --seed {}{}", program(), report.seed, draw.flags());
-                }
-                if let Some(file) = junit {
-                    let suite = junit::of_sweep(swept.ran.iter().copied(), &swept.broken);
-                    junit::write(&file, vec![suite])?;
-                }
+                report_sweep(&swept, &draw, junit.as_deref())?;
+
                 if let Some(report) = swept.broken.first() {
                     minimize(&plan_source.plan(Some(report.seed))?, &shrink_to, SHRINK_RUNS)?;
                     return Ok(exit_code(&swept.broken));
@@ -322,20 +320,40 @@ impl Cli {
                 if let Some((seed, source)) = swept.invalid_plan {
                     return Err(SimulatorError::Seed { seed, source });
                 }
+
                 // Full coverage is only required if the plans are generated entirely.
                 let needs_coverage = !any_coverage && draw.flags().is_empty();
-                let missing = if needs_coverage { swept.missing(COVERAGE) } else { Vec::new() };
-                if missing.is_empty() {
-                    return Ok(ExitCode::SUCCESS);
-                }
-                say!("required events that never occurred: {}", missing.join(", "));
-                Ok(ExitCode::from(EXIT_VIOLATION))
+                if needs_coverage { check_coverage(&swept) } else { Ok(ExitCode::SUCCESS) }
             }
             Command::Shrink { plan, to, runs } => minimize(&Plan::read(&plan)?, &to, runs),
             Command::Meta { seeds, draw } => check_determinism(seeds, &draw),
             Command::Mutants(options) => mutants::run(&options),
         }
     }
+}
+
+fn report_sweep(swept: &Swept, draw: &PlanArgs, junit: Option<&Path>) -> Result<(), SimulatorError> {
+    say!("{}{}{}", swept.table(), swept.bounds_table(), swept.speed());
+    for report in &swept.broken {
+        print_report(report)?;
+        say!("to reproduce: {} run --seed {}{}", program(), report.seed, draw.flags());
+    }
+
+    if let Some(file) = junit {
+        let suite = junit::of_sweep(swept.ran.iter().copied(), &swept.broken);
+        junit::write(file, vec![suite])?;
+    }
+    Ok(())
+}
+
+fn check_coverage(swept: &Swept) -> Result<ExitCode, SimulatorError> {
+    let missing = swept.missing(COVERAGE);
+    if missing.is_empty() {
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    say!("required events that never occurred: {}", missing.join(", "));
+    Ok(ExitCode::from(EXIT_VIOLATION))
 }
 
 /// The default number of runs for minimizing a plan.
@@ -367,7 +385,8 @@ fn print_report(report: &Report) -> Result<(), SimulatorError> {
     let Report { seed, history, lines, simulated_ms, counts, expected, skipped, broken } = report;
     let count = |what: &str| counts.get(what).copied().unwrap_or(0);
     say!(
-        "seed {seed}: {simulated_ms} simulated ms, {} requests, {} admissions, {} entries, history {history} of {lines} lines",
+        "seed {seed}: {simulated_ms} simulated ms, {} requests, {} admissions, {} entries, history \
+         {history} of {lines} lines",
         count("requests sent"),
         count("admissions checked"),
         count("entries applied"),
@@ -375,11 +394,18 @@ fn print_report(report: &Report) -> Result<(), SimulatorError> {
     for outcome in expected {
         say!("{outcome}");
     }
+
     // With expectations, skipped faults were already reported as unmet.
-    for what in skipped.iter().filter(|_| expected.is_empty()) {
-        say!("not injected: {what}");
+    if expected.is_empty() {
+        for what in skipped {
+            say!("not injected: {what}");
+        }
     }
-    let Some(broken) = broken.as_ref().filter(|_| !report.is_unexpected()) else { return Ok(()) };
+
+    if report.is_unexpected() {
+        return Ok(());
+    }
+    let Some(broken) = broken else { return Ok(()) };
     say!("VIOLATION at {} ms: {}: {}", broken.at_ms, broken.promise, broken.how);
     say!("{}; preceding events:", sources());
     for line in &broken.last {
@@ -424,6 +450,7 @@ fn check_determinism(seeds: u64, draw: &PlanArgs) -> Result<ExitCode, SimulatorE
     let folder = std::env::temp_dir().join(format!("quorumgate-meta-{}", std::process::id()));
     std::fs::create_dir_all(&folder).map_err(FileError::at(&folder))?;
     let plan_source = draw.simulation().load()?;
+
     let mut different = 0;
     for seed in 0..seeds {
         let plan = plan_source.plan(Some(seed))?;
@@ -432,6 +459,7 @@ fn check_determinism(seeds: u64, draw: &PlanArgs) -> Result<ExitCode, SimulatorE
             say!("seed {seed} differs, {difference}");
         }
     }
+
     say!("{} of {seeds} seeds identical in two processes, with and without logging", seeds - different);
     if different == 0 {
         std::fs::remove_dir_all(&folder).map_err(FileError::at(&folder))?;

@@ -1,4 +1,5 @@
-//! Errors that prevent a simulation from running. An invariant violation is not an error: it is part of the report.
+//! Errors that prevent a simulation from running. An invariant violation is not an error: it is part of the
+//! report.
 
 use std::io;
 use std::path::{Path, PathBuf};

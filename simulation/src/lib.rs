@@ -1,6 +1,7 @@
 //! Deterministic simulation testing of whole quorumgate clusters. The nodes run the same `node::run` as the
 //! binary, together with simulated upstreams, clients and an operator, while faults generated from a seed are
-//! injected. The same binary and seed produce the same history, byte for byte. See `docs/simulator/finding-bugs.md`.
+//! injected. The same binary and seed produce the same history, byte for byte. See
+//! `docs/simulator/finding-bugs.md`.
 //!
 //! ```text
 //! plan               the input of a run: setup, faults and expectations, from a file or a seed

@@ -62,6 +62,7 @@ pub fn run(options: &Options) -> Result<ExitCode, SimulatorError> {
     let scratch = Scratch::of(&root, &options.scratch)?;
     let file = options.results.clone().unwrap_or_else(|| options.scratch.join("results.jsonl"));
     let mut findings = Findings::open(&file, scratch.sources())?;
+
     let mut failures = Vec::new();
     for (number, mutant) in mutants.iter().enumerate() {
         note!("{} of {}: {}", number + 1, mutants.len(), mutant.name);
@@ -69,6 +70,7 @@ pub fn run(options: &Options) -> Result<ExitCode, SimulatorError> {
             note!("  cached: {finding}");
             continue;
         }
+
         match test_mutant(mutant, &scratch, options) {
             Ok(finding) => {
                 note!("  {finding}");
@@ -80,21 +82,19 @@ pub fn run(options: &Options) -> Result<ExitCode, SimulatorError> {
             }
         }
     }
+
     let all: Vec<(&Mutant, Option<&Finding>)> =
         mutants.iter().map(|mutant| (mutant, findings.of(mutant, &options.seeds))).collect();
     print::output(&table(&all))?;
     for failure in &failures {
         say!("failed: {failure}");
     }
-    let found = |random: bool| {
-        let good = |(mutant, finding): &&(&Mutant, Option<&Finding>)| {
-            finding.is_some_and(|finding| finding.found.is_some())
-                && (!random || matches!(mutant.search, Search::Random(_)))
-        };
-        all.iter().filter(good).count()
-    };
-    say!("{} of {} detected, {} by generated plans", found(false), all.len(), found(true));
-    Ok(if found(false) == all.len() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+
+    let detected = all.iter().filter(|(_, finding)| finding.is_some_and(|finding| finding.found.is_some()));
+    let count = detected.clone().count();
+    let by_generated = detected.filter(|(mutant, _)| matches!(mutant.search, Search::Random(_))).count();
+    say!("{count} of {} detected, {by_generated} by generated plans", all.len());
+    Ok(if count == all.len() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn chosen(all: Vec<Mutant>, only: &[String]) -> Result<Vec<Mutant>, MutantError> {
@@ -125,6 +125,7 @@ fn test_mutant(mutant: &Mutant, scratch: &Scratch, options: &Options) -> Result<
             replay(scratch.build(options.opt_level)?, &plan, options)?
         }
     };
+
     Ok(Finding {
         sources: scratch.sources().to_owned(),
         name: mutant.name.clone(),
@@ -200,26 +201,29 @@ fn table(all: &[(&Mutant, Option<&Finding>)]) -> String {
         let [name, by, invariant, seed, runs, seconds] = cells;
         format!("{name:<32} {by:<10} {invariant:<14} {seed:>6} {runs:>6} {seconds:>8}\n")
     };
+
     let mut text = row(["name", "found by", "invariant", "seed", "runs", "seconds"]);
-    let mut others = String::new();
+    let mut remarks = String::new();
     for (mutant, finding) in all {
         let Some(finding) = finding else {
             text += &row([&mutant.name, "failed", "", "", "", ""]);
             continue;
         };
+
         let runs = finding.runs.to_string();
         let seconds = finding.seconds.to_string();
         let Some((seed, broken)) = &finding.found else {
             text += &row([&mutant.name, "nothing", "", "", &runs, &seconds]);
-            others += &format!("{} survived: {}\n", mutant.name, mutant.mistake);
+            remarks += &format!("{} survived: {}\n", mutant.name, mutant.mistake);
             continue;
         };
+
         let seed = if broken.promise == "test" { String::new() } else { seed.to_string() };
         text += &row([&mutant.name, mutant.search.name(), &broken.promise, &seed, &runs, &seconds]);
         if !mutant.noticed_by.contains(&broken.promise) {
             let expected = mutant.noticed_by.join(", ");
-            others += &format!("{} was detected by {}, expected {expected}\n", mutant.name, broken.promise);
+            remarks += &format!("{} was detected by {}, expected {expected}\n", mutant.name, broken.promise);
         }
     }
-    text + &others
+    text + &remarks
 }

@@ -37,6 +37,7 @@ pub fn run(plan: &Plan, files: &Files) -> Result<Run, FileError> {
     recorder::now_runs(0, 0);
     world::hooks::check_invariants();
     world::bounds::shrink(&plan.setup.bounds);
+
     let recorder = Recorder::default();
     if let Some(trace) = &files.trace {
         recorder.write_to(trace).map_err(FileError::at(trace))?;
@@ -62,7 +63,7 @@ pub fn run(plan: &Plan, files: &Files) -> Result<Run, FileError> {
     for invariant in &checker.invariants {
         invariant.counts().iter().for_each(|(what, count)| recorder.count(what, *count));
     }
-    for shrunk in bounds::ALL.iter().filter(|it| plan.setup.bounds.contains_key(&it.bound)) {
+    for shrunk in bounds::ALL.iter().filter(|shrunk| plan.setup.bounds.contains_key(&shrunk.bound)) {
         recorder.count(&shrunk.shrunk_event(), 1);
         recorder.count(&shrunk.reached_event(), shrunk.bound.times_reached());
     }
@@ -71,7 +72,7 @@ pub fn run(plan: &Plan, files: &Files) -> Result<Run, FileError> {
     let skipped = recorder.skipped();
 
     if checker.verdict.is_none() {
-        checker.invariants.retain(|it| invariant::OF_FINAL_RESTART.contains(&it.name()));
+        checker.invariants.retain(|invariant| invariant::OF_FINAL_RESTART.contains(&invariant.name()));
         let ran = cluster.restart_from_disks(|recorder, now| checker.step(recorder, now));
         checker.finish(&recorder, cluster.now(), ran);
     }
@@ -80,6 +81,7 @@ pub fn run(plan: &Plan, files: &Files) -> Result<Run, FileError> {
     // Nodes log while they are torn down.
     drop(cluster);
     drop(logging);
+
     let (hash, lines) = recorder.hash();
     let broken = checker.verdict.map(|(at, invariant, how)| Violation {
         promise: invariant,

@@ -17,7 +17,12 @@ use crate::setup::Workload;
 /// ```no_run
 /// use quorumgate_simulation::Simulation;
 ///
-/// let ran = Simulation::default().gateway("gateway.yaml").faults("outage.yaml").expect("expect.yaml").seed(7).run();
+/// let ran = Simulation::default()
+///     .gateway("gateway.yaml")
+///     .faults("outage.yaml")
+///     .expect("expect.yaml")
+///     .seed(7)
+///     .run();
 /// ran.expect("the files are valid").assert_passed();
 /// ```
 ///
@@ -38,8 +43,8 @@ pub struct Simulation {
 }
 
 impl Simulation {
-    /// Uses this gateway configuration, a file or a directory, instead of generated ones. If called several times, the `revision`
-    /// fault applies them in order.
+    /// Uses this gateway configuration, a file or a directory, instead of generated ones. If called several
+    /// times, the `revision` fault applies them in order.
     #[must_use]
     pub fn gateway(mut self, file: impl AsRef<Path>) -> Self {
         self.gateway.push(file.as_ref().to_owned());

@@ -50,7 +50,8 @@ pub enum HeaderError {
     #[error("found the name {found:?}, expected the file's name {file:?}")]
     Name { found: String, file: String },
     #[error(
-        "found search {search:?}, expected `random [WORKLOAD]`, `plan FILE`, or `test COMMAND` with a `cargo test` without a bare --"
+        "found search {search:?}, expected `random [WORKLOAD]`, `plan FILE`, or `test COMMAND` with a \
+         `cargo test` without a bare --"
     )]
     Search { search: String },
 }

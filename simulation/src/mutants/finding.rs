@@ -129,10 +129,12 @@ mod tests {
         let mut text = fs::read_to_string(&file).expect("it was written");
         text.push_str("{\"sources\":\"c\",");
         fs::write(&file, text).expect("the disk has room");
+
         // when it is opened again, and another result is written
         let mut again = Findings::open(&file, "c").expect("the last line may be cut off");
         again.keep(finding("d", true)).expect("the disk has room");
         let again = Findings::open(&file, "c").expect("all lines are whole");
+
         // then each result counts for what was searched
         assert_eq!(again.of(&mutant("a", "p"), &(0..20)), Some(&finding("a", true)));
         assert_eq!(again.of(&mutant("b", "p"), &(0..9)), Some(&finding("b", false)));

@@ -4,7 +4,8 @@
 //! # name: the file's name
 //! # mistake: what the changed code does, in one sentence
 //! # rule: the rule that it breaks, and where it is written
-//! # noticed by: exact, agreement                     the invariants that should detect it; `test` if a test is run
+//! # noticed by: exact, agreement                     the invariants that should detect it; `test` if a test
+//!                                                    is run
 //! # search: random                                   with generated plans, seed by seed
 //! # search: random held-slots                        likewise, with this workload instead of `rate-limits`
 //! # search: plan simulation/mutants/plans/some.yaml  with this plan, seed by seed
@@ -82,6 +83,7 @@ impl Mutant {
     /// If its header is invalid.
     pub fn parse(name: &str, text: &str) -> Result<Self, HeaderError> {
         let (head, _) = text.split_once("\ndiff --git ").ok_or(HeaderError::NoDiff)?;
+
         let mut fields = BTreeMap::new();
         for line in head.lines() {
             let field = line.strip_prefix("# ").and_then(|line| line.split_once(": "));
@@ -90,6 +92,7 @@ impl Mutant {
                 return Err(HeaderError::UnexpectedField { field: field.to_owned() });
             }
         }
+
         let field = |field: &'static str| {
             let value = fields.get(field).copied().filter(|value| !value.is_empty());
             value.ok_or(HeaderError::MissingField { field })
@@ -97,7 +100,9 @@ impl Mutant {
         if field("name")? != name {
             return Err(HeaderError::Name { found: field("name")?.to_owned(), file: name.to_owned() });
         }
+        // The rule is required, but only people read it.
         field("rule")?;
+
         Ok(Self {
             name: name.to_owned(),
             mistake: field("mistake")?.to_owned(),
@@ -148,8 +153,8 @@ mod tests {
         all(&root().join(FOLDER)).unwrap_or_else(|why| panic!("{why}"))
     }
 
-    /// `-p quorumgate-router a::b` tests `src/router/a/b`. A filter that matches no test would succeed with any
-    /// mutant.
+    /// `-p quorumgate-router a::b` tests `src/router/a/b`. A filter that matches no test would succeed with
+    /// any mutant.
     fn tested_module(command: &str) -> PathBuf {
         let after = |option: &str| command.split(' ').skip_while(|word| *word != option).nth(1);
         let package = after("-p").expect("the command names a package");
@@ -169,6 +174,7 @@ mod tests {
         let mut invariants: Vec<&str> =
             invariant::all(&plan).iter().flat_map(|invariant| invariant.names()).collect();
         invariants.extend(["runs", "test"]);
+
         for mutant in &mutants {
             let Mutant { name, noticed_by, search, .. } = mutant;
             for by in noticed_by {
@@ -177,6 +183,7 @@ mod tests {
                     "{name}: found {by:?}, expected one of {invariants:?}"
                 );
             }
+
             assert_eq!(matches!(search, Search::Test(_)), noticed_by == &["test"], "{name}");
             match search {
                 Search::Random(_) => {}
@@ -214,7 +221,8 @@ mod tests {
 
     #[test]
     fn an_invalid_header_is_rejected() {
-        let good = "# name: a\n# mistake: b\n# rule: c\n# noticed by: exact, calm\n# search: random\ndiff --git a/x b/x\n";
+        let good = "# name: a\n# mistake: b\n# rule: c\n# noticed by: exact, calm\n# search: random\n\
+                    diff --git a/x b/x\n";
         let mutant = Mutant::parse("a", good).expect("nothing is wrong with it");
         assert_eq!(
             (mutant.noticed_by, mutant.search),

@@ -61,21 +61,14 @@ impl Scratch {
         let tree = dir.join("tree");
         let target = dir.join("target");
         let built = env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from);
+
         let commit = git(root, ["rev-parse", "HEAD"])?;
         if !tree.exists() {
-            git(
-                root,
-                [
-                    OsStr::new("clone"),
-                    "--quiet".as_ref(),
-                    "--shared".as_ref(),
-                    "--no-checkout".as_ref(),
-                    root.as_ref(),
-                    tree.as_ref(),
-                ],
-            )?;
+            let clone = ["clone", "--quiet", "--shared", "--no-checkout"].map(OsStr::new);
+            git(root, clone.into_iter().chain([root.as_os_str(), tree.as_os_str()]))?;
         }
         git(&tree, ["checkout", "--quiet", "--force", "--detach", &commit])?;
+
         let ids = git(root, ["rev-parse"].into_iter().chain(SOURCES))?;
         let sources = ids.lines().map(|id| id.get(..12).unwrap_or(id)).collect::<Vec<_>>().join("-");
         Ok(Self { root: root.to_owned(), tree, target, built, commit, sources })
@@ -108,7 +101,8 @@ impl Scratch {
     /// If it does not compile.
     pub fn build(&self, opt_level: u8) -> Result<PathBuf, MutantError> {
         let mut cargo = self.command("cargo");
-        // The level applies only to the workspace's crates, so the libraries are those that `cargo test` has built.
+        // The level applies only to the workspace's crates, so the libraries are those that `cargo test` has
+        // built.
         cargo.args(["build", "--quiet", "--workspace", "--bin", PACKAGE]);
         cargo.env("CARGO_PROFILE_DEV_OPT_LEVEL", opt_level.to_string());
         let built = execute(&mut cargo)?;
@@ -132,12 +126,13 @@ impl Scratch {
             .current_dir(&self.tree)
             .env("CARGO_TARGET_DIR", &self.target)
             .env("CARGO_BUILD_BUILD_DIR", &self.built)
-            // Cargo gives the crates of two clones the same file names, so the repository's next build would link a mutant.
-            // A wrapper changes those names, and `env` does nothing else.
+            // Cargo gives the crates of two clones the same file names, so the repository's next build would
+            // link a mutant. A wrapper changes those names, and `env` does nothing else.
             .env("RUSTC_WORKSPACE_WRAPPER", "env")
             .env("CARGO_PROFILE_DEV_DEBUG", "false")
             .env("CARGO_INCREMENTAL", "1")
-            // From the repository's own configuration, which a copy inside of the repository would read twice.
+            // From the repository's own configuration, which a copy inside of the repository would read
+            // twice.
             .env("RUSTFLAGS", "--cfg tokio_unstable")
             .env("CARGO_TERM_COLOR", "never");
         command.stdin(Stdio::null());

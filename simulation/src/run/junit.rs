@@ -10,10 +10,12 @@ use crate::run::report::{Report, Violation};
 /// One plan: a case for all invariants, and one for each expectation.
 pub fn of_plan(name: &str, report: &Report) -> TestSuite {
     let mut suite = TestSuite::new(name);
-    let broken = report.broken.as_ref().filter(|_| !report.is_unexpected());
+    let broken = if report.is_unexpected() { None } else { report.broken.as_ref() };
     suite.add_test_case(case(name, "all invariants hold", broken.map(failure)));
+
     for outcome in &report.expected {
-        let unmet = (!outcome.met).then(|| (format!("found {}", outcome.found), String::new()));
+        let unmet =
+            if outcome.met { None } else { Some((format!("found {}", outcome.found), String::new())) };
         suite.add_test_case(case(name, &outcome.expected, unmet));
     }
     suite
@@ -44,12 +46,16 @@ fn failure(broken: &Violation) -> (String, String) {
     (format!("{} at {} ms: {}", broken.promise, broken.at_ms, broken.how), broken.last.join("\n"))
 }
 
-fn case(class: &str, name: &str, wrong: Option<(String, String)>) -> TestCase {
-    let status = wrong.map_or_else(TestCaseStatus::success, |(message, description)| {
-        let mut status = TestCaseStatus::non_success(NonSuccessKind::Failure);
-        status.set_message(message).set_description(description);
-        status
-    });
+fn case(class: &str, name: &str, failure: Option<(String, String)>) -> TestCase {
+    let status = match failure {
+        None => TestCaseStatus::success(),
+        Some((message, description)) => {
+            let mut status = TestCaseStatus::non_success(NonSuccessKind::Failure);
+            status.set_message(message).set_description(description);
+            status
+        }
+    };
+
     let mut case = TestCase::new(name, status);
     case.set_classname(class);
     case

@@ -41,14 +41,17 @@ pub fn run_by(program: &Path, plan: &Plan, files: &Files) -> io::Result<Report> 
 fn run_in_child(program: &Path, plan: &Plan, files: &Files) -> io::Result<Run> {
     // Keeps the linker from discarding it.
     std::hint::black_box(&BEFORE_MAIN);
+
     let mut child = Command::new(program);
     child.env(IS_CHILD, serde_json::to_string(files).map_err(io::Error::other)?);
     child.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = child.spawn()?;
+
     let mut stdin = child.stdin.take().expect("it was piped");
     // If the process died before it read its plan, the reason is on its standard error.
     let _ = io::Write::write_all(&mut stdin, plan.text().as_bytes());
     drop(stdin);
+
     let output = child.wait_with_output()?;
     match serde_json::from_slice::<Result<Run, String>>(&output.stdout) {
         Ok(ran) => ran.map_err(io::Error::other),
@@ -59,7 +62,8 @@ fn run_in_child(program: &Path, plan: &Plan, files: &Files) -> io::Result<Run> {
     }
 }
 
-/// Runs several plans at once. Returns their results in the same order. After each run, `progress` gets the number of finished runs.
+/// Runs several plans at once. Returns their results in the same order. After each run, `progress` gets the
+/// number of finished runs.
 ///
 /// # Errors
 /// As [`run`].
@@ -73,20 +77,23 @@ pub fn run_all<'p>(
     let plans: Vec<&Plan> = plans.collect();
     let next = AtomicUsize::new(0);
     let reports = Mutex::new(BTreeMap::new());
+
+    // Each worker takes the next plan until none is left.
+    let work = || -> io::Result<()> {
+        loop {
+            let number = next.fetch_add(1, Ordering::Relaxed);
+            let Some(plan) = plans.get(number) else { return Ok(()) };
+            let run = run_in_child(&program, plan, files)?;
+            let mut reports = reports.lock().expect("the lock is not poisoned");
+            reports.insert(number, run);
+            progress(reports.len());
+        }
+    };
     std::thread::scope(|scope| {
-        let work = || -> io::Result<()> {
-            loop {
-                let number = next.fetch_add(1, Ordering::Relaxed);
-                let Some(plan) = plans.get(number) else { return Ok(()) };
-                let run = run_in_child(&program, plan, files)?;
-                let mut reports = reports.lock().expect("the lock is not poisoned");
-                reports.insert(number, run);
-                progress(reports.len());
-            }
-        };
         let workers: Vec<_> = (0..jobs.max(1)).map(|_| scope.spawn(work)).collect();
         workers.into_iter().try_for_each(|worker| worker.join().expect("a worker does not panic"))
     })?;
+
     let reports = reports.into_inner().expect("the lock is not poisoned");
     Ok(reports.into_values().collect())
 }
@@ -155,8 +162,8 @@ fn run_from_stdin(files: Files) -> Result<Run, SimulatorError> {
     let text = gateway_io::bounded_read::stdin()?;
     let plan = Plan::parse(&text)?;
     std::thread::spawn(watchdog);
-    // A new thread: hash keys and random generators are cached per thread, and must be made after the C library's
-    // functions are replaced.
+    // A new thread: hash keys and random generators are cached per thread, and must be made after the C
+    // library's functions are replaced.
     let ran = std::thread::spawn(move || crate::run::run(&plan, &files)).join();
     // The panic was printed to the standard error.
     Ok(ran.unwrap_or_else(|_| std::process::abort())?)

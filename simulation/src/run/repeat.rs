@@ -15,19 +15,20 @@ pub fn differs(plan: &Plan, folder: &Path) -> std::io::Result<Option<String>> {
     let file = |name: &str| Some(folder.join(format!("{}-{name}", plan.seed)));
     let logged = Files { trace: file("logged.history"), log: file("log"), ..Files::default() };
     let silent = Files { trace: file("silent.history"), ..Files::default() };
+
     let (one, other) = std::thread::scope(|scope| {
         let one = scope.spawn(|| process::run(plan, &logged));
         let other = process::run(plan, &silent);
         (one.join().expect("a run that fails is an error, and no panic"), other)
     });
-    let one = one?;
-    let other = other?;
-    let same = one == other;
-    let difference = if same { None } else { Some(first_difference(&logged, &silent)?) };
-    for path in [logged.trace, logged.log, silent.trace].into_iter().flatten().filter(|_| same) {
+    if one? != other? {
+        return first_difference(&logged, &silent).map(Some);
+    }
+
+    for path in [logged.trace, logged.log, silent.trace].into_iter().flatten() {
         fs::remove_file(path)?;
     }
-    Ok(difference)
+    Ok(None)
 }
 
 fn first_difference(one: &Files, other: &Files) -> std::io::Result<String> {

@@ -26,23 +26,23 @@ pub fn shrink(plan: &Plan, runs_max: u32) -> io::Result<Option<Shrunk>> {
     let mut plan = plan.clone();
     let report = process::run(&plan, &Files::default())?;
     let Some(broken) = &report.broken else { return Ok(None) };
-    if !report.is_unexpected() {
+
+    let invariant = broken.promise.clone();
+    let unmet = if report.is_unexpected() {
+        report.expected.iter().find(|outcome| !outcome.met).map(|outcome| outcome.expected.clone())
+    } else {
         // Expectations may name clients and times that are removed.
         plan.expect.clear();
-    }
-    let invariant = broken.promise.clone();
-    let unmet = report
-        .expected
-        .iter()
-        .filter(|_| report.is_unexpected())
-        .find(|outcome| !outcome.met)
-        .map(|outcome| outcome.expected.clone());
+        None
+    };
     let mut search = Search { invariant, unmet, best: plan, report, runs: 1, runs_max };
+
     if search.unmet.is_some() {
         search.remove_faults()?;
         search.shorten_faults()?;
         return Ok(Some(search.found()));
     }
+
     search.shorten_run()?;
     search.restore_bounds()?;
     search.remove_faults()?;

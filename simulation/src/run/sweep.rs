@@ -36,8 +36,8 @@ pub struct Swept {
     pub counts: Counts,
     /// For each event count, the number of seeds in which it occurred.
     pub seeds: BTreeMap<String, u64>,
-    /// Failed runs, the worst first: unmet expectations last, else the smallest seed first. More than one if several
-    /// ran at the same time, or the sweep kept going.
+    /// Failed runs, the worst first: unmet expectations last, else the smallest seed first. More than one if
+    /// several ran at the same time, or the sweep kept going.
     pub broken: Vec<Report>,
     /// A seed whose plan is invalid.
     pub invalid_plan: Option<(u64, PlanError)>,
@@ -70,45 +70,57 @@ impl Sweep {
         let stop = AtomicBool::new(false);
         let begun = Instant::now();
         let swept = Mutex::new(Swept::default());
+
         std::thread::scope(|scope| {
-            let work = || -> std::io::Result<()> {
-                while !stop.load(Ordering::Relaxed) {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if !self.seeds.contains(&seed) {
-                        return Ok(());
-                    }
-                    let plan = match (self.plan)(seed) {
-                        Ok(plan) => plan,
-                        Err(invalid_plan) => {
-                            stop.store(true, Ordering::Relaxed);
-                            swept.lock().expect("the lock is not poisoned").invalid_plan =
-                                Some((seed, invalid_plan));
-                            return Ok(());
-                        }
-                    };
-                    let report = process::run_by(&self.program, &plan, &Files::default())?;
-                    let mut swept = swept.lock().expect("the lock is not poisoned");
-                    match &report.broken {
-                        Some(broken) if self.keep_going => {
-                            note!("seed {seed} violates {}: {}", broken.promise, broken.how)
-                        }
-                        Some(_) => stop.store(true, Ordering::Relaxed),
-                        None => {}
-                    }
-                    swept.add(report);
-                    self.show(swept.ran.len() as u64, begun);
-                }
-                Ok(())
-            };
+            let work = || self.run_seeds(&next, &stop, &swept, begun);
             let workers: Vec<_> = (0..self.jobs.max(1)).map(|_| scope.spawn(work)).collect();
             workers.into_iter().try_for_each(|worker| worker.join().expect("a worker does not panic"))
         })?;
+
         let mut swept = swept.into_inner().expect("the lock is not poisoned");
         swept.took_s = begun.elapsed().as_secs_f64();
         if std::io::stderr().is_terminal() {
             note!("");
         }
         Ok(swept)
+    }
+
+    /// One worker: takes the `next` seed and runs it, until none is left or any worker has set `stop`.
+    fn run_seeds(
+        &self,
+        next: &AtomicU64,
+        stop: &AtomicBool,
+        swept: &Mutex<Swept>,
+        begun: Instant,
+    ) -> std::io::Result<()> {
+        while !stop.load(Ordering::Relaxed) {
+            let seed = next.fetch_add(1, Ordering::Relaxed);
+            if !self.seeds.contains(&seed) {
+                return Ok(());
+            }
+
+            let plan = match (self.plan)(seed) {
+                Ok(plan) => plan,
+                Err(invalid_plan) => {
+                    stop.store(true, Ordering::Relaxed);
+                    swept.lock().expect("the lock is not poisoned").invalid_plan = Some((seed, invalid_plan));
+                    return Ok(());
+                }
+            };
+            let report = process::run_by(&self.program, &plan, &Files::default())?;
+
+            let mut swept = swept.lock().expect("the lock is not poisoned");
+            match &report.broken {
+                Some(broken) if self.keep_going => {
+                    note!("seed {seed} violates {}: {}", broken.promise, broken.how)
+                }
+                Some(_) => stop.store(true, Ordering::Relaxed),
+                None => {}
+            }
+            swept.add(report);
+            self.show(swept.ran.len() as u64, begun);
+        }
+        Ok(())
     }
 
     /// Progress: one line that changes in a terminal, else one line for every hundred seeds.

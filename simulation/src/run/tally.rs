@@ -147,7 +147,7 @@ impl FaultTally {
 
         let nodes_without_quorum = lacks_quorum.values().filter(|lacks| **lacks).count();
         Self {
-            requests: requests.iter().filter(|it| is_sent(it) && has_met(it)).count(),
+            requests: requests.iter().filter(|request| is_sent(request) && has_met(request)).count(),
             nodes_without_quorum,
             nodes_with_quorum: lacks_quorum.len() - nodes_without_quorum,
         }
