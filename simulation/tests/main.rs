@@ -1,4 +1,5 @@
-//! Tests of the simulator as a program and as a library. They are one program, so that it is compiled and linked once.
+//! Tests of the simulator as a program and as a library. They are one program, so that it is compiled and
+//! linked once.
 #![cfg(target_os = "linux")]
 
 mod library;

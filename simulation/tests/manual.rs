@@ -1,4 +1,5 @@
-//! The examples in `docs/simulator/plans.md` and `finding-bugs.md` work: their commands run, for a shorter time, and their files are those in `examples/`.
+//! The examples in `docs/simulator/plans.md` and `finding-bugs.md` work: their commands run, for a shorter
+//! time, and their files are those in `examples/`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -40,19 +41,19 @@ fn its_commands_run() {
     for block in blocks("sh") {
         let mut folder = here().parent().expect("the workspace is above").to_owned();
         for line in block.lines() {
-            match (
-                line.strip_prefix("cd "),
-                line.strip_prefix(PROGRAM).or(line.strip_prefix("quorumgate-simulation ")),
-            ) {
-                (Some(path), _) => folder = folder.join(path),
-                (_, Some(args)) => {
-                    commands.push((folder.clone(), args.split(" #").next().unwrap_or(args).trim().to_owned()))
-                }
-                _ => panic!("this test does not know {line:?}"),
+            let args = line.strip_prefix(PROGRAM).or(line.strip_prefix("quorumgate-simulation "));
+            if let Some(path) = line.strip_prefix("cd ") {
+                folder = folder.join(path);
+            } else if let Some(args) = args {
+                let without_comment = args.split(" #").next().unwrap_or(args);
+                commands.push((folder.clone(), without_comment.trim().to_owned()));
+            } else {
+                panic!("this test does not know {line:?}");
             }
         }
     }
     assert!(commands.len() >= 8);
+
     // when they run, two at a time, then they succeed
     for pair in commands.chunks(2) {
         std::thread::scope(|scope| {
@@ -66,6 +67,8 @@ fn its_commands_run() {
 fn run(folder: &PathBuf, args: &str) {
     let output = std::env::temp_dir().join(format!("quorumgate-manual-{}", std::process::id()));
     let mut args: Vec<String> = args.split_whitespace().map(str::to_owned).collect();
+
+    // For a slow command, it is enough that its file exists.
     let last = args.last().expect("a command").clone();
     let file = match args[0].as_str() {
         // Takes a build.
@@ -77,6 +80,7 @@ fn run(folder: &PathBuf, args: &str) {
     if let Some(file) = file {
         return assert!(file.exists(), "{}", file.display());
     }
+
     if args.iter().any(|arg| arg == "--gateway") {
         // `own_configuration.rs` and `library.rs` run these files.
         args.push("--plan".to_owned());
@@ -92,6 +96,7 @@ fn run(folder: &PathBuf, args: &str) {
     if args.iter().any(|arg| arg == "--seed" || arg == "--seeds") {
         args.extend(["--for", "3s"].map(str::to_owned));
     }
+
     let ran =
         Command::new(env!("CARGO_BIN_EXE_quorumgate-simulation")).args(&args).current_dir(folder).output();
     let ran = ran.expect("the simulator was built with this test");

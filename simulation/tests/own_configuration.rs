@@ -37,9 +37,11 @@ fn the_examples_violate_no_invariant() {
 
 /// Much shorter than the example's outage, which takes minutes without optimization.
 const SHORT_OUTAGE: &str = "{for: 3s, calm: 2s, nodes: 1, faults: [at 200ms pause node-1 for 100ms], \
-    traffic: [{route: orders, tenant: acme, rate: 10/s}, {route: orders, tenant: mallory, rate: 5/s, token: forged}]}";
+    traffic: [{route: orders, tenant: acme, rate: 10/s}, \
+    {route: orders, tenant: mallory, rate: 5/s, token: forged}]}";
 
-/// Runs the example's gateway configuration with these expectations. Returns the exit code, the output and the JUnit file.
+/// Runs the example's gateway configuration with these expectations. Returns the exit code, the output and
+/// the JUnit file.
 fn expecting(name: &str, text_of_it: &str) -> (Option<i32>, String, String) {
     let file = |ending: &str| {
         std::env::temp_dir().join(format!("quorumgate-expecting-{name}-{}.{ending}", std::process::id()))

@@ -1,4 +1,5 @@
-//! The simulator accepts the commands and flags of every release. The root crate's test of the same name covers its plan files.
+//! The simulator accepts the commands and flags of every release. The root crate's test of the same name
+//! covers its plan files.
 
 #[path = "../../tests/e2e/repository/public_surface/flags.rs"]
 mod flags;

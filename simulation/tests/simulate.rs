@@ -34,7 +34,8 @@ impl Folder {
         std::fs::read_to_string(self.0.path().join(name)).unwrap()
     }
 
-    /// Runs a shell's command line of the simulator. Returns its standard output, or its standard error for exit code 2.
+    /// Runs a shell's command line of the simulator. Returns its standard output, or its standard error for
+    /// exit code 2.
     fn run(&self, arguments: &str, exit_code: i32) -> String {
         let mut shell = Command::new("sh");
         shell.args(["-c", &format!("\"$0\" {arguments}"), env!("CARGO_BIN_EXE_quorumgate-simulation")]);
@@ -59,7 +60,10 @@ impl Folder {
 fn log(tenants: &[&str]) -> String {
     let line = |(second, tenant)| {
         let time = format!("2027-01-05T12:00:{second:02}.500Z");
-        json!({"time": time, "tenant": tenant, "route": "shop", "method": "GET", "status": 200, "total_us": 900}).to_string() + "\n"
+        let entry = json!({
+            "time": time, "tenant": tenant, "route": "shop", "method": "GET", "status": 200, "total_us": 900,
+        });
+        entry.to_string() + "\n"
     };
     (0..10).flat_map(|second| tenants.iter().map(move |tenant| (second, tenant))).map(line).collect()
 }
@@ -84,7 +88,8 @@ fn the_first_configuration_of_every_guide_serves_requests() {
 fn every_route_of_a_directory_with_conditions_and_many_upstreams_is_served() {
     let routes = [
         "match: {path: {regex: '/v[0-9]+/users/[a-f]{4}'}}, access: {api_keys: true, any_scope: [a, b]}",
-        "match: {path: /h, headers: {x-app: {regex: 'ios-.+'}}, query: {q: a b}, cookies: {c: d}}, access: public",
+        "match: {path: /h, headers: {x-app: {regex: 'ios-.+'}}, query: {q: a b}, cookies: {c: d}}, \
+         access: public",
         "match: {path: /c, claims: {realm.tier: [gold]}}, access: {issuers: [id], claims: {role: [admin]}}",
         "match: {path: /c, claims: {tenant: [acme]}}, access: {issuers: [id]}, quotas: [by-claim]",
         "match: {path: /c}, access: {issuers: [id], credential_from: [{cookie: t}]}",
@@ -95,12 +100,14 @@ fn every_route_of_a_directory_with_conditions_and_many_upstreams_is_served() {
         "match: {path: /g, headers: {content-type: application/grpc}}, access: public",
     ];
     let shared = "issuers: {id: {issuer: 'https://id.example', audiences: [api]}}
-quotas: {by-claim: {key: {claim: org}, limit: 600/min}, by-header: {key: {header: x-device}, limit: 600/min}}";
+quotas: {by-claim: {key: {claim: org}, limit: 600/min}, \
+    by-header: {key: {header: x-device}, limit: 600/min}}";
     let folder = Folder::with(&[("conf/shared.yaml", shared)]);
     let mut expectations = String::new();
     for (number, route) in routes.iter().enumerate() {
         let upstream = format!(
-            "upstreams: {{u{number}: {{endpoints: 'http://a.example', health_check: {{path: /up, interval: 1s}}}}}}"
+            "upstreams: {{u{number}: {{endpoints: 'http://a.example', \
+             health_check: {{path: /up, interval: 1s}}}}}}"
         );
         folder.write(
             &format!("conf/{number}.yaml"),
@@ -123,7 +130,10 @@ fn a_quorum_loss_names_its_victims_and_the_setting_that_helps() {
     ]);
 
     let fault = "--fault 'kill node-1 node-2 for 10s' --seeds 1";
-    let output = folder.run(&format!("simulate shop.yaml --traffic access.log {fault} --expect expect.yaml --report r.html --junit j.xml"), 3);
+    let command = format!(
+        "simulate shop.yaml --traffic access.log {fault} --expect expect.yaml --report r.html --junit j.xml"
+    );
+    let output = folder.run(&command, 3);
 
     for part in ["tenant acme", "% [100%]", "Add `quorum_loss", "whole}`", "NOT AS EXPECTED: failed 0"] {
         assert!(
@@ -150,7 +160,9 @@ fn a_change_names_the_tenants_that_it_limits_now_or_later() {
         ("access.log", &log(&["acme", "globex"])),
     ]);
 
-    let output = folder.run("simulate shop.yaml lower.yaml --traffic - --tenants tenants.yaml --nodes 1 --output json <access.log", 0);
+    let command = "simulate shop.yaml lower.yaml --traffic - --tenants tenants.yaml --nodes 1 \
+                   --output json <access.log";
+    let output = folder.run(command, 0);
 
     let change = &serde_json::from_str::<Value>(&output).unwrap()["cases"][1];
     assert_eq!(Vec::from_iter(change["tenants"].as_array().unwrap().iter().map(|it| &it["name"])), ["acme"]);
@@ -164,7 +176,10 @@ fn a_change_names_the_tenants_that_it_limits_now_or_later() {
 fn a_change_is_evaluated_with_the_logged_response_times_and_costs() {
     let metered =
         SHOP.replace("[rate, monthly]", "[{quota: monthly, cost: {reserve: 1, settle: {header: x-cost}}}]");
-    let slow = r#""total_us":900000,"head_us":900000,"upstream_us":900000,"billed":[{"quota":"monthly","amount":"10"}]"#;
+    let slow = concat!(
+        r#""total_us":900000,"head_us":900000,"upstream_us":900000,"#,
+        r#""billed":[{"quota":"monthly","amount":"10"}]"#
+    );
     let folder = Folder::with(&[
         ("shop.yaml", &metered),
         (
