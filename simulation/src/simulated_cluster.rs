@@ -22,44 +22,37 @@ mod node_file;
 mod non_member;
 mod non_voters;
 mod operator;
+mod processes;
 mod provider;
 mod recovery;
 mod reinit;
 mod scripts;
 mod tenants;
+mod traffic;
 mod trials;
 mod upstream;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
-use world::fatal::Fatal;
 use world::hooks;
 
 use crate::faults::ProviderFault;
-use crate::history::endpoint_sets::RING_SIZE;
 use crate::history::event::Event;
 use crate::history::recorder::{self, Recorder};
 use crate::machine::addresses::{
-    CLIENTS, FIRST_CLIENT, HostNumber, NODES_MAX, NON_VOTERS, OPERATOR, PROVIDER, client_host, upstream_host,
-    upstream_ports,
+    CLIENTS, FIRST_CLIENT, HostNumber, NODES_MAX, NON_VOTERS, OPERATOR, PROVIDER, upstream_host,
 };
 use crate::machine::clock::{self, MS_NS, TrueNs};
 use crate::machine::disk::SimDisk;
 use crate::machine::host::{Host, HostPanic};
 use crate::machine::network::Network;
 use crate::machine::random::Random;
-use crate::machine::world::world;
 use crate::plan::Plan;
-use crate::revision::costs::CostSources;
-use crate::revision::{self, Revision, access};
-use crate::setup::client::{ClientPlan, Spread};
-use crate::setup::{CLIENTS_MAX, DEFAULT_START};
-use clients::{Behaviour, Kind, NewClient, REQUEST_TIMEOUT, Shared};
+use crate::setup::DEFAULT_START;
+use clients::{NewClient, REQUEST_TIMEOUT, Shared};
 use faults::ActiveFaults;
 use http::SECRET;
 use load_balancer::LoadBalancer;
@@ -70,7 +63,7 @@ use non_voters::{Deployment, Fleet};
 use operator::Operator;
 use provider::{Provider, ProviderKeys};
 use scripts::Scripts;
-use upstream::{Upstream, UpstreamFaults};
+use upstream::UpstreamFaults;
 
 /// The deadline for bootstrapping the cluster.
 const FORM_MS_MAX: u64 = 30_000;
@@ -80,8 +73,6 @@ const FORM_MS_PER_KEY: u64 = 50;
 const CONVERGE_MS_MAX: u64 = 20_000;
 /// The default of `limits.drain_timeout`.
 pub const DRAIN_TIMEOUT_MS: u64 = 30_000;
-/// Clients that may start within a millisecond.
-const NEW_CLIENTS_MAX: usize = CLIENTS_MAX + 256;
 /// How often to recompute which nodes can reach a majority.
 const MAJORITIES_EVERY_MS: u64 = 10;
 /// A node that has changed its version has restarted and contacted the leader by then.
@@ -154,11 +145,15 @@ impl SimulatedCluster {
         let seed = plan.seed;
         let setup = &plan.setup;
         let network = Network::new(Random::new(seed, "network"), setup.delay_ms);
-        let founders: Vec<HostNumber> = (1..=setup.nodes).collect();
         let members = Members::default();
-        founders.iter().for_each(|founder| members.add(*founder));
-        let fleet =
-            Fleet { hosts: NON_VOTERS.filter(|_| plan.has_non_voters()).collect(), ..Fleet::default() };
+        for founder in 1..=setup.nodes {
+            members.add(founder);
+        }
+        let mut fleet = Fleet::default();
+        if plan.has_non_voters() {
+            fleet.hosts = NON_VOTERS.collect();
+        }
+
         let nodes: Vec<HostNumber> = (1..=NODES_MAX).chain(fleet.hosts.iter().copied()).collect();
         let upstreams = setup.upstreams();
         let others = (0..upstreams.len()).map(upstream_host).chain([PROVIDER, OPERATOR, CLIENTS]);
@@ -172,6 +167,7 @@ impl SimulatedCluster {
             disk.put(&secret_file(), SECRET);
             (*number, disk)
         };
+
         let shared = Shared {
             network: network.clone(),
             recorder: recorder.clone(),
@@ -187,36 +183,8 @@ impl SimulatedCluster {
             start: setup.start,
             stop: Arc::new(AtomicBool::new(false)),
         };
-        let operator = Operator {
-            ca: ca::Ca {
-                start: setup.start,
-                network: network.clone(),
-                recorder: recorder.clone(),
-                members: members.clone(),
-                state: Arc::default(),
-            },
-            has_certificates: plan.has_certificates(),
-            network: network.clone(),
-            recorder: recorder.clone(),
-            setup: Arc::new(setup.clone()),
-            api_keys: Arc::new(api_keys::of_plan(plan)),
-            faults_end_ms: plan.faults_end_ms().min(plan.for_ms - plan.calm_ms),
-            founders,
-            members,
-            fleet,
-            orders: Arc::default(),
-            billing_orders: Arc::default(),
-            changed_tenants: plan.changed_tenants(),
-            renames: Arc::new(revision::renames::all(&setup.gateway)),
-            wiped: watch::Sender::default(),
-            trials: Arc::default(),
-            formed: Arc::default(),
-            calm: Arc::default(),
-            recovered: Arc::default(),
-            converged: Arc::default(),
-            audit_due: Arc::default(),
-            audited: Arc::default(),
-        };
+        let operator = Operator::new(plan, &network, &recorder, members, fleet);
+
         Self {
             now: 0,
             plan: plan.clone(),
@@ -260,10 +228,33 @@ impl SimulatedCluster {
         &mut self,
         mut each: impl FnMut(&Recorder, TrueNs) -> Result<(), Aborted>,
     ) -> Result<(), Aborted> {
+        self.bootstrap(&mut each)?;
+
+        let traffic_ends = self.now + self.plan.for_ms * MS_NS;
+        let settle_ms = if self.plan.faults.is_empty() { 0 } else { SETTLE_MS };
+        self.start_clients();
+        self.run_faults(&mut each)?;
+
+        self.wait_for_recovery(&mut each)?;
+        let settled = self.now + settle_ms * MS_NS;
+
+        self.finish_traffic(traffic_ends, &mut each)?;
+        if self.plan.setup.has_accounts() {
+            self.audit(settled, &mut each)?;
+        }
+        Ok(())
+    }
+
+    /// Starts every process except the clients, and waits until the operator has formed the cluster.
+    fn bootstrap(
+        &mut self,
+        each: &mut impl FnMut(&Recorder, TrueNs) -> Result<(), Aborted>,
+    ) -> Result<(), Aborted> {
         for number in self.operator.founders.clone() {
             self.start_node(number);
         }
         self.start_upstreams();
+
         let provider = Provider {
             network: self.network.clone(),
             recorder: self.recorder.clone(),
@@ -273,55 +264,77 @@ impl SimulatedCluster {
         self.hosts.get_mut(&PROVIDER).expect("the provider's host").start(0, provider::serve(provider));
         let operator = self.operator.clone();
         self.hosts.get_mut(&OPERATOR).expect("the operator's host").start(0, operator::operate(operator));
-        let formed = self.operator.formed.clone();
+
         let form_ms_max = FORM_MS_MAX + FORM_MS_PER_KEY * self.operator.api_keys.len() as u64;
-        while !formed.load(Ordering::Relaxed) {
+        while !self.operator.formed.load(Ordering::Relaxed) {
             if self.now > form_ms_max * MS_NS {
                 return Err(Aborted::NotFormed);
             }
-            self.step(&mut each)?;
+            self.step(each)?;
         }
+        Ok(())
+    }
+
+    /// Takes the faults out of the plan, and injects each at its time until the fault-free period starts.
+    fn run_faults(
+        &mut self,
+        each: &mut impl FnMut(&Recorder, TrueNs) -> Result<(), Aborted>,
+    ) -> Result<(), Aborted> {
         let begun = self.now;
-        self.start_clients();
         let calm_from = begun + (self.plan.for_ms - self.plan.calm_ms) * MS_NS;
-        let ends = begun + self.plan.for_ms * MS_NS;
-        let settle_ms = if self.plan.faults.is_empty() { 0 } else { SETTLE_MS };
         let mut faults = std::mem::take(&mut self.plan.faults).into_iter().peekable();
         while self.now < calm_from {
             while let Some(fault) = faults.next_if(|next| begun + next.at_ms * MS_NS <= self.now) {
                 self.begin(&fault);
             }
-            self.step(&mut each)?;
+            self.step(each)?;
         }
+
         self.end_all_faults();
         self.recorder.record(Event::Calm);
         self.operator.calm.store(true, Ordering::Relaxed);
-        let converged = self.operator.converged.clone();
-        let calm_since = self.now;
+        Ok(())
+    }
+
+    /// Waits until the operator has seen every node ready and in agreement.
+    fn wait_for_recovery(
+        &mut self,
+        each: &mut impl FnMut(&Recorder, TrueNs) -> Result<(), Aborted>,
+    ) -> Result<(), Aborted> {
         let removal_ms = if self.operator.fleet.hosts.is_empty() { 0 } else { non_voters::REMOVAL_MS };
         // A node that stops waits for its responses.
         let logged_ms = self.plan.setup.longest_logged_response_ms();
         let drain_ms = self.plan.setup.drain_delay_ms + if logged_ms > 0 { DRAIN_TIMEOUT_MS } else { 0 };
+        let deadline = self.now + (CONVERGE_MS_MAX + removal_ms + drain_ms) * MS_NS;
+
+        let converged = self.operator.converged.clone();
         while !(converged.load(Ordering::Relaxed) && self.operator.recovered.load(Ordering::Relaxed)) {
-            if self.now > calm_since + (CONVERGE_MS_MAX + removal_ms + drain_ms) * MS_NS {
+            if self.now > deadline {
                 return Err(Aborted::NotConverged);
             }
-            self.step(&mut each)?;
+            self.step(each)?;
         }
-        let settled = self.now + settle_ms * MS_NS;
+        Ok(())
+    }
+
+    /// Lets the clients send until `ends`, and then waits for their open requests.
+    fn finish_traffic(
+        &mut self,
+        ends: TrueNs,
+        each: &mut impl FnMut(&Recorder, TrueNs) -> Result<(), Aborted>,
+    ) -> Result<(), Aborted> {
         // The clients start a millisecond late.
         while self.now <= ends + MS_NS {
-            self.step(&mut each)?;
+            self.step(each)?;
         }
         self.shared.stop.store(true, Ordering::Relaxed);
         drop(self.new_clients.take());
+
+        let logged_ms = self.plan.setup.longest_logged_response_ms();
         let timeout_ms = u64::try_from(REQUEST_TIMEOUT.as_millis()).expect("a few seconds");
-        let last = self.now + (logged_ms + timeout_ms + 1_000) * MS_NS;
-        while self.now < last && self.hosts[&CLIENTS].is_up() {
-            self.step(&mut each)?;
-        }
-        if self.plan.setup.has_accounts() {
-            self.audit(settled, &mut each)?;
+        let deadline = self.now + (logged_ms + timeout_ms + 1_000) * MS_NS;
+        while self.now < deadline && self.hosts[&CLIENTS].is_up() {
+            self.step(each)?;
         }
         Ok(())
     }
@@ -352,34 +365,17 @@ impl SimulatedCluster {
         clock::SIMULATED_MS.store(self.now / MS_NS, Ordering::Relaxed);
         recorder::now_runs(0, self.now);
         self.network.run_until(self.now);
+
         self.end_due_faults();
         self.continue_crash_loops();
         self.start_due_nodes();
+
         let mut numbers: Vec<HostNumber> = self.hosts.keys().copied().collect();
         self.order.shuffle(&mut numbers);
         for number in numbers {
-            recorder::now_runs(number, self.now);
-            let host = self.hosts.get_mut(&number).expect("a host that was listed");
-            // All simulated nodes share the panic points, so one is armed only while its node runs.
-            let is_armed = self.faults.panics.contains(&number);
-            if is_armed {
-                hooks::arm(ACCOUNT_ACTOR.to_owned(), 1);
-            }
-            let ended = host.run_until(self.now)?;
-            if is_armed && hooks::disarm(ACCOUNT_ACTOR) == 0 {
-                self.faults.panics.remove(&number);
-                self.recorder.record(Event::AccountActorPanicked { host: number });
-            }
-            if self.disks.get(&number).is_some_and(SimDisk::take_failure) {
-                self.recorder.record(Event::DiskFailed { host: number });
-            }
-            if self.disks.get(&number).is_some_and(SimDisk::is_cut) {
-                // The machine lost power first, so the process's result does not count.
-                self.power_was_cut(number);
-            } else if let Some(ended) = ended {
-                self.process_ended(number, ended);
-            }
+            self.run_host(number)?;
         }
+
         recorder::now_runs(0, self.now);
         if (self.now / MS_NS).is_multiple_of(MAJORITIES_EVERY_MS) {
             self.record_majorities();
@@ -387,6 +383,34 @@ impl SimulatedCluster {
             self.record_wall_clocks();
         }
         each(&self.recorder, self.now)
+    }
+
+    /// Runs a host's process up to the current time, and handles its exit or the failure of its disk.
+    fn run_host(&mut self, number: HostNumber) -> Result<(), HostPanic> {
+        recorder::now_runs(number, self.now);
+        let host = self.hosts.get_mut(&number).expect("a host that was listed");
+
+        // All simulated nodes share the panic points, so one is armed only while its node runs.
+        let is_armed = self.faults.panics.contains(&number);
+        if is_armed {
+            hooks::arm(ACCOUNT_ACTOR.to_owned(), 1);
+        }
+        let ended = host.run_until(self.now)?;
+        if is_armed && hooks::disarm(ACCOUNT_ACTOR) == 0 {
+            self.faults.panics.remove(&number);
+            self.recorder.record(Event::AccountActorPanicked { host: number });
+        }
+
+        if self.disks.get(&number).is_some_and(SimDisk::take_failure) {
+            self.recorder.record(Event::DiskFailed { host: number });
+        }
+        if self.disks.get(&number).is_some_and(SimDisk::is_cut) {
+            // The machine lost power first, so the process's result does not count.
+            self.power_was_cut(number);
+        } else if let Some(ended) = ended {
+            self.process_ended(number, ended);
+        }
+        Ok(())
     }
 
     fn record_wall_clocks(&mut self) {
@@ -398,191 +422,6 @@ impl SimulatedCluster {
             recorded.clone_from(&minutes);
             self.recorder.record(Event::WallClocks { minutes });
         }
-    }
-
-    fn process_ended(&mut self, number: HostNumber, ended: Result<(), Fatal>) {
-        let Some(disk) = self.disks.get(&number) else { return };
-        disk.process_ended();
-        if NON_VOTERS.contains(&number) {
-            return self.non_voter_ended(number, ended);
-        }
-        // A setup error, such as the data directory of a removed member, would recur after a restart.
-        let is_permanent = matches!(ended, Err(Fatal::Setup(_)));
-        let (why, bug) = match ended {
-            Ok(()) => (Event::GRACEFUL_EXIT.to_owned(), false),
-            Err(why) => (why.to_string(), !self.faults.explains_exit(number, &why)),
-        };
-        self.recorder.record(Event::ProcessEnded { host: number, why, bug });
-        if is_permanent {
-            self.operator.members.remove(number);
-            self.recorder.count("members that left", 1);
-            self.restart_stranded_nodes();
-        } else {
-            self.start_again_after(number, RESTART_MS);
-        }
-    }
-
-    /// Restarts, with a node file that lists the current members, every node that has no cluster state and
-    /// whose peers have all left. Such a node would try to join forever.
-    fn restart_stranded_nodes(&mut self) {
-        let members = self.operator.members.all();
-        let knows_a_member = |node: &HostNumber| {
-            let mut peers = self.peers.get(node).into_iter().flatten();
-            peers.any(|peer| peer != node && members.contains(peer))
-        };
-        let is_stranded = |node: &HostNumber| !self.recorder.has_state(*node) && !knows_a_member(node);
-        let stranded: Vec<HostNumber> = members.iter().copied().filter(is_stranded).collect();
-        if members.len() > 1 {
-            stranded.into_iter().for_each(|node| self.request_shutdown(node));
-        }
-    }
-
-    fn start_again_after(&mut self, number: HostNumber, ms: u64) {
-        let at = self.start_at.entry(number).or_insert(0);
-        *at = (*at).max(self.now + ms * MS_NS);
-    }
-
-    fn start_due_nodes(&mut self) {
-        let due: Vec<HostNumber> =
-            self.start_at.iter().filter(|(_, at)| **at <= self.now).map(|(number, _)| *number).collect();
-        for number in due {
-            if self.faults.is_kept_down(number) {
-                continue;
-            }
-            self.start_at.remove(&number);
-            self.start_node(number);
-        }
-    }
-
-    fn start_node(&mut self, number: HostNumber) {
-        let members = self.operator.members.all();
-        let non_voter = NON_VOTERS.contains(&number).then(|| self.deployment.name(number));
-        if self.hosts[&number].is_up()
-            || (non_voter.is_some() && !self.operator.fleet.wanted.contains(number))
-        {
-            return;
-        }
-        let file = self.node_file(number, non_voter);
-        let host = self.hosts.get_mut(&number).expect("a node's host");
-        self.network.power_on(number);
-        let random = Random::new(self.plan.seed, &format!("node {number} life {}", host.processes()));
-        let world =
-            world(number, self.network.clone(), host.clock().clone(), self.disks[&number].attach(), random);
-        let (stop, stop_signal) = watch::channel(0);
-        self.stops.insert(number, stop);
-        self.peers.insert(number, members);
-        recorder::now_runs(number, self.now);
-        // Simulated threads share a runtime, so a removed non-voter starts over in a new process.
-        let node = node::run_once(world, Arc::new(file), stop_signal, watch::channel(()).1);
-        host.start(self.now, async { node.await.map(drop) });
-        self.recorder.record(Event::ProcessStarted { host: number, process: host.processes() });
-        self.process_started(number);
-    }
-
-    fn start_upstreams(&mut self) {
-        let clocks: BTreeMap<_, _> =
-            self.disks.keys().map(|number| (*number, self.hosts[number].clock().clone())).collect();
-        let revisions = &self.plan.setup.gateway;
-        let quotas = revisions.iter().flat_map(|revision| revision.plain_quotas());
-        let screens = quotas.filter(|quota| quota.is_pre_auth()).map(|quota| quota.name.to_string());
-        let screens: Arc<BTreeSet<String>> = Arc::new(screens.collect());
-        let mut by_host: BTreeMap<HostNumber, Vec<Upstream>> = BTreeMap::new();
-        for (index, (name, faults)) in self.upstream_faults.iter().enumerate() {
-            let all = revisions.iter().flat_map(|revision| &revision.document.upstreams);
-            let definitions: Vec<_> = all.filter(|it| it.name.as_str() == name).collect();
-            let counts = definitions
-                .iter()
-                .map(|it| if it.endpoint_set.is_some() { RING_SIZE.into() } else { it.endpoints.len() });
-            let mut ports = upstream_ports(index);
-            ports.end = ports.clone().nth(counts.max().unwrap_or(0)).unwrap_or(ports.end);
-            let upstream = Upstream {
-                host: upstream_host(index),
-                name: name.as_str().into(),
-                endpoint: 1,
-                has_set: definitions.iter().all(|it| it.endpoint_set.is_some()),
-                has_health_check: definitions.iter().any(|it| it.health_check.is_some()),
-                ports,
-                screens: screens.clone(),
-                renames: self.operator.renames.clone(),
-                network: self.network.clone(),
-                recorder: self.recorder.clone(),
-                scripts: self.shared.scripts.clone(),
-                records_exchanges: !self.plan.setup.has_only_plain_quotas(),
-                seed: self.plan.seed,
-                turns: Arc::default(),
-                faults: faults.clone(),
-                clocks: clocks.clone(),
-            };
-            by_host.entry(upstream.host).or_default().push(upstream);
-        }
-        for (host, upstreams) in by_host {
-            self.hosts
-                .get_mut(&host)
-                .expect("an upstream's host")
-                .start(self.now, upstream::serve(upstreams));
-        }
-    }
-
-    fn start_clients(&mut self) {
-        let (new_clients, received) = mpsc::channel(NEW_CLIENTS_MAX);
-        self.new_clients = Some(new_clients);
-        let host = self.hosts.get_mut(&CLIENTS).expect("the clients' host");
-        host.start(self.now, clients::run_all(self.shared.clone(), received));
-        for (index, client) in self.plan.setup.clients.iter().enumerate() {
-            if client.rejection().is_some() {
-                continue;
-            }
-            self.next_client = self.next_client.max(client_host(index) + 1);
-            let host = if client.spread == Spread::Balanced { CLIENTS } else { client_host(index) };
-            self.start_client(host, self.behaviour(client, client.address(index)), self.shared.clone());
-        }
-    }
-
-    /// The first revision that has a client's route determines its requests and its token.
-    fn behaviour(&self, client: &ClientPlan, address: Ipv4Addr) -> Behaviour {
-        let found = revision::first_with(&self.plan.setup.gateway, &client.route);
-        let (revision, route) = found.expect("a plan's clients ask for routes of its revisions");
-        // A meter that a later revision adds accepts only some paths.
-        let has_meter = |revision: &&Revision| {
-            revision.document.routes.iter().any(|held| held.name == route.name && held.meter.is_some())
-        };
-        let metered = self.plan.setup.gateway.iter().find(has_meter);
-        let target_in = |revision: &Revision| {
-            revision.target_with(&client.route, Some(&client.method), client.model())?.ok()
-        };
-        let target = metered.and_then(target_in).or_else(|| target_in(revision));
-        let mut target = target.expect("the plan's requests match their routes");
-        if !client.token.is_genuine() {
-            target.claims.clear();
-        }
-
-        // Runs of one log must have the same requests, however long their recovery takes.
-        let whole_run = client.replay.is_some().then_some((0, self.plan.for_ms));
-        Behaviour {
-            tenant: client.tenant.clone(),
-            client: client.name().to_owned(),
-            token: client.token,
-            address,
-            replay: client.replay.clone(),
-            credential: access::credential_sent(&self.plan.setup.gateway, &client.route, client.token),
-            target: Arc::new(target),
-            every: Duration::from_nanos((client.rate.per_ns / client.rate.tokens).max(1)),
-            at_once: client.at_once,
-            spread: client.spread,
-            protocol: client.protocol,
-            is_idempotency_route: route.idempotency_keys.is_some(),
-            kind: Kind::Normal,
-            tenants: client.tenants,
-            responses: client.responses.clone(),
-            during_ms: client.during_ms.or(whole_run),
-            costs: CostSources::of(&self.plan.setup.gateway, &client.route, client.model()),
-        }
-    }
-
-    fn start_client(&self, host: HostNumber, behaviour: Behaviour, shared: Shared) {
-        let new_clients = self.new_clients.as_ref().expect("clients start before the last fault ends");
-        let sent = new_clients.try_send(NewClient { shared, host, behaviour });
-        assert!(sent.is_ok(), "there is room for all clients that start within a millisecond");
     }
 
     /// Adds the network and disk counters to the report.

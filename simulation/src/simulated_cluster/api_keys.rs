@@ -1,4 +1,5 @@
-//! The API keys of simulated clients. The operator imports them before the traffic starts, so a client can derive its own secret.
+//! The API keys of simulated clients. The operator imports them before the traffic starts, so a client can
+//! derive its own secret.
 
 use api::keys::{CREATE_KEY, CreateKeyRequest};
 use futures_util::StreamExt;

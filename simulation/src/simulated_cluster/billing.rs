@@ -1,5 +1,5 @@
-//! The operator's billing system: grants, resets and voids, reads final periods, and reads all usage at the end of
-//! the run.
+//! The operator's billing system: grants, resets and voids, reads final periods, and reads all usage at the
+//! end of the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -145,7 +145,8 @@ impl Operator {
         }
     }
 
-    /// Records the largest bills of the current period, so that the effect of each command on them can be checked.
+    /// Records the largest bills of the current period, so that the effect of each command on them can be
+    /// checked.
     pub(super) async fn watch_current_usage(self) {
         let quotas = self.setup.gateway.iter().flat_map(|revision| &revision.document.quotas);
         let quotas = quotas.filter(|quota| quota.period.is_some() && quota.records_usage());

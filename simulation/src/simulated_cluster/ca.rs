@@ -1,6 +1,8 @@
-//! The simulated ACME CA (RFC 8555 and RFC 9773). It validates a challenge at every node, and does not verify signatures or nonces.
+//! The simulated ACME CA (RFC 8555 and RFC 9773). It validates a challenge at every node, and does not verify
+//! signatures or nonces.
 //!
-//! Keys differ between two runs of a seed. The CA signs with Ed25519, so that at least the size of a certificate never does.
+//! Keys differ between two runs of a seed. The CA signs with Ed25519, so that at least the size of a
+//! certificate never does.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -98,7 +100,12 @@ impl CaOrder {
     }
 
     fn challenge(&self, number: usize) -> Value {
-        json!({"type": "http-01", "url": ca_url(&format!("challenge/{number}")), "token": format!("token-{number}"), "status": self.challenge})
+        json!({
+            "type": "http-01",
+            "url": ca_url(&format!("challenge/{number}")),
+            "token": format!("token-{number}"),
+            "status": self.challenge,
+        })
     }
 }
 
@@ -139,6 +146,7 @@ impl Ca {
             .map(|part| serde_json::from_slice(&decode(&jws[part])).unwrap_or_default());
         self.record(CertificateEvent::Requested);
         self.recorder.observe_use(Service::Ca);
+
         let fault = self.fault();
         let path = &head.uri.path()[1..];
         let account = header["kid"].as_str().and_then(|url| url.rsplit('/').next()?.parse::<usize>().ok());
@@ -163,12 +171,19 @@ impl Ca {
             ("account", _) => reply(200, None, json!({"status": "valid"})),
             ("newOrder", _) => self.new_order(thumbprint, &payload),
             ("renewalInfo", id) => self.renewal_info(id),
-            (resource, number) => {
-                self.of_order(resource, number.parse().expect("a URL of this CA"), &thumbprint, &payload)
-            }
+            (resource, number) => self.order_resource(
+                resource,
+                number.parse().expect("a URL of this CA"),
+                &thumbprint,
+                &payload,
+            ),
         };
+
         // These faults affect the requests that change something.
-        match fault.filter(|_| !payload.is_null()) {
+        if payload.is_null() {
+            return Ok(response);
+        }
+        match fault {
             Some(CaFault::Resets) => return Err(io::ErrorKind::ConnectionReset.into()),
             Some(CaFault::Crawls) => tokio::time::sleep(CRAWL).await,
             _ => {}
@@ -200,11 +215,15 @@ impl Ca {
         response
     }
 
-    fn of_order(&self, resource: &str, number: usize, thumbprint: &str, payload: &Value) -> Reply {
+    /// Responds to a request for `/{resource}/{number}`, which belongs to the order with that number.
+    fn order_resource(&self, resource: &str, number: usize, thumbprint: &str, payload: &Value) -> Reply {
         let order = &mut self.state().orders[number];
+        if order.thumbprint != thumbprint {
+            return problem(403, "unauthorized");
+        }
+
         let host = order.host.clone();
         match (resource, &order.certificate) {
-            _ if order.thumbprint != thumbprint => problem(403, "unauthorized"),
             ("order", _) => {
                 if order.status() == "pending" {
                     self.record(CertificateEvent::OrderFetched { host });
@@ -214,20 +233,18 @@ impl Ca {
             ("authorization", _) => {
                 let status = order.challenge.replace("processing", "pending");
                 let identifier = json!({"type": "dns", "value": host});
+                let challenges = [order.challenge(number)];
                 reply(
                     200,
                     None,
-                    json!({"identifier": identifier, "status": status, "challenges": [order.challenge(number)]}),
+                    json!({"identifier": identifier, "status": status, "challenges": challenges}),
                 )
             }
             ("challenge", _) => {
                 if order.challenge == "pending" {
                     order.challenge = "processing";
-                    tokio::spawn(self.clone().validate(
-                        number,
-                        host,
-                        format!("token-{number}.{}", order.thumbprint),
-                    ));
+                    let key_authorization = format!("token-{number}.{}", order.thumbprint);
+                    tokio::spawn(self.clone().validate(number, host, key_authorization));
                 }
                 reply(200, None, order.challenge(number))
             }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
-use hyper::{Method, Request};
+use hyper::{Method, Request, Response};
 use jiff::Timestamp;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -283,6 +283,7 @@ impl Client {
         if *kind == Kind::LongBodies || (*kind == Kind::HangsUp && sent.is_multiple_of(2)) {
             number = bodies::long(number);
         }
+
         let key = self.shared.provider_keys.signing(self.behaviour.credential.as_ref());
         let (tenant, client) = self.caller(sent);
         let token = if tenant == self.behaviour.tenant {
@@ -293,6 +294,7 @@ impl Client {
         if key > 0 {
             self.shared.recorder.observe_use(Service::IdentityProvider);
         }
+
         let logged = self.logged_time(sent);
         let sent = event::Request {
             number,
@@ -370,7 +372,8 @@ impl Client {
         Some(script)
     }
 
-    /// The body that the client must receive from the upstream. It has a usage event only if the client requested one.
+    /// The body that the client must receive from the upstream. It has a usage event only if the client
+    /// requested one.
     fn expected_body(&self, number: RequestNumber) -> Bytes {
         let Some(script) = self.shared.scripts.get(number) else { return content(number) };
         let includes_usage = script.call().is_some_and(|call| call.requests_usage);
@@ -388,15 +391,16 @@ impl Client {
         request: impl Fn() -> Request<Body>,
     ) -> Result<RequestEnd, bool> {
         let nodes = self.shared.nodes();
-        let first = nodes.iter().position(|it| *it == node).unwrap_or(0);
-        let after = |count: usize| nodes[(first + count) % nodes.len()];
+        let first = nodes.iter().position(|other| *other == node).unwrap_or(0);
+        let node_at = |turn: usize| nodes[(first + turn) % nodes.len()];
         let is_final = |end: &Result<RequestEnd, bool>| match end {
             Ok(RequestEnd::Responded { why, .. }) => !NOT_FINAL.contains(&why.as_str()),
             _ => false,
         };
+
         for turn in 1.. {
-            let one = after(turn - 1);
-            let other = after(turn);
+            let one = node_at(turn - 1);
+            let other = node_at(turn);
             let (one, other) =
                 tokio::join!(self.response(one, number, request()), self.response(other, number, request()));
             if let Some(end) = [one, other].into_iter().find(is_final) {
@@ -429,28 +433,38 @@ impl Client {
             // Other requests use it at the same time.
             self.idle.put(node, HttpConnection::Http2(sender.clone()));
         }
+
         let response = exchange(&mut sender, request).await.map_err(|_| reused)?;
         let echo = response.headers().get(NUMBER).and_then(|echo| echo.to_str().ok()?.parse().ok());
         let status = response.status().as_u16();
         if matches!(sender, HttpConnection::Http1(_)) {
             self.idle.put(node, sender);
         }
-        let expected = (!is_head && echo == Some(number)).then(|| self.expected_body(number));
-        // A meter does not edit error responses.
-        let is_error_of_model = (status != 200 || response.headers().contains_key(Outage::HEADER))
-            && self.behaviour.costs.has_meter();
-        if let Some(expected) = expected.filter(|expected| response.body() != expected && !is_error_of_model)
-        {
-            let found =
-                format!("a response with {} bytes, expected {}", response.body().len(), expected.len());
-            self.shared.recorder.record(Event::WrongBody { number, found });
+
+        if !is_head && echo == Some(number) {
+            self.verify_body(number, &response);
         }
+
         let why = problem(response.body()).to_owned();
         if !why.is_empty() {
             self.shared.recorder.count(&format!("problem: {why}"), 1);
             self.shared.recorder.observe_quotas(&why, violated_quotas(response.body()));
         }
         Ok(RequestEnd::Responded { status, echo, why })
+    }
+
+    /// Records a response body that differs from the one that the upstream sent.
+    fn verify_body(&self, number: RequestNumber, response: &Response<Bytes>) {
+        let expected = self.expected_body(number);
+        // A meter does not edit error responses.
+        let is_error = response.status().as_u16() != 200 || response.headers().contains_key(Outage::HEADER);
+        let is_error_of_model = is_error && self.behaviour.costs.has_meter();
+
+        if *response.body() != expected && !is_error_of_model {
+            let found =
+                format!("a response with {} bytes, expected {}", response.body().len(), expected.len());
+            self.shared.recorder.record(Event::WrongBody { number, found });
+        }
     }
 
     fn in_flight(&self) -> MutexGuard<'_, BTreeMap<Option<HostNumber>, usize>> {

@@ -27,7 +27,8 @@ impl CrashLoop {
 }
 
 impl SimulatedCluster {
-    /// A node was started. In a crash loop it loses its power again: a while later, or in the middle of a disk operation.
+    /// A node was started. In a crash loop it loses its power again: a while later, or in the middle of a
+    /// disk operation.
     pub(super) fn process_started(&mut self, number: HostNumber) {
         if self.faults.init_at_start.remove(&number) {
             self.operator.wiped.send_replace(Some(number));

@@ -14,6 +14,7 @@ impl Operator {
         if with_sets.is_empty() {
             return;
         }
+
         let numbers = endpoints_of(generation);
         let upstreams =
             self.setup.upstreams().into_iter().enumerate().filter(|(_, name)| with_sets.contains(name));
@@ -28,6 +29,7 @@ impl Operator {
         });
         let call =
             WRITE_ENDPOINT_SETS.with_body(&WriteEndpointSetsRequest { sets: sets.collect(), wait: true });
+
         let record = |event| self.recorder.record(Event::EndpointSet(event));
         record(EndpointSetEvent::Sent { generation });
         for turn in usize::from(numbers[1]).. {

@@ -34,7 +34,8 @@ impl SimulatedCluster {
         Some(number)
     }
 
-    /// Starts a node with the name of `original`. Half of them also advertise its address. Returns `None` if all such hosts are in use.
+    /// Starts a node with the name of `original`. Half of them also advertise its address. Returns `None` if
+    /// all such hosts are in use.
     pub(super) fn start_clone(
         &mut self,
         original: HostNumber,

@@ -53,7 +53,8 @@ impl ActiveFaults {
         self.kept_down.get(&number).is_some_and(|count| *count > 0)
     }
 
-    /// Whether a fault is a reason for a node to exit. A power cut is none: a member must be able to restart from whatever it left.
+    /// Whether a fault is a reason for a node to exit. A power cut is none: a member must be able to restart
+    /// from whatever it left.
     pub fn explains_exit(&self, number: HostNumber, exit: &Fatal) -> bool {
         match exit {
             Fatal::Setup(_) => self.may_leave(number),
@@ -147,6 +148,7 @@ impl SimulatedCluster {
     fn inject(&mut self, fault: &Fault, until: TrueNs) -> Option<Undo> {
         let kind = &fault.kind;
         Some(match *kind {
+            // Processes and power.
             FaultKind::Kill { node } => {
                 let number = self.running(node)?;
                 self.kill(number);
@@ -179,6 +181,23 @@ impl SimulatedCluster {
                 self.pause(number, true);
                 Undo::Resume(vec![number])
             }
+            FaultKind::CrashLoop { node, times, within_ms, unsynced } => {
+                let number = self.running(node)?;
+                let random = Random::new(self.plan.seed, &format!("crash loop until {until}"));
+                let crash_loop = CrashLoop::new(times, within_ms, unsynced, random);
+                self.faults.crash_loops.insert(number, crash_loop);
+                self.cut_power(number, unsynced);
+                self.start_again_after(number, RESTART_MS);
+                Undo::EndCrashLoop(number)
+            }
+            FaultKind::Upgrade { node } => {
+                let number = self.running(node)?;
+                self.upgrade(number)?;
+                Undo::Nothing
+            }
+            FaultKind::RollingRestart => unreachable!("a rolling restart is begun node by node"),
+
+            // The network.
             FaultKind::Isolate { node } => {
                 let number = self.node(node);
                 self.block([self.to_others(number), self.by_others(number)].concat())
@@ -217,6 +236,8 @@ impl SimulatedCluster {
                     (CLIENTS..self.next_client).flat_map(|client| [(client, number), (number, client)]);
                 self.block(clients.collect())
             }
+
+            // Disks.
             FaultKind::DiskFull { node } => {
                 let number = self.node(node);
                 self.faults.faulty_disks.insert(number);
@@ -245,6 +266,8 @@ impl SimulatedCluster {
                 self.disks[&number].slow_down_temp_files(by_ms);
                 Undo::SpeedUpSnapshots(number)
             }
+
+            // Clocks.
             FaultKind::ClockRate { node, ppm } | FaultKind::ClockRunaway { node, ppm } => {
                 self.hosts[&self.node(node)].clock().set_rate(self.now, ppm);
                 Undo::Nothing
@@ -253,6 +276,8 @@ impl SimulatedCluster {
                 self.hosts[&self.node(node)].clock().jump_wall(by_ms);
                 Undo::Nothing
             }
+
+            // External services.
             FaultKind::Upstream { ref name, endpoint, fault } => {
                 let index = self.upstream_faults.iter().position(|(held, _)| held == name)?;
                 self.upstream_faults(index).push((endpoint, fault));
@@ -266,13 +291,15 @@ impl SimulatedCluster {
                 self.operator.ca.state().faults.push((fault, until));
                 Undo::Nothing
             }
-            FaultKind::Rollout => self.order(Order::Rollout),
-            FaultKind::Certificate { number, is_added } => {
-                self.order(Order::Certificate { number, is_added })
-            }
             FaultKind::NewKey => {
                 self.shared.provider_keys.add();
                 Undo::Nothing
+            }
+
+            // Configuration.
+            FaultKind::Rollout => self.order(Order::Rollout),
+            FaultKind::Certificate { number, is_added } => {
+                self.order(Order::Certificate { number, is_added })
             }
             FaultKind::Revision => self.order(Order::Revision),
             FaultKind::Trial { within_ms } => self.order(Order::Trial { within_ms, is_canary: false }),
@@ -288,6 +315,8 @@ impl SimulatedCluster {
                 self.order(Order::Revision);
                 Undo::PutSecret(number)
             }
+
+            // Membership and the identity of machines.
             FaultKind::Join => {
                 self.add_node()?;
                 Undo::Nothing
@@ -323,7 +352,8 @@ impl SimulatedCluster {
                 let original = self.running(node)?;
                 let image = matches!(kind, FaultKind::Clone { .. }).then(|| self.disks[&original].image());
                 let clone = self.start_clone(original, image, until)?;
-                // A clone that reaches the original exits at once, which would leave the members' checks untested.
+                // A clone that reaches the original exits at once, which would leave the members' checks
+                // untested.
                 let unblock = self.block(both(original, clone)?);
                 Undo::Both(Box::new([Undo::KillHost(clone), unblock]))
             }
@@ -333,6 +363,8 @@ impl SimulatedCluster {
                 self.restart(number);
                 Undo::CorrectAddress(number)
             }
+
+            // Hostile traffic.
             FaultKind::HotKey { every_ms } => {
                 Undo::StopClients(self.start_fault_clients(fault, every_ms, Kind::Normal)?)
             }
@@ -349,27 +381,18 @@ impl SimulatedCluster {
                 Undo::StopClients(self.start_fault_clients(fault, every_ms, Kind::SlowHead)?)
             }
             FaultKind::NonMember { every_ms } => Undo::KillHost(self.start_non_member(until, every_ms)?),
-            FaultKind::CrashLoop { node, times, within_ms, unsynced } => {
-                let number = self.running(node)?;
-                let random = Random::new(self.plan.seed, &format!("crash loop until {until}"));
-                let again = CrashLoop::new(times, within_ms, unsynced, random);
-                self.faults.crash_loops.insert(number, again);
-                self.cut_power(number, unsynced);
-                self.start_again_after(number, RESTART_MS);
-                Undo::EndCrashLoop(number)
-            }
-            FaultKind::Upgrade { node } => {
-                let number = self.running(node)?;
-                self.upgrade(number)?;
-                Undo::Nothing
-            }
+
+            // Accounts and tenants.
             FaultKind::QuotaGrant { ref quota, ref tenant, amount } => {
                 self.adjust(quota, tenant, Some(amount))
             }
             FaultKind::QuotaReset { ref quota, ref tenant } => self.adjust(quota, tenant, None),
             FaultKind::QuotaVoid { ref quota, ref tenant } => {
-                let index =
-                    self.faults.grants.iter().position(|it| it.quota == *quota && it.tenant == *tenant)?;
+                let index = self
+                    .faults
+                    .grants
+                    .iter()
+                    .position(|grant| grant.quota == *quota && grant.tenant == *tenant)?;
                 let grant = self.faults.grants.remove(index);
                 self.order_billing(BillingOrder::Void(grant))
             }
@@ -386,6 +409,8 @@ impl SimulatedCluster {
                 self.faults.panics.insert(self.running(node)?);
                 Undo::Nothing
             }
+
+            // Non-voters.
             FaultKind::Scale { count } => {
                 self.scale(count.into());
                 Undo::Nothing
@@ -399,7 +424,6 @@ impl SimulatedCluster {
                     NonVoterFault::Isolated => self.block(links_to_voters(&hosts)),
                 }
             }
-            FaultKind::RollingRestart => unreachable!("a rolling restart is begun node by node"),
         })
     }
 
@@ -430,6 +454,7 @@ impl SimulatedCluster {
         for disk in self.disks.values() {
             disk.clear_faults();
         }
+
         let may_refuse_older = !self.an_older_node_stays();
         for number in self.operator.members.all() {
             // Upgrade it, as its log requests. Until then, it is not notified that it was removed.
@@ -451,6 +476,7 @@ impl SimulatedCluster {
                 }
             }
             Undo::Resume(numbers) => numbers.into_iter().for_each(|number| self.pause(number, false)),
+
             Undo::Unblock(links) => links.iter().for_each(|(from, to)| self.network.unblock(*from, *to)),
             Undo::StopLosing(links) => {
                 links.iter().for_each(|(from, to)| self.network.stop_losing(*from, *to))
@@ -464,10 +490,12 @@ impl SimulatedCluster {
             Undo::StopLosingSome(links, percent) => {
                 links.iter().for_each(|(from, to)| self.network.stop_losing_some(*from, *to, percent));
             }
+
             Undo::EmptyDisk(number) => self.disks[&number].fill(false),
             Undo::EndDiskHang(number) => self.disks[&number].end_hang(),
             Undo::SpeedUpDisk(number) => self.disks[&number].slow_down(0),
             Undo::SpeedUpSnapshots(number) => self.disks[&number].slow_down_temp_files(0),
+
             Undo::HealUpstream(index, fault) => {
                 let mut faults = self.upstream_faults(index);
                 if let Some(place) = faults.iter().position(|held| *held == fault) {
@@ -480,6 +508,7 @@ impl SimulatedCluster {
                     faults.remove(place);
                 }
             }
+
             Undo::StopClients(stop) => stop.store(true, Ordering::Relaxed),
             Undo::KillHost(number) => self.hosts.get_mut(&number).expect("its host").kill(),
             Undo::EndCrashLoop(number) => drop(self.faults.crash_loops.remove(&number)),
@@ -554,7 +583,9 @@ impl SimulatedCluster {
         self.faults.last_order += 1;
         let id = self.faults.last_order;
         let adjustment = Adjustment { id, quota: quota.to_owned(), tenant: tenant.to_owned(), grant };
-        self.faults.grants.extend(grant.map(|_| adjustment.clone()));
+        if grant.is_some() {
+            self.faults.grants.push(adjustment.clone());
+        }
         self.order_billing(BillingOrder::Adjust(adjustment))
     }
 

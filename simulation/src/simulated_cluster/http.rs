@@ -82,6 +82,7 @@ pub fn token(
         // Longer ago than any jump of a wall clock.
         Token::Expired => (SECRET, 90 * 86_400),
     };
+
     let TokenClaims { kid, issuer, audience, scopes, custom, is_published } = claims;
     let scopes: Vec<&str> = scopes.iter().map(String::as_str).collect();
     let lifetime = Duration::from_secs(2 * 86_400);
@@ -92,6 +93,8 @@ pub fn token(
     if !is_published {
         return Some(minted);
     }
+
+    // An issuer with a JWKS needs the signature of the identity provider instead.
     let payload = minted.split('.').nth(1).expect("a token has three parts");
     Some(if token == Token::Forged {
         provider::forge(payload, &format!("invented-by-{tenant}"))

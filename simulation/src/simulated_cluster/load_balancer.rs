@@ -1,7 +1,8 @@
-//! A round-robin HTTP load balancer with active health checks, modelled on HAProxy with `option redispatch 1`.
+//! A round-robin HTTP load balancer with active health checks, modelled on HAProxy with
+//! `option redispatch 1`.
 //!
-//! It runs in the clients' process. Its checks and connections cross the simulated network, and it keeps idle connections for all
-//! clients. It retries a request that cannot connect, but never one that was sent.
+//! It runs in the clients' process. Its checks and connections cross the simulated network, and it keeps idle
+//! connections for all clients. It retries a request that cannot connect, but never one that was sent.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -52,7 +53,8 @@ impl LoadBalancer {
         }
     }
 
-    /// The node for a request. Until the caller's next `await`, [`LoadBalancer::idle`] has a connection to it.
+    /// The node for a request. Until the caller's next `await`, [`LoadBalancer::idle`] has a connection to
+    /// it.
     pub async fn choose(&self) -> Option<HostNumber> {
         let mut failed = None;
         for _ in 0..=self.plan.retries {

@@ -21,43 +21,56 @@ impl SimulatedCluster {
 
     /// Records every node that begins or ceases to reach a majority.
     ///
-    /// A node reaches every running node to which messages pass both ways, and whatever that one reaches. The majority is
-    /// that of the fewest members that the plan can leave, so that no node is wrongly counted as isolated.
+    /// A node reaches every running node to which messages pass both ways, and whatever that one reaches. The
+    /// majority is that of the fewest members that the plan can leave, so that no node is wrongly counted as
+    /// isolated.
     pub(super) fn record_majorities(&mut self) {
         let runs = |node: &HostNumber| self.hosts[node].runs();
         let running: Vec<HostNumber> = (1..=NODES_MAX).filter(runs).collect();
+
         let mut changed = Vec::new();
         for node in &running {
-            let mut reached = BTreeSet::from([*node]);
-            let mut next = vec![*node];
-            while let Some(from) = next.pop() {
-                let passes =
-                    |to: &&HostNumber| self.network.passes(from, **to) && self.network.passes(**to, from);
-                let more: Vec<HostNumber> =
-                    running.iter().filter(|to| !reached.contains(*to)).filter(passes).copied().collect();
-                reached.extend(&more);
-                next.extend(more);
-            }
-            let is_alone = reached.len() < self.majority;
+            let is_alone = self.reachable_from(*node, &running).len() < self.majority;
             if is_alone != self.alone.contains(node) {
                 changed.push((*node, is_alone));
             }
         }
+
+        // A non-voter needs a link to a member that reached a majority at the previous check.
         for host in self.operator.fleet.hosts.iter().filter(|host| runs(host)) {
-            let is_linked =
-                |voter: &HostNumber| self.network.passes(*host, *voter) && self.network.passes(*voter, *host);
-            let is_alone = !running.iter().any(|voter| !self.alone.contains(voter) && is_linked(voter));
+            let is_alone =
+                !running.iter().any(|voter| !self.alone.contains(voter) && self.are_linked(*host, *voter));
             if is_alone != self.alone.contains(host) {
                 changed.push((*host, is_alone));
             }
         }
+
         for (host, is_alone) in changed {
             if is_alone {
-                self.alone.insert(host)
+                self.alone.insert(host);
             } else {
-                self.alone.remove(&host)
-            };
+                self.alone.remove(&host);
+            }
             self.recorder.record(Event::Majority { host, reached: !is_alone });
         }
+    }
+
+    /// The nodes of `running` that `node` reaches directly or through others, and `node` itself.
+    fn reachable_from(&self, node: HostNumber, running: &[HostNumber]) -> BTreeSet<HostNumber> {
+        let mut reached = BTreeSet::from([node]);
+        let mut unvisited = vec![node];
+        while let Some(from) = unvisited.pop() {
+            for to in running {
+                if !reached.contains(to) && self.are_linked(from, *to) {
+                    reached.insert(*to);
+                    unvisited.push(*to);
+                }
+            }
+        }
+        reached
+    }
+
+    fn are_linked(&self, one: HostNumber, other: HostNumber) -> bool {
+        self.network.passes(one, other) && self.network.passes(other, one)
     }
 }

@@ -101,7 +101,8 @@ fn usage(call: &ModelCall, output: u64) -> Value {
         Api::OpenaiEmbeddings => json!({"prompt_tokens": input, "total_tokens": input}),
         Api::OpenaiResponses | Api::Anthropic => json!({"input_tokens": input, "output_tokens": output}),
         Api::Gemini => {
-            json!({"promptTokenCount": input, "candidatesTokenCount": output, "totalTokenCount": input + output})
+            let total = input + output;
+            json!({"promptTokenCount": input, "candidatesTokenCount": output, "totalTokenCount": total})
         }
     }
 }
@@ -114,36 +115,40 @@ fn stream(call: &ModelCall, has_usage: bool, includes_usage: bool) -> ResponseBo
         format!("event: {}\n{}", event["type"].as_str().unwrap_or_default(), data(event.clone()))
     };
     let total = usage(call.output_tokens);
+
+    // A truncated response has only the first part.
     let (first, last) = match call.api {
         Api::OpenaiChat | Api::OpenaiEmbeddings => {
             let text = data(json!({"choices": [{"index": 0, "delta": {"content": "word"}}]}));
-            let usage = (has_usage && includes_usage).then(|| data(json!({"choices": [], "usage": total})));
-            (text.repeat(3), usage.unwrap_or_default() + "data: [DONE]\n\n")
+            let usage_event = if has_usage && includes_usage {
+                data(json!({"choices": [], "usage": total}))
+            } else {
+                String::new()
+            };
+            (text.repeat(3), usage_event + "data: [DONE]\n\n")
         }
         Api::OpenaiResponses => (
             named(json!({"type": "response.output_text.delta", "delta": "word"})).repeat(3),
             named(json!({"type": "response.completed", "response": {"usage": total}})),
         ),
-        Api::Anthropic => (
-            named(json!({"type": "message_start", "message": {"usage": usage(0)}}))
-                + &named(
-                    json!({"type": "content_block_delta", "delta": {"type": "text_delta", "text": "word"}}),
-                ),
-            named(json!({"type": "message_delta", "delta": {"stop_reason": "end_turn"}, "usage": total}))
-                + &named(json!({"type": "message_stop"})),
-        ),
+        Api::Anthropic => {
+            let start = json!({"type": "message_start", "message": {"usage": usage(0)}});
+            let text =
+                json!({"type": "content_block_delta", "delta": {"type": "text_delta", "text": "word"}});
+            let end = json!({"type": "message_delta", "delta": {"stop_reason": "end_turn"}, "usage": total});
+            let stop = json!({"type": "message_stop"});
+            (named(start) + &named(text), named(end) + &named(stop))
+        }
         Api::Gemini => {
             let content = json!({"parts": [{"text": "word"}]});
-            (
-                data(
-                    json!({"candidates": [{"content": content}], "usageMetadata": usage(call.output_tokens / 2)}),
-                ),
-                data(
-                    json!({"candidates": [{"content": content, "finishReason": "STOP"}], "usageMetadata": total}),
-                ),
-            )
+            let half = usage(call.output_tokens / 2);
+            let start = json!({"candidates": [{"content": content}], "usageMetadata": half});
+            let end =
+                json!({"candidates": [{"content": content, "finishReason": "STOP"}], "usageMetadata": total});
+            (data(start), data(end))
         }
     };
+
     ResponseBody {
         content_type: "text/event-stream",
         truncated_bytes: first.len(),

@@ -24,18 +24,21 @@ pub const HEAD_TIMEOUT_S: u64 = 3;
 const WORKERS_MAX: u8 = 3;
 
 impl SimulatedCluster {
-    /// The node file of host `number`, with the current members as its peers. `non_voter` is the name of a non-voter.
+    /// The node file of host `number`, with the current members as its peers. `non_voter` is the name of a
+    /// non-voter.
     pub(super) fn node_file(&self, number: HostNumber, non_voter: Option<String>) -> NodeFile {
         let members = self.operator.members.all();
         let snapshot_after = self.plan.setup.snapshot_after;
         let drain_delay_ms = self.plan.setup.drain_delay_ms;
         let port = if self.faults.wrong_addresses.contains(&number) { CLOSED_PORT } else { CLUSTER_PORT };
+
         let peers: String = members
             .iter()
             .filter(|peer| **peer != number)
             .map(|peer| format!("    node-{peer}: 127.0.0.{peer}:{CLUSTER_PORT}\n"))
             .collect();
         let peers = if peers.is_empty() { String::new() } else { format!("  peers:\n{peers}") };
+
         let version = if self.older.contains(&number) {
             format!("  protocol_max: {}\n", self.plan.setup.upgrade_from)
         } else {
@@ -44,12 +47,22 @@ impl SimulatedCluster {
         let role = if non_voter.is_some() { "  role: non-voter\n" } else { "" };
         let name = non_voter.unwrap_or_else(|| format!("node-{number}"));
         let workers = 1 + number % WORKERS_MAX;
+
         let text = format!(
-            "name: {name}\ndata: /data\ncluster:\n  listen: 127.0.0.{number}:{CLUSTER_PORT}\n  advertise: 127.0.0.{number}:{port}\n  plaintext: true\n{role}{version}{peers}\
-         limits: {{header_timeout: {HEAD_TIMEOUT_S}s, drain_delay: {drain_delay_ms}ms}}\n\
-         http: {{listen: \"127.0.0.{number}:{HTTP_PORT}\", workers: {workers}, trusted_proxies: [127.0.0.0/24]}}\nadmin: {{listen: \"127.0.0.{number}:{ADMIN_PORT}\"}}\n\
-         debug: {{stamp_admissions: true, snapshot_after_entries: {snapshot_after}}}\n"
+            "name: {name}\n\
+             data: /data\n\
+             cluster:\n  \
+               listen: 127.0.0.{number}:{CLUSTER_PORT}\n  \
+               advertise: 127.0.0.{number}:{port}\n  \
+               plaintext: true\n\
+               {role}{version}{peers}\
+             limits: {{header_timeout: {HEAD_TIMEOUT_S}s, drain_delay: {drain_delay_ms}ms}}\n\
+             http: {{listen: \"127.0.0.{number}:{HTTP_PORT}\", workers: {workers}, \
+               trusted_proxies: [127.0.0.0/24]}}\n\
+             admin: {{listen: \"127.0.0.{number}:{ADMIN_PORT}\"}}\n\
+             debug: {{stamp_admissions: true, snapshot_after_entries: {snapshot_after}}}\n"
         );
+
         match config::node::parse(&text, Path::new(FOLDER)) {
             Ok(checked) => checked.value,
             Err(diagnostics) => panic!("{}", config::diagnostic::render("node file", &text, &diagnostics)),

@@ -105,6 +105,7 @@ impl NonMember {
         }
     }
 
+    /// Draws a message from the Raft ID `id`, and returns its lane, kind and payload.
     fn message(&mut self, id: u64) -> (Lane, u16, Vec<u8>) {
         let term = match self.random.within(0..=3) {
             0 => u64::MAX,
@@ -119,6 +120,7 @@ impl NonMember {
         let entries: Vec<EntryV1> = (0..self.random.within(0..=3))
             .map(|index| EntryV1 { id: LogIdV1 { term, index }, payload: PayloadV1::Blank })
             .collect();
+
         match self.random.within(0..=14) {
             0..=2 => (lane, kind::VOTE, codec::encode(&candidate)),
             3 => (lane, kind::PRE_VOTE, codec::encode(&candidate)),

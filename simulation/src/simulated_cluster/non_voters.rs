@@ -1,5 +1,5 @@
-//! Non-voters, run as Kubernetes runs the pods of a Deployment: each new one has a new name and an empty disk, addresses are reused,
-//! and clients reach only those that pass a readiness probe.
+//! Non-voters, run as Kubernetes runs the pods of a Deployment: each new one has a new name and an empty
+//! disk, addresses are reused, and clients reach only those that pass a readiness probe.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use crate::machine::addresses::{HostNumber, NODES_MAX, NON_VOTERS};
 use crate::machine::clock::TrueNs;
 use crate::machine::random::Random;
 
-/// How much longer a cluster with non-voters may take to recover: the silence after which a lost one is removed.
+/// How much longer a cluster with non-voters may take to recover: the silence after which a lost one is
+/// removed.
 pub const REMOVAL_MS: u64 = 22_000;
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -105,7 +106,8 @@ impl SimulatedCluster {
 
     pub(super) fn non_voter_ended(&mut self, host: HostNumber, ended: Result<(), Fatal>) {
         let is_wanted = self.operator.fleet.wanted.contains(host);
-        // The accounts' invariants excuse unreported usage only after a kill. Without a leader, an exit loses it too.
+        // The accounts' invariants excuse unreported usage only after a kill. Without a leader, an exit loses
+        // it too.
         if is_wanted || self.deployment.has_had_failures {
             self.recorder.record(Event::ProcessKilled { host });
         }

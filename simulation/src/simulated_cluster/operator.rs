@@ -1,5 +1,5 @@
-//! The simulated operator: bootstraps the cluster, applies revisions, changes the membership, polls every node's status, and
-//! detects when the cluster has recovered. It uses only the admin API.
+//! The simulated operator: bootstraps the cluster, applies revisions, changes the membership, polls every
+//! node's status, and detects when the cluster has recovered. It uses only the admin API.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,6 +17,7 @@ use api::tenants::{self, TenantsYaml};
 use api::{ApiError, Call, EmptyBody, NoQuery, Operation, Payload};
 use tokio::sync::watch;
 
+use super::api_keys;
 use super::billing::BillingOrder;
 use super::ca::Ca;
 use super::http::{AdminError, call_admin_api};
@@ -27,8 +28,9 @@ use crate::history::recorder::Recorder;
 use crate::machine::addresses::{self, HostNumber, NODES_MAX, OPERATOR, PROVIDER, SECRET_FILE};
 use crate::machine::host::Ended;
 use crate::machine::network::Network;
+use crate::plan::Plan;
 use crate::revision::contracts;
-use crate::revision::renames::FirstNames;
+use crate::revision::renames::{self, FirstNames};
 use crate::revision::runnable::Trial;
 use crate::setup::Setup;
 
@@ -120,6 +122,7 @@ pub async fn operate(operator: Operator) -> Ended {
     }
     operator.bootstrap().await;
     operator.formed.store(true, Ordering::Relaxed);
+
     for node in 1..=NODES_MAX {
         tokio::spawn(operator.clone().poll_status(node));
     }
@@ -130,6 +133,7 @@ pub async fn operate(operator: Operator) -> Ended {
     tokio::spawn(operator.clone().watch_convergence());
     tokio::spawn(operator.clone().watch_listeners());
     tokio::spawn(operator.clone().init_wiped_nodes());
+
     if operator.setup.has_accounts() || !operator.changed_tenants.is_empty() {
         tokio::spawn(operator.clone().execute_billing_orders());
     }
@@ -137,6 +141,7 @@ pub async fn operate(operator: Operator) -> Ended {
         tokio::spawn(operator.clone().watch_usage());
         tokio::spawn(operator.clone().watch_current_usage());
     }
+
     // Orders that have not started by now are dropped. The cluster completes changes in progress by itself.
     tokio::select! {
         biased;
@@ -152,6 +157,49 @@ pub async fn operate(operator: Operator) -> Ended {
 }
 
 impl Operator {
+    /// `members` are the nodes that bootstrap the cluster.
+    pub(super) fn new(
+        plan: &Plan,
+        network: &Network,
+        recorder: &Recorder,
+        members: Members,
+        fleet: Fleet,
+    ) -> Self {
+        let setup = &plan.setup;
+        let ca = Ca {
+            start: setup.start,
+            network: network.clone(),
+            recorder: recorder.clone(),
+            members: members.clone(),
+            state: Arc::default(),
+        };
+
+        Self {
+            ca,
+            has_certificates: plan.has_certificates(),
+            network: network.clone(),
+            recorder: recorder.clone(),
+            setup: Arc::new(setup.clone()),
+            api_keys: Arc::new(api_keys::of_plan(plan)),
+            faults_end_ms: plan.faults_end_ms().min(plan.for_ms - plan.calm_ms),
+            founders: members.all(),
+            members,
+            fleet,
+            orders: Arc::default(),
+            billing_orders: Arc::default(),
+            changed_tenants: plan.changed_tenants(),
+            renames: Arc::new(renames::all(&setup.gateway)),
+            wiped: watch::Sender::default(),
+            trials: Arc::default(),
+            formed: Arc::default(),
+            calm: Arc::default(),
+            recovered: Arc::default(),
+            converged: Arc::default(),
+            audit_due: Arc::default(),
+            audited: Arc::default(),
+        }
+    }
+
     pub(super) fn orders(&self) -> MutexGuard<'_, VecDeque<Order>> {
         self.orders.lock().expect("the lock is not poisoned")
     }
@@ -194,6 +242,7 @@ impl Operator {
                 Some(Order::Revision) => self.recorder.skip("a revision after the last one".to_owned()),
                 None => {}
             }
+
             self.orders().pop_front();
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -231,11 +280,13 @@ impl Operator {
         while self.send(self.founders[0], &init).await.is_err() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
+
         for node in &self.founders {
             while !self.status(*node).await.is_some_and(|status| self.has_all_members(&status)) {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }
+
         self.write_endpoint_sets(0).await;
         self.apply(0).await;
         self.import_api_keys().await;
@@ -271,11 +322,14 @@ impl Operator {
     async fn apply(&self, revision: usize) {
         self.recorder.record(Event::RevisionSent { revision });
         let recorded = self.set_tenants(revision).await;
-        // Every other revision is applied on trial, and confirmed long before any wall clock jump could roll it back.
+
+        // Every other revision is applied on trial, and confirmed long before any wall clock jump could roll
+        // it back.
         let is_trial = revision % 2 == 1;
         let options =
             ChangeOptions { confirm_within: is_trial.then(|| "24h".to_owned()), ..ChangeOptions::default() };
         let applied = self.propose(options, revision, Trial::default()).await;
+
         self.recorder
             .count("configurations that a node could not use", u64::from(!applied.incomplete.is_empty()));
         for host in self.unconfirmed(&applied.unconfirmed) {
@@ -297,12 +351,14 @@ impl Operator {
     ) -> ConfigApplied {
         let mut document = self.setup.gateway[revision].runnable(&self.setup.upstreams(), revision, trial);
         let contracts = contracts::replace(&mut document, &format!("{revision}.{}", trial.number));
-        // A revision may remove the contract of an earlier one.
-        let allow_breaking = self.setup.gateway.iter().any(|it| !it.document.contracts.is_empty());
         let source = ConfigSource { document, text: None, contracts: contracts.into_iter().collect() };
+        // A revision may remove the contract of an earlier one.
+        let allow_breaking =
+            self.setup.gateway.iter().any(|revision| !revision.document.contracts.is_empty());
         // A revision may remove a calendar quota, or lower a limit so that grants are consumed.
         let allow_data_loss = revision > 0;
         let call = config::apply(&source, ChangeOptions { allow_breaking, allow_data_loss, ..options });
+
         for turn in revision.. {
             let error = match self.send(self.member(turn), &call).await {
                 Ok(applied) => return applied,
@@ -323,7 +379,8 @@ impl Operator {
         unreachable!("the loop only exits by returning")
     }
 
-    /// Gives tenants the limits of a revision before it is applied, with tenant records that override both revisions.
+    /// Gives tenants the limits of a revision before it is applied, with tenant records that override both
+    /// revisions.
     async fn set_tenants(&self, revision: usize) -> Vec<String> {
         let Some(before) = revision.checked_sub(1).map(|before| &self.setup.gateway[before]) else {
             return Vec::new();
@@ -359,7 +416,8 @@ impl Operator {
         }
     }
 
-    /// Confirms a trial through each node in turn, until it succeeds or 409 shows that an earlier attempt did.
+    /// Confirms a trial through each node in turn, until it succeeds or 409 shows that an earlier attempt
+    /// did.
     async fn confirm(&self, cluster_revision: u64) {
         let call = config::CONFIRM_CONFIG.with_query(&ConfirmQuery { revision: Some(cluster_revision) });
         for turn in 0.. {
@@ -397,7 +455,8 @@ impl Operator {
         }
     }
 
-    /// The hosts that may serve stale routes after a change. A non-voter that was removed meanwhile is not among the `names`.
+    /// The hosts that may serve stale routes after a change. A non-voter that was removed meanwhile is not
+    /// among the `names`.
     pub(super) fn unconfirmed(&self, names: &[String]) -> Vec<HostNumber> {
         names
             .iter()
@@ -435,6 +494,7 @@ impl Operator {
         self.faults_ended().await;
         // A request that was in transit may still arrive.
         tokio::time::sleep(IN_TRANSIT_MAX).await;
+
         loop {
             let mut settled = Vec::new();
             let nodes = self.members.all();
@@ -446,6 +506,7 @@ impl Operator {
                     settled.push(status);
                 }
             }
+
             let agree = settled.windows(2).all(|pair| pair[0].serving_revision == pair[1].serving_revision);
             if settled.len() == nodes.len() && agree && self.are_non_voters_settled(&settled[0]).await {
                 let first = &settled[0];
@@ -461,8 +522,9 @@ impl Operator {
     }
 }
 
-/// Whether a node rejected a configuration because it lacks the secret file, or cannot fetch an issuer's JWKS. Another node may
-/// accept it. The problem detail is matched by the file name and the URL, which do not depend on its wording.
+/// Whether a node rejected a configuration because it lacks the secret file, or cannot fetch an issuer's
+/// JWKS. Another node may accept it. The problem detail is matched by the file name and the URL, which do not
+/// depend on its wording.
 fn lacks_keys(error: &AdminError) -> bool {
     let AdminError::Api(ApiError::Problem(problem)) = error else { return false };
     let names_the_file = problem.detail.contains(SECRET_FILE);

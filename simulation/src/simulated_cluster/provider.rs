@@ -58,7 +58,9 @@ impl ProviderKeys {
     fn published(&self) -> Value {
         let key = |number| {
             let public = URL_SAFE_NO_PAD.encode(pair(number).public_key());
-            json!({"kty": "OKP", "crv": "Ed25519", "use": "sig", "alg": "EdDSA", "kid": kid(number), "x": public})
+            json!({
+                "kty": "OKP", "crv": "Ed25519", "use": "sig", "alg": "EdDSA", "kid": kid(number), "x": public,
+            })
         };
         json!({"keys": (1..=self.newest.load(Ordering::Relaxed)).map(key).collect::<Vec<_>>()})
     }

@@ -1,4 +1,5 @@
-//! Measures how long the cluster takes to recover from its faults, and restarts it from its disks at the end of a run.
+//! Measures how long the cluster takes to recover from its faults, and restarts it from its disks at the end
+//! of a run.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -62,8 +63,8 @@ impl Operator {
 }
 
 impl SimulatedCluster {
-    /// Cuts the power of all members, and waits until they have recovered. A running node does not read its disk, so damage to it
-    /// would otherwise stay unseen.
+    /// Cuts the power of all members, and waits until they have recovered. A running node does not read its
+    /// disk, so damage to it would otherwise stay unseen.
     ///
     /// # Errors
     /// If a process panics, the cluster does not recover, or `each` fails.

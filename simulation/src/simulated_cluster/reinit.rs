@@ -1,4 +1,5 @@
-//! The operator's start script runs `cluster init --wait` on a node that has lost its disk, which races with the node's own join.
+//! The operator's start script runs `cluster init --wait` on a node that has lost its disk, which races with
+//! the node's own join.
 
 use std::time::Duration;
 

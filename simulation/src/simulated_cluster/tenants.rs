@@ -67,6 +67,7 @@ impl Operator {
         tenant: &str,
         change: &TenantChange,
     ) -> Result<(), AdminError> {
+        // Some changes have an operation of their own. The others patch the tenant's record.
         let mut patch = TenantPatch::default();
         match change {
             TenantChange::ClosePeriod(plan) => {
@@ -82,6 +83,7 @@ impl Operator {
             TenantChange::Unschedule => {
                 return self.send(node, &tenants::UNSCHEDULE_TENANT.call().path(tenant)).await.map(drop);
             }
+
             TenantChange::Plan(plan) | TenantChange::Schedule(plan) => {
                 patch.plan = Some(Some(plan.to_string()))
             }
@@ -93,7 +95,8 @@ impl Operator {
                 patch.limits.insert(names[round % names.len()].to_owned(), amount.to_string().into());
             }
         }
-        let at = matches!(change, TenantChange::Schedule(_)).then(|| "period-end".into());
+
+        let at = if matches!(change, TenantChange::Schedule(_)) { Some("period-end".into()) } else { None };
         let call =
             tenants::UPDATE_TENANT.with(&TenantUpdateQuery { at, ..TenantUpdateQuery::default() }, &patch);
         self.send(node, &call.path(tenant)).await.map(drop)

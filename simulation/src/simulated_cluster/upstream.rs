@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::header::HeaderName;
@@ -29,6 +30,7 @@ use crate::history::event::{Charge, Event};
 use crate::history::observations::Service;
 use crate::history::recorder::Recorder;
 use crate::history::request::RequestNumber;
+use crate::history::script::{ModelCall, Outage};
 use crate::machine::addresses::{HostNumber, NUMBER};
 use crate::machine::clock::{MachineClock, TrueNs};
 use crate::machine::host::Ended;
@@ -106,6 +108,20 @@ impl Upstream {
         }
         (number, Exchange::new(self.records_exchanges.then(|| self.recorder.clone()), number, node))
     }
+
+    /// Records which model a request calls, and returns the outage that its script has for that model.
+    fn model_called(
+        &self,
+        number: RequestNumber,
+        call: &ModelCall,
+        path: &str,
+        body: &[u8],
+    ) -> Option<Outage> {
+        let model = metered::model(path, body)?;
+        let candidate = call.candidate(&self.name, &model);
+        self.recorder.record(Event::ModelCalled { number, upstream: self.name.clone(), model });
+        candidate?.outage
+    }
 }
 
 /// Serves the upstreams of one host.
@@ -148,6 +164,7 @@ async fn connection(upstream: Upstream, mut stream: SimStream, node: HostNumber)
         }
         _ => {}
     }
+
     // An upstream that refuses connections also closes those that are open.
     let seen = upstream.clone();
     let gone = async move {
@@ -155,6 +172,7 @@ async fn connection(upstream: Upstream, mut stream: SimStream, node: HostNumber)
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
+
     let reset = Arc::new(tokio::sync::Notify::new());
     let notify = reset.clone();
     let response = service_fn(move |request| response(upstream.clone(), node, notify.clone(), request));
@@ -183,8 +201,9 @@ async fn response(
     let fault_on_arrival = upstream.fault();
     let script = upstream.scripts.get(number);
     let is_logged = script.as_ref().is_some_and(|script| script.is_logged());
+
     let response = Response::builder().header(NUMBER, number);
-    let (mut response, all, whole, aborts) = match script {
+    let (mut response, body_bytes, intact_body, aborts) = match script {
         Some(script) => {
             let version = request.version();
             let uri = request.uri().clone();
@@ -192,16 +211,8 @@ async fn response(
                 close_after_truncation(version, &reset);
                 return std::future::pending().await;
             };
-            let outage = script.call().and_then(|call| {
-                let model = metered::model(uri.path(), &received)?;
-                let candidate = call.candidate(&upstream.name, &model);
-                upstream.recorder.record(Event::ModelCalled {
-                    number,
-                    upstream: upstream.name.clone(),
-                    model,
-                });
-                candidate?.outage
-            });
+            let outage =
+                script.call().and_then(|call| upstream.model_called(number, call, uri.path(), &received));
             let ScriptedResponse { head, content, body, aborts } =
                 scripted::respond(response, number, &script, &received, outage).await;
             (head, content, body, aborts)
@@ -218,35 +229,35 @@ async fn response(
         Some(UpstreamFault::Resets) => {
             reset.notify_one();
             std::future::pending::<()>().await;
-            whole
+            intact_body
         }
         Some(UpstreamFault::Hangs) => {
             tokio::time::sleep(Duration::from_secs(60)).await;
-            whole
+            intact_body
         }
         Some(UpstreamFault::Crawls) => {
             tokio::time::sleep(CRAWLS).await;
-            whole
+            intact_body
         }
         Some(UpstreamFault::Slow { by_ms }) => {
             tokio::time::sleep(Duration::from_millis(by_ms)).await;
-            whole
+            intact_body
         }
         Some(UpstreamFault::FailsSome { percent }) => {
             if upstream.is_next_among(percent) {
                 response = response.status(503);
             }
-            whole
+            intact_body
         }
         Some(UpstreamFault::Wavers) => {
             if upstream.turns.fetch_add(1, Ordering::Relaxed).is_multiple_of(2) {
                 response = response.status(503);
             }
-            whole
+            intact_body
         }
         Some(UpstreamFault::Fails) => {
             response = response.status(503);
-            whole
+            intact_body
         }
         // Closes the connection after the response, without `Connection: close`. The next request finds it
         // closed, or reaches `serve_raw`.
@@ -257,40 +268,44 @@ async fn response(
                 tokio::time::sleep(Duration::from_millis(3)).await;
                 reset.notify_one();
             });
-            whole
+            intact_body
         }
-        Some(UpstreamFault::Trickles) if aborts => whole,
+        Some(UpstreamFault::Trickles) if aborts => intact_body,
         Some(UpstreamFault::Trickles) => {
-            let piece = all.len().div_ceil(6);
-            bodies::slowly(all, piece, Duration::from_millis(150))
+            let piece = body_bytes.len().div_ceil(6);
+            bodies::slowly(body_bytes, piece, Duration::from_millis(150))
         }
-        Some(UpstreamFault::Truncates) if aborts => whole,
+        Some(UpstreamFault::Truncates) if aborts => intact_body,
         Some(UpstreamFault::Truncates) => {
             if number.is_multiple_of(2) {
-                response = response.header("content-length", all.len());
+                response = response.header("content-length", body_bytes.len());
             }
-            let half = all.slice(..all.len() / 2);
-            let bytes = futures_util::stream::unfold(Some(half), move |half| {
-                let reset = reset.clone();
-                async move {
-                    let Some(half) = half else {
-                        tokio::time::sleep(Duration::from_millis(3)).await;
-                        reset.notify_one();
-                        return std::future::pending().await;
-                    };
-                    Some((Ok(Frame::data(half)), None))
-                }
-            });
-            BodyExt::boxed(StreamBody::new(bytes))
+            truncated_body(body_bytes.slice(..body_bytes.len() / 2), reset)
         }
         Some(UpstreamFault::Refuses | UpstreamFault::Garbage) | None => {
             if let Some(length) = bodies::content_length(number) {
                 response = response.header("content-length", length);
             }
-            whole
+            intact_body
         }
     };
     Ok(exchange.respond(response.body(body).expect("a well-formed response"), aborts))
+}
+
+/// A body that sends `half`, and then closes its connection through `reset`.
+fn truncated_body(half: Bytes, reset: Arc<tokio::sync::Notify>) -> bodies::Body {
+    let bytes = futures_util::stream::unfold(Some(half), move |half| {
+        let reset = reset.clone();
+        async move {
+            let Some(half) = half else {
+                tokio::time::sleep(Duration::from_millis(3)).await;
+                reset.notify_one();
+                return std::future::pending().await;
+            };
+            Some((Ok(Frame::data(half)), None))
+        }
+    });
+    BodyExt::boxed(StreamBody::new(bytes))
 }
 
 /// The response to a health check.
@@ -334,8 +349,8 @@ async fn receive(
     }
 }
 
-/// Ends the exchange of a request whose body was cut off. hyper does that by itself when an HTTP/2 stream is reset, but it
-/// stops watching an HTTP/1.1 connection that was closed in the middle of a body.
+/// Ends the exchange of a request whose body was cut off. hyper does that by itself when an HTTP/2 stream is
+/// reset, but it stops watching an HTTP/1.1 connection that was closed in the middle of a body.
 fn close_after_truncation(version: Version, reset: &tokio::sync::Notify) {
     if version != Version::HTTP_2 {
         reset.notify_one();
@@ -359,6 +374,7 @@ async fn serve_raw(
                 return Ok(());
             }
         };
+
         if received.starts_with(b"PRI ") {
             // An HTTP/2 client understands none of this anyway.
             return stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await;
@@ -368,41 +384,49 @@ async fn serve_raw(
             // A health check.
             return stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
         }
+
         let (number, _) = upstream.reached(node, &headers);
         if headers.contains_key("transfer-encoding") || upstream.scripts.get(number).is_some() {
             // This simple server neither reads chunked bodies nor follows scripts.
             return Ok(());
         }
-        let body_bytes = text(&headers, "content-length").and_then(|it| it.parse().ok()).unwrap_or(0);
+
+        let body_bytes = text(&headers, "content-length").and_then(|length| length.parse().ok()).unwrap_or(0);
         while received.len() < head_bytes + body_bytes {
             if stream.read_buf(&mut received).await? == 0 {
                 return Ok(());
             }
         }
+
         let rest = received.split_off(head_bytes + body_bytes);
         if body_bytes > 0 {
             verify_body(&upstream.recorder, number, &received[head_bytes..]);
         }
         received = rest;
-        let response = |number| {
-            let body = content(number);
-            let head =
-                format!("HTTP/1.1 200 OK\r\n{NUMBER}: {number}\r\ncontent-length: {}\r\n\r\n", body.len());
-            [head.as_bytes(), &body].concat()
-        };
-        let bytes = match fault {
-            UpstreamFault::Doubles => [response(number), response(number + 1)].concat(),
-            UpstreamFault::Interim => {
-                let early = b"HTTP/1.1 103 Early Hints\r\nlink: </style.css>; rel=preload\r\n\r\n";
-                [&early[..], b"HTTP/1.1 100 Continue\r\n\r\n", early, &response(number)].concat()
-            }
-            _ => {
-                let switch =
-                    b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
-                [&switch[..], &response(number)].concat()
-            }
-        };
-        stream.write_all(&bytes).await?;
+
+        stream.write_all(&raw_response(fault, number)).await?;
+    }
+}
+
+/// The response to a request, together with the other responses that `fault` adds.
+fn raw_response(fault: UpstreamFault, number: RequestNumber) -> Vec<u8> {
+    let response = |number| {
+        let body = content(number);
+        let head = format!("HTTP/1.1 200 OK\r\n{NUMBER}: {number}\r\ncontent-length: {}\r\n\r\n", body.len());
+        [head.as_bytes(), &body].concat()
+    };
+
+    match fault {
+        UpstreamFault::Doubles => [response(number), response(number + 1)].concat(),
+        UpstreamFault::Interim => {
+            let early = b"HTTP/1.1 103 Early Hints\r\nlink: </style.css>; rel=preload\r\n\r\n";
+            [&early[..], b"HTTP/1.1 100 Continue\r\n\r\n", early, &response(number)].concat()
+        }
+        _ => {
+            let switch =
+                b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
+            [&switch[..], &response(number)].concat()
+        }
     }
 }
 

@@ -72,15 +72,17 @@ async fn leave_http1(mut stream: SimStream, request: Request<Bytes>, way: Way) -
     for (name, value) in &head.headers {
         text.push_str(&format!("{name}: {}\r\n", value.to_str().expect("our headers are text")));
     }
+
     stream.write_all(format!("{text}\r\n{chunk}").as_bytes()).await?;
     stream.write_all(half).await?;
     if way == Way::ShortOfChunks {
         // A complete chunk, and none after it.
         stream.write_all(b"\r\n").await?;
     }
+
     tokio::time::sleep(BEFORE_LEAVING).await;
-    // Reads what was sent meanwhile: closing a connection with unread bytes resets it, and the node would only see the
-    // reset.
+    // Reads what was sent meanwhile: closing a connection with unread bytes resets it, and the node would
+    // only see the reset.
     let mut buffer = [0; 1024];
     let _ = tokio::time::timeout(Duration::from_millis(1), stream.read(&mut buffer)).await;
     Ok(())
@@ -89,11 +91,13 @@ async fn leave_http1(mut stream: SimStream, request: Request<Bytes>, way: Way) -
 async fn leave_http2(stream: SimStream, request: Request<Bytes>, way: Way) -> Result<(), h2::Error> {
     let (sender, connection) = h2::client::handshake(stream).await?;
     let connection = tokio::spawn(connection);
-    let left = async {
+
+    let send_and_leave = async {
         let (mut head, body) = http::of_http2(request).into_parts();
         head.headers.remove(header::CONTENT_LENGTH);
         let (response, mut sending) =
             sender.ready().await?.send_request(Request::from_parts(head, ()), false)?;
+
         if way == Way::AbandonsResponse {
             sending.send_data(body, true)?;
             if let Ok(response) = tokio::time::timeout(RESPONSE_TIMEOUT, response).await {
@@ -112,9 +116,10 @@ async fn leave_http2(stream: SimStream, request: Request<Bytes>, way: Way) -> Re
         }
         Ok(())
     };
-    let left = left.await;
+    let result = send_and_leave.await;
+
     // Lets the last frames be sent.
     tokio::time::sleep(BEFORE_LEAVING).await;
     connection.abort();
-    left
+    result
 }

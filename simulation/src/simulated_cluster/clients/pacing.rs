@@ -1,4 +1,5 @@
-//! When a client sends its requests, and to which node. It never waits for a response before the next request.
+//! When a client sends its requests, and to which node. It never waits for a response before the next
+//! request.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

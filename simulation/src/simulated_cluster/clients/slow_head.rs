@@ -18,26 +18,27 @@ impl Client {
         let number = self.shared.next_number.fetch_add(1, Ordering::Relaxed);
         let Ok(stream) = self.shared.network.connect(self.host, node, HTTP_PORT).await else { return };
         self.shared.recorder.record(Event::SlowHeadBegan { number, node });
-        let (mut from, mut to) = tokio::io::split(stream);
-        let slowly = async {
-            for byte in
-                b"GET / HTTP/1.1\r\nhost: slow.example\r\nslow: ".iter().chain(std::iter::repeat(&b'a'))
-            {
-                if to.write_all(&[*byte]).await.is_err() {
+
+        let (mut reader, mut writer) = tokio::io::split(stream);
+        let send_slowly = async {
+            let start = b"GET / HTTP/1.1\r\nhost: slow.example\r\nslow: ";
+            for byte in start.iter().chain(std::iter::repeat(&b'a')) {
+                if writer.write_all(&[*byte]).await.is_err() {
                     return;
                 }
                 tokio::time::sleep(SLOW_BYTE_EVERY).await;
             }
         };
-        let gone = async {
+        let closed = async {
             // The node may respond before it closes the connection.
             let mut buffer = [0; 256];
-            while from.read(&mut buffer).await.is_ok_and(|count| count > 0) {}
+            while reader.read(&mut buffer).await.is_ok_and(|count| count > 0) {}
         };
+
         tokio::select! {
             biased;
-            () = gone => {}
-            () = slowly => {}
+            () = closed => {}
+            () = send_slowly => {}
         }
         self.shared.recorder.record(Event::SlowHeadClosed { number });
     }
