@@ -6,26 +6,34 @@
 //! writes its identity file, starts its Raft core
 //! join (Raft ID) ───────────────────▶ log Begin ─▶ learner ─▶ caught up ─▶ voter ─▶ log End
 //!
-//! operator ──▶ leave, replace ──────▶ log Begin ─▶ the member drains ─▶ voter change ─▶ log End ─▶ it is notified and exits
+//! operator ──▶ leave, replace ──────▶ log Begin ─▶ the member drains ─▶ voter change ─▶ log End
+//!                                     ─▶ the member is notified and exits
 //! ```
 //!
 //! One operation runs at a time. Its start and end are log entries, so a new leader resumes it (`plan`
 //! chooses the next step, `drive` executes it).
 //!
-//! A cluster is created only by `cluster init` or `cluster.bootstrap`, never because a disk is empty. A node that lost its disk
-//! rejoins under its name with a new Raft ID: it is added as a learner, then swapped for the old ID in one
-//! joint consensus change. A node that restarts at another address has its address updated first. The Raft ID
-//! of a removed node is fenced: it can neither vote nor spend tokens, even if the node is unaware of its
-//! removal ([`crate::context::raft_node::RaftNode::is_removed`]).
+//! A cluster is created only by `cluster init` or `cluster.bootstrap`, never because a disk is empty. A node
+//! that lost its disk rejoins under its name with a new Raft ID: it is added as a learner, then swapped for
+//! the old ID in one joint consensus change. A node that restarts at another address has its address updated
+//! first. The Raft ID of a removed node is fenced: it can neither vote nor spend tokens, even if the node is
+//! unaware of its removal ([`crate::context::raft_node::RaftNode::is_removed`]).
 //!
 //! ```text
-//! identity      the identity file                  operations    leave and replace requests; the leader's report
-//! create        creates a cluster or a member      introduction  callers that are not in the local membership yet
-//! join          join requests and responses        plan          the next step (pure)
-//! removal       the side of the removed node       drive         executes an operation
-//! bootstrap     probes peers before a new cluster  split_brain   detects a second cluster
-//! catch_up      learner progress (pure)            non_voters    members that join and leave without an operation
-//! address       tries a new address                duplicate     two machines with one node name
+//! identity      the identity file
+//! bootstrap     probes peers before a new cluster
+//! create        creates a cluster or a member
+//! join          join requests and responses
+//! address       tries a new address
+//! duplicate     two machines with one node name
+//! operations    leave and replace requests; the leader's report
+//! plan          the next step (pure)
+//! drive         executes an operation
+//! catch_up      learner progress (pure)
+//! removal       the side of the removed node
+//! non_voters    members that join and leave without an operation
+//! introduction  callers that are not in the local membership yet
+//! split_brain   detects a second cluster
 //! reverted      a disk that was rolled back
 //! ```
 

@@ -1,8 +1,8 @@
 //! The check that precedes the creation of a cluster: no peer may belong to one, or be creating one.
 //!
-//! A node takes its membership lock before it probes its peers, and reports `Bootstrapping` while it holds the lock. So of two nodes
-//! that bootstrap concurrently, at least one sees the other. The node with the greater name then gives up, and the other one probes
-//! again.
+//! A node takes its membership lock before it probes its peers, and reports `Bootstrapping` while it holds
+//! the lock. So of two nodes that bootstrap concurrently, at least one sees the other. The node with the
+//! greater name then gives up, and the other one probes again.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -23,7 +23,8 @@ const RETRY_FOR: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const PEERS_JOIN_WITHIN: Duration = Duration::from_secs(30);
 
-/// Which peers prevent the creation of a cluster. One that belongs to a cluster, or is creating one, always does.
+/// Which peers prevent the creation of a cluster. One that belongs to a cluster, or is creating one, always
+/// does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BootstrapOptions {
     /// Proceed although a peer may be running and does not report its state, and despite
@@ -41,8 +42,9 @@ pub enum BootstrapError {
     AlreadyMember { cluster_id: u128 },
     /// This node was a member, and its data is still on disk.
     #[error(
-        "this node's data directory was reverted to an earlier copy, so it waits to rejoin its cluster. If the other nodes \
-         have lost their majority, run `quorumgate cluster recover` on the node with the newest data"
+        "this node's data directory was reverted to an earlier copy, so it waits to rejoin its cluster. If \
+         the other nodes have lost their majority, run `quorumgate cluster recover` on the node with the \
+         newest data"
     )]
     Reverted,
     /// The node file probably names the wrong directory.
@@ -55,19 +57,20 @@ pub enum BootstrapError {
     NearbyData { dir: PathBuf },
     /// A peer is a member.
     #[error(
-        "peer {peer} already belongs to cluster {cluster_id:032x}. A node with an empty data directory joins the cluster of its \
-         `cluster.peers` automatically; `quorumgate cluster join` waits for that"
+        "peer {peer} already belongs to cluster {cluster_id:032x}. A node with an empty data directory \
+         joins the cluster of its `cluster.peers` automatically; `quorumgate cluster join` waits for that"
     )]
     PeerIsMember { peer: NodeName, cluster_id: u128 },
     /// A peer is about to be a member.
     #[error(
-        "peer {peer} is creating or joining a cluster right now. This node will join that cluster automatically"
+        "peer {peer} is creating or joining a cluster right now. This node will join that cluster \
+         automatically"
     )]
     PeerIsBootstrapping { peer: NodeName },
     /// A peer may be a member.
     #[error(
-        "cannot determine whether peer {peer} belongs to a cluster: {reason}. Fix that and try again, or use `--force` if you are \
-         sure that no cluster exists"
+        "cannot determine whether peer {peer} belongs to a cluster: {reason}. Fix that and try again, or \
+         use `--force` if you are sure that no cluster exists"
     )]
     PeerUnknown {
         peer: NodeName,
@@ -100,7 +103,8 @@ pub(crate) fn state(context: &Context) -> BootstrapStateV1 {
     }
 }
 
-/// Probes the peers, and returns those whose state could not be verified. The caller holds the membership lock.
+/// Probes the peers, and returns those whose state could not be verified. The caller holds the membership
+/// lock.
 pub(super) async fn check_peers(
     context: &Context,
     options: BootstrapOptions,
@@ -112,6 +116,7 @@ pub(super) async fn check_peers(
         if checked.is_ok() {
             cap_protocol(context, &states);
         }
+
         let may_change = match &checked {
             Err(BootstrapError::PeerIsBootstrapping { peer }) => *peer > context.file.name,
             Err(BootstrapError::PeerUnknown { .. }) => true,
@@ -145,6 +150,7 @@ async fn probe_peers(context: &Context) -> Vec<(NodeName, PeerState)> {
             (target.name, state)
         })
         .collect();
+
     let mut states = Vec::new();
     while let Some((name, state)) = probes.next().await {
         if matches!(state, PeerState::Member { .. }) {
@@ -152,11 +158,13 @@ async fn probe_peers(context: &Context) -> Vec<(NodeName, PeerState)> {
         }
         states.push((name, state));
     }
+
     // A cluster keeps calling a member that has lost its disk, even if that member's configuration lists no
     // peers.
     let callers = context.lifecycle.foreign_nodes.list(context.world.clock.boot()).into_iter();
     let callers = callers.filter(|caller| !configured.contains_key(&caller.name));
     states.extend(callers.map(|caller| (caller.name, PeerState::Member { cluster_id: caller.cluster_id })));
+
     states.sort_by(|(one, _), (other, _)| one.cmp(other));
     states
 }
@@ -183,6 +191,7 @@ fn evaluate(
     if let Some((_, obstacle)) = obstacles.min_by_key(|(rank, _)| *rank) {
         return Err(obstacle);
     }
+
     let unverified = states.iter().filter(|(_, state)| !matches!(state, PeerState::Empty { .. }));
     Ok(unverified.map(|(peer, _)| peer.clone()).collect())
 }

@@ -24,19 +24,22 @@ use crate::raft::offline;
 
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Creates a cluster of this node alone, or finishes an interrupted attempt. Returns the peers whose state could not be verified.
+/// Creates a cluster of this node alone, or finishes an interrupted attempt. Returns the peers whose state
+/// could not be verified.
 pub(crate) async fn create_cluster(
     context: &Arc<Context>,
     options: BootstrapOptions,
 ) -> Result<Vec<NodeName>, BootstrapError> {
     let _guard = context.membership.lock().await;
+
     let existing = context.raft_node();
     if let Some(raft_node) = &existing {
-        let is_founded = raft_node.shared.replicated.lock().state.cluster_id().is_some();
-        if raft_node.raft_id != RaftId::BOOTSTRAP || is_founded || raft_node.members().len() > 1 {
+        let is_bootstrapped = raft_node.shared.replicated.lock().state.cluster_id().is_some();
+        if raft_node.raft_id != RaftId::BOOTSTRAP || is_bootstrapped || raft_node.members().len() > 1 {
             return Err(BootstrapError::AlreadyMember { cluster_id: raft_node.cluster_id });
         }
     }
+
     if context.lifecycle.was_reverted.load(Ordering::Relaxed) {
         return Err(BootstrapError::Reverted);
     }
@@ -46,6 +49,7 @@ pub(crate) async fn create_cluster(
     {
         return Err(BootstrapError::NearbyData { dir });
     }
+
     let unverified = bootstrap::check_peers(context, options).await?;
     if !unverified.is_empty() {
         let peers = unverified.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ");
@@ -54,6 +58,7 @@ pub(crate) async fn create_cluster(
             "creating a cluster although these peers did not confirm that they belong to none"
         );
     }
+
     let raft_node = match existing {
         Some(raft_node) => raft_node,
         None => {
@@ -77,29 +82,31 @@ async fn commit_first_entries(context: &Context, raft_node: &RaftNode) -> Result
         let members = BTreeMap::from([(RaftId::BOOTSTRAP.0, context.myself())]);
         raft_node.raft.initialize(members).await.map_err(not_committed)?;
     }
+
     let mut role = raft_node.role.clone();
-    let leads = timeout(ELECTION_TIMEOUT, role.wait_for(|role| role.leading.is_some())).await;
-    leads
+    let elected = timeout(ELECTION_TIMEOUT, role.wait_for(|role| role.leading.is_some())).await;
+    elected
         .map_err(|_| not_committed("this node did not become the leader in time"))?
         .map_err(not_committed)?;
+
     let command = Command::Bootstrap {
         cluster_id: raft_node.cluster_id,
         secret: SecretKey::new(context.random().to_le_bytes()),
         founder: Member { name: context.file.name.clone(), address: context.file.cluster.advertise.clone() },
     };
-    match raft_node.propose(command).await.map_err(not_committed)? {
-        Outcome::Bootstrapped(_) => {
-            // Nodes that join must support this protocol.
-            let protocol = context.protocol_target();
-            if protocol > PROTOCOL_MIN {
-                raft_node.propose(Command::SetProtocol(protocol)).await.map_err(not_committed)?;
-            }
-            tracing::info!(cluster = format!("{:032x}", raft_node.cluster_id), "cluster created");
-            Ok(())
-        }
+    let Outcome::Bootstrapped(_) = raft_node.propose(command).await.map_err(not_committed)? else {
         // The log already held the entry, but it had not been applied since the restart.
-        _ => Err(BootstrapError::AlreadyMember { cluster_id: raft_node.cluster_id }),
+        return Err(BootstrapError::AlreadyMember { cluster_id: raft_node.cluster_id });
+    };
+
+    // Nodes that join must support this protocol.
+    let protocol = context.protocol_target();
+    if protocol > PROTOCOL_MIN {
+        raft_node.propose(Command::SetProtocol(protocol)).await.map_err(not_committed)?;
     }
+
+    tracing::info!(cluster = format!("{:032x}", raft_node.cluster_id), "cluster created");
+    Ok(())
 }
 
 /// Creates an empty log, writes the identity file, and starts the Raft core. The order matters: an identity
@@ -111,15 +118,19 @@ pub(super) async fn become_member(
 ) -> Result<Arc<RaftNode>, Fatal> {
     let name = context.file.name.as_str().to_owned();
     let identity = IdentityV1 { cluster_id, raft_id: raft_id.0, name, removed: false };
+
     let started = async {
         let world = context.world.clone();
         let discarded = blocking(&context.world, move || reverted::discard(&world)).await;
         discarded.map_err(|error| context.signal.storage("deleting the reverted data", &error))?;
+
         let world = context.world.clone();
         let created = blocking(&context.world, move || offline::create(&world)).await;
         created.map_err(|error| context.signal.storage("creating the log", &error))?;
+
         let written = identity::write(&context.world, &identity).await;
         written.map_err(|error| context.signal.storage("writing the identity file", &error))?;
+
         context.start_raft_node(&identity).await
     };
     started.await.inspect_err(|fatal| context.signal.raise(fatal.clone()))

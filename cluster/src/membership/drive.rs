@@ -1,5 +1,5 @@
-//! Executes the current membership operation while this node is the leader, and adds and removes the learners of non-voters between
-//! its steps. One task does both, because Raft accepts one membership change at a time.
+//! Executes the current membership operation while this node is the leader, and adds and removes the learners
+//! of non-voters between its steps. One task does both, because Raft accepts one membership change at a time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -113,40 +113,24 @@ pub(crate) async fn run(context: Arc<Context>, raft_node: Arc<RaftNode>) {
     }
 }
 
+/// Plans and executes one step after another, for as long as this node leads `term`.
 async fn lead(context: &Arc<Context>, raft_node: &Arc<RaftNode>, term: u64) {
     let leads = || raft_node.role.borrow().leading == Some(term);
+
     // Apply all entries of earlier leaders first, so that a finished operation is not restarted.
     while leads() && !caught_up_with_the_log(raft_node).await {
         sleep(POLL_INTERVAL).await;
     }
-    let mut memo = OperationState::new(0);
+
+    let mut state = OperationState::new(0);
     let mut role = raft_node.role.clone();
     let mut applied = raft_node.shared.applied.clone();
     while leads() {
         role.borrow_and_update();
         applied.borrow_and_update();
         let are_learners_current = update_learners(raft_node).await;
-        let (operation, no_removals) = {
-            let replicated = raft_node.shared.replicated.lock();
-            let members = replicated.state.members();
-            (members.operation().cloned(), members.leaving().next().is_none())
-        };
-        let id = operation.as_ref().map_or(0, |operation| operation.id);
-        if memo.id != id {
-            memo = OperationState::new(id);
-        }
-        let step = {
-            let role = raft_node.role.borrow();
-            let now = PlanInput {
-                caught_up: memo.caught_up,
-                handed_back: memo.handed_back,
-                view_ended: memo.view_ended || no_removals,
-                responsive: raft_node.responsive_members(memo.since.elapsed()),
-                failed: memo.failed.as_deref(),
-                ..PlanInput::of(role.membership.membership(), raft_node.raft_id.0)
-            };
-            plan::next(operation.as_ref(), &now)
-        };
+
+        let (operation, step) = plan_step(raft_node, &mut state);
         let Some(step) = step else {
             *raft_node.progress.lock() = None;
             if !are_learners_current {
@@ -160,16 +144,43 @@ async fn lead(context: &Arc<Context>, raft_node: &Arc<RaftNode>, term: u64) {
             }
             continue;
         };
-        publish_progress(raft_node, operation.as_ref(), &step, &mut memo);
-        if let Err(error) = execute(context, raft_node, operation.as_ref(), step, &mut memo).await {
+
+        publish_progress(raft_node, operation.as_ref(), &step, &mut state);
+        if let Err(error) = execute(context, raft_node, operation.as_ref(), step, &mut state).await {
             let reason = error.to_string();
-            if reason != memo.last_error {
-                tracing::warn!(step = memo.step, %reason, "retrying a step of the membership operation");
-                memo.last_error = reason;
+            if reason != state.last_error {
+                tracing::warn!(step = state.step, %reason, "retrying a step of the membership operation");
+                state.last_error = reason;
             }
             sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// Returns the current operation and the next step. Resets `state` if the operation has changed.
+fn plan_step(raft_node: &RaftNode, state: &mut OperationState) -> (Option<Operation>, Option<Step>) {
+    let (operation, no_removals) = {
+        let replicated = raft_node.shared.replicated.lock();
+        let members = replicated.state.members();
+        (members.operation().cloned(), members.leaving().next().is_none())
+    };
+
+    let id = operation.as_ref().map_or(0, |operation| operation.id);
+    if state.id != id {
+        *state = OperationState::new(id);
+    }
+
+    let role = raft_node.role.borrow();
+    let input = PlanInput {
+        caught_up: state.caught_up,
+        handed_back: state.handed_back,
+        view_ended: state.view_ended || no_removals,
+        responsive: raft_node.responsive_members(state.since.elapsed()),
+        failed: state.failed.as_deref(),
+        ..PlanInput::of(role.membership.membership(), raft_node.raft_id.0)
+    };
+    let step = plan::next(operation.as_ref(), &input);
+    (operation, step)
 }
 
 /// Returns false if Raft's learners differed from the non-voters, and have to be compared again.
@@ -214,17 +225,27 @@ fn publish_progress(
     raft_node: &RaftNode,
     operation: Option<&Operation>,
     step: &Step,
-    memo: &mut OperationState,
+    state: &mut OperationState,
 ) {
     let name = name_of(step);
-    if memo.step != name {
-        (memo.step, memo.step_since, memo.reached) = (name, Instant::now(), Instant::now());
-        memo.pace = CatchUp::new(Instant::now());
+    if state.step != name {
+        state.step = name;
+        state.step_since = Instant::now();
+        state.reached = Instant::now();
+        state.pace = CatchUp::new(Instant::now());
         if let Some(Operation { node, by, change, .. }) = operation {
-            tracing::info!(kind = change.kind(), %node, by = ?by.as_ref().map(|by| by.as_str()), step = name, "membership operation in progress");
+            tracing::info!(
+                kind = change.kind(),
+                %node,
+                by = ?by.as_ref().map(|by| by.as_str()),
+                step = name,
+                "membership operation in progress"
+            );
         }
     }
-    *raft_node.progress.lock() = Some(Progress { id: memo.id, step: name, since: memo.since, entries: None });
+
+    *raft_node.progress.lock() =
+        Some(Progress { id: state.id, step: name, since: state.since, entries: None });
 }
 
 async fn execute(
@@ -232,7 +253,7 @@ async fn execute(
     raft_node: &Arc<RaftNode>,
     operation: Option<&Operation>,
     step: Step,
-    memo: &mut OperationState,
+    state: &mut OperationState,
 ) -> Result<(), StepError> {
     match step {
         Step::FinishJoint(voters) | Step::SetVoters(voters) => {
@@ -246,39 +267,43 @@ async fn execute(
         }
         Step::RemoveLearners(ids) => change(raft_node, ChangeMembers::RemoveNodes(ids), false).await,
         Step::CatchUp(id) => {
-            catch_up(raft_node, id, memo);
+            catch_up(raft_node, id, state);
             sleep(POLL_INTERVAL).await;
             Ok(())
         }
-        Step::TransferLeadership => {
-            if memo.step_since.elapsed() > TRANSFER_TIMEOUT {
-                memo.failed = Some("no other voter took over leadership".to_owned());
-                return Ok(());
-            }
-            if raft_node.transfer_leadership(TRANSFER_TIMEOUT, &raft_node.other_voters()).await {
-                Ok(())
-            } else {
-                Err(StepError::NoSuccessor)
-            }
-        }
+        Step::TransferLeadership => transfer_leadership(raft_node, state).await,
         Step::Drain(id) => {
-            poll_drain(context, raft_node, id, memo).await;
+            poll_drain(context, raft_node, id, state).await;
             Ok(())
         }
         Step::AwaitViewEnd => {
             let now = context.world.clock.boot();
-            memo.view_ended = now >= *memo.views_end.get_or_insert(now.plus(VIEW_LEASES_EXPIRE_AFTER));
+            let views_end = *state.views_end.get_or_insert(now.plus(VIEW_LEASES_EXPIRE_AFTER));
+            state.view_ended = now >= views_end;
             sleep(POLL_INTERVAL).await;
             Ok(())
         }
         Step::Fail(why) => {
-            memo.failed = Some(why.to_owned());
+            state.failed = Some(why.to_owned());
             Ok(())
         }
         Step::End => {
             let operation = operation.ok_or(StepError::NoOperation)?;
-            end(context, raft_node, operation, memo.failed.clone()).await
+            end(context, raft_node, operation, state.failed.clone()).await
         }
+    }
+}
+
+async fn transfer_leadership(raft_node: &RaftNode, state: &mut OperationState) -> Result<(), StepError> {
+    if state.step_since.elapsed() > TRANSFER_TIMEOUT {
+        state.failed = Some("no other voter took over leadership".to_owned());
+        return Ok(());
+    }
+
+    if raft_node.transfer_leadership(TRANSFER_TIMEOUT, &raft_node.other_voters()).await {
+        Ok(())
+    } else {
+        Err(StepError::NoSuccessor)
     }
 }
 
@@ -295,19 +320,21 @@ async fn change(
     }
 }
 
-fn catch_up(raft_node: &RaftNode, id: u64, memo: &mut OperationState) {
-    let (last, all) = raft_node.matched();
-    let matched = all.get(&id).copied().flatten();
+fn catch_up(raft_node: &RaftNode, id: u64, state: &mut OperationState) {
+    let (last, matched_by_member) = raft_node.matched();
+    let matched = matched_by_member.get(&id).copied().flatten();
     let now = Instant::now();
-    memo.pace.observe(matched, last, raft_node.transfers.bytes(id), now);
+    state.pace.observe(matched, last, raft_node.transfers.bytes(id), now);
+
     if let Some(progress) = raft_node.progress.lock().as_mut() {
         progress.entries = Some((matched.unwrap_or(0), last));
     }
-    if memo.pace.is_caught_up() {
-        memo.caught_up = true;
-    } else if memo.pace.is_stalled(now) {
+
+    if state.pace.is_caught_up() {
+        state.caught_up = true;
+    } else if state.pace.is_stalled(now) {
         let has = matched.map_or("no entry".to_owned(), |index| format!("entry {index}"));
-        memo.failed = Some(format!(
+        state.failed = Some(format!(
             "the learner has {has} of {last} and made no progress for {} s",
             STALLED_MAX.as_secs()
         ));
@@ -315,32 +342,49 @@ fn catch_up(raft_node: &RaftNode, id: u64, memo: &mut OperationState) {
 }
 
 /// Polls whether the leaving member has drained. The first poll starts the drain.
-async fn poll_drain(context: &Context, raft_node: &RaftNode, id: u64, memo: &mut OperationState) {
-    let Some(target) = raft_node.member(id) else { return memo.handed_back = true };
+async fn poll_drain(context: &Context, raft_node: &RaftNode, id: u64, state: &mut OperationState) {
+    let Some(target) = raft_node.member(id) else {
+        state.handed_back = true;
+        return;
+    };
+
     match call(context, &target, &MembersV1::Drain(id)).await {
-        Ok(MembersResponseV1::Ready) => (memo.handed_back, memo.view_ended) = (true, true),
-        Ok(_) => memo.reached = Instant::now(),
-        Err(reason) if memo.reached.elapsed() > UNREACHABLE_MAX => {
-            tracing::warn!(node = %target.name, %reason, "the leaving member does not respond; removing it and counting its leases as spent");
-            memo.handed_back = true;
+        Ok(MembersResponseV1::Ready) => {
+            state.handed_back = true;
+            state.view_ended = true;
+        }
+        Ok(_) => state.reached = Instant::now(),
+        Err(reason) if state.reached.elapsed() > UNREACHABLE_MAX => {
+            tracing::warn!(
+                node = %target.name,
+                %reason,
+                "the leaving member does not respond; removing it and counting its leases as spent"
+            );
+            state.handed_back = true;
         }
         Err(_) => {}
     }
-    if memo.step_since.elapsed() > DRAIN_TIMEOUT {
-        tracing::warn!(node = %target.name, within = ?DRAIN_TIMEOUT, "the leaving member did not drain in time; removing it anyway");
-        memo.handed_back = true;
+
+    if state.step_since.elapsed() > DRAIN_TIMEOUT {
+        tracing::warn!(
+            node = %target.name,
+            within = ?DRAIN_TIMEOUT,
+            "the leaving member did not drain in time; removing it anyway"
+        );
+        state.handed_back = true;
     }
+
     sleep(POLL_INTERVAL).await;
 }
 
 async fn call(
     context: &Context,
     target: &Target,
-    question: &MembersV1,
+    request: &MembersV1,
 ) -> Result<MembersResponseV1, StepError> {
-    let payload = Bytes::from(codec::encode(question));
-    let answer = context.peers.call(target, Lane::Control, kind::MEMBERS, payload, RPC_TIMEOUT).await;
-    Ok(codec::decode(&answer?)?)
+    let payload = Bytes::from(codec::encode(request));
+    let response = context.peers.call(target, Lane::Control, kind::MEMBERS, payload, RPC_TIMEOUT).await;
+    Ok(codec::decode(&response?)?)
 }
 
 async fn end(
@@ -349,39 +393,45 @@ async fn end(
     operation: &Operation,
     failed: Option<String>,
 ) -> Result<(), StepError> {
-    let removed = match &operation.change {
-        _ if failed.is_some() => None,
-        MemberChange::Join { .. } => None,
-        MemberChange::Leave { id } | MemberChange::Replace { old: id, .. } => {
-            let held = raft_node.shared.replicated.lock().state.members().get(*id).cloned();
-            held.and_then(|member| {
-                let name = member.name.as_str().to_owned();
-                target(id.0, &PeerNode { name, address: member.address })
-            })
-        }
-    };
+    // The state forgets the member's address when the operation finishes.
+    let removed = if failed.is_some() { None } else { removed_member(raft_node, operation) };
     raft_node
         .propose(Command::FinishMemberChange { operation: operation.id, failed: failed.clone() })
         .await?;
+
     let kind = operation.change.kind();
     let node = &operation.node;
     match failed {
         None => tracing::info!(kind, %node, "membership operation done"),
         Some(why) => tracing::warn!(kind, %node, %why, "membership operation failed"),
     }
+
     if let Some(removed) = removed {
-        let context = context.clone();
-        // The node receives no more log entries, so it would otherwise learn of its removal only from its
-        // next join request.
-        tokio::spawn(async move {
-            for _ in 0..NOTIFY_ATTEMPTS {
-                let id = removed.raft_id.map_or(0, |id| id.0);
-                if call(&context, &removed, &MembersV1::Removed(id)).await.is_ok() {
-                    return;
-                }
-                sleep(RPC_TIMEOUT).await;
-            }
-        });
+        tokio::spawn(notify_removed(context.clone(), removed));
     }
     Ok(())
+}
+
+/// The member that a leave or replace operation removes.
+fn removed_member(raft_node: &RaftNode, operation: &Operation) -> Option<Target> {
+    let id = match &operation.change {
+        MemberChange::Join { .. } => return None,
+        MemberChange::Leave { id } | MemberChange::Replace { old: id, .. } => *id,
+    };
+
+    let member = raft_node.shared.replicated.lock().state.members().get(id).cloned()?;
+    let name = member.name.as_str().to_owned();
+    target(id.0, &PeerNode { name, address: member.address })
+}
+
+/// A removed node receives no more log entries, so it would otherwise learn of its removal only from its next
+/// join request.
+async fn notify_removed(context: Arc<Context>, removed: Target) {
+    let id = removed.raft_id.map_or(0, |id| id.0);
+    for _ in 0..NOTIFY_ATTEMPTS {
+        if call(&context, &removed, &MembersV1::Removed(id)).await.is_ok() {
+            return;
+        }
+        sleep(RPC_TIMEOUT).await;
+    }
 }

@@ -19,18 +19,19 @@ pub const IDENTITY: &str = "identity";
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IdentityError {
     #[error(
-        "the data directory belongs to node {stored:?}, but the node configuration names {configured:?}: use this \
-         node's own data directory, or set `name` to {stored:?} if the node was renamed"
+        "the data directory belongs to node {stored:?}, but the node configuration names {configured:?}: \
+         use this node's own data directory, or set `name` to {stored:?} if the node was renamed"
     )]
     OtherNode { stored: String, configured: String },
     #[error(
-        "this node (Raft ID {raft_id}) was removed from cluster {cluster_id:032x}, so its data directory can no longer \
-         be used. Move it aside and start this node with an empty one; it rejoins if `cluster.peers` lists a member"
+        "this node (Raft ID {raft_id}) was removed from cluster {cluster_id:032x}, so its data directory \
+         can no longer be used. Move it aside and start this node with an empty one; it rejoins if \
+         `cluster.peers` lists a member"
     )]
     Removed { raft_id: u64, cluster_id: u128 },
     #[error(
-        "the data directory belongs to voter {stored:?}, and a non-voter would delete it: use an empty one. To turn a voter into a \
-         non-voter, remove it with `quorumgate cluster leave` first"
+        "the data directory belongs to voter {stored:?}, and a non-voter would delete it: use an empty one. \
+         To turn a voter into a non-voter, remove it with `quorumgate cluster leave` first"
     )]
     OfVoter { stored: String },
     #[error("the data directory belongs to a non-voter: set `cluster.role: non-voter`, or use an empty one")]
@@ -62,7 +63,8 @@ pub(crate) fn find_nearby(world: &World, data: &Path) -> Option<PathBuf> {
     [data.join("node"), data.parent()?.to_owned()].into_iter().find(|dir| has_identity(dir))
 }
 
-/// Deletes what an earlier run of a non-voter left in the data directory. The outer error is a disk failure. Blocks.
+/// Deletes what an earlier run of a non-voter left in the data directory. The outer error is a disk failure.
+/// Blocks.
 pub(crate) fn discard_non_voter(world: &World) -> io::Result<Result<(), IdentityError>> {
     let Some(identity) = stored(world)? else { return Ok(Ok(())) };
     if !RaftId(identity.raft_id).is_non_voter() {

@@ -86,6 +86,7 @@ pub(crate) async fn check(
     if raft_node.is_member(id, name) || is_accepted(context, raft_node, id, name) {
         return Ok(());
     }
+
     let secret = secret(raft_node);
     if secret.is_some() && raft_node.has_no_membership() {
         return Err(IntroductionError::NoMembership);
@@ -94,6 +95,7 @@ pub(crate) async fn check(
     {
         return Err(IntroductionError::InvalidProof(name.clone()));
     }
+
     // A member calls on several lanes at once. The others wait for the result of the first check instead of
     // being rejected, which would restart a snapshot transfer.
     let _guard = raft_node.introducing.lock().await;
@@ -103,6 +105,7 @@ pub(crate) async fn check(
     if !raft_node.introductions.lock().begin(id, name, Instant::now()) {
         return Err(IntroductionError::Throttled);
     }
+
     let accepted = match query_members(context, raft_node, id, name).await {
         Some(is_member) => is_member,
         None => secret.is_some(),
@@ -111,6 +114,7 @@ pub(crate) async fn check(
     if !accepted {
         return Err(IntroductionError::Unknown(name.clone()));
     }
+
     tracing::info!(node = %name, raft_id = id.0, "accepted a member that is not in the local log yet");
     Ok(())
 }
@@ -123,34 +127,43 @@ fn secret(raft_node: &RaftNode) -> Option<SecretKey> {
 /// it.
 async fn query_members(context: &Context, raft_node: &RaftNode, id: RaftId, name: &NodeName) -> Option<bool> {
     let voters = raft_node.role.borrow().membership.membership().get_joint_config().clone();
-    let peers = context.file.cluster.peers.iter().filter(|_| secret(raft_node).is_none());
-    let named = peers.map(|(name, address)| {
-        (None, Target { name: name.clone(), address: address.clone(), raft_id: None })
-    });
-    // Accept any Raft ID: a node that lost its disk and rejoined can respond too.
-    let members = raft_node.trusted_members().into_iter();
-    let members = members.map(|target| (target.raft_id.map(|id| id.0), Target { raft_id: None, ..target }));
-    let question = Bytes::from(codec::encode(&IsMemberV1 { id: id.0, name: name.as_str().to_owned() }));
+
+    // Each node to query, with the Raft ID under which its denial counts.
+    let mut known_nodes = Vec::new();
+    for member in raft_node.trusted_members() {
+        // Accept any Raft ID: a node that lost its disk and rejoined can respond too.
+        known_nodes.push((member.raft_id.map(|id| id.0), Target { raft_id: None, ..member }));
+    }
+    if secret(raft_node).is_none() {
+        for (name, address) in &context.file.cluster.peers {
+            known_nodes.push((None, Target { name: name.clone(), address: address.clone(), raft_id: None }));
+        }
+    }
+
+    let query = Bytes::from(codec::encode(&IsMemberV1 { id: id.0, name: name.as_str().to_owned() }));
     // The caller cannot vouch for itself.
-    let others = members.chain(named).filter(|(_, target)| target.name != *name);
-    let mut answers: FuturesUnordered<_> = others
+    let others = known_nodes.into_iter().filter(|(_, target)| target.name != *name);
+    let mut responses: FuturesUnordered<_> = others
         .map(|(voter, target)| {
-            let question = question.clone();
+            let query = query.clone();
             async move {
-                let answer =
-                    context.peers.call(&target, Lane::Control, kind::KNOWN, question, QUERY_TIMEOUT).await;
-                (voter, answer.ok().and_then(|answer| codec::decode::<IsMemberResponseV1>(&answer).ok()))
+                let response =
+                    context.peers.call(&target, Lane::Control, kind::KNOWN, query, QUERY_TIMEOUT).await;
+                (voter, response.ok().and_then(|bytes| codec::decode::<IsMemberResponseV1>(&bytes).ok()))
             }
         })
         .collect();
-    let mut no = BTreeSet::from([raft_node.raft_id.0]);
+
+    let mut denying_voters = BTreeSet::from([raft_node.raft_id.0]);
     loop {
-        if is_denied_by_majority(&voters, &no) {
+        if is_denied_by_majority(&voters, &denying_voters) {
             return Some(false);
         }
-        match answers.next().await? {
+        match responses.next().await? {
             (_, Some(IsMemberResponseV1::Member)) => return Some(true),
-            (Some(voter), Some(IsMemberResponseV1::NotMember)) => drop(no.insert(voter)),
+            (Some(voter), Some(IsMemberResponseV1::NotMember)) => {
+                denying_voters.insert(voter);
+            }
             _ => {}
         }
     }
@@ -159,12 +172,12 @@ async fn query_members(context: &Context, raft_node: &RaftNode, id: RaftId, name
 /// Responds to a peer's query whether a third node is a member.
 pub(crate) fn serve_query(
     raft_node: Option<&RaftNode>,
-    question: &IsMemberV1,
+    query: &IsMemberV1,
 ) -> Result<IsMemberResponseV1, IntroductionError> {
     let raft_node = raft_node.filter(|raft_node| !raft_node.has_no_membership());
     let raft_node = raft_node.ok_or(IntroductionError::NoMembership)?;
-    let name = NodeName::parse(&question.name);
-    let known = name.is_ok_and(|name| raft_node.is_member(RaftId(question.id), &name));
+    let name = NodeName::parse(&query.name);
+    let known = name.is_ok_and(|name| raft_node.is_member(RaftId(query.id), &name));
     Ok(if known { IsMemberResponseV1::Member } else { IsMemberResponseV1::NotMember })
 }
 

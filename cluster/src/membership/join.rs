@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use config::ids::NodeName;
 use state::allowance::NODES_MAX;
 use state::codec;
 use state::codec::CodecError;
@@ -47,28 +48,43 @@ enum JoinError {
     Codec(#[from] CodecError),
 }
 
+/// The result of sending a join request to one target after another.
+enum RoundOutcome {
+    /// At least one target responded.
+    Responded,
+    /// No target responded, or there was none.
+    NoResponse,
+    /// This node was removed from its cluster.
+    Removed(Arc<RaftNode>),
+    /// This node was admitted but could not start its Raft core, and exits.
+    StartFailed,
+}
+
 /// Keeps this node's membership up to date: joins a cluster, updates its address, fills a vacant voter
 /// position, and checks its status after losing contact. Returns when the node has been removed.
 pub(crate) async fn keep_joined(context: Arc<Context>) {
     let mut logged = Vec::new();
-    let mut confirmed = Instant::now();
+    let mut confirmed_at = Instant::now();
+
     loop {
         let is_leaving = context.file.is_non_voter() && context.is_shutting_down.load(Ordering::Acquire);
         if is_leaving || context.lifecycle.leave_state() == LeaveState::Removed {
             return;
         }
-        let raft_node = context.raft_node();
-        if let Some(raft_node) = &raft_node {
+
+        if let Some(raft_node) = &context.raft_node() {
             if raft_node.is_removed(raft_node.raft_id) {
                 return removal::removed(&context, raft_node).await;
             }
+
             if context.view_lease.end() > Some(context.world.clock.boot()) {
-                confirmed = Instant::now();
+                confirmed_at = Instant::now();
             }
+
             // Changes up to this point are handled below.
             let mut role = raft_node.role.clone();
             role.mark_unchanged();
-            if is_settled(&context, raft_node) && confirmed.elapsed() < SILENT_MAX {
+            if is_settled(&context, raft_node) && confirmed_at.elapsed() < SILENT_MAX {
                 context.lifecycle.set_joining(None);
                 logged.clear();
                 // Wait for a change, or until it is time to check the view lease again.
@@ -78,91 +94,139 @@ pub(crate) async fn keep_joined(context: Arc<Context>) {
                 }
                 continue;
             }
+
             if raft_node.is_leader() && !is_settled(&context, raft_node) {
-                // For a leader, only the address can be out of date.
-                let address = context.file.cluster.advertise.clone();
-                let id = raft_node.raft_id;
-                match address::check(&context, raft_node, id, &context.file.name, &address).await {
-                    Ok(()) => begin(raft_node, MemberChange::Join { id, address }).await,
-                    Err(error) => report(&context, &mut logged, format!("{REFUSED_PREFIX}{error}")),
-                }
+                update_leader_address(&context, raft_node, &mut logged).await;
                 sleep(JOIN_RETRY).await;
                 continue;
             }
         }
-        // A configured peer may itself have been removed. Its report that this node was removed counts only
-        // if no known member contradicts it.
-        let mut said_removed = false;
-        let mut contradicted = false;
-        let mut is_ignored = true;
+
         // May be empty on a node that has not finished its bootstrap.
         let targets = join_targets(&context);
-        let is_late = confirmed.elapsed() > BOOTSTRAP_GRACE;
-        if is_late && targets.is_empty() && context.raft_node().is_none() && logged.is_empty() {
-            logged.push("no peers".to_owned());
-            tracing::warn!(
-                "this node belongs to no cluster and does not accept client traffic; run `quorumgate cluster init` to create a cluster"
-            );
+        if confirmed_at.elapsed() > BOOTSTRAP_GRACE && targets.is_empty() {
+            warn_if_without_cluster(&context, &mut logged);
         }
-        for target in targets {
-            let admitted = context.raft_node().map(|raft_node| (raft_node.cluster_id, raft_node.raft_id.0));
-            let join = JoinV1 {
-                name: context.file.name.as_str().to_owned(),
-                address: context.file.cluster.advertise.clone(),
-                admitted,
-                forward: true,
-            };
-            let kind = if context.file.is_non_voter() { kind::JOIN_NON_VOTER } else { kind::JOIN };
-            let answer = send_join(&context, &target, kind, &join).await;
-            is_ignored &= answer.is_err();
-            let members = context.raft_node().map(|raft_node| raft_node.members()).unwrap_or_default();
-            let is_known = members.iter().any(|(_, name)| target.name.as_str() == name);
-            contradicted |= is_known && matches!(&answer, Ok(answer) if *answer != JoinResponseV1::Removed);
-            // After an inconclusive response, try the next target: all known members may have left.
-            let is_answered = matches!(&answer, Ok(answer) if *answer != JoinResponseV1::Retry);
-            let output = match answer {
-                Ok(JoinResponseV1::Admitted { cluster_id, raft_id }) if context.raft_node().is_none() => {
-                    if admitted_as(&context, cluster_id, RaftId(raft_id)).await.is_err() {
-                        return;
-                    }
-                    format!("admitted with Raft ID {raft_id}")
+
+        match send_round(&context, targets, &mut logged).await {
+            RoundOutcome::Responded => {}
+            RoundOutcome::NoResponse => {
+                if let Some(raft_node) = context.raft_node()
+                    && raft_node.raft_id.is_non_voter()
+                    && non_voters::is_cluster_replaced(&context, &raft_node).await
+                {
+                    return removal::removed(&context, &raft_node).await;
                 }
-                Ok(JoinResponseV1::Admitted { .. } | JoinResponseV1::Underway) => {
-                    "admitted, join in progress".to_owned()
-                }
-                Ok(JoinResponseV1::Member) => "already a member".to_owned(),
-                Ok(JoinResponseV1::Refused(reason)) => format!("{REFUSED_PREFIX}{reason}"),
-                Ok(JoinResponseV1::Removed) => match context.raft_node() {
-                    Some(raft_node) if is_known => return removal::removed(&context, &raft_node).await,
-                    Some(_) => {
-                        said_removed = true;
-                        format!("{} reports that this node was removed", target.name)
-                    }
-                    None => format!("{REFUSED_PREFIX}this node was removed"),
-                },
-                Ok(JoinResponseV1::Retry) => format!("{} has no leader", target.name),
-                Err(reason) => format!("{}: {reason}", target.name),
-            };
-            report(&context, &mut logged, output);
-            // Many non-voters join at once, and each further target costs both sides a TLS handshake.
-            let is_settled = || context.raft_node().is_some_and(|raft_node| is_settled(&context, &raft_node));
-            if is_answered && (context.file.is_non_voter() || is_settled()) {
-                break;
             }
-        }
-        if let Some(raft_node) = context.raft_node().filter(|_| said_removed && !contradicted) {
-            return removal::removed(&context, &raft_node).await;
-        }
-        if let Some(raft_node) = context.raft_node().filter(|it| is_ignored && it.raft_id.is_non_voter())
-            && non_voters::is_cluster_replaced(&context, &raft_node).await
-        {
-            return removal::removed(&context, &raft_node).await;
+            RoundOutcome::Removed(raft_node) => return removal::removed(&context, &raft_node).await,
+            RoundOutcome::StartFailed => return,
         }
         sleep(JOIN_RETRY).await;
     }
 }
 
-/// Publishes the join status, and logs it unless it was logged recently. Peers that are down fail in turn, several times per second.
+/// Starts the join operation of a node that is the leader itself. Only its address can be out of date.
+async fn update_leader_address(context: &Context, raft_node: &RaftNode, logged: &mut Vec<String>) {
+    let address = context.file.cluster.advertise.clone();
+    let id = raft_node.raft_id;
+    match address::check(context, raft_node, id, &context.file.name, &address).await {
+        Ok(()) => begin(raft_node, MemberChange::Join { id, address }).await,
+        Err(error) => report(context, logged, format!("{REFUSED_PREFIX}{error}")),
+    }
+}
+
+/// Warns that this node belongs to no cluster, unless it has already logged a status.
+fn warn_if_without_cluster(context: &Context, logged: &mut Vec<String>) {
+    if context.raft_node().is_some() || !logged.is_empty() {
+        return;
+    }
+
+    logged.push("no peers".to_owned());
+    tracing::warn!(
+        "this node belongs to no cluster and does not accept client traffic; run \
+         `quorumgate cluster init` to create a cluster"
+    );
+}
+
+/// Sends a join request to each target in turn, until a response makes further requests unnecessary.
+async fn send_round(context: &Arc<Context>, targets: Vec<Target>, logged: &mut Vec<String>) -> RoundOutcome {
+    // A configured peer may itself have been removed. Its report that this node was removed counts only
+    // if no known member contradicts it.
+    let mut is_removal_reported = false;
+    let mut is_removal_contradicted = false;
+    let mut has_response = false;
+
+    for target in targets {
+        let response = match send_own_join(context, &target).await {
+            Ok(response) => response,
+            Err(reason) => {
+                report(context, logged, format!("{}: {reason}", target.name));
+                continue;
+            }
+        };
+        has_response = true;
+
+        let members = context.raft_node().map(|raft_node| raft_node.members()).unwrap_or_default();
+        let is_known_member = members.iter().any(|(_, name)| target.name.as_str() == name);
+        is_removal_contradicted |= is_known_member && response != JoinResponseV1::Removed;
+        // After an inconclusive response, try the next target: all known members may have left.
+        let is_conclusive = response != JoinResponseV1::Retry;
+
+        let status = match response {
+            JoinResponseV1::Admitted { cluster_id, raft_id } if context.raft_node().is_none() => {
+                if admitted_as(context, cluster_id, RaftId(raft_id)).await.is_err() {
+                    return RoundOutcome::StartFailed;
+                }
+                format!("admitted with Raft ID {raft_id}")
+            }
+            JoinResponseV1::Admitted { .. } | JoinResponseV1::Underway => {
+                "admitted, join in progress".to_owned()
+            }
+            JoinResponseV1::Member => "already a member".to_owned(),
+            JoinResponseV1::Refused(reason) => format!("{REFUSED_PREFIX}{reason}"),
+            JoinResponseV1::Removed => match context.raft_node() {
+                Some(raft_node) if is_known_member => return RoundOutcome::Removed(raft_node),
+                Some(_) => {
+                    is_removal_reported = true;
+                    format!("{} reports that this node was removed", target.name)
+                }
+                None => format!("{REFUSED_PREFIX}this node was removed"),
+            },
+            JoinResponseV1::Retry => format!("{} has no leader", target.name),
+        };
+        report(context, logged, status);
+
+        // Many non-voters join at once, and each further target costs both sides a TLS handshake.
+        let is_settled = || context.raft_node().is_some_and(|raft_node| is_settled(context, &raft_node));
+        if is_conclusive && (context.file.is_non_voter() || is_settled()) {
+            break;
+        }
+    }
+
+    if is_removal_reported
+        && !is_removal_contradicted
+        && let Some(raft_node) = context.raft_node()
+    {
+        return RoundOutcome::Removed(raft_node);
+    }
+    if has_response { RoundOutcome::Responded } else { RoundOutcome::NoResponse }
+}
+
+async fn send_own_join(context: &Context, target: &Target) -> Result<JoinResponseV1, JoinError> {
+    let admitted = context.raft_node().map(|raft_node| (raft_node.cluster_id, raft_node.raft_id.0));
+    let join = JoinV1 {
+        name: context.file.name.as_str().to_owned(),
+        address: context.file.cluster.advertise.clone(),
+        admitted,
+        forward: true,
+    };
+
+    let kind = if context.file.is_non_voter() { kind::JOIN_NON_VOTER } else { kind::JOIN };
+    send_join(context, target, kind, &join).await
+}
+
+/// Publishes the join status, and logs it unless it was logged recently. Peers that are down fail in turn,
+/// several times per second.
 fn report(context: &Context, logged: &mut Vec<String>, status: String) {
     const LOGGED_MAX: usize = 16;
 
@@ -211,6 +275,7 @@ fn join_targets(context: &Context) -> Vec<Target> {
     let leader = raft_node.as_ref().and_then(|raft_node| raft_node.leader()).into_iter();
     let place = |target: Target| (target.name, target.address);
     let all = leader.map(place).chain(peers).chain(members.map(place));
+
     let mut seen = BTreeSet::new();
     // Accept any Raft ID: a node that lost its disk and rejoined can respond too.
     let target = |(name, address)| Target { name, address, raft_id: None };
@@ -224,13 +289,14 @@ async fn send_join(
     join: &JoinV1,
 ) -> Result<JoinResponseV1, JoinError> {
     let payload = Bytes::from(codec::encode(join));
-    let answer = context.peers.call(target, Lane::Control, kind, payload, JOIN_TIMEOUT).await;
-    Ok(codec::decode(&answer?)?)
+    let response = context.peers.call(target, Lane::Control, kind, payload, JOIN_TIMEOUT).await;
+    Ok(codec::decode(&response?)?)
 }
 
 /// Serves a join request. `kind` is [`kind::JOIN`] or [`kind::JOIN_NON_VOTER`].
 pub(crate) async fn serve_join(context: &Arc<Context>, kind: u16, join: JoinV1) -> JoinResponseV1 {
     let Some(raft_node) = context.raft_node() else { return JoinResponseV1::Retry };
+
     // Any member can report a removal, even without a leader.
     if let Some((cluster_id, id)) = join.admitted
         && cluster_id == raft_node.cluster_id
@@ -238,6 +304,7 @@ pub(crate) async fn serve_join(context: &Arc<Context>, kind: u16, join: JoinV1) 
     {
         return JoinResponseV1::Removed;
     }
+
     if !is_address(&join.address) {
         let found: String = join.address.chars().take(64).collect();
         return JoinResponseV1::Refused(format!("address {found:?} is not of the form host:port"));
@@ -247,12 +314,31 @@ pub(crate) async fn serve_join(context: &Arc<Context>, kind: u16, join: JoinV1) 
     {
         return JoinResponseV1::Refused(error.to_string());
     }
+
     if !raft_node.is_leader() {
-        let Some(leader) = raft_node.leader().filter(|_| join.forward) else { return JoinResponseV1::Retry };
-        let join = JoinV1 { forward: false, ..join };
-        return send_join(context, &leader, kind, &join).await.unwrap_or(JoinResponseV1::Retry);
+        return forward_to_leader(context, &raft_node, kind, join).await;
     }
-    let Ok(name) = config::ids::NodeName::parse(&join.name) else {
+    serve_on_leader(context, &raft_node, kind, join).await
+}
+
+/// A request is forwarded at most once.
+async fn forward_to_leader(
+    context: &Context,
+    raft_node: &RaftNode,
+    kind: u16,
+    join: JoinV1,
+) -> JoinResponseV1 {
+    if !join.forward {
+        return JoinResponseV1::Retry;
+    }
+    let Some(leader) = raft_node.leader() else { return JoinResponseV1::Retry };
+
+    let join = JoinV1 { forward: false, ..join };
+    send_join(context, &leader, kind, &join).await.unwrap_or(JoinResponseV1::Retry)
+}
+
+async fn serve_on_leader(context: &Context, raft_node: &RaftNode, kind: u16, join: JoinV1) -> JoinResponseV1 {
+    let Ok(name) = NodeName::parse(&join.name) else {
         return JoinResponseV1::Refused(format!("{:?} is not a valid node name", join.name));
     };
     if name == context.file.name {
@@ -260,56 +346,75 @@ pub(crate) async fn serve_join(context: &Arc<Context>, kind: u16, join: JoinV1) 
             "{name} is the leader's own name: two nodes are configured with the same name"
         ));
     }
+
     if kind == kind::JOIN_NON_VOTER {
         return match join.admitted {
-            None => non_voters::admit(context, &raft_node, Member { name, address: join.address }).await,
+            None => non_voters::admit(context, raft_node, Member { name, address: join.address }).await,
             Some(_) => JoinResponseV1::Underway,
         };
     }
-    let Some((cluster_id, id)) = join.admitted else {
-        // A join that finishes removes all other Raft IDs of its name, including any that we assigned now.
-        if has_join_in_progress(&raft_node, &name) {
-            return JoinResponseV1::Underway;
-        }
 
-        // A node that lost its disk takes its own place.
-        let members = raft_node.members().iter().filter(|(_, other)| *other != join.name).count();
-        if members >= NODES_MAX {
-            return JoinResponseV1::Refused(format!(
-                "the cluster is full: it has {members} members, and the maximum is {NODES_MAX}"
-            ));
-        }
-        let member = Member { name, address: join.address };
-        return match raft_node.propose(Command::Admit(member)).await {
-            Ok(Outcome::Admitted(id)) => {
-                tracing::info!(node = %join.name, raft_id = id.0, "admitted a new node");
-                JoinResponseV1::Admitted { cluster_id: raft_node.cluster_id, raft_id: id.0 }
-            }
-            Ok(_) | Err(_) => JoinResponseV1::Retry,
-        };
-    };
-    if cluster_id != raft_node.cluster_id {
-        return JoinResponseV1::Refused(format!(
+    match join.admitted {
+        None => assign_raft_id(raft_node, name, join).await,
+        Some((cluster_id, _)) if cluster_id != raft_node.cluster_id => JoinResponseV1::Refused(format!(
             "the node's data directory belongs to cluster {cluster_id:032x}, but this is cluster {:032x}",
             raft_node.cluster_id
+        )),
+        Some((_, id)) => join_admitted_node(context, raft_node, id, name, join).await,
+    }
+}
+
+/// Serves the first request of a node, which has no Raft ID yet.
+async fn assign_raft_id(raft_node: &RaftNode, name: NodeName, join: JoinV1) -> JoinResponseV1 {
+    // A join that finishes removes all other Raft IDs of its name, including any that we assigned now.
+    if has_join_in_progress(raft_node, &name) {
+        return JoinResponseV1::Underway;
+    }
+
+    // A node that lost its disk takes its own place.
+    let members = raft_node.members().iter().filter(|(_, other)| *other != join.name).count();
+    if members >= NODES_MAX {
+        return JoinResponseV1::Refused(format!(
+            "the cluster is full: it has {members} members, and the maximum is {NODES_MAX}"
         ));
     }
+
+    let member = Member { name, address: join.address };
+    match raft_node.propose(Command::Admit(member)).await {
+        Ok(Outcome::Admitted(id)) => {
+            tracing::info!(node = %join.name, raft_id = id.0, "admitted a new node");
+            JoinResponseV1::Admitted { cluster_id: raft_node.cluster_id, raft_id: id.0 }
+        }
+        Ok(_) | Err(_) => JoinResponseV1::Retry,
+    }
+}
+
+/// Starts a join operation for the node with Raft ID `id`, unless its membership is up to date.
+async fn join_admitted_node(
+    context: &Context,
+    raft_node: &RaftNode,
+    id: u64,
+    name: NodeName,
+    join: JoinV1,
+) -> JoinResponseV1 {
     let known = raft_node.shared.replicated.lock().state.members().get(RaftId(id)).cloned();
     if known.is_none_or(|member| member.name != name) {
         return JoinResponseV1::Refused(format!("Raft ID {id} was not assigned to {name} by this cluster"));
     }
+
     let node = PeerNode { name: join.name, address: join.address };
-    if is_member_as(&raft_node, id, &node) {
+    if is_member_as(raft_node, id, &node) {
         return JoinResponseV1::Member;
     }
-    if let Err(error) = address::check(context, &raft_node, RaftId(id), &name, &node.address).await {
+    if let Err(error) = address::check(context, raft_node, RaftId(id), &name, &node.address).await {
         return JoinResponseV1::Refused(error.to_string());
     }
-    begin(&raft_node, MemberChange::Join { id: RaftId(id), address: node.address }).await;
+
+    begin(raft_node, MemberChange::Join { id: RaftId(id), address: node.address }).await;
     JoinResponseV1::Underway
 }
 
-fn has_join_in_progress(raft_node: &RaftNode, name: &config::ids::NodeName) -> bool {
+fn has_join_in_progress(raft_node: &RaftNode, name: &NodeName) -> bool {
     let replicated = raft_node.shared.replicated.lock();
     let Some(operation) = replicated.state.members().operation() else { return false };
     matches!(operation.change, MemberChange::Join { .. }) && operation.node == *name

@@ -2,14 +2,15 @@
 //!
 //! ```text
 //! join ───────────▶ log AdmitNonVoter ───┐
-//! leave, silence ─▶ log RemoveNonVoters ─┴─▶ the leader makes Raft's learners match the state, all in one change
+//! leave, silence ─▶ log RemoveNonVoters ─┴─▶ the leader makes Raft's learners match the state,
+//!                                            all in one change
 //! ```
 //!
-//! The replicated state decides who is a member, and Raft's membership follows. Neither step waits for a node to catch up or for a
-//! membership operation, so any number of non-voters join and leave at once.
+//! The replicated state decides who is a member, and Raft's membership follows. Neither step waits for a node
+//! to catch up or for a membership operation, so any number of non-voters join and leave at once.
 //!
-//! A non-voter starts with an empty data directory and a new Raft ID every time. So its address never changes, and a removed one
-//! recovers by starting over.
+//! A non-voter starts with an empty data directory and a new Raft ID every time. So its address never
+//! changes, and a removed one recovers by starting over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,10 +47,12 @@ pub(super) async fn admit(context: &Context, raft_node: &RaftNode, member: Membe
             "nodes of an older version do not support non-voters: {UPGRADE_ALL}"
         ));
     }
+
     let name = member.name.clone();
-    let checked = match context.file.cluster.peers.contains_key(&name) {
-        true => Err(NonVoterRefusal::NameOfVoter),
-        false => raft_node.shared.replicated.lock().state.members().check_non_voter(&name),
+    let checked = if context.file.cluster.peers.contains_key(&name) {
+        Err(NonVoterRefusal::NameOfVoter)
+    } else {
+        raft_node.shared.replicated.lock().state.members().check_non_voter(&name)
     };
     if let Err(refusal) = checked {
         let contested = match refusal {
@@ -60,6 +63,7 @@ pub(super) async fn admit(context: &Context, raft_node: &RaftNode, member: Membe
         raft_node.silence.lock().contest(contested);
         return JoinResponseV1::Refused(refusal.to_string());
     }
+
     let Ok(Outcome::Admitted(id)) = raft_node.propose(Command::AdmitNonVoter(member)).await else {
         return JoinResponseV1::Retry;
     };
@@ -82,9 +86,13 @@ pub(crate) async fn serve_leave(raft_node: &RaftNode, id: RaftId) -> Result<(), 
 pub(crate) async fn leave(context: &Context, raft_node: &RaftNode) {
     let left = async {
         while !raft_node.is_removed(raft_node.raft_id) {
-            // A node that has just been admitted knows no leader yet.
-            for target in raft_node.leader().map_or_else(|| configured_peers(context), |leader| vec![leader])
-            {
+            let targets = match raft_node.leader() {
+                Some(leader) => vec![leader],
+                // A node that has just been admitted knows no leader yet.
+                None => configured_peers(context),
+            };
+
+            for target in targets {
                 let call = context.peers.call(
                     &target,
                     Lane::Control,
@@ -99,6 +107,7 @@ pub(crate) async fn leave(context: &Context, raft_node: &RaftNode) {
             sleep(LEAVE_RETRY).await;
         }
     };
+
     match timeout(LEAVE_TIMEOUT, left).await {
         Ok(()) => tracing::info!("left the cluster"),
         Err(_) => {
@@ -111,7 +120,11 @@ pub(crate) async fn leave(context: &Context, raft_node: &RaftNode) {
 pub(super) async fn is_cluster_replaced(context: &Context, raft_node: &RaftNode) -> bool {
     let peers = configured_peers(context);
     let states = join_all(peers.iter().map(|peer| context.peers.probe(peer))).await;
-    let is_foreign = |state: &&PeerState| matches!(state, PeerState::Member { cluster_id } if *cluster_id != raft_node.cluster_id);
+
+    let is_foreign = |state: &&PeerState| match state {
+        PeerState::Member { cluster_id } => *cluster_id != raft_node.cluster_id,
+        _ => false,
+    };
     2 * states.iter().filter(is_foreign).count() > peers.len()
 }
 
@@ -132,17 +145,22 @@ pub(crate) async fn remove_silent(context: Arc<Context>, raft_node: Arc<RaftNode
     while let Ok(term) = role.wait_for(|role| role.leading.is_some()).await.map(|role| role.leading) {
         *raft_node.silence.lock() = Silence::default();
         let mut checked_at = context.world.clock.boot();
+
         loop {
             sleep(CHECK_INTERVAL).await;
             if role.borrow().leading != term {
                 break;
             }
+
             let since = std::mem::replace(&mut checked_at, context.world.clock.boot());
             let expired = find_expired(&context, &raft_node, since);
             if !expired.is_empty()
                 && raft_node.propose(Command::RemoveNonVoters(expired.clone())).await.is_ok()
             {
-                tracing::info!(raft_ids = ?Vec::from_iter(expired.iter().map(|id| id.0)), "removed silent non-voters");
+                tracing::info!(
+                    raft_ids = ?Vec::from_iter(expired.iter().map(|id| id.0)),
+                    "removed silent non-voters"
+                );
                 tracing::debug!(target: HISTORY, count = expired.len(), "silent non-voters removed");
             }
         }
@@ -155,6 +173,7 @@ fn find_expired(context: &Context, raft_node: &RaftNode, since: BootNs) -> Vec<R
     let responsive = raft_node.responsive_members(CHECK_INTERVAL);
     // Without a quorum, it may be the leader that is cut off.
     let is_isolated = !context.quorum().is_held();
+
     let mut served = raft_node.served.lock();
     served.retain(|id, _| !RaftId(*id).is_non_voter() || non_voters.contains(&RaftId(*id)));
     let has_probed = |id: RaftId| served.get(&id.0).is_some_and(|report| report.at >= since);
@@ -173,6 +192,7 @@ pub(super) fn learner_change(
     if membership.get_joint_config().len() > 1 {
         return None;
     }
+
     // An operation removes its member from Raft first, and from the state last.
     let is_missing = |id: RaftId| {
         membership.get_node(&id.0).is_none() && members.leaving().all(|(leaving, _)| leaving != id)
@@ -183,9 +203,12 @@ pub(super) fn learner_change(
         .filter(|(id, _)| is_missing(*id))
         .map(|(id, member)| (id.0, node(member)))
         .collect();
+
     let is_gone = |id: &u64| RaftId(*id).is_non_voter() && members.get(RaftId(*id)).is_none();
     let removed: BTreeSet<u64> = membership.nodes().map(|(id, _)| *id).filter(is_gone).collect();
-    (!added.is_empty() || !removed.is_empty()).then(|| {
-        ChangeMembers::Batch(vec![ChangeMembers::RemoveNodes(removed), ChangeMembers::AddNodes(added)])
-    })
+
+    if added.is_empty() && removed.is_empty() {
+        return None;
+    }
+    Some(ChangeMembers::Batch(vec![ChangeMembers::RemoveNodes(removed), ChangeMembers::AddNodes(added)]))
 }

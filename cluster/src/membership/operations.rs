@@ -38,7 +38,8 @@ pub enum OperationError {
     NoLeader,
     /// The request timed out. The operation may have started.
     #[error(
-        "the leader did not respond in time; run `quorumgate cluster status` to see whether the operation started"
+        "the leader did not respond in time; run `quorumgate cluster status` to see whether the operation \
+         started"
     )]
     Timeout,
     /// Another operation is in progress.
@@ -61,8 +62,8 @@ pub(crate) async fn report(context: &Context) -> Option<ReportV1> {
 }
 
 /// Starts an operation and returns its progress.
-pub(crate) async fn start(context: &Context, question: MembersV1) -> Result<ReportV1, OperationError> {
-    match call_leader(context, &question, START_TIMEOUT).await? {
+pub(crate) async fn start(context: &Context, request: MembersV1) -> Result<ReportV1, OperationError> {
+    match call_leader(context, &request, START_TIMEOUT).await? {
         MembersResponseV1::Report(report) => Ok(*report),
         MembersResponseV1::Refused(RefusalV1::Busy, why) => Err(OperationError::Busy(why)),
         MembersResponseV1::Refused(RefusalV1::Unknown, why) => Err(OperationError::Unknown(why)),
@@ -74,32 +75,34 @@ pub(crate) async fn start(context: &Context, question: MembersV1) -> Result<Repo
 
 async fn call_leader(
     context: &Context,
-    question: &MembersV1,
+    request: &MembersV1,
     within: Duration,
 ) -> Result<MembersResponseV1, OperationError> {
     let raft_node = context.raft_node().ok_or(OperationError::NoLeader)?;
     if raft_node.is_leader() {
-        return serve_on_leader(&raft_node, question).await.map_err(|_| OperationError::Timeout);
+        return serve_on_leader(&raft_node, request).await.map_err(|_| OperationError::Timeout);
     }
+
     let leader = raft_node.leader().ok_or(OperationError::NoLeader)?;
-    let payload = Bytes::from(codec::encode(question));
-    let answer = context.peers.call(&leader, Lane::Control, kind::MEMBERS, payload, within).await;
-    let answer = answer.map_err(|error| match error {
+    let payload = Bytes::from(codec::encode(request));
+    let response = context.peers.call(&leader, Lane::Control, kind::MEMBERS, payload, within).await;
+    let response = response.map_err(|error| match error {
         CallError::Refused(_) | CallError::Overloaded => OperationError::NoLeader,
         CallError::Unreachable(_) | CallError::Timeout => OperationError::Timeout,
     })?;
-    codec::decode(&answer).map_err(|_| OperationError::Timeout)
+    codec::decode(&response).map_err(|_| OperationError::Timeout)
 }
 
 /// Serves a request on the leader.
 async fn serve_on_leader(
     raft_node: &RaftNode,
-    question: &MembersV1,
+    request: &MembersV1,
 ) -> Result<MembersResponseV1, MembersRpcError> {
     if !raft_node.is_leader() {
         return Ok(MembersResponseV1::NotLeader);
     }
-    let change = match question {
+
+    let change = match request {
         MembersV1::Report => return Ok(MembersResponseV1::Report(Box::new(build_report(raft_node)))),
         MembersV1::Leave(node) => leave(raft_node, node),
         MembersV1::Replace { old, new } => replace(raft_node, old, new),
@@ -111,6 +114,7 @@ async fn serve_on_leader(
         Ok(change) => change,
         Err((refusal, why)) => return Ok(MembersResponseV1::Refused(refusal, why)),
     };
+
     match raft_node.propose(Command::BeginMemberChange(change)).await? {
         Outcome::MemberChangeStarted(StartOutcome::Started(id)) => {
             let report = ReportV1 { begun: Some(id), ..build_report(raft_node) };
@@ -124,11 +128,14 @@ async fn serve_on_leader(
 type Refused = (RefusalV1, String);
 
 fn busy(raft_node: &RaftNode) -> MembersResponseV1 {
-    let running =
-        build_report(raft_node).operation.map_or("another operation is in progress".to_owned(), |it| {
-            let by = it.by.map(|by| format!(" by {by}")).unwrap_or_default();
-            format!("a {} of {}{by} is in progress ({})", it.kind, it.node, it.step)
-        });
+    let running = match build_report(raft_node).operation {
+        Some(operation) => {
+            let by = operation.by.map(|by| format!(" by {by}")).unwrap_or_default();
+            format!("a {} of {}{by} is in progress ({})", operation.kind, operation.node, operation.step)
+        }
+        None => "another operation is in progress".to_owned(),
+    };
+
     let why = format!("{running}: wait for it to finish; `quorumgate cluster status` shows its progress");
     MembersResponseV1::Refused(RefusalV1::Busy, why)
 }
@@ -150,11 +157,12 @@ fn replace(raft_node: &RaftNode, old: &str, new: &str) -> Result<MemberChange, R
     check_idle(raft_node)?;
     if old == new {
         let why = format!(
-            "{old} cannot replace itself. If it lost its disk, start it with an empty data directory; it takes over its \
-             previous membership automatically"
+            "{old} cannot replace itself. If it lost its disk, start it with an empty data directory; it \
+             takes over its previous membership automatically"
         );
         return Err((RefusalV1::Unsafe, why));
     }
+
     let old_id = member(raft_node, old)?;
     let new_id = member(raft_node, new)?;
     if RaftId(new_id).is_non_voter() {
@@ -163,16 +171,19 @@ fn replace(raft_node: &RaftNode, old: &str, new: &str) -> Result<MemberChange, R
         );
         return Err((RefusalV1::Unsafe, why));
     }
+
     let mut after = voters(raft_node);
     after.remove(&old_id);
     after.insert(new_id);
     if after.len() > VOTERS_MAX {
         let why = format!(
-            "{old} is a learner, and the cluster already has {VOTERS_MAX} voters: name a voter to replace, or use `cluster leave {old}`"
+            "{old} is a learner, and the cluster already has {VOTERS_MAX} voters: name a voter to replace, \
+             or use `cluster leave {old}`"
         );
         return Err((RefusalV1::Unsafe, why));
     }
     check_quorum(raft_node, old, &after)?;
+
     Ok(MemberChange::Replace { old: RaftId(old_id), new: RaftId(new_id) })
 }
 
@@ -191,7 +202,8 @@ fn member(raft_node: &RaftNode, node: &str) -> Result<u64, Refused> {
         let mut names: Vec<&str> = members.iter().map(|(_, name)| name.as_str()).collect();
         names.sort_unstable();
         let why = format!(
-"there is no member {node}; the members are {}. To add one, start a new node with `cluster.peers` set; it joins automatically",
+            "there is no member {node}; the members are {}. To add one, start a new node with \
+             `cluster.peers` set; it joins automatically",
             names.join(", ")
         );
         (RefusalV1::Unknown, why)
@@ -211,9 +223,10 @@ fn check_quorum(raft_node: &RaftNode, gone: &str, after: &BTreeSet<u64>) -> Resu
     if run >= need {
         return Ok(());
     }
+
     let why = format!(
-        "without {gone}, {run} of {} voters would be running, but a quorum needs {need}: start the other voters first, \
-         or remove one that is down",
+        "without {gone}, {run} of {} voters would be running, but a quorum needs {need}: start the other \
+         voters first, or remove one that is down",
         after.len()
     );
     Err((RefusalV1::Unsafe, why))
@@ -226,38 +239,46 @@ fn build_report(raft_node: &RaftNode) -> ReportV1 {
         let members = replicated.state.members();
         (members.operation().cloned(), members.finished().clone())
     };
-    let progress = raft_node.progress.lock().clone();
     let name = |name: &NodeName| name.as_str().to_owned();
-    let operation = operation.map(|it| {
-        let progress = progress.filter(|progress| progress.id == it.id);
+
+    let progress = raft_node.progress.lock().clone();
+    let operation = operation.map(|operation| {
+        let progress = progress.filter(|progress| progress.id == operation.id);
         ProgressV1 {
-            id: it.id,
-            kind: it.change.kind().to_owned(),
-            node: name(&it.node),
-            by: it.by.as_ref().map(name),
+            id: operation.id,
+            kind: operation.change.kind().to_owned(),
+            node: name(&operation.node),
+            by: operation.by.as_ref().map(name),
             step: progress.as_ref().map_or("starting", |progress| progress.step).to_owned(),
             since_ms: progress.as_ref().map_or(0, |progress| progress.since.elapsed().as_millis() as u64),
             entries: progress.and_then(|progress| progress.entries),
         }
     });
-    let ended = ended.iter().map(|it| EndedV1 {
-        id: it.operation.id,
-        kind: it.operation.change.kind().to_owned(),
-        node: name(&it.operation.node),
-        by: it.operation.by.as_ref().map(name),
-        failed: it.failed.clone(),
-    });
+
+    let ended = ended
+        .iter()
+        .map(|finished| EndedV1 {
+            id: finished.operation.id,
+            kind: finished.operation.change.kind().to_owned(),
+            node: name(&finished.operation.node),
+            by: finished.operation.by.as_ref().map(name),
+            failed: finished.failed.clone(),
+        })
+        .collect();
+
     let (last_index, matched) = raft_node.matched();
-    let serving = raft_node.served.lock();
-    let serving = serving.iter().map(|(id, MemberReport { serving, .. })| ServingV1 {
+    let matched = matched.into_iter().collect();
+
+    let served = raft_node.served.lock();
+    let serving = served.iter().map(|(id, MemberReport { serving, .. })| ServingV1 {
         node: *id,
         revision: serving.revision.0,
         problem: serving.problem.as_deref().map(str::to_owned),
     });
-    let ended = ended.collect();
-    let matched = matched.into_iter().collect();
+
     let ms = |silent: Duration| silent.as_millis() as u64;
     let silent = raft_node.silence_by_member().into_iter().map(|(id, silent)| (id, silent.map(ms))).collect();
+
     ReportV1 { operation, ended, begun: None, last_index, matched, silent, serving: serving.collect() }
 }
 
@@ -265,12 +286,12 @@ fn build_report(raft_node: &RaftNode) -> ReportV1 {
 pub(crate) async fn serve(
     context: &Arc<Context>,
     from: RaftId,
-    question: MembersV1,
+    request: MembersV1,
 ) -> Result<MembersResponseV1, MembersRpcError> {
     let raft_node = context.raft_node().ok_or(MembersRpcError::NoCluster)?;
-    match question {
+    match request {
         MembersV1::Drain(id) => removal::serve_drain(context, &raft_node, from, id),
         MembersV1::Removed(id) => removal::serve_removed(context, &raft_node, from, id).await,
-        question => serve_on_leader(&raft_node, &question).await,
+        request => serve_on_leader(&raft_node, &request).await,
     }
 }

@@ -4,9 +4,10 @@
 //! step, and a new leader resumes where the old one stopped.
 //!
 //! ```text
-//! join      add or readdress a learner ─▶ catch up ─▶ promote, replacing voters of the same name ─▶ remove learners of that name
-//!           ─▶ wait for their view leases to expire ─▶ end
-//! leave     transfer leadership, if needed ─▶ drain ─▶ remove the voter or learner ─▶ wait for its view lease to expire ─▶ end
+//! join      add or readdress a learner ─▶ catch up ─▶ promote, replacing voters of the same name
+//!           ─▶ remove learners of that name ─▶ wait for their view leases to expire ─▶ end
+//! leave     transfer leadership, if needed ─▶ drain ─▶ remove the voter or learner
+//!           ─▶ wait for its view lease to expire ─▶ end
 //! replace   catch up ─▶ as for leave, with one change that also promotes the new member
 //! failed    remove the learner that was added ─▶ end
 //! ```
@@ -90,43 +91,49 @@ impl<'a> PlanInput<'a> {
 
 /// `None` if there is nothing to do. An interrupted joint consensus change is finished even without an
 /// operation.
-pub(crate) fn next(operation: Option<&Operation>, now: &PlanInput<'_>) -> Option<Step> {
-    if let [_, .., target] = now.configs.as_slice() {
+pub(crate) fn next(operation: Option<&Operation>, input: &PlanInput<'_>) -> Option<Step> {
+    if let [_, .., target] = input.configs.as_slice() {
         return Some(Step::FinishJoint(target.clone()));
     }
+
     let operation = operation?;
     Some(match &operation.change {
-        MemberChange::Join { id, .. } if now.failed.is_some() => undo(id.0, now),
-        _ if now.failed.is_some() => Step::End,
+        MemberChange::Join { id, .. } if input.failed.is_some() => undo(id.0, input),
+        _ if input.failed.is_some() => Step::End,
         MemberChange::Join { id, address } => {
             let node = PeerNode { name: operation.node.as_str().to_owned(), address: address.clone() };
-            join(id.0, node, now)
+            join(id.0, node, input)
         }
-        MemberChange::Leave { id } => remove(id.0, None, now),
-        MemberChange::Replace { old, new } => remove(old.0, Some(new.0), now),
+        MemberChange::Leave { id } => remove(id.0, None, input),
+        MemberChange::Replace { old, new } => remove(old.0, Some(new.0), input),
     })
 }
 
-fn undo(id: u64, now: &PlanInput<'_>) -> Step {
-    let is_learner = now.nodes.contains_key(&id) && !now.voters().contains(&id);
+fn undo(id: u64, input: &PlanInput<'_>) -> Step {
+    let is_learner = input.nodes.contains_key(&id) && !input.voters().contains(&id);
     if is_learner { Step::RemoveLearners(BTreeSet::from([id])) } else { Step::End }
 }
 
-fn join(id: u64, node: PeerNode, now: &PlanInput<'_>) -> Step {
-    match now.nodes.get(&id) {
+fn join(id: u64, node: PeerNode, input: &PlanInput<'_>) -> Step {
+    match input.nodes.get(&id) {
         None => return Step::AddLearner(id, node),
         Some(held) if *held != node => return Step::UpdateNode(id, node),
         Some(_) => {}
     }
-    let voters = now.voters();
-    if !voters.contains(&id) && !now.caught_up {
+
+    let voters = input.voters();
+    if !voters.contains(&id) && !input.caught_up {
         return Step::CatchUp(id);
     }
-    let same_name = |other: &(&u64, &PeerNode)| *other.0 != id && other.1.name == node.name;
-    let old: BTreeSet<u64> = now.nodes.iter().filter(same_name).map(|(other, _)| *other).collect();
-    if !voters.contains(&id) && old.iter().any(|old| *old == now.leader || now.responsive.contains(old)) {
+
+    // The other Raft IDs of this name, which a node leaves behind when it loses its disk.
+    let namesakes =
+        input.nodes.iter().filter(|(other_id, other)| **other_id != id && other.name == node.name);
+    let old: BTreeSet<u64> = namesakes.map(|(other_id, _)| *other_id).collect();
+    if !voters.contains(&id) && old.iter().any(|old| *old == input.leader || input.responsive.contains(old)) {
         return Step::Fail("a member of the same name is running");
     }
+
     let mut target: BTreeSet<u64> = voters.difference(&old).copied().collect();
     if target.len() < VOTERS_MAX {
         target.insert(id);
@@ -134,22 +141,25 @@ fn join(id: u64, node: PeerNode, now: &PlanInput<'_>) -> Step {
     if target != voters {
         return Step::SetVoters(target);
     }
-    if old.is_empty() { now.end() } else { Step::RemoveLearners(old) }
+
+    if old.is_empty() { input.end() } else { Step::RemoveLearners(old) }
 }
 
-fn remove(removed: u64, successor: Option<u64>, now: &PlanInput<'_>) -> Step {
-    if !now.nodes.contains_key(&removed) {
-        return now.end();
+fn remove(removed: u64, successor: Option<u64>, input: &PlanInput<'_>) -> Step {
+    if !input.nodes.contains_key(&removed) {
+        return input.end();
     }
-    let voters = now.voters();
+
+    let voters = input.voters();
     if let Some(successor) = successor {
-        if !now.nodes.contains_key(&successor) {
+        if !input.nodes.contains_key(&successor) {
             return Step::Fail("the replacement node is no longer a member");
         }
-        if !voters.contains(&successor) && !now.caught_up {
+        if !voters.contains(&successor) && !input.caught_up {
             return Step::CatchUp(successor);
         }
     }
+
     let mut target = voters.clone();
     target.remove(&removed);
     target.extend(successor);
@@ -159,10 +169,11 @@ fn remove(removed: u64, successor: Option<u64>, now: &PlanInput<'_>) -> Step {
     if target.len() > VOTERS_MAX {
         return Step::Fail("there would be more than 5 voters: remove one first");
     }
-    if removed == now.leader {
+
+    if removed == input.leader {
         return Step::TransferLeadership;
     }
-    if !now.handed_back {
+    if !input.handed_back {
         return Step::Drain(removed);
     }
     if target == voters { Step::RemoveLearners(BTreeSet::from([removed])) } else { Step::SetVoters(target) }
@@ -211,6 +222,7 @@ mod tests {
         loop {
             let step = next(Some(operation), &now).expect("an operation is under way");
             assert!(steps.len() < 20, "it has no end: {steps:?}");
+
             match step.clone() {
                 Step::FinishJoint(target) => {
                     let old: BTreeSet<u64> = now.configs.iter().flatten().copied().collect();
@@ -292,6 +304,7 @@ mod tests {
         for change in [join, MemberChange::Leave { id: RaftId(2) }] {
             let operation = operation("n2", change);
             let (steps, whole) = run(&operation, now(&[1, 2, 3], &members));
+
             // given an operation that was interrupted after each of its steps, losing the leader's
             // unreplicated state
             let mut cut = now(&[1, 2, 3], &members);
@@ -305,8 +318,10 @@ mod tests {
                     ..cut.clone()
                 };
                 let (_, after) = run(&operation, forgotten);
+
                 // then the members are the same
                 assert_eq!((&after.configs, &after.nodes), (&whole.configs, &whole.nodes));
+
                 let Some(step) = next(Some(&operation), &cut) else { break };
                 match step {
                     Step::SetVoters(target) => cut.configs.push(target),

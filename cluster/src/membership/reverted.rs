@@ -1,8 +1,9 @@
 //! Retires a data directory that was reverted to an earlier copy, such as a VM or volume snapshot.
 //!
-//! Such a node has forgotten entries that it acknowledged, and possibly a vote, so it must not use its Raft ID again. It marks the
-//! directory and exits. At its next start it joins like a node that has lost its disk. The data is deleted only once the cluster has
-//! assigned a new Raft ID, which proves that a majority exists without it. Until then, `cluster recover` can still use the data.
+//! Such a node has forgotten entries that it acknowledged, and possibly a vote, so it must not use its Raft
+//! ID again. It marks the directory and exits. At its next start it joins like a node that has lost its disk.
+//! The data is deleted only once the cluster has assigned a new Raft ID, which proves that a majority exists
+//! without it. Until then, `cluster recover` can still use the data.
 
 use std::io;
 use std::path::Path;
@@ -33,8 +34,9 @@ pub(crate) async fn retire(context: &Context) {
     });
     let fatal = match marked.await {
         Ok(()) => Fatal::Restart(format!(
-            "the data directory {} lacks log entries that this node had acknowledged, so it was probably reverted to a snapshot. \
-             Start this node again: it rejoins as if it had lost its disk, which needs a majority of the other nodes",
+            "the data directory {} lacks log entries that this node had acknowledged, so it was probably \
+             reverted to a snapshot. Start this node again: it rejoins as if it had lost its disk, which \
+             needs a majority of the other nodes",
             context.file.data.display()
         )),
         Err(error) => context.signal.storage("marking the data as reverted", &error),

@@ -1,5 +1,5 @@
-//! Detects a second cluster among this node's peers. Each of the two enforces every quota separately, and neither notices the other
-//! through Raft.
+//! Detects a second cluster among this node's peers. Each of the two enforces every quota separately, and
+//! neither notices the other through Raft.
 //!
 //! A node learns a peer's cluster ID from each incoming handshake. Two clusters that were created separately
 //! never call each other, so each member also probes its configured peers that are not members, and the
