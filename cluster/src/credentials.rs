@@ -79,7 +79,7 @@ pub fn validate(world: &World, me: &NodeName, files: &TlsFiles) -> Result<(), Ce
 }
 
 /// The TLS configuration for peer connections, and the certificate files to watch.
-type Secured = (watch::Receiver<Tls>, Option<Credentials>);
+pub(crate) type Secured = (watch::Receiver<Tls>, Option<Credentials>);
 
 /// Reads the certificate files, if the node has any. Blocks.
 pub(crate) fn secure(
@@ -117,10 +117,15 @@ impl Credentials {
         let pem = pem(world, files)?;
         let tls = Tls::mutual(world.clock.clone(), me, &pem).map_err(|error| with_path(files, error))?;
         status.send_replace(CertificateStatus { expires: tls.expires(), refused: None });
+
         if let Err(error) = tls.check_own().map_err(|error| with_path(files, error)) {
             // Not fatal: peers may have other CA files.
-            tracing::warn!(reason = %error, "peers with the same CA file will not accept this node's certificate");
+            tracing::warn!(
+                reason = %error,
+                "peers with the same CA file will not accept this node's certificate"
+            );
         }
+
         Ok(Self {
             world: world.clone(),
             me: me.clone(),
@@ -141,6 +146,7 @@ impl Credentials {
         let mut warned_at = None;
         loop {
             self.reload().await;
+
             let now = self.world.clock.wall();
             let boot = self.world.clock.boot();
             let status = self.status.borrow().clone();
@@ -152,6 +158,7 @@ impl Credentials {
                 tracing::warn!(certificate = %self.files.certificate.display(), "{problem}");
                 warned_at = Some(boot);
             }
+
             tokio::select! {
                 biased;
                 () = lifecycle.reload.notified() => {}
@@ -166,28 +173,39 @@ impl Credentials {
         let files = self.files.clone();
         let active = self.active.clone();
         // Not on the Raft thread, because a disk may hang.
-        let looked = blocking(&self.world, move || Ok(load_if_changed(&world, &me, &files, &active))).await;
-        match looked.unwrap_or_else(|error| Err(CertificateFileError::Task(error))) {
-            Ok(None) => drop(self.status.send_if_modified(|status| status.refused.take().is_some())),
-            Ok(Some((pem, tls))) => {
-                let left = CertificateStatus { expires: tls.expires(), refused: None };
-                let days = left.remaining(self.world.clock.wall()).unwrap_or_default().as_secs() / 86_400;
-                tracing::info!(expires_in_days = days, "loaded new certificate files");
-                self.active = Arc::new(pem);
-                self.status.send_replace(left);
-                self.tls.send_replace(tls);
+        let loaded = blocking(&self.world, move || Ok(load_if_changed(&world, &me, &files, &active))).await;
+
+        match loaded.unwrap_or_else(|error| Err(CertificateFileError::Task(error))) {
+            Ok(None) => {
+                // The active files may have been put back after a rejected change.
+                self.status.send_if_modified(|status| status.refused.take().is_some());
             }
-            Err(reason) => {
-                let message = format!("{reason}; the previous certificates stay active until this is fixed");
-                let news = self.status.send_if_modified(|status| {
-                    let news = status.refused.as_ref() != Some(&message);
-                    status.refused = Some(message.clone());
-                    news
-                });
-                if news {
-                    tracing::warn!(%reason, "rejected new certificate files; the previous ones stay active");
-                }
-            }
+            Ok(Some((pem, tls))) => self.activate(pem, tls),
+            Err(reason) => self.report_rejection(&reason),
+        }
+    }
+
+    fn activate(&mut self, pem: Pem, tls: Tls) {
+        let status = CertificateStatus { expires: tls.expires(), refused: None };
+        let days = status.remaining(self.world.clock.wall()).unwrap_or_default().as_secs() / 86_400;
+        tracing::info!(expires_in_days = days, "loaded new certificate files");
+
+        self.active = Arc::new(pem);
+        self.status.send_replace(status);
+        self.tls.send_replace(tls);
+    }
+
+    /// Publishes why the files were rejected, and logs the reason if it has changed.
+    fn report_rejection(&self, reason: &CertificateFileError) {
+        let message = format!("{reason}; the previous certificates stay active until this is fixed");
+        let has_changed = self.status.send_if_modified(|status| {
+            let has_changed = status.refused.as_ref() != Some(&message);
+            status.refused = Some(message.clone());
+            has_changed
+        });
+
+        if has_changed {
+            tracing::warn!(%reason, "rejected new certificate files; the previous ones stay active");
         }
     }
 }

@@ -132,8 +132,8 @@ pub struct Identity {
 /// Returns this node's identity. Called for every handshake, because joining changes it.
 pub type IdentitySource = Arc<dyn Fn() -> Identity + Send + Sync>;
 
-/// The sender of a request. Its name is verified against its certificate, unless it is a non-voter; its Raft ID is as claimed in
-/// the handshake.
+/// The sender of a request. Its name is verified against its certificate, unless it is a non-voter; its Raft
+/// ID is as claimed in the handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
     pub name: NodeName,

@@ -5,8 +5,8 @@
 //! DNS names are the node names that its holder may use. Session resumption is disabled, because a resumed
 //! session presents no certificate to validate.
 //!
-//! Non-voters share one certificate, with the name [`NodeName::NON_VOTER_CERTIFICATE`]. A certificate that has this name is
-//! valid for no other, so that its holder cannot act as a voter.
+//! Non-voters share one certificate, with the name [`NodeName::NON_VOTER_CERTIFICATE`]. A certificate that
+//! has this name is valid for no other, so that its holder cannot act as a voter.
 
 use std::io;
 use std::net::SocketAddr;
@@ -78,7 +78,8 @@ pub enum CredentialError {
     #[error("{error}: this node is {node}, and its certificate must have that DNS name")]
     WrongName { node: NodeName, error: Box<NameError> },
     #[error(
-        "the certificate of a non-voter must have the DNS name {}: issue it with `quorumgate pki --non-voter`",
+        "the certificate of a non-voter must have the DNS name {}: issue it with \
+         `quorumgate pki --non-voter`",
         NodeName::NON_VOTER_CERTIFICATE
     )]
     NotForNonVoters,
@@ -176,6 +177,7 @@ impl Tls {
             roots.add(ca).map_err(|e| bad(PemFile::Ca)(e.into()))?;
         }
         let roots = Arc::new(roots);
+
         let chain = certificates(&pem.certificate).map_err(bad(PemFile::Certificate))?;
         let expires = expires(&chain).map_err(bad(PemFile::Certificate))?;
         let certified = Certified::Chain(chain.clone());
@@ -203,6 +205,7 @@ impl Tls {
             .with_client_auth_cert(chain.clone(), key.clone_key())
             .map_err(key_error)?;
         client.resumption = Resumption::disabled();
+
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone())
             .build()
             .map_err(|e| bad(PemFile::Ca)(e.into()))?;
@@ -214,6 +217,7 @@ impl Tls {
             .map_err(key_error)?;
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
+
         let client = Arc::new(client);
         let server = Arc::new(server);
         Ok(Self(Mode::Mutual(Arc::new(Mutual { client, server, verifier, now, chain, expires }))))
@@ -400,7 +404,8 @@ fn describe(error: &rustls::Error) -> String {
         }
         Error::AlertReceived(alert) => {
             format!(
-                "the peer does not accept this node's certificate, or aborted the handshake ({alert:?}); see the peer's log"
+                "the peer does not accept this node's certificate, or aborted the handshake ({alert:?}); \
+                 see the peer's log"
             )
         }
         Error::InvalidMessage(_) => format!("the peer does not speak TLS: {error}"),

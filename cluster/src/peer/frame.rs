@@ -100,6 +100,7 @@ impl Frame {
         let start = out.len();
         out.put_slice(&[MAGIC, VERSION, self.kind(), 0]);
         out.put_u64_le(0); // Length and checksum, written below.
+
         match self {
             Self::Hello(body) => out.put_slice(body),
             Self::Reject(reason) => out.put_slice(truncate(reason).as_bytes()),
@@ -119,11 +120,13 @@ impl Frame {
             Self::Overload { id } => out.put_u64_le(*id),
             Self::Ping | Self::Pong => {}
         }
+
         let found = out.len() - start - HEAD_BYTES;
         if found > BODY_BYTES_MAX {
             out.truncate(start);
             return Err(FrameError::Oversize { found, max: BODY_BYTES_MAX });
         }
+
         let frame = &mut out[start..];
         let len = u32::try_from(found).expect("at most BODY_BYTES_MAX");
         frame[4..8].copy_from_slice(&len.to_le_bytes());
@@ -136,6 +139,7 @@ impl Frame {
         let malformed = FrameError::Body { kind };
         let text = |b: Bytes| String::from_utf8(b.into()).map(|text| one_line(&text)).map_err(|_| malformed);
         let id = |b: &mut Bytes| b.try_get_u64_le().map_err(|_| malformed);
+
         Ok(match kind {
             1 => Self::Hello(body),
             2 => Self::Reject(text(body)?),
@@ -221,6 +225,7 @@ impl Decoder {
         {
             return Err(FrameError::Version { found });
         }
+
         if head.len() < HEAD_BYTES {
             return Ok(None);
         }
@@ -232,6 +237,7 @@ impl Decoder {
         if len > self.body_bytes_max {
             return Err(FrameError::Oversize { found: len, max: self.body_bytes_max });
         }
+
         if head.len() < HEAD_BYTES + len {
             return Ok(None);
         }
@@ -240,6 +246,7 @@ impl Decoder {
         if found != wanted {
             return Err(FrameError::Checksum { found, wanted });
         }
+
         let mut frame = self.buffer.split_to(HEAD_BYTES + len).freeze();
         frame.advance(HEAD_BYTES);
         Frame::decode(kind, frame).map(Some)
@@ -356,87 +363,97 @@ mod tests {
     }
 
     proptest! {
-            #[test]
-            fn any_split_decodes_the_same(frames in frames(), cuts in prop::collection::vec(0usize..30, 0..20)) {
-                let mut bytes = BytesMut::new();
-                for frame in &frames {
-                    frame.encode(&mut bytes).expect("small");
-                }
-                prop_assert_eq!(decode_in_pieces(&bytes, &cuts), Ok(frames));
+        #[test]
+        fn any_split_decodes_the_same(
+            frames in frames(),
+            cuts in prop::collection::vec(0usize..30, 0..20),
+        ) {
+            let mut bytes = BytesMut::new();
+            for frame in &frames {
+                frame.encode(&mut bytes).expect("small");
             }
+            prop_assert_eq!(decode_in_pieces(&bytes, &cuts), Ok(frames));
+        }
 
-            #[test]
-            fn any_corrupt_byte_is_detected(
-                frames in frames().prop_filter("some bytes", |frames| !frames.is_empty()),
-                at: prop::sample::Index,
-                flip in 1u8..,
-                cuts in prop::collection::vec(0usize..30, 0..20),
-            ) {
-                let mut bytes = BytesMut::new();
-                for frame in &frames {
-                    frame.encode(&mut bytes).expect("small");
-                }
-                let at = at.index(bytes.len());
-                bytes[at] ^= flip;
-                let mut decoder = Decoder::new(BODY_BYTES_MAX);
-                let mut rest = &bytes[..];
-    let mut seen = Vec::new();
-    let mut failed = false;
-                for cut in cuts.into_iter().chain([usize::MAX]) {
-                    let (piece, later) = rest.split_at(cut.min(rest.len()));
-                    decoder.buffer_mut().extend_from_slice(piece);
-                    rest = later;
-                    while !failed {
-                        match decoder.next_frame() {
-                            Ok(Some(frame)) => seen.push(frame),
-                            Ok(None) => break,
-                            Err(_) => failed = true,
-                        }
+        #[test]
+        fn any_corrupt_byte_is_detected(
+            frames in frames().prop_filter("some bytes", |frames| !frames.is_empty()),
+            at: prop::sample::Index,
+            flip in 1u8..,
+            cuts in prop::collection::vec(0usize..30, 0..20),
+        ) {
+            let mut bytes = BytesMut::new();
+            for frame in &frames {
+                frame.encode(&mut bytes).expect("small");
+            }
+            let at = at.index(bytes.len());
+            bytes[at] ^= flip;
+
+            let mut decoder = Decoder::new(BODY_BYTES_MAX);
+            let mut rest = &bytes[..];
+            let mut seen = Vec::new();
+            let mut failed = false;
+            for cut in cuts.into_iter().chain([usize::MAX]) {
+                let (piece, later) = rest.split_at(cut.min(rest.len()));
+                decoder.buffer_mut().extend_from_slice(piece);
+                rest = later;
+                while !failed {
+                    match decoder.next_frame() {
+                        Ok(Some(frame)) => seen.push(frame),
+                        Ok(None) => break,
+                        Err(_) => failed = true,
                     }
                 }
-                prop_assert!(failed || decoder.finish().is_err(), "byte {at} is corrupt, but no error was reported");
-                prop_assert!(frames.starts_with(&seen), "found {seen:?}, expected the first of {frames:?}");
             }
 
-            #[test]
-            fn the_buffer_grows_with_received_bytes_up_to_the_limit(
-                announced: u32,
-                limit in 0usize..4096,
-                pieces in prop::collection::vec(1usize..600, 0..40),
-            ) {
-                // given a header that announces any length, and bytes that arrive in chunks
-                let mut decoder = Decoder::new(limit);
-                let mut head = vec![MAGIC, VERSION, 3, 0];
-                head.extend(announced.to_le_bytes());
-                head.extend([0; 4]);
-                decoder.buffer_mut().extend_from_slice(&head);
-                let mut came = head.len();
-                for piece in pieces {
-                    // when the decoder wants more
-                    if !matches!(decoder.next_frame(), Ok(None)) {
-                        break;
-                    }
-                    decoder.buffer_mut().extend_from_slice(&vec![0; piece]);
-                    came += piece;
-                    // then it buffers at most one frame and one chunk, with at most twice that capacity
-                    let most = came.min(HEAD_BYTES + limit + piece);
-                    let found = decoder.buffer_mut().capacity();
-                    prop_assert!(found <= 2 * most + 64, "found {found} bytes for {most}");
-                }
-            }
+            prop_assert!(
+                failed || decoder.finish().is_err(),
+                "byte {at} is corrupt, but no error was reported"
+            );
+            prop_assert!(frames.starts_with(&seen), "found {seen:?}, expected the first of {frames:?}");
+        }
 
-            #[test]
-            fn no_bytes_make_it_panic(
-                mut bytes in prop::collection::vec(any::<u8>(), 0..80),
-                begins_well: bool,
-                cuts in prop::collection::vec(0usize..30, 0..20),
-            ) {
-                if begins_well && bytes.len() > 8 {
-                    bytes[..2].copy_from_slice(&[MAGIC, VERSION]);
-                    bytes[2] %= 10;
-                    bytes[5..8].fill(0);
+        #[test]
+        fn the_buffer_grows_with_received_bytes_up_to_the_limit(
+            announced: u32,
+            limit in 0usize..4096,
+            pieces in prop::collection::vec(1usize..600, 0..40),
+        ) {
+            // given a header that announces any length, and bytes that arrive in chunks
+            let mut decoder = Decoder::new(limit);
+            let mut head = vec![MAGIC, VERSION, 3, 0];
+            head.extend(announced.to_le_bytes());
+            head.extend([0; 4]);
+            decoder.buffer_mut().extend_from_slice(&head);
+            let mut came = head.len();
+
+            for piece in pieces {
+                // when the decoder wants more
+                if !matches!(decoder.next_frame(), Ok(None)) {
+                    break;
                 }
-                let _ = decode_in_pieces(&bytes, &cuts);
+                decoder.buffer_mut().extend_from_slice(&vec![0; piece]);
+                came += piece;
+
+                // then it buffers at most one frame and one chunk, with at most twice that capacity
+                let most = came.min(HEAD_BYTES + limit + piece);
+                let found = decoder.buffer_mut().capacity();
+                prop_assert!(found <= 2 * most + 64, "found {found} bytes for {most}");
             }
         }
+
+        #[test]
+        fn no_bytes_make_it_panic(
+            mut bytes in prop::collection::vec(any::<u8>(), 0..80),
+            begins_well: bool,
+            cuts in prop::collection::vec(0usize..30, 0..20),
+        ) {
+            if begins_well && bytes.len() > 8 {
+                bytes[..2].copy_from_slice(&[MAGIC, VERSION]);
+                bytes[2] %= 10;
+                bytes[5..8].fill(0);
+            }
+            let _ = decode_in_pieces(&bytes, &cuts);
+        }
+    }
 }

@@ -42,12 +42,14 @@ pub(crate) enum HandshakeError {
     Malformed(&'static str),
     /// The peer is limited to protocol 1.
     #[error(
-        "the peer supports only protocol 1, which has no rolling upgrade: stop all nodes, upgrade all of them, then start them again"
+        "the peer supports only protocol 1, which has no rolling upgrade: stop all nodes, upgrade all of \
+         them, then start them again"
     )]
     Protocol1,
     /// No protocol version in common.
     #[error(
-"the peer supports protocols {} to {}, this node {} to {}: upgrade the older node, or remove its `cluster.protocol_max`",
+"the peer supports protocols {} to {}, this node {} to {}: upgrade the older node, or remove its \
+         `cluster.protocol_max`",
         theirs.0,
         theirs.1,
         ours.0,
@@ -60,8 +62,8 @@ pub(crate) enum HandshakeError {
     },
     /// The nodes belong to different clusters.
     #[error(
-        "the peer belongs to cluster {theirs:032x}, this node to {ours:032x}: if one of them was recovered from the other, \
-         start the node of the old cluster with an empty data directory"
+        "the peer belongs to cluster {theirs:032x}, this node to {ours:032x}: if one of them was recovered \
+         from the other, start the node of the old cluster with an empty data directory"
     )]
     Cluster { theirs: u128, ours: u128 },
     /// Another node listens on the address.
@@ -73,8 +75,8 @@ pub(crate) enum HandshakeError {
         found.map_or("no Raft ID".to_owned(), |found| format!("Raft ID {found}"))
     )]
     RaftId { name: NodeName, found: Option<u64>, wanted: u64 },
-    /// A connection from this node to itself, or two nodes with the same name. Its message is part of the protocol: see
-    /// `probe::has_own_name`.
+    /// A connection from this node to itself, or two nodes with the same name. Its message is part of the
+    /// protocol: see `probe::has_own_name`.
     #[error(
         "the peer has this node's name, {0}: a peer address points to this node, or two nodes share a name"
     )]
@@ -118,6 +120,7 @@ impl HelloV1 {
         if bytes.try_get_u8().map_err(short)? != HELLO_VERSION {
             return Err(HandshakeError::Malformed("unknown version"));
         }
+
         let protocol = (bytes.try_get_u16_le().map_err(short)?, bytes.try_get_u16_le().map_err(short)?);
         let lane = Lane::from_code(bytes.try_get_u8().map_err(short)?)
             .ok_or(HandshakeError::Malformed("unknown lane"))?;
@@ -125,6 +128,7 @@ impl HelloV1 {
         let cluster = bytes.try_get_u128_le().map_err(short)?;
         let has_raft_id = flag(bytes.try_get_u8().map_err(short)?)?;
         let raft_id = bytes.try_get_u64_le().map_err(short)?;
+
         let len = usize::from(bytes.try_get_u8().map_err(short)?);
         if bytes.len() != len {
             return Err(HandshakeError::Malformed("wrong name length"));
@@ -133,6 +137,7 @@ impl HelloV1 {
             .ok()
             .and_then(|name| NodeName::parse(name).ok())
             .ok_or(HandshakeError::Malformed("invalid node name"))?;
+
         Ok(Self {
             protocol,
             lane,
@@ -170,6 +175,7 @@ impl HelloV1 {
             reason: reason.into(),
         })?;
         let protocol = self.check_common(me)?;
+
         if self.name != target.name {
             return Err(HandshakeError::Name { found: self.name.clone(), wanted: target.name.clone() });
         }
@@ -186,9 +192,11 @@ impl HelloV1 {
         if self.protocol == (FIRST_PROTOCOL, FIRST_PROTOCOL) {
             return Err(HandshakeError::Protocol1);
         }
+
         let theirs = self.protocol;
         let ours = (PROTOCOL_MIN, me.protocol_max);
         let protocol = common(ours, theirs).ok_or(HandshakeError::Protocol { theirs, ours })?;
+
         if self.name == me.name || (self.raft_id.is_some() && self.raft_id == me.raft_id) {
             // Two clusters may assign the same Raft ID. That case is reported as a cluster mismatch below.
             if self.cluster == me.cluster || self.name == me.name {
@@ -264,20 +272,24 @@ mod tests {
             other_cluster.check_caller(&me, anyone),
             Err(HandshakeError::Cluster { theirs: 2, ours: 1 })
         );
+
         let twin = HelloV1::of(&identity("n1", Some(1), Some(3)), Lane::Raft);
         assert_eq!(twin.check_caller(&me, anyone), Err(HandshakeError::SameNode(name("n1"))));
-        let released = "the peer has this node's name, n1: a peer address points to this node, or two nodes share a name";
+        let released = "the peer has this node's name, n1: a peer address points to this node, or two nodes \
+                        share a name";
         assert_eq!(
             HandshakeError::SameNode(name("n1")).to_string(),
             released,
             "other releases compare this message"
         );
+
         let mut newer = HelloV1::of(&identity("n2", Some(1), Some(2)), Lane::Raft);
         newer.protocol = (99, 100);
         assert_eq!(
             newer.check_caller(&me, anyone),
             Err(HandshakeError::Protocol { theirs: (99, 100), ours: (PROTOCOL_MIN, PROTOCOL_MAX) })
         );
+
         let liar = HelloV1::of(&identity("n2", Some(1), Some(2)), Lane::Raft);
         let wrong_name = || NameError::NotDnsName(name("n2"));
         let refused = liar.check_caller(&me, |_| Err(wrong_name())).expect_err("the name is not certified");
@@ -349,12 +361,18 @@ mod tests {
                     proptest::prop_assert!(speaks(a, v) && speaks(b, v));
                     proptest::prop_assert!(v == u16::MAX || !(speaks(a, v + 1) && speaks(b, v + 1)));
                 }
-                None => proptest::prop_assert!(![a.0, a.1, b.0, b.1].iter().any(|v| speaks(a, *v) && speaks(b, *v))),
+                None => {
+                    let bounds = [a.0, a.1, b.0, b.1];
+                    proptest::prop_assert!(!bounds.iter().any(|v| speaks(a, *v) && speaks(b, *v)));
+                }
             }
         }
 
         #[test]
-        fn no_bytes_make_it_panic(mut bytes in proptest::collection::vec(proptest::num::u8::ANY, 0..120), well: bool) {
+        fn no_bytes_make_it_panic(
+            mut bytes in proptest::collection::vec(proptest::num::u8::ANY, 0..120),
+            well: bool,
+        ) {
             if well && !bytes.is_empty() { bytes[0] = HELLO_VERSION; }
             let _ = HelloV1::decode(Bytes::from(bytes));
         }

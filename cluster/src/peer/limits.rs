@@ -2,8 +2,8 @@
 //!
 //! Unauthenticated clients can fill all handshake slots at any time, so a new connection evicts the oldest
 //! pending handshake: a real node needs only milliseconds. After the handshake the limits apply per node and
-//! lane, so that no node, or holder of its certificate, can starve the others. Non-voters choose their own names, so they are
-//! counted apart from voters, and have a common limit too.
+//! lane, so that no node, or holder of its certificate, can starve the others. Non-voters choose their own
+//! names, so they are counted apart from voters, and have a common limit too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,8 +26,8 @@ pub(super) const LANE_CONNECTIONS_MAX: usize = 8;
 /// Relayed connections per node: enough for all lanes to a few other members.
 pub(super) const RELAYED_MAX: usize = 4 * LANE_CONNECTIONS_MAX;
 
-/// The file descriptors that a process with a limit of `descriptors_max` sets aside for peer connections. Each other member needs ten:
-/// five lanes in both directions.
+/// The file descriptors that a process with a limit of `descriptors_max` sets aside for peer connections.
+/// Each other member needs ten: five lanes in both directions.
 pub fn descriptors_reserved(descriptors_max: u64) -> u64 {
     handshakes_max(descriptors_max) + (descriptors_max / 8).min(2 * CONNECTIONS_MAX as u64)
 }

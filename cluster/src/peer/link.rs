@@ -66,7 +66,7 @@ struct Link {
     permits: Arc<Semaphore>,
     bytes: Arc<Semaphore>,
     state: Arc<LinkState>,
-    signs: Arc<LastSeen>,
+    last_seen: Arc<LastSeen>,
 }
 
 impl Peers {
@@ -95,7 +95,8 @@ impl Peers {
     /// While `to` is unreachable, the request is relayed through another member.
     ///
     /// # Errors
-    /// [`CallError`]. After [`CallError::Unreachable`] and [`CallError::Timeout`] the request may have been served.
+    /// [`CallError`]. After [`CallError::Unreachable`] and [`CallError::Timeout`] the request may have been
+    /// served.
     pub async fn call(
         &self,
         to: &Target,
@@ -106,9 +107,9 @@ impl Peers {
     ) -> Result<Bytes, CallError> {
         let begun = Instant::now();
         if let Some((link, max_wait)) = self.relayed(to, lane, deadline) {
-            let answer = link.call(kind, payload.clone(), max_wait).await;
-            if matches!(answer, Ok(_) | Err(CallError::Refused(_))) {
-                return answer;
+            let response = link.call(kind, payload.clone(), max_wait).await;
+            if matches!(response, Ok(_) | Err(CallError::Refused(_))) {
+                return response;
             }
         }
         self.call_directly(to, lane, kind, payload, deadline.saturating_sub(begun.elapsed())).await
@@ -141,6 +142,7 @@ impl Peers {
 
     /// If the direct link to a member is broken: a relayed link, and the timeout to use on it.
     fn relayed(&self, to: &Target, lane: Lane, deadline: Duration) -> Option<(Link, Duration)> {
+        // A relay finds its target by Raft ID.
         to.raft_id?;
         let direct = self.link(LinkKey { to: to.clone(), lane, via: None }).state;
         if !direct.is_broken.load(Ordering::Relaxed) {
@@ -148,6 +150,7 @@ impl Peers {
         }
         // Keep reconnecting directly, to notice when the target recovers.
         direct.wanted.notify_one();
+
         let members = self.0.members.lock().clone();
         let mut untried = Vec::new();
         for via in members.into_iter().filter(|via| via != to) {
@@ -161,36 +164,43 @@ impl Peers {
                 untried.push(link);
             }
         }
+
         // Round robin, because the first relay may never open.
         let turn = self.0.relays_tried.fetch_add(1, Ordering::Relaxed);
         let link = untried.get(turn % untried.len().max(1))?.clone();
         Some((link, RELAY_OPEN_TIMEOUT.min(deadline)))
     }
 
-    fn link(&self, way: LinkKey) -> Link {
+    fn link(&self, key: LinkKey) -> Link {
         let now = Instant::now();
         let mut links = self.0.links.lock();
-        if let Some(link) = links.get_mut(&way)
+        if let Some(link) = links.get_mut(&key)
             && !link.calls.is_closed()
         {
             link.used = now;
             return link.clone();
         }
+
         // RPC deadlines are far shorter, so a link dropped here has no RPC in flight.
         links.retain(|_, link| now.duration_since(link.used) < UNUSED_MAX);
-        let (calls, queue) = mpsc::channel(way.lane.calls_max());
-        let permits = Arc::new(Semaphore::new(way.lane.calls_max()));
+
+        let (calls, queue) = mpsc::channel(key.lane.calls_max());
+        let permits = Arc::new(Semaphore::new(key.lane.calls_max()));
         let bytes = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX));
         let state = Arc::<LinkState>::default();
-        let beside = links.iter().find(|(other, _)| (&other.to, &other.via) == (&way.to, &way.via));
-        let signs = beside.map(|(_, link)| link.signs.clone()).unwrap_or_default();
-        let link = Link { used: now, calls, permits, bytes, state: state.clone(), signs: signs.clone() };
+        // All lanes to a node over the same path share their `last_seen`.
+        let other_lane = links.iter().find(|(other, _)| (&other.to, &other.via) == (&key.to, &key.via));
+        let last_seen = other_lane.map(|(_, link)| link.last_seen.clone()).unwrap_or_default();
+        let link =
+            Link { used: now, calls, permits, bytes, state: state.clone(), last_seen: last_seen.clone() };
+
         let world = self.0.world.clone();
         let tls = self.0.tls.clone();
         let me = self.0.me.clone();
-        let task = LinkTask { world, tls, me, way: way.clone(), state, signs, began: self.0.began };
+        let task = LinkTask { world, tls, me, key: key.clone(), state, last_seen, began: self.0.began };
         self.0.runtime.spawn(task.run(queue));
-        links.insert(way, link.clone());
+
+        links.insert(key, link.clone());
         link
     }
 }
@@ -203,19 +213,22 @@ impl Link {
                 "the message has {found} bytes, but may have at most {PAYLOAD_BYTES_MAX}"
             )));
         }
+
         let overloaded = |_| CallError::Overloaded;
         let _permit = self.permits.clone().try_acquire_owned().map_err(overloaded)?;
         let weight = u32::try_from(payload.len()).expect("at most PAYLOAD_BYTES_MAX");
         let _bytes = self.bytes.clone().try_acquire_many_owned(weight).map_err(overloaded)?;
-        let (reply, answer) = oneshot::channel();
+
+        let (reply, response) = oneshot::channel();
         let call = Call { kind, payload, reply, _permit, _bytes };
         // The queue has one place per permit, so only abandoned RPCs can fill it.
         self.calls.try_send(call).map_err(|e| match e {
             mpsc::error::TrySendError::Full(_) => CallError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => CallError::Unreachable("this node is stopping".into()),
         })?;
-        match timeout(deadline, answer).await {
-            Ok(Ok(answer)) => answer,
+
+        match timeout(deadline, response).await {
+            Ok(Ok(response)) => response,
             Ok(Err(_)) => Err(CallError::Unreachable("the connection task exited".into())),
             Err(_) => Err(CallError::Timeout),
         }

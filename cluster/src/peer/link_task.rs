@@ -1,6 +1,7 @@
 //! The task behind one link: connects, sends requests and keepalive pings, and dispatches responses.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -69,7 +70,7 @@ impl LastSeen {
         *self.0.lock() = Some(at);
     }
 
-    fn are_old(&self, now: Instant) -> bool {
+    fn is_old(&self, now: Instant) -> bool {
         self.0.lock().is_none_or(|at| now.duration_since(at) >= QUIET_MAX)
     }
 }
@@ -87,9 +88,9 @@ pub(super) struct LinkTask {
     pub world: World,
     pub tls: watch::Receiver<Tls>,
     pub me: IdentitySource,
-    pub way: LinkKey,
+    pub key: LinkKey,
     pub state: Arc<LinkState>,
-    pub signs: Arc<LastSeen>,
+    pub last_seen: Arc<LastSeen>,
     /// See [`ticks`].
     pub began: Instant,
 }
@@ -98,7 +99,7 @@ pub(super) struct LinkTask {
 struct Connection {
     wire: Wire,
     /// This node's identity at the handshake.
-    said: Identity,
+    identity: Identity,
     trust: Trust,
 }
 
@@ -134,7 +135,8 @@ enum Ended {
 impl LinkTask {
     pub async fn run(self, mut queue: mpsc::Receiver<Call>) {
         let mut backoff = BACKOFF_MIN;
-        let mut message = String::new();
+        let mut logged_reason = String::new();
+
         loop {
             let first = tokio::select! {
                 biased;
@@ -145,12 +147,13 @@ impl LinkTask {
                 },
                 () = self.state.wanted.notified() => None,
             };
-            let mut served = false;
+
+            let mut has_served = false;
             let error = match self.open().await {
                 Ok(connection) => {
                     self.state.is_broken.store(false, Ordering::Relaxed);
                     self.state.is_open.store(true, Ordering::Relaxed);
-                    let ended = self.run_connection(connection, first, &mut queue, &mut served).await;
+                    let ended = self.run_connection(connection, first, &mut queue, &mut has_served).await;
                     self.state.is_open.store(false, Ordering::Relaxed);
                     match ended {
                         Ok(Ended::Dropped) => return,
@@ -163,34 +166,29 @@ impl LinkTask {
                     None => error,
                 },
             };
+
             // A target that rejects this node is still reachable.
             let is_broken = matches!(error, CallError::Unreachable(_));
             self.state.is_broken.store(is_broken, Ordering::Relaxed);
+
             // Log once per reason, not per attempt.
             let reason = error.to_string();
-            if served || reason != message {
-                let LinkKey { to: Target { name: node, address, .. }, lane, via } = &self.way;
+            if has_served || reason != logged_reason {
+                let LinkKey { to: Target { name: node, address, .. }, lane, via } = &self.key;
                 let via = via.as_ref().map(|via| via.name.as_str());
                 tracing::info!(%node, %address, ?lane, via, %reason, "no connection to peer");
-                message = reason;
+                logged_reason = reason;
             }
-            if served {
+
+            if has_served {
                 backoff = BACKOFF_MIN;
             }
             let pause = self.jitter(backoff);
             backoff = (backoff * 2).min(BACKOFF_MAX);
+
             // RPCs fail fast during the backoff; the caller decides whether to retry.
-            let until = sleep(pause);
-            tokio::pin!(until);
-            loop {
-                tokio::select! {
-                    biased;
-                    () = &mut until => break,
-                    call = queue.recv() => match call {
-                        Some(call) => { fail(call, error.clone()); }
-                        None => return,
-                    },
-                }
+            if fail_calls_for(pause, &mut queue, &error).await.is_break() {
+                return;
             }
         }
     }
@@ -208,7 +206,7 @@ impl LinkTask {
     }
 
     async fn connect(&self) -> Result<Connection, CallError> {
-        let LinkKey { to, lane, via } = &self.way;
+        let LinkKey { to, lane, via } = &self.key;
         let stream = match via {
             None => self.dial(to).await?,
             Some(via) => {
@@ -239,11 +237,12 @@ impl LinkTask {
     ) -> Result<Connection, CallError> {
         let unreachable = |e: &dyn std::fmt::Display| CallError::Unreachable(e.to_string());
         let (host, _) = host_and_port(&target.address)?;
-        let mut files = self.tls.clone();
-        let tls = files.borrow_and_update().clone();
+        let mut tls_updates = self.tls.clone();
+        let tls = tls_updates.borrow_and_update().clone();
         let certificate_name = target.certificate_name();
         let secured = tls.connect(stream, host, &certificate_name).await.map_err(|e| unreachable(&e))?;
         let (stream, certified) = secured.into_parts();
+
         let mut wire = Wire::new(stream);
         let me = (self.me)();
         let hello = HelloV1::of(&me, lane).encode();
@@ -258,56 +257,56 @@ impl LinkTask {
             Frame::Reject(reason) => return Err(CallError::Refused(reason)),
             _ => return Err(unreachable(&WireError::Unexpected("a frame before the hello"))),
         }
+
         wire.set_limit(BODY_BYTES_MAX);
-        Ok(Connection { wire, said: me, trust: Trust::new(files, certified, Instant::now()) })
+        Ok(Connection { wire, identity: me, trust: Trust::new(tls_updates, certified, Instant::now()) })
     }
 
+    /// Sends RPCs and dispatches their responses until the connection closes. Sets `has_served` at the first
+    /// response.
     async fn run_connection(
         &self,
         mut connection: Connection,
         first: Option<Call>,
         queue: &mut mpsc::Receiver<Call>,
-        served: &mut bool,
+        has_served: &mut bool,
     ) -> Result<Ended, WireError> {
-        let mut unanswered = InFlight::default();
+        let mut in_flight = InFlight::default();
         if let Some(first) = first {
-            unanswered.send(first, &mut connection.wire)?;
+            in_flight.send(first, &mut connection.wire)?;
         }
+
         let mut successor = Successor::default();
         let mut called_at = Instant::now();
         let mut tick = ticks(self.began, CHECK_INTERVAL);
         let ended = loop {
-            let idle = unanswered.calls.is_empty();
-            if let Some((next, _)) = successor.open.take_if(|_| idle) {
+            if in_flight.calls.is_empty()
+                && let Some((next, _)) = successor.open.take()
+            {
                 connection = next;
-                unanswered = InFlight::default();
-                tracing::info!(node = %self.way.to.name, lane = ?self.way.lane, "reconnected to peer with new certificates");
+                in_flight = InFlight::default();
+                tracing::info!(
+                    node = %self.key.to.name,
+                    lane = ?self.key.lane,
+                    "reconnected to peer with new certificates"
+                );
             }
+
+            // New RPCs are held while the old connection drains for its successor.
             let may_send = connection.wire.has_room() && successor.open.is_none();
-            let held_until = successor.open.as_ref().map_or_else(Instant::now, |(_, until)| *until);
+            let held_until = match &successor.open {
+                Some((_, until)) => *until,
+                None => Instant::now(),
+            };
             tokio::select! {
                 biased;
                 _ = tick.tick() => {
                     let now = Instant::now();
-                    let good = connection.wire.check(now, connection.wire.pinged_at(), SILENCE_MAX);
-                    if let Err(error) = good.and_then(|()| Ok(connection.trust.check(now)?)) {
-                        break Err(error);
+                    match self.check(&mut connection, &mut in_flight, called_at, now) {
+                        Ok(None) => self.replace(&connection, &mut successor, now),
+                        Ok(Some(ended)) => break Ok(ended),
+                        Err(error) => break Err(error),
                     }
-                    // Abandoned RPCs count too: a dead connection may be why they timed out.
-                    let is_doubtful = !unanswered.calls.is_empty() || self.signs.are_old(now);
-                    unanswered.drop_abandoned();
-                    if unanswered.calls.is_empty() && (self.me)() != connection.said {
-                        break Ok(Ended::Changed);
-                    }
-                    let is_unused = unanswered.calls.is_empty() && now - called_at > RELAY_UNUSED_MAX;
-                    if is_unused && self.way.via.is_some() {
-                        break Ok(Ended::Unused);
-                    }
-                    let quiet_max = if is_doubtful { QUIET_MAX } else { UNHEARD_MAX };
-                    if now - connection.wire.received_at() >= quiet_max {
-                        connection.wire.ping(now)?;
-                    }
-                    self.replace(&connection, &mut successor, now);
                 }
                 () = sleep_until(held_until), if successor.open.is_some() => {
                     successor.open = None;
@@ -318,8 +317,9 @@ impl LinkTask {
                     Err(error) => {
                         successor.again_at = Some(Instant::now() + REPLACE_AGAIN);
                         tracing::warn!(
-                            node = %self.way.to.name, lane = ?self.way.lane, reason = %error,
-                            "cannot reconnect to the peer with the new certificates; keeping the old connection"
+                            node = %self.key.to.name, lane = ?self.key.lane, reason = %error,
+                            "cannot reconnect to the peer with the new certificates; keeping the old \
+                             connection"
                         );
                     }
                 },
@@ -328,10 +328,10 @@ impl LinkTask {
                         Ok(frame) => frame,
                         Err(error) => break Err(error),
                     };
-                    self.signs.note(connection.wire.received_at());
+                    self.last_seen.note(connection.wire.received_at());
                     if !matches!(frame, Frame::Pong) {
-                        match unanswered.settle(frame) {
-                            Ok(()) => *served = true,
+                        match in_flight.settle(frame) {
+                            Ok(()) => *has_served = true,
                             Err(error) => break Err(error),
                         }
                     }
@@ -339,24 +339,57 @@ impl LinkTask {
                 call = queue.recv(), if may_send => match call {
                     Some(call) => {
                         called_at = Instant::now();
-                        unanswered.send(call, &mut connection.wire)?;
+                        in_flight.send(call, &mut connection.wire)?;
                     }
                     None => break Ok(Ended::Dropped),
                 },
             }
         };
+
         if let Err(error) = &ended {
-            for (_, call) in std::mem::take(&mut unanswered.calls) {
+            for (_, call) in std::mem::take(&mut in_flight.calls) {
                 fail(call, CallError::Unreachable(error.to_string()));
             }
         }
         ended
     }
 
+    /// The periodic health check, which also pings a quiet connection. Returns `None` if the connection stays
+    /// open. `called_at` is when the last RPC was sent.
+    fn check(
+        &self,
+        connection: &mut Connection,
+        in_flight: &mut InFlight,
+        called_at: Instant,
+        now: Instant,
+    ) -> Result<Option<Ended>, WireError> {
+        connection.wire.check(now, connection.wire.pinged_at(), SILENCE_MAX)?;
+        connection.trust.check(now)?;
+
+        // Abandoned RPCs count too: a dead connection may be why they timed out.
+        let is_doubtful = !in_flight.calls.is_empty() || self.last_seen.is_old(now);
+        in_flight.drop_abandoned();
+
+        if in_flight.calls.is_empty() {
+            if (self.me)() != connection.identity {
+                return Ok(Some(Ended::Changed));
+            }
+            if self.key.via.is_some() && now - called_at > RELAY_UNUSED_MAX {
+                return Ok(Some(Ended::Unused));
+            }
+        }
+
+        let quiet_max = if is_doubtful { QUIET_MAX } else { UNHEARD_MAX };
+        if now - connection.wire.received_at() >= quiet_max {
+            connection.wire.ping(now)?;
+        }
+        Ok(None)
+    }
+
     /// After a certificate reload, starts to replace the connection when it is this lane's turn.
     fn replace<'a>(&'a self, present: &Connection, successor: &mut Successor<'a>, now: Instant) {
         let Some(changed_at) = present.trust.changed_at() else { return };
-        let turn = changed_at + REPLACE_LANE_EVERY * u32::from(self.way.lane.code() - 1);
+        let turn = changed_at + REPLACE_LANE_EVERY * u32::from(self.key.lane.code() - 1);
         let under_way = successor.opening.is_some() || successor.open.is_some();
         if !under_way && now >= turn && successor.again_at.is_none_or(|again| now >= again) {
             successor.opening = Some(Box::pin(self.open()));
@@ -386,7 +419,7 @@ impl InFlight {
     }
 
     fn settle(&mut self, frame: Frame) -> Result<(), WireError> {
-        let (id, answer) = match frame {
+        let (id, response) = match frame {
             Frame::Response { id, payload } => (id, Ok(payload)),
             Frame::Refusal { id, reason } => (id, Err(CallError::Refused(reason))),
             Frame::Overload { id } => (id, Err(CallError::Overloaded)),
@@ -397,13 +430,34 @@ impl InFlight {
         }
         // The caller may have timed out.
         if let Some(call) = self.calls.remove(&id) {
-            let _ = call.reply.send(answer);
+            let _ = call.reply.send(response);
         }
         Ok(())
     }
 
     fn drop_abandoned(&mut self) {
         self.calls.retain(|_, call| !call.reply.is_closed());
+    }
+}
+
+/// Fails every RPC that arrives during `pause`. Breaks if the link is dropped.
+async fn fail_calls_for(
+    pause: Duration,
+    queue: &mut mpsc::Receiver<Call>,
+    error: &CallError,
+) -> ControlFlow<()> {
+    let until = sleep(pause);
+    tokio::pin!(until);
+
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut until => return ControlFlow::Continue(()),
+            call = queue.recv() => match call {
+                Some(call) => { fail(call, error.clone()); }
+                None => return ControlFlow::Break(()),
+            },
+        }
     }
 }
 

@@ -29,13 +29,14 @@ use world::{BoxFuture, Listener, Share, Stream, World};
 
 use super::frame::{BODY_BYTES_MAX, Frame};
 use super::handshake::{HandshakeError, HelloV1};
-use super::limits::{ConnectionSlot, Limits, TooMany};
+use super::limits::{ConnectionSlot, HandshakeSlot, Limits, TooMany};
 use super::trust::Trust;
 use super::wire::{IDLE_MAX, Wire, WireError};
 use super::{
-    Caller, IN_FLIGHT_BYTES_MAX, IdentitySource, Lane, PAYLOAD_BYTES_MAX, Serve, ServeError, relay, ticks,
+    Caller, IN_FLIGHT_BYTES_MAX, Identity, IdentitySource, Lane, PAYLOAD_BYTES_MAX, Serve, ServeError, relay,
+    ticks,
 };
-use crate::tls::{Tls, TlsError};
+use crate::tls::{Certified, Tls, TlsError};
 
 /// Timeout for the TLS handshake and the hello.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -146,34 +147,18 @@ impl Acceptor {
         let mut connections = JoinSet::new();
         loop {
             let accepted = listener.accept().await;
+
             while let Some(ended) = connections.try_join_next() {
                 if let Err(error) = ended {
                     tracing::error!(%error, "a peer connection task panicked; the connection is closed");
                 }
             }
+
             match accepted {
                 Ok((stream, peer)) => {
                     panic_point("peer-listener");
-                    let mut slot = self.limits.begin_handshake();
-                    let acceptor = self.clone();
-                    connections.spawn(async move {
-                        let connected = tokio::select! {
-                            biased;
-                            connected = timeout(HANDSHAKE_TIMEOUT, acceptor.handshake(stream, peer)) => {
-                                connected.unwrap_or(Err(Refusal::Late))
-                            }
-                            () = slot.displaced() => Err(Refusal::Displaced),
-                        };
-                        drop(slot);
-                        match connected {
-                            Ok(connection) => acceptor.serve(connection).await,
-                            Err(reason) => {
-                                if let Some(others) = acceptor.log_line(reason.kind()) {
-                                    tracing::warn!(%peer, %reason, others, "peer connection refused");
-                                }
-                            }
-                        }
-                    });
+                    let slot = self.limits.begin_handshake();
+                    connections.spawn(self.clone().run_connection(stream, peer, slot));
                     // Lets an evicted connection close before the next one takes a file descriptor.
                     tokio::task::yield_now().await;
                 }
@@ -188,53 +173,86 @@ impl Acceptor {
         }
     }
 
+    /// Completes the handshake, unless a newer connection takes `slot` first, and then serves the connection.
+    async fn run_connection(self, stream: Box<dyn Stream>, peer: SocketAddr, mut slot: HandshakeSlot) {
+        let connected = tokio::select! {
+            biased;
+            connected = timeout(HANDSHAKE_TIMEOUT, self.handshake(stream, peer)) => {
+                connected.unwrap_or(Err(Refusal::Late))
+            }
+            () = slot.displaced() => Err(Refusal::Displaced),
+        };
+        drop(slot);
+
+        match connected {
+            Ok(connection) => self.serve(connection).await,
+            Err(reason) => {
+                if let Some(others) = self.log_line(reason.kind()) {
+                    tracing::warn!(%peer, %reason, others, "peer connection refused");
+                }
+            }
+        }
+    }
+
     /// If an error of this kind may be logged now, the number suppressed since the last line.
     fn log_line(&self, kind: &'static str) -> Option<u64> {
         self.warnings.lock().line(kind, self.world.clock.boot())
     }
 
     async fn handshake(&self, stream: Box<dyn Stream>, peer: SocketAddr) -> Result<PeerConnection, Refusal> {
-        let mut files = self.tls.clone();
-        let tls = files.borrow_and_update().clone();
+        let mut tls_updates = self.tls.clone();
+        let tls = tls_updates.borrow_and_update().clone();
         let (stream, certified) = tls.accept(stream, peer).await?.into_parts();
         let mut wire = Wire::new(stream);
-        let Frame::Hello(bytes) = wire.next().await? else {
+        let Frame::Hello(hello) = wire.next().await? else {
             return Err(WireError::Unexpected("a frame before the hello").into());
         };
+
         let me = (self.me)();
-        let has_shared_certificate = certified.is_non_voter();
-        let is_non_voter =
-            |raft_id: Option<RaftId>| has_shared_certificate || raft_id.is_some_and(RaftId::is_non_voter);
-        let checked = HelloV1::decode(bytes).and_then(|hello| {
-            if let Some(cluster_id) = hello.cluster
-                && !is_non_voter(hello.raft_id)
-                && certified.check(&hello.name).is_ok()
-            {
-                self.service.observe_cluster(&hello.name, cluster_id);
-            }
-            // The service decides which names a non-voter may use.
-            let check_name = |name: &_| if has_shared_certificate { Ok(()) } else { certified.check(name) };
-            let protocol = hello.check_caller(&me, check_name)?;
-            Ok((hello, protocol))
-        });
-        let admitted = checked.map_err(Refusal::from).and_then(|(hello, protocol)| {
-            let HelloV1 { name, raft_id, lane, .. } = hello;
-            let caller =
-                Caller { name, raft_id, address: peer, protocol, is_non_voter: is_non_voter(raft_id) };
-            self.service.authorize(&caller, lane).map_err(Refusal::NotAdmitted)?;
-            let slot = self.limits.connection(&caller, lane)?;
-            Ok((caller, lane, slot))
-        });
+        let admitted = self.admit(hello, &me, &certified, peer);
+
         let reply = match &admitted {
             Ok((_, lane, _)) => Frame::Hello(HelloV1::of(&me, *lane).encode()),
             Err(reason) => Frame::Reject(reason.to_string()),
         };
         wire.push(&reply).map_err(WireError::from)?;
         wire.flush().await.map_err(WireError::from)?;
+
         let (caller, lane, slot) = admitted?;
         wire.set_limit(BODY_BYTES_MAX);
-        let trust = Trust::new(files, certified, Instant::now());
+        let trust = Trust::new(tls_updates, certified, Instant::now());
         Ok(PeerConnection { wire, caller, lane, trust, _slot: slot })
+    }
+
+    /// Validates the caller's hello against its certificate, authorizes it, and takes a connection slot.
+    fn admit(
+        &self,
+        hello: Bytes,
+        me: &Identity,
+        certified: &Certified,
+        peer: SocketAddr,
+    ) -> Result<(Caller, Lane, ConnectionSlot), Refusal> {
+        let hello = HelloV1::decode(hello)?;
+        let has_shared_certificate = certified.is_non_voter();
+        let is_non_voter = has_shared_certificate || hello.raft_id.is_some_and(RaftId::is_non_voter);
+
+        // This comes first, because `check_caller` rejects a member of another cluster.
+        if let Some(cluster_id) = hello.cluster
+            && !is_non_voter
+            && certified.check(&hello.name).is_ok()
+        {
+            self.service.observe_cluster(&hello.name, cluster_id);
+        }
+
+        // The service decides which names a non-voter may use.
+        let check_name = |name: &_| if has_shared_certificate { Ok(()) } else { certified.check(name) };
+        let protocol = hello.check_caller(me, check_name)?;
+
+        let HelloV1 { name, raft_id, lane, .. } = hello;
+        let caller = Caller { name, raft_id, address: peer, protocol, is_non_voter };
+        self.service.authorize(&caller, lane).map_err(Refusal::NotAdmitted)?;
+        let slot = self.limits.connection(&caller, lane)?;
+        Ok((caller, lane, slot))
     }
 
     async fn serve(&self, connection: PeerConnection) {
@@ -243,6 +261,7 @@ impl Acceptor {
         let peer = caller.address;
         let is_non_voter = caller.is_non_voter;
         tracing::debug!(%node, %peer, ?lane, "peer connected");
+
         let reason = match lane {
             Lane::Relay => {
                 let address = |to| self.service.relay_address(&caller, to);
@@ -250,6 +269,7 @@ impl Acceptor {
             }
             _ => self.serve_requests(wire, caller, lane, trust).await,
         };
+
         // Non-voters come and go all the time.
         if matches!(reason, WireError::Closed) || (is_non_voter && matches!(reason, WireError::Io(_))) {
             tracing::debug!(%node, %peer, ?lane, "peer disconnected");
@@ -267,8 +287,9 @@ impl Acceptor {
     ) -> WireError {
         let mut requests = Requests::new(self.service.clone(), caller, lane);
         let mut tick = ticks(self.began, CHECK_INTERVAL);
+
         loop {
-            let may_answer = wire.has_room() && !requests.serving.is_empty();
+            let may_respond = wire.has_room() && !requests.serving.is_empty();
             panic_point("peer");
             let step = tokio::select! {
                 biased;
@@ -276,7 +297,7 @@ impl Acceptor {
                     let now = Instant::now();
                     wire.check(now, Some(wire.received_at()), IDLE_MAX).and_then(|()| Ok(trust.check(now)?))
                 }
-                Some(done) = requests.serving.next(), if may_answer => requests.answer(done, &mut wire),
+                Some(done) = requests.serving.next(), if may_respond => requests.respond(done, &mut wire),
                 frame = wire.next() => frame.and_then(|frame| requests.take(frame, &mut wire)),
             };
             if let Err(reason) = step {
@@ -290,7 +311,7 @@ impl Acceptor {
 struct Done {
     id: u64,
     bytes: usize,
-    answer: Result<Bytes, ServeError>,
+    response: Result<Bytes, ServeError>,
 }
 
 /// Requests of one connection: at most `Lane::calls_max` of them and `IN_FLIGHT_BYTES_MAX` bytes.
@@ -319,8 +340,8 @@ impl Requests {
                 }
                 let bytes = payload.len();
                 self.bytes += bytes;
-                let answer = self.service.serve(self.caller.clone(), self.lane, kind, payload);
-                self.serving.push(Box::pin(async move { Done { id, bytes, answer: answer.await } }));
+                let response = self.service.serve(self.caller.clone(), self.lane, kind, payload);
+                self.serving.push(Box::pin(async move { Done { id, bytes, response: response.await } }));
                 Ok(())
             }
             Frame::Hello(_) => Err(WireError::Unexpected("a second hello")),
@@ -328,10 +349,10 @@ impl Requests {
         }
     }
 
-    fn answer(&mut self, done: Done, wire: &mut Wire) -> Result<(), WireError> {
+    fn respond(&mut self, done: Done, wire: &mut Wire) -> Result<(), WireError> {
         self.bytes -= done.bytes;
         let id = done.id;
-        let frame = match done.answer {
+        let frame = match done.response {
             Ok(payload) if payload.len() <= PAYLOAD_BYTES_MAX => Frame::Response { id, payload },
             Ok(payload) => {
                 let found = payload.len();

@@ -10,8 +10,8 @@
 //! relay    a connection                through a third node
 //! ```
 //!
-//! A struct here is never edited after a release; a change is a new struct with the next number, used from a new protocol on.
-//! `released.rs` checks that.
+//! A struct here is never edited after a release; a change is a new struct with the next number, used from a
+//! new protocol on. `released.rs` checks that.
 
 pub mod accounts;
 pub(crate) mod bootstrap;
@@ -58,13 +58,16 @@ pub mod kind {
     pub const ACCOUNTS: u16 = 19;
     /// Nothing → `super::accounts::AccountResponseV1`. Sets the calendar back to the voters' clocks.
     pub const SET_BACK: u16 = 20;
-    /// `super::rate_shares::LeaseRequestV2` → `super::rate_shares::LeaseResponseV2`. Replaces [`ASK`] from protocol 5.
+    /// `super::rate_shares::LeaseRequestV2` → `super::rate_shares::LeaseResponseV2`. Replaces [`ASK`] from
+    /// protocol 5.
     pub const ASK_V2: u16 = 21;
-    /// `super::rate_shares::LeaseRequestV2` → `super::draws::LeaseResponseV3`. Replaces [`ASK_V2`] from protocol 9.
+    /// `super::rate_shares::LeaseRequestV2` → `super::draws::LeaseResponseV3`. Replaces [`ASK_V2`] from
+    /// protocol 9.
     pub const ASK_V3: u16 = 22;
     /// [`state::draws::DrawReport`] and [`state::draws::ReportPace`] → `super::draws::DrawResponseV1`.
     pub const DRAWS: u16 = 23;
-    /// `super::over_limit::LeaseRequestV3` → `super::over_limit::LeaseResponseV4`. Replaces [`ASK_V3`] from protocol 10.
+    /// `super::over_limit::LeaseRequestV3` → `super::over_limit::LeaseResponseV4`. Replaces [`ASK_V3`] from
+    /// protocol 10.
     pub const ASK_V4: u16 = 24;
     /// [`super::control::ApplyV1`] → `super::control::ApplyResponseV1`.
     pub const APPLY: u16 = 32;
@@ -74,15 +77,16 @@ pub mod kind {
     pub const PROBE: u16 = 34;
     /// [`super::members::MembersV1`] → `super::members::MembersResponseV1`.
     pub const MEMBERS: u16 = 35;
-    /// Nothing → the names of the issuers whose last refresh failed; before protocol 4, nothing. Requests a JWKS refresh,
-    /// because a token has an unknown key ID.
+    /// Nothing → the names of the issuers whose last refresh failed; before protocol 4, nothing. Requests a
+    /// JWKS refresh, because a token has an unknown key ID.
     pub const JWKS_REFRESH: u16 = 36;
     /// [`state::keyring::KeyringChange`] → `super::control::ApplyResponseV1`.
     pub const KEYRING: u16 = 37;
     /// [`state::idempotency::IdempotencyChange`] → [`state::idempotency::IdempotencyStatus`], or `None`
     /// if it was not committed.
     pub const IDEMPOTENCY: u16 = 38;
-    /// [`super::control::ApplyV1`] and [`state::revisions::RevisionNote`] → `super::control::ApplyResponseV1`.
+    /// [`super::control::ApplyV1`] and [`state::revisions::RevisionNote`] →
+    /// `super::control::ApplyResponseV1`.
     pub const APPLY_NOTED: u16 = 39;
     /// The first revision of a trial → `super::control::ApplyResponseV1`.
     pub const CONFIRM: u16 = 40;
@@ -98,7 +102,8 @@ pub mod kind {
     pub const CLOCKS: u16 = 45;
     /// Like [`JOIN`], for a non-voter. From protocol 4.
     pub const JOIN_NON_VOTER: u16 = 46;
-    /// Nothing → nothing. Asks the leader to remove the calling non-voter, which has drained. From protocol 4.
+    /// Nothing → nothing. Asks the leader to remove the calling non-voter, which has drained. From
+    /// protocol 4.
     pub const LEAVE_NON_VOTER: u16 = 47;
     /// Nothing → `super::control::StaysV1`.
     pub const STAYS: u16 = 48;
@@ -116,6 +121,7 @@ pub mod kind {
     pub const ADVERTISED: u16 = 61;
     /// [`state::certificates::CertificateChange`] → `super::control::ApplyResponseV1`.
     pub const CERTIFICATES: u16 = 62;
-    /// [`state::endpoint_sets::EndpointSetsChange`], and whether to wait for its activation → `super::control::ApplyResponseV1`.
+    /// [`state::endpoint_sets::EndpointSetsChange`], and whether to wait for its activation →
+    /// `super::control::ApplyResponseV1`.
     pub const ENDPOINT_SETS: u16 = 63;
 }

@@ -1,7 +1,8 @@
 //! Finds out which cluster a peer belongs to.
 //!
-//! A probe uses a connection of its own, so that its result is not a link's cached failure. It presents no cluster ID, so a member of
-//! any cluster completes the handshake, and every release states its cluster ID in the hello.
+//! A probe uses a connection of its own, so that its result is not a link's cached failure. It presents no
+//! cluster ID, so a member of any cluster completes the handshake, and every release states its cluster ID in
+//! the hello.
 
 use std::io;
 use std::time::Duration;
@@ -78,7 +79,8 @@ pub(crate) async fn probe(world: &World, tls: &Tls, me: Identity, target: &Targe
     try_probe(world, tls, me, target, PROBE_TIMEOUT).await.unwrap_or_else(PeerState::from)
 }
 
-/// Whether the node at `target` has the name of `me`. A rejected handshake carries only a message, so this compares that message.
+/// Whether the node at `target` has the name of `me`. A rejected handshake carries only a message, so this
+/// compares that message.
 pub(crate) async fn has_own_name(world: &World, tls: &Tls, me: Identity, target: &Target) -> bool {
     let expected = HandshakeError::SameNode(me.name.clone()).to_string();
     let probed = try_probe(world, tls, me, target, OWN_ADDRESS_CONNECT_TIMEOUT).await;
@@ -133,6 +135,7 @@ async fn exchange(
 ) -> Result<PeerState, ProbeError> {
     let (stream, certified) = tls.connect(stream, host, &target.name).await?.into_parts();
     let mut wire = Wire::new(stream);
+
     wire.push(&Frame::Hello(HelloV1::of(me, Lane::Control).encode()))?;
     let hello = match wire.next().await? {
         Frame::Hello(bytes) => HelloV1::decode(bytes)?,
@@ -140,10 +143,12 @@ async fn exchange(
         _ => return Err(ProbeError::Malformed),
     };
     hello.check_server(me, target, Lane::Control, |name| certified.check(name))?;
+
     let state = match hello.cluster {
         Some(cluster_id) => PeerState::Member { cluster_id },
         None => bootstrap_state(&mut wire, hello.protocol.1).await?,
     };
+
     if let Ok(mut stream) = wire.into_stream() {
         // Only keeps a warning out of the peer's log.
         let _ = stream.shutdown().await;

@@ -55,7 +55,8 @@ pub(super) enum RelayError {
     Unsupported { from: NodeName, to: u64 },
 }
 
-/// Requests a connection to member `to` from the peer of `wire`, and returns the raw stream. The caller sets the timeout.
+/// Requests a connection to member `to` from the peer of `wire`, and returns the raw stream. The caller sets
+/// the timeout.
 pub(super) async fn connect(mut wire: Wire, to: RaftId) -> Result<Box<dyn Stream>, RelayError> {
     let payload = Bytes::from(codec::encode(&RelayV1 { to: to.0 }));
     wire.push(&Frame::Request { id: 0, kind: kind::RELAY, payload }).map_err(WireError::from)?;
@@ -74,26 +75,20 @@ pub(super) async fn serve(
     trust: Trust,
     address: impl Fn(RaftId) -> Result<String, ServeError>,
 ) -> WireError {
-    let asked = timeout(REQUEST_TIMEOUT, wire.next()).await;
-    let (id, payload) = match asked {
+    let request = timeout(REQUEST_TIMEOUT, wire.next()).await;
+    let (id, payload) = match request {
         Ok(Ok(Frame::Request { id, kind: kind::RELAY, payload })) => (id, payload),
         Ok(Ok(_)) => return WireError::Unexpected("a frame that is not a relay request"),
         Ok(Err(error)) => return error,
         Err(_) => return WireError::Silent(REQUEST_TIMEOUT),
     };
-    let connected = async {
-        let RelayV1 { to } = codec::decode(&payload)?;
-        let address = address(RaftId(to)).map_err(RelayError::Denied)?;
-        let (host, port) = host_and_port(&address)?;
-        let connected = timeout(CONNECT_TIMEOUT, world.net.connect(host, port)).await;
-        connected.map_err(|_| RelayError::Timeout)?.map_err(RelayError::Connect)
-    };
-    let connected = connected.await;
-    let answer = match &connected {
+
+    let connected = connect_to_target(world, &payload, address).await;
+    let response = match &connected {
         Ok(_) => Frame::Response { id, payload: Bytes::new() },
         Err(reason) => Frame::Refusal { id, reason: reason.to_string() },
     };
-    if let Err(error) = wire.push(&answer) {
+    if let Err(error) = wire.push(&response) {
         return error.into();
     }
     match timeout(REQUEST_TIMEOUT, wire.flush()).await {
@@ -101,11 +96,25 @@ pub(super) async fn serve(
         Ok(Err(error)) => return error.into(),
         Err(_) => return WireError::NotReading,
     }
+
     let Ok(target) = connected else { return WireError::Closed };
     match wire.into_stream() {
         Ok(caller) => copy(caller, target, trust).await,
         Err(error) => error,
     }
+}
+
+async fn connect_to_target(
+    world: &World,
+    payload: &[u8],
+    address: impl Fn(RaftId) -> Result<String, ServeError>,
+) -> Result<Box<dyn Stream>, RelayError> {
+    let RelayV1 { to } = codec::decode(payload)?;
+    let address = address(RaftId(to)).map_err(RelayError::Denied)?;
+    let (host, port) = host_and_port(&address)?;
+
+    let connected = timeout(CONNECT_TIMEOUT, world.net.connect(host, port)).await;
+    connected.map_err(|_| RelayError::Timeout)?.map_err(RelayError::Connect)
 }
 
 /// Copies in both directions until one end closes, the tunnel is idle for [`IDLE_MAX`], or the caller's
@@ -114,6 +123,7 @@ async fn copy(caller: Box<dyn Stream>, target: Box<dyn Stream>, mut trust: Trust
     let (from_caller, to_caller) = tokio::io::split(caller);
     let (from_target, to_target) = tokio::io::split(target);
     let copied = AtomicU64::new(0);
+
     let check = async {
         let mut seen = 0;
         let mut moved_at = Instant::now();
@@ -122,8 +132,10 @@ async fn copy(caller: Box<dyn Stream>, target: Box<dyn Stream>, mut trust: Trust
             let now = Instant::now();
             let total = copied.load(Ordering::Relaxed);
             if total != seen {
-                (seen, moved_at) = (total, now);
+                seen = total;
+                moved_at = now;
             }
+
             if now.duration_since(moved_at) >= IDLE_MAX {
                 return WireError::Silent(IDLE_MAX);
             }
@@ -132,6 +144,7 @@ async fn copy(caller: Box<dyn Stream>, target: Box<dyn Stream>, mut trust: Trust
             }
         }
     };
+
     tokio::select! {
         biased;
         ended = copy_one_way(from_caller, to_target, &copied) => ended,

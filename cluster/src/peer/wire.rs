@@ -20,7 +20,8 @@ pub(super) const IDLE_MAX: Duration = Duration::from_secs(10);
 /// can pin at most this much memory and one frame.
 const OUTBOX_BYTES_MAX: usize = 1 << 20;
 
-/// Free space for each read, so that a usual frame takes one system call. A read that fills the buffer is followed by another.
+/// Free space for each read, so that a usual frame takes one system call. A read that fills the buffer is
+/// followed by another.
 const READ_BYTES_MIN: usize = 4096;
 
 /// Timeout for a write that makes no progress.
@@ -107,11 +108,12 @@ impl Wire {
 
     /// Receives the next frame, writing queued frames in the meantime. Cancel safe.
     pub(super) async fn next(&mut self) -> Result<Frame, WireError> {
-        // Only socket operations use up tokio's budget, and one read can bring hundreds of frames. Without this, a flood
-        // of small frames would delay the heartbeats on this thread.
+        // Only socket operations use up tokio's budget, and one read can bring hundreds of frames. Without
+        // this, a flood of small frames would delay the heartbeats on this thread.
         if self.decoder.has_partial_frame() {
             tokio::task::coop::consume_budget().await;
         }
+
         loop {
             if let Some(frame) = self.decoder.next_frame()? {
                 self.received_at = Instant::now();
@@ -119,6 +121,7 @@ impl Wire {
                 self.inside_since = self.decoder.has_partial_frame().then_some(self.received_at);
                 return Ok(frame);
             }
+
             let may_read = self.has_room();
             self.decoder.buffer_mut().reserve(READ_BYTES_MIN);
             tokio::select! {
@@ -192,8 +195,8 @@ impl Wire {
     }
 }
 
-/// Whether a read has found the end of the stream. Peers close without a TLS `close_notify`, which rustls reports as
-/// an error. Frames have lengths, so a truncated one is still detected.
+/// Whether a read has found the end of the stream. Peers close without a TLS `close_notify`, which rustls
+/// reports as an error. Frames have lengths, so a truncated one is still detected.
 fn is_end(read: io::Result<usize>) -> io::Result<bool> {
     match read {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(true),

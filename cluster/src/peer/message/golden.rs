@@ -1,5 +1,5 @@
-//! The bytes of messages and records that are newer than the last release. At a release they move to `released.rs` and its data
-//! file, after which they cannot change.
+//! The bytes of messages and records that are newer than the last release. At a release they move to
+//! `released.rs` and its data file, after which they cannot change.
 
 pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()

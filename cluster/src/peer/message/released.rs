@@ -1,8 +1,9 @@
-//! Messages and records of protocol 3 keep the bytes that release 6884261 wrote. A failure here means that a rolling upgrade or a
-//! restart on an existing disk would break: add a new type or variant under a new protocol number instead.
+//! Messages and records of protocol 3 keep the bytes that release 6884261 wrote. A failure here means that a
+//! rolling upgrade or a restart on an existing disk would break: add a new type or variant under a new
+//! protocol number instead.
 //!
-//! The bytes are in a file that `.ci/run` does not allow to change. Each line has a section, the type's name at the time of the
-//! release, and the bytes in hex. Each test checks the lines of one section, in order.
+//! The bytes are in a file that `.ci/run` does not allow to change. Each line has a section, the type's name
+//! at the time of the release, and the bytes in hex. Each test checks the lines of one section, in order.
 
 mod protocol_8;
 mod protocol_9;
@@ -99,6 +100,7 @@ fn log_messages_keep_their_bytes() {
     released.check::<EntryV1>(EntryV1 { id: ID, payload: PayloadV1::Blank });
     released.check::<PayloadV1>(PayloadV1::Membership(membership()));
     released.check::<PayloadV1>(PayloadV1::Command(CommandV1::Stamped(stamped())));
+
     let found = CommandV1::Bootstrap { cluster_id: 1, secret: SecretKey::new([7; 16]), founder: member() };
     released.check::<CommandV1>(found);
     released.check::<CommandV1>(CommandV1::Admit(member()));
@@ -107,10 +109,12 @@ fn log_messages_keep_their_bytes() {
     released.check::<CommandV1>(CommandV1::Begin(MemberChangeV1::Leave(1)));
     released.check::<CommandV1>(CommandV1::Begin(MemberChangeV1::Replace { old: 1, new: 2 }));
     released.check::<CommandV1>(CommandV1::End { operation: 7, failed: Some("no".into()) });
+
     let file = SnapshotFileV1 { last: Some(ID), membership_at: None, membership: membership(), state: 5u8 };
     released.check::<SnapshotFileV1<u8>>(file);
     let identity = IdentityV1 { cluster_id: 1, raft_id: 2, name: "n1".into(), removed: true };
     released.check::<IdentityV1>(identity);
+
     released.check::<CommandV1>(CommandV1::SetProtocol(2));
     released.check::<CommandV1>(CommandV1::Confirm(3));
     let note =
@@ -122,6 +126,7 @@ fn log_messages_keep_their_bytes() {
     released.check::<CommandV1>(noted);
     let act = AuditEntry { at: UnixMs(1), by: "a".into(), what: "b".into(), refused: None };
     released.check::<CommandV1>(CommandV1::Record(act));
+
     released.check::<RevisionNote>(note(ChangeKind::Permanent));
     released.check::<RevisionNote>(note(ChangeKind::KeyRefresh));
     released.check::<RevisionNote>(note(ChangeKind::Rollback(Revision(7))));
@@ -144,6 +149,7 @@ fn keyring_messages_keep_their_bytes() {
         last_used: None,
     };
     released.check::<CommandV1>(CommandV1::Keyring(KeyringChange::Create(key)));
+
     let rotate = KeyringChange::Rotate {
         name: name(),
         hash: KeyHash([7; 32]),
@@ -156,6 +162,7 @@ fn keyring_messages_keep_their_bytes() {
     released.check::<KeyringChange>(restore);
     released.check::<KeyringChange>(KeyringChange::Delete(name()));
     released.check::<KeyringChange>(KeyringChange::Used(vec![(name(), UnixMs(4))]));
+
     let revoke = |whose| KeyringChange::Revoke {
         revoked: RevocationTarget { issuer: None, scope: whose },
         issued_until: UnixMs(1),
@@ -216,16 +223,20 @@ fn raft_messages_keep_their_bytes() {
     released.check::<AppendReplyV1>(AppendReplyV1::Partial(Some(ID)));
     released.check::<AppendReplyV1>(AppendReplyV1::Conflict);
     released.check::<AppendReplyV1>(AppendReplyV1::HigherVote(VOTE));
+
     released.check::<VoteRequestV1>(VoteRequestV1 { vote: VOTE, last: Some(ID), transfer: true });
     released.check::<VoteReplyV1>(VoteReplyV1 { vote: VOTE, granted: true, last: None });
+
     let chunk = SnapshotChunkV1 { vote: VOTE, last: None, total: 3, offset: 0, bytes: Blob(vec![1, 2, 3]) };
     released.check::<SnapshotChunkV1>(chunk);
     released.check::<SnapshotReplyV1>(SnapshotReplyV1::Continue(3));
     released.check::<SnapshotReplyV1>(SnapshotReplyV1::Done(VOTE));
+
     released.check::<TransferV1>(TransferV1 { from: VOTE, to: 1, last: None });
     released.check::<TransferReplyV1>(TransferReplyV1::Taken);
     released.check::<TransferReplyV1>(TransferReplyV1::VoteChanged { expected: VOTE, actual: VOTE });
     released.check::<TransferReplyV1>(TransferReplyV1::LogNotFlushed { expected: Some(ID), actual: None });
+
     released.check::<IntroductionV1>(IntroductionV1 { proof: 1 });
     released.check::<WatchV1>(WatchV1 { term: 2, hold_ms: 100 });
     released.check::<WatchResponseV1>(WatchResponseV1 { leads: true });
@@ -248,6 +259,7 @@ fn quota_messages_keep_their_bytes() {
         demand_per_ks: 6,
     };
     released.check::<LeaseRequestV1>(LeaseRequestV1 { session: 1, seq: 2, items: vec![item] });
+
     let granted = GrantedV1 {
         key: KEY,
         keep: true,
@@ -268,9 +280,11 @@ fn quota_messages_keep_their_bytes() {
     released.check::<LeaseErrorV1>(LeaseErrorV1::NotLeader);
     released.check::<LeaseErrorV1>(LeaseErrorV1::Unreachable);
     released.check::<LeaseErrorV1>(LeaseErrorV1::Overloaded);
+
     released.check::<RegisterV1>(RegisterV1 { node: 1, nonce: 2 });
     released.check::<RegisterResponseV1>(RegisterResponseV1::Session(1));
     released.check::<RegisterResponseV1>(RegisterResponseV1::Error(LeaseErrorV1::Overloaded));
+
     released.check::<PushV1>(PushV1::Recall(KEY));
     released.check::<PushV1>(PushV1::Changed(1));
     released.finish();
@@ -288,6 +302,7 @@ fn control_messages_keep_their_bytes() {
     released.check::<ApplyResponseV1>(applied);
     released.check::<ApplyResponseV1>(ApplyResponseV1::Refused("no".into()));
     released.check::<ApplyResponseV1>(ApplyResponseV1::Retry);
+
     let join = JoinV1 { name: "n1".into(), address: "a:1".into(), admitted: Some((1, 2)), forward: true };
     released.check::<JoinV1>(join);
     released.check::<JoinResponseV1>(JoinResponseV1::Admitted { cluster_id: 1, raft_id: 2 });
@@ -296,6 +311,7 @@ fn control_messages_keep_their_bytes() {
     released.check::<JoinResponseV1>(JoinResponseV1::Refused("no".into()));
     released.check::<JoinResponseV1>(JoinResponseV1::Retry);
     released.check::<JoinResponseV1>(JoinResponseV1::Removed);
+
     released.check::<ProbeV1>(ProbeV1 { node: 1, revision: 2, problem: None, applied: 3 });
     let probe = ProbeV1 { node: 1, revision: 2, problem: Some("no".into()), applied: 3 };
     released.check::<ProbeV1>(probe);
@@ -323,6 +339,7 @@ fn membership_messages_keep_their_bytes() {
     released.check::<IsMemberV1>(IsMemberV1 { id: 1, name: "n1".into() });
     released.check::<IsMemberResponseV1>(IsMemberResponseV1::Member);
     released.check::<IsMemberResponseV1>(IsMemberResponseV1::NotMember);
+
     let kind = "leave".to_owned();
     let node = "n1".to_owned();
     let by = None;
@@ -345,6 +362,7 @@ fn membership_messages_keep_their_bytes() {
         silent: vec![(3, Some(8))],
         serving: vec![ServingV1 { node: 1, revision: 8, problem: Some("no".into()) }],
     };
+
     released.check::<MembersResponseV1>(MembersResponseV1::Report(Box::new(report)));
     released.check::<MembersResponseV1>(MembersResponseV1::Refused(RefusalV1::Unsafe, "no".into()));
     released.check::<MembersResponseV1>(MembersResponseV1::Refused(RefusalV1::Busy, "".into()));

@@ -53,6 +53,7 @@ async fn count_pings(mut listener: Box<dyn Listener>, pings: Arc<Mutex<Vec<u32>>
         tokio::spawn(async move {
             let place = pings.lock().len();
             pings.lock().push(0);
+
             while let Ok(frame) = wire.next().await {
                 let answer = match frame {
                     Frame::Hello(hello) => {

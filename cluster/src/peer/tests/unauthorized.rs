@@ -241,11 +241,13 @@ async fn a_stalled_peer_affects_only_its_own_rpcs() {
     });
     let (_listener, to) = n2(plain.clone());
     let peers = n1(plain);
+
     // when both are called
     let short = Duration::from_millis(200);
     let stuck = peers.call(&stalled, Lane::Raft, 0, Bytes::new(), short);
     let good = peers.call(&to, Lane::Raft, 0, Bytes::new(), SOON);
     let (stuck, good) = tokio::join!(stuck, good);
+
     // then one RPC times out, the other succeeds, and the silent connection is closed
     assert_eq!(stuck, Err(CallError::Timeout));
     assert_eq!(good, Ok(Bytes::new()));

@@ -85,6 +85,7 @@ fn account_commands_keep_their_bytes() {
     let account = AccountId { key, period: PeriodKind::Hour.at(130, &TimeZone::default(), None).into() };
     let registration = Registration { node: RaftId(1), nonce: 2, replaces: Some(HolderId(3)) };
     released.check(AccountCommand::Register(registration));
+
     let item = ReportItem {
         label: Some(Label::of_tenant("t")),
         used: 4,
@@ -106,6 +107,7 @@ fn account_commands_keep_their_bytes() {
         is_last: true,
     };
     released.check(AccountCommand::Report(report));
+
     let adjust =
         |kind| AccountCommand::Adjust(Adjustment { id: "i".into(), key, label: Label::of_tenant("t"), kind });
     released.check(adjust(AdjustmentKind::Grant(9)));
@@ -115,12 +117,14 @@ fn account_commands_keep_their_bytes() {
         state::accounts::Delivered { account, round: 2, share: 80, has_exhausted: false, has_final: true };
     released.check(AccountCommand::MarkDelivered(vec![delivered]));
     released.check(AccountCommand::Void(LimitId(1), "i".into()));
+
     let entry = |calendar| {
         let stamped = StampedV1 { term: 1, stamp: 2, document: None, registers: vec![], batches: vec![] };
         CommandV1::Accounts(stamped, AccountsChange { calendar: Some(calendar), commands: vec![] })
     };
     released.check(entry(CalendarChange::Advance(7)));
     released.check(entry(CalendarChange::SetBack(7)));
+
     let applied = |outcome| {
         AccountResponseV1::Applied(CommittedV1 { index: 9, outcome, unconfirmed: vec!["n".into()] })
     };
