@@ -10,8 +10,10 @@
 //! - `committed` is written with the next batch, or alone after one idle second, so that a node that restarts
 //!   without a quorum serves what it served before. That costs a page, so it is written only once per second
 //!   while the entries change nothing but token buckets.
-//! - After a failed write the contents of the file are unknown. With `quorum_loss`, callbacks wait until a new
-//!   file holds the batch. Otherwise they fail, the queue closes, and the process must exit.
+//! - After a failed write the contents of the file are unknown. With `quorum_loss`, callbacks wait until a
+//!   new file holds the batch. Otherwise they fail, the queue closes, and the process must exit.
+
+mod writer;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -26,13 +28,12 @@ use parking_lot::Mutex;
 use state::codec::{self, CodecError, Kind};
 use state::command::{Command, Stamped};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout};
 use world::bounds::SizeBound;
 use world::fatal::FatalSignal;
 use world::histogram::FixedHistogram;
-use world::hooks::panic_point;
 use world::{HISTORY, MonoNs, World};
 
+use self::writer::{Done, Op};
 use super::backend::{Backend, Loaded, MetaKey, Write};
 use super::disk_health::DiskHealth;
 use super::types::{Entry, Local, LogId, TypeConfig, Vote};
@@ -40,14 +41,6 @@ use super::wire;
 use crate::blocking::{blocking, drop_in_background};
 use crate::peer::message::log::{EntryV1, LogIdV1, VoteV1};
 
-/// Capacity of the writer's queue. openraft blocks when it is full.
-const QUEUE_MAX: usize = 1024;
-/// Maximum operations per group commit.
-const BATCH_MAX: usize = 512;
-/// How long `committed` waits for a batch.
-const COMMITTED_WITHIN: Duration = Duration::from_secs(1);
-/// With `quorum_loss`, an idle log writes this often, so that a disk fault is noticed before a request needs a commit.
-const IDLE_WRITE_INTERVAL: Duration = Duration::from_secs(3);
 /// Maximum bytes of entries per message to a follower, regardless of the range that openraft requests.
 const READ_BYTES_MAX: usize = 1 << 20;
 
@@ -157,7 +150,8 @@ pub(super) struct StoredEntry {
 #[derive(Clone, Debug)]
 enum Form {
     Decoded(Box<Entry>),
-    /// The record on disk. Reports make up most of a large log, and take several times as much memory when they are decoded.
+    /// The record on disk. Reports make up most of a large log, and take several times as much memory when
+    /// they are decoded.
     Encoded(Box<[u8]>),
 }
 
@@ -175,24 +169,6 @@ impl StoredEntry {
 
     fn start(&self) -> u64 {
         self.end - self.bytes as u64
-    }
-}
-
-struct Op {
-    writes: Vec<Write>,
-    done: Done,
-}
-
-enum Done {
-    Detached,
-    Flush(oneshot::Sender<io::Result<()>>),
-    Append(IOFlushed<TypeConfig>),
-    Vote(Vote, oneshot::Sender<io::Result<()>>),
-}
-
-impl Debug for Op {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} writes", self.writes.len())
     }
 }
 
@@ -215,20 +191,8 @@ impl Log {
         })
         .await?;
         let image = Arc::new(Mutex::new(Image::read(loaded)?));
-        let (queue, ops) = mpsc::channel(QUEUE_MAX);
-        let put = image.lock().last().map(|id| id.index);
-        let writer = Writer {
-            world: world.clone(),
-            backend,
-            image: image.clone(),
-            ops,
-            put,
-            committed_due: Instant::now(),
-            signal: signal.clone(),
-            stats,
-            health: health.clone(),
-        };
-        tokio::spawn(signal.guard("the log writer", writer.run()));
+
+        let queue = writer::spawn(world, backend, image.clone(), signal, stats, health.clone());
         Ok(Self { world: world.clone(), image, queue, health })
     }
 
@@ -236,7 +200,8 @@ impl Log {
         &self.health
     }
 
-    /// For how long entries have waited without any commit. A log that commits slowly but steadily stays below the time of one commit.
+    /// For how long entries have waited without any commit. A log that commits slowly but steadily stays
+    /// below the time of one commit.
     pub(crate) fn commit_stall(&self, now: MonoNs) -> Duration {
         let image = self.image.lock();
         let next = image.committed.map_or(0, |id| id.index + 1);
@@ -283,7 +248,8 @@ impl Log {
         index >= self.image.lock().only_leases_after
     }
 
-    /// The last entry to purge so that at most `bytes_max` bytes remain up to index `through`. `None` if no more remain now.
+    /// The last entry to purge so that at most `bytes_max` bytes remain up to index `through`. `None` if no
+    /// more remain now.
     pub(crate) fn excess(&self, through: u64, bytes_max: u64) -> Option<u64> {
         let image = self.image.lock();
         let end = image.entries.get(&through)?.end;
@@ -298,7 +264,8 @@ impl Log {
         image.entries.get(&id.index).filter(|held| held.id == *id)?.received
     }
 
-    /// Waits until a restart without a quorum would apply the entries up to `index`, which must be applied here.
+    /// Waits until a restart without a quorum would apply the entries up to `index`, which must be applied
+    /// here.
     pub(crate) async fn flush_committed(&self, index: u64) -> io::Result<()> {
         // Entries beyond `committed` came with a snapshot, which is on the disk.
         let wanted = index.min(self.committed().map_or(0, |id| id.index));
@@ -322,16 +289,21 @@ fn ended() -> io::Error {
 
 impl Image {
     pub(super) fn read(loaded: Loaded) -> io::Result<Self> {
-        let id = |record: Option<Vec<u8>>| -> io::Result<Option<LogId>> {
+        let decode_id = |record: Option<Vec<u8>>| -> io::Result<Option<LogId>> {
             let Some(record) = record else { return Ok(None) };
             Ok(Some(codec::decode_stored::<LogIdV1>(codec::open(Kind::LogId, &record)?)?.into()))
         };
-        let mut image =
-            Self { purged: id(loaded.purged)?, committed: id(loaded.committed)?, ..Self::default() };
+
+        let mut image = Self {
+            purged: decode_id(loaded.purged)?,
+            committed: decode_id(loaded.committed)?,
+            ..Self::default()
+        };
         image.stored_committed = image.committed;
         if let Some(record) = loaded.vote {
             image.vote = Some(codec::decode_stored::<VoteV1>(codec::open(Kind::Vote, &record)?)?.into());
         }
+
         let mut expected = image.purged.map(|id| id.index + 1);
         for (index, record) in loaded.entries {
             let entry = decode(&record)?;
@@ -343,6 +315,7 @@ impl Image {
                     format!("{found}, expected {wanted_here}: restore this node from an empty disk"),
                 ));
             }
+
             expected = Some(index + 1);
             image.insert(entry, &record, None);
         }
@@ -478,141 +451,6 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 }
 
-/// The only task that writes to the backend.
-struct Writer {
-    world: World,
-    backend: Arc<dyn Backend>,
-    image: Arc<Mutex<Image>>,
-    ops: mpsc::Receiver<Op>,
-    /// The last index given to the backend.
-    put: Option<u64>,
-    /// From then on, any write includes `committed`.
-    committed_due: Instant,
-    signal: FatalSignal,
-    stats: Arc<Mutex<WriteStats>>,
-    health: Arc<DiskHealth>,
-}
-
-impl Writer {
-    async fn run(mut self) {
-        if self.health.is_suspended()
-            && let Err(error) = self.wait_for_disk().await
-        {
-            return self.signal.raise(self.signal.storage(WRITING_LOG, &error));
-        }
-
-        let mut written_at = Instant::now();
-        let mut batch = Vec::with_capacity(BATCH_MAX);
-        // On a timeout, only `committed` is written. The loop ends when all senders are gone.
-        while timeout(COMMITTED_WITHIN, self.ops.recv_many(&mut batch, BATCH_MAX)).await != Ok(0) {
-            let mut writes = Vec::new();
-            let mut done = Vec::with_capacity(batch.len());
-            for op in batch.drain(..) {
-                writes.extend(op.writes);
-                done.push(op.done);
-            }
-            panic_point("log");
-            if self.health.tolerates_faults() && written_at.elapsed() >= IDLE_WRITE_INTERVAL {
-                self.image.lock().committed_waits = true;
-            }
-            let (committed, write) = self.committed(&writes, &done).unzip();
-            writes.extend(write);
-            if writes.is_empty() && done.is_empty() {
-                continue;
-            }
-
-            let result = self.write(writes.into()).await;
-            written_at = Instant::now();
-            let failed = result.err().map(|error| {
-                // Raise this first, because any error that the Raft core reports next is a consequence of it.
-                self.signal.raise(self.signal.storage(WRITING_LOG, &error));
-                error.to_string()
-            });
-            if failed.is_none() && committed.is_some() {
-                self.image.lock().stored_committed = committed;
-            }
-            for done in done {
-                self.complete(done, &failed);
-            }
-            if failed.is_some() {
-                return;
-            }
-        }
-    }
-
-    /// After a start on a full disk, returns once the log is durable in a new file.
-    async fn wait_for_disk(&self) -> io::Result<()> {
-        self.stats.lock().pending_since = Some(self.world.clock.mono());
-        self.health.resume_after(WRITING_LOG, || self.attempt(Vec::new().into())).await?;
-        self.stats.lock().pending_since = None;
-        Ok(())
-    }
-
-    /// Makes a batch durable. It counts as pending throughout a disk fault, but a failure adds no duration. An error is fatal.
-    async fn write(&self, batch: Arc<[Write]>) -> io::Result<()> {
-        self.stats.lock().pending_since = Some(self.world.clock.mono());
-        let result = match self.attempt(batch.clone()).await {
-            Ok(()) => {
-                self.stats.lock().complete(self.world.clock.mono());
-                Ok(())
-            }
-            Err(error) => self.health.recover(WRITING_LOG, error, || self.attempt(batch.clone())).await,
-        };
-        self.stats.lock().pending_since = None;
-        self.health.set_hung(false);
-        result
-    }
-
-    async fn attempt(&self, batch: Arc<[Write]>) -> io::Result<()> {
-        let backend = self.backend.clone();
-        blocking(&self.world, move || backend.write(&batch)).await
-    }
-
-    /// The write that persists `committed`, if it is due. It never points past the log on disk: a
-    /// majority may commit entries before they reach this node's disk.
-    fn committed(&mut self, writes: &[Write], done: &[Done]) -> Option<(LogId, Write)> {
-        for write in writes {
-            match write {
-                Write::Put(index, _) => self.put = Some(*index),
-                Write::RemoveFrom(first) => self.put = first.checked_sub(1),
-                Write::RemoveThrough(last) => self.put = self.put.max(Some(*last)),
-                Write::Remove(_) | Write::Set(..) => {}
-            }
-        }
-
-        let mut image = self.image.lock();
-        let now = Instant::now();
-        let has_only_appends = done.iter().all(|done| matches!(done, Done::Append(_)));
-        let has_only_buckets = image.stored_committed.is_some_and(|id| id.index >= image.only_buckets_after);
-        if has_only_appends && has_only_buckets && now < self.committed_due {
-            return None;
-        }
-
-        let committed = image.committed.filter(|id| image.committed_waits && Some(id.index) <= self.put)?;
-        image.committed_waits = false;
-        self.committed_due = now + COMMITTED_WITHIN;
-        let record = codec::seal(Kind::LogId, &codec::encode(&LogIdV1::from(committed)));
-        let record = record.expect("a log id has a few bytes");
-        Some((committed, Write::Set(MetaKey::Committed, record)))
-    }
-
-    fn complete(&self, done: Done, failed: &Option<String>) {
-        let result = || failed.as_ref().map_or(Ok(()), |reason| Err(io::Error::other(reason.clone())));
-        match done {
-            Done::Detached => {}
-            Done::Flush(answer) => drop(answer.send(result())),
-            Done::Append(callback) => callback.io_completed(result()),
-            Done::Vote(vote, answer) => {
-                if failed.is_none() {
-                    self.image.lock().vote = Some(vote);
-                }
-                // openraft stops waiting only when it shuts down.
-                let _ = answer.send(result());
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use openraft::entry::RaftEntry;
@@ -621,6 +459,7 @@ mod tests {
     use tokio::time::sleep;
     use world::testing::TestWorld;
 
+    use super::writer::IDLE_WRITE_INTERVAL;
     use super::*;
     use crate::raft::backend::Redb;
 
