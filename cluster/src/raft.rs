@@ -52,8 +52,8 @@ pub const LOG_TARGET: &str = "openraft";
 /// A snapshot is taken every `snapshot_after` entries, and a quarter as many are kept in the log before it. A
 /// follower that needs older entries receives the snapshot. `replica::compaction` adds bounds in bytes.
 ///
-/// `election_timeout` replaces [`ELECTION_MAX`], and the other times scale with it. Failover takes at most twice that and 0.5 s. With the
-/// default, leases outlast it. No bound depends on that.
+/// `election_timeout` replaces [`ELECTION_MAX`], and the other times scale with it. Failover takes at most
+/// twice that and 0.5 s. With the default, leases outlast it. No bound depends on that.
 pub(crate) fn config(snapshot_after: u64, election_timeout: Duration) -> Arc<Config> {
     let ms =
         |time: Duration| (time.as_millis() * election_timeout.as_millis() / ELECTION_MAX.as_millis()) as u64;
@@ -63,7 +63,8 @@ pub(crate) fn config(snapshot_after: u64, election_timeout: Duration) -> Arc<Con
         election_timeout_min: ms(ELECTION_MIN),
         election_timeout_max: ms(ELECTION_MAX),
         enable_pre_vote: Some(true),
-        // A restarted leader would campaign without a pre-vote, and its higher term could depose its successor.
+        // A restarted leader would campaign without a pre-vote, and its higher term could depose its
+        // successor.
         enable_leader_restore: Some(false),
         install_snapshot_timeout: 30_000,
         max_payload_entries: 512,

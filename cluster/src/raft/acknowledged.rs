@@ -1,7 +1,7 @@
 //! Keeps a member from retracting an acknowledgement. Pure.
 //!
-//! The Raft core assumes that an acknowledged entry stays in the member's log. A member whose disk was reverted to an earlier copy
-//! breaks that assumption, so its responses must not reach the core.
+//! The Raft core assumes that an acknowledged entry stays in the member's log. A member whose disk was
+//! reverted to an earlier copy breaks that assumption, so its responses must not reach the core.
 
 use crate::peer::message::raft::{AppendReplyV1, AppendV1};
 

@@ -1,4 +1,5 @@
-//! Sends openraft's AppendEntries requests to one follower, without waiting for the responses to earlier ones.
+//! Sends openraft's AppendEntries requests to one follower, without waiting for the responses to earlier
+//! ones.
 
 use std::collections::VecDeque;
 
@@ -34,13 +35,15 @@ where
         responses: FuturesOrdered::new(),
         has_responded: false,
     };
+
     unfold(Some(pipeline), move |pipeline| async move {
         let mut pipeline = pipeline?;
         let (sent, response) = pipeline.next_response(may_pipeline, send).await?;
         match response {
             Ok(Ok(matching)) if matching == sent.last => Some((response, Some(pipeline))),
-            // The request has overtaken its predecessor, for example after a reconnect. openraft would conclude that the follower
-            // has lost entries. Without a response, it resumes from the last acknowledged entry.
+            // The request has overtaken its predecessor, for example after a reconnect. openraft would
+            // conclude that the follower has lost entries. Without a response, it resumes from the last
+            // acknowledged entry.
             Ok(Err(AppendError::Conflict { .. })) if sent.is_pipelined => None,
             _ => Some((response, None)),
         }
@@ -94,7 +97,8 @@ impl<S: Stream<Item = Request> + Unpin, F: Future> Pipeline<S, F> {
     fn has_room(&self, may_pipeline: impl Fn(u64, u64) -> bool) -> bool {
         let Some((oldest, newest)) = self.sent.front().zip(self.sent.back()) else { return true };
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
-        // Before the first response, openraft may still be backing off, and would delay the next request again.
+        // Before the first response, openraft may still be backing off, and would delay the next request
+        // again.
         self.has_responded
             && self.sent.len() < REQUESTS_MAX
             && (oldest.previous == newest.last || may_pipeline(index(oldest.previous), index(newest.last)))
@@ -134,7 +138,8 @@ mod tests {
             Self { may_pipeline: true, respond: |request| Ok(Ok(last_log_id(request))) }
         }
 
-        /// Sends requests with these entries. Returns, for each response, the elapsed round trips and the confirmed index.
+        /// Sends requests with these entries. Returns, for each response, the elapsed round trips and the
+        /// confirmed index.
         async fn confirmed(&self, entries: &[Range<u64>]) -> Vec<(u64, Option<u64>)> {
             let requests = entries.iter().map(|entries| Request {
                 vote: Vote::new_committed(TERM, 1),

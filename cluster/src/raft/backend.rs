@@ -117,8 +117,8 @@ impl Redb {
         Self::over(storage)
     }
 
-    /// Like [`Redb::open_existing`], but opens a copy in memory. redb writes whenever it opens a file, and its read-only mode rejects a
-    /// file that was not closed. Blocks.
+    /// Like [`Redb::open_existing`], but opens a copy in memory. redb writes whenever it opens a file, and
+    /// its read-only mode rejects a file that was not closed. Blocks.
     pub(crate) fn copy_of(world: &World, path: &Path) -> io::Result<Self> {
         let file = world.disk.open(path)?.filter(|file| file.size() > 0).ok_or_else(|| missing(path))?;
         let copy: Box<dyn StorageBackend> = Box::new(InMemoryBackend::new());
@@ -167,9 +167,9 @@ impl Redb {
 
     /// Marks the last commit, which must be durable, as complete.
     ///
-    /// Without the mark, a damaged commit looks like one that a crash interrupted, and redb silently rolls it back although it was
-    /// acknowledged. redb's two-phase commit writes the same mark, but waits for a second sync. An intact commit is recovered with
-    /// or without the mark, so this write is not synced.
+    /// Without the mark, a damaged commit looks like one that a crash interrupted, and redb silently rolls it
+    /// back although it was acknowledged. redb's two-phase commit writes the same mark, but waits for a
+    /// second sync. An intact commit is recovered with or without the mark, so this write is not synced.
     fn mark_complete(&self) -> io::Result<()> {
         let mut flags = [0];
         self.storage.read(FLAGS_OFFSET, &mut flags)?;
@@ -191,6 +191,7 @@ impl Backend for Redb {
             Err(redb::TableError::TableDoesNotExist(_)) => return Ok(loaded),
             Err(e) => return Err(other(e)),
         }
+
         let facts = transaction.open_table(FACTS).map_err(other)?;
         let fact = |fact: MetaKey| -> io::Result<Option<Vec<u8>>> {
             Ok(facts.get(fact.key()).map_err(other)?.map(|record| record.value().to_vec()))
@@ -202,8 +203,8 @@ impl Backend for Redb {
     }
 
     fn write(&self, batch: &[Write]) -> io::Result<()> {
-        // Without a reader, redb frees the replaced pages in a second transaction right after the commit. With one, the next commit
-        // frees them, which saves that work and one written page.
+        // Without a reader, redb frees the replaced pages in a second transaction right after the commit.
+        // With one, the next commit frees them, which saves that work and one written page.
         let _reader = self.database.begin_read().map_err(other)?;
 
         let mut transaction = self.database.begin_write().map_err(other)?;
@@ -258,8 +259,8 @@ fn other(error: impl Into<redb::Error>) -> io::Error {
     }
 }
 
-/// The file that redb and [`Redb::mark_complete`] write to. After one failure it rejects all changes, because redb would otherwise
-/// not know of a failed mark, and would write again when it is dropped.
+/// The file that redb and [`Redb::mark_complete`] write to. After one failure it rejects all changes, because
+/// redb would otherwise not know of a failed mark, and would write again when it is dropped.
 #[derive(Clone, Debug)]
 struct SharedStorage {
     file: Arc<dyn StorageBackend>,

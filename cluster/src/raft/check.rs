@@ -21,7 +21,11 @@ const INDEX_MAX: u64 = 1 << 62;
 pub(crate) enum InvalidRpc {
     #[error("term {found} is implausibly high: this node is in term {ours} and accepts at most {max}")]
     Term { found: u64, ours: u64, max: u64 },
-    #[error("found entry {} of term {}, expected entry {index} of term {term} or later", found.index, found.term)]
+    #[error(
+        "found entry {} of term {}, expected entry {index} of term {term} or later",
+        found.index,
+        found.term
+    )]
     Gap { found: LogIdV1, index: u64, term: u64 },
     #[error("the chunk at offset {offset} exceeds the snapshot size of {total} bytes")]
     ChunkOutOfRange { offset: u64, total: u64 },
@@ -32,7 +36,8 @@ pub(crate) enum InvalidRpc {
     #[error("found the vote of a {found}, expected that of a {expected}")]
     VoteKind { found: &'static str, expected: &'static str },
     #[error(
-        "entry {} of term {} is invalid in term {term}: its term must not be later, nor its index above {INDEX_MAX}",
+        "entry {} of term {} is invalid in term {term}: its term must not be later, nor its index above \
+         {INDEX_MAX}",
         id.index,
         id.term
     )]
@@ -79,7 +84,8 @@ pub(crate) fn append(request: &AppendV1, from: RaftId, ours: u64) -> Verdict {
     Ok(())
 }
 
-/// Whether the current leader has replaced an entry up to `committed`. That takes a majority that has lost the entry.
+/// Whether the current leader has replaced an entry up to `committed`. That takes a majority that has lost
+/// the entry.
 pub(crate) fn replaces_committed(request: &AppendV1, committed: LogIdV1, ours: u64) -> bool {
     let mut ids = request.prev.into_iter().chain(request.entries.iter().map(|entry| entry.id));
     request.vote.term >= ours && ids.any(|id| id.index <= committed.index && id.term > committed.term)

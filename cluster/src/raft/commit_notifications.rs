@@ -1,7 +1,8 @@
 //! Lets the next entry of a busy log announce the commit of the previous one.
 //!
-//! openraft announces each commit at once, with a request that has no entries. That doubles the messages per entry, and wakes each
-//! follower a second time. Every request carries the commit index, so a later request can replace such a notification.
+//! openraft announces each commit at once, with a request that has no entries. That doubles the messages per
+//! entry, and wakes each follower a second time. Every request carries the commit index, so a later request
+//! can replace such a notification.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use super::types::{LogId, TypeConfig};
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
-/// The log is busy while its entries follow each other within this time. No notification is delayed for longer.
+/// The log is busy while its entries follow each other within this time. No notification is delayed for
+/// longer.
 const BUSY_GAP: Duration = Duration::from_millis(20);
 
 /// The requests for one follower, without the notifications that a later request has replaced.
@@ -85,7 +87,8 @@ mod tests {
         Request { vote: Vote::new_committed(1, 1), prev_log_id: committed, leader_commit: committed, entries }
     }
 
-    /// Appends the entries 1 to 4, `gap_ms` apart, and commits each after 2 ms. Returns the time and the index of each notification.
+    /// Appends the entries 1 to 4, `gap_ms` apart, and commits each after 2 ms. Returns the time and the
+    /// index of each notification.
     async fn notifications(gap_ms: u64, may_wait: fn(u64) -> bool) -> Vec<(u128, u64)> {
         let began = Instant::now();
         let schedule = (1..=4).flat_map(|index| {

@@ -1,7 +1,9 @@
-//! Whether this node's disk works, and the suspension of Raft while it does not (docs/internals/quorum-loss.md).
+//! Whether this node's disk works, and the suspension of Raft while it does not
+//! (docs/internals/quorum-loss.md).
 //!
-//! With `quorum_loss`, a disk fault does not terminate the process. The node neither sends nor serves Raft RPCs, as if it were
-//! partitioned. openraft never sees the error: to the Raft core, the operation is only slow, so nothing is acknowledged.
+//! With `quorum_loss`, a disk fault does not terminate the process. The node neither sends nor serves Raft
+//! RPCs, as if it were partitioned. openraft never sees the error: to the Raft core, the operation is only
+//! slow, so nothing is acknowledged.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -73,8 +75,8 @@ impl DiskHealth {
         self.failures.lock().insert(operation, error.to_string());
     }
 
-    /// Handles the `error` of an operation: suspends Raft until `attempt` succeeds. Each attempt must write a new file, because the
-    /// contents of a file are unknown after a failed write.
+    /// Handles the `error` of an operation: suspends Raft until `attempt` succeeds. Each attempt must write a
+    /// new file, because the contents of a file are unknown after a failed write.
     ///
     /// # Errors
     /// Faults are not tolerated, or the data is damaged. The process must exit.
@@ -117,7 +119,10 @@ impl DiskHealth {
 
     pub(crate) fn log_state(&self) {
         let Some(fault) = self.fault() else { return tracing::info!("the disk works again; resuming Raft") };
-        tracing::error!(%fault, "Raft is suspended until the disk works; this node serves as `quorum_loss` allows");
+        tracing::error!(
+            %fault,
+            "Raft is suspended until the disk works; this node serves as `quorum_loss` allows"
+        );
         tracing::debug!(target: HISTORY, "suspensions of Raft after a disk fault");
     }
 }

@@ -79,7 +79,8 @@ struct Chunk {
 }
 
 impl SnapshotReceiver {
-    /// `signal` is raised if the disk fails, unless `health` tolerates that. A transfer without a chunk for `piece_within` is aborted.
+    /// `signal` is raised if the disk fails, unless `health` tolerates that. A transfer without a chunk for
+    /// `piece_within` is aborted.
     pub fn new(world: World, signal: FatalSignal, health: Arc<DiskHealth>, piece_within: Duration) -> Self {
         Self { world, signal, health, piece_within, transfer: Mutex::default() }
     }
@@ -89,12 +90,14 @@ impl SnapshotReceiver {
         let vote: Vote = chunk.vote.into();
         let next = chunk.offset + chunk.bytes.0.len() as u64;
         let last = next == chunk.total;
-        let (reply, answer) = oneshot::channel();
+
+        let (reply, result) = oneshot::channel();
         self.place(&chunk, next)?
             .send(Chunk { bytes: chunk.bytes.0, last, reply })
             .await
             .map_err(|_| TransferError::Aborted)?;
-        match answer.await {
+
+        match result.await {
             Ok(Ok(None)) => Ok(ChunkResult::Next(next)),
             Ok(Ok(Some(received))) => Ok(ChunkResult::Complete(vote, received)),
             Ok(Err(error)) => Err(TransferError::Io(error)),
@@ -109,10 +112,14 @@ impl SnapshotReceiver {
         if total > BYTES_MAX {
             return Err(TransferError::TooLarge { total });
         }
+
         let mut slot = self.transfer.lock();
-        if let Some(newer) = slot.as_ref().filter(|held| held.vote > vote && !held.pieces.is_closed()) {
+        if let Some(newer) =
+            slot.as_ref().filter(|running| running.vote > vote && !running.pieces.is_closed())
+        {
             return Err(TransferError::Superseded { vote: newer.vote });
         }
+
         if offset == 0 {
             let (pieces, queue) = mpsc::channel(1);
             let received = receive(
@@ -126,16 +133,18 @@ impl SnapshotReceiver {
             tokio::spawn(self.signal.guard("the snapshot receiver", received));
             *slot = Some(Transfer { vote, last, total, next: 0, pieces });
         }
-        let fits = |held: &&mut Transfer| {
-            held.vote == vote
-                && (held.last, held.total, held.next) == (last, total, offset)
+
+        let is_next_chunk = |running: &&mut Transfer| {
+            running.vote == vote
+                && (running.last, running.total, running.next) == (last, total, offset)
                 && (offset < next || total == 0)
                 && next <= total
         };
-        let Some(transfer) = slot.as_mut().filter(fits) else {
+        let Some(transfer) = slot.as_mut().filter(is_next_chunk) else {
             *slot = None;
             return Err(TransferError::OutOfOrder { offset });
         };
+
         transfer.next = next;
         let pieces = transfer.pieces.clone();
         if next == total {
@@ -156,17 +165,21 @@ async fn receive(
 ) {
     let mut writer = None;
     while let Ok(Some(Chunk { bytes, last, reply })) = timeout(within, pieces.recv()).await {
-        let held = writer.take();
+        let unfinished = writer.take();
         let disk = world.clone();
-        let taken = blocking(&world, move || {
-            let mut writer = held.map_or_else(|| SnapshotWriter::begin(&disk), Ok)?;
+        let progress = blocking(&world, move || {
+            let mut writer = match unfinished {
+                Some(writer) => writer,
+                None => SnapshotWriter::begin(&disk)?,
+            };
             writer.take(&bytes)?;
             if last { writer.finish(&disk).map(Progress::Whole) } else { Ok(Progress::Part(writer)) }
         })
         .await;
+
         // The RPC may have been cancelled. A complete snapshot is then dropped; a partial one waits for the
         // next chunk.
-        match taken {
+        match progress {
             Ok(Progress::Part(part)) => {
                 writer = Some(part);
                 let _ = reply.send(Ok(None));

@@ -94,6 +94,7 @@ impl Machine {
     ) -> io::Result<(Self, Shared)> {
         let snapshots = SnapshotStore::new(world.clone());
         let content = snapshots.load().await?.unwrap_or_default();
+
         let now = world.clock.mono();
         let index = content.meta.last_log_id.map_or(0, |id| id.index);
         let clock = ClusterClock::restarted(content.state.cluster_time(), index, now);
@@ -104,6 +105,7 @@ impl Machine {
             clock,
             adjusted_at: 0,
         }));
+
         let (applied, watched) = watch::channel(index);
         let shared =
             Shared { replicated: replicated.clone(), applied: watched, snapshots: snapshots.clone() };
@@ -129,25 +131,20 @@ impl Machine {
                 (Outcome::None, None)
             }
             EntryPayload::Normal(Local(command)) => {
-                let ended = replicated.state.ledger().tally().deemed_spent;
-                let outcome = replicated.state.apply(id.index, term(&id), &command);
-                if let Command::SetProtocol(protocol) = &command {
-                    tracing::debug!(target: HISTORY, protocol = u64::from(*protocol), "protocol switched");
-                }
-                log_outcome(&outcome, replicated.state.ledger().tally().deemed_spent - ended);
-                if is_adjustment(&command) {
-                    replicated.adjusted_at = id.index;
-                }
-                let stamped = matches!(outcome, Outcome::Stamped(_));
-                (outcome, stamped.then(|| replicated.state.cluster_time()))
+                let outcome = apply_command(&mut replicated, id, &command);
+                let is_stamped = matches!(outcome, Outcome::Stamped(_));
+                let stamp = if is_stamped { Some(replicated.state.cluster_time()) } else { None };
+                (outcome, stamp)
             }
         };
+
         replicated.applied = Some(id);
         // Entry 0 is the initial membership. It has no timestamp, and the clock counts from 1.
         if id.index > 0 {
             let received = self.log.received(&id).unwrap_or_else(|| self.world.clock.mono());
             replicated.clock.applied(id.index, term(&id), stamp, received);
         }
+
         let state = &replicated.state;
         tracing::debug!(
             target: HISTORY,
@@ -158,6 +155,7 @@ impl Machine {
             calendar = state.accounts().calendar().map_or(0, u64::from),
             "applied"
         );
+
         if hooks::are_invariants_checked() {
             replicated.state.check_after(id.index);
         }
@@ -178,6 +176,21 @@ pub(crate) fn check_protocol(protocol: u16, protocol_max: u16) -> Result<(), Fat
     Err(Fatal::Setup(format!(
         "the cluster uses protocol {protocol}, but this node supports at most {protocol_max}: {what_to_do}"
     )))
+}
+
+fn apply_command(replicated: &mut Replicated, id: LogId, command: &Command) -> Outcome {
+    let deemed_spent_before = replicated.state.ledger().tally().deemed_spent;
+    let outcome = replicated.state.apply(id.index, term(&id), command);
+
+    if let Command::SetProtocol(protocol) = command {
+        tracing::debug!(target: HISTORY, protocol = u64::from(*protocol), "protocol switched");
+    }
+    log_outcome(&outcome, replicated.state.ledger().tally().deemed_spent - deemed_spent_before);
+
+    if is_adjustment(command) {
+        replicated.adjusted_at = id.index;
+    }
+    outcome
 }
 
 fn is_adjustment(command: &Command) -> bool {
@@ -266,14 +279,15 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let index = content.meta.last_log_id.map_or(0, |id| id.index);
         let replaced = {
             let mut replicated = self.shared.lock();
-            let tau = content.state.cluster_time();
+            let cluster_time = content.state.cluster_time();
             let now = self.world.clock.mono();
             let replaced = std::mem::replace(&mut replicated.state, content.state);
             replicated.applied = content.meta.last_log_id;
             replicated.membership = content.meta.last_membership;
-            replicated.clock.installed(tau, index, now);
+            replicated.clock.installed(cluster_time, index, now);
             replaced
         };
+
         drop_in_background(&self.world, replaced);
         tracing::info!(index, "installed a snapshot");
         self.applied.send_replace(index);

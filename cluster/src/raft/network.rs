@@ -47,9 +47,11 @@ use crate::refusals::Refusals;
 
 /// A busy follower's fsync may take longer than the heartbeat interval. Heartbeats use their own lane.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
-/// No append follows while this much is unacknowledged, so that appends do not time out behind each other on a slow link.
+/// No append follows while this much is unacknowledged, so that appends do not time out behind each other on
+/// a slow link.
 const PIPELINE_BYTES_MAX: u64 = 256 << 10;
-/// After a pause of all nodes, every election timer has expired. A pre-vote waits this long, so that the leader's heartbeats arrive first.
+/// After a pause of all nodes, every election timer has expired. A pre-vote waits this long, so that the
+/// leader's heartbeats arrive first.
 const PRE_VOTE_DELAY: Duration = Duration::from_millis(300);
 /// Timeout for one snapshot chunk. For the last one, that includes the installation.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -116,7 +118,8 @@ pub struct LocalNode {
 }
 
 impl LocalNode {
-    /// Whether another append may follow while the entries after index `after`, up to and including `through`, are in flight.
+    /// Whether another append may follow while the entries after index `after`, up to and including
+    /// `through`, are in flight.
     fn may_pipeline(&self, after: u64, through: u64) -> bool {
         let Some((shared, log)) = self.shared.as_ref().zip(self.log.as_ref()) else { return false };
         let protocol = shared.replicated.lock().state.protocol();
@@ -213,7 +216,7 @@ impl Client {
     async fn call<Q: Serialize, A: DeserializeOwned>(
         &self,
         kind: u16,
-        question: &Q,
+        request: &Q,
         within: Duration,
     ) -> Result<A, Unreachable<TypeConfig>> {
         let unreachable = |why: String| Unreachable::new(&AnyError::error(why));
@@ -228,17 +231,19 @@ impl Client {
         let Some(target) = target else {
             return Err(unreachable("the membership contains an invalid node name".to_owned()));
         };
-        let payload = Bytes::from(codec::encode(question));
+
+        let payload = Bytes::from(codec::encode(request));
         let call = |kind, payload| self.peers.call(&target, self.lane, kind, payload, within);
-        let mut answer = call(kind, payload.clone()).await;
+        let mut response = call(kind, payload.clone()).await;
         // The peer may not know this node yet.
-        if let (Err(CallError::Refused(_)), Some(introduction)) = (&answer, self.me.introduction(self.id))
+        if let (Err(CallError::Refused(_)), Some(introduction)) = (&response, self.me.introduction(self.id))
             && call(kind::INTRODUCTION, codec::encode(&introduction).into()).await.is_ok()
         {
-            answer = call(kind, payload).await;
+            response = call(kind, payload).await;
         }
-        let answer = answer.map_err(|e| unreachable(e.to_string()))?;
-        codec::decode(&answer).map_err(|e| unreachable(e.to_string()))
+
+        let response = response.map_err(|e| unreachable(e.to_string()))?;
+        codec::decode(&response).map_err(|e| unreachable(e.to_string()))
     }
 
     async fn append(
@@ -249,6 +254,7 @@ impl Client {
         let within = if self.lane == Lane::Heartbeat { within } else { within.max(APPEND_TIMEOUT) };
         let request = AppendV1::from(&rpc);
         let reply: AppendReplyV1 = self.call(kind::APPEND, &request, within).await?;
+
         if RaftId(self.id).is_non_voter() && !is_valid_for_non_voter(&reply) {
             return Err(invalid_for_non_voter().into());
         }
@@ -260,13 +266,14 @@ impl Client {
         if let AppendReplyV1::HigherVote(vote) = reply {
             self.check(vote, rpc.vote)?;
         }
+
         wire::append_result(&reply, &rpc)
             .ok_or_else(|| Unreachable::new(&AnyError::error("the response does not fit the request")).into())
     }
 
     /// Validates the vote in a response to a request that carried the vote `ours`.
-    fn check(&self, answered: VoteV1, ours: Vote) -> Result<(), Unreachable<TypeConfig>> {
-        check::term(answered.term, ours.leader_id.term).map_err(|refused| {
+    fn check(&self, their_vote: VoteV1, ours: Vote) -> Result<(), Unreachable<TypeConfig>> {
+        check::term(their_vote.term, ours.leader_id.term).map_err(|refused| {
             self.me.refusals.record(self.world.clock.boot(), &self.node.name, refused.reason(), &refused);
             Unreachable::new(&AnyError::error(refused.to_string()))
         })
@@ -296,12 +303,12 @@ impl RaftNetworkV2<TypeConfig> for Client {
         let within = option.hard_ttl();
         let may_wait =
             move |index| client.me.log.as_ref().is_some_and(|log| log.has_only_leases_after(index));
-        let answers = appends::responses(
+        let responses = appends::responses(
             commit_notifications::piggyback(requests, may_wait).boxed(),
             move |after, through| client.me.may_pipeline(after, through),
             move |request| client.append(request, within),
         );
-        Box::pin(std::future::ready(Ok(answers.boxed())))
+        Box::pin(std::future::ready(Ok(responses.boxed())))
     }
 
     async fn vote(
@@ -340,32 +347,35 @@ impl RaftNetworkV2<TypeConfig> for Client {
         let SnapshotData::Stored(file) = snapshot.snapshot else {
             return Err(failed("cannot send a snapshot that is not on disk yet".to_owned()).into());
         };
+
         let last = snapshot.meta.last_log_id.map(LogIdV1::from);
         let total = file.size();
         tracing::debug!(target: HISTORY, "snapshots begun to be sent");
         let transfer = self.transfers.begin(self.id);
         let mut offset = 0;
+
         loop {
-            let from = file.clone();
-            let piece = blocking(&self.world, move || from.chunk(offset)).await;
-            let piece = piece.map_err(|error| failed(format!("reading the snapshot: {error}")))?;
-            let end = offset + piece.len() as u64;
-            let chunk = SnapshotChunkV1 { vote: vote.into(), last, total, offset, bytes: Blob(piece) };
+            let reader = file.clone();
+            let bytes = blocking(&self.world, move || reader.chunk(offset)).await;
+            let bytes = bytes.map_err(|error| failed(format!("reading the snapshot: {error}")))?;
+            let end = offset + bytes.len() as u64;
+            let chunk = SnapshotChunkV1 { vote: vote.into(), last, total, offset, bytes: Blob(bytes) };
+
             let reply: SnapshotReplyV1 = tokio::select! {
                 biased;
                 closed = &mut cancel => return Err(closed.into()),
                 reply = self.call(kind::SNAPSHOT, &chunk, CHUNK_TIMEOUT) => reply?,
             };
             match reply {
-                SnapshotReplyV1::Done(answered) => {
-                    if answered == vote.into() {
-                        self.acknowledged.lock().advance(answered.term, last.map(|id| id.index));
+                SnapshotReplyV1::Done(their_vote) => {
+                    if their_vote == vote.into() {
+                        self.acknowledged.lock().advance(their_vote.term, last.map(|id| id.index));
                     } else if RaftId(self.id).is_non_voter() {
                         return Err(invalid_for_non_voter().into());
                     }
-                    self.check(answered, vote)?;
+                    self.check(their_vote, vote)?;
                     tracing::debug!(target: HISTORY, "snapshots sent");
-                    return Ok(SnapshotResponse::new(answered.into()));
+                    return Ok(SnapshotResponse::new(their_vote.into()));
                 }
                 SnapshotReplyV1::Continue(next) if next == end && end < total => {
                     offset = end;

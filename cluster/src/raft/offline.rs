@@ -88,12 +88,14 @@ pub async fn read(world: &World) -> io::Result<DiskContents> {
     let image =
         blocking(world, move || Image::read(Redb::open_existing(&disk, Path::new(STORE))?.load()?)).await?;
     let Content { meta, mut state } = SnapshotStore::new(world.clone()).load().await?.unwrap_or_default();
+
     let mut membership = meta.last_membership.membership().clone();
     let mut last = meta.last_log_id;
     let committed = image.committed.max(last);
     let mut revision_committed = state.revision();
-    for held in image.entries.values() {
-        let entry = held.entry()?;
+
+    for stored in image.entries.values() {
+        let entry = stored.entry()?;
         let id = entry.log_id;
         if last.is_some_and(|last| id.index <= last.index) {
             continue;
@@ -103,6 +105,7 @@ pub async fn read(world: &World) -> io::Result<DiskContents> {
             let text = format!("found entry {} after the snapshot, expected entry {expected}", id.index);
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
+
         match &entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Normal(Local(command)) => drop(state.apply(id.index, term(&id), command)),
@@ -113,6 +116,7 @@ pub async fn read(world: &World) -> io::Result<DiskContents> {
             revision_committed = state.revision();
         }
     }
+
     Ok(DiskContents { vote: image.vote, last, committed, revision_committed, state, membership })
 }
 
@@ -128,27 +132,32 @@ pub(crate) async fn write_recovered(
     me: Member,
 ) -> io::Result<RaftId> {
     let DiskContents { vote, last, mut state, .. } = held;
+
     // A term above the maximum may be why the cluster has no leader, so the new cluster must not inherit it.
     let terms = last.map(|id| term(&id)).into_iter().chain(vote.map(|vote| vote.leader_id.term));
     let term_last = terms.filter(|term| *term < check::TERM_MAX).max().unwrap_or(0);
-    let place = LogId { leader_id: (term_last + 1).into(), index: last.map_or(1, |id| id.index + 1) };
-    let id = place.index;
+    let log_id = LogId { leader_id: (term_last + 1).into(), index: last.map_or(1, |id| id.index + 1) };
+    let id = log_id.index;
+
     let node = PeerNode { name: me.name.as_str().to_owned(), address: me.address.clone() };
-    let alone = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, node)]));
-    let alone = alone.map_err(io::Error::other)?;
+    let membership = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, node)]));
+    let membership = membership.map_err(io::Error::other)?;
     state.reset_membership(cluster_id, RaftId(id), me);
-    let last_membership = StoredMembership::new(Some(place), alone);
-    let meta = SnapshotMeta { last_log_id: Some(place), last_membership };
+    let last_membership = StoredMembership::new(Some(log_id), membership);
+    let meta = SnapshotMeta { last_log_id: Some(log_id), last_membership };
+
     let vote = Vote { leader_id: LeaderId { term: term_last + 1, voted_for: id }, committed: false };
-    let place = codec::seal(Kind::LogId, &codec::encode(&LogIdV1::from(place)))?;
-    let facts = vec![
+    let log_id_record = codec::seal(Kind::LogId, &codec::encode(&LogIdV1::from(log_id)))?;
+    let writes = vec![
         Write::Set(MetaKey::Vote, codec::seal(Kind::Vote, &codec::encode(&VoteV1::from(vote)))?),
-        Write::Set(MetaKey::Purged, place.clone()),
-        Write::Set(MetaKey::Committed, place),
+        Write::Set(MetaKey::Purged, log_id_record.clone()),
+        Write::Set(MetaKey::Committed, log_id_record),
     ];
+
     let disk = world.clone();
-    // The log comes first: after an interruption, it keeps a node from joining another cluster on top of the snapshot.
-    blocking(world, move || Redb::open(&disk, Path::new(STORE))?.write(&facts)).await?;
+    // The log comes first: after an interruption, it keeps a node from joining another cluster on top of the
+    // snapshot.
+    blocking(world, move || Redb::open(&disk, Path::new(STORE))?.write(&writes)).await?;
     SnapshotStore::new(world.clone()).store(Content { meta, state }).await?;
     Ok(RaftId(id))
 }

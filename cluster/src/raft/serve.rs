@@ -40,9 +40,9 @@ pub(crate) enum RaftRpcError {
     #[error("this node has lost an entry that it had acknowledged")]
     Reverted,
     #[error(
-        "the leader lacks changes that this node has committed, so other nodes were probably reverted to a snapshot. To keep those \
-         changes, stop all nodes and run `quorumgate cluster recover` on this one. To discard them, start this node with an empty \
-         data directory"
+        "the leader lacks changes that this node has committed, so other nodes were probably reverted to a \
+         snapshot. To keep those changes, stop all nodes and run `quorumgate cluster recover` on this one. \
+         To discard them, start this node with an empty data directory"
     )]
     Diverged,
     /// The Raft core has stopped. openraft's error type depends on the RPC.
@@ -70,7 +70,8 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// `signal` is raised if an incoming snapshot cannot be written, or if the leader lacks committed entries.
+    /// `signal` is raised if an incoming snapshot cannot be written, or if the leader lacks committed
+    /// entries.
     pub fn new(raft: Raft, log: Log, world: World, signal: FatalSignal) -> Self {
         let incoming = SnapshotReceiver::new(world, signal.clone(), log.health().clone(), CHUNK_TIMEOUT);
         Self { raft, log, signal, incoming: Arc::new(incoming) }
@@ -86,27 +87,12 @@ impl Service {
     ) -> Result<Bytes, RaftRpcError> {
         let own_vote = self.raft.server_metrics().borrow_watched().vote;
         let term = own_vote.leader_id.term;
-        let answer = match kind {
+
+        let reply = match kind {
             kind::APPEND => {
                 let request: AppendV1 = codec::decode(payload)?;
                 check::append(&request, from, term)?;
-                if self
-                    .log
-                    .committed()
-                    .is_some_and(|id| check::replaces_committed(&request, id.into(), self.log.term()))
-                {
-                    self.signal.raise(Fatal::Storage(RaftRpcError::Diverged.to_string()));
-                    return Err(RaftRpcError::Diverged);
-                }
-                let request = request.try_into()?;
-                let last = wire::last_log_id(&request);
-                let result = self.raft.append_entries(request).await.map_err(core_error)?;
-                let reply = wire::append_reply(&result, last);
-                // The previous entry of a heartbeat is the last one that this node has acknowledged.
-                if lane == Lane::Heartbeat && reply == AppendReplyV1::Conflict {
-                    return Err(RaftRpcError::Reverted);
-                }
-                codec::encode(&reply)
+                codec::encode(&self.append(request, lane).await?)
             }
             kind::VOTE => {
                 let request: VoteRequestV1 = codec::decode(payload)?;
@@ -135,13 +121,13 @@ impl Service {
                 codec::encode(&wire::transfer_reply(response))
             }
             kind::SNAPSHOT => {
-                let piece = codec::decode(payload)?;
-                check::snapshot(&piece, from, term)?;
-                codec::encode(&self.snapshot(piece).await?)
+                let chunk = codec::decode(payload)?;
+                check::snapshot(&chunk, from, term)?;
+                codec::encode(&self.snapshot(chunk).await?)
             }
             _ => return Err(RaftRpcError::UnknownKind(kind)),
         };
-        Ok(answer.into())
+        Ok(reply.into())
     }
 
     /// Starts an election before the leader lease of `term` has expired, because a majority has lost contact
@@ -160,6 +146,26 @@ impl Service {
         }
         let request = openraft::raft::TransferLeaderRequest::new(vote, id, None);
         matches!(self.raft.handle_transfer_leader(request).await, Ok(Ok(())))
+    }
+
+    async fn append(&self, request: AppendV1, lane: Lane) -> Result<AppendReplyV1, RaftRpcError> {
+        if let Some(committed) = self.log.committed()
+            && check::replaces_committed(&request, committed.into(), self.log.term())
+        {
+            self.signal.raise(Fatal::Storage(RaftRpcError::Diverged.to_string()));
+            return Err(RaftRpcError::Diverged);
+        }
+
+        let request = request.try_into()?;
+        let last = wire::last_log_id(&request);
+        let result = self.raft.append_entries(request).await.map_err(core_error)?;
+        let reply = wire::append_reply(&result, last);
+
+        // The previous entry of a heartbeat is the last one that this node has acknowledged.
+        if lane == Lane::Heartbeat && reply == AppendReplyV1::Conflict {
+            return Err(RaftRpcError::Reverted);
+        }
+        Ok(reply)
     }
 
     async fn snapshot(&self, chunk: SnapshotChunkV1) -> Result<SnapshotReplyV1, RaftRpcError> {

@@ -178,7 +178,8 @@ impl SnapshotStore {
             Ok(draft)
         });
         let draft = write.await?;
-        // The simulator runs a blocking step atomically. With two steps, it can install a snapshot between them.
+        // The simulator runs a blocking step atomically. With two steps, it can install a snapshot between
+        // them.
         let snapshots = self.clone();
         blocking(&self.world, move || snapshots.replace(meta, draft, |held, new| held <= new)).await
     }
@@ -191,6 +192,7 @@ impl SnapshotStore {
     ) -> io::Result<(Content, io::Result<()>)> {
         let snapshots = self.clone();
         let expected = meta.clone();
+
         blocking(&self.world, move || {
             let received = match data {
                 SnapshotData::Received(received) => received,
@@ -200,12 +202,14 @@ impl SnapshotStore {
                     writer.finish(&snapshots.world)?
                 }
             };
+
             let (content, draft) = received.into_parts();
             if content.meta != expected {
                 let text =
                     format!("the snapshot file holds {}, but its sender announced {expected}", content.meta);
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }
+
             Ok((content, snapshots.replace(expected, draft, |_, _| true).map(drop)))
         })
         .await
@@ -224,6 +228,7 @@ impl SnapshotStore {
             tracing::debug!(target: HISTORY, "snapshots built while a newer one was installed");
             return Ok(held);
         }
+
         draft.persist()?;
         let file = self.world.disk.open(Path::new(FILE))?.map(File);
         let file =

@@ -1,8 +1,8 @@
 //! A redb file that is replaced after a failed write.
 //!
-//! After a failed fsync, the kernel may keep pages in its cache that never reach the disk, and report the next fsync as successful. So
-//! that file is never written again. The next write recovers a copy in memory, as after a crash, applies its batch there, and stores the
-//! result as a new file.
+//! After a failed fsync, the kernel may keep pages in its cache that never reach the disk, and report the
+//! next fsync as successful. So that file is never written again. The next write recovers a copy in memory,
+//! as after a crash, applies its batch there, and stores the result as a new file.
 
 use std::io;
 use std::path::Path;
@@ -13,8 +13,8 @@ use world::World;
 use super::backend::{Backend, Loaded, Redb, Write};
 use super::disk_health::check_space;
 
-/// After an error, the next write must have the same batch. The copy holds all of that batch or nothing of it, and a batch has the same
-/// effect if it is applied twice.
+/// After an error, the next write must have the same batch. The copy holds all of that batch or nothing of
+/// it, and a batch has the same effect if it is applied twice.
 #[derive(Debug)]
 pub(crate) struct Store {
     world: World,

@@ -53,8 +53,8 @@ pub struct PeerNode {
 /// Wraps a value that never leaves this process in this form. openraft requires the serde traits, but only
 /// the versioned structs are ever serialized (see `raft::wire`).
 ///
-/// openraft logs these values, so they print nothing of their content: commands and outcomes hold keys, stored responses and
-/// whole configurations.
+/// openraft logs these values, so they print nothing of their content: commands and outcomes hold keys,
+/// stored responses and whole configurations.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Local<T>(pub T);
 

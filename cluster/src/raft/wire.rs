@@ -163,8 +163,8 @@ impl From<&VoteRequest<TypeConfig>> for VoteRequestV1 {
 
 /// Converts a vote request for a voter whose vote is `own`.
 ///
-/// The message does not name the leader that transfers its leadership. That is the leader of the term before the candidate's, and a
-/// term has only one.
+/// The message does not name the leader that transfers its leadership. That is the leader of the term before
+/// the candidate's, and a term has only one.
 pub(super) fn vote_request(request: &VoteRequestV1, own: Vote) -> VoteRequest<TypeConfig> {
     let is_from_own_leader = request.transfer && request.vote.term.checked_sub(1) == Some(own.leader_id.term);
     VoteRequest {

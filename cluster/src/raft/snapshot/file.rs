@@ -61,7 +61,8 @@ impl Decoder {
     /// Decodes the next bytes.
     ///
     /// # Errors
-    /// `InvalidData` if the file is damaged, `Unsupported` if this version cannot interpret it. Both name the position.
+    /// `InvalidData` if the file is damaged, `Unsupported` if this version cannot interpret it. Both name the
+    /// position.
     pub fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut rest = std::mem::take(&mut self.rest);
         rest.extend_from_slice(bytes);

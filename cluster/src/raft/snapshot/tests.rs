@@ -49,6 +49,7 @@ fn content(keys: u64) -> Content {
         &Command::Bootstrap { cluster_id: 1, secret: state::secret::SecretKey::new([7; 16]), founder },
     );
     state.apply(1, 1, &Command::SetProtocol(3));
+
     let mut index = 1;
     let mut apply = |command: Command| {
         index += 1;
@@ -64,6 +65,7 @@ fn content(keys: u64) -> Content {
         batches: Vec::new(),
         draws: Default::default(),
     };
+
     let own = Tenant {
         id: TenantId::parse("acme").expect("a valid name"),
         plan: None,
@@ -81,10 +83,12 @@ fn content(keys: u64) -> Content {
         };
         apply(Command::Stamped(Stamped { document: Some(change), ..stamped(1) }));
     }
+
     let registers = vec![Register { node: RaftId(1), nonce: 5 }];
     let Outcome::Stamped(outcome) = apply(Command::Stamped(Stamped { registers, ..stamped(1) })) else {
         panic!("a stamped entry has a stamped outcome")
     };
+
     let items = (0..keys).map(|n| Item {
         key: Key { limit: limit_id(&quota()), tenant: 1, value: n + 2 },
         lid: None,
@@ -98,6 +102,7 @@ fn content(keys: u64) -> Content {
     apply(Command::Stamped(Stamped { batches, ..stamped(2) }));
     apply(Command::Stamped(stamped(3)));
     assert_eq!(state.ledger().buckets(), keys);
+
     let last_log_id = Some(LogIdV1 { term: 1, index }.into());
     Content { meta: SnapshotMeta { last_log_id, ..SnapshotMeta::default() }, state }
 }
@@ -273,10 +278,12 @@ fn parts_of_two_snapshots_cannot_be_mixed() {
     let mut good = records(&content);
     let later = records(&later);
     assert_eq!(good.len(), later.len());
+
     // when the part with that bucket comes from the other
     let differ: Vec<usize> = (1..good.len() - 1).filter(|n| good[*n] != later[*n]).collect();
     assert!(!differ.is_empty());
     good[differ[0]] = later[differ[0]].clone();
+
     // then the digest does not match
     assert!(unsupported(&good).contains("digest"));
 }
@@ -293,6 +300,7 @@ fn notes_trials_and_the_protocol_round_trip() {
         text: Some("# ours".to_owned()),
         lasting: ChangeKind::Trial { within_ms: 9, clients: Percentage::parse("5%").ok() },
     };
+
     let json = GatewayConfiguration::default().to_canonical_json().into();
     let change = ConfigChange { json, expected: None, request_id: 9, note: Some(Arc::new(note)) };
     let registers = Vec::new();
@@ -308,6 +316,7 @@ fn notes_trials_and_the_protocol_round_trip() {
         draws: Default::default(),
     };
     content.state.apply(9, 1, &Command::Stamped(stamped));
+
     assert!(content.state.revisions().trial().is_some());
     assert_eq!(read(&records(&content), CHUNK_BYTES).expect("valid").state, content.state);
 }
@@ -318,11 +327,13 @@ fn a_file_keeps_its_bytes() {
     let records: Vec<String> = records(&content(3)).iter().map(|record| hex(record)).collect();
     // Parts 1 and 2 are configurations, whose encoding is tested elsewhere. The end record has their digest.
     let [head, _, _, parts @ .., _protocol, _] = records.as_slice() else { panic!("found {records:?}") };
+
     assert_eq!(
         head,
-        "510104004c0000000101060000000101070707070707070707070707070707070101026e31046e313a31000000fc005ed0b203010001\
-         01010501fc00943577fd017cacbf17000000003c0000000000fb83020000c9f33992"
+        "510104004c0000000101060000000101070707070707070707070707070707070101026e31046e313a31000000fc005ed0b2\
+         0301000101010501fc00943577fd017cacbf17000000003c0000000000fb83020000c9f33992"
     );
+
     let wanted = [
         "51010600050000000301000000a076f31d",
         "5101060019000000040101fc00ca9a3b01fdd123bd9646185d8501fc00ca9a3b0a13ba84ce",
@@ -331,11 +342,11 @@ fn a_file_keeps_its_bytes() {
         "5101060019000000070103fc00ca9a3b01fdd123bd9646185d8501fc00ca9a3b0aa9dfff16",
         "5101060003000000080601897dc950",
         "510106001c000000090201fdd123bd9646185d85fdc71a25ef3e052c0b01fc00ca9a3b1408046167",
-        "51010600320000000a0302fdd123bd9646185d85001400fc00ca9a3b0300fdd123bd9646185d8501fdc71a25ef3e052c0b1400fc\
-         00ca9a3b03006f895acb",
-        "510106005e0000000b0403fdd123bd9646185d8501040e00fc009435770301010303fc0194357700fdd123bd9646185d85010310\
-         00fc009435770301010202fd017cacbf1700000000fdd123bd9646185d8501021200fc009435770301010101fc0194357700da41\
-         470e",
+        "51010600320000000a0302fdd123bd9646185d85001400fc00ca9a3b0300fdd123bd9646185d8501fdc71a25ef3e052c0b14\
+         00fc00ca9a3b03006f895acb",
+        "510106005e0000000b0403fdd123bd9646185d8501040e00fc009435770301010303fc0194357700fdd123bd9646185d8501\
+         031000fc009435770301010202fd017cacbf1700000000fdd123bd9646185d8501021200fc009435770301010101fc019435\
+         7700da41470e",
     ];
     assert_eq!(parts, wanted);
 }
@@ -376,6 +387,7 @@ fn the_json_of_a_format_1_revision_is_a_new_revision_once_it_has_a_note() {
             access.forward_credential = false;
         }
     }
+
     let note = RevisionNote {
         at: UnixMs(1),
         by: String::new(),
@@ -395,8 +407,10 @@ fn the_json_of_a_format_1_revision_is_a_new_revision_once_it_has_a_note() {
         batches: Vec::new(),
         draws: Default::default(),
     };
+
     state.apply(1_000, 1, &Command::SetProtocol(4));
     state.apply(1_001, 1, &Command::Stamped(stamped));
+
     assert_eq!(state.revision().0, before.0 + 1);
     assert_eq!(state.configuration().map(Arc::as_ref), Some(&original));
 }
@@ -466,6 +480,7 @@ async fn the_sender_reports_progress_during_a_transfer() {
     let listener =
         PeerListener::open(&fixture::world(), listen, tls(), me, taking, &signal).expect("a free port");
     let peers = Peers::new(fixture::world(), tls(), fixture::me("n1", Some(1), Some(1)));
+
     // when it is sent
     let node = PeerNode { name: "n2".to_owned(), address: listener.local_addr().to_string() };
     let mut network =
@@ -479,6 +494,7 @@ async fn the_sender_reports_progress_during_a_transfer() {
     let never = std::future::pending::<ReplicationClosed>();
     let option = RPCOption::new(std::time::Duration::from_secs(60));
     client.full_snapshot(Vote::new_committed(1, 1), snapshot, never, option).await.expect("it is taken");
+
     // then the sender reported the acknowledged bytes during each chunk, and nothing after the last
     assert_eq!(*seen.lock(), [(0, 0), (piece, piece), (2 * piece, 2 * piece)]);
     assert_eq!(transfers.bytes(2), 0);
