@@ -56,7 +56,7 @@ use crate::pauses::Pauses;
 use crate::peer::message::control::IdentityV1;
 use crate::peer::message::kind;
 use crate::peer::message::quota::PushV1;
-use crate::peer::{Identity, Lane, Peers};
+use crate::peer::{Identity, Lane, Peers, Target};
 use crate::raft::backend::Redb;
 use crate::raft::check::TERM_MAX;
 use crate::raft::disk_health::DiskHealth;
@@ -152,6 +152,7 @@ impl Context {
             peer_queries,
             signal,
         } = published;
+
         Arc::new(Self {
             world,
             file,
@@ -216,41 +217,14 @@ impl Context {
     /// The disk failed, a record is corrupt, or the log is missing. The log is always created before the
     /// identity file.
     pub async fn start_raft_node(self: &Arc<Self>, identity: &IdentityV1) -> Result<Arc<RaftNode>, Fatal> {
-        let failed = |what| move |error: std::io::Error| self.signal.storage(what, &error);
-        let world = self.world.clone();
-        let is_suspended = self.disk_health.is_suspended();
-        let opened = blocking(&self.world, move || {
-            let path = Path::new(STORE);
-            if is_suspended {
-                return Store::in_memory(&world, path);
-            }
-            Ok(Store::new(&world, path, Redb::open_existing(&world, path)?))
-        })
-        .await;
-        let backend = Arc::new(opened.map_err(failed("opening the log"))?);
-        let log = Log::open(
-            &self.world,
-            backend,
-            self.signal.clone(),
-            self.log_writes.clone(),
-            self.disk_health.clone(),
-        )
-        .await
-        .map_err(failed("reading the log"))?;
-        if log.term() > TERM_MAX {
-            return Err(Fatal::Setup(format!(
-                "the data directory {} holds Raft term {}, above the maximum of {TERM_MAX}, so no election is possible. If a \
-                 majority of the other nodes is running, start this node with an empty data directory. Otherwise, run \
-                 `quorumgate cluster recover`",
-                self.file.data.display(),
-                log.term()
-            )));
-        }
+        let log = self.open_log().await?;
+
         let protocol_max = self.protocol_max();
         let (machine, shared) = Machine::open(&self.world, log.clone(), self.signal.clone(), protocol_max)
             .await
-            .map_err(failed("reading the snapshot"))?;
+            .map_err(|error| self.signal.storage("reading the snapshot", &error))?;
         check_protocol(shared.replicated.lock().state.protocol(), protocol_max)?;
+
         let addresses = Addresses::default();
         let transfers = Transfers::default();
         let pauses = Pauses::default();
@@ -262,17 +236,18 @@ impl Context {
             log: Some(log.clone()),
             refusals: self.lifecycle.refusals.clone(),
         };
-        let peers = self.peers.clone();
-        let world = self.world.clone();
-        let network = Network::new(me, peers, addresses.clone(), transfers.clone(), world);
+        let network =
+            Network::new(me, self.peers.clone(), addresses.clone(), transfers.clone(), self.world.clone());
+
         let settings =
             crate::raft::config(self.file.snapshot_after_entries, self.file.cluster.election_timeout);
         let raft = Raft::new(identity.raft_id, settings, network, log.clone(), machine)
             .await
             .map_err(|error| error.into_fatal().expect("the settings are valid"))
             .map_err(|error| self.signal.raised().unwrap_or_else(|| self.core_failure(&error)))?;
+
         let (role, roles) = watch::channel(Role::default());
-        let (questions, asked) = mpsc::channel(SLOT_QUEUE_MAX);
+        let (slot_requests, slot_receiver) = mpsc::channel(SLOT_QUEUE_MAX);
         let raft_node = Arc::new(RaftNode {
             raft_id: RaftId(identity.raft_id),
             cluster_id: identity.cluster_id,
@@ -281,7 +256,7 @@ impl Context {
             log,
             shared,
             role: roles,
-            slot_requests: questions,
+            slot_requests,
             served: Mutex::default(),
             served_changed: tokio::sync::Notify::new(),
             progress: Mutex::default(),
@@ -295,16 +270,56 @@ impl Context {
             introductions: Mutex::default(),
             introducing: tokio::sync::Mutex::default(),
         });
+
         {
             let mut me = self.identity.lock();
             me.cluster = Some(identity.cluster_id);
             me.raft_id = Some(raft_node.raft_id);
         }
         *self.raft_node.lock() = Some(raft_node.clone());
+
         let watched = watch_role(self.clone(), raft_node.clone(), role, addresses);
         tokio::spawn(self.signal.guard("the Raft role watcher", watched));
-        (self.start_tasks)(self, &raft_node, asked);
+        (self.start_tasks)(self, &raft_node, slot_receiver);
         Ok(raft_node)
+    }
+
+    /// Opens the existing log, and checks that its term still allows an election.
+    async fn open_log(&self) -> Result<Log, Fatal> {
+        let failed = |what| move |error: std::io::Error| self.signal.storage(what, &error);
+
+        let world = self.world.clone();
+        let is_suspended = self.disk_health.is_suspended();
+        let opened = blocking(&self.world, move || {
+            let path = Path::new(STORE);
+            if is_suspended {
+                return Store::in_memory(&world, path);
+            }
+            Ok(Store::new(&world, path, Redb::open_existing(&world, path)?))
+        })
+        .await;
+        let backend = Arc::new(opened.map_err(failed("opening the log"))?);
+
+        let log = Log::open(
+            &self.world,
+            backend,
+            self.signal.clone(),
+            self.log_writes.clone(),
+            self.disk_health.clone(),
+        )
+        .await
+        .map_err(failed("reading the log"))?;
+
+        if log.term() > TERM_MAX {
+            return Err(Fatal::Setup(format!(
+                "the data directory {} holds Raft term {}, above the maximum of {TERM_MAX}, so no election \
+                 is possible. If a majority of the other nodes is running, start this node with an empty \
+                 data directory. Otherwise, run `quorumgate cluster recover`",
+                self.file.data.display(),
+                log.term()
+            )));
+        }
+        Ok(log)
     }
 
     /// The fatal error for a Raft core that stopped or failed to start.
@@ -343,58 +358,80 @@ async fn watch_role(
     role: watch::Sender<Role>,
     addresses: Addresses,
 ) {
-    let mut metrics = raft_node.raft.server_metrics();
-    let all = raft_node.raft.metrics();
+    let mut server_metrics = raft_node.raft.server_metrics();
+    let all_metrics = raft_node.raft.metrics();
+
     loop {
         panic_point("roles");
+
         let next = {
-            let now = metrics.borrow_watched();
-            let term = now.vote.leader_id.term;
-            let leading = (now.state.is_leader() && now.vote.committed).then_some(term);
-            let held = role.borrow();
+            let metrics = server_metrics.borrow_watched();
+            let term = metrics.vote.leader_id.term;
+            let leading = (metrics.state.is_leader() && metrics.vote.committed).then_some(term);
+            let published = role.borrow();
             Role {
                 leading,
-                since: if held.leading == leading { held.since } else { context.world.clock.boot() },
-                leader: now.current_leader,
+                since: if published.leading == leading {
+                    published.since
+                } else {
+                    context.world.clock.boot()
+                },
+                leader: metrics.current_leader,
                 term,
-                membership: now.membership_config.clone(),
+                membership: metrics.membership_config.clone(),
             }
         };
-        role.send_if_modified(|held| {
-            let differs = *held != next;
-            if differs {
-                let members = next.membership.membership();
-                let is_news = |id: &u64| held.leader != Some(*id) && *id != raft_node.raft_id.0;
-                if let Some(leader) = next.leader.filter(is_news) {
-                    let node = members.get_node(&leader).map(|node| node.name.as_str());
-                    tracing::info!(node, term = next.term, "following a new leader");
-                }
-                addresses.update(&next.membership);
-                let others = members.nodes().filter(|(id, _)| **id != raft_node.raft_id.0);
-                let relays =
-                    others.filter_map(|(id, node)| target(*id, node)).filter(|it| !it.is_non_voter());
-                context.peers.set_members(relays.collect());
-                *held = next;
+
+        role.send_if_modified(|published| {
+            if *published == next {
+                return false;
             }
-            differs
+
+            log_new_leader(raft_node.raft_id, published, &next);
+            addresses.update(&next.membership);
+            context.peers.set_members(relays(raft_node.raft_id, &next));
+            *published = next;
+            true
         });
-        let ended = all.borrow_watched().running_state.clone().err();
-        if let Some(reason) = ended {
+
+        let stop_reason = all_metrics.borrow_watched().running_state.clone().err();
+        if let Some(reason) = stop_reason {
             // Lets pending callers fail at once.
-            role.send_modify(|role| (role.leading, role.leader) = (None, None));
+            role.send_modify(|role| {
+                role.leading = None;
+                role.leader = None;
+            });
             if !context.is_shutting_down.load(Ordering::Acquire) {
                 context.signal.raise(context.core_failure(&reason));
             }
             return;
         }
-        // These change too when the core stops, whereas `all` changes several times per entry.
-        if metrics.changed().await.is_err() {
+
+        // These change too when the core stops, whereas `all_metrics` changes several times per entry.
+        if server_metrics.changed().await.is_err() {
             break;
         }
     }
+
     // The last metrics may hold the cause.
-    let last = all.borrow_watched().running_state.clone().err();
+    let stop_reason = all_metrics.borrow_watched().running_state.clone().err();
     if !context.is_shutting_down.load(Ordering::Acquire) {
-        context.signal.raise(context.core_failure(&last.unwrap_or(RaftFatal::Panicked)));
+        context.signal.raise(context.core_failure(&stop_reason.unwrap_or(RaftFatal::Panicked)));
     }
+}
+
+fn log_new_leader(me: RaftId, previous: &Role, next: &Role) {
+    let Some(leader) = next.leader else { return };
+    if previous.leader == Some(leader) || leader == me.0 {
+        return;
+    }
+
+    let node = next.membership.membership().get_node(&leader).map(|node| node.name.as_str());
+    tracing::info!(node, term = next.term, "following a new leader");
+}
+
+/// The members that may relay this node's RPCs: all others except non-voters.
+fn relays(me: RaftId, role: &Role) -> Vec<Target> {
+    let others = role.membership.membership().nodes().filter(|(id, _)| **id != me.0);
+    others.filter_map(|(id, node)| target(*id, node)).filter(|member| !member.is_non_voter()).collect()
 }

@@ -1,13 +1,20 @@
 //! The replica: this node's Raft member and its tasks, on a dedicated thread. [`Replica`] is the handle.
 //!
 //! ```text
-//! run           the thread's main; starts the tasks     slot        the leader's stamped entries, one at a time
-//! lease_rpc     lease RPCs to the leader                views       publishes the view
-//! change        proposes a change, awaits activation    view_lease  bounds the staleness of the view
-//! service       serves peer RPCs                        stopping    which voters keep running at shutdown
-//! leader_watch  fast leader failure detection           rpc_error   errors of peer RPCs
-//! compaction    bounds the log in bytes                 calendar    the voters' wall clocks
-//! accounts      the handle's methods for accounts       account_rpc account commands to the leader
+//! run               the thread's main; starts the tasks
+//! slot              the leader's stamped entries, one at a time
+//! lease_rpc         lease RPCs to the leader
+//! change            proposes a change, awaits activation
+//! views             publishes the view
+//! view_lease        bounds the staleness of the view
+//! service           serves peer RPCs
+//! rpc_error         errors of peer RPCs
+//! stopping          which voters keep running at shutdown
+//! leader_watch      fast leader failure detection
+//! compaction        bounds the log in bytes
+//! calendar          the voters' wall clocks
+//! accounts          the handle's methods for accounts
+//! account_rpc       account commands to the leader
 //! non_voter_access  the RPCs that a non-voter may send
 //! tenant_update     forwards a partial update of a tenant
 //! view_age          the age of the view across restarts
@@ -149,12 +156,13 @@ impl Replica {
         let (published_ledger, ledger) = watch::channel(Arc::default());
         let (published_accounts, accounts) = watch::channel(Arc::default());
         let (certificate, certificates) = watch::channel(CertificateStatus::default());
-        let (requests, asked) = mpsc::channel(REQUESTS_MAX);
-        let (pushed, pushes) = mpsc::channel(PUSHES_MAX);
-        let (looked, looks) = mpsc::channel(PEER_QUERIES_MAX);
+        let (requests, request_receiver) = mpsc::channel(REQUESTS_MAX);
+        let (push_sender, pushes) = mpsc::channel(PUSHES_MAX);
+        let (query_sender, peer_queries) = mpsc::channel(PEER_QUERIES_MAX);
         let (signal, fatal) = FatalSignal::new(file.data.clone());
         let (started, starting) = oneshot::channel();
         let (keep_lock, lock_kept) = oneshot::channel::<DirectoryLock>();
+
         let view_lease = Arc::<ViewLease>::default();
         let lifecycle = Arc::<Lifecycle>::default();
         let serving = Arc::<ServingState>::default();
@@ -173,37 +181,45 @@ impl Replica {
             keyring_at: keyring_at.clone(),
             log_writes: log_writes.clone(),
             disk_health: disk_health.clone(),
-            peer_queries: looked,
+            peer_queries: query_sender,
             signal: signal.clone(),
         };
-        let channels =
-            Channels { published, certificate, requests: asked, pushes: pushed, keep_lock, started };
+
+        let channels = Channels {
+            published,
+            certificate,
+            requests: request_receiver,
+            pushes: push_sender,
+            keep_lock,
+            started,
+        };
         let domains = world.domains.clone();
         let is_non_voter = file.is_non_voter();
-        let ended = domains.spawn("raft", Box::pin(run::run(world, file, channels)));
-        let (end, mut over) = watch::channel(false);
+        let thread = domains.spawn("raft", Box::pin(run::run(world, file, channels)));
+
+        let (over_sender, mut over) = watch::channel(false);
         tokio::spawn(async move {
-            let ended = ended.await;
-            if let Err(panic) = ended {
+            if let Err(panic) = thread.await {
                 signal.raise(Fatal::Internal(format!("the replica thread exited: {panic}")));
             }
             // Released only now, because the thread's tasks may use the disk until they are dropped.
             drop(lock_kept.await);
-            end.send_replace(true);
+            over_sender.send_replace(true);
         });
+
         let died = |_| Fatal::Internal("the replica thread exited before it was ready".to_owned());
         if let Err(reason) = starting.await.map_err(died)? {
             // The caller may inspect or reuse the data directory at once.
             drop(over.wait_for(|over| *over).await);
             return Err(reason);
         }
-        let certificate = certificates;
+
         let replica = Self {
             view: views,
             accounts,
             ledger,
             view_lease,
-            certificate,
+            certificate: certificates,
             requests,
             lifecycle,
             serving,
@@ -215,7 +231,7 @@ impl Replica {
             over,
             is_non_voter,
         };
-        Ok(Started { replica, pushes, peer_queries: looks, fatal })
+        Ok(Started { replica, pushes, peer_queries, fatal })
     }
 
     /// Whether this node is configured as a non-voter. The other nodes reject its changes.
@@ -234,7 +250,8 @@ impl Replica {
         self.keyring_at.clone()
     }
 
-    /// Subscribes to view changes. The applied index, the counters and the audit log change without a notification.
+    /// Subscribes to view changes. The applied index, the counters and the audit log change without a
+    /// notification.
     pub fn views(&self) -> watch::Receiver<Arc<View>> {
         self.view.clone()
     }
@@ -288,7 +305,8 @@ impl Replica {
         self.jwks_refresh.has_failed(issuer)
     }
 
-    /// Creates a cluster of this node alone, unless a peer belongs to one. Returns the peers whose state could not be verified.
+    /// Creates a cluster of this node alone, unless a peer belongs to one. Returns the peers whose state
+    /// could not be verified.
     ///
     /// # Errors
     /// See [`BootstrapError`].
@@ -418,7 +436,8 @@ impl Replica {
         self.lifecycle.was_reverted.load(Ordering::Relaxed)
     }
 
-    /// The duration of a write to the log, if that keeps this node too far behind the leader to obtain leases in time.
+    /// The duration of a write to the log, if that keeps this node too far behind the leader to obtain leases
+    /// in time.
     pub fn disk_lag(&self, now: MonoNs) -> Option<Duration> {
         view_lease::disk_lag(&self.log_writes(), *self.serving.lagged_at.lock(), now)
     }
@@ -456,7 +475,8 @@ impl Replica {
         self.propose(|reply| Request::Confirm(since, reply)).await
     }
 
-    /// Stores a part of an OpenAPI contract. A configuration can refer to the contract once all parts are stored.
+    /// Stores a part of an OpenAPI contract. A configuration can refer to the contract once all parts are
+    /// stored.
     ///
     /// # Errors
     /// See [`ProposeError`].
@@ -472,7 +492,8 @@ impl Replica {
         self.propose(|reply| Request::Certificates(change, reply)).await
     }
 
-    /// Replaces or removes endpoint sets. With `wait`, returns once every member uses them, and otherwise once they are committed.
+    /// Replaces or removes endpoint sets. With `wait`, returns once every member uses them, and otherwise
+    /// once they are committed.
     ///
     /// # Errors
     /// See [`ProposeError`].
@@ -518,7 +539,8 @@ impl Replica {
         self.propose(|reply| Request::TenantUpdate(update, reply)).await
     }
 
-    /// Sends a query to the admin API of every other member, and returns each member's name with its response.
+    /// Sends a query to the admin API of every other member, and returns each member's name with its
+    /// response.
     pub async fn query_peers(&self, question: Bytes) -> Vec<(String, Result<Bytes, PeerQueryError>)> {
         let (reply, answer) = oneshot::channel();
         if self.requests.try_send(Request::PeerQuery(question, reply)).is_err() {
@@ -580,7 +602,8 @@ impl Replica {
         self.send(move |reply| Request::Ask(ask, reply))
     }
 
-    /// Sends a report of draws to the leader, and returns when it is queued there. [`Replica::ledger`] shows whether it is applied.
+    /// Sends a report of draws to the leader, and returns when it is queued there. [`Replica::ledger`] shows
+    /// whether it is applied.
     ///
     /// # Errors
     /// [`LeaseError`]. Send the same report again.
@@ -620,8 +643,8 @@ impl Replica {
         &self.ledger
     }
 
-    /// Starts a backup of this node, named `node`, and returns the chunks of the file. It includes every change that was
-    /// committed before this call.
+    /// Starts a backup of this node, named `node`, and returns the chunks of the file. It includes every
+    /// change that was committed before this call.
     ///
     /// # Errors
     /// See [`BackupError`].
@@ -638,14 +661,17 @@ impl Replica {
         response.await.ok()
     }
 
-    /// Transfers leadership if this node is the leader, or leaves the cluster if it is a non-voter, then stops. The gateway must have
-    /// stopped serving requests.
+    /// Transfers leadership if this node is the leader, or leaves the cluster if it is a non-voter, then
+    /// stops. The gateway must have stopped serving requests.
     pub async fn stop(&self) {
         // Fails if the thread has already exited.
         let _ = self.requests.send(Request::Stop).await;
         let mut over = self.over.clone();
         if timeout(STOP_TIMEOUT, over.wait_for(|over| *over)).await.is_err() {
-            tracing::warn!(within = ?STOP_TIMEOUT, "the replica did not stop in time; its disk may be unresponsive");
+            tracing::warn!(
+                within = ?STOP_TIMEOUT,
+                "the replica did not stop in time; its disk may be unresponsive"
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Requests for a JWKS refresh, and their outcome. Only the leader refreshes; other nodes learn the outcome from its response.
+//! Requests for a JWKS refresh, and their outcome. Only the leader refreshes; other nodes learn the outcome
+//! from its response.
 
 use std::pin::pin;
 use std::time::Duration;

@@ -110,8 +110,8 @@ impl RaftNode {
 
     /// The RPC target of the leader. `None` if it is unknown or this node, and while Raft is suspended.
     ///
-    /// Also `None` until a leader has reached this process. Until then it may be a clone of the member, and would take over the
-    /// member's leases.
+    /// Also `None` until a leader has reached this process. Until then it may be a clone of the member, and
+    /// would take over the member's leases.
     pub fn leader(&self) -> Option<Target> {
         if !self.is_reached.load(Ordering::Relaxed) || self.is_suspended() {
             return None;
@@ -124,7 +124,8 @@ impl RaftNode {
         self.role.borrow().leading.is_some() && !self.is_suspended()
     }
 
-    /// Whether a disk fault keeps this node out of Raft. `role` is then out of date, as on a partitioned node.
+    /// Whether a disk fault keeps this node out of Raft. `role` is then out of date, as on a partitioned
+    /// node.
     pub fn is_suspended(&self) -> bool {
         self.log.health().is_suspended()
     }
@@ -227,9 +228,10 @@ impl RaftNode {
             return true;
         }
         let Some(next) = self.successor(candidates) else { return false };
+
         tracing::info!(to = next, "transferring leadership");
         let mut role = self.role.clone();
-        let taken = async {
+        let transfer = async {
             loop {
                 if let Err(error) = self.raft.trigger().transfer_leader(next).await {
                     tracing::warn!(%error, "leadership transfer failed");
@@ -243,7 +245,7 @@ impl RaftNode {
                 }
             }
         };
-        timeout(within, taken).await.unwrap_or(false)
+        timeout(within, transfer).await.unwrap_or(false)
     }
 
     fn successor(&self, candidates: &BTreeSet<u64>) -> Option<u64> {
@@ -263,7 +265,8 @@ impl RaftNode {
         role.membership.membership().nodes().map(|(id, node)| (*id, node.name.clone())).collect()
     }
 
-    /// The RPC targets of the other members that vote, or may come to. Only they are trusted with questions of membership.
+    /// The RPC targets of the other members that vote, or may come to. Only they are trusted with questions
+    /// of membership.
     pub fn trusted_members(&self) -> Vec<Target> {
         let ids = self.members().into_iter().map(|(id, _)| id);
         ids.filter_map(|id| self.member(id)).filter(|target| !target.is_non_voter()).collect()

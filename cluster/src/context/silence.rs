@@ -1,6 +1,7 @@
 //! Decides which silent non-voters the leader removes. Pure.
 //!
-//! Silence is counted in checks, not in time, so a leader that was paused does not take its own pause for the silence of others.
+//! Silence is counted in checks, not in time, so a leader that was paused does not take its own pause for the
+//! silence of others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,13 +37,14 @@ impl Silence {
         self.contested.extend(ids);
     }
 
-    /// Whether the removal of a non-voter was decided. It must not get another view lease then, because no change waits for a
-    /// removed node.
+    /// Whether the removal of a non-voter was decided. It must not get another view lease then, because no
+    /// change waits for a removed node.
     pub fn has_expired(&self, id: RaftId) -> bool {
         self.expired.contains(&id)
     }
 
-    /// Returns those of `non_voters` that must be removed. `is_alive`: whether one was heard from since the last check.
+    /// Returns those of `non_voters` that must be removed. `is_alive`: whether one was heard from since the
+    /// last check.
     pub fn check(&mut self, non_voters: &BTreeSet<RaftId>, is_alive: impl Fn(RaftId) -> bool) -> Vec<RaftId> {
         let silent = non_voters.iter().filter(|id| !is_alive(**id));
         self.silent_checks = silent.map(|id| (*id, self.silent_checks.get(id).unwrap_or(&0) + 1)).collect();

@@ -72,24 +72,32 @@ pub(super) async fn propose(context: &Context, proposal: Proposal) -> Result<Com
             "the request has too many accounts, or a name that is too long".into(),
         ));
     }
-    let end = Instant::now() + PROPOSE_TIMEOUT;
+
+    let deadline = Instant::now() + PROPOSE_TIMEOUT;
     let mut was_sent = false;
-    while Instant::now() < end && (was_sent || !context.quorum().is_lost()) {
-        // An entry that a leader accepts without a quorum may be committed long after the operator has given up.
+    while Instant::now() < deadline && (was_sent || !context.quorum().is_lost()) {
+        // An entry that a leader accepts without a quorum may be committed long after the operator has given
+        // up.
         if context.quorum().is_held() {
             was_sent = true;
             if let Ok(committed) = send(context, proposal.clone()).await {
-                let mut applied = raft_node.shared.applied.clone();
-                let is_applied = async { applied.wait_for(|index| *index >= committed.index).await.is_ok() };
-                if timeout(APPLY_TIMEOUT, is_applied).await == Ok(true) {
-                    publish(context, &raft_node, false);
-                }
+                publish_once_applied(context, &raft_node, committed.index).await;
                 return Ok(committed);
             }
         }
         sleep(RETRY_INTERVAL).await;
     }
+
     Err(if was_sent { ProposeError::Unknown } else { ProposeError::NoLeader })
+}
+
+/// Publishes a view that includes the entry at `index`, unless this node does not apply that entry in time.
+async fn publish_once_applied(context: &Context, raft_node: &RaftNode, index: u64) {
+    let mut applied = raft_node.shared.applied.clone();
+    let is_applied = async { applied.wait_for(|applied| *applied >= index).await.is_ok() };
+    if timeout(APPLY_TIMEOUT, is_applied).await == Ok(true) {
+        publish(context, raft_node, false);
+    }
 }
 
 /// Serves another member's proposal, which the caller has authorized.
@@ -100,8 +108,8 @@ pub(super) async fn serve(context: &Context, raft_node: &RaftNode, proposal: Pro
     }
 }
 
-/// Commits a proposal on the leader. For an operator's change, also waits until it is active on all members, so that none
-/// rejects a request after the grant that allows it.
+/// Commits a proposal on the leader. For an operator's change, also waits until it is active on all members,
+/// so that none rejects a request after the grant that allows it.
 async fn commit(
     context: &Context,
     raft_node: &RaftNode,
@@ -111,6 +119,7 @@ async fn commit(
     if !is_supported(raft_node, &proposal) {
         return Err(LeaseError::NotLeader);
     }
+
     let request = match proposal {
         Proposal::Command(command) => AccountRequest::Command(command),
         Proposal::SetBack => {
@@ -119,14 +128,16 @@ async fn commit(
         }
     };
     let is_set_back = matches!(request, AccountRequest::SetBack(_));
+
     let outcome = timeout(COMMIT_TIMEOUT, raft_node.call_slot(|reply| SlotRequest::Accounts(request, reply)));
     let outcome = outcome.await.unwrap_or(Err(LeaseError::Overloaded))?;
     let index = raft_node.shared.replicated.lock().applied_index();
+
     let mut unconfirmed = Vec::new();
     if is_set_back || matches!(outcome, AccountOutcome::Adjusted(Ok(_))) {
-        let index = raft_node.shared.replicated.lock().adjusted_at;
+        let adjusted_at = raft_node.shared.replicated.lock().adjusted_at;
         unconfirmed =
-            await_activation(context, raft_node, |report| report.applied >= index).await.unconfirmed;
+            await_activation(context, raft_node, |report| report.applied >= adjusted_at).await.unconfirmed;
     }
     Ok(CommittedV1 { index, outcome, unconfirmed })
 }

@@ -27,8 +27,8 @@ pub struct AdjustResponse {
 impl Replica {
     /// Subscribes to the accounts in this node's replica. Each value is an immutable, copy-on-write version.
     ///
-    /// While [`Replica::view_lease`] is valid, the latest value has every change, including the calendar's, that was due when the
-    /// lease began.
+    /// While [`Replica::view_lease`] is valid, the latest value has every change, including the calendar's,
+    /// that was due when the lease began.
     pub fn accounts(&self) -> watch::Receiver<Arc<Accounts>> {
         self.accounts.clone()
     }
@@ -38,8 +38,8 @@ impl Replica {
         Some(self.read_current().await?.state.accounts().clone())
     }
 
-    /// Sends a command of this node's holder to the leader, and returns after the commit. This node may not have applied it yet.
-    /// The caller may drop the future at any time.
+    /// Sends a command of this node's holder to the leader, and returns after the commit. This node may not
+    /// have applied it yet. The caller may drop the future at any time.
     ///
     /// # Errors
     /// [`LeaseError`]. The command may or may not be applied; send the same one again.
@@ -50,7 +50,8 @@ impl Replica {
         self.send(move |reply| Request::AccountCommand(command, reply))
     }
 
-    /// Grants an amount, or resets an account. Returns when every member has applied it, or lists those that have not.
+    /// Grants an amount, or resets an account. Returns when every member has applied it, or lists those that
+    /// have not.
     ///
     /// # Errors
     /// See [`ProposeError`]. It is safe to repeat the adjustment with the same ID.
@@ -86,7 +87,8 @@ impl Replica {
             .map(drop)
     }
 
-    /// Sets a calendar that is ahead of the voters' clocks back to them. Returns the members that have not confirmed it.
+    /// Sets a calendar that is ahead of the voters' clocks back to them. Returns the members that have not
+    /// confirmed it.
     ///
     /// # Errors
     /// See [`ProposeError`].

@@ -28,10 +28,11 @@ pub(super) fn majority_time(raft_node: &RaftNode, now: BootNs) -> Option<Majorit
     state::calendar::majority_time(role.membership.membership().get_joint_config(), &clocks)
 }
 
-/// On the leader, waits until the calendar is current, unless no quota needs it. Returns the index that a member must apply to
-/// have it, at least `read_index`. The caller sets the timeout.
+/// On the leader, waits until the calendar is current, unless no quota needs it. Returns the index that a
+/// member must apply to have it, at least `read_index`. The caller sets the timeout.
 ///
-/// After downtime, this keeps a node from charging a period that has ended in the meantime. The leader slot writes the calendar.
+/// After downtime, this keeps a node from charging a period that has ended in the meantime. The leader slot
+/// writes the calendar.
 pub(super) async fn wait_until_current(
     raft_node: &RaftNode,
     clock: &dyn Clock,
@@ -40,6 +41,7 @@ pub(super) async fn wait_until_current(
     let mut applied = raft_node.shared.applied.clone();
     // A new leader may not have applied the configuration that needs the calendar yet.
     applied.wait_for(|applied| *applied >= read_index).await.ok()?;
+
     loop {
         let reported = raft_node.served_changed.notified();
         let (index, calendar) = {
@@ -53,6 +55,7 @@ pub(super) async fn wait_until_current(
         if majority_time(raft_node, clock.boot()).is_some_and(|time| calendar >= Some(time.reached)) {
             return Some(index);
         }
+
         tokio::select! {
             biased;
             changed = applied.changed() => changed.ok()?,

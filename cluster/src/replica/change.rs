@@ -1,5 +1,5 @@
-//! Proposes a change (configuration, keyring, tenants, contract, certificate, endpoint sets, audit entry or idempotency record)
-//! through the leader, and waits until it is active on all members.
+//! Proposes a change (configuration, keyring, tenants, contract, certificate, endpoint sets, audit entry or
+//! idempotency record) through the leader, and waits until it is active on all members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -128,9 +128,37 @@ pub(crate) enum Attempt {
 
 /// Proposes `change` until the result is known.
 pub(crate) async fn propose(context: &Context, mut change: Change) -> Result<Applied, ProposeError> {
-    let Some(protocol) = context.raft_node().map(|it| it.shared.replicated.lock().state.protocol()) else {
+    let Some(raft_node) = context.raft_node() else {
         return Err(ProposeError::Rejected(NO_CLUSTER.to_owned()));
     };
+    let protocol = raft_node.shared.replicated.lock().state.protocol();
+    check_supported(&change, protocol)?;
+
+    // The audited action waits for its entry.
+    let within = if matches!(change, Change::Record(_)) { AUDIT_TIMEOUT } else { PROPOSE_TIMEOUT };
+    let deadline = Instant::now() + within;
+    let mut may_be_committed = false;
+    while Instant::now() < deadline {
+        if let Change::EndpointSets { change, .. } = &mut change {
+            change.based_on = context.view.borrow().endpoint_sets.changed_at();
+        }
+        match attempt(context, &change).await {
+            Attempt::Done(applied) => return Ok(applied),
+            // An earlier attempt may be what has changed the version.
+            Attempt::Refused(_) if may_be_committed && change.is_conditional_update() => break,
+            Attempt::Refused(reason) => return Err(ProposeError::Rejected(reason)),
+            Attempt::NotDone if !may_be_committed && context.quorum().is_lost() => break,
+            Attempt::NotDone => {}
+            Attempt::Unknown => may_be_committed = true,
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+
+    Err(if may_be_committed { ProposeError::Unknown } else { ProposeError::NoLeader })
+}
+
+/// Rejects a change that needs a newer protocol than the cluster's.
+fn check_supported(change: &Change, protocol: u16) -> Result<(), ProposeError> {
     if !protocol.supports(Feature::TenantRecords)
         && matches!(change, Change::Tenants(_) | Change::TenantUpdate(_))
     {
@@ -147,6 +175,7 @@ pub(crate) async fn propose(context: &Context, mut change: Change) -> Result<App
     if !protocol.supports(Feature::Billing) && change.needs_billing() {
         return Err(too_old("soft limits, billing anchors with a time, suspensions and scheduled changes"));
     }
+
     if !protocol.supports(Feature::Contracts) && matches!(change, Change::Contract(_)) {
         return Err(too_old("contracts"));
     }
@@ -159,26 +188,7 @@ pub(crate) async fn propose(context: &Context, mut change: Change) -> Result<App
     if !protocol.supports(Feature::ExtendedTenantIds) && change.has_extended_tenant_id() {
         return Err(too_old(TenantId::EXTENDED));
     }
-    // The audited action waits for its entry.
-    let within = if matches!(change, Change::Record(_)) { AUDIT_TIMEOUT } else { PROPOSE_TIMEOUT };
-    let end = Instant::now() + within;
-    let mut may_have_been = false;
-    while Instant::now() < end {
-        if let Change::EndpointSets { change, .. } = &mut change {
-            change.based_on = context.view.borrow().endpoint_sets.changed_at();
-        }
-        match attempt(context, &change).await {
-            Attempt::Done(applied) => return Ok(applied),
-            // An earlier attempt may be what has changed the version.
-            Attempt::Refused(_) if may_have_been && change.is_conditional_update() => break,
-            Attempt::Refused(reason) => return Err(ProposeError::Rejected(reason)),
-            Attempt::NotDone if !may_have_been && context.quorum().is_lost() => break,
-            Attempt::NotDone => {}
-            Attempt::Unknown => may_have_been = true,
-        }
-        sleep(RETRY_INTERVAL).await;
-    }
-    Err(if may_have_been { ProposeError::Unknown } else { ProposeError::NoLeader })
+    Ok(())
 }
 
 async fn attempt(context: &Context, change: &Change) -> Attempt {
@@ -194,11 +204,42 @@ async fn attempt(context: &Context, change: &Change) -> Attempt {
     if !raft_node.shared.replicated.lock().state.protocol().supports(Feature::ChangeNotes) {
         return Attempt::NotDone;
     }
+
     if raft_node.is_leader() {
         return attempt_on_leader(context, &raft_node, change.clone()).await;
     }
+
     let Some(leader) = raft_node.leader() else { return Attempt::NotDone };
-    let (kind, payload) = match change {
+    let (kind, payload) = encode_request(change);
+    let within = LEADER_TIMEOUT + VIEW_LEASE + Duration::from_secs(1);
+    let Ok(response) = context.peers.call(&leader, Lane::Control, kind, payload.into(), within).await else {
+        return Attempt::Unknown;
+    };
+
+    if let Change::TenantUpdate(update) = change
+        && response == tenant_update::UNSUPPORTED
+    {
+        if change.is_conditional_update() {
+            let text =
+                "the leader runs an older version, which cannot check a tenant's version: upgrade all nodes";
+            return Attempt::Refused(text.to_owned());
+        }
+        let merged = Change::Tenants(tenant_update::merge_locally(&raft_node, update));
+        return Box::pin(attempt(context, &merged)).await;
+    }
+
+    match codec::decode(&response) {
+        Ok(ApplyResponseV1::Applied { revision, unconfirmed, incomplete }) => {
+            Attempt::Done(Applied { revision: Revision(revision), unconfirmed, incomplete })
+        }
+        Ok(ApplyResponseV1::Refused(reason)) => Attempt::Refused(reason),
+        Ok(ApplyResponseV1::Retry) | Err(_) => Attempt::Unknown,
+    }
+}
+
+/// The message kind and the payload that forward `change` to the leader.
+fn encode_request(change: &Change) -> (u16, Vec<u8>) {
+    match change {
         Change::Document(change) => {
             let apply = ApplyV1 {
                 json: change.json.as_ref().to_owned(),
@@ -218,28 +259,6 @@ async fn attempt(context: &Context, change: &Change) -> Attempt {
         Change::Contract(chunk) => (kind::CONTRACT, codec::encode(chunk)),
         Change::EndpointSets { change, wait } => (kind::ENDPOINT_SETS, codec::encode(&(change, wait))),
         Change::Certificates(change) => (kind::CERTIFICATES, codec::encode(change)),
-    };
-    let within = LEADER_TIMEOUT + VIEW_LEASE + Duration::from_secs(1);
-    let Ok(answer) = context.peers.call(&leader, Lane::Control, kind, payload.into(), within).await else {
-        return Attempt::Unknown;
-    };
-    if let Change::TenantUpdate(update) = change
-        && answer == tenant_update::UNSUPPORTED
-    {
-        if change.is_conditional_update() {
-            let text =
-                "the leader runs an older version, which cannot check a tenant's version: upgrade all nodes";
-            return Attempt::Refused(text.to_owned());
-        }
-        let merged = Change::Tenants(tenant_update::merge_locally(&raft_node, update));
-        return Box::pin(attempt(context, &merged)).await;
-    }
-    match codec::decode(&answer) {
-        Ok(ApplyResponseV1::Applied { revision, unconfirmed, incomplete }) => {
-            Attempt::Done(Applied { revision: Revision(revision), unconfirmed, incomplete })
-        }
-        Ok(ApplyResponseV1::Refused(reason)) => Attempt::Refused(reason),
-        Ok(ApplyResponseV1::Retry) | Err(_) => Attempt::Unknown,
     }
 }
 
@@ -309,6 +328,7 @@ async fn attempt_endpoint_sets(
     if !change.is_within_limits() {
         return Attempt::Refused("the change of endpoint sets is too large".to_owned());
     }
+
     match raft_node.propose(Command::EndpointSets(change)).await {
         Ok(Outcome::EndpointSets(Ok(index))) if wait => {
             Attempt::Done(await_activation(context, raft_node, |received| received.applied >= index).await)
@@ -344,9 +364,10 @@ pub(crate) async fn change_idempotency(
     context: &Context,
     change: IdempotencyChange,
 ) -> Result<IdempotencyStatus, ProposeError> {
-    let end = Instant::now() + IDEMPOTENCY_TIMEOUT;
-    let mut may_have_been = false;
-    while Instant::now() < end {
+    let deadline = Instant::now() + IDEMPOTENCY_TIMEOUT;
+    let mut may_be_committed = false;
+
+    while Instant::now() < deadline {
         let Some(raft_node) = context.raft_node() else { return Err(ProposeError::NoLeader) };
         let protocol = raft_node.shared.replicated.lock().state.protocol();
         if !protocol.supports(Feature::IdempotencyKeys) {
@@ -357,28 +378,31 @@ pub(crate) async fn change_idempotency(
         }
         let change =
             change.clone().for_protocol(protocol).ok_or_else(|| too_old("purging idempotency records"))?;
-        if !may_have_been && context.quorum().is_lost() {
+        if !may_be_committed && context.quorum().is_lost() {
             return Err(ProposeError::NoLeader);
         }
-        let answer = if raft_node.is_leader() {
+
+        let response = if raft_node.is_leader() {
             change_idempotency_on_leader(&raft_node, change).await
         } else if let Some(leader) = raft_node.leader() {
             let payload = codec::encode(&change).into();
-            let answer =
+            let response =
                 context.peers.call(&leader, Lane::Control, kind::IDEMPOTENCY, payload, LEADER_TIMEOUT).await;
-            answer.ok().and_then(|answer| codec::decode(&answer).ok()).flatten()
+            response.ok().and_then(|response| codec::decode(&response).ok()).flatten()
         } else {
             sleep(RETRY_INTERVAL).await;
             continue;
         };
-        match answer {
-            Some(standing) => return Ok(standing),
-            // Retrying with the same attempt ID is safe.
-            None => may_have_been = true,
+        if let Some(status) = response {
+            return Ok(status);
         }
+
+        // Retrying with the same attempt ID is safe.
+        may_be_committed = true;
         sleep(RETRY_INTERVAL).await;
     }
-    Err(if may_have_been { ProposeError::Unknown } else { ProposeError::NoLeader })
+
+    Err(if may_be_committed { ProposeError::Unknown } else { ProposeError::NoLeader })
 }
 
 /// Commits the change on the leader. `None` if this node is not the leader, or the commit failed.
@@ -387,17 +411,17 @@ pub(crate) async fn change_idempotency_on_leader(
     change: IdempotencyChange,
 ) -> Option<IdempotencyStatus> {
     match raft_node.propose(Command::Idempotency(change)).await {
-        Ok(Outcome::Idempotency(standing)) => Some(standing),
+        Ok(Outcome::Idempotency(status)) => Some(status),
         Ok(_) | Err(_) => None,
     }
 }
 
 async fn attempt_document(context: &Context, raft_node: &RaftNode, change: ConfigChange) -> Attempt {
-    let (reply, answer) = oneshot::channel();
+    let (reply, response) = oneshot::channel();
     if raft_node.slot_requests.try_send(SlotRequest::Document(change, reply)).is_err() {
         return Attempt::NotDone;
     }
-    match timeout(LEADER_TIMEOUT, answer).await {
+    match timeout(LEADER_TIMEOUT, response).await {
         Ok(Ok(Ok(revision))) => {
             let serves = |received: &MemberReport| received.serving.revision >= revision;
             Attempt::Done(Applied { revision, ..await_activation(context, raft_node, serves).await })
@@ -417,11 +441,11 @@ fn not_changed(why: ChangeError) -> Attempt {
 
 /// Goes through the leader slot, because new limits take effect at a timestamp.
 async fn attempt_tenants(context: &Context, raft_node: &RaftNode, change: TenantWrite) -> Attempt {
-    let (reply, answer) = oneshot::channel();
+    let (reply, response) = oneshot::channel();
     if raft_node.slot_requests.try_send(SlotRequest::Tenants(change, reply)).is_err() {
         return Attempt::NotDone;
     }
-    match timeout(LEADER_TIMEOUT, answer).await {
+    match timeout(LEADER_TIMEOUT, response).await {
         Ok(Ok(Ok(index))) => {
             Attempt::Done(await_activation(context, raft_node, |received| received.applied >= index).await)
         }
@@ -431,11 +455,11 @@ async fn attempt_tenants(context: &Context, raft_node: &RaftNode, change: Tenant
 }
 
 /// Waits until every member has activated a change, or its view lease has expired. Must be called after the
-/// change was applied locally. `has_it` tests a member's last probe.
+/// change was applied locally. `has_change` tests a member's last probe.
 pub(super) async fn await_activation(
     context: &Context,
     raft_node: &RaftNode,
-    has_it: impl Fn(&MemberReport) -> bool,
+    has_change: impl Fn(&MemberReport) -> bool,
 ) -> Applied {
     publish(context, raft_node, false);
     let committed_at = context.world.clock.boot();
@@ -443,11 +467,13 @@ pub(super) async fn await_activation(
         let changed = raft_node.served_changed.notified();
         tokio::pin!(changed);
         changed.as_mut().enable();
-        let deadline = activation_deadline(raft_node, committed_at, &has_it);
+
+        let deadline = activation_deadline(raft_node, committed_at, &has_change);
         let left = deadline.map_or(0, |deadline| deadline.since(context.world.clock.boot()));
         if left == 0 {
-            return activation_status(context, raft_node, &has_it);
+            return activation_status(context, raft_node, &has_change);
         }
+
         // Wakes when the lease expires or a member reports. If the timer and the clock disagree, the loop
         // just runs again.
         let _ = timeout(Duration::from_nanos(left).max(Duration::from_millis(1)), changed).await;
@@ -458,14 +484,14 @@ pub(super) async fn await_activation(
 fn activation_deadline(
     raft_node: &RaftNode,
     committed_at: BootNs,
-    has_it: &impl Fn(&MemberReport) -> bool,
+    has_change: &impl Fn(&MemberReport) -> bool,
 ) -> Option<BootNs> {
     let elected_at = raft_node.elected_at();
     let responsive = raft_node.responsive_members(PROBE_TIMEOUT);
     let members = raft_node.members_and_leaving();
     let served = raft_node.served.lock();
 
-    let pending = members.into_keys().filter(|id| !served.get(id).is_some_and(has_it));
+    let pending = members.into_keys().filter(|id| !served.get(id).is_some_and(has_change));
     let deadlines = pending.map(|id| {
         // A node that has just started or joined is about to send its first probe.
         let is_running = id == raft_node.raft_id.0 || responsive.contains(&id);
@@ -477,8 +503,8 @@ fn activation_deadline(
 
 /// When a member can no longer hold a view lease without the change.
 ///
-/// A lease counts from when its probe was sent. This leader has received that probe by `probed_at`, or an earlier leader has before
-/// `elected_at`. A probe after `committed_at` grants no lease without the change.
+/// A lease counts from when its probe was sent. This leader has received that probe by `probed_at`, or an
+/// earlier leader has before `elected_at`. A probe after `committed_at` grants no lease without the change.
 fn stale_lease_expiry(committed_at: BootNs, elected_at: Option<BootNs>, probed_at: Option<BootNs>) -> BootNs {
     let last_probe = match elected_at {
         Some(elected_at) => elected_at.max(probed_at.unwrap_or(elected_at)),
@@ -491,7 +517,7 @@ fn stale_lease_expiry(committed_at: BootNs, elected_at: Option<BootNs>, probed_a
 fn activation_status(
     context: &Context,
     raft_node: &RaftNode,
-    has_it: &impl Fn(&MemberReport) -> bool,
+    has_change: &impl Fn(&MemberReport) -> bool,
 ) -> Applied {
     let revision = context.view.borrow().revision;
     let mut applied = Applied { revision, unconfirmed: Vec::new(), incomplete: Vec::new() };
@@ -501,7 +527,7 @@ fn activation_status(
         if let Some(problem) = received.and_then(|received| received.serving.problem.as_deref()) {
             applied.incomplete.push((name.clone(), problem.to_owned()));
         }
-        if !received.is_some_and(has_it) {
+        if !received.is_some_and(has_change) {
             applied.unconfirmed.push(name);
         }
     }

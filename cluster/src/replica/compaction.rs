@@ -1,8 +1,9 @@
-//! Bounds the size of the log in bytes. openraft only counts entries, and an entry with reports can be a thousand times as large
-//! as another.
+//! Bounds the size of the log in bytes. openraft only counts entries, and an entry with reports can be a
+//! thousand times as large as another.
 //!
-//! A snapshot is due when the log since the last one is a third of that snapshot's size. So snapshots add at most three
-//! bytes to each byte written, and the log, which is held in memory and replayed at a restart, stays small beside the state.
+//! A snapshot is due when the log since the last one is a third of that snapshot's size. So snapshots add at
+//! most three bytes to each byte written, and the log, which is held in memory and replayed at a restart,
+//! stays small beside the state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +29,7 @@ pub(crate) async fn run(raft_node: Arc<RaftNode>) {
         let threshold = (snapshot_bytes / 3).max(LOG_BYTES_MIN);
         let is_due = raft_node.log.bytes_between(snapshot_index, index) >= threshold;
         let excess = raft_node.log.excess(snapshot_index, threshold / RETAINED_DIVISOR);
+
         if is_due && trigger.snapshot().await.is_err() {
             return;
         }
@@ -36,6 +38,7 @@ pub(crate) async fn run(raft_node: Arc<RaftNode>) {
         {
             return;
         }
+
         if is_due || excess.is_some() {
             sleep(TRIGGER_INTERVAL).await;
         } else if applied.changed().await.is_err() {

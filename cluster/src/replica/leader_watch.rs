@@ -115,14 +115,18 @@ pub(crate) async fn run(context: Arc<Context>, raft_node: Arc<RaftNode>) {
     let mut role = raft_node.role.clone();
     loop {
         panic_point("leader-watch");
-        let now = role.borrow_and_update().clone();
-        let votes = now.membership.membership().voter_ids().any(|id| id == raft_node.raft_id.0);
-        let leader = now.leader.filter(|_| votes).and_then(|id| Some((id, raft_node.member(id)?)));
+        let current = role.borrow_and_update().clone();
+        let is_voter = current.membership.membership().voter_ids().any(|id| id == raft_node.raft_id.0);
+        let leader = match current.leader {
+            Some(id) if is_voter => raft_node.member(id).map(|target| (id, target)),
+            _ => None,
+        };
         *raft_node.lost_leader.lock() = None;
+
         let watched = async {
             match leader {
                 Some((node, target)) => {
-                    let leader = LeaderV1 { node, term: now.term };
+                    let leader = LeaderV1 { node, term: current.term };
                     tokio::join!(
                         watch(&context, &raft_node, leader, &target),
                         keep_open(&context, &raft_node, leader)
@@ -154,10 +158,10 @@ async fn poll_leader(
     hold: Duration,
     late: Duration,
 ) -> PollResult {
-    let question = WatchV1 { term, hold_ms: u16::try_from(hold.as_millis()).unwrap_or(u16::MAX) };
-    let payload = Bytes::from(codec::encode(&question));
+    let request = WatchV1 { term, hold_ms: u16::try_from(hold.as_millis()).unwrap_or(u16::MAX) };
+    let payload = Bytes::from(codec::encode(&request));
     match context.peers.call_directly(to, Lane::Heartbeat, kind::WATCH, payload, hold + late).await {
-        Ok(answer) => match codec::decode(&answer) {
+        Ok(response) => match codec::decode(&response) {
             Ok(WatchResponseV1 { leads: true }) => PollResult::Leads,
             Ok(WatchResponseV1 { leads: false }) => PollResult::Resigned,
             Err(_) => PollResult::Unknown,
@@ -173,51 +177,58 @@ async fn compare(
     context: &Context,
     raft_node: &RaftNode,
     leader: LeaderV1,
-    answer: impl Future<Output = PollResult>,
+    response: impl Future<Output = PollResult>,
 ) -> (PollResult, Option<Delay>) {
-    let mut answer = pin!(answer);
+    let mut response = pin!(response);
     let others = async {
         sleep(HOLD + COMPARE_AFTER).await;
         let began = Instant::now();
-        let mut answers: FuturesUnordered<_> =
+        let mut responses: FuturesUnordered<_> =
             voter_queries(context, raft_node, leader, FIRST_WITHIN).collect();
+
         let mut reached = BTreeMap::from([(raft_node.raft_id.0, None)]);
         // Until the responders could elect a leader.
         while successor(&voters(raft_node), &reached).is_none() {
-            reached.extend(answers.next().await?.map(|(id, answer)| (id, answer.last)));
+            reached.extend(responses.next().await?.map(|(id, response)| (id, response.last)));
         }
+
         let took = Delay(began.elapsed());
         sleep(STALLS_AFTER).await;
         Some(took)
     };
+
     tokio::select! {
         biased;
-        sign = &mut answer => (sign, None),
-        took = others => (answer.await, took),
+        result = &mut response => (result, None),
+        took = others => (response.await, took),
     }
 }
 
 /// Runs until it is cancelled by a role change.
 async fn watch(context: &Context, raft_node: &RaftNode, leader: LeaderV1, target: &Target) {
-    let mut delay = Delay(FIRST_WITHIN / 4);
+    let mut leader_delay = Delay(FIRST_WITHIN / 4);
+    // The first poll is not held, so that it measures the leader's delay.
     let mut hold = Duration::ZERO;
     let mut stalls = Stalls::default();
-    let mut of_others = Delay::default();
+    let mut voter_delay = Delay::default();
+
     loop {
-        let granted = if stalls.is_flapping() { of_others } else { delay };
+        // A flapping leader gets only as much time as the other voters need.
+        let expected_delay = if stalls.is_flapping() { voter_delay } else { leader_delay };
         let began = Instant::now();
-        let late = granted.timeout(LATE);
-        let answer = poll_leader(context, target, leader.term, hold, late);
-        let (sign, stall) = compare(context, raft_node, leader, answer).await;
+        let late = expected_delay.timeout(LATE);
+        let response = poll_leader(context, target, leader.term, hold, late);
+        let (result, stall) = compare(context, raft_node, leader, response).await;
         stalls.observe(stall.is_some());
-        of_others = stall.unwrap_or(of_others);
-        let why = match sign {
+        voter_delay = stall.unwrap_or(voter_delay);
+
+        let why = match result {
             PollResult::Leads => {
                 if hold.is_zero() {
-                    delay = Delay::default();
+                    leader_delay = Delay::default();
                 }
                 // A delay beyond the timeout means that this node itself was paused.
-                delay.observe(began.elapsed().saturating_sub(hold).min(late));
+                leader_delay.observe(began.elapsed().saturating_sub(hold).min(late));
                 hold = HOLD;
                 continue;
             }
@@ -233,22 +244,27 @@ async fn watch(context: &Context, raft_node: &RaftNode, leader: LeaderV1, target
                 why.to_string()
             }
         };
-        if !confirm_failure(context, raft_node, leader, target, granted.timeout(CONFIRM_WITHIN)).await {
+
+        let max_wait = expected_delay.timeout(CONFIRM_WITHIN);
+        if !confirm_failure(context, raft_node, leader, target, max_wait).await {
             continue;
         }
+
         let node = &target.name;
         let term = leader.term;
         tracing::info!(%node, term, %why, after = ?began.elapsed(), "lost contact with the leader");
         *raft_node.lost_leader.lock() = Some(leader);
-        replace(context, raft_node, leader, target, delay).await;
+        replace(context, raft_node, leader, target, leader_delay).await;
+
         tracing::info!(%node, term, "the leader is reachable again");
         *raft_node.lost_leader.lock() = None;
         // The leader was only slow, so raise its timeout.
-        delay.observe(LATE);
+        leader_delay.observe(LATE);
     }
 }
 
-/// Polls the leader once more, and returns whether that fails too. A broken connection does so at once, whatever the timeout.
+/// Polls the leader once more, and returns whether that fails too. A broken connection does so at once,
+/// whatever the timeout.
 async fn confirm_failure(
     context: &Context,
     raft_node: &RaftNode,
@@ -280,8 +296,9 @@ async fn replace(context: &Context, raft_node: &RaftNode, leader: LeaderV1, targ
             }
         }
     };
+
     let begun = Instant::now();
-    let succeed = async {
+    let elect = async {
         loop {
             if is_chosen(context, raft_node, leader, delay.timeout(VOTERS_WITHIN)).await {
                 let stands = raft_node.service.start_election(leader.term).await;
@@ -289,15 +306,17 @@ async fn replace(context: &Context, raft_node: &RaftNode, leader: LeaderV1, targ
                 sleep(ELECTION_RETRY).await;
             } else {
                 *raft_node.candidacy.lock() = None;
-                sleep(if begun.elapsed() > FIRST_WITHIN { QUERY_INTERVAL_SLOW } else { QUERY_INTERVAL })
-                    .await;
+                let interval =
+                    if begun.elapsed() > FIRST_WITHIN { QUERY_INTERVAL_SLOW } else { QUERY_INTERVAL };
+                sleep(interval).await;
             }
         }
     };
+
     tokio::select! {
         biased;
         () = is_back => {}
-        () = succeed => {}
+        () = elect => {}
     }
 }
 
@@ -309,6 +328,7 @@ async fn is_chosen(context: &Context, raft_node: &RaftNode, leader: LeaderV1, wi
     if !is_next(&lost) {
         return false;
     }
+
     *raft_node.candidacy.lock() = Some((leader, Instant::now() + within + ELECTION_RETRY));
     let is_unanimous = raft_node.other_voters().iter().all(|id| *id == leader.node || lost.contains_key(id));
     // Do not wait twice for a silent voter.
@@ -324,8 +344,8 @@ async fn query_voters(
     leader: LeaderV1,
     within: Duration,
 ) -> BTreeMap<u64, Option<LogIdV1>> {
-    let answers = join_all(voter_queries(context, raft_node, leader, within)).await.into_iter().flatten();
-    let lost = answers.filter(|(_, answer)| answer.lost).map(|(id, answer)| (id, answer.last));
+    let responses = join_all(voter_queries(context, raft_node, leader, within)).await.into_iter().flatten();
+    let lost = responses.filter(|(_, response)| response.lost).map(|(id, response)| (id, response.last));
     lost.chain([(raft_node.raft_id.0, last_entry(raft_node))]).collect()
 }
 
@@ -367,10 +387,10 @@ fn last_entry(raft_node: &RaftNode) -> Option<LogIdV1> {
 }
 
 /// Serves a follower's long poll.
-pub(crate) async fn serve_watch(raft_node: &RaftNode, question: WatchV1) -> WatchResponseV1 {
+pub(crate) async fn serve_watch(raft_node: &RaftNode, request: WatchV1) -> WatchResponseV1 {
     let mut role = raft_node.role.clone();
-    let resigned = role.wait_for(|role| role.leading != Some(question.term));
-    let hold = Duration::from_millis(question.hold_ms.into()).min(HOLD);
+    let resigned = role.wait_for(|role| role.leading != Some(request.term));
+    let hold = Duration::from_millis(request.hold_ms.into()).min(HOLD);
     // Also false if the node stops, which drops the sender.
     let leads = tokio::time::timeout(hold, resigned).await.is_err() && !raft_node.is_suspended();
     WatchResponseV1 { leads }

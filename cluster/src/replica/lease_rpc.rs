@@ -25,28 +25,30 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn request_leases(
     context: &Context,
-    ask: LeaseRequest,
+    batch: LeaseRequest,
 ) -> Result<LeaseResponse, LeaseError> {
     let raft_node = context.raft_node().ok_or(LeaseError::Unreachable)?;
     if raft_node.is_leader() {
-        return raft_node.call_slot(|reply| SlotRequest::Ask(raft_node.raft_id, ask, reply)).await;
+        return raft_node.call_slot(|reply| SlotRequest::Ask(raft_node.raft_id, batch, reply)).await;
     }
+
+    // The newest form of the RPC that the cluster's protocol supports.
     let protocol = raft_node.shared.replicated.lock().state.protocol();
     if protocol.supports(Feature::OverLimitKeys) {
-        let request = codec::encode(&LeaseRequestV3::from(ask));
+        let request = codec::encode(&LeaseRequestV3::from(batch));
         return call::<LeaseResponseV4>(context, &raft_node, kind::ASK_V4, request).await?.into();
     }
     if protocol.supports(Feature::Draws) {
-        let request = codec::encode(&LeaseRequestV2::from(ask));
+        let request = codec::encode(&LeaseRequestV2::from(batch));
         return call::<LeaseResponseV3>(context, &raft_node, kind::ASK_V3, request).await?.into();
     }
     if protocol.supports(Feature::RateShares) {
-        let request = codec::encode(&LeaseRequestV2::from(ask));
+        let request = codec::encode(&LeaseRequestV2::from(batch));
         return call::<LeaseResponseV2>(context, &raft_node, kind::ASK_V2, request).await?.into();
     }
-    let answer: LeaseResponseV1 =
-        call(context, &raft_node, kind::ASK, codec::encode(&LeaseRequestV1::from(&ask))).await?;
-    answer.into()
+    let response: LeaseResponseV1 =
+        call(context, &raft_node, kind::ASK, codec::encode(&LeaseRequestV1::from(&batch))).await?;
+    response.into()
 }
 
 pub(crate) async fn report_draws(
@@ -85,19 +87,22 @@ pub(super) async fn call<A: serde::de::DeserializeOwned>(
     payload: Vec<u8>,
 ) -> Result<A, LeaseError> {
     let leader = raft_node.leader().ok_or(LeaseError::Unreachable)?;
-    let asked = leader.raft_id.map(|id| id.0);
+    let leader_id = leader.raft_id.map(|id| id.0);
     let mut role = raft_node.role.clone();
-    let replaced = async { role.wait_for(|role| role.leader != asked).await.is_ok() };
-    let answer = tokio::select! {
+    let replaced = async { role.wait_for(|role| role.leader != leader_id).await.is_ok() };
+
+    let payload = Bytes::from(payload);
+    let response = tokio::select! {
         biased;
-        answer = context.peers.call(&leader, Lane::Quota, kind, Bytes::from(payload), RPC_TIMEOUT) => answer,
+        response = context.peers.call(&leader, Lane::Quota, kind, payload, RPC_TIMEOUT) => response,
         // Lets the caller retry with the new leader at once.
         true = replaced => return Err(LeaseError::NotLeader),
     };
-    let answer = answer.map_err(|e| match e {
+
+    let response = response.map_err(|e| match e {
         CallError::Unreachable(_) | CallError::Timeout => LeaseError::Unreachable,
         CallError::Refused(_) => LeaseError::NotLeader,
         CallError::Overloaded => LeaseError::Overloaded,
     })?;
-    codec::decode(&answer).map_err(|_| LeaseError::Unreachable)
+    codec::decode(&response).map_err(|_| LeaseError::Unreachable)
 }

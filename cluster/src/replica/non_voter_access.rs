@@ -1,7 +1,7 @@
 //! What a non-voter may request of another node. Pure.
 //!
-//! Everything is denied unless it is listed here, so a new kind of RPC is closed to non-voters until it is added. A relay only copies
-//! bytes, so these checks apply to relayed connections too.
+//! Everything is denied unless it is listed here, so a new kind of RPC is closed to non-voters until it is
+//! added. A relay only copies bytes, so these checks apply to relayed connections too.
 
 use state::accounts::AccountCommand;
 use state::codec;
@@ -14,10 +14,12 @@ use crate::peer::message::kind;
 use crate::peer::message::members::MembersV1;
 use crate::peer::{Caller, Lane, PAYLOAD_BYTES_MAX};
 
-/// A larger request might fit its message, but not the one that replicates its log entry, and would block the log.
+/// A larger request might fit its message, but not the one that replicates its log entry, and would block the
+/// log.
 const REQUEST_BYTES_MAX: usize = PAYLOAD_BYTES_MAX / 2;
 
-/// Checks a non-voter's connection. `is_voter_name`: whether a member that is not a non-voter has the caller's name.
+/// Checks a non-voter's connection. `is_voter_name`: whether a member that is not a non-voter has the
+/// caller's name.
 pub(super) fn check_connection(caller: &Caller, lane: Lane, is_voter_name: bool) -> Result<(), RpcError> {
     // With a Raft ID, the name counts only if the membership has both.
     if caller.raft_id.map_or(is_voter_name, |id| !id.is_non_voter()) {
@@ -34,6 +36,7 @@ pub(super) fn check_request(kind: u16, payload: &[u8]) -> Result<(), RpcError> {
     if payload.len() > REQUEST_BYTES_MAX {
         return Err(RpcError::NonVoterRequest(kind));
     }
+
     let is_allowed = match kind {
         // Its own membership, view lease and leases.
         kind::JOIN_NON_VOTER
@@ -68,5 +71,6 @@ pub(super) fn check_request(kind: u16, payload: &[u8]) -> Result<(), RpcError> {
         },
         _ => false,
     };
+
     if is_allowed { Ok(()) } else { Err(RpcError::NonVoterRequest(kind)) }
 }

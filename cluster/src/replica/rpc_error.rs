@@ -45,8 +45,8 @@ pub(super) enum RpcError {
     #[error("node {0} is not the leader")]
     NotLeader(NodeName),
     #[error(
-        "node {node} supports protocol {supported}, but this cluster uses {in_use}: upgrade it, or remove its \
-         `cluster.protocol_max`"
+        "node {node} supports protocol {supported}, but this cluster uses {in_use}: upgrade it, or remove \
+         its `cluster.protocol_max`"
     )]
     ProtocolTooOld { node: NodeName, supported: u16, in_use: u16 },
     #[error(transparent)]

@@ -1,7 +1,7 @@
 //! The replica's thread: startup, request handling and shutdown.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -44,14 +44,16 @@ use crate::context::pushes::Pushes;
 use crate::context::raft_node::RaftNode;
 use crate::context::slot_requests::SlotRequest;
 use crate::context::{Context, Published, jwks_refresh};
-use crate::credentials::{self, CertificateStatus};
+use crate::credentials::{self, CertificateFileError, CertificateStatus, Secured};
 use crate::membership::bootstrap::{BootstrapError, BootstrapOptions};
+use crate::membership::identity::IdentityError;
 use crate::membership::operations::OperationError;
 use crate::membership::{
     create, drive, duplicate, identity, join, non_voters, operations, reverted, split_brain,
 };
 use crate::peer::handshake::PROTOCOL_MIN;
 use crate::peer::message::accounts::CommittedV1;
+use crate::peer::message::control::IdentityV1;
 use crate::peer::message::kind;
 use crate::peer::message::members::{MembersV1, ReportV1};
 use crate::peer::{CallError, Identity, IdentitySource, Lane, PeerListener, Peers};
@@ -142,6 +144,7 @@ pub(crate) struct Channels {
 pub(crate) async fn run(world: World, file: Arc<NodeFile>, channels: Channels) {
     let Channels { published, certificate, mut requests, pushes: gateway, keep_lock, started } = channels;
     let pushes = Pushes::default();
+
     let ready = async {
         let lock = lock_directory(&world, &file, &published)?;
         // The receiver lives as long as the runtime. Without it, the lock is released at once.
@@ -159,9 +162,11 @@ pub(crate) async fn run(world: World, file: Arc<NodeFile>, channels: Channels) {
     if started.send(Ok(())).is_err() {
         return;
     }
+
     tokio::spawn(context.signal.guard("push delivery", pushes.deliver(gateway)));
     tokio::spawn(context.signal.guard("the join task", join::keep_joined(context.clone())));
     serve(&context, &mut requests).await;
+
     context.is_shutting_down.store(true, Ordering::Release);
     if let Some(raft_node) = context.raft_node() {
         shut_down(&context, &raft_node).await;
@@ -177,6 +182,59 @@ fn lock_directory(world: &World, file: &NodeFile, published: &Published) -> Resu
         )),
         _ => published.signal.storage("locking the directory", &error),
     })
+}
+
+/// What a node reads from its disk before it opens the log.
+struct StartupFiles {
+    tls: Result<Secured, CertificateFileError>,
+    has_unfinished_recovery: bool,
+    /// The identity file. `None` if the node belongs to no cluster.
+    member: Result<Option<IdentityV1>, IdentityError>,
+    /// The data directory was reverted to an earlier copy.
+    is_retired: bool,
+    /// Another directory that holds the data of a cluster, if this node has none.
+    nearby_data: Option<PathBuf>,
+}
+
+impl StartupFiles {
+    /// Also discards the data of a non-voter. Blocks.
+    fn read(
+        world: &World,
+        file: &NodeFile,
+        certificate: watch::Sender<CertificateStatus>,
+    ) -> std::io::Result<Self> {
+        let tls = credentials::secure(world, file, certificate);
+        let staged_identity = Path::new(recover::FOLDER).join(recover::IDENTITY);
+        let has_unfinished_recovery = world.disk.read(&staged_identity)?.is_some();
+
+        let member = if file.is_non_voter() {
+            identity::discard_non_voter(world)?.map(|()| None)
+        } else {
+            identity::read(world, file.name.as_str())?
+        };
+        let nearby_data = match member {
+            Ok(None) => identity::find_nearby(world, &file.data),
+            _ => None,
+        };
+
+        let is_retired = reverted::is_retired(world)?;
+        Ok(Self { tls, has_unfinished_recovery, member, is_retired, nearby_data })
+    }
+}
+
+fn effective_protocol_max(file: &NodeFile) -> Result<u16, Fatal> {
+    let protocol_max = file.cluster.protocol_max.unwrap_or(PROTOCOL_MAX);
+    if protocol_max < PROTOCOL_MIN {
+        tracing::warn!("cluster.protocol_max {protocol_max} is no longer supported; using {PROTOCOL_MIN}");
+    }
+
+    let protocol_max = protocol_max.max(PROTOCOL_MIN);
+    if protocol_max > PROTOCOL_MAX {
+        return Err(Fatal::Setup(format!(
+            "cluster.protocol_max is {protocol_max}, but this version supports at most {PROTOCOL_MAX}"
+        )));
+    }
+    Ok(protocol_max)
 }
 
 async fn start(
@@ -195,43 +253,25 @@ async fn start(
 
     let disk = world.clone();
     let files = file.clone();
-    let (tls, unfinished, member, is_retired, nearby_data) = blocking(&world, move || {
-        let tls = credentials::secure(&disk, &files, certificate);
-        let unfinished = disk.disk.read(&Path::new(recover::FOLDER).join(recover::IDENTITY))?.is_some();
-        let member = match files.is_non_voter() {
-            true => identity::discard_non_voter(&disk)?.map(|()| None),
-            false => identity::read(&disk, files.name.as_str())?,
-        };
-        let nearby_data = match member {
-            Ok(None) => identity::find_nearby(&disk, &files.data),
-            _ => None,
-        };
-        Ok((tls, unfinished, member, reverted::is_retired(&disk)?, nearby_data))
-    })
-    .await
-    .map_err(|error| signal.storage("reading the identity file", &error))?;
-    if unfinished {
+    let stored = blocking(&world, move || StartupFiles::read(&disk, &files, certificate)).await;
+    let StartupFiles { tls, has_unfinished_recovery, member, is_retired, nearby_data } =
+        stored.map_err(|error| signal.storage("reading the identity file", &error))?;
+    if has_unfinished_recovery {
         return Err(Fatal::Setup(format!(
             "a recovery of the data directory {} was interrupted: run `quorumgate cluster recover` again",
             file.data.display()
         )));
     }
-    let protocol_max = file.cluster.protocol_max.unwrap_or(PROTOCOL_MAX);
-    if protocol_max < PROTOCOL_MIN {
-        tracing::warn!("cluster.protocol_max {protocol_max} is no longer supported; using {PROTOCOL_MIN}");
-    }
-    let protocol_max = protocol_max.max(PROTOCOL_MIN);
-    if protocol_max > PROTOCOL_MAX {
-        return Err(Fatal::Setup(format!(
-            "cluster.protocol_max is {protocol_max}, but this version supports at most {PROTOCOL_MAX}"
-        )));
-    }
+    let protocol_max = effective_protocol_max(&file)?;
+
     let (tls, credentials) = tls.map_err(|error| Fatal::Setup(error.to_string()))?;
     let member = member?;
-    // A retired node still names its cluster, so that no peer takes it for empty and no other cluster admits it.
+    // A retired node still names its cluster, so that no peer takes it for empty and no other cluster admits
+    // it.
     let cluster = member.as_ref().map(|member| member.cluster_id);
-    let member = member.filter(|_| !is_retired);
+    let member = if is_retired { None } else { member };
     let file = if is_retired { reverted::with_former_peers(&world, file).await } else { file };
+
     let identity = Arc::new(Mutex::new(Identity {
         name: file.name.clone(),
         cluster,
@@ -241,6 +281,7 @@ async fn start(
     let present = identity.clone();
     let me: IdentitySource = Arc::new(move || present.lock().clone());
     let peers = Peers::new(world.clone(), tls.clone(), me.clone());
+
     let listen = file.cluster.listen;
     let context = Context::new(world.clone(), file, peers, identity, published, pushes, start_tasks);
     context.lifecycle.was_reverted.store(is_retired, Ordering::Relaxed);
@@ -265,6 +306,7 @@ async fn start(
     let listener = PeerListener::open(&world, listen, tls, me, service, &signal)
         .map_err(|error| Fatal::listen("cluster.listen", listen, &error))?;
     recover::peers::check_at_start(&context).await?;
+
     if let Some(credentials) = credentials {
         tokio::spawn(signal.guard("the certificate watcher", credentials.watch(context.lifecycle.clone())));
     }
@@ -277,7 +319,11 @@ fn has_quorum_loss(raft_node: &RaftNode) -> bool {
 }
 
 /// Spawns a member's background tasks.
-fn start_tasks(context: &Arc<Context>, raft_node: &Arc<RaftNode>, questions: mpsc::Receiver<SlotRequest>) {
+fn start_tasks(
+    context: &Arc<Context>,
+    raft_node: &Arc<RaftNode>,
+    slot_requests: mpsc::Receiver<SlotRequest>,
+) {
     let spawn = |what, task: BoxFuture<'static, ()>| drop(tokio::spawn(context.signal.guard(what, task)));
     let operations = drive::run(context.clone(), raft_node.clone());
     spawn("the membership driver", Box::pin(operations));
@@ -285,7 +331,7 @@ fn start_tasks(context: &Arc<Context>, raft_node: &Arc<RaftNode>, questions: mps
         "the removal of non-voters",
         Box::pin(non_voters::remove_silent(context.clone(), raft_node.clone())),
     );
-    spawn("the leader slot", Box::pin(slot::run(context.clone(), raft_node.clone(), questions)));
+    spawn("the leader slot", Box::pin(slot::run(context.clone(), raft_node.clone(), slot_requests)));
     spawn("split-brain detection", Box::pin(split_brain::run(context.clone(), raft_node.clone())));
     spawn("the view publisher", Box::pin(views::run(context.clone(), raft_node.clone())));
     spawn("leader failure detection", Box::pin(leader_watch::run(context.clone(), raft_node.clone())));
@@ -368,7 +414,7 @@ async fn work(context: &Arc<Context>, request: Request) {
         Request::VoterClocks(reply) => drop(reply.send(calendar::clocks(context).await)),
         Request::Operation(order, reply) => drop(reply.send(operations::start(context, order).await)),
         Request::Members(reply) => drop(reply.send(operations::report(context).await)),
-        Request::PeerQuery(question, reply) => drop(reply.send(query_peers(context, question).await)),
+        Request::PeerQuery(query, reply) => drop(reply.send(query_peers(context, query).await)),
         Request::LeaderQuery(query, reply) => drop(reply.send(query_leader(context, query).await)),
         Request::Digest(reply) => {
             let digest = context.raft_node().map(|raft_node| {
@@ -466,26 +512,21 @@ async fn query_leader(context: &Context, query: Bytes) -> Option<Result<Bytes, P
 }
 
 /// Queries the admin APIs of all other members concurrently.
-async fn query_peers(context: &Context, question: Bytes) -> Vec<(String, Result<Bytes, PeerQueryError>)> {
+async fn query_peers(context: &Context, query: Bytes) -> Vec<(String, Result<Bytes, PeerQueryError>)> {
     let Some(raft_node) = context.raft_node() else { return Vec::new() };
     let others = raft_node.members().into_iter().filter(|(id, _)| *id != raft_node.raft_id.0);
-    let ask = others.map(|(id, name)| {
+    let calls = others.map(|(id, name)| {
         let target = raft_node.member(id);
-        let question = question.clone();
+        let query = query.clone();
         async move {
-            let answer = match target {
-                Some(target) => {
-                    context
-                        .peers
-                        .call(&target, Lane::Control, kind::PEER_QUERY, question, PEER_QUERY_TIMEOUT)
-                        .await
-                }
-                None => return (name, Err(PeerQueryError::NotMember)),
-            };
-            (name, answer.map_err(PeerQueryError::Call))
+            let Some(target) = target else { return (name, Err(PeerQueryError::NotMember)) };
+            let call =
+                context.peers.call(&target, Lane::Control, kind::PEER_QUERY, query, PEER_QUERY_TIMEOUT);
+            let response = call.await.map_err(PeerQueryError::Call);
+            (name, response)
         }
     });
-    join_all(ask).await
+    join_all(calls).await
 }
 
 /// Transfers leadership, or leaves the cluster as a non-voter, then stops the Raft core.

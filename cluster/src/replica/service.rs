@@ -14,7 +14,7 @@ use state::lease::{LeaseError, LeaseRequest};
 use state::revisions::RevisionNote;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
-use world::BoxFuture;
+use world::{BoxFuture, UnixMs};
 
 use super::account_rpc::{self, Proposal};
 use super::change::{self, Applied, Attempt, Change};
@@ -45,11 +45,13 @@ impl Serve for PeerService {
         let context = self.0.upgrade().ok_or(RpcError::Stopping)?;
         let raft_node = context.raft_node();
         check_protocol(raft_node.as_deref(), caller)?;
+
         if caller.is_non_voter {
             let mut voters = raft_node.iter().flat_map(|raft_node| raft_node.trusted_members());
             non_voter_access::check_connection(caller, lane, voters.any(|voter| voter.name == caller.name))
                 .map_err(|error| note(&context, caller, error))?;
         }
+
         let (Some(id), Some(raft_node)) = (caller.raft_id, raft_node) else { return Ok(()) };
         let holder =
             raft_node.role.borrow().membership.membership().get_node(&id.0).map(|node| node.name.clone());
@@ -83,10 +85,11 @@ impl Serve for PeerService {
                 non_voter_access::check_request(kind, &payload)
                     .map_err(|error| note(&context, &from, error))?;
             }
+
             let response = match lane {
                 Lane::Raft | Lane::Heartbeat | Lane::Snapshot => {
-                    let answer = consensus(&context, &from, lane, kind, &payload).await;
-                    answer.map_err(|refused| note(&context, &from, refused))
+                    let response = consensus(&context, &from, lane, kind, &payload).await;
+                    response.map_err(|refused| note(&context, &from, refused))
                 }
                 Lane::Quota => quota(&context, from, kind, &payload).await,
                 Lane::Control => control(&context, from, kind, &payload).await,
@@ -135,6 +138,7 @@ async fn consensus(
     if raft_node.is_suspended() && kind != kind::WATCH {
         return Err(RpcError::Suspended);
     }
+
     if kind == kind::INTRODUCTION {
         introduction::check(context, &raft_node, id, &from.name, read(payload)?).await?;
         return Ok(Bytes::new());
@@ -143,9 +147,11 @@ async fn consensus(
     {
         return Err(RpcError::NotMemberAs { node: from.name.clone(), id: id.0 });
     }
+
     if matches!(kind, kind::APPEND | kind::SNAPSHOT) && !raft_node.is_reached.swap(true, Ordering::Relaxed) {
         context.serving.trigger_probe();
     }
+
     match kind {
         kind::WATCH => Ok(codec::encode(&leader_watch::serve_watch(&raft_node, read(payload)?).await).into()),
         kind::LOST => Ok(codec::encode(&leader_watch::serve_lost(&raft_node, read(payload)?)).into()),
@@ -166,26 +172,27 @@ async fn quota(context: &Context, from: Caller, kind: u16, payload: &[u8]) -> Re
         refuse_removed(&raft_node, id)?;
     }
     let member = member(context, &from)?;
-    let answer = match kind {
+
+    let response = match kind {
         kind::ASK => {
-            let ask: LeaseRequest = read::<LeaseRequestV1>(payload)?.try_into()?;
-            let answer = call_own_slot(context, |reply| SlotRequest::Ask(member, ask, reply)).await;
-            codec::encode(&LeaseResponseV1::from(&answer))
+            let batch: LeaseRequest = read::<LeaseRequestV1>(payload)?.try_into()?;
+            let response = call_own_slot(context, |reply| SlotRequest::Ask(member, batch, reply)).await;
+            codec::encode(&LeaseResponseV1::from(&response))
         }
         kind::ASK_V2 => {
-            let ask: LeaseRequest = read::<LeaseRequestV2>(payload)?.try_into()?;
-            let answer = call_own_slot(context, |reply| SlotRequest::Ask(member, ask, reply)).await;
-            codec::encode(&LeaseResponseV2::from(answer))
+            let batch: LeaseRequest = read::<LeaseRequestV2>(payload)?.try_into()?;
+            let response = call_own_slot(context, |reply| SlotRequest::Ask(member, batch, reply)).await;
+            codec::encode(&LeaseResponseV2::from(response))
         }
         kind::ASK_V3 => {
-            let ask: LeaseRequest = read::<LeaseRequestV2>(payload)?.try_into()?;
-            let answer = call_own_slot(context, |reply| SlotRequest::Ask(member, ask, reply)).await;
-            codec::encode(&LeaseResponseV3::from(answer))
+            let batch: LeaseRequest = read::<LeaseRequestV2>(payload)?.try_into()?;
+            let response = call_own_slot(context, |reply| SlotRequest::Ask(member, batch, reply)).await;
+            codec::encode(&LeaseResponseV3::from(response))
         }
         kind::ASK_V4 => {
-            let ask: LeaseRequest = read::<LeaseRequestV3>(payload)?.try_into()?;
-            let answer = call_own_slot(context, |reply| SlotRequest::Ask(member, ask, reply)).await;
-            codec::encode(&LeaseResponseV4::from(answer))
+            let batch: LeaseRequest = read::<LeaseRequestV3>(payload)?.try_into()?;
+            let response = call_own_slot(context, |reply| SlotRequest::Ask(member, batch, reply)).await;
+            codec::encode(&LeaseResponseV4::from(response))
         }
         kind::DRAWS => {
             let (report, pace) = read(payload)?;
@@ -200,8 +207,8 @@ async fn quota(context: &Context, from: Caller, kind: u16, payload: &[u8]) -> Re
                 return Err(RpcError::ForeignRaftId { node: from.name, id: register.node });
             }
             let register = Register { node: member, nonce: register.nonce };
-            let answer = call_own_slot(context, |reply| SlotRequest::Register(register, reply)).await;
-            codec::encode(&match answer {
+            let response = call_own_slot(context, |reply| SlotRequest::Register(register, reply)).await;
+            codec::encode(&match response {
                 Ok(session) => RegisterResponseV1::Session(session.0),
                 Err(error) => RegisterResponseV1::Error((&error).into()),
             })
@@ -221,7 +228,7 @@ async fn quota(context: &Context, from: Caller, kind: u16, payload: &[u8]) -> Re
             let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
             codec::encode(&account_rpc::serve(context, &raft_node, Proposal::SetBack).await)
         }
-        kind::PUSH if context.raft_node().and_then(|it| it.role.borrow().leader) != Some(member.0) => {
+        kind::PUSH if context.raft_node().and_then(|node| node.role.borrow().leader) != Some(member.0) => {
             return Err(RpcError::NotLeader(from.name));
         }
         kind::PUSH => {
@@ -230,15 +237,15 @@ async fn quota(context: &Context, from: Caller, kind: u16, payload: &[u8]) -> Re
         }
         _ => return Err(RpcError::UnknownKind { kind, lane: Lane::Quota }),
     };
-    Ok(answer.into())
+    Ok(response.into())
 }
 
 async fn call_own_slot<T>(
     context: &Context,
-    question: impl FnOnce(oneshot::Sender<Result<T, LeaseError>>) -> SlotRequest,
+    request: impl FnOnce(oneshot::Sender<Result<T, LeaseError>>) -> SlotRequest,
 ) -> Result<T, LeaseError> {
     let raft_node = context.raft_node().ok_or(LeaseError::NotLeader)?;
-    timeout(RESPONSE_TIMEOUT, raft_node.call_slot(question)).await.unwrap_or(Err(LeaseError::Overloaded))
+    timeout(RESPONSE_TIMEOUT, raft_node.call_slot(request)).await.unwrap_or(Err(LeaseError::Overloaded))
 }
 
 /// Fences a removed node, which may be unaware of its removal.
@@ -262,7 +269,7 @@ fn member(context: &Context, from: &Caller) -> Result<RaftId, RpcError> {
 
 /// Rejects a node whose protocol is too old for the cluster's log.
 fn check_protocol(raft_node: Option<&RaftNode>, caller: &Caller) -> Result<(), RpcError> {
-    let in_use = raft_node.map_or(0, |it| it.shared.replicated.lock().state.protocol());
+    let in_use = raft_node.map_or(0, |node| node.shared.replicated.lock().state.protocol());
     let Caller { name, protocol, .. } = caller;
     if *protocol >= in_use {
         return Ok(());
@@ -273,110 +280,47 @@ fn check_protocol(raft_node: Option<&RaftNode>, caller: &Caller) -> Result<(), R
 async fn control(context: &Arc<Context>, from: Caller, kind: u16, payload: &[u8]) -> Result<Bytes, RpcError> {
     // The cluster's protocol may have been upgraded since the handshake.
     check_protocol(context.raft_node().as_deref(), &from)?;
-    if !matches!(
+
+    let is_open_to_non_members = matches!(
         kind,
         kind::JOIN | kind::JOIN_NON_VOTER | kind::LEAVE_NON_VOTER | kind::KNOWN | kind::BOOTSTRAP
-    ) {
+    );
+    if !is_open_to_non_members {
         if let Some((id, raft_node)) = from.raft_id.zip(context.raft_node()) {
             refuse_removed(&raft_node, id)?;
         }
         member(context, &from)?;
     }
-    let answer = match kind {
-        kind::APPLY | kind::APPLY_NOTED => {
-            let (apply, note): (ApplyV1, _) = match kind {
-                kind::APPLY => (read(payload)?, None),
-                _ => read(payload).map(|(apply, note): (_, RevisionNote)| (apply, Some(Arc::new(note))))?,
-            };
-            let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
-            // A larger one might fit this message, but not the one that replicates the log entry.
-            let source = note.as_ref().and_then(|note| note.text.as_deref());
-            state::stored_json::check_size(&apply.json, source).map_err(RpcError::ConfigurationTooLarge)?;
-            let change = ConfigChange {
-                json: apply.json.into(),
-                expected: apply.expected.map(Revision),
-                request_id: apply.request_id,
-                note,
-            };
-            codec::encode(&applied(
-                change::attempt_on_leader(context, &raft_node, Change::Document(change)).await,
-            ))
+
+    let response = match kind {
+        kind::APPLY => serve_change(context, document_change(read(payload)?, None)?).await?,
+        kind::APPLY_NOTED => {
+            let (apply, note): (ApplyV1, RevisionNote) = read(payload)?;
+            serve_change(context, document_change(apply, Some(Arc::new(note)))?).await?
         }
-        kind::CONFIRM => {
-            let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
-            let change = Change::Confirm(Revision(read(payload)?));
-            codec::encode(&applied(change::attempt_on_leader(context, &raft_node, change).await))
-        }
-        kind::KEYRING => {
-            let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
-            let change = Change::Keyring(read(payload)?);
-            codec::encode(&applied(change::attempt_on_leader(context, &raft_node, change).await))
-        }
-        kind::TENANTS => {
-            let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
-            let change = Change::Tenants(read(payload)?);
-            codec::encode(&applied(change::attempt_on_leader(context, &raft_node, change).await))
-        }
-        kind::CONTRACT => {
-            let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
-            let change = Change::Contract(read(payload)?);
-            codec::encode(&applied(change::attempt_on_leader(context, &raft_node, change).await))
-        }
-        kind::CERTIFICATES => {
-            let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
-            let change = Change::Certificates(read(payload)?);
-            codec::encode(&applied(change::attempt_on_leader(context, &raft_node, change).await))
-        }
+        kind::CONFIRM => serve_change(context, Change::Confirm(Revision(read(payload)?))).await?,
+        kind::KEYRING => serve_change(context, Change::Keyring(read(payload)?)).await?,
+        kind::TENANTS => serve_change(context, Change::Tenants(read(payload)?)).await?,
+        kind::CONTRACT => serve_change(context, Change::Contract(read(payload)?)).await?,
+        kind::CERTIFICATES => serve_change(context, Change::Certificates(read(payload)?)).await?,
+        kind::RECORD => serve_change(context, Change::Record(read(payload)?)).await?,
         kind::ENDPOINT_SETS => {
-            let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
             let (change, wait) = read(payload)?;
-            let change = Change::EndpointSets { change, wait };
-            codec::encode(&applied(change::attempt_on_leader(context, &raft_node, change).await))
+            serve_change(context, Change::EndpointSets { change, wait }).await?
         }
         kind::IDEMPOTENCY => {
             let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
             codec::encode(&change::change_idempotency_on_leader(&raft_node, read(payload)?).await)
         }
-        kind::RECORD => {
-            let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
-            let change = Change::Record(read(payload)?);
-            codec::encode(&applied(change::attempt_on_leader(context, &raft_node, change).await))
-        }
-        kind::JOIN | kind::JOIN_NON_VOTER => {
-            let join: JoinV1 = read(payload)?;
-            // A voter may forward another node's request. Other callers may only request their own join.
-            let may_forward = !from.is_non_voter && known(context, &from).is_some();
-            if !may_forward && from.name.as_str() != join.name {
-                return Err(RpcError::ForeignJoin { node: from.name, requested: join.name });
-            }
-            codec::encode(&join::serve_join(context, kind, join).await)
-        }
+        kind::JOIN | kind::JOIN_NON_VOTER => serve_join(context, from, kind, read(payload)?).await?,
         kind::LEAVE_NON_VOTER => {
-            let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
-            // The state, because Raft's membership may not have the node yet, or not any more.
-            let is_own = |id: &RaftId| {
-                let replicated = raft_node.shared.replicated.lock();
-                id.is_non_voter() && replicated.state.members().get(*id).is_none_or(|it| it.name == from.name)
-            };
-            let id = from.raft_id.filter(is_own).ok_or_else(|| RpcError::NotMember(from.name.clone()))?;
-            non_voters::serve_leave(&raft_node, id).await?;
+            serve_leave(context, &from).await?;
             Vec::new()
         }
-        kind::PROBE | kind::PROBE_V2 => {
-            let (probe, wall): (ProbeV1, _) = match kind {
-                kind::PROBE => (read(payload)?, None),
-                _ => read(payload).map(|ProbeV2 { probe, wall }| (probe, Some(wall)))?,
-            };
-            if from.raft_id != Some(RaftId(probe.node)) {
-                return Err(RpcError::ForeignRaftId { node: from.name, id: probe.node });
-            }
-            let answer = match context.raft_node() {
-                Some(raft_node) => {
-                    view_lease::serve_probe(context, &raft_node, &probe, from.protocol, wall).await
-                }
-                None => ProbeResponseV1::NotLeader,
-            };
-            codec::encode(&answer)
+        kind::PROBE => serve_probe(context, from, read(payload)?, None).await?,
+        kind::PROBE_V2 => {
+            let ProbeV2 { probe, wall } = read(payload)?;
+            serve_probe(context, from, probe, Some(wall)).await?
         }
         kind::CLOCKS => {
             let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
@@ -386,22 +330,10 @@ async fn control(context: &Arc<Context>, from: Caller, kind: u16, payload: &[u8]
             let from = member(context, &from)?;
             codec::encode(&operations::serve(context, from, read(payload)?).await?)
         }
-        kind::PEER_QUERY => {
-            if let Some(update) = tenant_update::decode(payload) {
-                let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
-                let attempt = change::attempt_on_leader(context, &raft_node, Change::TenantUpdate(update));
-                return Ok(codec::encode(&applied(attempt.await)).into());
-            }
-            let (reply, answer) = oneshot::channel();
-            let look = PeerQuery {
-                payload: Bytes::copy_from_slice(payload),
-                is_from_non_voter: from.is_non_voter,
-                reply,
-            };
-            context.peer_queries.try_send(look).map_err(|_| RpcError::TooManyQueries)?;
-            let answer = timeout(RESPONSE_TIMEOUT, answer).await;
-            return answer.ok().and_then(Result::ok).ok_or(RpcError::QueryFailed);
-        }
+        kind::PEER_QUERY => match tenant_update::decode(payload) {
+            Some(update) => serve_change(context, Change::TenantUpdate(update)).await?,
+            None => return query_admin_api(context, &from, payload).await,
+        },
         kind::JWKS_REFRESH => context.jwks_refresh.serve().await,
         kind::KNOWN => {
             codec::encode(&introduction::serve_query(context.raft_node().as_deref(), &read(payload)?)?)
@@ -411,7 +343,85 @@ async fn control(context: &Arc<Context>, from: Caller, kind: u16, payload: &[u8]
         kind::STAYS => codec::encode(&StaysV1(!context.lifecycle.is_stopping())),
         _ => return Err(RpcError::UnknownKind { kind, lane: Lane::Control }),
     };
-    Ok(answer.into())
+    Ok(response.into())
+}
+
+fn document_change(apply: ApplyV1, note: Option<Arc<RevisionNote>>) -> Result<Change, RpcError> {
+    // A larger configuration might fit this message, but not the one that replicates the log entry.
+    let source = note.as_ref().and_then(|note| note.text.as_deref());
+    state::stored_json::check_size(&apply.json, source).map_err(RpcError::ConfigurationTooLarge)?;
+
+    Ok(Change::Document(ConfigChange {
+        json: apply.json.into(),
+        expected: apply.expected.map(Revision),
+        request_id: apply.request_id,
+        note,
+    }))
+}
+
+/// Attempts a change that a follower has forwarded, and returns the encoded response.
+async fn serve_change(context: &Context, change: Change) -> Result<Vec<u8>, RpcError> {
+    let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
+    let attempt = change::attempt_on_leader(context, &raft_node, change).await;
+    Ok(codec::encode(&applied(attempt)))
+}
+
+async fn serve_join(
+    context: &Arc<Context>,
+    from: Caller,
+    kind: u16,
+    join: JoinV1,
+) -> Result<Vec<u8>, RpcError> {
+    // A voter may forward another node's request. Other callers may only request their own join.
+    let may_forward = !from.is_non_voter && known(context, &from).is_some();
+    if !may_forward && from.name.as_str() != join.name {
+        return Err(RpcError::ForeignJoin { node: from.name, requested: join.name });
+    }
+
+    Ok(codec::encode(&join::serve_join(context, kind, join).await))
+}
+
+/// A non-voter may remove only itself.
+async fn serve_leave(context: &Context, from: &Caller) -> Result<(), RpcError> {
+    let raft_node = context.raft_node().ok_or(RpcError::NoCluster)?;
+
+    // The state, because Raft's membership may not have the node yet, or not any more.
+    let is_own = |id: &RaftId| {
+        let replicated = raft_node.shared.replicated.lock();
+        id.is_non_voter() && replicated.state.members().get(*id).is_none_or(|member| member.name == from.name)
+    };
+    let id = from.raft_id.filter(is_own).ok_or_else(|| RpcError::NotMember(from.name.clone()))?;
+
+    non_voters::serve_leave(&raft_node, id).await?;
+    Ok(())
+}
+
+async fn serve_probe(
+    context: &Context,
+    from: Caller,
+    probe: ProbeV1,
+    wall: Option<UnixMs>,
+) -> Result<Vec<u8>, RpcError> {
+    if from.raft_id != Some(RaftId(probe.node)) {
+        return Err(RpcError::ForeignRaftId { node: from.name, id: probe.node });
+    }
+
+    let response = match context.raft_node() {
+        Some(raft_node) => view_lease::serve_probe(context, &raft_node, &probe, from.protocol, wall).await,
+        None => ProbeResponseV1::NotLeader,
+    };
+    Ok(codec::encode(&response))
+}
+
+/// Passes another node's query to this node's admin API.
+async fn query_admin_api(context: &Context, from: &Caller, payload: &[u8]) -> Result<Bytes, RpcError> {
+    let (reply, response) = oneshot::channel();
+    let query =
+        PeerQuery { payload: Bytes::copy_from_slice(payload), is_from_non_voter: from.is_non_voter, reply };
+    context.peer_queries.try_send(query).map_err(|_| RpcError::TooManyQueries)?;
+
+    let response = timeout(RESPONSE_TIMEOUT, response).await;
+    response.ok().and_then(Result::ok).ok_or(RpcError::QueryFailed)
 }
 
 fn applied(attempt: Attempt) -> ApplyResponseV1 {

@@ -1,7 +1,8 @@
 //! The leader slot: proposes all timestamped entries, in the order of their stamps.
 //!
 //! ```text
-//! requests ─▶ lender ─▶ close (batches first, then the clock) ─▶ propose in this term ─▶ applied ─▶ responses
+//! requests ─▶ lender ─▶ close (batches first, then the clock) ─▶ propose in this term ─▶ applied
+//!          ─▶ responses
 //! ```
 //!
 //! A lender exists only while this node is the leader. It responds only after a majority has confirmed the
@@ -45,21 +46,22 @@ enum Responder {
 pub(crate) async fn run(
     context: Arc<Context>,
     raft_node: Arc<RaftNode>,
-    mut questions: mpsc::Receiver<SlotRequest>,
+    mut requests: mpsc::Receiver<SlotRequest>,
 ) {
     let mut role = raft_node.role.clone();
     loop {
         let leading = role.borrow_and_update().leading;
         if let Some(term) = leading {
-            Slot::new(&context, &raft_node, term).serve(&mut questions).await;
+            Slot::new(&context, &raft_node, term).serve(&mut requests).await;
             sleep(RETRY_INTERVAL).await;
             continue;
         }
+
         tokio::select! {
             biased;
             changed = role.changed() => if changed.is_err() { return },
-            question = questions.recv() => match question {
-                Some(question) => question.refuse(),
+            request = requests.recv() => match request {
+                Some(request) => request.refuse(),
                 None => return,
             },
         }
@@ -69,18 +71,25 @@ pub(crate) async fn run(
 /// The result of an entry in flight.
 type Committed = oneshot::Receiver<WriteResult>;
 
+/// `in_flight` must not be empty when this is polled.
+async fn oldest_result(
+    in_flight: &mut VecDeque<Committed>,
+) -> Result<WriteResult, oneshot::error::RecvError> {
+    in_flight.front_mut().expect("guarded by the branch's condition").await
+}
+
 struct Slot<'a> {
     context: &'a Arc<Context>,
     raft_node: &'a RaftNode,
     term: u64,
     lender: Lender,
-    askers: BTreeMap<Ticket, Responder>,
+    responders: BTreeMap<Ticket, Responder>,
     next: u64,
 }
 
 impl<'a> Slot<'a> {
     fn new(context: &'a Arc<Context>, raft_node: &'a RaftNode, term: u64) -> Self {
-        Self { context, raft_node, term, lender: Lender::new(term), askers: BTreeMap::new(), next: 0 }
+        Self { context, raft_node, term, lender: Lender::new(term), responders: BTreeMap::new(), next: 0 }
     }
 
     fn leads(&self) -> bool {
@@ -95,7 +104,7 @@ impl<'a> Slot<'a> {
         )
     }
 
-    async fn serve(mut self, questions: &mut mpsc::Receiver<SlotRequest>) {
+    async fn serve(mut self, requests: &mut mpsc::Receiver<SlotRequest>) {
         // A new leader rejects writes until a majority has responded to it.
         while self.leads() {
             match timeout(CONFIRM_TIMEOUT, self.raft_node.raft.get_read_log_id(ReadPolicy::ReadIndex)).await {
@@ -103,27 +112,35 @@ impl<'a> Slot<'a> {
                 Ok(Err(_)) | Err(_) => sleep(RETRY_INTERVAL).await,
             }
         }
+
         let gate = self.raft_node.log.last_index().unwrap_or(0);
         self.raft_node.shared.replicated.lock().clock.lead(self.term, gate);
         tracing::info!(term = self.term, gate, "this node is now the leader");
         tracing::debug!(target: HISTORY, term = self.term, "leads");
-        self.lend(questions).await;
+
+        self.lend(requests).await;
+
         self.raft_node.shared.replicated.lock().clock.follow();
         let lender = std::mem::replace(&mut self.lender, Lender::new(self.term));
         self.deliver(lender.end());
         tracing::info!(term = self.term, "this node is no longer the leader");
     }
 
-    async fn lend(&mut self, questions: &mut mpsc::Receiver<SlotRequest>) {
+    /// Queues requests in the lender, proposes its entries when they are due, and delivers their results,
+    /// until this node no longer leads the term.
+    async fn lend(&mut self, requests: &mut mpsc::Receiver<SlotRequest>) {
         let mut role = self.raft_node.role.clone();
         let mut applied = self.raft_node.shared.applied.clone();
         let mut in_flight: VecDeque<Committed> = VecDeque::new();
-        let mut taken = Vec::with_capacity(RECV_BATCH_MAX);
+        let mut received = Vec::with_capacity(RECV_BATCH_MAX);
+
         while self.leads() {
-            let mut pause = None;
             let clock_reported = self.raft_node.served_changed.notified();
             applied.borrow_and_update();
             self.observe_clocks();
+
+            // How soon to check again whether an entry is due, if no event comes first.
+            let mut pause = None;
             match self.lender.next_close(self.context.world.clock.mono()) {
                 // Raft would reject the entry, and the ledger would then ignore the reports that follow it.
                 NextClose::Now if !in_flight.is_empty() && self.is_leader_lease_expired() => {
@@ -135,7 +152,9 @@ impl<'a> Slot<'a> {
                         continue;
                     }
                     // Queued draw reports still need their entry.
-                    pause = self.lender.has_reports().then_some(Duration::from_millis(1));
+                    if self.lender.has_reports() {
+                        pause = Some(Duration::from_millis(1));
+                    }
                 }
                 NextClose::At(then) => {
                     let now = self.context.world.clock.mono();
@@ -143,27 +162,28 @@ impl<'a> Slot<'a> {
                 }
                 NextClose::Idle => {}
             }
-            let idle = in_flight.is_empty();
+
+            let is_idle = in_flight.is_empty();
             tokio::select! {
                 biased;
-                result = async { in_flight.front_mut().expect("guarded by the branch's condition").await }, if !idle => {
+                result = oldest_result(&mut in_flight), if !is_idle => {
                     in_flight.pop_front();
                     let written = result.ok().and_then(Result::ok).map(|response| response.data.0);
                     self.committed(written).await;
                 }
                 changed = role.changed() => if changed.is_err() { return },
                 // The clock may stamp once the gate is applied.
-                changed = applied.changed(), if idle => if changed.is_err() { return },
-                count = questions.recv_many(&mut taken, RECV_BATCH_MAX) => {
+                changed = applied.changed(), if is_idle => if changed.is_err() { return },
+                count = requests.recv_many(&mut received, RECV_BATCH_MAX) => {
                     if count == 0 {
                         return;
                     }
-                    for question in taken.drain(..) {
-                        self.take(question);
+                    for request in received.drain(..) {
+                        self.take(request);
                     }
                 }
                 () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
-                () = clock_reported, if idle => {}
+                () = clock_reported, if is_idle => {}
             }
         }
     }
@@ -174,19 +194,20 @@ impl<'a> Slot<'a> {
         self.lender.observe_clocks(&replicated.state, time.map(|time| time.reached));
     }
 
-    fn take(&mut self, question: SlotRequest) {
+    fn take(&mut self, request: SlotRequest) {
         panic_point("slot");
-        // A rejection needs no log entry, so Raft cannot stop a deposed leader from giving one by a limit that has since been raised.
-        if matches!(question, SlotRequest::Ask(..)) && self.is_leader_lease_expired() {
-            return question.refuse();
+        // A rejection needs no log entry, so Raft cannot stop a deposed leader from giving one by a limit
+        // that has since been raised.
+        if matches!(request, SlotRequest::Ask(..)) && self.is_leader_lease_expired() {
+            return request.refuse();
         }
 
         let ticket = Ticket(self.next);
         self.next += 1;
-        let answer = match question {
-            SlotRequest::Ask(from, ask, reply) => {
-                self.askers.insert(ticket, Responder::Ask(reply));
-                self.lender.submit_batch(from, ticket, ask, self.context.world.clock.mono())
+        let response = match request {
+            SlotRequest::Ask(from, batch, reply) => {
+                self.responders.insert(ticket, Responder::Ask(reply));
+                self.lender.submit_batch(from, ticket, batch, self.context.world.clock.mono())
             }
             SlotRequest::Draws(from, report, pace, reply) => {
                 let replicated = self.raft_node.shared.replicated.lock();
@@ -197,23 +218,23 @@ impl<'a> Slot<'a> {
                 None
             }
             SlotRequest::Register(register, reply) => {
-                self.askers.insert(ticket, Responder::Register(reply));
+                self.responders.insert(ticket, Responder::Register(reply));
                 self.lender.register(ticket, register)
             }
             SlotRequest::Document(change, reply) => {
-                self.askers.insert(ticket, Responder::Document(reply));
+                self.responders.insert(ticket, Responder::Document(reply));
                 self.lender.document(ticket, change)
             }
             SlotRequest::Tenants(change, reply) => {
-                self.askers.insert(ticket, Responder::Tenants(reply));
+                self.responders.insert(ticket, Responder::Tenants(reply));
                 self.lender.tenants(ticket, change)
             }
             SlotRequest::Accounts(request, reply) => {
-                self.askers.insert(ticket, Responder::Accounts(reply));
+                self.responders.insert(ticket, Responder::Accounts(reply));
                 self.lender.accounts(&self.raft_node.shared.replicated.lock().state, ticket, request)
             }
         };
-        self.deliver(answer);
+        self.deliver(response);
     }
 
     fn close(&mut self) -> Option<Stamped> {
@@ -240,8 +261,8 @@ impl<'a> Slot<'a> {
     async fn committed(&mut self, outcome: Option<Outcome>) {
         let Some(Outcome::Stamped(outcome)) = outcome else {
             // Rejected, fenced, or lost in a leader change.
-            let answers = self.lender.failed();
-            self.deliver(answers);
+            let replies = self.lender.failed();
+            self.deliver(replies);
             if !self.lender.in_flight() {
                 sleep(RETRY_INTERVAL).await;
             }
@@ -255,15 +276,15 @@ impl<'a> Slot<'a> {
         self.push(closed.pushes);
     }
 
-    fn deliver(&mut self, answers: impl IntoIterator<Item = TicketReply>) {
-        for (ticket, reply) in answers {
+    fn deliver(&mut self, replies: impl IntoIterator<Item = TicketReply>) {
+        for (ticket, reply) in replies {
             // The caller may have stopped waiting, which is harmless.
-            match (self.askers.remove(&ticket), reply) {
-                (Some(Responder::Ask(to)), Reply::Batch(answer)) => drop(to.send(answer)),
-                (Some(Responder::Register(to)), Reply::Session(answer)) => drop(to.send(answer)),
-                (Some(Responder::Document(to)), Reply::Document(answer)) => drop(to.send(answer)),
-                (Some(Responder::Tenants(to)), Reply::Tenants(answer)) => drop(to.send(answer)),
-                (Some(Responder::Accounts(to)), Reply::Accounts(answer)) => drop(to.send(answer)),
+            match (self.responders.remove(&ticket), reply) {
+                (Some(Responder::Ask(to)), Reply::Batch(response)) => drop(to.send(response)),
+                (Some(Responder::Register(to)), Reply::Session(response)) => drop(to.send(response)),
+                (Some(Responder::Document(to)), Reply::Document(response)) => drop(to.send(response)),
+                (Some(Responder::Tenants(to)), Reply::Tenants(response)) => drop(to.send(response)),
+                (Some(Responder::Accounts(to)), Reply::Accounts(response)) => drop(to.send(response)),
                 _ => debug_assert!(false, "each ticket is answered once, with its own kind"),
             }
         }

@@ -1,8 +1,9 @@
-//! Notices a disk that has hung. A leader transfers its leadership, and with `quorum_loss` any node then suspends Raft.
+//! Notices a disk that has hung. A leader transfers its leadership, and with `quorum_loss` any node then
+//! suspends Raft.
 //!
-//! Such a leader still commits through its followers, so Raft does not replace it. But it needs one follower more for that, and it
-//! stops without warning once its write queue is full. A leader whose disk is merely slow stays, because it serves its clients better
-//! than it would as a follower.
+//! Such a leader still commits through its followers, so Raft does not replace it. But it needs one follower
+//! more for that, and it stops without warning once its write queue is full. A leader whose disk is merely
+//! slow stays, because it serves its clients better than it would as a follower.
 
 use std::sync::Arc;
 use std::time::Duration;

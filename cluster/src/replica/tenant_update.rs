@@ -1,7 +1,7 @@
 //! Forwards a partial update of a tenant to the leader.
 //!
-//! Protocol 4 has no message for it, so it travels as an admin API query. Those are JSON, and every release responds with `null`
-//! to a query that it does not know.
+//! Protocol 4 has no message for it, so it travels as an admin API query. Those are JSON, and every release
+//! responds with `null` to a query that it does not know.
 
 use serde::{Deserialize, Serialize};
 use state::tenants::{TenantUpdate, TenantsChange};
@@ -30,7 +30,8 @@ pub(super) fn decode(query: &[u8]) -> Option<TenantUpdate> {
 pub(super) fn merge_locally(raft_node: &RaftNode, update: &TenantUpdate) -> TenantsChange {
     tracing::warn!(
         tenant = %update.set.id,
-        "the leader runs an older version, so a simultaneous change of this tenant may be lost; finish the upgrade"
+        "the leader runs an older version, so a simultaneous change of this tenant may be lost; finish the \
+         upgrade"
     );
     let state = &raft_node.shared.replicated.lock().state;
     let document = state.configuration().cloned().unwrap_or_default();
@@ -44,7 +45,8 @@ mod tests {
     use crate::replica::non_voter_access::check_request;
 
     const UPDATE: &str = concat!(
-        r#"{"update-tenant":{"set":{"id":"acme","plan":"gold","limits":[],"amounts":[["monthly","5"]],"billing_anchor":null},"#,
+        r#"{"update-tenant":{"set":{"id":"acme","plan":"gold","limits":[],"#,
+        r#""amounts":[["monthly","5"]],"billing_anchor":null},"#,
         r#""removes_plan":false,"removes_billing_anchor":true,"removed_limits":["daily"],"expected":null}}"#
     );
 

@@ -1,5 +1,5 @@
-//! Keeps the age of this node's view on its disk, so that a node that fails open can serve after a restart, and no restart extends the time
-//! for which it does (docs/internals/quorum-loss.md).
+//! Keeps the age of this node's view on its disk, so that a node that fails open can serve after a restart,
+//! and no restart extends the time for which it does (docs/internals/quorum-loss.md).
 //!
 //! A record that is a few seconds old only shortens that time.
 
@@ -39,7 +39,8 @@ impl ClockReading {
         Self { wall: clock.wall(), boot_id: clock.boot_id(), boot_ns: clock.boot().0 }
     }
 
-    /// The longer of the times that the two clocks show. `None` if the machine has rebooted and its wall clock was set back.
+    /// The longer of the times that the two clocks show. `None` if the machine has rebooted and its wall
+    /// clock was set back.
     fn since(&self, earlier: &Self) -> Option<Duration> {
         let by_wall = self.wall.0.checked_sub(earlier.wall.0).map(Duration::from_millis);
         if self.boot_id.is_none() || self.boot_id != earlier.boot_id {
@@ -64,7 +65,8 @@ pub(super) async fn load(context: &Context, raft_node: &RaftNode) -> Option<Dura
 
     let Some(downtime) = ClockReading::now(&*world.clock).since(&record.at) else {
         tracing::warn!(
-            "the clock is earlier than before the restart: {CONSEQUENCE}. Correct the clock, and restart the node"
+            "the clock is earlier than before the restart: {CONSEQUENCE}. Correct the clock, and restart \
+             the node"
         );
         return None;
     };
@@ -89,8 +91,14 @@ pub(super) async fn save_periodically(context: &Context, raft_node: &RaftNode) {
         let lease_end = context.serving.lease.end();
         let Some(age) = context.serving.contact.age(lease_end, context.world.clock.boot()) else { continue };
         let result = save(context, raft_node, &ViewAgeV1 { member: member(raft_node), age, at }).await;
-        if let (Err(error), false) = (&result, has_failed) {
-            tracing::warn!(%error, "cannot write to the data directory; after a restart without a quorum, this node may not serve");
+        if let Err(error) = &result
+            && !has_failed
+        {
+            tracing::warn!(
+                %error,
+                "cannot write to the data directory; after a restart without a quorum, this node may not \
+                 serve"
+            );
         }
         has_failed = result.is_err();
         due_at = Instant::now() + SAVE_INTERVAL;

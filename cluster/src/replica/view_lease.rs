@@ -9,7 +9,8 @@
 //! earlier probe grants a longer lease, and no later probe grants one without it. A member that is being
 //! removed counts until the operation ends.
 //!
-//! From protocol 4, a probe also carries the node's wall clock, and the read index includes a current calendar.
+//! From protocol 4, a probe also carries the node's wall clock, and the read index includes a current
+//! calendar.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -99,6 +100,7 @@ async fn renew(context: &Context, raft_node: &RaftNode) -> Renewal {
         return Renewal::NoLeader;
     }
     let Some(report) = durable_report(context, raft_node).await else { return Renewal::Lagging };
+
     let sent = context.world.clock.boot();
     let mut response = pin!(timeout(probe_timeout(context, raft_node), probe(context, raft_node, report)));
     let response = match timeout(PROBE_TIMEOUT, &mut response).await {
@@ -137,7 +139,8 @@ fn probe_timeout(context: &Context, raft_node: &RaftNode) -> Duration {
 
 /// What this node serves. `None` if that does not reach the disk in time.
 ///
-/// `revoke` relies on this report. A node that fails open serves from its disk after a crash, so the revocation must be there first.
+/// `revoke` relies on this report. A node that fails open serves from its disk after a crash, so the
+/// revocation must be there first.
 async fn durable_report(context: &Context, raft_node: &RaftNode) -> Option<ProbeV1> {
     let Serving { revision, problem } = context.serving.get();
     let report = ProbeV1 {
@@ -166,14 +169,16 @@ async fn wait_until_applied(context: &Context, raft_node: &RaftNode, index: u64)
     is_applied
 }
 
-/// The duration of a write, if the disk hangs or keeps this node behind the majority. A disk that is as slow as the others does not.
+/// The duration of a write, if the disk hangs or keeps this node behind the majority. A disk that is as slow
+/// as the others does not.
 pub(super) fn disk_lag(writes: &WriteStats, lagged_at: Option<MonoNs>, now: MonoNs) -> Option<Duration> {
     let lags = writes.pending(now) >= WRITE_STALLED
         || lagged_at.is_some_and(|at| now.since(at) <= ns(LAG_REMEMBERED_FOR));
     Some(writes.latency(now)).filter(|latency| lags && *latency >= SLOW_WRITE)
 }
 
-/// A clone of the state that includes every entry committed before this call. `None` if no leader confirms that in time.
+/// A clone of the state that includes every entry committed before this call. `None` if no leader confirms
+/// that in time.
 pub(crate) async fn read_current(context: &Context) -> Option<Content> {
     let raft_node = context.raft_node()?;
     let catch_up = async {
@@ -186,8 +191,11 @@ pub(crate) async fn read_current(context: &Context) -> Option<Content> {
             sleep(READ_RETRY).await;
         }
     };
-    let is_current = timeout(READ_TIMEOUT, catch_up).await == Ok(true);
-    is_current.then(|| raft_node.shared.replicated.lock().content())
+
+    if timeout(READ_TIMEOUT, catch_up).await != Ok(true) {
+        return None;
+    }
+    Some(raft_node.shared.replicated.lock().content())
 }
 
 /// Logs the loss and recovery of the quorum. `age_ns` is the time since the first probe: a node that has just
@@ -197,6 +205,7 @@ fn log_quorum(context: &Context, age_ns: u64, was_held: &mut Option<bool>) {
     if *was_held == Some(held) || (!held && Duration::from_nanos(age_ns) <= FAILOVER_MAX) {
         return;
     }
+
     if !held && context.serving.contact.policy().fails_open {
         tracing::warn!(
             "no quorum: routes and quotas that fail open are served from this node's last state; \
@@ -215,28 +224,39 @@ fn log_quorum(context: &Context, age_ns: u64, was_held: &mut Option<bool>) {
 
 async fn probe(context: &Context, raft_node: &RaftNode, probe: ProbeV1) -> Option<u64> {
     let wall = context.world.clock.wall();
-    let answer = if raft_node.is_leader() {
-        let answer = serve_probe(context, raft_node, &probe, context.protocol_max(), Some(wall)).await;
+    let response = if raft_node.is_leader() {
+        let response = serve_probe(context, raft_node, &probe, context.protocol_max(), Some(wall)).await;
         upgrade_protocol(raft_node, context.protocol_target(), context.world.clock.boot()).await;
-        answer
+        response
     } else {
-        let leader = raft_node.leader()?;
-        let (kind, payload) =
-            if raft_node.shared.replicated.lock().state.protocol().supports(Feature::Accounts) {
-                (kind::PROBE_V2, codec::encode(&ProbeV2 { probe, wall }))
-            } else {
-                (kind::PROBE, codec::encode(&probe))
-            };
-        let answer = context
-            .peers
-            .call(&leader, Lane::Control, kind, Bytes::from(payload), probe_timeout(context, raft_node))
-            .await;
-        codec::decode(&answer.ok()?).ok()?
+        send_probe(context, raft_node, probe, wall).await?
     };
-    match answer {
+
+    match response {
         ProbeResponseV1::ReadIndex(index) => Some(index),
         ProbeResponseV1::NotLeader => None,
     }
+}
+
+/// `None` if there is no leader, or no valid response from it.
+async fn send_probe(
+    context: &Context,
+    raft_node: &RaftNode,
+    probe: ProbeV1,
+    wall: UnixMs,
+) -> Option<ProbeResponseV1> {
+    let leader = raft_node.leader()?;
+
+    let protocol = raft_node.shared.replicated.lock().state.protocol();
+    let (kind, payload) = if protocol.supports(Feature::Accounts) {
+        (kind::PROBE_V2, codec::encode(&ProbeV2 { probe, wall }))
+    } else {
+        (kind::PROBE, codec::encode(&probe))
+    };
+
+    let within = probe_timeout(context, raft_node);
+    let response = context.peers.call(&leader, Lane::Control, kind, Bytes::from(payload), within).await;
+    codec::decode(&response.ok()?).ok()
 }
 
 /// Serves a probe: records what the member serves, confirms leadership with a majority, and returns the read
@@ -251,11 +271,13 @@ pub(crate) async fn serve_probe(
     if !raft_node.is_leader() || raft_node.silence.lock().has_expired(RaftId(probe.node)) {
         return ProbeResponseV1::NotLeader;
     }
+
     let serving = Serving::new(Revision(probe.revision), probe.problem.as_deref());
     let clock = &*context.world.clock;
     let report = MemberReport { serving, applied: probe.applied, protocol, wall, at: clock.boot() };
     raft_node.served.lock().insert(probe.node, report);
     raft_node.served_changed.notify_waiters();
+
     let read_index = async {
         let (read, _) = raft_node.raft.get_read_log_id(ReadPolicy::ReadIndex).await.ok()?;
         let mut applied = raft_node.shared.applied.clone();
@@ -268,8 +290,9 @@ pub(crate) async fn serve_probe(
     }
 }
 
-/// Followers acknowledge heartbeats without writing, so a majority confirms even a leader that cannot commit. With `quorum_loss`, that
-/// leader renews no view lease, and local shares take over. Without the setting, that would only reject more requests.
+/// Followers acknowledge heartbeats without writing, so a majority confirms even a leader that cannot commit.
+/// With `quorum_loss`, that leader renews no view lease, and local shares take over. Without the setting,
+/// that would only reject more requests.
 fn is_unable_to_commit(context: &Context, raft_node: &RaftNode) -> bool {
     context.disk_health.tolerates_faults()
         && raft_node.log.commit_stall(context.world.clock.mono()) >= probe_timeout(context, raft_node)
@@ -282,17 +305,19 @@ async fn upgrade_protocol(raft_node: &RaftNode, protocol_max: u16, now: BootNs) 
     if in_use >= protocol_max {
         return;
     }
+
     let members = raft_node.members_and_leaving();
-    let spoken = {
+    let supported = {
         let served = raft_node.served.lock();
-        let is_here = |received: &&MemberReport| now.since(received.at) <= REPORT_VALID_FOR.as_nanos() as u64;
+        let is_recent = |report: &&MemberReport| now.since(report.at) <= REPORT_VALID_FOR.as_nanos() as u64;
         members
             .keys()
-            .map(|id| served.get(id).filter(is_here).map_or(PROTOCOL_MIN, |received| received.protocol))
+            .map(|id| served.get(id).filter(is_recent).map_or(PROTOCOL_MIN, |report| report.protocol))
             .min()
     };
-    let spoken = spoken.map(|protocol| protocol.min(protocol_max));
-    if let Some(protocol) = spoken.filter(|protocol| *protocol > in_use)
+    let supported = supported.map(|protocol| protocol.min(protocol_max));
+
+    if let Some(protocol) = supported.filter(|protocol| *protocol > in_use)
         && raft_node.propose(Command::SetProtocol(protocol)).await.is_ok()
     {
         tracing::info!(protocol, "all members support a newer protocol; the cluster now uses it");

@@ -35,19 +35,22 @@ pub(crate) async fn run(context: Arc<Context>, raft_node: Arc<RaftNode>) {
     }
 }
 
-/// Publishes the view if it has changed. A change of only the applied index counts if `index_too` is set, but wakes no
-/// subscriber: none waits for it, and each would cost a system call.
+/// Publishes the view if it has changed. A change of only the applied index counts if `index_too` is set, but
+/// wakes no subscriber: none waits for it, and each would cost a system call.
 pub(crate) fn publish(context: &Context, raft_node: &RaftNode, index_too: bool) {
     let is_adjusted = publish_accounts(context, raft_node);
     let index_too = index_too || is_adjusted;
+
     let next = build(context, raft_node);
     follow_policy(context, &next);
     publish_ledger(context, raft_node, next.applied_index);
+
     let keyring_at = next.keyring.changed_at();
     let records_at = |view: &View| {
         (view.tenants.changed_at(), view.certificates.changed_at(), view.endpoint_sets.changed_at())
     };
-    let are_new = records_at(&next) != records_at(&context.view.borrow());
+    let has_new_records = records_at(&next) != records_at(&context.view.borrow());
+
     context.view.send_if_modified(|held| {
         let differs = !same(held, &next);
         if differs || (index_too && held.applied_index != next.applied_index) {
@@ -55,8 +58,10 @@ pub(crate) fn publish(context: &Context, raft_node: &RaftNode, index_too: bool) 
         }
         differs
     });
+
     // Stored after the view, so that a reader of the index finds the new keyring.
-    if context.keyring_at.swap(keyring_at, Ordering::Release) != keyring_at || are_new || is_adjusted {
+    if context.keyring_at.swap(keyring_at, Ordering::Release) != keyring_at || has_new_records || is_adjusted
+    {
         context.serving.trigger_probe();
     }
 }
@@ -80,8 +85,9 @@ fn follow_policy(context: &Context, next: &View) {
     }
 }
 
-/// Publishes the accounts if they have changed. They change with every report, so they are not part of the view, whose
-/// subscribers would otherwise wake as often. Returns whether an operator's change waits for this node's confirmation.
+/// Publishes the accounts if they have changed. They change with every report, so they are not part of the
+/// view, whose subscribers would otherwise wake as often. Returns whether an operator's change waits for this
+/// node's confirmation.
 fn publish_accounts(context: &Context, raft_node: &RaftNode) -> bool {
     let (accounts, adjusted_at) = {
         let replicated = raft_node.shared.replicated.lock();
@@ -95,7 +101,8 @@ fn publish_accounts(context: &Context, raft_node: &RaftNode) -> bool {
     adjusted_at > context.view.borrow().applied_index
 }
 
-/// Publishes the token buckets if an entry was applied. Like the accounts, they change too often to be part of the view.
+/// Publishes the token buckets if an entry was applied. Like the accounts, they change too often to be part
+/// of the view.
 fn publish_ledger(context: &Context, raft_node: &RaftNode, index: u64) {
     if context.ledger.borrow().index() == index {
         return;
@@ -120,6 +127,7 @@ fn build(context: &Context, raft_node: &RaftNode) -> View {
             voter: voters.contains(id),
         })
     });
+
     let is_suspended = raft_node.is_suspended();
     let log_entries = raft_node.log.count();
     let replicated = raft_node.shared.replicated.lock();
