@@ -1,7 +1,8 @@
 //! Online backups, and restoring one as a new cluster.
 //!
-//! A backup is the replicated state at one log index, encoded like a snapshot. The state is a copy-on-write clone that is encoded
-//! on a thread of its own, so a backup blocks neither the log nor requests, and needs no space on the node's disk.
+//! A backup is the replicated state at one log index, encoded like a snapshot. The state is a copy-on-write
+//! clone that is encoded on a thread of its own, so a backup blocks neither the log nor requests, and needs
+//! no space on the node's disk.
 //!
 //! A restore is a [recovery](crate::recover) that starts from the file instead of a data directory.
 
@@ -39,8 +40,8 @@ pub enum BackupError {
     #[error("Another backup of this node is in progress. Try again when it has finished.")]
     InProgress,
     #[error(
-        "This node cannot confirm that its state is current, because it has no quorum. Start the missing nodes, or stop this \
-         one and copy its data directory."
+        "This node cannot confirm that its state is current, because it has no quorum. Start the missing \
+         nodes, or stop this one and copy its data directory."
     )]
     NoQuorum,
 }
@@ -53,12 +54,16 @@ pub enum RestoreError {
     #[error("Cannot use {}: {source}", .path.display())]
     Invalid { path: PathBuf, source: InvalidBackup },
     #[error(
-        "The data directory {} is not empty: it contains {}. Move the directory aside, and run this command again.",
+        "The data directory {} is not empty: it contains {}. Move the directory aside, and run this command \
+         again.",
         .data.display(),
         .found.display()
     )]
     NotEmpty { data: PathBuf, found: PathBuf },
-    #[error("{} is not a data directory of the backup's cluster, or is older than the backup.", .data.display())]
+    #[error(
+        "{} is not a data directory of the backup's cluster, or is older than the backup.",
+        .data.display()
+    )]
     NotLater { data: PathBuf },
     #[error(transparent)]
     Peer(#[from] PeerConflict),
@@ -69,8 +74,8 @@ pub enum RestoreError {
     Write(Fatal),
 }
 
-/// Starts to encode a backup, and returns its chunks. `permit` is released when the last one is queued, or the receiver is
-/// dropped. If the channel closes early, the file lacks its trailer.
+/// Starts to encode a backup, and returns its chunks. `permit` is released when the last one is queued, or
+/// the receiver is dropped. If the channel closes early, the file lacks its trailer.
 pub(crate) fn stream(
     world: &World,
     node: String,
@@ -79,6 +84,7 @@ pub(crate) fn stream(
 ) -> mpsc::Receiver<Bytes> {
     let info = BackupInfo::new(node, world.clock.wall(), &content);
     let (sender, chunks) = mpsc::channel(QUEUE_MAX);
+
     let encode = async move {
         let content = Content { meta: content.meta, state: content.state.for_backup() };
         let send_all = async {
@@ -92,16 +98,19 @@ pub(crate) fn stream(
             Ok(Err(error)) => tracing::warn!(%error, "a backup was aborted"),
             Err(_) => tracing::warn!(within = ?DOWNLOAD_TIMEOUT, "a backup was not downloaded in time"),
         }
+
         // A client that has seen the end of this backup can start the next one.
         drop(permit);
         drop(sender);
     };
+
     let thread = world.domains.spawn("backup", Box::pin(encode));
     tokio::spawn(async move {
         if let Err(error) = thread.await {
             tracing::error!(%error, "the backup thread failed");
         }
     });
+
     chunks
 }
 
@@ -120,6 +129,7 @@ impl DecodedBackup {
         let invalid = |source| RestoreError::Invalid { path: path.to_owned(), source };
         let mut reader = Reader::default();
         let mut buffer = vec![0; CHUNK_BYTES];
+
         loop {
             match input.read(&mut buffer) {
                 Ok(0) => {
@@ -143,18 +153,20 @@ impl DecodedBackup {
     pub async fn read_later_state(&self, world: &World, data: &Path) -> Result<State, RestoreError> {
         let unreadable = |source| RestoreError::Read { path: data.to_owned(), source };
         let not_later = || RestoreError::NotLater { data: data.to_owned() };
+
         // Locking would create a missing directory.
         world.disk.read(&data.join(recover::IDENTITY)).map_err(unreadable)?.ok_or_else(not_later)?;
         let _lock = world.disk.lock(data).map_err(unreadable)?;
         let held = offline::read(world).await.map_err(unreadable)?;
+
         // Unlike the cluster ID, the secret survives earlier restores.
         let is_later = held.state.secret() == self.state().secret()
             && held.last.is_some_and(|id| id.index >= self.info.index);
-        is_later.then_some(held.state).ok_or_else(not_later)
+        if is_later { Ok(held.state) } else { Err(not_later()) }
     }
 
-    /// Turns the empty data directory of the stopped `node` into a new single-node cluster with this state. `force` proceeds although a
-    /// peer does not report whether it belongs to a cluster.
+    /// Turns the empty data directory of the stopped `node` into a new single-node cluster with this state.
+    /// `force` proceeds although a peer does not report whether it belongs to a cluster.
     ///
     /// # Errors
     /// See [`RestoreError`].
@@ -167,9 +179,11 @@ impl DecodedBackup {
         let Self { info, content } = self;
         let protocol_max = node.cluster.protocol_max.unwrap_or(PROTOCOL_MAX);
         check_protocol(info.protocol, protocol_max).map_err(RestoreError::Node)?;
+
         let _lock = recover::lock(world, node, &node.data).map_err(RestoreError::Node)?;
         check_empty(world, &node.data)?;
         recover::peers::check_offline(world, node, force).await?;
+
         let held = DiskContents::from(content);
         let recovered =
             recover::write_cluster(world, node, &node.data, held, info.cluster_id, "cluster restore").await;
@@ -177,7 +191,8 @@ impl DecodedBackup {
     }
 }
 
-/// `data` must be locked. Subdirectories, such as `lost+found`, do not count unless they hold an interrupted recovery.
+/// `data` must be locked. Subdirectories, such as `lost+found`, do not count unless they hold an interrupted
+/// recovery.
 fn check_empty(world: &World, data: &Path) -> Result<(), RestoreError> {
     let unreadable = |source| RestoreError::Read { path: data.to_owned(), source };
     let names = world.disk.list(Path::new("")).map_err(unreadable)?;

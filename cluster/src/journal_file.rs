@@ -1,4 +1,5 @@
-//! The file that holds a node's journal of local shares. It is created with the first write, so most nodes never have one.
+//! The file that holds a node's journal of local shares. It is created with the first write, so most nodes
+//! never have one.
 
 use std::io;
 use std::path::Path;
@@ -60,6 +61,7 @@ impl JournalFile {
                 Some(store) => store,
                 None => open(&world)?,
             };
+
             let mut batch = Vec::new();
             for (key, record) in changes.iter() {
                 batch.push(match record {
@@ -67,9 +69,11 @@ impl JournalFile {
                     None => Write::Remove(*key),
                 });
             }
+
             let result = store.write(&batch);
             Ok((store, result))
         });
+
         let (store, result) = written.await?;
         self.store = Some(store);
         result

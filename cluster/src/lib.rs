@@ -1,4 +1,5 @@
-//! The Raft machinery that maintains the replicated state of a quorumgate cluster. Each module uses only those above it.
+//! The Raft machinery that maintains the replicated state of a quorumgate cluster. Each module uses only
+//! those above it.
 //!
 //! ```text
 //! tls, peer       mTLS, frames, messages                                         node <-> node

@@ -1,7 +1,8 @@
-//! Measures for how long the replica's thread did not run, as under a CPU limit, on a loaded host or in a paused virtual machine.
+//! Measures for how long the replica's thread did not run, as under a CPU limit, on a loaded host or in a
+//! paused virtual machine.
 //!
-//! A timeout that expires during such a pause says nothing about the peer: its response may be waiting in the socket. And whatever stops
-//! this node probably stops its peers too.
+//! A timeout that expires during such a pause says nothing about the peer: its response may be waiting in the
+//! socket. And whatever stops this node probably stops its peers too.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

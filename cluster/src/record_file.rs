@@ -1,4 +1,5 @@
-//! Small files in the data directory by which a process leaves something to the node's next process. Each holds one record.
+//! Small files in the data directory by which a process leaves something to the node's next process. Each
+//! holds one record.
 
 use std::io;
 use std::path::Path;
@@ -17,8 +18,8 @@ pub struct RecordFile {
 }
 
 impl RecordFile {
-    /// The account reports that a stopping process could not deliver. The file stays, because the next process may also stop before it
-    /// has a quorum. Reports that were already delivered have no effect.
+    /// The account reports that a stopping process could not deliver. The file stays, because the next
+    /// process may also stop before it has a quorum. Reports that were already delivered have no effect.
     pub const LAST_REPORTS: Self = Self { name: "last-reports", kind: Kind::LastReports };
     /// What the local shares of rate limits held when the process stopped.
     pub const LOCAL_SHARES: Self = Self { name: "local-shares", kind: Kind::LocalShares };

@@ -3,7 +3,8 @@
 //! ```text
 //! old data    snapshot, then the whole log ─▶ state ─┬─ configuration, sessions, buckets, leases: unchanged
 //!                                                    └─ a new cluster ID, one new Raft ID, no other member
-//! new data    a snapshot of that state, an empty log, a vote; the identity file last, which makes the directory usable
+//! new data    a snapshot of that state, an empty log, a vote; the identity file last, which makes the
+//!             directory usable
 //! ```
 //!
 //! Leases of the old cluster stay booked until they expire in cluster time, which was paused in the meantime.
@@ -11,8 +12,8 @@
 //! lost. Nodes of the old cluster are rejected because of their cluster ID.
 //!
 //! The usage that this node has saved without a quorum is booked into the new snapshot, so the new directory
-//! needs no journal. The remaining account holders can no longer report, so they are treated as crashed: their
-//! leases count as lost.
+//! needs no journal. The remaining account holders can no longer report, so they are treated as crashed:
+//! their leases count as lost.
 
 pub(crate) mod peers;
 
@@ -84,6 +85,7 @@ pub async fn inspect(world: &World, node: &NodeFile) -> Result<Inspection, Fatal
 pub async fn recover(world: &World, fresh: &World, node: &NodeFile, into: &Path) -> Result<Recovered, Fatal> {
     let _lock = lock(world, node, &node.data)?;
     let (identity, mut held) = read(world, node).await?;
+
     let voters: BTreeSet<u64> = held.membership.voter_ids().collect();
     if voters == BTreeSet::from([identity.raft_id]) {
         return Err(Fatal::Setup(format!(
@@ -106,8 +108,8 @@ pub async fn recover(world: &World, fresh: &World, node: &NodeFile, into: &Path)
     write_cluster(fresh, node, into, held, identity.cluster_id, "cluster recover").await
 }
 
-/// Writes a new cluster with the state of `held` and `node` as its only member. `into` is empty, and locked in `world`.
-/// `action` starts the entry in the audit trail.
+/// Writes a new cluster with the state of `held` and `node` as its only member. `into` is empty, and locked
+/// in `world`. `action` starts the entry in the audit trail.
 pub(crate) async fn write_cluster(
     world: &World,
     node: &NodeFile,
@@ -121,12 +123,15 @@ pub(crate) async fn write_cluster(
     let entry =
         AuditEntry { at: world.clock.wall(), by: format!("offline on {}", node.name), what, refused: None };
     held.state.apply(index, 0, &Command::Audit(entry));
-    // Older protocols cannot record that usage may be missing. A cluster of one node would switch at its start anyway.
+
+    // Older protocols cannot record that usage may be missing. A cluster of one node would switch at its
+    // start anyway.
     if held.state.accounts().needs_calendar()
         && node.cluster.protocol_max.is_none_or(|max| max.supports(Feature::Billing))
     {
         held.state.apply(index, 0, &Command::SetProtocol(Feature::Billing.since()));
     }
+
     let mut random = [0; 16];
     world.rng.fill(&mut random);
     let cluster_id = u128::from_le_bytes(random);
@@ -136,14 +141,18 @@ pub(crate) async fn write_cluster(
     let raft_id = offline::write_recovered(world, held, cluster_id, me)
         .await
         .map_err(|error| signal.storage("writing the recovered state", &error))?;
+
     let disk = world.disk.clone();
     let marked = blocking(world, move || disk.write(Path::new(peers::MARKER), &[])).await;
     marked.map_err(|error| signal.storage("writing the recovery marker", &error))?;
+
     // Written last, because it makes the directory usable.
-    let anew = IdentityV1 { cluster_id, raft_id: raft_id.0, name: node.name.to_string(), removed: false };
-    identity::write(world, &anew)
+    let new_identity =
+        IdentityV1 { cluster_id, raft_id: raft_id.0, name: node.name.to_string(), removed: false };
+    identity::write(world, &new_identity)
         .await
         .map_err(|error| signal.storage("writing the identity file", &error))?;
+
     Ok(Recovered { old_cluster_id, cluster_id, raft_id, revision })
 }
 
@@ -165,6 +174,7 @@ async fn read(world: &World, node: &NodeFile) -> Result<(IdentityV1, DiskContent
         let data = node.data.display();
         Fatal::Setup(format!("the data directory {data} belongs to no cluster: there is nothing to recover"))
     })?;
+
     let held = offline::read(world).await.map_err(|error| storage("reading log and snapshot", error))?;
     if held.state.cluster_id() != Some(identity.cluster_id) {
         return Err(Fatal::Setup(format!(
@@ -178,8 +188,8 @@ async fn read(world: &World, node: &NodeFile) -> Result<(IdentityV1, DiskContent
 async fn read_saved_usage(world: &World, node: &NodeFile) -> Result<SavedUsage, Fatal> {
     let unreadable = |name: &str, error: std::io::Error| {
         Fatal::Storage(format!(
-            "cannot read {}: {error}. It holds usage that is not billed yet. To recover without billing that usage, \
-             move the file out of the data directory",
+            "cannot read {}: {error}. It holds usage that is not billed yet. To recover without billing \
+             that usage, move the file out of the data directory",
             node.data.join(name).display()
         ))
     };
@@ -203,6 +213,7 @@ fn inspection(identity: IdentityV1, held: &DiskContents) -> Inspection {
             voter: voters.contains(id),
         })
     });
+
     Inspection {
         name: identity.name,
         cluster_id: identity.cluster_id,
@@ -222,12 +233,14 @@ impl fmt::Display for Inspection {
         };
         let vote =
             self.vote.map_or("none".to_owned(), |(term, node)| format!("term {term}, for Raft ID {node}"));
+
         writeln!(f, "node       {} (Raft ID {})", self.name, self.raft_id.0)?;
         writeln!(f, "cluster    {:032x}", self.cluster_id)?;
         writeln!(f, "last entry {}", place(self.last))?;
         writeln!(f, "committed  {}", place(self.committed))?;
         writeln!(f, "vote       {vote}")?;
         writeln!(f, "revision   {} committed, {} with all entries", self.revisions.0.0, self.revisions.1.0)?;
+
         for member in &self.members {
             let kind = if member.voter { "voter" } else { "learner" };
             writeln!(

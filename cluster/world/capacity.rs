@@ -1,8 +1,9 @@
 //! Per-tenant shares of a bounded resource that all tenants use.
 //!
-//! One rule serves every such resource: an owner may grow only while it holds less than what is still free. This is the
-//! dynamic threshold of shared-memory switches. One owner gets at most half, two that grow together a third each, and an
-//! owner that holds nothing is admitted as long as anything is free. No share has to be configured.
+//! One rule serves every such resource: an owner may grow only while it holds less than what is still free.
+//! This is the dynamic threshold of shared-memory switches. One owner gets at most half, two that grow
+//! together a third each, and an owner that holds nothing is admitted as long as anything is free. No share
+//! has to be configured.
 
 mod visitors;
 
@@ -57,8 +58,8 @@ impl Owner {
         }
     }
 
-    /// Widens a visitor to its route. Caches that evict from the largest owner need this, because a crowd of small
-    /// visitors would otherwise displace the tenants.
+    /// Widens a visitor to its route. Caches that evict from the largest owner need this, because a crowd of
+    /// small visitors would otherwise displace the tenants.
     pub fn without_address(&self) -> Self {
         match self {
             Self::Visitor(visitor) => Self::Route(visitor.route.clone()),
@@ -208,7 +209,8 @@ mod tests {
     #[test]
     fn one_owner_gets_half_and_the_next_half_of_the_rest() {
         let mut holdings = Holdings::default();
-        let taken = ["a", "b"].map(|owner| (0..200).filter(|_| take(&mut holdings, owner)).count());
+        let taken =
+            ["a", "b"].map(|owner| (0..200).map(|_| usize::from(take(&mut holdings, owner))).sum::<usize>());
         assert_eq!(taken, [60, 30]);
         assert!(take(&mut holdings, "c"));
     }

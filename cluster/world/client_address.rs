@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 pub struct ClientAddress(IpAddr);
 
 impl ClientAddress {
-    /// Whether it is in a range for internal networks, where it may be a load balancer that carries all clients.
+    /// Whether it is in a range for internal networks, where it may be a load balancer that carries all
+    /// clients.
     pub fn is_internal(self) -> bool {
         match self.0 {
             IpAddr::V4(address) => {

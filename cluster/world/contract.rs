@@ -37,7 +37,8 @@ async fn clocks(world: &World) {
 }
 
 fn chance(world: &World) {
-    let (mut one, mut other) = ([0; 32], [0; 32]);
+    let mut one = [0; 32];
+    let mut other = [0; 32];
     world.rng.fill(&mut one);
     world.rng.fill(&mut other);
     assert_ne!(one, other, "256 bits do not repeat");
@@ -88,12 +89,14 @@ fn disk(world: &World, dir: &Path) {
 fn drafts(world: &World, file: &Path) {
     let disk = &world.disk;
     assert!(disk.open(file).expect("no file is no error").is_none());
+
     let mut first = disk.temp_file(file).expect("a draft");
     first.append(b"on").expect("written");
     first.append(b"e").expect("written");
     assert_eq!(disk.read(file).expect("read"), None, "a draft is no file yet");
     first.persist().expect("kept");
     let old = disk.open(file).expect("opened").expect("it is there");
+
     // Two temporary files for one path are independent, and a dropped one leaves nothing behind.
     let mut second = disk.temp_file(file).expect("a draft");
     let mut third = disk.temp_file(file).expect("another");
@@ -104,6 +107,7 @@ fn drafts(world: &World, file: &Path) {
     assert_eq!(disk.read(file).expect("read"), Some(b"second".to_vec()));
     let folder = file.parent().expect("it is in a folder");
     assert_eq!(disk.list(folder).expect("list"), [Path::new("a")]);
+
     // An open file keeps its contents after it is replaced.
     let mut bytes = [0; 2];
     old.read_at(1, &mut bytes).expect("read");

@@ -82,14 +82,15 @@ impl FatalSignal {
         let data = self.data.display();
         if is_unknown_format(error) {
             return Fatal::Setup(format!(
-                "data directory {data}: {what}: {error}. Another version of quorumgate, probably a newer one, wrote this data. \
-                 Keep the directory as it is, and start the node with that version or a later one"
+                "data directory {data}: {what}: {error}. Another version of quorumgate, probably a newer \
+                 one, wrote this data. Keep the directory as it is, and start the node with that version or \
+                 a later one"
             ));
         }
         if error.kind() == ErrorKind::PermissionDenied {
             return Fatal::Storage(format!(
-                "data directory {data}: {what}: {error}; the node's user must own the directory and its files. \
-                 For the systemd unit, run `sudo chown -R quorumgate: {data}`"
+                "data directory {data}: {what}: {error}; the node's user must own the directory and its \
+                 files. For the systemd unit, run `sudo chown -R quorumgate: {data}`"
             ));
         }
         Fatal::Storage(format!("data directory {data}: {what}: {error}; {}", advice(error.kind())))
@@ -139,13 +140,14 @@ fn advice(kind: ErrorKind) -> &'static str {
              then restart this node; it resumes from its stored state"
         }
         ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
-            "the data is damaged. If a majority of the other nodes is running, move the directory aside and start this \
-             node with an empty one, and it rejoins. If not, keep every node's directory: `quorumgate cluster recover` \
-             needs an intact one"
+            "the data is damaged. If a majority of the other nodes is running, move the directory aside and \
+             start this node with an empty one, and it rejoins. If not, keep every node's directory: \
+             `quorumgate cluster recover` needs an intact one"
         }
         _ => {
-            "check the kernel log. If the disk is healthy, restart this node; it resumes from its stored state. If not, \
-             start it with an empty directory on another disk; it rejoins if a majority of the other nodes is running"
+            "check the kernel log. If the disk is healthy, restart this node; it resumes from its stored \
+             state. If not, start it with an empty directory on another disk; it rejoins if a majority of \
+             the other nodes is running"
         }
     }
 }

@@ -73,8 +73,8 @@ pub trait Net: Send + Sync {
     /// `AddrInUse` if another process has the port.
     fn bind(&self, address: SocketAddr, share: Share) -> io::Result<Box<dyn Listener>>;
 
-    /// Resolves a name to all its addresses, in order of preference. The list is empty if DNS reports that the
-    /// name has none (NXDOMAIN or NODATA). An error means that the addresses are unknown.
+    /// Resolves a name to all its addresses, in order of preference. The list is empty if DNS reports that
+    /// the name has none (NXDOMAIN or NODATA). An error means that the addresses are unknown.
     fn resolve<'a>(&'a self, _name: &'a str) -> BoxFuture<'a, io::Result<Vec<IpAddr>>> {
         Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
     }
@@ -156,7 +156,8 @@ pub struct MonoNs(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct BootNs(pub u64);
 
-/// A reading of the wall clock in milliseconds since the Unix epoch. For tokens' `exp` and logs, never for quotas.
+/// A reading of the wall clock in milliseconds since the Unix epoch. For tokens' `exp` and logs, never for
+/// quotas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct UnixMs(pub u64);
 
@@ -184,7 +185,8 @@ pub trait Clock: Send + Sync {
     fn mono(&self) -> MonoNs;
     /// For leases.
     fn boot(&self) -> BootNs;
-    /// Identifies the machine's current boot. Readings of [`Clock::boot`] with the same ID can be compared across processes.
+    /// Identifies the machine's current boot. Readings of [`Clock::boot`] with the same ID can be compared
+    /// across processes.
     fn boot_id(&self) -> Option<String> {
         None
     }
@@ -222,7 +224,8 @@ pub trait Disk: Send + Sync {
     fn temp_file(&self, path: &Path) -> io::Result<Box<dyn TempFile>>;
     /// Removes a file. A missing file is not an error.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Names of the files in a directory (without the directory), sorted; empty if there is no such directory.
+    /// Names of the files in a directory (without the directory), sorted; empty if there is no such
+    /// directory.
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
     /// The space that this process can still use on the data directory's file system, if that is known.
     fn free_bytes(&self) -> Option<u64> {

@@ -3,8 +3,8 @@
 //! ```text
 //! magic │ header record │ the records of a snapshot │ trailer record: a hash of all records before it
 //! ```
-//! Each record has its own checksum. The trailer detects missing ones, so a file can be verified without decoding the state, in
-//! constant memory, and by a version that does not know its contents.
+//! Each record has its own checksum. The trailer detects missing ones, so a file can be verified without
+//! decoding the state, in constant memory, and by a version that does not know its contents.
 
 use std::hash::Hasher;
 use std::io;
@@ -60,8 +60,8 @@ pub enum InvalidBackup {
     #[error("the backup is damaged at byte {offset}: {reason}")]
     Damaged { offset: u64, reason: String },
     #[error(
-        "the backup is from version {version} with protocol {protocol}, which this version does not support; use that version or \
-         a later one"
+        "the backup is from version {version} with protocol {protocol}, which this version does not \
+         support; use that version or a later one"
     )]
     Newer { version: String, protocol: u16 },
     /// The records are intact, but this version cannot decode them.
@@ -78,6 +78,7 @@ pub(super) fn chunks<'a>(
     let mut records = std::iter::once(header).chain(records(content));
     let mut hasher = Some(SipHasher13::new());
     let mut prefix = MAGIC;
+
     std::iter::from_fn(move || {
         let unfinished = hasher.as_mut()?;
         let Some(record) = records.next() else {
@@ -120,6 +121,7 @@ impl Verifier {
     ) -> Result<(), InvalidBackup> {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.extend_from_slice(bytes);
+
         let mut rest = buffer.as_slice();
         while let Some(len) = self.next_len(rest)?.filter(|len| *len <= rest.len()) {
             if self.offset > 0 {
@@ -128,6 +130,7 @@ impl Verifier {
             self.offset += len as u64;
             rest = &rest[len..];
         }
+
         let used = buffer.len() - rest.len();
         buffer.drain(..used);
         self.buffer = buffer;
@@ -152,8 +155,11 @@ impl Verifier {
         on_record: &mut impl FnMut(&BackupInfo, &[u8]) -> Result<(), InvalidBackup>,
     ) -> Result<(), InvalidBackup> {
         let damaged = |error: CodecError| self.damaged(error);
-        let is = |kind: &Kind| codec::has_kind(record, *kind);
-        let kind = [Kind::Snapshot, Kind::BackupEnd].into_iter().find(is).unwrap_or(Kind::SnapshotPart);
+        let kind = [Kind::Snapshot, Kind::BackupEnd]
+            .into_iter()
+            .find(|kind| codec::has_kind(record, *kind))
+            .unwrap_or(Kind::SnapshotPart);
+
         match &self.info {
             None => {
                 let info =
@@ -171,6 +177,7 @@ impl Verifier {
                 on_record(info, record)?;
             }
         }
+
         self.hasher.write(record);
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Fuzz target for peer frames and the messages in them.
 //!
-//! The input is read as a stream of frames, and as the kind and body of one frame. The target adds that frame's length and
-//! checksum, so that the fuzzer reaches the payload.
+//! The input is read as a stream of frames, and as the kind and body of one frame. The target adds that
+//! frame's length and checksum, so that the fuzzer reaches the payload.
 
 use std::fmt::Debug;
 
@@ -19,7 +19,8 @@ use crate::peer::message::log::{CommandV1, EntryV1, LogIdV1, MemberV1, PayloadV1
 use crate::peer::message::{accounts, control, members, quota, raft, relay};
 use crate::raft::{check as validate, wire};
 
-/// One check per message type; each returns whether the payload is of its type. A request's message kind is an index here.
+/// One check per message type; each returns whether the payload is of its type. A request's message kind is
+/// an index here.
 const MESSAGE_CHECKS: &[fn(&[u8]) -> bool] = &[
     check_append,
     decodes::<raft::AppendReplyV1>,
@@ -56,8 +57,8 @@ const MESSAGE_CHECKS: &[fn(&[u8]) -> bool] = &[
     decodes::<Option<VoterClocks>>,
 ];
 
-/// Checks that the result does not depend on how the stream is split into reads, and that frames, hellos, messages and log
-/// entries survive a round trip.
+/// Checks that the result does not depend on how the stream is split into reads, and that frames, hellos,
+/// messages and log entries survive a round trip.
 ///
 /// # Panics
 /// If a property does not hold.
@@ -81,6 +82,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         commit: None,
         entries: vec![EntryV1 { id: LogIdV1 { term: 1, index: 0 }, payload: PayloadV1::Command(command) }],
     };
+
     let mut frames = vec![
         Frame::Hello(hello.into()),
         Frame::Reject("another cluster".into()),
@@ -91,11 +93,15 @@ pub fn seeds() -> Vec<Vec<u8>> {
         Frame::Ping,
         Frame::Pong,
     ];
+
     let mut seeds: Vec<Vec<u8>> = vec![frames.iter().flat_map(encode).collect()];
+
+    // One request of each kind for which a run of zeros or ones is a valid payload.
     for (kind, check_message) in (0..).zip(MESSAGE_CHECKS) {
         let mut payloads = (0..64).flat_map(|len| [vec![0; len], vec![1; len]]);
         frames.extend(payloads.find(|payload| check_message(payload)).map(|payload| request(kind, payload)));
     }
+
     seeds.extend(frames.iter().map(encode).map(|bytes| [&bytes[2..3], &bytes[HEAD_BYTES..]].concat()));
     seeds
 }
@@ -130,6 +136,7 @@ fn decode(stream: &[u8], read_bytes: usize) -> (Vec<Frame>, Result<(), FrameErro
 fn check_stream(stream: &[u8]) {
     let whole = decode(stream, usize::MAX);
     assert_eq!(decode(stream, 5), whole);
+
     for frame in whole.0 {
         match &frame {
             // A reason goes to the log. Encoding truncates it, so it has no round trip.

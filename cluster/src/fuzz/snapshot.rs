@@ -1,7 +1,8 @@
 //! Fuzz target for snapshot files.
 //!
-//! The input is read as a file, and as a head and parts with a separator between them. The target adds their lengths, numbers
-//! and checksums and an end record with the right digest, so that the fuzzer reaches the restored state.
+//! The input is read as a file, and as a head and parts with a separator between them. The target adds their
+//! lengths, numbers and checksums and an end record with the right digest, so that the fuzzer reaches the
+//! restored state.
 
 use std::io;
 
@@ -12,8 +13,8 @@ use crate::raft::snapshot::{Content, Decoder, encode};
 
 const SEPARATOR: &[u8] = b"\xffPART";
 
-/// Checks that the result does not depend on how the file is split into reads, and that a restored state can be saved and
-/// restored again.
+/// Checks that the result does not depend on how the file is split into reads, and that a restored state can
+/// be saved and restored again.
 ///
 /// # Panics
 /// If a property does not hold.
@@ -48,7 +49,8 @@ fn decode(file: &[u8], read_bytes: usize) -> io::Result<Content> {
     decoder.finish()
 }
 
-/// Decodes the input twice: the first attempt fails at the end record, and its error names the values that belong there.
+/// Decodes the input twice: the first attempt fails at the end record, and its error names the values that
+/// belong there.
 fn restore(input: &[u8]) -> Option<Content> {
     let error = match decode(&frame(input, &PartV1::End(0, 0)), usize::MAX) {
         Ok(content) => return Some(content),

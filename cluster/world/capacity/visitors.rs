@@ -1,8 +1,10 @@
-//! Caps what anonymous callers hold together, because further addresses and public routes cost an attacker nothing.
+//! Caps what anonymous callers hold together, because further addresses and public routes cost an attacker
+//! nothing.
 //!
-//! A visitor belongs to three groups: its route, its address, and all visitors. For its share, it counts as holding a
-//! fraction of what the others in a group hold. With a third, the group approaches three quarters of the resource. Unlike a
-//! fixed cap, this leaves a lone visitor, which may be a load balancer, the same half as a tenant, and keeps room for the next.
+//! A visitor belongs to three groups: its route, its address, and all visitors. For its share, it counts as
+//! holding a fraction of what the others in a group hold. With a third, the group approaches three quarters
+//! of the resource. Unlike a fixed cap, this leaves a lone visitor, which may be a load balancer, the same
+//! half as a tenant, and keeps room for the next.
 //!
 //! The replicated idempotency store applies these rules too, so changing them needs a new protocol version.
 
@@ -28,7 +30,8 @@ pub struct Visitor {
     pub route: RouteName,
 }
 
-/// How much of one resource each group of visitors holds. Its methods take `None` for any other owner, which is in no group.
+/// How much of one resource each group of visitors holds. Its methods take `None` for any other owner, which
+/// is in no group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VisitorTotals {
     by_route: BTreeMap<RouteName, u64>,
@@ -63,12 +66,13 @@ impl VisitorTotals {
         self.by_address.get(&address).copied().unwrap_or(0)
     }
 
-    /// The amount to pass to [`is_within_share`](super::is_within_share) for an owner that holds `held` itself.
+    /// The amount to pass to [`is_within_share`](super::is_within_share) for an owner that holds `held`
+    /// itself.
     pub fn weighted(&self, visitor: Option<&Visitor>, held: u64) -> u64 {
         let Some(Visitor { address, route }) = visitor else { return held };
         let at_address = self.held_by(*address);
-        // An address may be a load balancer. What it holds on other routes is exempt up to `held`, so that two
-        // equally busy routes get a third each, as two tenants do.
+        // An address may be a load balancer. What it holds on other routes is exempt up to `held`, so that
+        // two equally busy routes get a third each, as two tenants do.
         let exempt = at_address.min(2 * held);
 
         let for_route = self.held_on(route).saturating_sub(held) / GROUP_RATIO;
@@ -77,12 +81,14 @@ impl VisitorTotals {
         held + for_route.max(for_address).max(for_total)
     }
 
-    /// Replaces the top owner of `usage` with a group that is closer to its cap, so that alerts cover the caps too.
+    /// Replaces the top owner of `usage` with a group that is closer to its cap, so that alerts cover the
+    /// caps too.
     pub fn include_in(&self, usage: Usage) -> Usage {
         self.include_groups_in(usage, self.by_address.iter().max_by_key(|(_, held)| **held))
     }
 
-    /// Like [`Self::include_in`], but omits the cap of an address on all routes, which takes a scan of every address.
+    /// Like [`Self::include_in`], but omits the cap of an address on all routes, which takes a scan of every
+    /// address.
     pub fn include_routes_in(&self, usage: Usage) -> Usage {
         self.include_groups_in(usage, None)
     }
