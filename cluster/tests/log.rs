@@ -188,6 +188,7 @@ fn no_acknowledged_write_is_lost_by_a_power_cut_and_no_batch_is_half_written() {
             let store = Redb::over(disk.handle()).expect("the store opens after a cut");
             let found = Model::of(store.load().expect("the store is whole"));
             assert_eq!(found, model, "seed {seed}, generation {generation}");
+
             // when power fails in the middle of some commit
             disk.cut_after(20 + dice.below(120));
             let torn = loop {
@@ -199,6 +200,7 @@ fn no_acknowledged_write_is_lost_by_a_power_cut_and_no_batch_is_half_written() {
             };
             disk.crash(&mut dice);
             drop(store);
+
             // then all acknowledged writes survive, and the batch in flight is atomic
             let store = Redb::over(disk.handle()).expect("the store opens after a cut");
             let found = Model::of(store.load().expect("the store is whole"));

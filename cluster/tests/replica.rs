@@ -48,7 +48,8 @@ fn name(text: &str) -> NodeName {
     NodeName::parse(text).expect("a valid name")
 }
 
-/// Ports are below the ephemeral range, and never reused in this process. Processes with adjacent IDs start far apart.
+/// Ports are below the ephemeral range, and never reused in this process. Processes with adjacent IDs start
+/// far apart.
 fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     loop {
@@ -217,6 +218,7 @@ async fn a_single_node_bootstraps_grants_leases_and_keeps_its_state_across_a_res
     let replica = started.replica;
     replica.bootstrap_default().await.expect("an empty disk can bootstrap");
     assert!(replica.bootstrap_default().await.is_err(), "a cluster is founded once");
+
     // when a configuration is applied, and a gateway registers and requests a token
     let applied = replica.apply_configuration(document(), None, None).await.expect("one node is a majority");
     assert_eq!((applied.revision, applied.unconfirmed), (Revision(1), vec![]));
@@ -224,9 +226,11 @@ async fn a_single_node_bootstraps_grants_leases_and_keeps_its_state_across_a_res
     assert_eq!(view.configuration.as_deref(), Some(&*document()));
     let session = session(&replica, 7).await;
     let reply = token(&replica, session, &mut 0).await;
+
     // then it gets its token, and the view lease is valid
     assert!(reply.items[0].grant >= 1, "{reply:?}");
     wait_for("a view that is known to be fresh", || replica.view_lease().is_some()).await;
+
     // and after a restart the node has the same state
     let before = replica.digest().await.expect("it has a state");
     replica.stop().await;
@@ -266,14 +270,17 @@ async fn three_nodes_join_grant_leases_and_survive_a_leader_restart() {
     for replica in &replicas {
         until(replica, "three voters", |view| view.members.iter().filter(|m| m.voter).count() == 3).await;
     }
+
     // when any node applies a configuration
     let applied =
         replicas[2].apply_configuration(document(), Some(Revision(0)), None).await.expect("a majority runs");
+
     // then it is already in every view
     assert_eq!((applied.revision, applied.unconfirmed), (Revision(1), vec![]));
     for replica in &replicas {
         assert_eq!(replica.view().revision, Revision(1));
     }
+
     // and each node's gateway gets tokens
     let mut sessions = Vec::new();
     for (n, replica) in replicas.iter().enumerate() {
@@ -282,13 +289,16 @@ async fn three_nodes_join_grant_leases_and_survive_a_leader_restart() {
         assert!(token(replica, session, &mut seq).await.items[0].grant >= 1);
         sessions.push((session, seq));
     }
+
     // when the leader stops
     let leader = leader_of(&replicas).await;
     replicas[leader].stop().await;
+
     // then another node takes over, and grants a token
     let other = (leader + 1) % 3;
     let (session, seq) = &mut sessions[other];
     token(&replicas[other], *session, seq).await;
+
     // and when it restarts on its disk, it catches up and all states are equal
     replicas[leader] = nodes[leader].start().await.replica;
     storage::all_equal(&replicas).await;

@@ -151,6 +151,7 @@ async fn usage_counts_once_on_every_node_and_is_lost_with_its_member() {
     assert!(replicas.iter().all(|replica| accounts(replica).version() == 0));
     replicas[0].apply_configuration(monthly(), None, None).await.expect("a majority runs");
     wait_for_calendar(&replicas, JANUARY).await;
+
     // when a follower sends its commands twice, then they count once, on every node
     let leader = leader_of(&replicas).await;
     let holder = (leader + 1) % 3;
@@ -158,6 +159,7 @@ async fn usage_counts_once_on_every_node_and_is_lost_with_its_member() {
     for replica in &replicas {
         assert_eq!(confirmed_usage(replica, account).await, (3, 0, 5));
     }
+
     // and a grant is active on all nodes that are not listed when it returns
     let label = Label::of_tenant("acme");
     let grant = Adjustment { id: "order-1".into(), key: account.key, label, kind: AdjustmentKind::Grant(25) };
@@ -168,6 +170,7 @@ async fn usage_counts_once_on_every_node_and_is_lost_with_its_member() {
         assert!(granted == 25 || response.unconfirmed.contains(&node.file.name.to_string()), "{response:?}");
     }
     all_equal(&replicas).await;
+
     // when the holder's node is removed, then its lease is lost, and not billed
     replicas[holder].stop().await;
     let began = Instant::now();
@@ -191,11 +194,13 @@ async fn the_calendar_follows_a_majority_through_downtime_and_can_be_set_back() 
     form(&replicas).await;
     replicas[0].apply_configuration(monthly(), None, None).await.expect("a majority runs");
     wait_for_calendar(&replicas, JANUARY).await;
+
     // when all are down across the end of the month
     for replica in &replicas {
         replica.stop().await;
     }
     let (replicas, clocks) = start_all(&nodes, [next_year, FEBRUARY, FEBRUARY]).await;
+
     // then no node has a view lease before it is in the new month
     let has_lease = |replica: &Replica| {
         let has_lease = replica.view_lease().is_some();
@@ -203,11 +208,13 @@ async fn the_calendar_follows_a_majority_through_downtime_and_can_be_set_back() 
         has_lease
     };
     wait_for("view leases", || replicas.iter().filter(|replica| has_lease(replica)).count() == 3).await;
+
     // when a second clock runs ahead, then the calendar jumps
     clocks[1].set(next_year);
     wait_for_calendar(&replicas, next_year).await;
     let jump = accounts(&replicas[2]).last_jump().expect("it was more than an hour");
     assert_eq!((jump.from, jump.to), (FEBRUARY, next_year));
+
     // and it does not follow the corrected clocks until an operator sets it back
     clocks.iter().for_each(|clock| clock.set(FEBRUARY));
     let follower = &replicas[(leader_of(&replicas).await + 1) % 3];
@@ -236,6 +243,7 @@ async fn a_few_large_entries_cause_a_snapshot_and_are_purged() {
     replica.apply_configuration(monthly(), None, None).await.expect("one node is a majority");
     wait_for_calendar(std::slice::from_ref(&replica), JANUARY).await;
     let account = use_three_and_lease_five(&replica).await;
+
     // when it writes entries of 1.05 MB
     let value = "x".repeat(256);
     let label = Label::new(LabelParts {
@@ -252,6 +260,7 @@ async fn a_few_large_entries_cause_a_snapshot_and_are_purged() {
         assert!(written > 16 || !has_snapshot(), "after {written} entries");
         commit(&replica, large.clone()).await;
     }
+
     // but above, and a quarter of that stays in the log
     wait_for("a snapshot", has_snapshot).await;
     let began = Instant::now();
@@ -263,6 +272,7 @@ async fn a_few_large_entries_cause_a_snapshot_and_are_purged() {
         written += 1;
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
+
     // and the node restarts from both
     replica.stop().await;
     let (replica, _clock) = start_at(&nodes[0], JANUARY).await;
@@ -279,6 +289,7 @@ async fn a_restored_backup_has_the_usage_and_counts_leases_as_lost() {
     replica.apply_configuration(monthly(), None, None).await.expect("one node is a majority");
     wait_for_calendar(std::slice::from_ref(&replica), JANUARY).await;
     let account = use_three_and_lease_five(&replica).await;
+
     // when it is backed up, then a second backup has to wait
     let world = loopback::world(old.dir.path());
     let mut chunks = replica.backup(&world, &old.file.name).await.expect("it has a quorum");
@@ -290,9 +301,11 @@ async fn a_restored_backup_has_the_usage_and_counts_leases_as_lost() {
     drop(replica.backup(&world, &old.file.name).await.expect("the first one has finished"));
     replica.stop().await;
     let backup = || DecodedBackup::read("a.backup".as_ref(), bytes.as_slice()).expect("it is intact");
+
     // and it is not restored over existing data
     let refused = backup().restore(&world, &old.file, false).await.expect_err("it has data");
     assert!(matches!(refused, RestoreError::NotEmpty { .. }), "{refused}");
+
     // when it is restored on another node
     let new = nodes(&["n2"]).remove(0);
     let restored = backup().restore(&loopback::world(new.dir.path()), &new.file, false).await;
@@ -300,6 +313,7 @@ async fn a_restored_backup_has_the_usage_and_counts_leases_as_lost() {
     let recovered = restored.expect("the directory is empty");
     assert_eq!((info.node.as_str(), Some(info.cluster_id)), ("n1", replica.view().cluster_id));
     assert_ne!(recovered.cluster_id, info.cluster_id);
+
     // then the bill is intact, and what the old cluster may have spent is not leased again
     let (replica, _clock) = start_at(&new, JANUARY).await;
     assert_eq!(confirmed_usage(&replica, account).await, (3, 5, 0));

@@ -223,6 +223,7 @@ async fn a_cluster_grows_to_five_and_shrinks_to_three_without_its_first_member()
     let only = test_cluster.name(0);
     let error = test_cluster.at(0).leave(&only).await.expect_err("no voter would be left");
     assert!(matches!(&error, OperationError::Unsafe(why) if why.contains("only voter")), "{error}");
+
     // when it becomes three, then five
     for count in [3, 5] {
         for index in 1..count {
@@ -234,6 +235,7 @@ async fn a_cluster_grows_to_five_and_shrinks_to_three_without_its_first_member()
     }
     let session_of_a_member = session(test_cluster.at(4), 4).await;
     assert!(token(test_cluster.at(4), session_of_a_member, &mut 0).await.items[0].grant >= 1);
+
     // and a third node removes the first member, which is the leader unless it was starved of CPU, and then
     // the current leader
     test_cluster.leave(2, 0).await;
@@ -244,6 +246,7 @@ async fn a_cluster_grows_to_five_and_shrinks_to_three_without_its_first_member()
     test_cluster.leave(asked, second).await;
     let left: Vec<&str> = (1..5).filter(|index| *index != second).map(|index| FIVE[index]).collect();
     test_cluster.settle(&left).await;
+
     // then three are left, which agree and grant leases
     test_cluster.agree().await;
     let applied = test_cluster
@@ -258,6 +261,7 @@ async fn a_cluster_grows_to_five_and_shrinks_to_three_without_its_first_member()
     let ended = report.ended.last().expect("an operation has ended").clone();
     let named = (ended.kind.as_str(), ended.node.as_str(), ended.failed);
     assert_eq!(named, ("leave", name_of_second.as_str(), None));
+
     // and no node starts on the disk of one that left
     for gone in [0, second] {
         let fatal = refused(&test_cluster.nodes[gone]).await;
@@ -277,10 +281,12 @@ async fn every_original_node_is_replaced_and_raft_ids_are_not_reused() {
     let mut given = Vec::new();
     for old in 0..3 {
         let new = old + 3;
+
         // when the next one is started, it joins by itself
         test_cluster.start(new).await;
         test_cluster.settle(&names[old..=new]).await;
         given.extend(test_cluster.at(new).view().members.iter().map(|member| member.raft_id));
+
         // and when it replaces an old one, in one change
         let from = test_cluster.name(old);
         let to = test_cluster.name(new);
@@ -288,6 +294,7 @@ async fn every_original_node_is_replaced_and_raft_ids_are_not_reused() {
         test_cluster.go(old).await;
         test_cluster.settle(&names[old + 1..=new]).await;
     }
+
     // then only the three new ones are left, with new Raft IDs
     test_cluster.agree().await;
     let view = test_cluster.at(3).view();
@@ -384,8 +391,10 @@ async fn a_node_that_comes_back_at_another_address_is_found_there() {
             ..node.cluster.clone()
         };
         test_cluster.nodes[index].file = Arc::new(NodeFile { cluster, ..(**node).clone() });
+
         // when it comes back
         test_cluster.start(index).await;
+
         // then all know its address, and it receives later entries
         for started in test_cluster.running.values() {
             until(&started.replica, "the new address", |view| {
@@ -408,6 +417,7 @@ async fn a_node_that_comes_back_at_another_address_is_found_there() {
 #[tokio::test]
 async fn a_node_removed_while_down_is_fenced_and_learns_of_its_removal() {
     let mut test_cluster = TestCluster::new(&FIVE[..3], 3).await;
+
     // given a node that is removed while it is down, and a client with its certificate and disk
     let gone = (test_cluster.leader().await + 1) % 3;
     let asked = (gone + 1) % 3;
@@ -431,23 +441,28 @@ async fn a_node_removed_while_down_is_fenced_and_learns_of_its_removal() {
         let error = reports(lane, kind).await;
         assert!(!error.contains("removed"), "a member is heard, if not understood: {error}");
     }
+
     let node = test_cluster.name(gone);
     test_cluster.order(&node, async || test_cluster.at(asked).leave(&node).await.map(drop)).await;
     let left: Vec<&str> = (0..3).filter(|index| *index != gone).map(|index| FIVE[index]).collect();
     test_cluster.settle(&left).await;
+
     // A pause of the machine can also cause an election, so the node returns several times: a real
     // disturbance would occur each time.
     let disk = tempfile::tempdir().expect("a temporary directory");
     copy(test_cluster.nodes[gone].dir.path(), disk.path());
     for turn in 1.. {
         let before = (test_cluster.leader().await, test_cluster.at(asked).view().term);
+
         // then all its RPCs are rejected, on existing and on new connections
         for (lane, kind) in words {
             let error = reports(lane, kind).await;
             assert!(error.contains("removed from this cluster"), "{lane:?} {kind}: {error}");
         }
+
         // when it restarts on its disk, which lists it as a voter
         let fatal = refused(&test_cluster.nodes[gone]).await;
+
         // then it exits with advice, and the others are unaffected
         assert!(
             matches!(&fatal, Fatal::Setup(why) if why.contains("removed") && why.contains("empty")),
@@ -460,6 +475,7 @@ async fn a_node_removed_while_down_is_fenced_and_learns_of_its_removal() {
         assert!(turn < 5, "leader and term {before:?}, and then {after:?}");
         copy(disk.path(), test_cluster.nodes[gone].dir.path());
     }
+
     // and the next start fails without contacting a peer
     let Err(Fatal::Setup(why)) =
         Replica::start(world(test_cluster.nodes[gone].dir.path()), test_cluster.nodes[gone].file.clone())
@@ -479,6 +495,7 @@ async fn an_unassigned_raft_id_is_rejected_and_a_follower_cannot_remove_a_member
     let other = (leader + 2) % 3;
     let view = test_cluster.at(leader).view();
     let raft_id = |index: usize| test_cluster.at(index).view().raft_id.expect("a member");
+
     // given a certificate of this CA, and a Raft ID that the log has not reached, or that is assigned but
     // unused
     let cluster = view.cluster_id;
@@ -489,6 +506,7 @@ async fn an_unassigned_raft_id_is_rejected_and_a_follower_cannot_remove_a_member
             Identity { name: name("n9"), cluster, raft_id: id, protocol_max: PROTOCOL_MAX },
         )
     };
+
     let join =
         JoinV1 { name: "n9".to_owned(), address: "127.0.0.1:1".to_owned(), admitted: None, forward: false };
     let call = async |peers: &Peers, to: usize, kind: u16, payload: Vec<u8>| {
@@ -498,9 +516,11 @@ async fn an_unassigned_raft_id_is_rejected_and_a_follower_cannot_remove_a_member
     let Ok(JoinResponseV1::Admitted { raft_id: given, .. }) = codec::decode(&answer) else {
         panic!("it is let in: {answer:?}")
     };
+
     let apply = ApplyV1 { json: document().to_canonical_json(), expected: None, request_id: 9 };
     for id in [1 << 40, given] {
         let stranger = made_up(Some(RaftId(id)));
+
         // when it sends a member's RPCs
         let words = [
             (leader, kind::MEMBERS, codec::encode(&MembersV1::Leave(FIVE[other].to_owned()))),
@@ -518,12 +538,14 @@ async fn an_unassigned_raft_id_is_rejected_and_a_follower_cannot_remove_a_member
             let error = call(&stranger, to, kind, payload).await.expect_err("no member").to_string();
             assert!(error.contains("n9 is not a member"), "{kind}: {error}");
         }
+
         // and it cannot join under another name
         let join = JoinV1 { name: "n8".to_owned(), ..join.clone() };
         let error =
             call(&stranger, leader, kind::JOIN, codec::encode(&join)).await.expect_err("not its name");
         assert!(error.to_string().contains("requested to join as n8"), "{error}");
     }
+
     // and a follower cannot declare another member removed
     let ghost = ghost(&test_cluster, other);
     for words in [MembersV1::Removed(raft_id(victim).0), MembersV1::Drain(raft_id(victim).0)] {
@@ -568,18 +590,21 @@ async fn operations_are_exclusive_and_preserve_the_quorum() {
     let unknown = name("unknown");
     let error = test_cluster.at(other).leave(&unknown).await.expect_err("there is no such member");
     assert!(matches!(&error, OperationError::Unknown(why) if why.contains("n1, n2, n3")), "{error}");
+
     // given a leave in progress whose node is still draining
     let leader_name = test_cluster.name(leader);
     let other_name = test_cluster.name(other);
     test_cluster
         .order(&other_name, async || test_cluster.at(leader).leave(&other_name).await.map(drop))
         .await;
+
     // when another is requested
     let error = test_cluster.at(leader).leave(&leader_name).await.expect_err("one at a time");
     assert!(matches!(&error, OperationError::Busy(why) if why.contains(other_name.as_str())), "{error}");
     let running = test_cluster.report(leader, |_| true).await.operation.expect("under way");
     assert_eq!((running.kind.as_str(), running.node.as_str()), ("leave", other_name.as_str()));
     test_cluster.go(other).await;
+
     // and of two voters of which one is down, only that one can be removed
     test_cluster.stop(dead).await;
     let began = Instant::now();
@@ -602,12 +627,15 @@ async fn an_operation_survives_a_leader_change() {
     let mut test_cluster = TestCluster::new(&FIVE[..4], 3).await;
     let leader = test_cluster.leader().await;
     let leaver = (leader + 1) % 3;
+
     // given a leave that waits for its node to drain
     let node = test_cluster.name(leaver);
     test_cluster.order(&node, async || test_cluster.at(leader).leave(&node).await.map(drop)).await;
     until(test_cluster.at(leaver), "the leave", |view| view.operation.is_some()).await;
+
     // when the leader goes down in the middle of it
     test_cluster.stop(leader).await;
+
     // then the next leader resumes and reports it
     let next = test_cluster.leader().await;
     test_cluster.report(next, |report| report.operation.is_some()).await;
@@ -615,6 +643,7 @@ async fn an_operation_survives_a_leader_change() {
     test_cluster.go(leaver).await;
     let left: Vec<&str> = (0..3).filter(|index| *index != leaver).map(|index| FIVE[index]).collect();
     test_cluster.settle(&left).await;
+
     // and a join is resumed as well
     test_cluster.start(3).await;
     until(test_cluster.at(3), "admission", |view| view.raft_id.is_some()).await;
@@ -631,6 +660,7 @@ async fn an_operation_survives_a_leader_change() {
 #[tokio::test]
 async fn a_node_of_another_cluster_is_refused_and_two_processes_on_one_directory_are_too() {
     let test_cluster = TestCluster::new(&FIVE[..2], 2).await;
+
     // given a node with its own cluster, whose configuration lists a member of this one
     let dir = tempfile::tempdir().expect("a temporary directory");
     let port = free_port();
@@ -642,6 +672,7 @@ async fn a_node_of_another_cluster_is_refused_and_two_processes_on_one_directory
     let started = Replica::start(world(dir.path()), stranger(peers)).await.expect("it starts");
     let view = until(&started.replica, "its own leadership", |view| view.is_leader).await;
     assert_ne!(view.cluster_id, test_cluster.at(0).view().cluster_id);
+
     // when it sends this leader a join request, with its own cluster ID or without one
     let theirs = (view.cluster_id.expect("founded"), view.raft_id.expect("a member").0);
     let join = JoinV1 {
@@ -660,15 +691,18 @@ async fn a_node_of_another_cluster_is_refused_and_two_processes_on_one_directory
         let payload = Bytes::from(codec::encode(&join));
         ghost.call(&target(&test_cluster, leader), Lane::Control, kind::JOIN, payload, LONG).await
     };
+
     // then it is rejected in the handshake, or by the join handler
     let error = ask(view.cluster_id, view.raft_id).await.expect_err("of another cluster").to_string();
     assert!(error.contains(&format!("belongs to cluster {:032x}", theirs.0)), "{error}");
     let answer = ask(None, None).await.expect("a stranger may ask");
     let Ok(JoinResponseV1::Refused(why)) = codec::decode(&answer) else { panic!("{answer:?}") };
     assert!(why.contains(&format!("data directory belongs to cluster {:032x}", theirs.0)), "{why}");
+
     // and the clusters stay separate
     assert_eq!(voting(&started.replica.view()), ["n9"]);
     assert_eq!(test_cluster.at(leader).view().members.len(), 2);
+
     // and a second process cannot use a locked data directory
     let Err(Fatal::Setup(why)) = Replica::start(world(dir.path()), stranger(BTreeMap::new())).await else {
         panic!("the directory is taken");

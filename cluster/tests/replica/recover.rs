@@ -30,6 +30,7 @@ async fn one_disk_of_three_is_enough_to_go_on_and_nothing_is_admitted_twice() {
     }
     replicas[0].apply_configuration(document(), None, None).await.expect("a majority runs");
     replicas[0].apply_configuration(ten(), None, None).await.expect("a majority runs");
+
     let mut admitted = 0;
     for (n, replica) in replicas.iter().enumerate() {
         let session = session(replica, n as u128).await;
@@ -38,6 +39,7 @@ async fn one_disk_of_three_is_enough_to_go_on_and_nothing_is_admitted_twice() {
     }
     let before = admitted;
     assert!(before > 0, "a token was granted");
+
     // Two of three can commit, so the survivor must catch up before the other disks are lost.
     all_equal(&replicas).await;
     let running = inspect(&loopback::world(nodes[2].dir.path()), &nodes[2].file).await;
@@ -45,12 +47,15 @@ async fn one_disk_of_three_is_enough_to_go_on_and_nothing_is_admitted_twice() {
     for replica in &replicas {
         replica.stop().await;
     }
+
     // when two disks are lost, and the third is inspected
     let held = inspect(&loopback::world(nodes[2].dir.path()), &nodes[2].file).await.expect("complete");
+
     // then the inspection shows its state
     assert_eq!((held.name.as_str(), held.members.len(), held.revisions.1), ("n3", 3, Revision(2)));
     // It may have voted for the successor of the stopping leader without seeing that node's first entry.
     assert!(held.last.expect("its log has entries").0 <= held.vote.expect("it voted").0);
+
     // when it is recovered
     let fresh = tempfile::tempdir().expect("a temporary directory");
     let from = loopback::world(nodes[2].dir.path());
@@ -59,6 +64,7 @@ async fn one_disk_of_three_is_enough_to_go_on_and_nothing_is_admitted_twice() {
     assert_eq!((anew.old_cluster_id, anew.revision), (held.cluster_id, Revision(2)));
     assert_ne!(anew.cluster_id, held.cluster_id);
     assert!(held.members.iter().all(|member| member.raft_id != anew.raft_id), "{anew:?}");
+
     // and starts on its new disk, and the others on empty ones
     let file = NodeFile { data: fresh.path().to_owned(), ..(*nodes[2].file).clone() };
     let third =
@@ -67,6 +73,7 @@ async fn one_disk_of_three_is_enough_to_go_on_and_nothing_is_admitted_twice() {
     let empty = tempfile::tempdir().expect("a temporary directory");
     let first = NodeFile { data: empty.path().to_owned(), ..(*nodes[0].file).clone() };
     let first = Replica::start(loopback::world(empty.path()), Arc::new(first)).await.expect("it starts");
+
     // then they form one cluster with the configuration
     let together = [first.replica, third.replica];
     for replica in &together {
@@ -78,6 +85,7 @@ async fn one_disk_of_three_is_enough_to_go_on_and_nothing_is_admitted_twice() {
         .await;
     }
     all_equal(&together).await;
+
     // and of the ten tokens none is spent twice
     for (n, replica) in together.iter().enumerate() {
         let session = session(replica, 100 + n as u128).await;
@@ -87,6 +95,7 @@ async fn one_disk_of_three_is_enough_to_go_on_and_nothing_is_admitted_twice() {
         }
     }
     assert!(admitted > before && admitted <= 10, "{before} of ten before, {admitted} in all");
+
     // and a node with a disk of the old cluster is rejected with advice
     let old = nodes[1].start().await.replica;
     tokio::time::sleep(Duration::from_secs(2)).await;
@@ -96,6 +105,7 @@ async fn one_disk_of_three_is_enough_to_go_on_and_nothing_is_admitted_twice() {
     for replica in together.iter().chain([&old]) {
         replica.stop().await;
     }
+
     // and there is nothing more to recover
     let spare = tempfile::tempdir().expect("a temporary directory");
     let from = loopback::world(empty.path());

@@ -43,14 +43,17 @@ async fn a_node_that_cannot_reach_the_leader_participates_through_a_relay() {
     let between = nodes[1].start().await.replica;
     let far = start_without(&nodes[2], &nodes[0]).await;
     leader.bootstrap_default().await.expect("an empty disk can bootstrap");
+
     // when the node requests to join, then it becomes a voter
     for replica in [&leader, &between, &far] {
         until(replica, "three voters", |view| view.members.iter().filter(|m| m.voter).count() == 3).await;
     }
+
     // and it sees a configuration as soon as the others do
     let applied = leader.apply_configuration(document(), None, None).await.expect("a majority runs");
     assert_eq!((applied.revision, applied.unconfirmed), (Revision(1), vec![]));
     assert_eq!(far.view().revision, Revision(1));
+
     // and its gateway gets tokens, and its view lease is renewed
     let session = session(&far, 7).await;
     assert!(token(&far, session, &mut 0).await.items[0].grant >= 1);

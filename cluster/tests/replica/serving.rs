@@ -32,16 +32,20 @@ async fn a_change_returns_once_the_gateway_serves_it() {
     let asked = replica.clone();
     let mut change = tokio::spawn(async move { asked.apply_configuration(document(), None, None).await });
     until(&replica, "the document", |view| view.revision == Revision(1)).await;
+
     // then the apply does not return, although the replica has published it
     let early = tokio::time::timeout(Duration::from_millis(700), &mut change).await;
     assert!(early.is_err(), "{early:?}");
+
     // when the gateway activates all but one part
     replica.set_serving(Serving::new(Revision(1), Some("a secret is missing")));
+
     // then the result names the node and the reason
     let applied = tokio::time::timeout(LONG, change).await.expect("in time").expect("no panic");
     let applied = applied.expect("one node is a majority");
     assert_eq!(applied.unconfirmed, Vec::<String>::new());
     assert_eq!(applied.incomplete, [("n1".to_owned(), "a secret is missing".to_owned())]);
+
     // and so does the membership report
     let report = replica.members().await.expect("it leads");
     let message = report.serving.iter().map(|it| (it.revision, it.problem.as_deref())).collect::<Vec<_>>();

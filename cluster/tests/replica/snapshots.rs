@@ -101,6 +101,7 @@ async fn a_node_that_is_far_behind_gets_a_snapshot_while_the_others_go_on() {
     // given a node that lacks entries which the others' logs no longer hold
     let nodes = nodes_with(&["n1", "n2", "n3"], 16);
     let (mut replicas, [leader, other, behind]) = one_far_behind(&nodes).await;
+
     // when it restarts, and the transfer stalls after the first chunk
     let gate = Gate::default();
     gate.close_after(1);
@@ -109,6 +110,7 @@ async fn a_node_that_is_far_behind_gets_a_snapshot_while_the_others_go_on() {
     replicas[behind] = started.replica;
     wait_for("the second piece", || gate.held_up() == 1).await;
     assert_eq!(gate.begun(), 1, "it is the leader's snapshot, not one of its own");
+
     // then both other nodes keep responding to every batch
     for (nonce, node) in [(8, leader), (9, other)] {
         let session = session(&replicas[node], nonce).await;
@@ -128,6 +130,7 @@ async fn a_node_that_is_far_behind_gets_a_snapshot_while_the_others_go_on() {
     // The leader may have timed out and restarted the transfer.
     assert!(gate.held_up() >= 1, "the snapshot still stands still");
     assert!(started.fatal.borrow().is_none());
+
     // and when the transfer completes, all states are equal
     gate.open();
     all_equal(&replicas).await;
@@ -147,17 +150,20 @@ async fn a_snapshot_transfer_restarts_after_a_leader_change() {
     let started = nodes[behind].start_in(world).await;
     replicas[behind] = started.replica;
     wait_for("the second piece", || gate.held_up() == 1).await;
+
     // when the current leader stops
     let (leader, other) = if replicas[other].view().is_leader { (other, leader) } else { (leader, other) };
     replicas[leader].stop().await;
     until(&replicas[other], "leadership", |view| view.is_leader).await;
     gate.open();
+
     // then the next leader's snapshot is installed, which the quorum needs
     let session = session(&replicas[other], 8).await;
     token(&replicas[other], session, &mut 0).await;
     assert!(gate.begun() >= 2, "it began anew");
     all_equal(&[replicas[other].clone(), replicas[behind].clone()]).await;
     assert!(started.fatal.borrow().is_none());
+
     // and the old leader comes back to the same state
     replicas[leader] = nodes[leader].start().await.replica;
     all_equal(&replicas).await;
@@ -237,7 +243,8 @@ async fn a_crash_between_a_durable_snapshot_and_the_purge_loses_and_doubles_noth
     // then its state is unchanged
     let after = digest_of(&nodes[0], before.0).await;
     assert_eq!(after.1, before.1, "before {before:?}, after {after:?}");
-    // also when its log ends long before the snapshot, as on a new member that has just received one, and has only its vote
+    // also when its log ends long before the snapshot, as on a new member that has just received one, and has
+    // only its vote
     let store = || Redb::open(&world, Path::new(offline::STORE)).expect("it opens");
     let vote = store().load().expect("it is intact").vote.expect("the node has voted");
     std::fs::remove_file(nodes[0].dir.path().join(offline::STORE)).expect("removed");
@@ -307,12 +314,15 @@ async fn a_stalled_transfer_is_aborted_and_a_restarted_one_replaces_it() {
         Arc::default(),
         Duration::from_millis(200),
     );
+
     // when only the first chunk arrives
     assert!(matches!(incoming.take(old[0].clone()).await, Ok(ChunkResult::Next(n)) if n == old[1].offset));
+
     // then the transfer is aborted, and the sender must restart it
     wait_for("the draft's end", || files(dir.path()) == 0).await;
     let late = incoming.take(old[1].clone()).await.expect_err("it has ended");
     assert!(matches!(late, TransferError::Aborted), "{late}");
+
     // when a transfer is running, then an older leader cannot disturb it, and an out-of-order chunk aborts it
     let incoming = SnapshotReceiver::new(loopback::world(dir.path()), signal, Arc::default(), LONG);
     assert!(matches!(incoming.take(new[0].clone()).await, Ok(ChunkResult::Next(_))));
@@ -322,6 +332,7 @@ async fn a_stalled_transfer_is_aborted_and_a_restarted_one_replaces_it() {
     let refused = incoming.take(new[2].clone()).await.expect_err("the second is missing");
     assert!(matches!(refused, TransferError::OutOfOrder { .. }), "{refused}");
     wait_for("the draft's end", || files(dir.path()) == 0).await;
+
     // and a complete transfer succeeds, and leaves no file if it is not installed
     for (n, piece) in new.iter().enumerate() {
         match incoming.take(piece.clone()).await.expect("a good piece") {
@@ -332,6 +343,7 @@ async fn a_stalled_transfer_is_aborted_and_a_restarted_one_replaces_it() {
         }
     }
     wait_for("the draft's end", || files(dir.path()) == 0).await;
+
     // and a corrupt one is rejected without a fatal error
     let mut damaged = new[0].clone();
     damaged.bytes.0[0] ^= 1;
@@ -353,13 +365,16 @@ async fn a_cancelled_snapshot_stops_and_leaves_no_file() {
         async move { snapshots.store(Content::default()).await.map(drop) }
     });
     wait_for("the second record", || gate.held_up() == 1).await;
+
     // when its node stops
     building.abort();
     assert!(building.await.expect_err("it was aborted").is_cancelled());
     gate.open();
+
     // then nothing of it is left
     wait_for("the draft's end", || files(dir.path()) == 0).await;
     assert!(snapshots.current().is_none());
+
     // and readers do not wait for writers
     gate.close_after(1);
     let writing = AtomicU64::new(0);

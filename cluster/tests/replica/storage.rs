@@ -102,6 +102,7 @@ async fn a_disk_fails(fault: Fault, on_the_leader: bool) {
         until(replica, "three voters", |view| view.members.iter().filter(|m| m.voter).count() == 3).await;
     }
     replicas[0].apply_configuration(limited("first"), None, None).await.expect("a majority runs");
+
     let leader = leader_of(&replicas).await;
     let victim = if on_the_leader { leader } else { (leader + 1) % 3 };
     let stop = Arc::new(AtomicBool::new(false));
@@ -109,6 +110,7 @@ async fn a_disk_fails(fault: Fault, on_the_leader: bool) {
     for (n, replica) in replicas.iter().enumerate() {
         sessions.push((replica.clone(), session(replica, n as u128).await));
     }
+
     let began = Instant::now();
     let admitted = Arc::new(AtomicU64::new(0));
     let mut gateways = Vec::new();
@@ -116,9 +118,11 @@ async fn a_disk_fails(fault: Fault, on_the_leader: bool) {
         gateways.push(tokio::spawn(Gateway::new(replica, session).work(stop.clone(), admitted.clone())));
     }
     wait_for("the first tokens", || admitted.load(SeqCst) >= 5).await;
+
     // when one disk fails under load
     faults[victim].arm(fault);
     let why = tokio::time::timeout(LONG, fatal[victim].wait_for(Option::is_some)).await;
+
     // then its node reports that, with advice
     let why = why.expect("it is told in time").expect("the node holds the signal").clone().expect("a reason");
     let words = match fault {
@@ -130,10 +134,12 @@ async fn a_disk_fails(fault: Fault, on_the_leader: bool) {
         assert!(why.to_string().contains(part), "{part:?} in {why}");
     }
     assert!(matches!(why, Fatal::Storage(_)), "{why:?}");
+
     // and acknowledges nothing more, and never retries its disk
     assert!(replicas[victim].apply_configuration(limited("lost"), Some(Revision(7)), None).await.is_err());
     replicas[victim].stop().await;
     assert_eq!(faults[victim].tried_again(), 0, "a failed disk was used again");
+
     // and the others have a leader and accept a change
     let other = &replicas[(victim + 1) % 3];
     until(other, "another leader", |view| {
@@ -145,6 +151,7 @@ async fn a_disk_fails(fault: Fault, on_the_leader: bool) {
         .await
         .expect("two are a majority");
     assert_eq!(applied.revision, Revision(2));
+
     // and tokens are still granted, but never above the limit
     let enough = admitted.load(SeqCst).max(LIMIT.burst) + 5;
     wait_for("more tokens", || admitted.load(SeqCst) >= enough).await;
@@ -155,8 +162,10 @@ async fn a_disk_fails(fault: Fault, on_the_leader: bool) {
     let admitted = admitted.load(SeqCst);
     let bound = 20.0 + 5.0 * 1.001 * began.elapsed().as_secs_f64();
     assert!(admitted as f64 <= bound, "{admitted} admitted, at most {bound} allowed");
+
     // when the node starts again on a disk that works
     replicas[victim] = nodes[victim].start().await.replica;
+
     // then it resumes from its stored state
     until(&replicas[victim], "the second document", |view| view.revision == Revision(2)).await;
     all_equal(&replicas).await;
@@ -219,6 +228,7 @@ async fn a_node_does_not_spin_after_its_raft_core_dies() {
         Replica::start(world, nodes[0].file.clone()).await.expect("the node starts");
     replica.bootstrap_default().await.expect("an empty disk can bootstrap");
     until(&replica, "a voter", |view| view.members.iter().any(|member| member.voter)).await;
+
     // when its Raft core dies, and the process does not exit at once
     faults.arm(Fault::Unsynced);
     let asked = replica.clone();
@@ -227,6 +237,7 @@ async fn a_node_does_not_spin_after_its_raft_core_dies() {
     assert!(why.is_ok_and(|why| why.is_ok()), "it is told in time");
     let before = reads.load(SeqCst);
     tokio::time::sleep(Duration::from_secs(1)).await;
+
     // then it is idle: a busy loop would read the clock a hundred thousand times
     let looked = reads.load(SeqCst) - before;
     println!("{looked} looks at the clock in a second");
@@ -291,12 +302,14 @@ async fn a_lost_log_is_reported_and_not_recreated() {
         for _ in 0..2 {
             let world = loopback::world(nodes[0].dir.path());
             let refused = Replica::start(world, nodes[0].file.clone()).await.expect_err("it may vote twice");
+
             // then the error says what is lost and what to do
             assert!(matches!(refused, Fatal::Storage(_)), "{refused:?}");
             for part in ["raft.redb is missing or empty", "start this node with an empty one"] {
                 assert!(refused.to_string().contains(part), "{part:?} in {refused}");
             }
         }
+
         // and the disk cannot be used for a recovery either
         let world = loopback::world(nodes[0].dir.path());
         let file = &nodes[0].file;

@@ -31,6 +31,7 @@ async fn non_voters_join_during_an_operation_are_not_promoted_and_leave_when_the
     let leader = test_cluster.leader().await;
     let leaving = test_cluster.name(1 - leader);
     test_cluster.order(&leaving, async || test_cluster.at(leader).leave(&leaving).await.map(drop)).await;
+
     // when non-voters start, then they join and get leases before that operation has finished
     let first = test_cluster.start_non_voter("p1", 2).await;
     let second = test_cluster.start_non_voter("p2", 2).await;
@@ -39,11 +40,13 @@ async fn non_voters_join_during_an_operation_are_not_promoted_and_leave_when_the
     let session = session(test_cluster.at(first), 1).await;
     assert!(token(test_cluster.at(first), session, &mut 0).await.items[0].grant >= 1);
     assert!(test_cluster.at(leader).view().operation.is_some());
+
     // and none gets the vote that becomes free
     test_cluster.go(1 - leader).await;
     test_cluster.settle(&[FIVE[leader]]).await;
     let refused = test_cluster.at(leader).replace(&test_cluster.name(leader), &name("p1")).await;
     assert!(matches!(&refused, Err(OperationError::Unsafe(why)) if why.contains("non-voter")), "{refused:?}");
+
     // and one that stops takes its session with it, and starts again on its directory as a new member
     let old = test_cluster.at(first).view().raft_id;
     test_cluster.stop(first).await;
@@ -90,6 +93,7 @@ async fn the_leader_rejects_everything_that_a_non_voter_does_not_need_to_serve_r
             ghost.call(&to, lane, kind, payload.into(), LONG).await.expect_err("rejected").to_string();
         assert!(error.contains("a non-voter cannot"), "{lane:?} {kind}: {error}");
     }
+
     // and it can neither join for another node, nor have a voter's data directory
     let join =
         JoinV1 { name: "p2".to_owned(), address: "127.0.0.1:1".to_owned(), admitted: None, forward: true };

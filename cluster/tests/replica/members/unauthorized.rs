@@ -89,6 +89,7 @@ async fn raft_rpcs_require_a_member_name_and_raft_id() {
     let view = test_cluster.at(leader).view();
     let cluster = view.cluster_id;
     let secret = view.secret.expect("founded");
+
     // and certificates of a node that never joined, the one that left, and a member, each with an invented
     // Raft ID
     let callers = [name("n9"), test_cluster.name(gone), test_cluster.name((leader + 2) % 4)];
@@ -108,6 +109,7 @@ async fn raft_rpcs_require_a_member_name_and_raft_id() {
                     assert!(error.contains("not a member"), "{caller} {lane:?} {kind}: {error}");
                 }
             }
+
             // and so is its introduction, even with the cluster secret that a former member has
             let proof = proof(&secret, RaftId(id), caller.as_str(), to.raft_id.expect("a member"));
             let introduction = codec::encode(&IntroductionV1 { proof });
@@ -130,20 +132,24 @@ async fn a_member_cannot_impersonate_others_or_send_invalid_rpcs() {
     let own = raft_id(liar);
     let to = target(&test_cluster, victim);
     let ghost = ghost(&test_cluster, liar);
+
     // when it impersonates the leader or the receiver
     let term = test_cluster.at(leader).view().term + 1;
     for other in [raft_id(leader), raft_id(victim)] {
         for (lane, kind, payload) in words(term, other) {
             let error = refusal(&ghost, &to, lane, kind, payload).await;
+
             // then it is rejected
             assert!(error.contains("on behalf of"), "{lane:?} {kind}: {error}");
         }
     }
+
     // and so is an implausible term
     for (lane, kind, payload) in words(u64::MAX, own) {
         let error = refusal(&ghost, &to, lane, kind, payload).await;
         assert!(error.contains("term"), "{lane:?} {kind}: {error}");
     }
+
     // and so are entries after a gap, which would make the log unreadable
     let entry = |index| EntryV1 { id: LogIdV1 { term, index }, payload: PayloadV1::Blank };
     for entries in [vec![entry(5)], vec![entry(0), entry(2)], vec![entry(u64::MAX)]] {
@@ -151,6 +157,7 @@ async fn a_member_cannot_impersonate_others_or_send_invalid_rpcs() {
         assert!(error.contains("expected entry"), "{error}");
     }
     goes_on(&test_cluster).await;
+
     // and nothing of it was persisted
     test_cluster.stop(victim).await;
     test_cluster.start(victim).await;
@@ -193,6 +200,7 @@ async fn one_member_key_cannot_forward_rpcs_for_another() {
             payload: Blob(payload),
             within_ms: 1_000,
         };
+
         // then they are rejected
         let error =
             refusal(&thief, &target(&test_cluster, victim), Lane::Control, PASS, codec::encode(&pass)).await;
@@ -351,12 +359,14 @@ async fn a_disk_with_the_last_term_is_rejected_with_a_reason_and_can_be_recovere
     let store = Redb::open(&disk, Path::new(STORE)).expect("it was closed in order");
     store.write(&[Write::Set(MetaKey::Vote, record)]).expect("written");
     drop(store);
+
     // when it starts, then it fails with advice and releases the disk
     let open = Open::default();
     let start = Replica::start(over(world(node.dir.path()), open.clone()), node.file.clone()).await;
     let fatal = start.expect_err("it does not start");
     assert!(matches!(&fatal, Fatal::Setup(why) if why.contains("cluster recover")), "{fatal}");
     assert_eq!(open.0.load(Ordering::SeqCst), 0, "the log is still open");
+
     // and after a recovery, the new cluster has a usable term
     let fresh = tempfile::tempdir().expect("a temporary directory");
     recover(&disk, &world(fresh.path()), &node.file, fresh.path()).await.expect("two of three are lost");
@@ -379,6 +389,7 @@ async fn an_isolated_node_ignores_a_removal_reported_by_a_non_member() {
         until(test_cluster.at(index), "what it knew", |view| view.cluster_id.is_some()).await;
     }
     let liar = ScriptedPeer::in_place_of(&test_cluster, 4, RaftId(1 << 40), removed);
+
     // when that peer reports to each of them that it was removed
     let began = Instant::now();
     let has_asked = |index| {
@@ -388,6 +399,7 @@ async fn an_isolated_node_ignores_a_removal_reported_by_a_non_member() {
         assert!(began.elapsed() < LONG, "no node has called it");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+
     // then they check with each other, and stay
     tokio::time::sleep(Duration::from_secs(2)).await;
     for index in [0, 1] {
