@@ -3,6 +3,14 @@
 //! A limit change adds a table, and does not visit the buckets. Each bucket replays the tables that it has
 //! missed when it is next used or swept.
 //!
+//! For example, a bucket was last used at 10 s, its limit was raised at 12 s, and it is used again at 15 s.
+//! It then refills for 2 s under the old table, moves to the new limit, and refills for 3 s under the new
+//! table.
+//!
+//! Permits to draw (docs/internals/draws.md) use the same mechanism. When a node stops reporting, its permit
+//! expires, and it may have spent one draw of every key. A table records the expiry, and each bucket is
+//! charged when it replays that table.
+//!
 //! `holds(Rule::…)` is always true outside tests.
 
 use std::ops::Range;
@@ -22,13 +30,14 @@ use crate::ids::{ClusterTime, Key, LimitId, Revision, Tokens};
 /// The limits that apply from some cluster time on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Table {
-    /// The table's sequence number.
+    /// The table's sequence number. It is not the revision of a configuration.
     pub revision: Revision,
     pub from: ClusterTime,
     pub limits: Arc<EffectiveLimits>,
     /// The number of nodes that may draw or, before protocol 9, that have an allowance.
     pub nodes: u64,
-    /// The synced version of each permit to draw that expired at `from`.
+    /// One entry for each node whose permit to draw expired at `from`: the newest table and constraint that
+    /// the node is known to have applied.
     pub expired: Vec<DrawVersion>,
     /// How buckets move from the previous table to this one.
     pub rule: ChangeRule,
@@ -77,6 +86,7 @@ impl Table {
         Some(self.ledger_part(self.limits.limit(key)?))
     }
 
+    /// Before protocol 9, the nodes' allowances are deducted from a limit. With draws, the ledger has it all.
     pub(crate) fn ledger_part(&self, limit: &Limit) -> Limit {
         if self.rule.has_draws() { *limit } else { without_allowances(limit, self.nodes) }
     }
@@ -190,8 +200,13 @@ impl Tables {
         let Some(limit) = table.refill_limit(key) else { return };
         bucket.advance(Some(&limit), table.from, table.rule, tally);
 
-        let unreleased = table.expired.iter().filter(|synced| !bucket.is_released_by(**synced));
-        let drawn = unreleased.map(|synced| self.largest_draw(key, synced.table..table.revision)).sum();
+        let mut drawn = 0;
+        for synced in &table.expired {
+            if !bucket.is_released_by(*synced) {
+                // The node may have drawn under any table from the last one that it synced until the expiry.
+                drawn += self.largest_draw(key, synced.table..table.revision);
+            }
+        }
 
         let lost = bucket.take_drawn(drawn);
         tally.deemed_spent += i128::from(lost);
@@ -201,6 +216,8 @@ impl Tables {
     /// Drops the tables before `floor`, except those that determine the charge for a later expiry of permits.
     /// Every bucket must have been advanced at least to `floor`.
     pub(super) fn drop_before(&mut self, floor: Revision) {
+        // A bucket may still have to replay these tables. `charge_expired_permits` then reads back to the
+        // table that each expired permit had synced.
         let later_tables = self.0.iter().filter(|table| table.revision > floor);
         let expired_permits = later_tables.flat_map(|table| &table.expired);
         let oldest_needed = expired_permits.map(|synced| synced.table).fold(floor, Revision::min);
@@ -212,8 +229,8 @@ impl Tables {
     /// When the effective limits last changed.
     pub(crate) fn limits_since(&self) -> ClusterTime {
         let newest = &self.newest().limits;
-        let same = self.0.iter().rev().take_while(|table| Arc::ptr_eq(&table.limits, newest));
-        same.last().map_or(ClusterTime(0), |table| table.from)
+        let with_same_limits = self.0.iter().rev().take_while(|table| Arc::ptr_eq(&table.limits, newest));
+        with_same_limits.last().map_or(ClusterTime(0), |table| table.from)
     }
 
     /// Quotas affected by the most recent limit change.
@@ -237,23 +254,11 @@ impl Tables {
         to: ClusterTime,
         tally: &mut Tally,
     ) -> Option<Limit> {
-        // The bucket's own table, and all later ones.
-        let first = self.0.partition_point(|table| table.revision <= bucket.revision).saturating_sub(1);
-        let history = &self.0[first..];
         let newest = self.newest();
-
+        let history = self.since(bucket.revision);
         if !newest.is_unchanged_since(&history[0], key) {
             for pair in history.windows(2) {
-                let previous = &pair[0];
-                let table = &pair[1];
-                if !table.has_same_limit_as(previous, key) {
-                    limit_change::apply(key, bucket, previous, table, tally);
-                }
-                // A table is also added when a node stops reporting, and its permit to draw expires. The node
-                // may have spent its whole draw, so the bucket is charged for it.
-                if !table.expired.is_empty() && holds(Rule::ExpiredPermitIsCharged) {
-                    self.charge_expired_permits(key, bucket, table, tally);
-                }
+                self.replay(key, bucket, &pair[0], &pair[1], tally);
             }
         }
 
@@ -261,5 +266,21 @@ impl Tables {
         bucket.revision = newest.revision;
         bucket.advance(limit.as_ref(), to, newest.rule, tally);
         limit
+    }
+
+    /// The table with this revision and all later ones, or all tables if it was dropped. Never empty.
+    fn since(&self, revision: Revision) -> &[Table] {
+        let first_later = self.0.partition_point(|table| table.revision <= revision);
+        &self.0[first_later.saturating_sub(1)..]
+    }
+
+    /// Applies to a bucket what happened when `table` replaced `previous`.
+    fn replay(&self, key: Key, bucket: &mut Bucket, previous: &Table, table: &Table, tally: &mut Tally) {
+        if !table.has_same_limit_as(previous, key) {
+            limit_change::apply(key, bucket, previous, table, tally);
+        }
+        if !table.expired.is_empty() && holds(Rule::ExpiredPermitIsCharged) {
+            self.charge_expired_permits(key, bucket, table, tally);
+        }
     }
 }
