@@ -1,20 +1,23 @@
 //! Replicated records: data that is managed at run time, outside the gateway configuration and the ledger.
 //!
-//! A record type implements [`Record`] and is listed in the `records!` declaration below. That is enough for it to be part of
-//! [`State`](super::State), its digest and its snapshots.
+//! A record type implements [`Record`] and is listed in the `records!` declaration below. That is enough for
+//! it to be part of [`State`](super::State), its digest and its snapshots.
 //!
 //! # Adding a record type
 //!
-//! 1. Create `records/NAME.rs` with the type, its change and its outcome, and implement [`Record`]. While the record is
-//!    empty it must add nothing to the digest and write no snapshot part, so that older releases compute the same bytes.
+//! 1. Create `records/NAME.rs` with the type, its change and its outcome, and implement [`Record`]. While the
+//!    record is empty it must add nothing to the digest and write no snapshot part, so that older releases
+//!    compute the same bytes.
 //! 2. Append it to `records!`, and add an accessor to `State`.
 //! 3. Append a variant for its data to [`PartV1`].
-//! 4. Append a variant for its change to [`Command`](super::command::Command), `Outcome` and `peer::message::log::CommandV1`.
-//!    The compiler then asks for an arm in `State::apply`, and for the protocol that introduces it in `Command::protocol`.
-//! 5. Pin the new bytes in `peer/message/golden.rs`, and test the record with `tests::fixture::through_snapshot`.
+//! 4. Append a variant for its change to [`Command`](super::command::Command), `Outcome` and
+//!    `peer::message::log::CommandV1`. The compiler then asks for an arm in `State::apply`, and for the
+//!    protocol that introduces it in `Command::protocol`.
+//! 5. Pin the new bytes in `peer/message/golden.rs`, and test the record with
+//!    `tests::fixture::through_snapshot`.
 //!
-//! Variants are stored by position, so they are only ever appended. To let followers propose the change, forward it to the
-//! leader in `replica/change.rs`.
+//! Variants are stored by position, so they are only ever appended. To let followers propose the change,
+//! forward it to the leader in `replica/change.rs`.
 
 pub mod audit;
 pub mod certificates;
@@ -35,7 +38,8 @@ use crate::secret::SecretKey;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EntryContext {
     pub index: u64,
-    /// The cluster protocol at this index. A rule that changes must depend on it, so that old logs replay unchanged.
+    /// The cluster protocol at this index. A rule that changes must depend on it, so that old logs replay
+    /// unchanged.
     pub protocol: u16,
     pub now: ClusterTime,
     /// The key for hashing quota keys.
@@ -61,10 +65,12 @@ pub(super) trait Record {
     where
         Self: Sized;
 
-    /// Migrates stored data when the cluster switches to `protocol`. It may be called again with the same protocol.
+    /// Migrates stored data when the cluster switches to `protocol`. It may be called again with the same
+    /// protocol.
     fn upgrade(&mut self, _protocol: u16) {}
 
-    /// Adds the record to the state's digest. Large records keep a running sum instead of visiting every element.
+    /// Adds the record to the state's digest. Large records keep a running sum instead of visiting every
+    /// element.
     fn digest(&self, into: &mut Digester);
 
     /// The record as snapshot parts, each of bounded size.
@@ -113,7 +119,8 @@ impl Records {
         self.all_mut().into_iter().for_each(|record| record.upgrade(protocol));
     }
 
-    /// Format 3 fixes the order of the first four records, and the position of the cluster's `protocol` among them.
+    /// Format 3 fixes the order of the first four records, and the position of the cluster's `protocol` among
+    /// them.
     pub fn digest(&self, protocol: Option<u16>, into: &mut Digester) {
         let [keyring, idempotency, audit, tenants, later @ ..] = self.all();
         [keyring, tenants, idempotency].into_iter().for_each(|record| record.digest(into));

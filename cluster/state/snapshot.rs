@@ -91,7 +91,8 @@ pub enum PartV1 {
     Buckets(Vec<(Key, BucketV1)>),
     /// The last part: the number of buckets, and the state's digest.
     End(u64, u64),
-    /// The number of nodes with an allowance or a permit to draw in the preceding table. 0 if this part is absent.
+    /// The number of nodes with an allowance or a permit to draw in the preceding table. 0 if this part is
+    /// absent.
     Nodes(u64),
     /// The log index of the keyring's last change, and at most `PART_MAX` API keys.
     ApiKeys(u64, Vec<ApiKey>),
@@ -245,47 +246,69 @@ impl From<&State> for HeadV1 {
 /// The parts that follow a state's head. They are produced lazily.
 pub fn parts(state: &State) -> impl Iterator<Item = PartV1> {
     let ledger = &state.ledger;
-    let stored = |it: &StoredRevision| {
-        let note = it.note.as_deref().cloned().map(PartV1::Note);
-        let stored =
-            PartV1::Revision(it.revision, it.applied_at, it.stored_json.as_ref().to_owned(), it.request_id);
-        std::iter::once(stored).chain(note)
-    };
-    let agreed = (state.protocol, state.revisions.trial());
-    let agreed = (agreed != (None, None)).then_some(PartV1::ProtocolAndTrial(agreed.0, agreed.1));
-    let table = |it: &Table| {
-        let defaults = it.limits.defaults.iter().map(|(id, limit)| (*id, amount(limit))).collect();
-        PartV1::Table(it.revision, it.from, defaults)
-    };
-    // Differences are written only once tenant records exist, because releases without them cannot read these
-    // parts.
-    let tables = ledger.tables.0.iter().enumerate().flat_map(move |(position, it)| {
-        let before = position.checked_sub(1).map(|before| &ledger.tables.0[before]);
-        let before = before.filter(|before| {
-            state.tenants().changed_at() > 0 && Arc::ptr_eq(&before.limits.defaults, &it.limits.defaults)
-        });
-        let nodes = (it.nodes > 0).then_some(PartV1::Nodes(it.nodes));
-        let changes = before.map_or_else(Vec::new, |before| it.limits.changes(&before.limits).tenants);
-        let new = move |id| (id, it.limits.tenants.get(&id).map(amount));
-        let changes = in_parts(changes.into_iter().map(new), PART_MAX).map(PartV1::Changes);
-        let all = before.is_none().then(|| it.limits.tenants.iter().map(|(id, limit)| (*id, amount(limit))));
-        let all = in_parts(all.into_iter().flatten(), PART_MAX).map(PartV1::Tenants);
-        let as_before = before.map(|_| PartV1::SameAsPrevious);
-        std::iter::once(table(it)).chain(nodes).chain(all).chain(as_before).chain(changes)
-    });
+    let revisions = state.revisions.history().iter().flat_map(revision_parts);
+    let tables = (0..ledger.tables.0.len()).flat_map(move |position| limit_parts(state, position));
+
     let default_buckets = ledger.default_buckets.all().into_iter();
-    let default_buckets = default_buckets.map(|((limit, class), it)| (*limit, tenant(*class), it.into()));
+    let default_buckets =
+        default_buckets.map(|((limit, class), bucket)| (*limit, tenant(*class), bucket.into()));
     let buckets = ledger.pages.iter().map(|(key, bucket)| (*key, bucket.into()));
+
+    let protocol_and_trial = match (state.protocol, state.revisions.trial()) {
+        (None, None) => None,
+        (protocol, trial) => Some(PartV1::ProtocolAndTrial(protocol, trial)),
+    };
     let end = || PartV1::End(ledger.buckets(), state.digest());
-    (state.revisions.history().iter().flat_map(stored))
+
+    revisions
         .chain(tables)
         .chain(table_parts::parts(&ledger.tables).map(|(table, part)| PartV1::TablePart(table, part)))
         .chain(in_parts(default_buckets, PART_MAX).map(PartV1::DefaultBuckets))
         .chain(in_parts(buckets, PART_MAX).map(PartV1::Buckets))
         .chain(share_parts::parts(ledger).map(PartV1::RateShares))
         .chain(draw_parts::parts(ledger).map(PartV1::Draws))
-        .chain(state.records.parts(agreed))
+        .chain(state.records.parts(protocol_and_trial))
         .chain(std::iter::once_with(end))
+}
+
+fn revision_parts(stored: &StoredRevision) -> impl Iterator<Item = PartV1> + use<> {
+    let json = stored.stored_json.as_ref().to_owned();
+    let revision = PartV1::Revision(stored.revision, stored.applied_at, json, stored.request_id);
+    let note = stored.note.as_deref().cloned().map(PartV1::Note);
+    std::iter::once(revision).chain(note)
+}
+
+/// The limits of the table at `position`: its defaults, and then either all tenant limits or their
+/// differences from the previous table.
+fn limit_parts(state: &State, position: usize) -> impl Iterator<Item = PartV1> {
+    let tables = &state.ledger.tables.0;
+    let table = &tables[position];
+    let limits = &table.limits;
+
+    let defaults = limits.defaults.iter().map(|(id, limit)| (*id, amount(limit))).collect();
+    let mut head = vec![PartV1::Table(table.revision, table.from, defaults)];
+    if table.nodes > 0 {
+        head.push(PartV1::Nodes(table.nodes));
+    }
+
+    // Differences are written only once tenant records exist, because releases without them cannot read these
+    // parts.
+    let mut changed_tenants = Vec::new();
+    let mut all_tenants = None;
+    if let Some(previous) = tables[..position].last()
+        && state.tenants().changed_at() > 0
+        && Arc::ptr_eq(&previous.limits.defaults, &limits.defaults)
+    {
+        head.push(PartV1::SameAsPrevious);
+        changed_tenants = limits.changes(&previous.limits).tenants;
+    } else {
+        all_tenants = Some(limits.tenants.iter().map(|(id, limit)| (*id, amount(limit))));
+    }
+
+    let changes = changed_tenants.into_iter().map(move |id| (id, limits.tenants.get(&id).map(amount)));
+    head.into_iter()
+        .chain(in_parts(all_tenants.into_iter().flatten(), PART_MAX).map(PartV1::Tenants))
+        .chain(in_parts(changes, PART_MAX).map(PartV1::Changes))
 }
 
 pub(super) fn in_parts<T>(mut all: impl Iterator<Item = T>, max_len: usize) -> impl Iterator<Item = Vec<T>> {
@@ -314,11 +337,13 @@ impl StateBuilder {
         let mut ledger = Ledger::default();
         let page = usize::try_from(head.sweep.0).ok().filter(|page| *page < ledger.pages.count());
         let page = page.ok_or(SnapshotError::SweepCursor { page: head.sweep.0 })?;
-        let session = |(id, it): (SessionId, SessionV1)| {
-            let SessionV1 { node, nonce, last_seq, heard, leases_end } = it;
+
+        let session = |(id, stored): (SessionId, SessionV1)| {
+            let SessionV1 { node, nonce, last_seq, heard, leases_end } = stored;
             (id, Session { node, nonce, last_seq, heard, leases_end })
         };
         let sessions: BTreeMap<SessionId, Session> = head.sessions.into_iter().map(session).collect();
+
         ledger.cluster_time = head.tau;
         ledger.next_lid = head.next_lid;
         ledger.sessions = Sessions::restored(head.last_session, head.session_cursor, sessions);
@@ -327,6 +352,7 @@ impl StateBuilder {
         let [opened, refilled, spent, deemed_spent, cut, forgotten] = head.tally;
         ledger.tally = Tally { opened, refilled, spent, deemed_spent, cut, forgotten };
         ledger.sweep = Sweep { page, after: head.sweep.1, floor: head.sweep.2 };
+
         let members = head.members.into_iter();
         let state = State {
             identity: head.founded.map(|(cluster_id, secret)| ClusterIdentity { cluster_id, secret }),
@@ -367,16 +393,13 @@ impl StateBuilder {
                 stored.note = Some(Arc::new(note));
             }
             PartV1::ProtocolAndTrial(protocol, trial) => {
-                (self.state.protocol, self.trial) = (protocol, trial)
+                self.state.protocol = protocol;
+                self.trial = trial;
             }
             PartV1::Table(revision, from, defaults) => {
                 let defaults = defaults.into_iter().map(|(id, amount)| (id, limit(amount))).collect();
-                self.tables.push((
-                    revision,
-                    from,
-                    EffectiveLimits { defaults: Arc::new(defaults), ..EffectiveLimits::default() },
-                    0,
-                ));
+                let limits = EffectiveLimits { defaults: Arc::new(defaults), ..EffectiveLimits::default() };
+                self.tables.push((revision, from, limits, 0));
             }
             PartV1::TablePart(table, part) => self.table_parts.push((table, part)),
             PartV1::SameAsPrevious => match self.tables.as_mut_slice() {
@@ -420,6 +443,7 @@ impl StateBuilder {
                 }
             }
         }
+
         Ok(None)
     }
 
@@ -428,15 +452,18 @@ impl StateBuilder {
         if self.tables.is_empty() {
             return Err(SnapshotError::NoTable);
         }
+
         let tables = self.tables.drain(..);
         let table = |(revision, from, limits, nodes)| Table::new(revision, from, Arc::new(limits), nodes);
         state.ledger.tables = Tables(tables.map(table).collect());
         table_parts::restore(&mut state.ledger.tables, std::mem::take(&mut self.table_parts));
         state.revisions = RevisionHistory::restored(std::mem::take(&mut self.history), self.trial)?;
+
         let found = (state.ledger.buckets(), state.digest());
         if found.0 != buckets || (found.1 != digest && format1::digest(&state) != Some(digest)) {
             return Err(SnapshotError::Mismatch { found, expected: (buckets, digest) });
         }
+
         state.ledger.add_missing_default_buckets();
         state.derive_client_keys();
         Ok(state)
@@ -461,6 +488,9 @@ pub enum SnapshotError {
     #[error("cannot parse a stored configuration: {0}")]
     Configuration(#[from] serde_json::Error),
     /// Each pair is a bucket count and a digest.
-    #[error("found {} buckets and the digest {:016x}, expected {} and {:016x}", found.0, found.1, expected.0, expected.1)]
+    #[error(
+        "found {} buckets and the digest {:016x}, expected {} and {:016x}",
+        found.0, found.1, expected.0, expected.1
+    )]
     Mismatch { found: (u64, u64), expected: (u64, u64) },
 }

@@ -51,8 +51,8 @@ fn push(trail: &mut VecDeque<AuditEntry>, entry: &AuditEntry, protocol: u16) {
     evict_from_largest_share(trail, ENTRIES_MAX, |_| true);
 }
 
-/// If more than `max` entries count, removes the oldest one of the operator who has the most. An operator therefore cannot displace
-/// the entries of another who has fewer.
+/// If more than `max` entries count, removes the oldest one of the operator who has the most. An operator
+/// therefore cannot displace the entries of another who has fewer.
 fn evict_from_largest_share(trail: &mut VecDeque<AuditEntry>, max: usize, counts: fn(&AuditEntry) -> bool) {
     let counted = || trail.iter().enumerate().filter(|(_, entry)| counts(entry));
     if counted().count() <= max {
@@ -94,7 +94,8 @@ impl Record for AuditTrail {
     }
 
     fn digest(&self, into: &mut Digester) {
-        // Every node appends the same entries from the log, so the length and the last entry reveal a difference.
+        // Every node appends the same entries from the log, so the length and the last entry reveal a
+        // difference.
         if let Some(last) = self.back() {
             into.number(self.len() as u64).number(last.at.0);
             into.bytes(last.by.as_bytes()).bytes(last.what.as_bytes());

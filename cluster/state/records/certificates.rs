@@ -1,5 +1,5 @@
-//! The TLS certificates that the cluster stores: those that operators add, and those from ACME. They are opaque to this crate; the
-//! proposing node has validated them.
+//! The TLS certificates that the cluster stores: those that operators add, and those from ACME. They are
+//! opaque to this crate; the proposing node has validated them.
 
 mod acme;
 #[cfg(test)]
@@ -27,7 +27,8 @@ const PER_PART: usize = 32;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredCertificate {
     pub name: String,
-    /// The distinct DNS names and wildcards for which it is served, in lower case. May include [`Self::ANY_HOST`].
+    /// The distinct DNS names and wildcards for which it is served, in lower case. May include
+    /// [`Self::ANY_HOST`].
     pub hosts: Vec<String>,
     pub not_before: UnixMs,
     pub not_after: UnixMs,
@@ -54,7 +55,8 @@ impl StoredCertificate {
         name.strip_prefix(Self::ACME_PREFIX)
     }
 
-    /// Whether it is the copy of a Secret, named `k8s_NAMESPACE_NAME`. A certificate with hosts is an operator's, whatever its name.
+    /// Whether it is the copy of a Secret, named `k8s_NAMESPACE_NAME`. A certificate with hosts is an
+    /// operator's, whatever its name.
     fn is_from_controller(&self) -> bool {
         self.hosts.is_empty()
             && self.name.strip_prefix(Self::CONTROLLER_PREFIX).is_some_and(|rest| rest.contains('_'))
@@ -110,7 +112,8 @@ impl CertificateChange {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateChangeError {
     #[error(
-        "The limit of {} certificates or {} MiB is reached. Remove unused ones with `quorumgate certificate remove`.",
+        "The limit of {} certificates or {} MiB is reached. Remove unused ones with `quorumgate certificate \
+         remove`.",
         StoredCertificates::COUNT_MAX,
         StoredCertificates::BYTES_MAX >> 20
     )]
@@ -273,7 +276,8 @@ impl StoredCertificates {
     }
 }
 
-/// Leaves out keys and signatures. They come from the crypto library's own randomness, so they differ between two simulations of a seed.
+/// Leaves out keys and signatures. They come from the crypto library's own randomness, so they differ between
+/// two simulations of a seed.
 fn digest_of(name: &str, number: u64) -> u64 {
     Digester::new().bytes(name.as_bytes()).number(number).finish()
 }
@@ -289,18 +293,21 @@ impl Record for StoredCertificates {
             CertificateChange::Put(_) => return Err(CertificateChangeError::Full),
             CertificateChange::Remove(name) => self.remove(name),
             CertificateChange::AcmeClient(client) => {
-                if client.version != self.acme_client.version + 1 && *client != self.acme_client {
+                let is_next = client.version == self.acme_client.version + 1;
+                let is_retry = *client == self.acme_client;
+                if !is_next && !is_retry {
                     return Err(CertificateChangeError::Stale);
                 }
                 self.acme_client = client.clone();
             }
             CertificateChange::AcmeHost { host, progress, issued } => {
                 let stored = self.acme_host(host);
-                if progress.version != stored.map_or(0, |it| it.version) + 1
-                    && stored != Some(progress.as_ref())
-                {
+                let is_next = progress.version == stored.map_or(0, |stored| stored.version) + 1;
+                let is_retry = stored == Some(progress.as_ref());
+                if !is_next && !is_retry {
                     return Err(CertificateChangeError::Stale);
                 }
+
                 self.set_acme_host(host, Some(progress));
                 issued.iter().for_each(|certificate| self.insert(certificate));
             }
@@ -308,10 +315,12 @@ impl Record for StoredCertificates {
                 if self.acme_host(host).is_some_and(|stored| stored.version != *version) {
                     return Err(CertificateChangeError::Stale);
                 }
+
                 self.set_acme_host(host, None);
                 self.remove(&StoredCertificate::acme_name(host));
             }
         }
+
         self.changed_at = entry.index;
         Ok(entry.index)
     }

@@ -1,8 +1,8 @@
-//! The documents of OpenAPI contracts, by content hash. A configuration revision holds only their hashes, so an unchanged document is
-//! replicated and stored once.
+//! The documents of OpenAPI contracts, by content hash. A configuration revision holds only their hashes, so
+//! an unchanged document is replicated and stored once.
 //!
-//! A document can be larger than a log entry, so it is proposed in chunks, before the revision that refers to it. It is kept as long
-//! as any revision of the history does. The chunks are opaque to this crate.
+//! A document can be larger than a log entry, so it is proposed in chunks, before the revision that refers to
+//! it. It is kept as long as any revision of the history does. The chunks are opaque to this crate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,6 @@
-//! Endpoint sets: the addresses of upstreams with `endpoint_set`. They change with every rollout of a backend, so they are stored
-//! outside the configuration, where a change compiles nothing and takes no place in the revision history.
+//! Endpoint sets: the addresses of upstreams with `endpoint_set`. They change with every rollout of a
+//! backend, so they are stored outside the configuration, where a change compiles nothing and takes no place
+//! in the revision history.
 
 #[cfg(test)]
 mod tests;
@@ -51,8 +52,8 @@ pub struct EndpointSet {
 pub struct EndpointSetsChange {
     /// `None` removes the set, if it exists.
     pub sets: BTreeMap<EndpointSetName, Option<Arc<[StoredEndpoint]>>>,
-    /// [`EndpointSets::changed_at`] on the proposing node, which sets it for each attempt. An attempt that the network has delayed
-    /// therefore cannot undo a later write.
+    /// [`EndpointSets::changed_at`] on the proposing node, which sets it for each attempt. An attempt that
+    /// the network has delayed therefore cannot undo a later write.
     pub based_on: u64,
 }
 
@@ -69,8 +70,8 @@ impl EndpointSetsChange {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EndpointSetsError {
     #[error(
-        "The cluster stores at most {SETS_MAX} endpoint sets with {ENDPOINTS_MAX} endpoints in total. Remove unused sets with \
-         `quorumgate endpoint-set remove`."
+        "The cluster stores at most {SETS_MAX} endpoint sets with {ENDPOINTS_MAX} endpoints in total. Remove \
+         unused sets with `quorumgate endpoint-set remove`."
     )]
     Full,
     #[error("An endpoint set changed at the same time. Try again.")]

@@ -12,8 +12,8 @@
 //!
 //! A record is never evicted before it expires, because its request could then run twice. Instead, the store
 //! rejects new keys: those of an owner that has used up its share ([`world::capacity`]), or all of them when
-//! it is full. An anonymous caller's address selects its share but is no part of the key, so a retry may come from
-//! another address.
+//! it is full. An anonymous caller's address selects its share but is no part of the key, so a retry may come
+//! from another address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -78,8 +78,9 @@ pub enum IdempotencyChange {
     },
     /// Deletes records, except those of requests in flight.
     Purge(Selection),
-    /// `Begin` under the key that nodes of protocol 3 use. It reports an existing record and creates none, because every node
-    /// of protocol 4 claims the caller's own key. Without a record the result is [`IdempotencyStatus::Accepted`].
+    /// `Begin` under the key that nodes of protocol 3 use. It reports an existing record and creates none,
+    /// because every node of protocol 4 claims the caller's own key. Without a record the result is
+    /// [`IdempotencyStatus::Accepted`].
     BeginLegacy {
         /// The request's key, as protocol 3 derives it.
         key: IdempotencyKey,
@@ -206,6 +207,10 @@ pub struct IdempotencyRecord {
 }
 
 impl IdempotencyRecord {
+    fn awaits_response_of(&self, attempt: u128) -> bool {
+        self.attempt == attempt && self.answer.is_none()
+    }
+
     fn bytes(&self) -> usize {
         let answer = self.answer.as_ref().map_or(0, |answer| {
             let headers: usize = answer.headers.iter().map(|(name, value)| name.len() + value.0.len()).sum();
@@ -258,8 +263,8 @@ pub struct IdempotencyRecords {
     bytes: usize,
     /// Bytes by owner.
     holdings: Holdings<Owner>,
-    /// Bytes by group of visitors. Records of an [`Owner::Route`] are in no group, because nodes of protocol 9
-    /// must reach the same decisions about them.
+    /// Bytes by group of visitors. Records of an [`Owner::Route`] are in no group, because nodes of protocol
+    /// 9 must reach the same decisions about them.
     visitors: VisitorTotals,
     /// Wrapping sum of the digests.
     digest: u64,
@@ -274,95 +279,113 @@ impl IdempotencyRecords {
     pub const BODY_BYTES_MAX: usize = 64 << 10;
 
     fn apply_at(&mut self, change: &IdempotencyChange, now: ClusterTime) -> IdempotencyStatus {
-        while let Some((end, key)) = self.by_expiry.first().copied().filter(|(end, _)| *end <= now) {
-            debug_assert!(end <= now, "only expired records are dropped");
+        while let Some((kept_until, key)) = self.by_expiry.first().copied()
+            && kept_until <= now
+        {
             self.take(&key);
         }
+
         match change {
             IdempotencyChange::Begin { key, payload, attempt, within_ns, keep_ns }
-            | IdempotencyChange::BeginLegacy { key, payload, attempt, within_ns, keep_ns }
             | IdempotencyChange::BeginOwned { key, payload, attempt, within_ns, keep_ns, .. } => {
                 let origin = match change {
                     IdempotencyChange::BeginOwned { origin, .. } => Some(origin),
                     _ => None,
                 };
-                let known = self.records.get(key);
-                if known.is_some_and(|known| known.is_void && known.attempt == *attempt) {
-                    return IdempotencyStatus::Unknown;
+                if let Some(status) = self.recorded_status(key, payload, *attempt, now) {
+                    return status;
                 }
-                let Some(known) = known.filter(|known| !known.is_void) else {
-                    if matches!(change, IdempotencyChange::BeginLegacy { .. }) {
-                        return IdempotencyStatus::Accepted;
-                    }
-                    if let Some(rejection) = self.rejection(origin) {
-                        return rejection;
-                    }
-                    let origin = origin.cloned();
-                    let later = |ns: u64| ClusterTime(now.0.saturating_add(ns));
+                if let Some(rejection) = self.rejection(origin) {
+                    return rejection;
+                }
+
+                let later = |ns: u64| ClusterTime(now.0.saturating_add(ns));
+                let claim = IdempotencyRecord {
+                    payload: *payload,
+                    attempt: *attempt,
+                    until: later(*within_ns),
                     // Cluster time stops while the log is idle, so it may be behind now and jump ahead later.
-                    let kept_until = later((*keep_ns).max(*within_ns).saturating_add(MARGIN_NS));
-                    let payload = *payload;
-                    let attempt = *attempt;
-                    let until = later(*within_ns);
-                    self.put(
-                        *key,
-                        IdempotencyRecord {
-                            payload,
-                            attempt,
-                            until,
-                            kept_until,
-                            answer: None,
-                            is_void: false,
-                            origin,
-                        },
-                    );
-                    return IdempotencyStatus::Claimed;
+                    kept_until: later((*keep_ns).max(*within_ns).saturating_add(MARGIN_NS)),
+                    answer: None,
+                    is_void: false,
+                    origin: origin.cloned(),
                 };
-                match &known.answer {
-                    _ if known.payload != *payload => IdempotencyStatus::PayloadMismatch,
-                    Some(answer) => IdempotencyStatus::Completed(answer.clone()),
-                    None if known.attempt == *attempt => IdempotencyStatus::Claimed,
-                    None if now < known.until => IdempotencyStatus::InFlight,
-                    None => IdempotencyStatus::Unknown,
-                }
+                self.put(*key, claim);
+                IdempotencyStatus::Claimed
+            }
+            IdempotencyChange::BeginLegacy { key, payload, attempt, .. } => {
+                self.recorded_status(key, payload, *attempt, now).unwrap_or(IdempotencyStatus::Accepted)
             }
             IdempotencyChange::Complete { key, attempt, answer } => {
-                let open = self.records.get(key).filter(|it| it.attempt == *attempt && it.answer.is_none());
-                if let Some(known) = open.map(|known| IdempotencyRecord::clone(known)) {
-                    let answer = if self.is_overdrawn(known.origin.as_ref()) {
-                        StoredResponse { status: answer.status, headers: Vec::new(), body: None }
-                    } else {
-                        answer.clone()
-                    };
-                    self.put(*key, IdempotencyRecord { answer: Some(answer), ..known });
-                }
+                self.complete(key, *attempt, answer);
                 IdempotencyStatus::Accepted
             }
             IdempotencyChange::Release { key, attempt } => {
-                // The attempt's `Begin` may still arrive.
-                let is_same_attempt =
-                    |it: &Arc<IdempotencyRecord>| it.attempt == *attempt && it.answer.is_none();
-                if self.records.get(key).is_none_or(is_same_attempt) {
-                    let payload = [0; 32];
-                    let attempt = *attempt;
-                    let kept_until = ClusterTime(now.0.saturating_add(MARGIN_NS));
-                    self.put(
-                        *key,
-                        IdempotencyRecord {
-                            payload,
-                            attempt,
-                            until: now,
-                            kept_until,
-                            answer: None,
-                            is_void: true,
-                            origin: None,
-                        },
-                    );
-                }
+                self.release(key, *attempt, now);
                 IdempotencyStatus::Accepted
             }
             IdempotencyChange::Purge(selection) => IdempotencyStatus::Purged(self.purge(selection, now)),
         }
+    }
+
+    /// What the record of `key` means for an attempt that begins. `None` if the attempt may claim the key.
+    fn recorded_status(
+        &self,
+        key: &IdempotencyKey,
+        payload: &[u8; 32],
+        attempt: u128,
+        now: ClusterTime,
+    ) -> Option<IdempotencyStatus> {
+        let record = self.records.get(key)?;
+        // A released key is free for every attempt except the one that released it.
+        if record.is_void {
+            return if record.attempt == attempt { Some(IdempotencyStatus::Unknown) } else { None };
+        }
+        if record.payload != *payload {
+            return Some(IdempotencyStatus::PayloadMismatch);
+        }
+
+        Some(match &record.answer {
+            Some(response) => IdempotencyStatus::Completed(response.clone()),
+            None if record.attempt == attempt => IdempotencyStatus::Claimed,
+            None if now < record.until => IdempotencyStatus::InFlight,
+            None => IdempotencyStatus::Unknown,
+        })
+    }
+
+    /// Stores the response of the attempt that holds `key`, or only its status if there is no room.
+    fn complete(&mut self, key: &IdempotencyKey, attempt: u128, response: &StoredResponse) {
+        let Some(record) = self.records.get(key) else { return };
+        if !record.awaits_response_of(attempt) {
+            return;
+        }
+
+        let response = if self.is_overdrawn(record.origin.as_ref()) {
+            StoredResponse { status: response.status, headers: Vec::new(), body: None }
+        } else {
+            response.clone()
+        };
+        let completed = IdempotencyRecord { answer: Some(response), ..IdempotencyRecord::clone(record) };
+        self.put(*key, completed);
+    }
+
+    /// Frees `key`, unless it has a response or belongs to another attempt.
+    fn release(&mut self, key: &IdempotencyKey, attempt: u128, now: ClusterTime) {
+        if self.records.get(key).is_some_and(|record| !record.awaits_response_of(attempt)) {
+            return;
+        }
+
+        // The attempt's `Begin` may still arrive, and must not claim the key then.
+        let tombstone = IdempotencyRecord {
+            payload: [0; 32],
+            attempt,
+            until: now,
+            kept_until: ClusterTime(now.0.saturating_add(MARGIN_NS)),
+            answer: None,
+            is_void: true,
+            origin: None,
+        };
+        self.put(*key, tombstone);
     }
 
     /// The bytes that count against the share of `owner`.
@@ -383,8 +406,9 @@ impl IdempotencyRecords {
             .then_some(IdempotencyStatus::ShareFull)
     }
 
-    /// Whether an owner holds twice what is free. Requests are admitted before their responses have a size, so many
-    /// concurrent ones can exceed a share. Their responses are then not stored, but the keys still are.
+    /// Whether an owner holds twice what is free. Requests are admitted before their responses have a size,
+    /// so many concurrent ones can exceed a share. Their responses are then not stored, but the keys still
+    /// are.
     fn is_overdrawn(&self, origin: Option<&Origin>) -> bool {
         origin.is_some_and(|origin| {
             let held = self.weighted_bytes(&origin.owner);
@@ -416,7 +440,8 @@ impl IdempotencyRecords {
         self.visitors.include_routes_in(Usage::new(self.bytes as u64, limit as u64, self.holdings.largest()))
     }
 
-    /// Restores a record's origin from a snapshot. An origin without a record is ignored; the digest then differs.
+    /// Restores a record's origin from a snapshot. An origin without a record is ignored; the digest then
+    /// differs.
     fn restore_origin(&mut self, key: IdempotencyKey, origin: Origin) {
         if let Some(known) = self.records.get(&key).map(|known| IdempotencyRecord::clone(known)) {
             self.put(key, IdempotencyRecord { origin: Some(origin), ..known });
@@ -482,8 +507,8 @@ impl Record for IdempotencyRecords {
 }
 
 impl crate::State {
-    /// Whether `change` is a `BeginLegacy` for which there is no record, so that it need not be proposed. A record that only
-    /// a node of protocol 3 has written precedes the switch to protocol 4 in the log.
+    /// Whether `change` is a `BeginLegacy` for which there is no record, so that it need not be proposed. A
+    /// record that only a node of protocol 3 has written precedes the switch to protocol 4 in the log.
     pub fn has_no_legacy_record(&self, change: &IdempotencyChange) -> bool {
         let IdempotencyChange::BeginLegacy { key, .. } = change else { return false };
         self.protocol() >= change.protocol()

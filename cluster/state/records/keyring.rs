@@ -1,7 +1,8 @@
 //! Replicated credentials: API keys, revocations, operators and the cookie key.
 //!
-//! They are not part of the gateway configuration. A change is one small log entry, and takes effect on a node as soon as
-//! the node has applied it. Nothing here reads a clock: the proposing node puts the time into the change.
+//! They are not part of the gateway configuration. A change is one small log entry, and takes effect on a
+//! node as soon as the node has applied it. Nothing here reads a clock: the proposing node puts the time into
+//! the change.
 
 mod api_keys;
 mod cookie_key;
@@ -46,7 +47,8 @@ pub enum KeyringChange {
         /// End of the current secret's grace period.
         replaced_until: UnixMs,
         now: UnixMs,
-        /// During a grace period, replaces the newest secret and keeps the one before. Without it, such a rotation is rejected.
+        /// During a grace period, replaces the newest secret and keeps the one before. Without it, such a
+        /// rotation is rejected.
         again: bool,
     },
     /// Deletes an API key, if it exists.
@@ -121,15 +123,15 @@ impl KeyringChange {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyringError {
     #[error(
-        "There is already another API key called {0}. Choose a different name, or give that key a new secret with \
-         `quorumgate key rotate`."
+        "There is already another API key called {0}. Choose a different name, or give that key a new secret \
+         with `quorumgate key rotate`."
     )]
     NameTaken(KeyName),
     #[error("This secret is already in use by API key {0}.")]
     KeyTaken(KeyName),
     #[error(
-        "API key {0} is in the middle of a rotation, and a third secret would invalidate one that is in use. Wait for the \
-         previous secret to expire, or replace the newest one with `--again`."
+        "API key {0} is in the middle of a rotation, and a third secret would invalidate one that is in use. \
+         Wait for the previous secret to expire, or replace the newest one with `--again`."
     )]
     Rotating(KeyName),
     #[error(
@@ -144,12 +146,13 @@ pub enum KeyringError {
     )]
     KeysFull,
     #[error(
-        "Tenant {0} has used up its share of the cluster's API keys. Delete unused ones with `quorumgate key delete`."
+        "Tenant {0} has used up its share of the cluster's API keys. Delete unused ones with `quorumgate key \
+         delete`."
     )]
     KeyShareFull(TenantId),
     #[error(
-        "The limit of {} revocations is reached. Single tokens, subjects and tenants are counted separately, so revoke more \
-         broadly, or remove a revocation with `quorumgate revoke --undo`.",
+        "The limit of {} revocations is reached. Single tokens, subjects and tenants are counted separately, \
+         so revoke more broadly, or remove a revocation with `quorumgate revoke --undo`.",
         Keyring::REVOCATIONS_MAX
     )]
     RevocationsFull,
@@ -244,6 +247,7 @@ impl Record for Keyring {
                 self.operators.set_scopes(&operator.name, scopes.clone());
             }
         }
+
         self.changed_at = entry.index;
         Ok(entry.index)
     }

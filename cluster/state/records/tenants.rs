@@ -1,5 +1,5 @@
-//! Tenant records: a tenant's plan, its own limits and its billing anchor. They are not part of the gateway configuration, so
-//! adding one is a single small log entry, however many exist.
+//! Tenant records: a tenant's plan, its own limits and its billing anchor. They are not part of the gateway
+//! configuration, so adding one is a single small log entry, however many exist.
 //!
 //! A record overrides the configuration's entry for the same tenant.
 
@@ -121,7 +121,8 @@ impl PageKey for TenantId {
 /// A change to the records. Applying it twice has the same effect as applying it once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TenantsChange {
-    /// Adds or replaces records, atomically. They have no amounts and no billing anchors; see [`TenantsChange::set`].
+    /// Adds or replaces records, atomically. They have no amounts and no billing anchors; see
+    /// [`TenantsChange::set`].
     Set(#[serde(with = "v1")] Vec<TenantRecord>),
     /// Removes records and scheduled changes, if they exist. Suspensions stay.
     Remove(Vec<TenantId>),
@@ -189,15 +190,16 @@ pub enum TenantsError {
     )]
     TooManyAtOnce { found: usize },
     #[error(
-        "The limit of {} tenant records is reached. Remove the records of tenants that use the default limits.",
+        "The limit of {} tenant records is reached. Remove the records of tenants that use the default \
+         limits.",
         Tenants::RECORDS_MAX
     )]
     Full,
     #[error("Tenant {0} has a limit whose rate or burst is out of range.")]
     BadLimit(TenantId),
     #[error(
-        "The settings of tenant {0} do not have the expected version, so nothing was changed. `quorumgate tenant show` prints the \
-         current settings and their version."
+        "The settings of tenant {0} do not have the expected version, so nothing was changed. `quorumgate \
+         tenant show` prints the current settings and their version."
     )]
     Stale(TenantId),
     #[error("Plan \"{0}\" is no longer in the gateway configuration.")]
@@ -338,6 +340,7 @@ impl Record for Tenants {
             }
             TenantsChange::Unschedule(id) => self.edit_status(id, |status| status.scheduled = None),
         }
+
         self.changed_at = entry.index;
         Ok(())
     }

@@ -33,8 +33,8 @@ pub(super) fn digest(state: &State) -> Option<u64> {
     Some(digester.finish())
 }
 
-/// Format 1 has no `forward_credential`: upstreams always receive `Authorization`. Sets that key on the routes that it affects, and
-/// returns whether there were any.
+/// Format 1 has no `forward_credential`: upstreams always receive `Authorization`. Sets that key on the
+/// routes that it affects, and returns whether there were any.
 pub(crate) fn migrate(configuration: &mut GatewayConfiguration) -> bool {
     let mut changed = false;
     for route in &mut configuration.routes {

@@ -1,4 +1,5 @@
-//! Snapshot parts for what protocols 4 and 9 add to limit tables: their change rule, removed quotas and expired permits.
+//! Snapshot parts for what protocols 4 and 9 add to limit tables: their change rule, removed quotas and
+//! expired permits.
 //!
 //! A state of an older protocol has none of these parts. Removed quotas are written as differences from the
 //! previous table.
@@ -70,6 +71,8 @@ pub(super) fn restore(tables: &mut Tables, parts: Vec<(Revision, TablePartV1)>) 
     let mut parts = parts.into_iter().peekable();
     let mut rule = ChangeRule::KeepLevel;
     let mut removed = RemovedQuotas::default();
+
+    // The parts record only changes, so the rule and the removed quotas carry over to the next table.
     for table in &mut tables.0 {
         while let Some((_, part)) = parts.next_if(|(revision, _)| *revision == table.revision) {
             match part {
@@ -77,21 +80,19 @@ pub(super) fn restore(tables: &mut Tables, parts: Vec<(Revision, TablePartV1)>) 
                 TablePartV1::Draws => rule = ChangeRule::Draws,
                 TablePartV1::ExpiredPermits(expired) => table.expired = expired,
                 TablePartV1::Removed(id, amount, until) => {
-                    removed.set(
-                        id,
-                        Some(RemovedQuota { limit: limit(amount), tenants: BTreeMap::new(), until }),
-                    );
+                    let quota = RemovedQuota { limit: limit(amount), tenants: BTreeMap::new(), until };
+                    removed.set(id, Some(quota));
                 }
                 TablePartV1::RemovedTenants(id, tenants) => {
                     if let Some(quota) = removed.get_mut(id) {
-                        quota
-                            .tenants
-                            .extend(tenants.into_iter().map(|(tenant, amount)| (tenant, limit(amount))));
+                        let limits = tenants.into_iter().map(|(tenant, amount)| (tenant, limit(amount)));
+                        quota.tenants.extend(limits);
                     }
                 }
                 TablePartV1::Dropped(id) => removed.set(id, None),
             }
         }
+
         table.rule = rule;
         table.removed = removed.clone();
     }

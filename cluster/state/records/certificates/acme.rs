@@ -1,7 +1,8 @@
-//! The progress of the ACME client. The leader commits each step before it takes the next one, so its successor continues the same
-//! order and keeps the same waits.
+//! The progress of the ACME client. The leader commits each step before it takes the next one, so its
+//! successor continues the same order and keeps the same waits.
 //!
-//! Each value is replaced by compare-and-swap on its version, so a deposed leader cannot overwrite its successor's progress.
+//! Each value is replaced by compare-and-swap on its version, so a deposed leader cannot overwrite its
+//! successor's progress.
 
 use serde::{Deserialize, Serialize};
 use world::UnixMs;

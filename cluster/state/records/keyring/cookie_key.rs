@@ -16,7 +16,8 @@ impl CookieKey {
 }
 
 impl super::Keyring {
-    /// The key that encrypts login session cookies. `None` if it was never rotated: the cluster secret is used instead.
+    /// The key that encrypts login session cookies. `None` if it was never rotated: the cluster secret is
+    /// used instead.
     pub fn cookie_key(&self) -> Option<SecretKey> {
         self.cookie_key.0
     }

@@ -57,9 +57,11 @@ impl KeySettings {
         (quota.is_per_client() && quota.accepts(limit)).then_some(limit)
     }
 
-    /// The limit that replaces the tenant's. It may exceed the quota's default, but not what the tenant or its plan sets.
+    /// The limit that replaces the tenant's. It may exceed the quota's default, but not what the tenant or
+    /// its plan sets.
     pub fn limit_override(&self, quota: &Quota, tenant: EffectiveTenant<'_>) -> Option<LimitValue> {
-        let ceiling = tenant.limit_override(quota).filter(|_| !tenant.is_exempt_from(quota));
+        let ceiling = if tenant.is_exempt_from(quota) { None } else { tenant.limit_override(quota) };
+
         match (self.limit(quota)?, ceiling) {
             (LimitValue::Rate(own), Some(LimitValue::Rate(ceiling))) => {
                 let scaled = |a: Limit, b: Limit| u128::from(a.tokens) * u128::from(b.per_ns);

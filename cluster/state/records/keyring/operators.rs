@@ -1,7 +1,8 @@
 //! Operators of the admin API: role, team and credential, for role-based access control (RBAC).
 //!
-//! Protocol 3 stores an operator as an API key (see `legacy`). The switch to protocol 4 converts these keys into records,
-//! at the same log index on every node. [`Keyring`]'s look-ups read both forms, so callers only ever see an [`Operator`].
+//! Protocol 3 stores an operator as an API key (see `legacy`). The switch to protocol 4 converts these keys
+//! into records, at the same log index on every node. [`Keyring`]'s look-ups read both forms, so callers only
+//! ever see an [`Operator`].
 
 mod legacy;
 #[cfg(test)]
@@ -86,7 +87,8 @@ impl fmt::Display for Role {
 
 /// An operator's name: at most 55 bytes of `a-z`, `0-9`, `-`, `_` and `.`.
 ///
-/// It holds the name of the API key that stands for the operator in protocol 3, so every operator has that form too.
+/// It holds the name of the API key that stands for the operator in protocol 3, so every operator has that
+/// form too.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct OperatorName(KeyName);
@@ -185,7 +187,8 @@ pub enum OperatorChange {
 }
 
 impl OperatorChange {
-    /// The change to propose in a cluster that uses `protocol`. The result stays valid if the protocol is raised meanwhile.
+    /// The change to propose in a cluster that uses `protocol`. The result stays valid if the protocol is
+    /// raised meanwhile.
     pub fn for_protocol(self, protocol: u16) -> KeyringChange {
         match self {
             change if protocol.supports(Feature::OperatorRecords) => KeyringChange::Operator(change),
@@ -325,8 +328,8 @@ impl Keyring {
         Ok(())
     }
 
-    /// The operator that `key` stands for, if `protocol` stores it as a record. A node that has not yet seen the switch
-    /// still proposes the old form.
+    /// The operator that `key` stands for, if `protocol` stores it as a record. A node that has not yet seen
+    /// the switch still proposes the old form.
     pub(super) fn late_legacy_operator(key: &ApiKey, protocol: u16) -> Option<Operator> {
         (protocol.supports(Feature::OperatorRecords)).then(|| legacy::decode(key)).flatten()
     }

@@ -83,6 +83,7 @@ impl Revocations {
             all.len() >= Keyring::REVOCATIONS_MAX
                 && all.keys().filter(|other| competes(other)).count() >= Keyring::REVOCATIONS_MAX
         };
+
         let revocations = Arc::make_mut(&mut self.0);
         if is_full(revocations) {
             // Expired ones are dropped only when space is needed, because the proposer's clock may be wrong.
@@ -91,6 +92,7 @@ impl Revocations {
         if is_full(revocations) && !revocations.contains_key(revoked) {
             return Err(KeyringError::RevocationsFull);
         }
+
         let stored = revocations.entry(revoked.clone()).or_insert(cutoff);
         *stored = (stored.0.max(cutoff.0), stored.1.max(cutoff.1));
         Ok(())
@@ -130,7 +132,8 @@ impl Keyring {
         Usage::undivided(needed.count() as u64, Self::REVOCATIONS_MAX as u64)
     }
 
-    /// All revocations, each with the latest issue time that it covers and the time after which it may be dropped.
+    /// All revocations, each with the latest issue time that it covers and the time after which it may be
+    /// dropped.
     pub fn revocations(&self) -> impl Iterator<Item = (&RevocationTarget, UnixMs, UnixMs)> {
         self.revocations
             .0
@@ -158,8 +161,8 @@ impl Keyring {
         })
     }
 
-    /// Whether a client certificate is revoked, by its tenant or by its name as a subject. Revocations that name an issuer
-    /// apply to tokens only.
+    /// Whether a client certificate is revoked, by its tenant or by its name as a subject. Revocations that
+    /// name an issuer apply to tokens only.
     ///
     /// - `issued`: the certificate's `notBefore`.
     pub fn revokes_certificate(&self, tenant: Option<&TenantId>, name: Option<&str>, issued: UnixMs) -> bool {

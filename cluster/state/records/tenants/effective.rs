@@ -45,7 +45,8 @@ impl<'a> EffectiveTenant<'a> {
         self.limits(quota).find(|limit| quota.accepts(*limit))
     }
 
-    /// Whether the tenant's own limit, or else its plan's, is `unlimited` for this rate limit. Gateways then skip the charge.
+    /// Whether the tenant's own limit, or else its plan's, is `unlimited` for this rate limit. Gateways then
+    /// skip the charge.
     pub fn is_exempt_from(&self, quota: &Quota) -> bool {
         let limit = self.limits(quota).find(|limit| quota.accepts(*limit) || quota.is_lifted_by(*limit));
         limit.is_some_and(|limit| quota.is_lifted_by(limit))
@@ -58,7 +59,9 @@ impl<'a> EffectiveTenant<'a> {
             None => self.entry.and_then(|entry| entry.limits.get(&quota.name).copied()),
         };
         let of_plan = self.plan.and_then(|plan| plan.limits.get(&quota.name).copied());
-        own.into_iter().chain(of_plan).filter(|_| quota.key.contains(&KeyPart::Tenant))
+
+        let limits = if quota.key.contains(&KeyPart::Tenant) { [own, of_plan] } else { [None, None] };
+        limits.into_iter().flatten()
     }
 
     /// The limit that applies. It is of the quota's kind, and an amount is valid in the quota's unit.

@@ -16,7 +16,36 @@ struct Renames<'a> {
     before: &'a GatewayConfiguration,
 }
 
-impl Renames<'_> {
+impl<'a> Renames<'a> {
+    /// Finds the quotas that have the same ID under a new name.
+    fn between(
+        before: &'a GatewayConfiguration,
+        after: &'a GatewayConfiguration,
+        accounts: &'a Accounts,
+    ) -> Self {
+        // A quota can come back under a new name after it was removed, as when `renamed_from` is added too
+        // late.
+        let is_removed =
+            |name: &QuotaName| before.quota(name.as_str()).is_none() && after.quota(name.as_str()).is_none();
+        let original_names = after.quotas.iter().map(|quota| (limit_id(quota), quota.original_name()));
+        let account_names = accounts.quotas().map(|(id, quota)| (id, &quota.name));
+        let removed_names = original_names.chain(account_names).filter(|(_, name)| is_removed(name));
+
+        // If an ID has several old names, the last one wins.
+        let active_names = before.quotas.iter().map(|quota| (limit_id(quota), &quota.name));
+        let old_names: BTreeMap<_, _> = removed_names.chain(active_names).collect();
+
+        let mut new_names = BTreeMap::new();
+        for quota in &after.quotas {
+            if let Some(&old_name) = old_names.get(&limit_id(quota))
+                && *old_name != quota.name
+            {
+                new_names.insert(old_name, &quota.name);
+            }
+        }
+        Self { new_names, before }
+    }
+
     fn name(&self, name: &mut QuotaName) {
         if let Some(new) = self.new_names.get(name) {
             name.clone_from(new);
@@ -46,26 +75,19 @@ impl Renames<'_> {
 }
 
 impl Tenants {
-    /// The tenants after a change of the configuration from `before` to `after`. `None` if they stay the same.
+    /// The tenants after a change of the configuration from `before` to `after`. `None` if they stay the
+    /// same.
     pub(crate) fn with_renamed_quotas(
         &self,
         before: &GatewayConfiguration,
         after: &GatewayConfiguration,
         accounts: &Accounts,
     ) -> Option<Self> {
-        // A quota can come back under a new name after it was removed, as when `renamed_from` is added too late.
-        let originals = after.quotas.iter().map(|quota| (limit_id(quota), quota.original_name()));
-        let removed = originals.chain(accounts.quotas().map(|(id, quota)| (id, &quota.name)));
-        let removed =
-            removed.filter(|(_, name)| [before, after].iter().all(|it| it.quota(name.as_str()).is_none()));
-        let old_names: BTreeMap<_, _> =
-            removed.chain(before.quotas.iter().map(|quota| (limit_id(quota), &quota.name))).collect();
-        let names =
-            after.quotas.iter().filter_map(|quota| Some((*old_names.get(&limit_id(quota))?, &quota.name)));
-        let renames = Renames { new_names: names.filter(|(old, new)| old != new).collect(), before };
+        let renames = Renames::between(before, after, accounts);
         if renames.new_names.is_empty() {
             return None;
         }
+
         let mut tenants = self.clone();
         for old in self.all() {
             let mut new = TenantRecord::clone(old);
@@ -74,6 +96,7 @@ impl Tenants {
                 tenants.put(new);
             }
         }
+
         for (id, _) in self.statuses() {
             tenants.edit_status(id, |status| {
                 status.scheduled.iter_mut().for_each(|change| renames.change(change));
@@ -83,6 +106,7 @@ impl Tenants {
                 }
             });
         }
+
         (tenants.digest != self.digest).then_some(tenants)
     }
 }

@@ -1,5 +1,5 @@
-//! Suspensions and scheduled changes. They are separate from a tenant's record, so replacing or importing the record does not
-//! end them, and suspending a tenant of the configuration does not hide its entry.
+//! Suspensions and scheduled changes. They are separate from a tenant's record, so replacing or importing the
+//! record does not end them, and suspending a tenant of the configuration does not hide its entry.
 
 use std::sync::Arc;
 
@@ -36,7 +36,8 @@ pub struct ScheduledChange {
 pub struct TenantStatus {
     pub suspension: Option<Suspension>,
     pub scheduled: Option<Arc<ScheduledChange>>,
-    /// A change that was applied after a jump of the calendar, and the record before it. Setting the calendar back restores both.
+    /// A change that was applied after a jump of the calendar, and the record before it. Setting the calendar
+    /// back restores both.
     pub(super) undo: Option<(Arc<ScheduledChange>, Option<Arc<TenantRecord>>)>,
 }
 

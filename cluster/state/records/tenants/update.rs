@@ -1,7 +1,7 @@
 //! Partial and conditional updates of one tenant.
 //!
-//! From protocol 6, the state machine merges an update into the current settings. Before that, the leader merges it when it forms
-//! the entry, and logs the whole record.
+//! From protocol 6, the state machine merges an update into the current settings. Before that, the leader
+//! merges it when it forms the entry, and logs the whole record.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -27,15 +27,20 @@ pub struct TenantUpdate {
 }
 
 impl TenantUpdate {
-    /// The tenant's new record. It keeps limits for quotas that no longer exist, because a rollback can bring those back.
+    /// The tenant's new record. It keeps limits for quotas that no longer exist, because a rollback can bring
+    /// those back.
     pub fn merge(&self, tenants: &Tenants, document: &GatewayConfiguration) -> TenantRecord {
         let current = tenants.settings(document, &self.set.id);
         let is_kept = |(name, _): &(&QuotaName, LimitValue)| !self.removed_limits.contains(name);
         let limits = current.all_limits().filter(is_kept).chain(self.set.all_limits());
         let limits: BTreeMap<_, _> = limits.map(|(quota, limit)| (quota.clone(), limit)).collect();
-        let plan = self.set.plan.clone().or(current.plan).filter(|_| !self.removes_plan);
-        let billing_anchor =
-            self.set.billing_anchor.or(current.billing_anchor).filter(|_| !self.removes_billing_anchor);
+
+        let plan = if self.removes_plan { None } else { self.set.plan.clone().or(current.plan) };
+        let billing_anchor = if self.removes_billing_anchor {
+            None
+        } else {
+            self.set.billing_anchor.or(current.billing_anchor)
+        };
         Tenant { id: current.id, plan, limits, billing_anchor }.into()
     }
 }
@@ -68,7 +73,8 @@ impl TenantWrite {
 }
 
 impl Tenants {
-    /// Checks the updates in a change against the current settings, and turns those that apply now into whole records.
+    /// Checks the updates in a change against the current settings, and turns those that apply now into whole
+    /// records.
     pub(crate) fn resolve<'c>(
         &self,
         change: &'c TenantsChange,

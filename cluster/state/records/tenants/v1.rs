@@ -1,4 +1,5 @@
-//! The encoding of tenant records in protocol 3, which has neither amounts nor billing anchors. For `#[serde(with)]`.
+//! The encoding of tenant records in protocol 3, which has neither amounts nor billing anchors. For
+//! `#[serde(with)]`.
 
 use std::borrow::Cow;
 

@@ -1,6 +1,6 @@
-//! An operator as protocol 3 stores it: an API key named `operator.NAME`, with the scopes `role ROLE`, `team TEAM` and
-//! `with CREDENTIAL`. Real scopes contain no space. This form is released, and decoding it is part of applying the log, so
-//! neither direction may change.
+//! An operator as protocol 3 stores it: an API key named `operator.NAME`, with the scopes `role ROLE`,
+//! `team TEAM` and `with CREDENTIAL`. Real scopes contain no space. This form is released, and decoding it is
+//! part of applying the log, so neither direction may change.
 
 use config::ids::{IssuerName, TeamName};
 
@@ -26,7 +26,8 @@ pub(super) fn encode(operator: &Operator) -> ApiKey {
     }
 }
 
-/// `None` for an ordinary API key. Also for a malformed operator, which must not log in with fewer restrictions.
+/// `None` for an ordinary API key. Also for a malformed operator, which must not log in with fewer
+/// restrictions.
 pub(super) fn decode(key: &ApiKey) -> Option<Operator> {
     let role = key.operator().and(key.scopes.first())?.strip_prefix(ROLE)?;
     let scope = |prefix: &str| key.scopes.iter().find_map(|scope| scope.strip_prefix(prefix));
