@@ -442,8 +442,8 @@ impl State {
         outcomes
     }
 
-    /// Applies a stopped node's report outside the log, after advancing the calendar to `minute`. It settles no
-    /// period, because further reports and the usage gap follow.
+    /// Applies a stopped node's report outside the log, after advancing the calendar to `minute`. It settles
+    /// no period, because further reports and the usage gap follow.
     pub(crate) fn apply_offline(&mut self, index: u64, minute: Minute, report: &AccountCommand) {
         let entry = self.entry_context(index);
         let accounts = self.accounts_mut();

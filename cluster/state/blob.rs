@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Bytes that are written as one block. `Debug` shows only their length: snapshot chunks and stored responses hold secrets.
+/// Bytes that are written as one block. `Debug` shows only their length: snapshot chunks and stored responses
+/// hold secrets.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Blob(pub Vec<u8>);
 

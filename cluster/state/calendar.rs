@@ -1,7 +1,7 @@
 //! Derives the calendar from the wall clocks of the voters (docs/internals/replication.md). Pure.
 //!
-//! Majorities are counted among *all* voters, not among those that have reported: with three of five reports, two wrong clocks
-//! would otherwise decide.
+//! Majorities are counted among *all* voters, not among those that have reported: with three of five reports,
+//! two wrong clocks would otherwise decide.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +15,8 @@ use crate::accounts::Minute;
 pub const CLOCK_VALID_FOR: Duration = Duration::from_secs(2);
 const MINUTE_MS: u64 = 60_000;
 
-/// What a majority of the voters' clocks agrees on. The two minutes differ if clocks disagree and some are unknown.
+/// What a majority of the voters' clocks agrees on. The two minutes differ if clocks disagree and some are
+/// unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MajorityTime {
     /// The latest minute that a majority has reached. The calendar advances to it.

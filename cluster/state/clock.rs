@@ -6,7 +6,8 @@
 //! but never gains any.
 //!
 //! ```text
-//! C1  applying a stamped entry sets anchor = (its stamp, local time of receipt), even if that moves the clock backwards
+//! C1  applying a stamped entry sets anchor = (its stamp, local time of receipt), even if that moves the
+//!     clock backwards
 //! C2  except for entries that this process stamped in its current leadership
 //! C3  a leader stamps nothing until it has applied every entry that was in its log when it was elected
 //! C4  the batches of an entry are closed before the clock is read   (see `leader::Lender::close`)
@@ -190,7 +191,8 @@ mod tests {
 
     #[test]
     fn c3_a_leader_stamps_only_after_applying_older_terms() {
-        // given a node that restarted with the state of 1 s, and an entry stamped at 4 s of an earlier term in its log
+        // given a node that restarted with the state of 1 s, and an entry stamped at 4 s of an earlier term
+        // in its log
         let mut clock = ClusterClock::restarted(tau_ms(1_000), 7, mono_ms(0));
         // when it becomes the leader of term 5, whose blank entry has index 9
         clock.lead(5, 9);
@@ -258,13 +260,15 @@ mod tests {
 
     #[test]
     fn stamps_of_changing_leaders_never_run_faster_than_true_time() {
-        // given three nodes with perfect clocks that began at different readings, and a log of stamps in true time
+        // given three nodes with perfect clocks that began at different readings, and a log of stamps in true
+        // time
         let mut clocks: Vec<ClusterClock> =
             (0..3).map(|n| ClusterClock::restarted(ClusterTime(0), 0, mono_ms(n * 1_000))).collect();
         let mono = |node: usize, true_ms: u64| mono_ms(node as u64 * 1_000 + true_ms);
         let mut index = 0;
         let mut tau = ClusterTime(0);
         let mut log = Vec::new();
+
         // when leadership rotates, and each entry reaches the others after 7, 20 or 33 ms
         for term in 1..30_u64 {
             let leader = usize::try_from(term % 3).expect("small");
@@ -277,6 +281,7 @@ mod tests {
                 }
                 clock.applied(index, term, None, mono(node, taken_over_ms));
             }
+
             for entry in 0..3 {
                 let stamped_ms = taken_over_ms + entry * 30;
                 let stamp = clocks[leader].stamp(term, tau, mono(leader, stamped_ms)).expect("gate open");
@@ -292,6 +297,7 @@ mod tests {
                 }
             }
         }
+
         // then stamps never decrease, and no two are further apart than the instants at which they were made
         for (i, (from_ms, from)) in log.iter().enumerate() {
             for (to_ms, to) in &log[i..] {

@@ -5,8 +5,9 @@
 //! allocation. A released struct is never edited: a change adds a `…V2`. The golden-byte tests of
 //! `peer::message` freeze the format, so that a maintained implementation can replace bincode.
 //!
-//! Records on disk have a frame around them: `magic, format, kind, length, payload, crc32`. Only a broken frame is damage. A record
-//! with another frame format, or with a valid checksum and contents that cannot be decoded, was written by another version.
+//! Records on disk have a frame around them: `magic, format, kind, length, payload, crc32`. Only a broken
+//! frame is damage. A record with another frame format, or with a valid checksum and contents that cannot be
+//! decoded, was written by another version.
 
 use bincode::config::{self, Configuration};
 use bincode::error::DecodeError;
@@ -136,10 +137,13 @@ pub fn seal(kind: Kind, payload: &[u8]) -> Result<Vec<u8>, CodecError> {
 }
 
 fn check_len(len: usize) -> Result<u32, CodecError> {
-    u32::try_from(len).ok().filter(|_| len <= DISK_BYTES_MAX).ok_or_else(|| CodecError::Frame {
-        found: format!("a record of {len} bytes"),
-        wanted: format!("at most {DISK_BYTES_MAX}"),
-    })
+    match u32::try_from(len) {
+        Ok(checked) if len <= DISK_BYTES_MAX => Ok(checked),
+        _ => Err(CodecError::Frame {
+            found: format!("a record of {len} bytes"),
+            wanted: format!("at most {DISK_BYTES_MAX}"),
+        }),
+    }
 }
 
 /// The framed length of the record that starts at `begin`, or `None` if its header is incomplete.

@@ -193,7 +193,8 @@ pub struct Item {
     pub lid: Option<LeaseId>,
     /// Tokens held when the batch was closed.
     pub held: Tokens,
-    /// Tokens spent under `lid`. Without a lease: tokens that a node of an older release returns from its allowance.
+    /// Tokens spent under `lid`. Without a lease: tokens that a node of an older release returns from its
+    /// allowance.
     pub spent: Tokens,
     /// Grant at least this or nothing.
     pub min: Tokens,

@@ -31,8 +31,8 @@ impl Digester {
         self
     }
 
-    /// Hashes the stored form of a value. A default value adds nothing, so a state that does not use it keeps the digest that
-    /// older releases compute.
+    /// Hashes the stored form of a value. A default value adds nothing, so a state that does not use it keeps
+    /// the digest that older releases compute.
     pub fn unless_default<T: Serialize + Default + PartialEq>(&mut self, value: &T) -> &mut Self {
         if *value == T::default() { self } else { self.bytes(&crate::codec::encode(value)) }
     }

@@ -35,12 +35,13 @@ pub struct LimitId(pub u64);
 /// Identifies a bucket: a quota and a hashed key value.
 ///
 /// The tenant is hashed separately, so that the ledger can find a tenant's limit from the key alone. Both
-/// hashes are SipHash-2-4 under the cluster secret. Keys by address, without an authenticated part, are folded
-/// into `Key::SHARED_SLOTS` slots.
+/// hashes are SipHash-2-4 under the cluster secret. Keys by address, without an authenticated part, are
+/// folded into `Key::SHARED_SLOTS` slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Key {
     pub limit: LimitId,
-    /// Hash of the tenant, or 0 if the quota is not keyed by tenant. The key of a header value has a constant here.
+    /// Hash of the tenant, or 0 if the quota is not keyed by tenant. The key of a header value has a constant
+    /// here.
     pub tenant: u64,
     /// Hash of the whole value.
     pub value: u64,
@@ -53,8 +54,8 @@ impl Key {
 
 /// A node's ID in the Raft group. Assigned when it joins, never reused.
 ///
-/// It is the log index of the node's admission, plus a constant for a non-voter. So every node can tell a non-voter by its ID,
-/// however far its own log lags.
+/// It is the log index of the node's admission, plus a constant for a non-voter. So every node can tell a
+/// non-voter by its ID, however far its own log lags.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RaftId(pub u64);
 

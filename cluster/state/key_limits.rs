@@ -1,7 +1,8 @@
 //! Applies the limits of single API keys to the ledger and the accounts.
 //!
-//! Both store limits by tenant hash. The limit of an API key is stored in the same tables, under its [`Key::value`]. The key's account
-//! stays the same, and so keeps its usage. In a rate limit, the key gets another bucket; see [`EffectiveLimits::own_bucket`].
+//! Both store limits by tenant hash. The limit of an API key is stored in the same tables, under its
+//! [`Key::value`]. The key's account stays the same, and so keeps its usage. In a rate limit, the key gets
+//! another bucket; see [`EffectiveLimits::own_bucket`].
 
 #[cfg(test)]
 mod tests;
@@ -77,8 +78,8 @@ impl EffectiveLimits {
         self
     }
 
-    /// The bucket that replaces `key` in a quota per client, if the client is an API key with its own limit. To the ledger, that API key is
-    /// a tenant.
+    /// The bucket that replaces `key` in a quota per client, if the client is an API key with its own limit.
+    /// To the ledger, that API key is a tenant.
     pub fn own_bucket(&self, key: Key) -> Option<Key> {
         self.tenant_limit(&(key.limit, key.value)).map(|_| Key { tenant: key.value, ..key })
     }

@@ -1,8 +1,8 @@
 //! Messages between a gateway and the leader's quota service, in memory. Their wire forms are in
 //! `peer::message`.
 //!
-//! A gateway sends an [`LeaseRequest`] and receives an [`LeaseResponse`]. The leader sends a [`Push`] on its own
-//! initiative. The log stores a different type, [`crate::command::Item`], which includes the leader's
+//! A gateway sends an [`LeaseRequest`] and receives an [`LeaseResponse`]. The leader sends a [`Push`] on its
+//! own initiative. The log stores a different type, [`crate::command::Item`], which includes the leader's
 //! decision.
 
 use config::quota::Limit;
@@ -36,7 +36,8 @@ impl LeaseRequest {
         self.items.iter().map(|item| item.key).chain(shares)
     }
 
-    /// Whether the batch can wait for the entry of the next tick. A returned rate share may have been recalled.
+    /// Whether the batch can wait for the entry of the next tick. A returned rate share may have been
+    /// recalled.
     pub(crate) fn can_wait(&self) -> bool {
         self.items.iter().all(|item| item.hints.can_wait) && self.shares.as_ref().is_none_or(Vec::is_empty)
     }
@@ -66,9 +67,11 @@ pub struct LeaseRequestItem {
     pub lid: Option<LeaseId>,
     /// Tokens and reservations held at the close of the batch.
     pub held: Tokens,
-    /// Tokens spent under `lid` so far. Without a lease: tokens that a node of an older release returns from its allowance.
+    /// Tokens spent under `lid` so far. Without a lease: tokens that a node of an older release returns from
+    /// its allowance.
     pub spent: Tokens,
-    /// Total cost of all waiting requests and unpaid overruns, plus the held tokens that are reserved for late costs.
+    /// Total cost of all waiting requests and unpaid overruns, plus the held tokens that are reserved for
+    /// late costs.
     pub need: Tokens,
     /// Cost of the first waiter minus the tokens held, or 0. It is granted in full or not at all.
     pub min: Tokens,
@@ -127,8 +130,8 @@ pub struct Granted {
     pub retry_after_ns: u64,
     /// Keep waiters queued and retry after `retry_after_ns`, instead of rejecting them.
     pub hold: bool,
-    /// The waiters may be within their limit. The tokens that they lack are set aside for draws, held by a silent node, or were
-    /// lost in a fault.
+    /// The waiters may be within their limit. The tokens that they lack are set aside for draws, held by a
+    /// silent node, or were lost in a fault.
     pub is_undecided: bool,
     /// The age of the last [`ItemHints::rejected_at`] of any gateway, if it is recent.
     pub rejected_ago_ns: Option<u64>,

@@ -89,7 +89,7 @@ use self::records::keyring::Keyring;
 use self::records::tenants::Tenants;
 use self::records::{EntryContext, Record, Records};
 pub use self::records::{audit, certificates, contracts, endpoint_sets, idempotency, keyring, tenants};
-use self::revisions::RevisionHistory;
+use self::revisions::{RevisionHistory, RevisionNote};
 use crate::secret::SecretKey;
 
 /// The newest protocol version that this build supports. [`Feature`] lists what each version enables.
@@ -118,7 +118,8 @@ struct ClusterIdentity {
 }
 
 impl State {
-    /// Applies a log entry. The same entries in the same order give the same state and outcomes on every node.
+    /// Applies a log entry. The same entries in the same order give the same state and outcomes on every
+    /// node.
     ///
     /// - `index`: the entry's log index. `Admit` uses it as the new Raft ID, so no ID is assigned twice. The
     ///   bootstrap node has ID 1, which is safe because entries 0 and 1 are never an `Admit`.
@@ -233,32 +234,45 @@ impl State {
         }
     }
 
+    /// Applies the parts of an entry at its cluster time. Changes of limits come first, so that the entry's
+    /// batches see them.
     fn stamped(&mut self, index: u64, stamped: &Stamped) -> StampedOutcome {
         self.ledger.advance_time(stamped.stamp);
-        // Not at the switch itself, which has no stamp: since the last stamp, a node of an older release may have spent allowances.
+        // Draws begin here, and not at the protocol switch, which has no stamp: since the last stamp, a node
+        // of an older release may have spent allowances.
         if self.protocol().supports(Feature::Draws) {
             self.ledger.enable_draws();
         }
         self.count_nodes();
+
         let document = stamped.document.as_ref().map(|change| self.change_configuration(index, change));
         let tenants =
             stamped.tenants.as_ref().map(|change| self.change_tenants(index, change).map(|()| index));
-        let accounts =
-            stamped.accounts.as_ref().map_or_else(Vec::new, |change| self.change_accounts(index, change));
+        let accounts = match &stamped.accounts {
+            Some(change) => self.change_accounts(index, change),
+            None => Vec::new(),
+        };
+
+        // Scheduled tenant changes become due when the calendar moves.
         let calendar = stamped.accounts.as_ref().and_then(|change| change.calendar);
-        let scheduled = calendar.map_or(0, |_| self.apply_scheduled_changes(index));
+        let scheduled_items = if calendar.is_some() { self.apply_scheduled_changes(index) } else { 0 };
         if document.is_some() || matches!(calendar, Some(CalendarChange::SetBack(_))) {
             self.follow_all_period_ends(index);
         }
+
         let sessions = stamped.registers.iter().map(|register| self.ledger.register(register)).collect();
         self.count_nodes();
         let batches = stamped.batches.iter().map(|batch| self.ledger.batch(batch)).collect();
         self.ledger.change_draws(&stamped.draws);
-        // Each tenant change leaves an old table behind, which only a complete sweep removes.
-        let changed =
+
+        // The sweep advances in proportion to the entry's size. Each tenant change leaves an old table
+        // behind, which only a complete sweep removes.
+        let tenant_items =
             stamped.tenants.as_ref().map_or(0, |change| TENANT_CHANGE_SWEEP_ITEMS + change.ids().len());
-        let items = stamped.draws.item_count() + stamped.batches.iter().map(Batch::item_count).sum::<usize>();
-        self.ledger.sweep(changed + scheduled + items);
+        let key_items =
+            stamped.draws.item_count() + stamped.batches.iter().map(Batch::item_count).sum::<usize>();
+        self.ledger.sweep(tenant_items + scheduled_items + key_items);
+
         StampedOutcome { document, tenants, accounts, sessions, batches }
     }
 
@@ -267,44 +281,69 @@ impl State {
         index: u64,
         change: &ConfigChange,
     ) -> Result<Revision, ConfigChangeError> {
+        // A retried request gets the revision of its first attempt.
         if let Some(revision) = self.revisions.revision_of_request(change.request_id) {
             return Ok(revision);
         }
-        let founded = self.identity.expect("nothing stamped is applied before Found");
-        let found = self.revisions.revision();
-        if let Some(expected) = change.expected.filter(|expected| *expected != found) {
-            return Err(ConfigChangeError::Stale { found, expected });
+        let active = self.revisions.revision();
+        if let Some(expected) = change.expected
+            && expected != active
+        {
+            return Err(ConfigChangeError::Stale { found: active, expected });
         }
+
         let json = stored_json::unpack(&change.json)
             .map_err(|error| ConfigChangeError::Unreadable(error.to_string()))?;
         if let Some(note) = change.note.as_deref() {
             self.revisions.check_allowed(note)?;
+
             // The same JSON means something different in format 1, so it needs a revision of its own.
             let ends_migration =
                 self.protocol().supports(Feature::EndOfMigration) && self.revisions.is_migrated();
             if self.revisions.is_active(&json) && !ends_migration {
-                let deducting = self.quotas_that_deduct_by_source();
-                self.revisions.replace_source(note);
-                if self.quotas_that_deduct_by_source() != deducting {
-                    self.configure_accounts(self.configuration().cloned().as_deref(), &[]);
-                }
-                self.revisions.update_trial(Some(note), None);
-                return Ok(found);
+                self.reapply_active_revision(note);
+                return Ok(active);
             }
         }
+
         let document =
             revisions::read(&json).map_err(|error| ConfigChangeError::Unreadable(error.to_string()))?;
+        self.add_revision(index, change, document)
+    }
+
+    /// Updates the source and the trial of the active revision, for a change that has the same JSON.
+    fn reapply_active_revision(&mut self, note: &RevisionNote) {
+        let deducting = self.quotas_that_deduct_by_source();
+        self.revisions.replace_source(note);
+        if self.quotas_that_deduct_by_source() != deducting {
+            self.configure_accounts(self.configuration().cloned().as_deref(), &[]);
+        }
+
+        self.revisions.update_trial(Some(note), None);
+    }
+
+    /// Makes `document` the active configuration. An error leaves the state unchanged.
+    fn add_revision(
+        &mut self,
+        index: u64,
+        change: &ConfigChange,
+        document: GatewayConfiguration,
+    ) -> Result<Revision, ConfigChangeError> {
+        let identity = self.identity.expect("nothing stamped is applied before Found");
         if let Some(name) = self.contracts().missing(&document) {
             return Err(ConfigChangeError::ContractMissing(name.clone()));
         }
+
+        // Tenant records refer to quotas by name, so they follow a rename before the limits are computed.
         let previous = self.configuration().cloned();
         let renamed = previous
             .as_ref()
-            .and_then(|it| self.tenants().with_renamed_quotas(it, &document, self.accounts()));
+            .and_then(|previous| self.tenants().with_renamed_quotas(previous, &document, self.accounts()));
         let tenants = renamed.as_ref().unwrap_or(self.tenants());
-        let limits = self
-            .limits_under(&document, tenants, &founded.secret)
+        let changed_limits = self
+            .limits_under(&document, tenants, &identity.secret)
             .map_err(ConfigChangeError::InvalidLimit)?;
+
         if let Some(mut tenants) = renamed {
             tenants.changed_at = index;
             self.records.tenants = Arc::new(tenants);
@@ -313,12 +352,13 @@ impl State {
         let revision = self.revisions.push(change, document, self.ledger.cluster_time(), protocol);
         Arc::make_mut(&mut self.records.contracts).retain(&self.revisions);
         self.derive_client_keys();
-        let mut of_keys = Vec::new();
-        if let Some(limits) = limits {
-            of_keys = self.key_overrides(|_| true);
-            self.ledger.set_limits(limits.with_key_overrides(&of_keys));
+
+        let mut key_overrides = Vec::new();
+        if let Some(limits) = changed_limits {
+            key_overrides = self.key_overrides(|_| true);
+            self.ledger.set_limits(limits.with_key_overrides(&key_overrides));
         }
-        self.configure_accounts(previous.as_deref(), &of_keys);
+        self.configure_accounts(previous.as_deref(), &key_overrides);
         Ok(revision)
     }
 
@@ -456,8 +496,8 @@ impl State {
         digester.finish()
     }
 
-    /// Checks all invariants; the simulator calls it after every entry. With many buckets or accounts, it checks only
-    /// after every 16th.
+    /// Checks all invariants; the simulator calls it after every entry. With many buckets or accounts, it
+    /// checks only after every 16th.
     ///
     /// # Panics
     /// If an invariant is violated.

@@ -219,13 +219,17 @@ impl Members {
         {
             return StartOutcome::Unknown;
         }
+
         let name = |id: &RaftId| self.by_id.get(id).map(|member| member.name.clone());
         let (node, by) = match change {
             MemberChange::Join { id, .. } | MemberChange::Leave { id } => (name(id), None),
             MemberChange::Replace { old, new } => (name(old), name(new)),
         };
-        let known = by.is_some() == matches!(change, MemberChange::Replace { .. });
-        let Some(node) = node.filter(|_| known) else { return StartOutcome::Unknown };
+        let Some(node) = node else { return StartOutcome::Unknown };
+        if matches!(change, MemberChange::Replace { .. }) && by.is_none() {
+            return StartOutcome::Unknown;
+        }
+
         if let MemberChange::Join { id, address } = change
             && let Some(member) = self.by_id.get_mut(id)
         {
@@ -329,17 +333,21 @@ mod tests {
         members.admit(RaftId(3), node("n1"));
         let join = MemberChange::Join { id: RaftId(3), address: "b:2".to_owned() };
         assert_eq!(members.begin(4, &join), StartOutcome::Started(4));
+
         // when the member's name is admitted a hundred times
         for id in 100..200 {
             members.admit(RaftId(id), node("n1"));
         }
+
         // then its newest IDs remain, and no other node has lost its ID
         let last: Vec<u64> = (192..200).collect();
         assert_eq!(ids(&members), [&[1, 2, 3], &last[..]].concat());
+
         // and after a failed join, that ID is evicted like the others
         members.end(4, Some("it was too slow"));
         members.admit(RaftId(200), node("n1"));
         assert_eq!(ids(&members)[..3], [1, 2, 193]);
+
         // and a successful join replaces the old member of the same name
         let join = MemberChange::Join { id: RaftId(200), address: "b:2".to_owned() };
         assert_eq!(members.begin(201, &join), StartOutcome::Started(201));

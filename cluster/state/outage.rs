@@ -6,8 +6,8 @@ use config::quorum_loss::OutagePolicy;
 
 use crate::times::VIEW_LEASE;
 
-/// For this long after an outage, a local share still pays for a request that the cluster leaves undecided. The tokens of nodes that
-/// failed expire within that time.
+/// For this long after an outage, a local share still pays for a request that the cluster leaves undecided.
+/// The tokens of nodes that failed expire within that time.
 pub const RECOVERY: Duration = Duration::from_secs(10);
 
 /// No leader has confirmed this node's view for as long as a failover takes, although the node has tried.

@@ -72,7 +72,8 @@ impl<K, V> Paged<K, V> {
         self.groups[position / GROUP].get(position % GROUP)?.as_ref()
     }
 
-    /// Pairs of corresponding pages, except shared and empty ones. Both maps must have the same number of pages.
+    /// Pairs of corresponding pages, except shared and empty ones. Both maps must have the same number of
+    /// pages.
     fn unshared<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = [&'a [(K, V)]; 2]> {
         let groups = (0..self.groups.len()).filter(|at| !Arc::ptr_eq(&self.groups[*at], &other.groups[*at]));
         let positions =
@@ -185,8 +186,8 @@ impl<K: PageKey, V: Clone> Paged<K, V> {
         Some(value)
     }
 
-    /// Up to `max_len` keys that follow `after` in iteration order, or the first ones. Returns fewer only at the
-    /// end.
+    /// Up to `max_len` keys that follow `after` in iteration order, or the first ones. Returns fewer only at
+    /// the end.
     pub fn after(&self, after: Option<K>, max_len: usize) -> Vec<K> {
         self.iter_after(after).take(max_len).map(|(key, _)| key.clone()).collect()
     }

@@ -13,7 +13,8 @@ use config::quota::Limit;
 
 const MILLION: i128 = 1_000_000;
 
-/// ε in millionths: how much faster than its limit a bucket may refill, since clocks may run that much too fast.
+/// ε in millionths: how much faster than its limit a bucket may refill, since clocks may run that much too
+/// fast.
 pub const CLOCK_ERROR_PPM: u32 = 1_000;
 
 /// Instants are nanoseconds since an arbitrary origin, and must not decrease.

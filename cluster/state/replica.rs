@@ -46,7 +46,8 @@ pub struct OwnLease {
 }
 
 impl LedgerReplica {
-    /// `read_at` must be read after `time`, so that the replica's clock is never ahead of the node's cluster clock.
+    /// `read_at` must be read after `time`, so that the replica's clock is never ahead of the node's cluster
+    /// clock.
     pub fn new(ledger: Ledger, index: u64, time: ClusterTime, read_at: BootNs) -> Self {
         Self { time: time.max(ledger.cluster_time), ledger, index, read_at }
     }
@@ -65,7 +66,8 @@ impl LedgerReplica {
         ClusterTime(self.time.0.saturating_add(now.since(self.read_at)))
     }
 
-    /// When to send a report, from `earliest` on, so that the leader has it just before a multiple of `interval`.
+    /// When to send a report, from `earliest` on, so that the leader has it just before a multiple of
+    /// `interval`.
     pub fn next_tick(&self, earliest: BootNs, interval: Duration) -> BootNs {
         let arrival = ClusterTime(self.time_at(earliest).0.saturating_add(ns(ReportPace::LEAD)));
         earliest.plus(arrival.until_multiple_of(interval))
@@ -89,7 +91,7 @@ impl LedgerReplica {
         Some(ReplicaBucket { limit, bucket })
     }
 
-    /// The most tokens of `key` that a node with a permit may have drawn, and this version does not have booked.
+    /// The most tokens of `key` that a node with a permit may have drawn, and this version has not booked.
     pub fn draw_limit(&self, key: Key, ReplicaBucket { bucket, .. }: &ReplicaBucket) -> Tokens {
         let is_constrained = bucket.constraint.is_some() && holds(Rule::ConstraintStopsDraws);
         let is_covered = bucket.central >= signed(self.ledger.set_aside(key, bucket));

@@ -24,8 +24,8 @@ pub struct RevisionNote {
     /// The author's name, as the admin API has recorded it.
     pub by: String,
     pub message: String,
-    /// The configuration source. `None` if it exceeded [`RevisionNote::TEXT_BYTES_MAX`], or was sent as canonical
-    /// JSON.
+    /// The configuration source. `None` if it exceeded [`RevisionNote::TEXT_BYTES_MAX`], or was sent as
+    /// canonical JSON.
     pub text: Option<String>,
     pub lasting: ChangeKind,
 }
@@ -51,7 +51,8 @@ pub enum ChangeKind {
     KeyRefresh,
     /// It rolls back the trial that started with this revision.
     Rollback(Revision),
-    /// From protocol 4: like `Permanent`, and it records the ID of the content that a deployment tool has applied.
+    /// From protocol 4: like `Permanent`, and it records the ID of the content that a deployment tool has
+    /// applied.
     Tracked(u128),
 }
 
@@ -95,11 +96,13 @@ pub struct StoredRevision {
 impl StoredRevision {
     /// The canonical JSON. Decompressing it takes milliseconds for thousands of routes.
     pub fn json(&self) -> Cow<'_, str> {
-        // It was decompressed when it was applied. If it is corrupt nevertheless, the caller's parser reports that.
+        // It was decompressed when it was applied. If it is corrupt nevertheless, the caller's parser reports
+        // that.
         unpack(&self.json).unwrap_or(Cow::Borrowed(&self.json))
     }
 
-    /// Applies the migration from format 1, if the revision needs it, to its JSON and to `document`, which was read from it.
+    /// Applies the migration from format 1, if the revision needs it, to its JSON and to `document`, which
+    /// was read from it.
     fn migrate(&mut self, document: &mut GatewayConfiguration) {
         if self.note.is_none() && format1::migrate(document) {
             self.json = document.to_canonical_json().into();
@@ -118,8 +121,8 @@ pub struct RevisionHistory {
 impl RevisionHistory {
     /// Number of revisions that are kept, apart from key refreshes.
     const HISTORY_MAX: usize = 32;
-    /// Number of key refreshes that are kept. They have their own limit, so that a provider that rotates its keys every few
-    /// hours does not evict the operators' revisions.
+    /// Number of key refreshes that are kept. They have their own limit, so that a provider that rotates its
+    /// keys every few hours does not evict the operators' revisions.
     const KEY_REFRESHES_MAX: usize = 8;
 
     /// The active configuration.
@@ -132,7 +135,8 @@ impl RevisionHistory {
         self.history.back().map_or(Revision(0), |stored| stored.revision)
     }
 
-    /// The recent revisions, oldest first. The rollback target of a trial and [`last_tracked`] are never evicted.
+    /// The recent revisions, oldest first. The rollback target of a trial and [`last_tracked`] are never
+    /// evicted.
     pub fn history(&self) -> &Arc<VecDeque<StoredRevision>> {
         &self.history
     }
@@ -173,7 +177,8 @@ impl RevisionHistory {
         }
     }
 
-    /// Records the content ID of a change that creates no revision. Rollbacks keep their kind, which [`Self::confirm`] reads.
+    /// Records the content ID of a change that creates no revision. Rollbacks keep their kind, which
+    /// [`Self::confirm`] reads.
     fn track(&mut self, content_id: u128) {
         let mut notes =
             Arc::make_mut(&mut self.history).iter_mut().rev().filter_map(|stored| stored.note.as_mut());

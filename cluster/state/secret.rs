@@ -1,6 +1,7 @@
 //! Key material that cannot be printed.
 //!
-//! Raft and the actor runtime log entries, states and messages with `Debug`, so a plain array would reach the log.
+//! Raft and the actor runtime log entries, states and messages with `Debug`, so a plain array would reach the
+//! log.
 
 use std::fmt;
 use std::ops::Deref;

@@ -1,9 +1,11 @@
 //! The form in which the log, the history and snapshots hold the canonical JSON of a configuration.
 //!
-//! A revision is one log entry, which must fit into one peer message. From protocol 8, the proposing node therefore compresses the
-//! JSON. The released layouts have a string there, so the compressed form is a string too: `zstd:` and a frame in base64.
+//! A revision is one log entry, which must fit into one peer message. From protocol 8, the proposing node
+//! therefore compresses the JSON. The released layouts have a string there, so the compressed form is a
+//! string too: `zstd:` and a frame in base64.
 //!
-//! The state machine only decompresses. Unlike compression, that has the same result with every version of the library.
+//! The state machine only decompresses. Unlike compression, that has the same result with every version of
+//! the library.
 
 use std::borrow::Cow;
 use std::io;
@@ -28,14 +30,19 @@ const LEVEL: i32 = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TooLarge {
     #[error(
-        "the configuration has {0} bytes as JSON, but nodes of an older version support at most {PLAIN_BYTES_MAX}: upgrade all \
-         nodes, and remove `cluster.protocol_max` from their node configuration"
+        "the configuration has {0} bytes as JSON, but nodes of an older version support at most \
+         {PLAIN_BYTES_MAX}: upgrade all nodes, and remove `cluster.protocol_max` from their node \
+         configuration"
     )]
     ForProtocol(usize),
-    #[error("the configuration has {0} bytes as JSON, but may have at most {max}", max = GatewayConfiguration::JSON_BYTES_MAX)]
+    #[error(
+        "the configuration has {0} bytes as JSON, but may have at most {max}",
+        max = GatewayConfiguration::JSON_BYTES_MAX
+    )]
     Json(usize),
     #[error(
-        "the configuration has {0} bytes in the compressed form in which it is replicated, but may have at most {REVISION_BYTES_MAX}"
+        "the configuration has {0} bytes in the compressed form in which it is replicated, but may have at \
+         most {REVISION_BYTES_MAX}"
     )]
     Compressed(usize),
 }

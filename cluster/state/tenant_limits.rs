@@ -142,23 +142,32 @@ impl State {
         if (&active.plans, &active.tenants) == (&document.plans, &document.tenants) {
             return Vec::new();
         }
+
         let differs = |plan: &&Plan| !active.plans.contains(plan) || !document.plans.contains(plan);
-        let plans = active.plans.iter().chain(&document.plans).filter(differs).map(|plan| &plan.name);
-        let plans: BTreeSet<&PlanName> = plans.collect();
-        let is_on = |plan: &Option<PlanName>| plan.as_ref().is_some_and(|plan| plans.contains(plan));
-        let named = |tenants: &'_ [Tenant], others: &'_ [Tenant]| {
-            let has_changed = |tenant: &Tenant| {
-                let position = others.binary_search_by(|other| other.id.cmp(&tenant.id));
-                position.map_or(true, |position| others[position] != *tenant) || is_on(&tenant.plan)
-            };
-            let changed = tenants.iter().filter(|tenant| has_changed(tenant));
-            changed.map(|tenant| tenant.id.clone()).collect::<Vec<_>>()
-        };
-        let recorded =
-            self.records.tenants.all().filter(|record| is_on(&record.plan)).map(|record| record.id.clone());
-        let changed = named(&active.tenants, &document.tenants)
-            .into_iter()
-            .chain(named(&document.tenants, &active.tenants));
-        changed.chain(recorded).collect()
+        let all_plans = active.plans.iter().chain(&document.plans);
+        let changed_plans: BTreeSet<&PlanName> = all_plans.filter(differs).map(|plan| &plan.name).collect();
+        let is_changed_plan =
+            |plan: &Option<PlanName>| plan.as_ref().is_some_and(|plan| changed_plans.contains(plan));
+
+        // Comparing in both directions finds both removed and added entries.
+        let mut affected = Vec::new();
+        for (entries, others) in [(&active.tenants, &document.tenants), (&document.tenants, &active.tenants)]
+        {
+            for entry in entries {
+                if !contains_entry(others, entry) || is_changed_plan(&entry.plan) {
+                    affected.push(entry.id.clone());
+                }
+            }
+        }
+
+        let records = self.records.tenants.all().filter(|record| is_changed_plan(&record.plan));
+        affected.extend(records.map(|record| record.id.clone()));
+        affected
     }
+}
+
+/// Whether `entries`, which are sorted by ID, contain one that equals `entry`.
+fn contains_entry(entries: &[Tenant], entry: &Tenant) -> bool {
+    let position = entries.binary_search_by(|other| other.id.cmp(&entry.id));
+    position.is_ok_and(|position| entries[position] == *entry)
 }

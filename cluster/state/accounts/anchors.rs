@@ -35,7 +35,8 @@ impl TenantOverride {
         }
     }
 
-    /// Gives the current period another end. A second change within one period updates the record of the first.
+    /// Gives the current period another end. A second change within one period updates the record of the
+    /// first.
     pub(super) fn move_end(&mut self, id: PeriodId, end: Minute, cycle_before: Cycle) {
         let moves = &mut self.billing.moves;
         let earlier_move = moves.pop_if(|last| last.id == id);

@@ -1,8 +1,8 @@
 //! Ends a tenant's period early (docs/internals/periods.md, "Closed periods").
 //!
-//! A period that is closed at 09:30:20 gets the end 09:31, and its successor that start. Requests are billed to
-//! the successor at once, however. Because the recorded end is still ahead of the calendar, no holder has settled
-//! it, and the usual rules of finality cover whatever a node admits before it learns of the change.
+//! A period that is closed at 09:30:20 gets the end 09:31, and its successor that start. Requests are billed
+//! to the successor at once, however. Because the recorded end is still ahead of the calendar, no holder has
+//! settled it, and the usual rules of finality cover whatever a node admits before it learns of the change.
 
 use config::period::{Period, PeriodKind, TimeZone};
 use serde::{Deserialize, Serialize};
@@ -16,10 +16,11 @@ use super::quotas::AccountQuota;
 use crate::State;
 use crate::ids::{Key, LimitId};
 
-/// Each period lasts at least a minute, so several closures in one minute run ahead of the calendar, up to this.
+/// Each period lasts at least a minute, so several closures in one minute run ahead of the calendar, up to
+/// this.
 const LEAD_MAX: Minute = 10;
-/// No period is closed while a tenant has this many moved ones. It leaves room for changes of the anchor, which
-/// would otherwise displace the record of a closed period.
+/// No period is closed while a tenant has this many moved ones. It leaves room for changes of the anchor,
+/// which would otherwise displace the record of a closed period.
 const MOVES_MAX: usize = 400;
 /// For how many minutes a request without an ID counts as a repetition of an equal one.
 const REPEAT_WINDOW: Minute = 60;
@@ -52,12 +53,13 @@ pub enum CloseError {
     #[error("This ID has already closed a period of the tenant, with other settings. Choose another ID.")]
     Conflict,
     #[error(
-        "The tenant's period starts {LEAD_MAX} or more minutes from now, because each closed period lasts at least a minute. \
-         Retry later."
+        "The tenant's period starts {LEAD_MAX} or more minutes from now, because each closed period lasts at \
+         least a minute. Retry later."
     )]
     TooOften,
     #[error(
-        "The cluster already remembers {MOVES_MAX} closed or moved periods of the tenant. Use `quorumgate quota reset` instead."
+        "The cluster already remembers {MOVES_MAX} closed or moved periods of the tenant. Use `quorumgate \
+         quota reset` instead."
     )]
     TooMany,
 }

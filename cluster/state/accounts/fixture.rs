@@ -45,6 +45,7 @@ impl Ledger {
             index: 0,
             highest_limits: BTreeMap::new(),
         };
+
         ledger.apply(&Command::Bootstrap {
             cluster_id: 1,
             secret: SecretKey::new(SECRET),
@@ -55,6 +56,7 @@ impl Ledger {
             ledger.apply(&Command::Admit(member(node)));
             ledger.nodes.push(RaftId(ledger.index));
         }
+
         ledger.configure(quotas, "");
         ledger.advance(START);
         ledger

@@ -81,11 +81,11 @@ impl Label {
         self.other(position)
     }
 
-    /// Converts the labelled `key` to that of the same caller in the quota `other`. Both quotas have the key parts
-    /// of `quota`.
+    /// Converts the labelled `key` to that of the same caller in the quota `other`. Both quotas have the key
+    /// parts of `quota`.
     ///
-    /// A key with other parts than the tenant must be hashed again. The result is then `None` without the cluster's
-    /// `secret`, or if the label does not have the exact values.
+    /// A key with other parts than the tenant must be hashed again. The result is then `None` without the
+    /// cluster's `secret`, or if the label does not have the exact values.
     pub fn key_in(&self, other: LimitId, key: Key, quota: &Quota, secret: Option<SecretKey>) -> Option<Key> {
         if quota.key == [KeyPart::Tenant] && key.tenant != 0 {
             return Some(Key { limit: other, ..key });

@@ -347,6 +347,7 @@ fn each_share_is_notified_once_per_period_and_again_after_a_top_up_of_credit() {
         }
         ledger.spend("acme", used);
         ledger.through_snapshot();
+
         let notices: Vec<Notice> = ledger.accounts().pending_notices(None).collect();
         let marks = notices.iter().filter_map(|notice| notice.delivered(notice.events.len())).collect();
         ledger.commit(None, vec![AccountCommand::delivered(marks, 4)]);
@@ -358,6 +359,7 @@ fn each_share_is_notified_once_per_period_and_again_after_a_top_up_of_credit() {
             )
             .collect::<Vec<_>>()
     };
+
     assert!(send_after(49, None).is_empty());
     assert_eq!(send_after(40, None), [50, 80]);
     assert!(send_after(1, None).is_empty());
@@ -423,6 +425,7 @@ fn crashing_non_voters_neither_grow_the_state_nor_use_up_the_draws() {
     // given three voters
     let mut ledger = Ledger::new(3, MONTHLY);
     (0..3).for_each(|node| ledger.register(node));
+
     // when 2,000 non-voters join, register, and are removed without a last report
     for number in 0..2_000 {
         let name = config::ids::NodeName::parse(&format!("p{number}")).expect("a valid name");
@@ -435,7 +438,9 @@ fn crashing_non_voters_neither_grow_the_state_nor_use_up_the_draws() {
         ledger.nodes.pop();
         ledger.now_ns += 10 * S;
     }
-    // then only the crashed holders that had a draw remain, and a restarted voter gets one that it may draw from
+
+    // then only the crashed holders that had a draw remain, and a restarted voter gets one that it may draw
+    // from
     ledger.register(0);
     assert_eq!((ledger.state.members().non_voters().count(), ledger.state.sessions().count()), (0, 0));
     assert_eq!(ledger.accounts().holders.all().count(), 31);

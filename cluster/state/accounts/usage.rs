@@ -118,8 +118,8 @@ impl Accounts {
         Some(period)
     }
 
-    /// The real bounds of the period to which the key's requests are billed now. Just after a period was closed,
-    /// they start later than the calendar.
+    /// The real bounds of the period to which the key's requests are billed now. Just after a period was
+    /// closed, they start later than the calendar.
     pub fn current_bounds(&self, key: Key) -> Option<PeriodId> {
         Some(self.bounds(AccountId { key, period: self.period_of(key, 0)? }))
     }

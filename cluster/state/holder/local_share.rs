@@ -32,7 +32,8 @@ pub(super) struct LocalTerms {
 }
 
 impl LocalTerms {
-    /// The fraction of an account that this node may admit. Money and periods above an hour are always divided.
+    /// The fraction of an account that this node may admit. Money and periods above an hour are always
+    /// divided.
     fn fraction(&self, position: &Position<'_>) -> RateLimits {
         let quota = position.quota;
         let has_short_period = matches!(quota.period, Some(PeriodKind::Minute | PeriodKind::Hour));

@@ -116,8 +116,8 @@ impl AccountQueue {
         };
     }
 
-    /// Records whether `request` is exempt from the regular pace of entries. Only reports of quotas with draws
-    /// are not, because their requests rarely wait for a commit.
+    /// Records whether `request` is exempt from the regular pace of entries. Only reports of quotas with
+    /// draws are not, because their requests rarely wait for a commit.
     pub fn note_priority(&mut self, state: &State, request: &AccountRequest) {
         self.has_priority |= match request {
             AccountRequest::Command(AccountCommand::Report(report)) => {

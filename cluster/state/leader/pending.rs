@@ -119,7 +119,8 @@ impl PendingBatch {
             BatchOutcome::UnknownSession => {
                 return (self.ticket, Reply::Batch(Err(LeaseError::UnknownSession)));
             }
-            // The ledger has already applied this batch or a later one. `NotLeader` makes the gateway send a new one.
+            // The ledger has already applied this batch or a later one. `NotLeader` makes the gateway send a
+            // new one.
             BatchOutcome::Stale => return (self.ticket, Reply::Batch(Err(LeaseError::NotLeader))),
         };
 
@@ -153,8 +154,8 @@ impl PendingItem {
             return;
         }
 
-        // If the leader expected to serve all waiters, the reply has no retry time yet. `hold` tells the gateway
-        // to keep the remaining waiters queued until the retry, instead of rejecting them.
+        // If the leader expected to serve all waiters, the reply has no retry time yet. `hold` tells the
+        // gateway to keep the remaining waiters queued until the retry, instead of rejecting them.
         let tokens_kept = if outcome.keep { self.held } else { 0 };
         let has_waiters_left = tokens_kept.saturating_add(outcome.grant) < self.need;
         // The leader also counts on the shares and leases that later batches of the entry return. The ledger

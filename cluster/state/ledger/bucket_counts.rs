@@ -4,7 +4,8 @@
 //! in total      4 Mi, about 120 B each
 //! per quota     a quarter of the total
 //! per tenant    a quarter of its quota's cap, if the quota is keyed by tenant
-//! header keys   together, half of what other keys leave free; per quota, half of what other quotas leave of that
+//! header keys   together, half of what other keys leave free;
+//!               per quota, half of what other quotas leave of that
 //! ```
 //! A client can invent header values, so their buckets are counted apart from the others. From two thirds of
 //! its cap, a quota is *crowded*, and [`super::header_keys`] evicts its idle buckets.

@@ -135,7 +135,8 @@ routes:
         cluster.state.apply(0, 1, &Command::SetProtocol(protocol));
     }
 
-    /// A cluster of protocol 3 in which the client `ci` has spent 30 of 100 tokens, and its node holds `held` more.
+    /// A cluster of protocol 3 in which the client `ci` has spent 30 of 100 tokens, and its node holds `held`
+    /// more.
     fn spent_before_the_switch(held: u64) -> (Cluster, SessionId) {
         let mut cluster = Cluster::with_protocol(3);
         cluster.document(0, &document()).expect("a valid configuration");

@@ -207,8 +207,8 @@ impl EffectiveLimits {
 /// A limit whose rate or burst is out of range.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "Quota \"{quota}\" has an invalid limit of {} tokens per {} ns with burst {}. Tokens and period must be at least 1, and \
-     the burst between 1 and {}.",
+    "Quota \"{quota}\" has an invalid limit of {} tokens per {} ns with burst {}. Tokens and period must be \
+     at least 1, and the burst between 1 and {}.",
     limit.tokens,
     limit.per_ns,
     limit.burst,

@@ -266,13 +266,16 @@ fn a_tenant_has_the_limits_of_its_plan_as_they_change() {
         document.plans = vec![Plan { name, limits: [(quota, limit(1, burst).into())].into(), models: None }];
         document
     };
+
     cluster.document(0, &gold(50)).expect("a valid configuration");
     let id = TenantId::parse("a").expect("a tenant");
     let record = TenantRecord::new(id, PlanName::parse("gold").ok(), Vec::new());
     assert!(cluster.tenants(0, TenantsChange::Set(vec![record])).is_ok());
     assert_eq!(cluster.state.limit(key_of("a")), Some(limit(1, 50)));
+
     cluster.document(S, &gold(70)).expect("a valid configuration");
     assert_eq!(cluster.state.limit(key_of("a")), Some(limit(1, 70)));
+
     // The same holds for a tenant in the configuration.
     let mut other = gold(90);
     other.tenants = document(limit(1, 10), &[("b", limit(1, 3))]).tenants;
@@ -284,6 +287,7 @@ fn a_tenant_has_the_limits_of_its_plan_as_they_change() {
         ["a", "b", "c"].map(|tenant| cluster.state.limit(key_of(tenant)).expect("a limit").burst),
         [80, 80, 10]
     );
+
     cluster.document(S, &document(limit(1, 10), &[])).expect("a valid configuration");
     assert_eq!(cluster.state.limit(key_of("a")), Some(limit(1, 10)));
 }
@@ -345,6 +349,7 @@ fn before_protocol_4_a_removed_quota_is_kept_only_while_a_lease_lives() {
     let mut cluster = Cluster::with_protocol(3).limited(10, 10);
     let session = cluster.session(1);
     cluster.one(0, session, item(key_of("a"), None, 0, 0, 10, TTL));
+
     // when the quota is removed and put back
     let none = config::gateway::GatewayConfiguration::default();
     cluster.document(S, &none).expect("a valid configuration");
@@ -353,8 +358,10 @@ fn before_protocol_4_a_removed_quota_is_kept_only_while_a_lease_lives() {
     assert_eq!(cluster.state.shadow(key_of("a"), ClusterTime(S)), None);
     cluster.sweep(S, 1);
     cluster.document(2 * S, &document(limit(10, 10), &[])).expect("a valid configuration");
+
     // then its tokens are still leased
     assert_eq!(central(&cluster, "a", 2 * S), 0);
+
     // and after the lease has expired and the sweep has passed, the quota starts afresh
     cluster.document(3 * S, &none).expect("a valid configuration");
     cluster.sweep(10 * S, 3);
@@ -478,15 +485,18 @@ fn a_trial_is_either_confirmed_or_rolled_back() {
     let trial = |since, back_to| {
         Some(Trial { since: Revision(since), back_to: Revision(back_to), within_ms: 5, clients: None })
     };
+
     // A JWKS refresh does not end a trial.
     assert_eq!(change(&mut cluster, 2, trying), Ok(Revision(2)));
     assert_eq!(change(&mut cluster, 3, ChangeKind::KeyRefresh), Ok(Revision(3)));
     assert_eq!(cluster.state.revisions.trial(), trial(2, 1));
+
     // Applying the active configuration again as a trial creates no revision, and keeps the trial.
     assert_eq!(change(&mut cluster, 3, trying), Ok(Revision(3)));
     assert_eq!(cluster.state.revisions.trial(), trial(2, 1));
     assert_eq!(change(&mut cluster, 1, ChangeKind::Rollback(Revision(2))), Ok(Revision(4)));
     assert_eq!(cluster.state.revisions.trial(), None);
+
     // A late confirmation is rejected, and a confirmed trial cannot be rolled back.
     let confirm =
         |cluster: &mut Cluster, since| cluster.state.apply(9, 1, &Command::Confirm(Revision(since)));
@@ -494,10 +504,12 @@ fn a_trial_is_either_confirmed_or_rolled_back() {
     assert_eq!(confirm(&mut cluster, 2), Outcome::Confirmed(Err(over)));
     assert_eq!(change(&mut cluster, 5, trying), Ok(Revision(5)));
     assert_eq!(confirm(&mut cluster, 5), Outcome::Confirmed(Ok(9)));
+
     // A confirmation may be retried.
     assert_eq!(confirm(&mut cluster, 5), Outcome::Confirmed(Ok(9)));
     let over = ConfigChangeError::NotOnTrial(Revision(5));
     assert_eq!(change(&mut cluster, 1, ChangeKind::Rollback(Revision(5))), Err(over));
+
     // Nested trials keep the last confirmed revision as their rollback target. A permanent change confirms
     // them.
     assert_eq!(change(&mut cluster, 6, trying), Ok(Revision(6)));
@@ -506,6 +518,7 @@ fn a_trial_is_either_confirmed_or_rolled_back() {
         change(&mut cluster, 10 + n, trying).expect("a valid configuration");
     }
     assert_eq!(cluster.state.revisions.trial(), trial(47, 5));
+
     // The key refresh is kept in addition to the 32 revisions.
     assert_eq!(cluster.state.revisions.history()[0].revision, Revision(3));
     assert_eq!(cluster.state.revisions.history()[1].revision, Revision(5));
@@ -559,11 +572,13 @@ fn key_refreshes_do_not_evict_other_revisions_from_protocol_4_on() {
                 request_id: number.into(),
                 note: Some(Arc::new(note)),
             };
+
             let outcome = cluster.apply(Stamped { document: Some(change), ..stamped(0) });
             assert_eq!(outcome.document, Some(Ok(Revision(number.into()))));
         }
         cluster.state.revisions.history().iter().map(|stored| stored.revision.0).collect::<Vec<_>>()
     };
+
     assert_eq!(kept(4), (1..=32).chain(65..=72).collect::<Vec<u64>>());
     assert_eq!(kept(3), (41..=72).collect::<Vec<u64>>());
 }

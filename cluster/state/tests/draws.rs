@@ -1,4 +1,5 @@
-//! Draws in the ledger. Unless a test sets another limit, it is `60/min`, of which each of three nodes may draw 5 tokens.
+//! Draws in the ledger. Unless a test sets another limit, it is `60/min`, of which each of three nodes may
+//! draw 5 tokens.
 
 mod properties;
 pub(crate) mod rig;
@@ -239,7 +240,8 @@ fn the_tokens_of_the_allowances_refill_from_the_first_stamp_after_the_switch() {
 
 #[test]
 fn a_snapshot_with_permits_constraints_and_losses_continues_like_the_original() {
-    // given an expired permit that only some buckets have paid for, and a constraint that one node has released
+    // given an expired permit that only some buckets have paid for, and a constraint that one node has
+    // released
     let mut rig = Rig::configured(Cluster::bootstrapped(), &document(LIMIT, &[("own", limit(2, 120))]));
     rig.drain(key_of("behind"));
     rig.run_until(EXPIRY, &[0, 1]);

@@ -77,6 +77,7 @@ fn a_flood_of_200_000_keys_uses_bounded_memory_and_leaves_nothing_behind() {
             other => panic!("unexpected {other:?}"),
         }
     };
+
     let mut at = S;
     let mut most = 0;
     let every = Duration::from_millis(40).as_nanos() as u64;
@@ -86,19 +87,23 @@ fn a_flood_of_200_000_keys_uses_bounded_memory_and_leaves_nothing_behind() {
         // Each key leases one token, which expires as spent before the next entry.
         let items = (0..BATCH).map(|n| item(minted("acme", entry * BATCH + n), None, 0, 0, 1, MS)).collect();
         let outcome = apply(&mut cluster, at, 10 + entry, items);
-        assert!(
-            matches!(&outcome.batches[0], BatchOutcome::Applied(items, _) if items.iter().all(|i| i.grant == 1))
-        );
+        assert!(matches!(
+            &outcome.batches[0],
+            BatchOutcome::Applied(items, _) if items.iter().all(|i| i.grant == 1)
+        ));
         most = most.max(cluster.state.ledger().buckets());
     }
+
     // then the ledger holds the keys that arrive during one refill (100 ms) and during one sweep pass. A pass
     // admits half as many keys as exist, which doubles the total.
     let while_one_fills = BATCH * (S / 10) / every;
     assert!(most <= 3 * while_one_fills, "{most} buckets at once, {while_one_fills} keys arrive per refill");
+
     // and the old key's lease is intact
     let held = item(old, before.lid, 2, 0, 0, 3600 * S);
     assert!(apply(&mut cluster, at, 1_000, vec![held]).batches.len() == 1);
     cluster.state.check_all();
+
     // and afterwards, empty entries sweep away everything except that key
     let mut small = 0;
     at += 2 * S;

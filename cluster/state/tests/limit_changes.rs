@@ -313,6 +313,7 @@ proptest! {
         let mut configured = Some(10);
         let mut recorded = None;
         let mut now = 0;
+
         for step in steps {
             match step {
                 Step::WaitSeconds(seconds) => now += seconds * S,
@@ -341,12 +342,14 @@ proptest! {
                 Step::Snapshot => rig.cluster.state = through_snapshot(&rig.cluster.state),
             }
             rig.cluster.apply(stamped(now));
+
             let Some(new) = configured.map(|configured| recorded.unwrap_or(configured)) else { continue };
             let difference = (i128::from(new) - i128::from(burst)) * MILLION;
             let left = perfect.left(now);
             perfect.adjust(now, difference.max(-left));
             perfect.change(now, sized(new), new);
             burst = new;
+
             prop_assert_eq!(i128::from(rig.left(now, "a")), perfect.left(now) / MILLION);
         }
     }

@@ -130,6 +130,7 @@ impl Model {
             change(&mut next);
             all.push(next);
         };
+
         if self.now < bounds.ticks {
             add(&|it| it.now += 1);
         }
@@ -141,6 +142,7 @@ impl Model {
                 }
             }
         }
+
         for (place, message) in self.net.iter().enumerate() {
             match message {
                 Message::Ask(ask) if self.in_flight.len() < bounds.entries_in_flight => {
@@ -164,11 +166,13 @@ impl Model {
                 }
             }
         }
+
         if !self.in_flight.is_empty() {
             add(&|it| it.commit(true));
         } else if !self.later_bursts.is_empty() {
             add(&Self::change_burst);
         }
+
         if self.leader_changes > 0 {
             // The tail is lost, and the new leader applied the last entry at once or just now.
             add(&|it| it.lead(it.committed));
@@ -180,6 +184,7 @@ impl Model {
                 });
             }
         }
+
         for (number, gateway) in self.gateways.iter().enumerate() {
             if gateway.held > 0 && self.now < gateway.deadline {
                 let mut next = self.clone();
@@ -290,6 +295,7 @@ impl Model {
         digester.number(self.duplicates.into()).number(self.leader_changes.into());
         digester.number(self.perfect.0.cast_unsigned()).number(self.perfect.1);
         digester.number(self.later_bursts.len() as u64);
+
         let ask = |digester: &mut Digester, ask: &Ask| {
             digester.number(ask.gateway as u64).number(ask.seq).number(ask.lid.map_or(0, |lid| lid.0));
             digester.number(ask.held).number(ask.spent);
@@ -298,6 +304,7 @@ impl Model {
             digester.number(1).number(stamp.0);
             ask(&mut digester, asked);
         }
+
         // The order of messages is irrelevant.
         let messages: BTreeSet<u64> = self
             .net
@@ -319,6 +326,7 @@ impl Model {
         for message in messages {
             digester.number(message);
         }
+
         for it in &self.gateways {
             let (seq, sent) = it.outstanding.unwrap_or_default();
             digester.number(it.seq).number(seq).number(sent).number(it.lid.map_or(0, |lid| lid.0));

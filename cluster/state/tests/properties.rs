@@ -57,6 +57,7 @@ proptest! {
         let mut cells: BTreeMap<u64, Cell> = (0..3).map(|gateway| (gateway, Cell::default())).collect();
         let mut perfect = PerfectBucket::full(limit, 0);
         let mut now = 0;
+
         for step in steps {
             match step {
                 Step::Wait(tenths) => now += tenths * MS / 10,
@@ -78,6 +79,7 @@ proptest! {
                     if lost {
                         continue;
                     }
+
                     if !outcome.keep {
                         cell.held = 0;
                     }
@@ -107,6 +109,7 @@ proptest! {
             now += wait_ms * MS;
             cluster.one(now, session, item(key_of(&format!("t{tenant}")), None, 0, 0, max, S));
         }
+
         for burst in bursts {
             now += S;
             let own = [("t1", limit(3, burst)), ("t9", limit(burst, 5))];
@@ -116,6 +119,7 @@ proptest! {
             let own = limit(1 + number, 10 + number);
             cluster.tenants(now + number, set(&format!("t{}", number * 2), own)).expect("a valid record");
         }
+
         let key = |number: u8| KeyringChange::Create(ApiKey {
             name: KeyName::parse(&format!("k{number}")).expect("a name"),
             tenant: None,
@@ -134,15 +138,19 @@ proptest! {
         for (index, change) in (50..).zip([key(1), key(2), revoke].into_iter().take(changes)) {
             cluster.state.apply(index, 1, &Command::Keyring(change));
         }
+
         for number in 0..changes as u8 * 5 {
             let key = IdempotencyKey([number; 32]);
             let payload = [1; 32];
             let attempt = 2;
-            let begin = IdempotencyChange::Begin { key, payload, attempt, within_ns: S, keep_ns: 1 + u64::from(number) * S };
+            let keep_ns = 1 + u64::from(number) * S;
+            let begin = IdempotencyChange::Begin { key, payload, attempt, within_ns: S, keep_ns };
             cluster.state.apply(60, 1, &Command::Idempotency(begin));
             let answer = StoredResponse { status: 200, headers: vec![], body: None };
-            cluster.state.apply(61, 1, &Command::Idempotency(IdempotencyChange::Complete { key, attempt, answer }));
+            let complete = IdempotencyChange::Complete { key, attempt, answer };
+            cluster.state.apply(61, 1, &Command::Idempotency(complete));
         }
+
         let mut restored = through_snapshot(&cluster.state);
         // Both states evolve identically.
         let mut original = cluster.state;

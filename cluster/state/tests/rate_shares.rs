@@ -1,5 +1,5 @@
-//! Rate shares in the ledger under protocol 8, whose logs must replay identically. The limit is 128/s with a burst of 320, of
-//! which one node's allowance leaves 127/s and 310.
+//! Rate shares in the ledger under protocol 8, whose logs must replay identically. The limit is 128/s with a
+//! burst of 320, of which one node's allowance leaves 127/s and 310.
 
 use config::gateway::GatewayConfiguration;
 

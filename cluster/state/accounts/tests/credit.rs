@@ -7,7 +7,8 @@ use crate::revisions::{ChangeKind, RevisionNote};
 
 fn with_credit(settings: &str) -> Ledger {
     let mut ledger = subscribing(&format!(
-        "q: {{key: tenant, limit: {{included: 100, up_to: 500}}, period: month, overflow: credit, {settings}}},
+        "q: {{key: tenant, limit: {{included: 100, up_to: 500}}, \
+         period: month, overflow: credit, {settings}}},
          credit: {{key: tenant, limit: 0, period: never}}"
     ));
     ledger.adjust("order", "credit", "acme", AdjustmentKind::Grant(30)).expect("a new ID");
@@ -52,7 +53,8 @@ fn neither_the_other_order_nor_a_dry_run_spends_credit_on_overage() {
 #[test]
 fn a_key_with_several_parts_spends_its_own_credit() {
     let mut ledger = subscribing(
-        "q: {key: [tenant, client, model], limit: {included: 1, up_to: 9}, period: month, overflow: credit, overflow_after: included},
+        "q: {key: [tenant, client, model], limit: {included: 1, up_to: 9}, \
+         period: month, overflow: credit, overflow_after: included},
          credit: {key: [tenant, client, model], limit: 3, period: never}",
     );
     let others = [Some("m".into())];

@@ -14,7 +14,8 @@ fn selling(quotas: &str) -> Rig {
 
 fn with_credit(limit: u64, credit: u64) -> Rig {
     let mut rig = selling(&format!(
-        "q: {{key: tenant, limit: {limit}, period: month, overflow: credit}}, credit: {{key: tenant, limit: 0, period: never}}"
+        "q: {{key: tenant, limit: {limit}, period: month, overflow: credit}}, \
+         credit: {{key: tenant, limit: 0, period: never}}"
     ));
     rig.ledger.adjust("order", "credit", "acme", AdjustmentKind::Grant(credit)).expect("a new ID");
     rig.run(1_000);

@@ -160,6 +160,7 @@ impl Model {
                 .expect("it is accepted"),
             Event::NextMinute => Arc::make_mut(&mut self.ledger).advance(START + 1),
         }
+
         (0..self.holders.len()).for_each(|node| self.take_decisions(node));
     }
 

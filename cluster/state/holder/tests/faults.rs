@@ -14,7 +14,8 @@ pub(super) fn seeds() -> std::ops::Range<u64> {
 
 fn quotas(main_limit: u64) -> String {
     format!(
-        "tiny: {{key: tenant, limit: 7, period: minute, keep_periods: 50, notify_at: [100%], overflow: credit}},
+        "tiny: {{key: tenant, limit: 7, period: minute, keep_periods: 50, notify_at: [100%], \
+         overflow: credit}},
          main: {{key: tenant, limit: {main_limit}, period: minute, keep_periods: 50}},
          credit: {{key: tenant, limit: 9000, period: never}},
          queued: {{key: tenant, limit: 1000, period: minute, keep_periods: 50, wait: 12s}},
@@ -26,6 +27,7 @@ fn quotas(main_limit: u64) -> String {
 fn random_call(rig: &mut Rig) -> Call {
     let rng = &mut rig.rng;
     let mut call = Call::new(rng.pick(&["a", "a", "b"]), "main");
+
     match rng.below(12) {
         0 => call.charges.push(("tiny", 1)),
         // Large reservations take an account from plenty to nothing in one step, while draws are in use.
@@ -54,6 +56,7 @@ fn random_call(rig: &mut Rig) -> Call {
         }
         _ => {}
     }
+
     call
 }
 
@@ -77,7 +80,8 @@ fn inject_fault(rig: &mut Rig, main_limit: u64) {
 
 fn run(seed: u64) {
     let nodes = if seed.is_multiple_of(3) { 5 } else { 3 };
-    // 100 per node is the smallest limit with which every node has a base draw, and one more crashed holder does not.
+    // 100 per node is the smallest limit with which every node has a base draw, and one more crashed holder
+    // does not.
     let main_limit = if seed % 4 == 3 { 100 } else { 100 * nodes as u64 };
     let mut rig = Rig::new(seed, nodes, &quotas(main_limit));
     rig.minute_ms = MINUTE_MS;
@@ -112,7 +116,8 @@ fn run(seed: u64) {
         }
     }
 
-    // Once all is quiet, the bills are exact but for what crashed processes had not reported, and no node holds anything.
+    // Once all is quiet, the bills are exact but for what crashed processes had not reported, and no node
+    // holds anything.
     (rig.loss_percent, rig.late_percent) = (0, 0);
     rig.delay_ms = 1;
     rig.run(3 * MINUTE_MS);

@@ -223,6 +223,7 @@ impl Model {
                 ledger.advance(START + 2);
             }
         }
+
         (0..self.holders.len()).for_each(|node| self.take_decisions(node));
     }
 

@@ -1,5 +1,5 @@
-//! Holders and the real state machine on a simulated network. Raft is taken as given: there is one log, and each replica
-//! follows it with a delay. The rig checks the bounds against what it has admitted itself.
+//! Holders and the real state machine on a simulated network. Raft is taken as given: there is one log, and
+//! each replica follows it with a delay. The rig checks the bounds against what it has admitted itself.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -165,6 +165,7 @@ impl Rig {
             events: BTreeMap::new(),
             serial: 0,
         };
+
         (0..nodes).for_each(|node| rig.schedule(0, Event::Start(node)));
         rig.schedule(0, Event::Probe);
         rig.run(1_000);
@@ -227,11 +228,8 @@ impl Rig {
                 self.schedule(PROBE_INTERVAL_MS, Event::Probe);
             }
             Event::Poll(node) => {
-                if self.nodes[node]
-                    .process
-                    .as_ref()
-                    .is_some_and(|process| process.poll_at == Some(self.now_ms))
-                {
+                let poll_at = self.nodes[node].process.as_ref().and_then(|process| process.poll_at);
+                if poll_at == Some(self.now_ms) {
                     self.poll(node);
                     self.step(node);
                 }
@@ -243,7 +241,7 @@ impl Rig {
             Event::Replicate(node, accounts, view_until) => {
                 let id = self.ledger.nodes[node];
                 let lags = self.now_ms < self.nodes[node].lags_until;
-                if let Some(process) = self.nodes[node].process.as_mut().filter(|_| !lags) {
+                if !lags && let Some(process) = &mut self.nodes[node].process {
                     process.holder.observe(now, Some(id), accounts);
                     process.holder.set_view_lease(BootNs(view_until.unwrap_or(0) * MS));
                     self.step(node);
@@ -285,12 +283,14 @@ impl Rig {
         let Some(process) = &mut self.nodes[node].process else { return };
         process.holder.set_protocol(self.ledger.state.protocol());
         let poll = process.holder.poll(now);
+
         let poll_at = poll.next_at.map(|at| at.0.div_ceil(MS).max(self.now_ms));
         let is_new =
             std::mem::replace(&mut process.poll_at, poll_at) != poll_at || poll_at == Some(self.now_ms);
-        if let Some(at) = poll_at.filter(|_| is_new) {
+        if is_new && let Some(at) = poll_at {
             self.schedule(at - self.now_ms, Event::Poll(node));
         }
+
         for command in poll.commands {
             assert!(command.is_within_limits());
             self.send(node, || Event::Commit(command.clone()));
@@ -302,19 +302,20 @@ impl Rig {
         let now = self.now();
         while let Some(process) = &mut self.nodes[node].process {
             process.holder.serve(now);
+
             let epoch = process.holder.slot_epoch();
             let is_expired =
                 |tickets: &Tickets| tickets.iter().any(|it| it.slot_epoch().is_some_and(|it| it != epoch));
             let expired =
                 process.running.iter().find(|(_, (tickets, _))| is_expired(tickets)).map(|(id, _)| *id);
+
             let verdicts = process.holder.take_verdicts();
             if !verdicts.is_empty() {
                 let calls: Vec<_> =
                     verdicts.iter().map(|(id, _)| process.waiting.remove(id).expect("it waits")).collect();
-                calls
-                    .into_iter()
-                    .zip(verdicts)
-                    .for_each(|(call, (_, verdict))| self.conclude(node, call, verdict));
+                for (call, (_, verdict)) in calls.into_iter().zip(verdicts) {
+                    self.conclude(node, call, verdict);
+                }
             } else if let Some(request) = expired {
                 self.finish(node, request);
             } else if process.holder.needs_poll() {
@@ -360,6 +361,7 @@ impl Rig {
                 return;
             }
         };
+
         for ((name, _), ticket) in
             call.charges.iter().zip(&tickets).filter(|(_, ticket)| !ticket.is_overage())
         {
@@ -369,6 +371,7 @@ impl Rig {
                 assert!(self.slots_in_use(id.key) < limit, "more exchanges than slots at {} ms", self.now_ms);
                 continue;
             }
+
             // What credit has paid does not count against the limit.
             let row = self.ledger.accounts().usage_of(id);
             let granted = row.map_or(0, |row| row.granted + row.paid_by_credit);
@@ -377,14 +380,17 @@ impl Rig {
             if self.ledger.quota(name).has_overdraft() {
                 truth.overdraft_max = truth.overdraft_max.max(ticket.amount().saturating_sub(1));
             }
+
             assert!(
                 truth.exposure <= limit + granted + self.extra_capacity + truth.overdraft_max,
                 "{name} admitted too much at {} ms: {truth:?}",
                 self.now_ms
             );
         }
+
         self.nodes[node].admitted += 1;
         self.remaining_counts.extend(tickets.iter().map(|ticket| ticket.status().remaining));
+
         let request = self.serial;
         self.schedule(call.lasts_ms, Event::Finish(node, request));
         let process = self.nodes[node].process.as_mut().expect("it has just admitted");
@@ -403,7 +409,9 @@ impl Rig {
         let Some((tickets, call)) = process.running.remove(&request) else { return };
         for ticket in tickets {
             let used = ticket.amount() * call.used_percent / 100;
-            if let Some(truth) = self.truth.get_mut(&ticket.account()).filter(|_| !ticket.is_overage()) {
+            if !ticket.is_overage()
+                && let Some(truth) = self.truth.get_mut(&ticket.account())
+            {
                 truth.exposure -= ticket.amount().saturating_sub(used);
                 truth.cost += used;
             }

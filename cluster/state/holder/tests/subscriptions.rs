@@ -98,7 +98,8 @@ fn all_bounds_hold_across_closed_periods() {
 
 #[test]
 fn all_bounds_hold_with_credit_before_overage() {
-    let quotas = "q: {key: tenant, limit: {included: 200, up_to: 99999}, period: month, overflow: credit, overflow_after: included},
+    let quotas = "q: {key: tenant, limit: {included: 200, up_to: 99999}, \
+        period: month, overflow: credit, overflow_after: included},
                   credit: {key: tenant, limit: 0, period: never}";
     for seed in seeds() {
         println!("seed {seed}");

@@ -38,7 +38,9 @@ fn step() -> impl Strategy<Value = Step> {
     let report = (0..3_usize, number(), proptest::option::of(version), proptest::bool::weighted(0.1));
     prop_oneof![
         6 => (0..3_000_u64).prop_map(Step::WaitMs),
-        6 => report.prop_map(|(node, tokens, synced, is_last)| Step::Report { node, tokens, synced, is_last }),
+        6 => report.prop_map(
+            |(node, tokens, synced, is_last)| Step::Report { node, tokens, synced, is_last }
+        ),
         2 => Just(Step::Constrain),
         2 => number().prop_map(Step::Lease),
         1 => burst().prop_map(Step::Configure),

@@ -1,8 +1,8 @@
 //! The model check for draws, over the real `Ledger` and `LedgerReplica`.
 //!
-//! No event is forced. So in every search, a report can be lost, late or resent, a replica can lag for any time, and a node can
-//! crash or pause. Each search adds a few other events, because all of them together have too many states. Random walks cover
-//! that combination.
+//! No event is forced. So in every search, a report can be lost, late or resent, a replica can lag for any
+//! time, and a node can crash or pause. Each search adds a few other events, because all of them together
+//! have too many states. Random walks cover that combination.
 
 mod holder;
 mod ideal;
@@ -120,7 +120,8 @@ const SWITCH: Bounds = Bounds {
     ..ONE_NODE
 };
 
-// A different state count means that the model or the ledger has changed. Check that this is intended before updating it.
+// A different state count means that the model or the ledger has changed. Check that this is intended before
+// updating it.
 
 #[test]
 fn duplicated_partial_and_last_reports_and_delayed_replicas_never_admit_too_much() {

@@ -1,5 +1,6 @@
-//! The model check for rate shares. One gateway requests, renews, spends and returns a share of half the limit. Its batches and
-//! their replies may be late, lost, reordered or duplicated. A rival leases and spends all that the ledger has, at any moment.
+//! The model check for rate shares. One gateway requests, renews, spends and returns a share of half the
+//! limit. Its batches and their replies may be late, lost, reordered or duplicated. A rival leases and spends
+//! all that the ledger has, at any moment.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -107,12 +108,17 @@ impl Model {
             change(&mut next);
             next
         };
+
         let nodes = &self.nodes;
         let mut all: Vec<Self> = nodes.sent.iter().map(|request| after(&|it| it.commit(*request))).collect();
         all.extend(nodes.reply.map(|reply| after(&|it| it.nodes.receive(reply))));
         all.extend(nodes.raise.map(|limit| after(&|it| it.raise(limit))));
-        all.extend((nodes.now < bounds.ticks).then(|| after(&|it| it.nodes.tick())));
-        all.extend((nodes.leader_changes > 0).then(|| after(&Self::change_leader)));
+        if nodes.now < bounds.ticks {
+            all.push(after(&|it| it.nodes.tick()));
+        }
+        if nodes.leader_changes > 0 {
+            all.push(after(&Self::change_leader));
+        }
         if nodes.seq < bounds.batches {
             all.push(after(&|it| it.nodes.request(SHARED_PARTS_MAX)));
             if nodes.share.is_some() {
@@ -120,11 +126,14 @@ impl Model {
                 all.push(after(&|it| it.nodes.send(None)));
             }
         }
+
         for spend in [Self::spend_share, Self::spend_ledger] {
             let mut next = self.clone();
             let tokens = spend(&mut next);
             next.nodes.perfect.level = nodes.perfect.level.checked_sub(tokens).ok_or(OverAdmission)?;
-            all.extend((tokens > 0).then_some(next));
+            if tokens > 0 {
+                all.push(next);
+            }
         }
         Ok(all)
     }
@@ -150,8 +159,10 @@ impl Model {
     }
 
     fn spend_share(&mut self) -> u64 {
-        let is_valid = self.nodes.now < self.nodes.deadline;
-        self.nodes.share.as_mut().filter(|_| is_valid).map_or(0, |share| std::mem::take(&mut share.level))
+        if self.nodes.now >= self.nodes.deadline {
+            return 0;
+        }
+        self.nodes.share.as_mut().map_or(0, |share| std::mem::take(&mut share.level))
     }
 
     /// The lease expires at once, so its tokens are booked as spent as early as possible.

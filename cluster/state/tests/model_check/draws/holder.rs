@@ -1,5 +1,5 @@
-//! A node that competes with the draws by a lease and a rate share. Its batches are applied at once, because the other model
-//! checks cover lost and late ones.
+//! A node that competes with the draws by a lease and a rate share. Its batches are applied at once, because
+//! the other model checks cover lost and late ones.
 
 use config::quota::Limit;
 
@@ -67,8 +67,8 @@ impl Holder {
         if self.share_ticks > 0 { self.share } else { None }
     }
 
-    /// The tokens in the lease, and the burst of the rate share. A share that is past its deadline can be renewed while the ledger
-    /// has it.
+    /// The tokens in the lease, and the burst of the rate share. A share that is past its deadline can be
+    /// renewed while the ledger has it.
     pub fn capacity(&self, ledger: &Ledger) -> Tokens {
         let share = if ledger.has_shares(KEY) { self.share } else { self.valid_share() };
         self.held + share.map_or(0, |share| share.limit.burst)

@@ -1,7 +1,8 @@
 //! The bound over all intervals, as the level of one bucket.
 //!
-//! A raise adds the difference between the bursts. A lowering takes nothing from an interval that contains it. An interval that
-//! begins after a lowering has the new burst or, if that is more, the tokens that nodes can still spend by the old limit.
+//! A raise adds the difference between the bursts. A lowering takes nothing from an interval that contains
+//! it. An interval that begins after a lowering has the new burst or, if that is more, the tokens that nodes
+//! can still spend by the old limit.
 
 use config::quota::Limit;
 

@@ -1,4 +1,5 @@
-//! Applies log entries to the real ledger. Many states of a search have the same ledger, so each result is cached.
+//! Applies log entries to the real ledger. Many states of a search have the same ledger, so each result is
+//! cached.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -119,7 +120,8 @@ fn drain(ledger: &mut Ledger, session: SessionId) -> Tokens {
     tokens
 }
 
-/// Ignores when a bucket was last stored, and when the tables began. The sweep has taken every bucket through all tables.
+/// Ignores when a bucket was last stored, and when the tables began. The sweep has taken every bucket through
+/// all tables.
 fn fingerprint(mut ledger: Ledger) -> u64 {
     let now = ledger.cluster_time();
     ledger.default_buckets.advanced(&ledger.tables, KEY, now);

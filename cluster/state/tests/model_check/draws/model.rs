@@ -151,6 +151,7 @@ impl Model {
             (Event::SpendAllowances, self.env.in_allowances > 0),
             (Event::EnableDraws, !has_draws),
         ];
+
         let mut events: Vec<Event> = possible(candidates).collect();
         if has_draws {
             events.extend((0..left.nodes).flat_map(|index| self.node_events(index)));
@@ -192,7 +193,8 @@ impl Model {
         Ok(next)
     }
 
-    /// Checks that the bound holds if every node spends all that it can, and the ledger grants all that it can.
+    /// Checks that the bound holds if every node spends all that it can, and the ledger grants all that it
+    /// can.
     pub fn check(&self) -> Result<(), OverAdmission> {
         let env = &self.env;
         let drawable: Tokens = env.nodes.iter().map(Node::drawable).sum();
@@ -212,6 +214,7 @@ impl Model {
     fn apply(&mut self, event: Event) -> Tokens {
         let env = &mut self.env;
         env.left.count(event);
+
         match event {
             Event::Draw(index, cost) => {
                 env.nodes[index].draw(cost);
