@@ -242,8 +242,8 @@ impl Draws {
         }
     }
 
-    /// The tokens of a key outside this node's lease. `None` without a bucket, or without a permit, which shows
-    /// that the replica is recent.
+    /// The tokens of a key outside this node's lease. `None` without a bucket, or without a permit, which
+    /// shows that the replica is recent.
     pub fn headroom(&self, key: Key, lease: OwnLease, now: BootNs) -> Option<Headroom> {
         if !self.is_permitted(now) {
             return None;

@@ -5,8 +5,8 @@
 //! reject a request. All other values are hints: they determine when to contact the leader, or are shown to
 //! clients.
 //!
-//! A field that vouches for others, such as an expiry time, is written last with `Release` and read first with
-//! `Acquire`. x86-64 keeps that order anyway, but arm64 does not.
+//! A field that vouches for others, such as an expiry time, is written last with `Release` and read first
+//! with `Acquire`. x86-64 keeps that order anyway, but arm64 does not.
 
 mod count;
 mod local_share;

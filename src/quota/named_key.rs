@@ -49,7 +49,10 @@ pub enum KeyError {
     Route(String),
     #[error("{0:?} is not an entry of `models`. For a name that matches a pattern, give the pattern.")]
     Model(String),
-    #[error("Clients of the same name are counted separately for each origin. Set the origin to one of: {}.", .0.join(", "))]
+    #[error(
+        "Clients of the same name are counted separately for each origin. Set the origin to one of: {}.",
+        .0.join(", ")
+    )]
     AmbiguousOrigin(Vec<String>),
     #[error(
         "Origin {0:?} is not `api-key`, `certificate`, or `issuer:` with the name of a configured issuer."

@@ -61,7 +61,8 @@ impl AccountManager {
             let Poll { commands, local_report, was_journal_outdated, next_at } = self.poll();
             if was_journal_outdated {
                 tracing::warn!(
-                    "the data directory is an older copy, so its usage from local shares may have been billed already; discarding that usage"
+                    "the data directory is an older copy, so its usage from local shares may have been \
+                     billed already; discarding that usage"
                 );
             }
 

@@ -19,11 +19,11 @@ use crate::rule::Charge;
 /// A node tops up the lease of such a key to its demand of this time.
 pub const TOP_UP_HORIZON: Duration = Duration::from_millis(200);
 
-/// The level at which a key is no longer over its limit: 26 tokens under `100/s` on three nodes. It is at most
-/// half of the burst, so a token that is left at the wrong node never stops the refill.
+/// The level at which a key is no longer over its limit: 26 tokens under `100/s` on three nodes. It is at
+/// most half of the burst, so a token that is left at the wrong node never stops the refill.
 ///
-/// `None` if the state does not suit the limit: below 5 tokens per second, a token would be left there for too
-/// long, and a very small burst has no room for the tokens between a grant and its report.
+/// `None` if the state does not suit the limit: below 5 tokens per second, a token would be left there for
+/// too long, and a very small burst has no room for the tokens between a grant and its report.
 pub fn recovery_level(limit: &Limit, gateways: u64) -> Option<Tokens> {
     let per_horizon = refill_within(limit, ns(TOP_UP_HORIZON));
     let half_burst = limit.burst / 2;

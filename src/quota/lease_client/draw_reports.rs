@@ -87,8 +87,9 @@ impl LeaseClient {
         let is_refused = !has_permit && !applied.report.is_last;
         if is_refused && !self.reports.is_refused {
             tracing::warn!(
-                "this node may not draw tokens, because nodes have failed repeatedly; its rate-limited requests wait for \
-                 the leader for up to 3 minutes. Look for a node that keeps crashing or lagging"
+                "this node may not draw tokens, because nodes have failed repeatedly; its rate-limited \
+                 requests wait for the leader for up to 3 minutes. Look for a node that keeps crashing or \
+                 lagging"
             );
         }
         self.reports.is_refused = is_refused;

@@ -51,7 +51,8 @@ pub struct KeyState {
     pub(crate) waiter_count: u32,
     /// Cost of the requests in the queue.
     pub(crate) queued_cost: Tokens,
-    /// The part of it that is certain to be spent: see [`Waiter::claimed_key`](super::waiter::Waiter::claimed_key).
+    /// The part of it that is certain to be spent: see
+    /// [`Waiter::claimed_key`](super::waiter::Waiter::claimed_key).
     pub(crate) claimed_tokens: Tokens,
     /// If the key was over its limit at its last review, the level of the ledger's bucket then.
     pub(crate) over_limit_level: Option<TokenLevel>,

@@ -75,8 +75,8 @@ impl LocalShare {
         self.tokens = self.tokens.saturating_add(tokens);
     }
 
-    /// Adds a refund to a whole bucket, or deducts an overrun if `tokens` is negative. The refill pauses until
-    /// it has repaid what the bucket lacks.
+    /// Adds a refund to a whole bucket, or deducts an overrun if `tokens` is negative. The refill pauses
+    /// until it has repaid what the bucket lacks.
     pub fn settle(&mut self, tokens: i64, limit: Limit) {
         let debt = tokens.min(0).unsigned_abs().saturating_sub(self.tokens);
         self.tokens = self.tokens.saturating_add_signed(tokens);

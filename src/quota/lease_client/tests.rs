@@ -201,11 +201,13 @@ fn a_key_expires_on_time_even_if_its_last_requests_hit_a_cached_rejection() {
     }
     let entry = Arc::clone(&bench.entries[&one.key]);
     assert!(entry.cached_retry_after(1, bench.now).is_some());
+
     // when a last request hits the cached rejection a while later
     bench.pass(400 * MS);
     assert!(entry.cached_retry_after(1, bench.now).is_some());
     entry.missed(1, bench.now);
     let last = bench.now;
+
     // then the key expires as if that request had arrived before the rejection expired
     while bench.entries.contains_key(&one.key) {
         bench.pass(10 * MS);
@@ -394,7 +396,12 @@ fn delivery() -> impl Strategy<Value = Delivery> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 1000, failure_persistence: None, max_shrink_iters: 30, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 1000,
+        failure_persistence: None,
+        max_shrink_iters: 30,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn no_network_fault_admits_more_than_the_perfect_bucket(
@@ -407,8 +414,10 @@ proptest! {
         let mut perfect = PerfectBucket::full(limit, 0);
         let mut costs = std::collections::BTreeMap::new();
         let mut late: Vec<(LeaseRequest, Option<state::lease::LeaseResponse>)> = Vec::new();
+
         for (ms, requests, cost, delivery) in steps {
             bench.pass(ms * MS);
+
             // when requests come, and batches are sent
             let one = charge(1, cost.min(burst as u32), limit, OnQuorumLoss::Deny);
             for _ in 0..requests {
@@ -418,6 +427,7 @@ proptest! {
             while bench.asks.len() > 1 {
                 late.push((bench.asks.remove(0), None));
             }
+
             match (delivery, bench.asks.is_empty()) {
                 (_, true) => {}
                 (Delivery::Delivered, _) => bench.answer(ms / 9 * MS),
@@ -442,15 +452,20 @@ proptest! {
                     bench.collect();
                 }
             }
+
             if late.len() > 2 {
                 let (ask, reply) = late.remove(0);
                 let reply = reply.or_else(|| bench.leader.apply(&ask, bench.now));
-                bench.lease_client.on_reply(bench.now, ask.session, ask.seq, reply.ok_or(LeaseError::Unreachable));
+                let reply = reply.ok_or(LeaseError::Unreachable);
+                bench.lease_client.on_reply(bench.now, ask.session, ask.seq, reply);
                 bench.collect();
             }
+
             // then all that was admitted fits one perfect bucket
             let spent: u64 = bench.verdicts.drain(..).map(|(id, verdict)| match verdict {
-                Verdict::Ready(hold, _) => u64::from(u32::from(hold.commit(bench.now, |_| {}).is_some()) * costs[&id]),
+                Verdict::Ready(hold, _) => {
+                    u64::from(u32::from(hold.commit(bench.now, |_| {}).is_some()) * costs[&id])
+                }
                 _ => 0,
             }).sum();
             let left = perfect.spend(bench.now.0, spent);

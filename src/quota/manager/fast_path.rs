@@ -26,7 +26,8 @@ impl ChargedKey<'_> {
 }
 
 impl QuotaManager {
-    /// Rejects a request if a cached rejection or the replica shows that it is over its limit. Spends nothing.
+    /// Rejects a request if a cached rejection or the replica shows that it is over its limit. Spends
+    /// nothing.
     pub fn cached_rejection(&self, charges: &[Charge]) -> Option<QuotaError> {
         self.find_cached_rejection(charges, Counts::rejected)
     }

@@ -104,6 +104,7 @@ async fn fixture(limit: Limit) -> Fixture {
     let draws = parking_lot::Mutex::new(TestLedger::new(vec![quota(limit)]));
     let replicas = watch::Sender::default();
     let ledger = Arc::new(FakeLedger { clock: small, leader, silent, asked, view_lease, draws, replicas });
+
     let quotas = vec![quota(limit)];
     let document = config::gateway::GatewayConfiguration { quotas, ..Default::default() };
     let (views, seen) = watch::channel(Arc::new(View {
@@ -111,10 +112,12 @@ async fn fixture(limit: Limit) -> Fixture {
         limits: limits(limit),
         ..View::default()
     }));
+
     let (pushes, pushed) = mpsc::channel(4);
     let bounds = Bounds { waiters_max: 64, keys_max: 64 };
     let quota_manager =
         QuotaManager::bounded(world, Arc::new(LedgerHandle(Arc::clone(&ledger))), seen, pushed, bounds);
+
     let (supervisor, _) = Actor::spawn(None, Supervisor, ()).await.expect("the parent starts");
     let actor = quota_manager.start(supervisor.get_cell()).await.expect("the actor starts");
     Fixture { quota_manager, ledger, supervisor, actor, views, _pushes: pushes }
@@ -183,9 +186,10 @@ async fn the_burst_is_admitted_and_not_one_more() {
     // and another one is rejected at once, without a batch
     let asked = fixture.ledger.asked.load(SeqCst);
     let again = fixture.quota_manager.admit(&charges).await;
-    assert!(
-        matches!(again, Err(QuotaError::Exceeded { retry_after, .. }) if retry_after <= Duration::from_secs(1))
-    );
+    assert!(matches!(
+        again,
+        Err(QuotaError::Exceeded { retry_after, .. }) if retry_after <= Duration::from_secs(1)
+    ));
     assert_eq!(fixture.ledger.asked.load(SeqCst), asked);
     // and the counters agree
     let stats = fixture.quota_manager.stats().quotas[&charges[0].quota.name];

@@ -119,7 +119,8 @@ impl KeyState {
         now >= self.renew_from && (reservations_expire_soon || tokens_expire_soon)
     }
 
-    /// The key's item for the next batch, if there is anything to report. Call [`KeyState::update_demand`] first.
+    /// The key's item for the next batch, if there is anything to report. Call [`KeyState::update_demand`]
+    /// first.
     ///
     /// - `first_cost`: the cost of the first waiting request, or 0.
     pub(crate) fn close(

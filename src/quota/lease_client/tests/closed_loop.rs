@@ -134,7 +134,8 @@ impl Results {
         admitted * 1_000 / perfect.max(1)
     }
 
-    /// The fewest admissions of any node in ten seconds from 0, 10, 20 s on; and the fewest with a perfect bucket.
+    /// The fewest admissions of any node in ten seconds from 0, 10, 20 s on; and the fewest with a perfect
+    /// bucket.
     fn fewest_per_node(&self) -> (u64, u64) {
         let fewest_per_node = |admitted: &[(u64, usize)], last: u64| {
             let mut counts = std::collections::BTreeMap::new();
@@ -169,6 +170,7 @@ fn three_per_second_on_five_nodes_is_fully_used_and_no_node_starves() {
                 seed,
             };
             let results = load.run();
+
             // then 99 % of what a perfect bucket admits is admitted, and each node admits in any ten seconds
             assert!(results.permille(0) >= 990, "{load:?}: {} permille", results.permille(0));
             let (fewest_per_node, perfect) = results.fewest_per_node();
@@ -208,7 +210,8 @@ fn a_client_that_moves_between_nodes_gets_the_whole_burst() {
             [(FIVE_A_MINUTE, 5), (FIVE_A_MINUTE, 4), (per_second(1, 10), 5), (per_second(3, 3), 5)]
         {
             for pause in [0, 30 * MS, 300 * MS, 2_000 * MS] {
-                // given a full bucket, and nodes near to or far from each other that have measured how long the leader takes
+                // given a full bucket, and nodes near to or far from each other that have measured how long
+                // the leader takes
                 let conditions = Conditions::in_turn(seed);
                 let mut dice = Dice(seed);
                 let mut rig = Rig::new(seed, conditions, limit, nodes);
@@ -216,6 +219,7 @@ fn a_client_that_moves_between_nodes_gets_the_whole_burst() {
                     rig.request(SECOND + n * 50 * MS, usize::try_from(n % nodes).expect("small"));
                 }
                 rig.run_to(70 * SECOND + seed * MS);
+
                 // when its burst is requested, one request at a time, at any of the nodes
                 let ends: Vec<(usize, End)> = (0..limit.burst)
                     .map(|_| {
@@ -224,6 +228,7 @@ fn a_client_that_moves_between_nodes_gets_the_whole_burst() {
                         (node, rig.get(node))
                     })
                     .collect();
+
                 // then all of it is admitted
                 let all = ends.iter().all(|(_, end)| *end == End::Admitted);
                 let last = rig.requests.last();
@@ -337,7 +342,8 @@ fn at_a_thousand_times_the_limit_only_admitted_requests_cost_entries_and_message
             let far_over = Load { limit, nodes, spread, per_ks, seconds, conditions, seed }.run();
             // then every request is decided
             assert_eq!(far_over.count(End::Undecided), 0, "seed {seed}, {limit:?}");
-            // and a token costs its grant and its report, besides each node's registration and the periodic reports
+            // and a token costs its grant and its report, besides each node's registration and the periodic
+            // reports
             let per_ks = |count: u64| count * 1_000 / (seconds + 1);
             let most = per_ks(far_over.count(End::Admitted) * 21 / 10 + 2 * nodes + 2 * seconds);
             let Results { entries_per_ks, messages_per_ks, .. } = far_over;
@@ -352,7 +358,8 @@ fn at_a_thousand_times_the_limit_only_admitted_requests_cost_entries_and_message
 #[test]
 fn a_tenant_with_five_seconds_of_burst_rides_through_a_failover() {
     for seed in 0..8 {
-        // given a tenant that sends a fifth of its limit a second, and five seconds' worth of burst, at one node
+        // given a tenant that sends a fifth of its limit a second, and five seconds' worth of burst, at one
+        // node
         let limit = per_second(10, 10);
         let load = Load {
             limit,
@@ -366,13 +373,16 @@ fn a_tenant_with_five_seconds_of_burst_rides_through_a_failover() {
         let mut rig = Rig::new(seed, load.conditions, limit, load.nodes);
         load.offer(&mut rig);
         rig.run_to(10 * SECOND + seed * 37 * MS);
+
         // when the leader dies for as long as a failover takes
         rig.kill_leader();
         let gone = u64::try_from(FAILOVER_MAX.as_nanos()).expect("short");
         rig.run_to(rig.now + gone);
         rig.elect(0);
         rig.run_to(load.seconds * SECOND + SECOND);
-        // then at most two of five are undecided: a lease leaves half of so small a bucket for the other nodes
+
+        // then at most two of five are undecided: a lease leaves half of so small a bucket for the other
+        // nodes
         let results = load.check_bound(&rig);
         let missed: Vec<_> = results.requests.iter().filter(|r| r.end != Some(End::Admitted)).collect();
         assert!(missed.len() <= 2, "seed {seed}: {missed:?}");
@@ -394,6 +404,7 @@ fn high_latency_between_nodes_leaves_no_request_undecided() {
                 conditions,
                 seed: one_way,
             };
+
             // then all of its requests are admitted, however long the leader's replies take
             let mut rig = Rig::new(load.seed, conditions, limit, load.nodes);
             load.offer(&mut rig);
@@ -462,6 +473,7 @@ fn the_bound_holds_under_network_faults_clock_drift_and_failovers() {
         FIVE_A_MINUTE,
     ];
     let spreads = [Spread::Even, Spread::Skewed, Spread::Hopping(100), Spread::Bursts];
+
     let mut admitted = 0;
     for seed in 0..200 {
         let mut dice = Dice(seed * 7_919);
@@ -474,6 +486,7 @@ fn the_bound_holds_under_network_faults_clock_drift_and_failovers() {
         let load = Load { limit, nodes, spread, per_ks: per_s * 1_000, seconds, conditions, seed };
         let mut rig = Rig::new(seed, conditions, limit, nodes);
         load.offer(&mut rig);
+
         // when leaders are deposed and gateways crash, each about once per second
         while rig.now < seconds * SECOND {
             rig.run_to(rig.now + dice.within(50 * MS, 900 * MS));
@@ -483,9 +496,11 @@ fn the_bound_holds_under_network_faults_clock_drift_and_failovers() {
                 _ => {}
             }
         }
+
         // then the cluster never exceeds the bound
         load.check_bound(&rig);
         admitted += rig.admissions.len();
     }
+
     assert!(admitted > 50_000, "requests are admitted despite the faults: {admitted}");
 }

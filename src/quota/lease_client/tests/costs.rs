@@ -68,6 +68,7 @@ fn a_costly_request_that_waits_for_a_recall_does_not_block_a_cheap_one_until_its
     let mut bench = Bench::new(HOURLY);
     bench.admit(&of_cost(10));
     let cheap = bench.admit(&of_cost(1));
+
     // when the leader keeps waiting for a recall on behalf of the costly one
     let mut holds = 0;
     while bench.lease_client.waiting() > 0 {
@@ -85,6 +86,7 @@ fn a_costly_request_that_waits_for_a_recall_does_not_block_a_cheap_one_until_its
         bench.lease_client.on_reply(bench.now, ask.session, ask.seq, Ok(reply));
         bench.collect();
     }
+
     // then the costly one gives way after a few rounds
     assert_eq!(holds, queues::HOLDS_MAX);
     assert_eq!(bench.admitted(), [cheap]);

@@ -50,6 +50,7 @@ impl Harness {
             limit: limit(100, 100),
             counts: Default::default(),
         };
+
         let document = GatewayConfiguration { quotas: vec![quota], ..GatewayConfiguration::default() };
         let json = document.to_canonical_json().into();
         let founder = Member { name: NodeName::parse("n1").expect("a valid name"), address: "n1:1".into() };
@@ -60,6 +61,7 @@ impl Harness {
             &Command::Bootstrap { cluster_id: 1, secret: state::secret::SecretKey::new([7; 16]), founder },
         );
         state.apply(1, TERM, &Command::SetProtocol(4));
+
         let change = ConfigChange { json, expected: None, request_id: 1, note: None };
         let registers = Vec::new();
         let batches = Vec::new();
@@ -74,9 +76,11 @@ impl Harness {
             draws: Default::default(),
         };
         state.apply(2, TERM, &Command::Stamped(first));
+
         let mut clock = ClusterClock::restarted(ClusterTime(0), 1, MonoNs(0));
         clock.lead(TERM, 2);
         clock.applied(2, TERM, None, MonoNs(0));
+
         let now = BootNs(SECOND);
         let bounds = Bounds { waiters_max: 10_000, keys_max: KEYS_MAX };
         let mut harness = Self {
@@ -115,6 +119,7 @@ impl Harness {
             self.lease_client.on_timer(self.now);
         }
         self.collect();
+
         let mono = MonoNs(self.now.0);
         let mut closed = self.lender.close(&self.state, &mut self.clock, || mono);
         if let Some(entry) = closed.entry.take() {
@@ -125,6 +130,7 @@ impl Harness {
             self.clock.applied(self.index, TERM, Some(stamp), mono);
             closed.replies.extend(self.lender.applied(&outcome, &self.state).replies);
         }
+
         for (ticket, reply) in closed.replies {
             match reply {
                 Reply::Session(answer) => self.lease_client.on_registered(self.now, 7, answer),
@@ -138,6 +144,7 @@ impl Harness {
             }
         }
         self.collect();
+
         self.published_most = self.published_most.max(self.published);
         self.buckets_most = self.buckets_most.max(self.state.ledger().buckets());
     }
@@ -146,6 +153,7 @@ impl Harness {
         while let Some(output) = self.lease_client.poll_output() {
             self.tickets += 1;
             let ticket = Ticket(self.tickets);
+
             match output {
                 Output::Register { nonce, .. } => {
                     assert_eq!(self.lender.register(ticket, Register { node: RaftId(1), nonce }), None);
@@ -186,6 +194,7 @@ fn a_flood_of_200_000_keys_is_bounded_isolated_and_cleaned_up() {
     let mut harness = Harness::new();
     let mut normal = Vec::new();
     let mut flood = Vec::new();
+
     // when another one sends 20 new keys per millisecond for ten seconds
     for ms in 0..10_000_u64 {
         if ms % 20 == 0 {
@@ -194,6 +203,7 @@ fn a_flood_of_200_000_keys_is_bounded_isolated_and_cleaned_up() {
         flood.extend((0..20).map(|n| harness.admit(2, ms * 20 + n)));
         harness.step();
     }
+
     let outcomes = |harness: &Harness, ids: &[WaiterId]| {
         let mut counts = std::collections::BTreeMap::new();
         for id in ids {
@@ -203,12 +213,14 @@ fn a_flood_of_200_000_keys_is_bounded_isolated_and_cleaned_up() {
     };
     println!("flood {:?}, normal {:?}", outcomes(&harness, &flood), outcomes(&harness, &normal));
     println!("at most {} keys here, {} in the ledger", harness.published_most, harness.buckets_most);
-    // then this node holds no more keys than allowed, the ledger only those that are not full again, and the tenant is not
-    // affected
+
+    // then this node holds no more keys than allowed, the ledger only those that are not full again, and the
+    // tenant is not affected
     assert!(harness.published_most <= KEYS_MAX);
     assert!(harness.buckets_most <= 25_000, "{}", harness.buckets_most);
     assert_eq!(outcomes(&harness, &normal).into_keys().collect::<Vec<_>>(), ["admitted"]);
     assert!(outcomes(&harness, &flood)["overloaded"] > 0, "the bound of keys was met");
+
     // and afterwards, only the first tenant's key remains
     let most = harness.published_most as u64 * 3;
     let mut passed = 0;

@@ -126,11 +126,13 @@ fn a_flapping_leader_refills_no_share() {
         // when the leader does not respond for longer than a failover and any lease
         bench.admit(std::slice::from_ref(&one));
         bench.pass(5 * SECOND);
+
         // then the share gives what it has
         for _ in 0..9 {
             bench.admit(std::slice::from_ref(&one));
         }
         admitted.push(bench.seen().iter().filter(|verdict| matches!(verdict, Verdict::Ready(..))).count());
+
         if round == 0 {
             let ask = bench.asks.pop().expect("it keeps sending batches");
             bench.lease_client.on_reply(bench.now, ask.session, ask.seq, Err(LeaseError::UnknownSession));
@@ -140,6 +142,7 @@ fn a_flapping_leader_refills_no_share() {
         bench.heal();
         bench.run_healthy(20);
     }
+
     // and that is two, once: a token of it takes five minutes
     assert_eq!(admitted, [2, 0, 0]);
 }
@@ -160,17 +163,20 @@ routes: [{name: a, match: {path: /}, upstream: a, access: public}]
     let limits = EffectiveLimits::compile(&document, &Tenants::default(), &secret).expect("valid limits");
     let key = |tenant| key(&secret, quota, &KeyValues { tenant: Some(tenant), ..KeyValues::default() });
     let general = quota.limit.rate().expect("a rate limit");
+
     let mut bench = Bench::of_five(general);
     bench.lease_client.set_limits(bench.now, Arc::new(limits));
     bench.admit(&[charge(1, 1, general, SHARED)]);
     bench.pass(5 * SECOND);
     let _ = bench.seen();
+
     for (tenant, share) in [("acme", 2), ("globex", 10)] {
         // when more requests come than any share holds
         let one = Charge { key: key(tenant), ..charge(1, 1, general, SHARED) };
         for _ in 0..20 {
             bench.admit(std::slice::from_ref(&one));
         }
+
         // then each tenant has a fifth of its own burst
         let admitted = bench.seen().iter().filter(|verdict| matches!(verdict, Verdict::Ready(..))).count();
         assert_eq!(admitted, share, "{tenant}");

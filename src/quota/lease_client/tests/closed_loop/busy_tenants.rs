@@ -17,8 +17,8 @@ struct Work {
     entries_per_s: u64,
 }
 
-/// The work when each tenant sends `per_s` requests per second at random times, to the first `nodes` of three.
-/// The first four seconds are not counted.
+/// The work when each tenant sends `per_s` requests per second at random times, to the first `nodes` of
+/// three. The first four seconds are not counted.
 fn work(limit: Limit, per_s: u64, nodes: u64) -> Work {
     let mut rig = Rig::new(1, Conditions::IDLE, limit, 3);
     let mut dice = Dice(1);

@@ -154,6 +154,7 @@ fn the_bound_holds_for_late_costs_under_network_faults_crashes_and_failovers() {
         let mut dice = Dice(seed * 7_919);
         let limit = Limit { tokens: 1_000, per_ns: SECOND, burst: dice.within(300, 4_000) };
         let mut rig = Rig::new(seed, Conditions::STORM, limit, NODES);
+
         // Cheap streams and costly ones alternate, so that refunds are followed by a demand for all of them.
         for n in 0..800 {
             let reserved = dice.within(10, 200);
@@ -163,6 +164,7 @@ fn the_bound_holds_for_late_costs_under_network_faults_crashes_and_failovers() {
             let stream = Stream { reserved, cost, duration_ns: dice.within(MS, 4 * SECOND) };
             rig.stream(SECOND + n * 25 * MS, any_node(&mut dice), stream);
         }
+
         while rig.now < 22 * SECOND {
             rig.run_to(rig.now + dice.within(50 * MS, 3 * SECOND));
             match dice.within(0, 5) {
@@ -171,8 +173,10 @@ fn the_bound_holds_for_late_costs_under_network_faults_crashes_and_failovers() {
                 _ => {}
             }
         }
+
         check_bound(&rig, limit);
         streams += admitted(&rig).len();
     }
+
     assert!(streams > 1_000, "streams are admitted despite the faults: {streams}");
 }

@@ -1,4 +1,5 @@
-//! Busy tenants below their limits: what they cost the log, and what happens when they need their whole limit.
+//! Busy tenants below their limits: what they cost the log, and what happens when they need their whole
+//! limit.
 
 use config::quota::Limit;
 use state::perfect_bucket::{CLOCK_ERROR_PPM, PerfectBucket};

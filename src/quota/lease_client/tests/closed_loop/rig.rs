@@ -1,4 +1,5 @@
-//! The simulation: gateways with real lease clients, voters with real lenders, and a network between them, in one thread.
+//! The simulation: gateways with real lease clients, voters with real lenders, and a network between them, in
+//! one thread.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -55,7 +56,8 @@ pub struct Conditions {
     delay: (u64, u64),
     /// From an entry's proposal to its commit, in ns.
     commit: (u64, u64),
-    /// Thousandths of the messages that take up to `late_ns`, and of the commits that take up to an eighth of it.
+    /// Thousandths of the messages that take up to `late_ns`, and of the commits that take up to an eighth of
+    /// it.
     late_permille: u64,
     late_ns: u64,
     /// Thousandths of the messages that are lost.
@@ -269,11 +271,13 @@ impl Rig {
         let rule =
             QuotaRule { name, limit_id, wait: None, on_quorum_loss, limit, counts: Default::default() };
         let key = Key { limit: limit_id, tenant: 0, value: 7 };
+
         let mut dice = Dice(seed);
         let mut clock = || OwnClock::draw(conditions.drift_ppm, &mut dice);
         let voters = (0..conditions.voters).map(|_| Voter::new(clock(), &quota)).collect();
         let fresh = |node: u64| Node::new(clock(), 0, u128::from(node), &rule);
         let nodes: Vec<Node> = (0..nodes).map(fresh).collect();
+
         let mut rig = Self {
             now: 0,
             requests: Vec::new(),
@@ -294,6 +298,7 @@ impl Rig {
             in_flight: VecDeque::new(),
             tickets: BTreeMap::new(),
         };
+
         rig.elect(0);
         let gateways = rig.nodes.len();
         for node in 0..gateways {
@@ -319,7 +324,8 @@ impl Rig {
         self.at_node(node, LeaseClient::drain);
     }
 
-    /// Sends the state after a committed entry to the replicas of all gateways. The entry was stamped at `stamped`.
+    /// Sends the state after a committed entry to the replicas of all gateways. The entry was stamped at
+    /// `stamped`.
     pub(super) fn replicate(&mut self, state: State, index: u64, stamped: u64) {
         let state = Arc::new(state);
         for node in 0..self.nodes.len() {

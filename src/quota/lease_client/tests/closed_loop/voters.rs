@@ -1,5 +1,5 @@
-//! The simulated ledger: voters with real lenders, real cluster clocks and real replicated state, and a log that replaces
-//! Raft.
+//! The simulated ledger: voters with real lenders, real cluster clocks and real replicated state, and a log
+//! that replaces Raft.
 
 use config::quota::Quota;
 use state::State;
@@ -90,8 +90,8 @@ impl Rig {
         self.tickets.clear();
     }
 
-    /// Elects another voter after a while. What was in flight is committed or lost. The old leader notices sooner or later,
-    /// or has restarted.
+    /// Elects another voter after a while. What was in flight is committed or lost. The old leader notices
+    /// sooner or later, or has restarted.
     pub fn depose(&mut self) {
         let term = self.term;
         let Some(old) = self.leader() else { return };
