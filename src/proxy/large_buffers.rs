@@ -1,8 +1,9 @@
 //! Limits how many HTTP/1.1 client connections of a worker may grow large buffers.
 //!
-//! A request body costs one read, one write and one wake-up each time it fills hyper's buffer, so a large buffer saves CPU time.
-//! But a client decides how far its buffer grows, and 10,000 large ones would take gigabytes. hyper's limit is fixed when it begins
-//! to serve a connection, so the size is chosen then. A connection that gets the small size never waits, and is never rejected.
+//! A request body costs one read, one write and one wake-up each time it fills hyper's buffer, so a large
+//! buffer saves CPU time. But a client decides how far its buffer grows, and 10,000 large ones would take
+//! gigabytes. hyper's limit is fixed when it begins to serve a connection, so the size is chosen then. A
+//! connection that gets the small size never waits, and is never rejected.
 
 use config::node::MemoryLimit;
 use gateway_io::fair_semaphore::{FairSemaphore, Permit};
@@ -15,8 +16,8 @@ const LARGE_CONNECTIONS_MAX: usize = 128;
 /// What a connection with large buffers holds at worst.
 const LARGE_CONNECTION_BYTES: u64 = 512 << 10;
 
-/// How many client connections of each worker may have large buffers, and also how many upstream responses. Each of the two
-/// kinds gets at most an eighth of the memory limit.
+/// How many client connections of each worker may have large buffers, and also how many upstream responses.
+/// Each of the two kinds gets at most an eighth of the memory limit.
 pub fn permits_per_worker(memory: MemoryLimit, workers: u16) -> usize {
     let Some(bytes) = memory.bytes else { return LARGE_CONNECTIONS_MAX };
     let permits = bytes / 8 / LARGE_CONNECTION_BYTES / u64::from(workers);
@@ -41,7 +42,8 @@ impl LargeBuffers {
         Self(FairSemaphore::new(permits, 0))
     }
 
-    /// The large limit if the caller's address is within its share of the permits, and otherwise the small one.
+    /// The large limit if the caller's address is within its share of the permits, and otherwise the small
+    /// one.
     pub(crate) fn acquire(&self, caller: &Caller) -> BufferLimit {
         // A trusted proxy carries many clients, so it may use every permit.
         BufferLimit(if caller.is_trusted {

@@ -1,14 +1,17 @@
 //! Paces new work while a worker lags, so that the requests in progress finish before their clients give up.
 //!
-//! A *turn* is one pass of the worker over all tasks that are ready. A request needs several turns. If every turn also started all
-//! waiting work, turns would grow until every request timed out, and each client that timed out would open another connection.
+//! A *turn* is one pass of the worker over all tasks that are ready. A request needs several turns. If every
+//! turn also started all waiting work, turns would grow until every request timed out, and each client that
+//! timed out would open another connection.
 //!
-//! The pacer's task times one turn every 100 ms. After a long turn, new work waits for a small allowance per turn. The pacer takes
-//! the next turn at once while anything waits, so it changes the order of work and never leaves the CPU idle. Excess connections
-//! stay in the kernel's accept queue, where they cost the worker nothing. Without lag, new work only reads one flag.
+//! The pacer's task times one turn every 100 ms. After a long turn, new work waits for a small allowance per
+//! turn. The pacer takes the next turn at once while anything waits, so it changes the order of work and
+//! never leaves the CPU idle. Excess connections stay in the kernel's accept queue, where they cost the
+//! worker nothing. Without lag, new work only reads one flag.
 //!
-//! A container's CPU limit pauses the process. The timer expires meanwhile, so the timed turn is the first of a time slice, and no
-//! pause falls into it. A late timer therefore begins pacing too. It is not reported as lag, because an idle process can be paused.
+//! A container's CPU limit pauses the process. The timer expires meanwhile, so the timed turn is the first of
+//! a time slice, and no pause falls into it. A late timer therefore begins pacing too. It is not reported as
+//! lag, because an idle process can be paused.
 
 mod policy;
 
@@ -37,7 +40,8 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 pub(crate) enum PacedWork {
     Connection,
     Handshake,
-    /// An HTTP/1.1 client sends its next request only after the response, so pacing rejections slows a flood at its source.
+    /// An HTTP/1.1 client sends its next request only after the response, so pacing rejections slows a flood
+    /// at its source.
     Rejection,
 }
 
@@ -80,7 +84,8 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// The current turn, for HTTP/2 connections. Each has its own queue and allowance, so a quiet one does not wait behind others.
+/// The current turn, for HTTP/2 connections. Each has its own queue and allowance, so a quiet one does not
+/// wait behind others.
 #[derive(Default)]
 struct StreamTurn {
     number: u64,
@@ -123,7 +128,8 @@ impl Pacer {
         }
     }
 
-    /// Ready if an HTTP/2 connection may start one more stream. `waited` is the age of its oldest waiting stream.
+    /// Ready if an HTTP/2 connection may start one more stream. `waited` is the age of its oldest waiting
+    /// stream.
     pub(crate) fn poll_stream(
         &self,
         credit: &mut StreamCredit,
@@ -148,7 +154,8 @@ impl Pacer {
         Poll::Pending
     }
 
-    /// Measures turns, and hands out their allowances. Never returns. Spawn it, so that it queues behind the worker's other tasks.
+    /// Measures turns, and hands out their allowances. Never returns. Spawn it, so that it queues behind the
+    /// worker's other tasks.
     ///
     /// `connections_max` is this worker's part of the node's limit.
     pub fn run(

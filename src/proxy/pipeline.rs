@@ -66,7 +66,8 @@ pub struct Gateway {
     pub compressors: Compressors,
     pub large_buffers: LargeBuffers,
     pub pacer: Arc<Pacer>,
-    /// The memory for the bodies that meters, contracts and `request_buffering` hold, shared by all worker threads.
+    /// The memory for the bodies that meters, contracts and `request_buffering` hold, shared by all worker
+    /// threads.
     pub metered_bodies: BufferBudget,
     pub detached: Arc<DetachedRequests>,
     /// The `stale_if_error` cache, shared by all worker threads.

@@ -1,5 +1,5 @@
-//! The port of a listener of the gateway configuration. Each new connection reads the listener's hosts and public port from the
-//! active revision, so they change without closing a socket.
+//! The port of a listener of the gateway configuration. Each new connection reads the listener's hosts and
+//! public port from the active revision, so they change without closing a socket.
 
 use std::net::IpAddr;
 use std::sync::Arc;

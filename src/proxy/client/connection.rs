@@ -1,4 +1,5 @@
-//! One client connection: PROXY protocol, TLS, then requests. The client's first bytes decide between HTTP/1.1 and HTTP/2.
+//! One client connection: PROXY protocol, TLS, then requests. The client's first bytes decide between
+//! HTTP/1.1 and HTTP/2.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -77,7 +78,8 @@ pub struct PortSettings {
     /// `None` until the socket is bound.
     pub address: Option<IpAddr>,
     pub port: u16,
-    /// The node is about to stop: each connection closes after its next response, so that clients move to other nodes.
+    /// The node is about to stop: each connection closes after its next response, so that clients move to
+    /// other nodes.
     pub stopping: Arc<AtomicBool>,
     /// Set on the port of the quota service.
     pub quota_service: Option<Arc<ServiceTokens>>,
@@ -240,7 +242,8 @@ async fn open(
     let mut protocol = ExpectedProtocol::Either;
     let mut server_name = None;
     if let Some(tls) = entrance.tls.take() {
-        // Boxed, like everything that runs once per connection: otherwise this future would stay that large until the end.
+        // Boxed, like everything that runs once per connection: otherwise this future would stay that large
+        // until the end.
         let secured =
             match Box::pin(tls.paced_handshake(stream, || gateway.pacer.delay(PacedWork::Handshake))).await {
                 Ok(secured) => secured,
@@ -341,7 +344,8 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
 
             async move {
                 panic_point("connection");
-                // Not before the first poll: until then, hyper reads the part of a rejected body that has arrived.
+                // Not before the first poll: until then, hyper reads the part of a rejected body that has
+                // arrived.
                 let request = request.map(|body| Some(Incoming::Http1(body)));
                 let mut response = if IS_QUOTA_SERVICE {
                     // Boxed, because the futures of both kinds of port have the same layout.
@@ -465,8 +469,8 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
     ControlFlow::Break(reason)
 }
 
-/// Whether the gateway itself responds with 4xx or 503 for the second time in a row. A client's occasional error must not
-/// wait behind a flood. Updates `follows_rejection` for the connection's next request.
+/// Whether the gateway itself responds with 4xx or 503 for the second time in a row. A client's occasional
+/// error must not wait behind a flood. Updates `follows_rejection` for the connection's next request.
 #[inline]
 fn is_repeated_rejection(response: &http::Response<ResponseBody>, follows_rejection: &AtomicBool) -> bool {
     let status = response.status();

@@ -1,9 +1,12 @@
-//! Connection handlers: actors that each own one client connection at a time, and drive it in their message handler.
+//! Connection handlers: actors that each own one client connection at a time, and drive it in their message
+//! handler.
 //!
-//! A panic while serving a request fails that handler and closes its connection, and no other. Killing a handler does the same.
+//! A panic while serving a request fails that handler and closes its connection, and no other. Killing a
+//! handler does the same.
 //!
-//! An actor costs more time and memory than the rest of a connection. Handlers are therefore pooled, and an idle HTTP/1.1
-//! connection is parked without a handler until its client sends again. A tunnel needs no handler either.
+//! An actor costs more time and memory than the rest of a connection. Handlers are therefore pooled, and an
+//! idle HTTP/1.1 connection is parked without a handler until its client sends again. A tunnel needs no
+//! handler either.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -237,7 +240,8 @@ impl Actor for Handler {
         Ok(handlers)
     }
 
-    // Not an `async fn`: ractor embeds this future in the actor, so spare handlers would carry the size of a connection.
+    // Not an `async fn`: ractor embeds this future in the actor, so spare handlers would carry the size of a
+    // connection.
     fn handle(
         &self,
         me: ActorRef<Serve>,

@@ -1,7 +1,7 @@
 //! A client's HTTP/2 connection. Each stream is handled like any other request.
 //!
-//! Limits per connection: concurrent streams, window sizes, header list size, frame size, reset streams, unanswered pings,
-//! and time without a stream.
+//! Limits per connection: concurrent streams, window sizes, header list size, frame size, reset streams,
+//! unanswered pings, and time without a stream.
 
 mod backlog;
 mod extended;
@@ -84,7 +84,8 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
                 }
                 drain.activity.set_busy();
 
-                // A call of the quota service usually ends in the turn in which it starts, so a wait would save nothing.
+                // A call of the quota service usually ends in the turn in which it starts, so a wait would
+                // save nothing.
                 if !IS_QUOTA_SERVICE && (gateway.pacer.is_pacing() || !backlog.is_empty()) {
                     backlog.push(stream, limits.http2.streams_max, cx);
                 } else {
@@ -155,7 +156,8 @@ impl Pings {
         Self { pings, is_active, last_active: Instant::now(), awaits_pong: false, timer, interval, timeout }
     }
 
-    /// Ready if the client is silent for too long. Any activity counts, because a ping or its pong may be queued behind other data.
+    /// Ready if the client is silent for too long. Any activity counts, because a ping or its pong may be
+    /// queued behind other data.
     fn poll_unresponsive(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.awaits_pong && self.pings.poll_pong(cx).is_ready() {
             self.awaits_pong = false;

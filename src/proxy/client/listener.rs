@@ -1,8 +1,8 @@
-//! Accepts connections for one data-plane thread: an actor that owns one accept loop per port and supervises the
-//! handlers.
+//! Accepts connections for one data-plane thread: an actor that owns one accept loop per port and supervises
+//! the handlers.
 //!
-//! The node owns the sockets, so a restarted listener continues with the same accept queues. A connection is counted against
-//! the [`ConnectionLimit`] before anything is spawned for it.
+//! The node owns the sockets, so a restarted listener continues with the same accept queues. A connection is
+//! counted against the [`ConnectionLimit`] before anything is spawned for it.
 
 use std::io;
 use std::net::SocketAddr;
@@ -98,8 +98,8 @@ impl Listener {
         self.actor.get_cell()
     }
 
-    /// Closes the sockets and lets current requests finish. Closes the remaining connections after `drain_timeout`, and returns
-    /// how many there were.
+    /// Closes the sockets and lets current requests finish. Closes the remaining connections after
+    /// `drain_timeout`, and returns how many there were.
     pub async fn drain(&self, drain_timeout: Duration) -> u32 {
         let mut open = self.open.clone();
         let (closed, confirmed) = oneshot::channel();
@@ -263,8 +263,8 @@ fn spawn_accept_loop(index: usize, accept_loop: &AcceptLoop, me: ActorRef<Msg>) 
     })
 }
 
-/// Accepts connections until `closing` is set. Then accepts those that the kernel has already queued, because their clients may
-/// have sent a request. Later connections are refused by the kernel.
+/// Accepts connections until `closing` is set. Then accepts those that the kernel has already queued, because
+/// their clients may have sent a request. Later connections are refused by the kernel.
 async fn accept(accept_loop: AcceptLoop) {
     let mut closing = accept_loop.closing.clone();
     // An aborted earlier loop may still hold the lock until its next await.
@@ -283,7 +283,8 @@ async fn accept(accept_loop: AcceptLoop) {
         match accepted {
             Ok((stream, peer)) => {
                 back_off = BACK_OFF_MIN;
-                // After `accept`, so that an idle port takes no allowance. Further connections wait in the kernel.
+                // After `accept`, so that an idle port takes no allowance. Further connections wait in the
+                // kernel.
                 if let Some(delay) = accept_loop.gateway.pacer.delay(PacedWork::Connection) {
                     delay.await;
                 }
@@ -447,6 +448,7 @@ mod tests {
             (GET, EVICTABLE_AFTER),
             (GET, PARK_AFTER),
         ];
+
         for (sent, waited) in cases {
             // given a listener whose only slot is held by a connection without a request in progress
             let (clients, socket) = mpsc::channel(8);
@@ -459,6 +461,7 @@ mod tests {
             holder.write_all(sent).await.expect("written");
             assert!(sent != GET || gets_response(&mut holder).await);
             sleep(waited + Duration::from_millis(10)).await;
+
             // when another client connects, then it is served
             let mut client = connect(&clients).await;
             client.write_all(GET).await.expect("the connection is open");
@@ -552,9 +555,11 @@ mod tests {
             closing,
         }));
         let mut idle = idle(&clients, 2).await;
+
         // when one sends, and has no handler yet when the drain begins
         idle[0].write_all(GET).await.expect("written");
         handlers.drain();
+
         // then it gets a response, and both are closed
         assert!(gets_response(&mut idle[0]).await);
         assert!(is_closed(&mut idle[0]).await && is_closed(&mut idle[1]).await);
@@ -616,6 +621,7 @@ mod tests {
         client.write_all(head).await.expect("written");
         clients.try_send(None).expect("there is room");
         clients.try_send(Some(server)).expect("there is room");
+
         // when the socket closes
         let accept_loop = AcceptLoop {
             port: ListenSocket::new(Box::new(Aborting(socket)), PortSettings::default()),
@@ -630,6 +636,7 @@ mod tests {
             closing: watch::channel(true).1,
         };
         accept(accept_loop).await;
+
         // then the other client gets its response, and new connections are refused
         let mut response = String::new();
         client.read_to_string(&mut response).await.expect("a response, then EOF");
@@ -656,9 +663,11 @@ mod tests {
         first.actor.stop_and_wait(None, None).await.expect("it stops");
         let mut client = connect(&clients).await;
         assert_eq!(telemetry.summary().connections, 0);
+
         // when the listener is restarted
         let _second = start().await.expect("the listener starts");
         sleep(Duration::from_millis(1)).await;
+
         // then the client is served
         assert!(!is_closed(&mut client).await);
         assert_eq!(telemetry.summary().connections, 1);
@@ -697,17 +706,21 @@ mod tests {
             client
         };
         let mut first = connect().await;
+
         // when the accept loop panics as often as is allowed
         for _ in 0..RestartBudget::MAX {
             clients.send(None).await.expect("the socket is kept");
         }
+
         // then the connection stays open, and another one is accepted
         let mut second = connect().await;
         assert!(!is_closed(&mut first).await && !is_closed(&mut second).await);
         assert_eq!(telemetry.summary().connections, 2);
+
         // when it panics once more
         clients.send(None).await.expect("the socket is kept");
         sleep(Duration::from_millis(1)).await;
+
         // then the listener has stopped
         assert_eq!(listener.actor.get_status(), ractor::ActorStatus::Stopped);
         assert!(is_closed(&mut first).await);

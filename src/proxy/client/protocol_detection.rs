@@ -1,5 +1,5 @@
-//! Detects HTTP/1.1 or HTTP/2 from a client's first bytes (RFC 9113 section 3.4). The bytes that were read are replayed to
-//! the server of that protocol.
+//! Detects HTTP/1.1 or HTTP/2 from a client's first bytes (RFC 9113 section 3.4). The bytes that were read
+//! are replayed to the server of that protocol.
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -53,7 +53,8 @@ impl ExpectedProtocol {
     }
 }
 
-/// Decides for HTTP/1.1 at the first byte that differs from the preface, so that an HTTP/1.1 request never waits for more.
+/// Decides for HTTP/1.1 at the first byte that differs from the preface, so that an HTTP/1.1 request never
+/// waits for more.
 fn detect(bytes: &[u8]) -> Detected {
     let compared = bytes.len().min(PREFACE.len());
     if bytes.first() == Some(&TLS_HANDSHAKE) {
@@ -103,8 +104,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ProtocolDetector<S> {
         Self { ahead, expected, head_timeout, idle_timeout }
     }
 
-    /// Reads until the protocol is known or a timeout expires. If the node drains, a connection that has sent nothing is
-    /// closed.
+    /// Reads until the protocol is known or a timeout expires. If the node drains, a connection that has sent
+    /// nothing is closed.
     pub(crate) async fn detect(mut self, drain: &Drain) -> Detection<S> {
         // Only a parked HTTP/1.1 connection can start with buffered bytes.
         if !self.ahead.bytes().is_empty() {

@@ -1,8 +1,8 @@
 //! Timeouts of an HTTP/1.1 connection: for the next request to begin, and for its head to be complete.
 //!
-//! hyper has only one timer for both, so they are tracked here. The first byte of a head ends the idle time. While a
-//! response is being written, other deadlines apply. All of this runs in one task, and the clock is only read when that task
-//! is about to wait.
+//! hyper has only one timer for both, so they are tracked here. The first byte of a head ends the idle time.
+//! While a response is being written, other deadlines apply. All of this runs in one task, and the clock is
+//! only read when that task is about to wait.
 
 use std::io;
 use std::pin::Pin;
@@ -41,10 +41,11 @@ enum Phase {
 #[derive(Debug)]
 pub(crate) struct Timeouts {
     phase: Mutex<Phase>,
-    /// Whether the last write is pending because the client does not read. A response body ends as soon as hyper has
-    /// buffered it, and hyper then writes until its buffer is empty or a write is pending.
+    /// Whether the last write is pending because the client does not read. A response body ends as soon as
+    /// hyper has buffered it, and hyper then writes until its buffer is empty or a write is pending.
     is_write_pending: AtomicBool,
-    /// Whether hyper has buffered the end of the last response. It writes its buffer, and then shuts the stream down.
+    /// Whether hyper has buffered the end of the last response. It writes its buffer, and then shuts the
+    /// stream down.
     is_closing: AtomicBool,
     head_timeout: Duration,
     idle_timeout: Duration,

@@ -10,7 +10,8 @@ const PACE_AFTER: Duration = Duration::from_millis(10);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// Keeps one short turn from letting the whole accept queue in.
 const PACE_FOR: Duration = Duration::from_secs(1);
-/// From this lag on, more clients would only add timeouts. The worker then accepts at most one connection per such interval.
+/// From this lag on, more clients would only add timeouts. The worker then accepts at most one connection per
+/// such interval.
 const SEVERE_LAG: Duration = Duration::from_millis(250);
 /// The oldest stream of one HTTP/2 connection can wait for seconds, which must not lock out all new clients.
 const ACCEPT_INTERVAL_MAX: Duration = Duration::from_secs(1);

@@ -60,7 +60,8 @@ pub(super) async fn dispatch(
         template: Outgoing::new(&gateway.services.world, gateway.stamp_admissions, bound, None)?,
     };
 
-    // Only the provider can check a client's own key, so a cooldown must not lead past it to the operator's account.
+    // Only the provider can check a client's own key, so a cooldown must not lead past it to the operator's
+    // account.
     let uses_client_key = |step: &Step| caller.template.uses_client_key_at(step.upstream_index);
     if steps.first().is_some_and(|first| !uses_client_key(first)) {
         steps.sort_by_key(|step| !(step.is_requested && uses_client_key(step)));

@@ -1,6 +1,8 @@
-//! Serves the OAuth metadata of routes with `access.resource_metadata`. It needs no credential, because a client reads it to get one.
+//! Serves the OAuth metadata of routes with `access.resource_metadata`. It needs no credential, because a
+//! client reads it to get one.
 //!
-//! This is not part of the routing step, which the quota service shares: its calling proxy would take the 200 for an approval.
+//! This is not part of the routing step, which the quota service shares: its calling proxy would take the 200
+//! for an approval.
 
 use bytes::Bytes;
 use http::header::{self, HeaderValue};
@@ -12,7 +14,8 @@ use telemetry::exchange::Exchange;
 
 use crate::steps::StepServices;
 
-/// `None`: the request is not for a document that a route publishes. It is routed as usual, so an upstream can serve its own.
+/// `None`: the request is not for a document that a route publishes. It is routed as usual, so an upstream
+/// can serve its own.
 ///
 /// # Errors
 /// The route's IP lists deny the client.

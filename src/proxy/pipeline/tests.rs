@@ -128,6 +128,7 @@ async fn upstream(
     for request in 0.. {
         let Some(text) = read_head(&mut stream).await else { return };
         seen.lock().push(text);
+
         let output = match script(connection, request) {
             UpstreamAction::Respond(text) => text,
             UpstreamAction::RespondAfter(wait, text) => {
@@ -158,6 +159,7 @@ async fn upstream(
             }
             UpstreamAction::HangUp => return,
         };
+
         if stream.write_all(output.as_bytes()).await.is_err() {
             return;
         }
@@ -281,12 +283,14 @@ fn gateway(net: Arc<dyn Net>, rule: Arc<RouteRule>, telemetry: &Telemetry) -> Ar
         last_good_bytes_max: 1 << 20,
         records_max: 0,
     };
+
     let (_, views) = watch::channel(Arc::new(View::default()));
     let (_, pushes) = mpsc::channel(1);
     let tokens = Authenticator::without_keyring(10);
     let tenants = Arc::new(TenantCache::new(views.clone()));
     let pool = Pool::new(world.clone(), "/keys".into(), AllEndpoints::default());
     let recorder = telemetry.recorder();
+
     Arc::new(Gateway {
         services: StepServices {
             views: tokio::sync::watch::channel(Arc::default()).1,
@@ -489,6 +493,7 @@ async fn the_proxy_protocol_sets_the_client_address() {
     let connect =
         async || Client::connect_at(|_, _| UpstreamAction::Respond(OK), rule(80), entrance.clone()).await;
     let sent = "GET /v1/a HTTP/1.1\r\nhost: api.test\r\nx-forwarded-for: 203.0.113.1\r\n\r\n";
+
     // when the PROXY header names an untrusted client, or a trusted proxy
     for (behind, forwarded_for) in
         [("203.0.113.7", "203.0.113.7"), ("198.51.100.7", "203.0.113.1, 198.51.100.7")]
@@ -496,10 +501,12 @@ async fn the_proxy_protocol_sets_the_client_address() {
         let mut client = connect().await;
         client.send(&format!("PROXY TCP4 {behind} 10.0.0.1 4000 80\r\n")).await;
         client.request(sent).await;
+
         // then the upstream gets only the trustworthy addresses
         let seen = client.seen().remove(0);
         assert!(seen.contains(&format!("x-forwarded-for: {forwarded_for}\r\n")), "{seen}");
     }
+
     // and without a PROXY header the connection is closed, immediately or after a timeout
     let mut client = connect().await;
     client.send(sent).await;
@@ -509,6 +516,7 @@ async fn the_proxy_protocol_sets_the_client_address() {
     assert!(client.is_closed().await && begin.elapsed().as_secs() == 5);
     sleep(Duration::from_millis(1)).await;
     assert_eq!(client.telemetry.tally().connections_failed["proxy-header-late"], 1);
+
     // and a PROXY header from any other peer is a bad request
     let mut client = Client::connect(|_, _| UpstreamAction::Respond(OK)).await;
     client.send("PROXY TCP4 203.0.113.7 10.0.0.1 4000 80\r\n\r\n").await;
@@ -630,19 +638,23 @@ fn public_route(edit: &str) -> Arc<RouteRule> {
 
 fn route_with_access(edit: &str, access: &str) -> Arc<RouteRule> {
     let text = format!(
-        "upstreams: {{blue: {{endpoints: \"http://blue.test\"}}, green: {{endpoints: \"http://green.test\"}}}}\n\
-         issuers: {{dev: {{issuer: i, audiences: [a], keys: [{{kid: k, algorithm: HS256, secret: {{file: s}}}}]}}}}\n\
+        "upstreams: {{blue: {{endpoints: \"http://blue.test\"}}, \
+         green: {{endpoints: \"http://green.test\"}}}}\n\
+         issuers: {{dev: {{issuer: i, audiences: [a], keys: [{{kid: k, algorithm: HS256, \
+         secret: {{file: s}}}}]}}}}\n\
          quotas: {{some: {{key: all, limit: 9/s}}}}\n\
          routes:\n- {{name: v1, access: {access}, {edit}}}\n"
     );
     let checked = config::gateway::parse(&text).unwrap_or_else(|errors| panic!("{errors:?}"));
     let mut document = checked.value;
+
     let secret = || Secret::from_bytes(vec![b's'; 32]).expect("long enough");
     for key in &mut document.issuers[0].keys {
         if let KeyMaterial::Secret { fingerprint, .. } = &mut key.material {
             *fingerprint = Some(secret().fingerprint());
         }
     }
+
     let source = Source {
         contracts: Default::default(),
         revision: Revision(1),
@@ -651,6 +663,7 @@ fn route_with_access(edit: &str, access: &str) -> Arc<RouteRule> {
     };
     let published = compile(&source, None, |_| Ok(secret()));
     assert_eq!(published.problem(), None);
+
     let headers = http::HeaderMap::new();
     let sent = MatchInput::get("api.test", "/v1/a", &headers, [192, 0, 2, 9].into());
     published.table.find(&sent, |_| false).expect("it is the only one").clone()
@@ -782,9 +795,11 @@ async fn header_edits_apply_in_both_directions_after_the_gateways_own_headers() 
         )
     }
     let mut client = Client::connect_to(script, rule).await;
+
     // when a request passes
     let fields = "x-secret: 1\r\nauthorization: Bearer x\r\nx-b: 1\r\n\r\n";
     let (head, body) = client.request(&GET.replace("\r\n\r\n", &format!("\r\n{fields}"))).await;
+
     // then both heads have the route's edits
     let seen = client.seen().remove(0);
     for gone in ["x-secret", "authorization", "x-forwarded-for", "x-b: 1"] {

@@ -427,13 +427,16 @@ mod tests {
                 Default::default(),
                 end,
             );
+
             exchange.identity = identity;
             let mut body = ResponseBody::from(BodySource::Local(Some(Bytes::from_static(b"event"))));
             body.set_exchange(exchange);
+
             keyring_changed_at.store(1, std::sync::atomic::Ordering::Release);
             tokio::time::sleep(after).await;
             body.frame().await.expect("a frame").is_ok()
         };
+
         let identity = Some(Arc::<Identity>::default());
         let long = Duration::from_secs(6);
         assert!(!next(identity.clone(), false, long).await);

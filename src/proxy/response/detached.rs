@@ -37,7 +37,10 @@ impl DetachedRequests {
     /// takes too long.
     pub fn spawn<T>(&self, owner: &Owner, request: impl Future<Output = T> + Send + 'static) {
         let Some(permit) = self.permits.try_acquire_share(owner) else {
-            return tracing::debug!(%owner, "too many requests without a client; cancelling the upstream request");
+            return tracing::debug!(
+                %owner,
+                "too many requests without a client; cancelling the upstream request"
+            );
         };
         let Ok(runtime) = Handle::try_current() else { return };
 

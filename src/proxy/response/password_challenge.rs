@@ -1,4 +1,5 @@
-//! The `WWW-Authenticate` header of a route with `access.basic_auth`, which makes a browser prompt for the password.
+//! The `WWW-Authenticate` header of a route with `access.basic_auth`, which makes a browser prompt for the
+//! password.
 
 use config::access::Access;
 use http::header::WWW_AUTHENTICATE;

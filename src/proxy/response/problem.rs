@@ -270,6 +270,7 @@ mod tests {
             assert_eq!(response.headers()["content-type"], "application/grpc+proto");
             response.into_parts().0.headers
         };
+
         let retry_after = Duration::from_millis(1_200);
         let limit = Limit { tokens: 1, per_ns: 1, burst: 1 };
         let standing = standing("per-tenant", limit, 0, 2);
@@ -277,6 +278,7 @@ mod tests {
         let headers = call(&Rejection::OverQuota { violated, retry_after });
         assert!(headers["grpc-status"] == "8" && headers["retry-after"] == "2");
         assert_eq!(headers["grpc-message"], "Rate limit exceeded");
+
         let upstream = || config::ids::UpstreamName::parse("u").expect("a name");
         for (rejection, code) in [
             (Rejection::Auth(AuthError::Missing), "16"),

@@ -43,8 +43,8 @@ impl Authenticated {
         off_worker(services, owner, work)
     }
 
-    /// With `request_buffering`, reads the whole body, so that a slow client does not occupy the upstream, and gives it a
-    /// `Content-Length`.
+    /// With `request_buffering`, reads the whole body, so that a slow client does not occupy the upstream,
+    /// and gives it a `Content-Length`.
     pub(super) async fn buffer_for_upstream(&mut self, buffers: &BufferBudget) -> Result<(), Rejection> {
         let Routed { received, rule, .. } = &mut self.limited.routed;
         if !rule.route.request_buffering || received.body_mut().is_in_memory() {
@@ -66,8 +66,9 @@ impl Authenticated {
             Buffered::OverLimit(Rejection::BodyTooLarge { bytes_max }) => tracing::warn!(
                 route = rule.route.name.as_str(),
                 bytes_max,
-                "a request body exceeds the buffer of `request_buffering`, and is forwarded without a Content-Length; if the \
-                 upstream requires one, set the route's `body_bytes_max` to 64MiB or less"
+                "a request body exceeds the buffer of `request_buffering`, and is forwarded without a \
+                 Content-Length; if the upstream requires one, set the route's `body_bytes_max` to 64MiB or \
+                 less"
             ),
             Buffered::OverLimit(overloaded) => return Err(overloaded),
         }

@@ -75,7 +75,8 @@ impl Evaluated {
     /// Evaluates the route's expressions, if it has any.
     ///
     /// # Errors
-    /// A rule is not met, a value cannot be computed, or the route reads a body that is too large or not JSON.
+    /// A rule is not met, a value cannot be computed, or the route reads a body that is too large or not
+    /// JSON.
     pub async fn check(
         services: &StepServices,
         validated: Validated,

@@ -66,7 +66,12 @@ impl ForwardAuthClient for CachingForwardAuth {
                 timeout(target.settings.timeout, decide(&pool, outgoing, target.settings.protocol)).await;
 
             result.unwrap_or(Err(SubrequestError::Timeout)).map_err(|why| {
-                debug!(route = %rule.route.name, upstream = %target.upstream.name, %why, "forward auth failed");
+                debug!(
+                    route = %rule.route.name,
+                    upstream = %target.upstream.name,
+                    %why,
+                    "forward auth failed"
+                );
                 match why {
                     SubrequestError::Timeout => Rejection::ForwardAuthTimeout { service },
                     SubrequestError::Decision(why) => Rejection::ForwardAuthInvalid { service, why },

@@ -97,7 +97,8 @@ mod tests {
 
     fn check(text: &str) -> HealthCheck {
         let text = format!(
-            "upstreams:\n  a: {{endpoints: \"http://a\", protocol: http2, health_check: {text}}}\nroutes: []\n"
+            "upstreams:\n  a: {{endpoints: \"http://a\", protocol: http2, health_check: {text}}}\n\
+             routes: []\n"
         );
         let checked = config::gateway::parse(&text);
         let mut configuration = checked.unwrap_or_else(|errors| panic!("{errors:?}")).value;

@@ -1,5 +1,5 @@
-//! The HTTP/1.1 client for upstreams. A request's own task writes the request and reads the response, so a connection needs no task
-//! and no channel, and nothing polls it while it is idle.
+//! The HTTP/1.1 client for upstreams. A request's own task writes the request and reads the response, so a
+//! connection needs no task and no channel, and nothing polls it while it is idle.
 //!
 //! | module | content |
 //! | --- | --- |
@@ -44,7 +44,8 @@ pub(super) use self::request::RequestHead;
 use self::request::RequestWriter;
 use super::response_head::ResponseHead;
 
-/// The read buffer doubles within these bounds while reads fill it. A body of known length skips the steps between.
+/// The read buffer doubles within these bounds while reads fill it. A body of known length skips the steps
+/// between.
 const READ_BYTES_MIN: usize = 8 << 10;
 const READ_BYTES_MAX: usize = 256 << 10;
 /// The bound without a permit of [`LargeReads`].
@@ -96,7 +97,8 @@ struct Socket {
 enum Upload {
     /// The task that waits for the response head.
     Inline,
-    /// A task of its own, because the response began first, and its reader may wait for a client that is still sending.
+    /// A task of its own, because the response began first, and its reader may wait for a client that is
+    /// still sending.
     Spawned(JoinHandle<Result<(), Http1Error>>),
     Finished,
 }
@@ -143,13 +145,15 @@ impl Http1Client {
         self.head.is_head_request = head.request.method() == Method::HEAD;
     }
 
-    /// Writes the request until the head of the final response has arrived. `on_interim` gets the 1xx responses before it.
+    /// Writes the request until the head of the final response has arrived. `on_interim` gets the 1xx
+    /// responses before it.
     pub fn poll_head(
         &mut self,
         cx: &mut Context<'_>,
         mut on_interim: impl FnMut(Parts),
     ) -> Poll<Result<ResponseHead, Http1Error>> {
         self.drive_upload(cx)?;
+
         loop {
             let parsed = if self.buffer.is_empty() { None } else { self.head.parse(&mut self.buffer)? };
             let Some(parsed) = parsed else {
@@ -158,11 +162,13 @@ impl Http1Client {
                 }
                 continue;
             };
+
             let status = parsed.head.parts.status;
             if status.is_informational() && status != StatusCode::SWITCHING_PROTOCOLS {
                 on_interim(*parsed.head.parts);
                 continue;
             }
+
             self.body = parsed.body;
             self.keeps_alive &= parsed.keeps_alive;
             if matches!(self.upload, Upload::Inline) && !self.body.is_finished() {
@@ -213,7 +219,8 @@ impl Http1Client {
         self.body.size_hint()
     }
 
-    /// Ends an exchange. Returns whether another may follow: both messages are complete, and no byte is left over.
+    /// Ends an exchange. Returns whether another may follow: both messages are complete, and no byte is left
+    /// over.
     pub fn finish(&mut self) -> bool {
         let is_clean =
             self.body.is_finished() && self.buffer.is_empty() && self.socket.lock().writer.is_complete();
@@ -231,7 +238,8 @@ impl Http1Client {
         self.buffer = BytesMut::new();
     }
 
-    /// Whether the server has neither closed an idle connection nor sent anything on it. A quiet socket needs no system call.
+    /// Whether the server has neither closed an idle connection nor sent anything on it. A quiet socket needs
+    /// no system call.
     pub fn is_quiet(&mut self) -> bool {
         // A task that has used up its budget would find every socket quiet.
         self.keeps_alive &= unconstrained(self.socket.lock().stream.read(&mut [0])).now_or_never().is_none();
@@ -278,14 +286,14 @@ impl Http1Client {
         Poll::Ready(Ok(count))
     }
 
-    /// Makes room for the next read. Once a read has filled the buffer, a body of known length gets room for its
-    /// rest, because each further read also causes a write to the client.
+    /// Makes room for the next read. Once a read has filled the buffer, a body of known length gets room for
+    /// its rest, because each further read also causes a write to the client.
     fn make_room(&mut self) {
         if let BodyDecoder::Length(left) = self.body
             && self.read_bytes > READ_BYTES_MIN
         {
-            // One spare byte: a read that does not fill the buffer shows that the socket is empty, which saves
-            // `is_quiet` a system call.
+            // One spare byte: a read that does not fill the buffer shows that the socket is empty, which
+            // saves `is_quiet` a system call.
             let wanted = usize::try_from(left).unwrap_or(usize::MAX).saturating_add(1);
             self.read_bytes = wanted.clamp(self.read_bytes, READ_BYTES_MAX);
         }

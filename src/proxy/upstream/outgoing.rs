@@ -314,9 +314,13 @@ impl Outgoing {
         request: Request<ClientBody>,
     ) -> Box<Self> {
         let (parts, body) = request.into_parts();
-        let visitor = upstream.has_affinity().then(|| {
-            VisitorHash::of(None, forwarded::client(&parts.headers, &arrival.caller), None, &parts.headers)
-        });
+        let visitor = if upstream.has_affinity() {
+            let client = forwarded::client(&parts.headers, &arrival.caller);
+            Some(VisitorHash::of(None, client, None, &parts.headers))
+        } else {
+            None
+        };
+
         Box::new(Self {
             rule,
             upstream,

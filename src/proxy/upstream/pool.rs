@@ -301,8 +301,8 @@ impl Pool {
     /// is skipped, which is safe because nothing has been sent yet.
     ///
     /// # Errors
-    /// [`Rejection::UpstreamFull`] if no connection became free in time, [`Rejection::UpstreamUnreachable`] if
-    /// no endpoint is reachable, [`Rejection::NoEndpoints`] if there is none.
+    /// [`Rejection::UpstreamFull`] if no connection became free in time, [`Rejection::UpstreamUnreachable`]
+    /// if no endpoint is reachable, [`Rejection::NoEndpoints`] if there is none.
     pub async fn checkout(
         &self,
         upstream: &Arc<Upstream>,

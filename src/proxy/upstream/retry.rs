@@ -9,8 +9,8 @@
 //!
 //! A retry goes only to a healthy endpoint, and is subject to the retry budget, so a failing upstream gets
 //! little extra load. If no retry does better, the client gets the first endpoint's response. A request
-//! with session affinity is not repeated at another endpoint, which would not know the session. The transparent
-//! profile does not retry a 5xx.
+//! with session affinity is not repeated at another endpoint, which would not know the session. The
+//! transparent profile does not retry a 5xx.
 
 use std::time::Duration;
 
@@ -126,7 +126,8 @@ impl AttemptContext<'_> {
         }
     }
 
-    /// Whether a 5xx response is a reason to retry. A transparent route passes it on, unless the route is `idempotent`.
+    /// Whether a 5xx response is a reason to retry. A transparent route passes it on, unless the route is
+    /// `idempotent`.
     fn retries_responses(&self) -> bool {
         self.traffic != Traffic::Transparent || self.rule.route.idempotent
     }

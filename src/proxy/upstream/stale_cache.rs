@@ -110,8 +110,8 @@ impl Audience {
 
         // The upstream gets the address, and may build its response on it.
         let address = received.address().to_string();
-        // It may also verify a credential that the route ignores. And under forward auth without `copy_headers`,
-        // a logged-in user looks anonymous.
+        // It may also verify a credential that the route ignores. And under forward auth without
+        // `copy_headers`, a logged-in user looks anonymous.
         let has_credential = received.headers().contains_key(header::AUTHORIZATION)
             || received.headers().contains_key("x-api-key")
             || received.arrival().caller.certificate.is_some()

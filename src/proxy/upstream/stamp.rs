@@ -140,8 +140,10 @@ mod tests {
             paid_by_local_share: SmallVec::new(),
             unleased: SmallVec::new(),
         };
+
         let mut headers = HeaderMap::new();
         stamp(&mut headers, BootNs(6), [None, Some(&spent)]);
+
         assert_eq!(headers["quorumgate-admitted-ns"], "5");
         assert_eq!(
             headers["quorumgate-charges"],

@@ -9,8 +9,8 @@ const HEAD_BYTES_MAX: usize = 512;
 /// More than fit into a head.
 const HEADERS_MAX: usize = HEAD_BYTES_MAX / 3;
 
-/// Checks that the result does not depend on how the stream is split into reads, and that the scanner and httparse agree on
-/// where each request ends.
+/// Checks that the result does not depend on how the stream is split into reads, and that the scanner and
+/// httparse agree on where each request ends.
 ///
 /// # Panics
 /// If a property does not hold.
@@ -43,7 +43,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let seeds = [
         "GET /a?b=<\"c\"> HTTP/1.1\r\nhost: a\r\n\r\n\r\nGET / HTTP/1.0\r\n\r\n",
         "POST / HTTP/1.1\r\nContent-Length: 5\r\n\r\nhelloGET / HTTP/1.1\r\n\r\n",
-        "POST / HTTP/1.1\r\nTransfer-Encoding: gzip, chunked\r\n\r\n5;a=b;c=\"d\\\"\"\r\nhello\r\n0\r\nx: y\r\n\r\n",
+        "POST / HTTP/1.1\r\nTransfer-Encoding: gzip, chunked\r\n\r\n5;a=b;c=\"d\\\"\"\r\nhello\r\n0\r\n\
+         x: y\r\n\r\n",
         "POST / HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n0\r\nx_forwarded_for: a\r\n\r\n",
         "POST / HTTP/1.1\r\ncontent-length: 1\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n",
         "POST / HTTP/1.1\r\ncontent-length: 1\r\ncontent-length: 2\r\n\r\nab",

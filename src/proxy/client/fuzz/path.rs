@@ -5,8 +5,8 @@ use config::path::Path;
 use config::path_normalization::{self, decoded};
 use message::paths;
 
-/// Checks that normalisation is idempotent, decodes exactly once, does not depend on optional percent-encoding and leaves no
-/// dot segment, and that a rewritten path is valid.
+/// Checks that normalisation is idempotent, decodes exactly once, does not depend on optional
+/// percent-encoding and leaves no dot segment, and that a rewritten path is valid.
 ///
 /// # Panics
 /// If a property does not hold.

@@ -1,5 +1,5 @@
-//! Interim responses (1xx) over HTTP/1.1. hyper writes only `100 Continue`, so the others are written directly to the
-//! stream, between hyper's own writes.
+//! Interim responses (1xx) over HTTP/1.1. hyper writes only `100 Continue`, so the others are written
+//! directly to the stream, between hyper's own writes.
 
 use std::io::{self, Write as _};
 use std::pin::Pin;
@@ -27,8 +27,8 @@ struct Shared {
 }
 
 impl InterimQueue {
-    /// Queues an interim response. Must be called in the connection's task, while a request is being handled. If it cannot
-    /// be written immediately, it is dropped: clients do not depend on it.
+    /// Queues an interim response. Must be called in the connection's task, while a request is being handled.
+    /// If it cannot be written immediately, it is dropped: clients do not depend on it.
     pub(crate) fn push(&self, response: &Response<()>) {
         let mut queued = self.0.queued.lock();
         if self.0.is_busy.load(Ordering::Relaxed) || queued.len() > BYTES_MAX {

@@ -1,8 +1,8 @@
 //! Lingering close: reads and discards the rest of a request after an early response.
 //!
-//! Closing a socket with unread bytes resets the connection, and the client may lose the response. So the gateway closes its
-//! sending side first, then reads and drops what the client still sends, within limits of time and size (RFC 9112 section
-//! 9.6).
+//! Closing a socket with unread bytes resets the connection, and the client may lose the response. So the
+//! gateway closes its sending side first, then reads and drops what the client still sends, within limits of
+//! time and size (RFC 9112 section 9.6).
 
 use std::future::poll_fn;
 use std::mem::MaybeUninit;
@@ -16,7 +16,8 @@ use tokio::time::timeout;
 
 use super::scan::Scan;
 
-/// After this long without a byte, the client has sent everything, or has not noticed that the connection is closed.
+/// After this long without a byte, the client has sent everything, or has not noticed that the connection is
+/// closed.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 const PIECE_BYTES: usize = 8 << 10;
 

@@ -1,4 +1,5 @@
-//! Records a request whose head exceeds a limit of the node. It never enters the pipeline, so it would leave no record.
+//! Records a request whose head exceeds a limit of the node. It never enters the pipeline, so it would leave
+//! no record.
 
 use std::sync::Arc;
 

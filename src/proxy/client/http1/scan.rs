@@ -1,9 +1,9 @@
-//! Parses the same bytes as hyper, to find requests that hyper accepts but another parser could read differently (RFC 9112).
-//! This prevents request smuggling. Pure.
+//! Parses the same bytes as hyper, to find requests that hyper accepts but another parser could read
+//! differently (RFC 9112). This prevents request smuggling. Pure.
 //!
-//! hyper itself rejects bare CR, control characters, folded headers, a space before a colon, versions other than 1.0 and
-//! 1.1, and heads and trailers that are too large. This checks only the rest, so it costs one search per line end and the
-//! parsing of body lengths.
+//! hyper itself rejects bare CR, control characters, folded headers, a space before a colon, versions other
+//! than 1.0 and 1.1, and heads and trailers that are too large. This checks only the rest, so it costs one
+//! search per line end and the parsing of body lengths.
 
 use std::ops::Range;
 
@@ -34,7 +34,8 @@ const IS_USUAL_IN_TARGET: [bool; 256] = {
     table
 };
 
-/// Not allowed in trailers: they would change the meaning of the head if merged into it (RFC 9110 section 6.5.1).
+/// Not allowed in trailers: they would change the meaning of the head if merged into it (RFC 9110 section
+/// 6.5.1).
 const FORBIDDEN_TRAILERS: [&str; 16] = [
     "authorization",
     "connection",
@@ -131,8 +132,8 @@ impl Scan {
         self.progress
     }
 
-    /// Positions of `"`, `<`, `>` and non-ASCII bytes in the query of a target, within the most recent bytes. They are
-    /// unambiguous but must be percent-encoded (RFC 3986 section 3.4), which some clients do not do.
+    /// Positions of `"`, `<`, `>` and non-ASCII bytes in the query of a target, within the most recent bytes.
+    /// They are unambiguous but must be percent-encoded (RFC 3986 section 3.4), which some clients do not do.
     pub(crate) fn take_unencoded(&mut self) -> Vec<usize> {
         std::mem::take(&mut self.unencoded)
     }
@@ -181,7 +182,8 @@ impl Scan {
         let was_start = matches!(self.state, State::Start { .. });
         let is_usual_start = was_start && self.line.is_empty() && is_usual_request_line(&rest[..count]);
 
-        // hyper rejects these characters and invalid UTF-8 in a query, so note where `Strict` must percent-encode them.
+        // hyper rejects these characters and invalid UTF-8 in a query, so note where `Strict` must
+        // percent-encode them.
         if was_start
             && !is_usual_start
             && (memchr::memchr3(b'"', b'<', b'>', &rest[..count]).is_some() || !rest[..count].is_ascii())
@@ -334,18 +336,19 @@ fn query_in(line: &[u8], more: &[u8]) -> Range<usize> {
     query_start.saturating_sub(line.len())..target_end.saturating_sub(line.len())
 }
 
-/// Whether `line` is a complete request line that passes [`check_request_line`] and needs no percent-encoding. One pass
-/// decides both for almost every request.
+/// Whether `line` is a complete request line that passes [`check_request_line`] and needs no
+/// percent-encoding. One pass decides both for almost every request.
 fn is_usual_request_line(line: &[u8]) -> bool {
     let Some(line) = line.strip_suffix(b" HTTP/1.1\r\n") else { return false };
     let Some(space) = line.iter().position(|b| *b == b' ') else { return false };
     line[space + 1..].iter().all(|b| IS_USUAL_IN_TARGET[usize::from(*b)])
 }
 
-/// Rejects fragments, which hyper would drop, and bytes that must be percent-encoded, which hyper would pass on.
+/// Rejects fragments, which hyper would drop, and bytes that must be percent-encoded, which hyper would pass
+/// on.
 ///
-/// Also rejects a line without a version. An HTTP/0.9 client sends nothing after it, and hyper parses a head that arrives
-/// in several reads only once it is complete.
+/// Also rejects a line without a version. An HTTP/0.9 client sends nothing after it, and hyper parses a head
+/// that arrives in several reads only once it is complete.
 fn check_request_line(line: &[u8]) -> Result<(), &'static str> {
     let mut parts = line.splitn(3, |b| *b == b' ').skip(1);
     let (Some(target), Some(_version)) = (parts.next(), parts.next()) else {
@@ -493,7 +496,8 @@ mod tests {
             b"GET / HTTP/1.1\r\nhost: a\r\n\r\n",
             b"\r\nGET / HTTP/1.1\r\n\r\n\r\nGET / HTTP/1.1\r\n\r\n",
             b"POST / HTTP/1.1\r\ncontent-length: 12\r\n\r\n\n\n\nnot a headGET / HTTP/1.1\r\n\r\n",
-            b"POST / HTTP/1.1\r\nTransfer-Encoding:\tChunked \r\n\r\n5;a=b;c=\"d;\\\"e\"\r\n\nello\r\n0\r\nx: y\r\n\r\n\r\n",
+            b"POST / HTTP/1.1\r\nTransfer-Encoding:\tChunked \r\n\r\n5;a=b;c=\"d;\\\"e\"\r\n\nello\r\n0\r\n\
+              x: y\r\n\r\n\r\n",
             b"POST / HTTP/1.1\r\ntransfer-encoding: gzip, chunked\r\n\r\n0A\r\n0123456789\r\n000\r\n\r\n",
             b"POST / HTTP/1.1\r\ncontent-length: 0\r\n\r\nGET / HTTP/1.1\r\n\r\n",
             b"POST / HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n1 ; a = b\r\n.\r\n0\r\n\r\n",
@@ -536,6 +540,7 @@ mod tests {
             format!("{chunked}0\r\nx: y\n"),
             format!("{chunked}0\r\nx : y\r\n"),
         ];
+
         for text in ambiguity {
             // Everything passes except the last line feed, which would complete the line.
             assert_eq!(unambiguous_bytes(text.as_bytes()), Some(text.len() - 1), "{}", text.escape_debug());

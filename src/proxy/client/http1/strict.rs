@@ -1,9 +1,10 @@
 //! Wraps the client's stream so that hyper never sees an ambiguous request.
 //!
-//! At the first ambiguous byte, hyper is given bytes that it always rejects, and nothing after them. So hyper first responds
-//! to the earlier requests, then rejects this one with 400 and closes the connection.
+//! At the first ambiguous byte, hyper is given bytes that it always rejects, and nothing after them. So hyper
+//! first responds to the earlier requests, then rejects this one with 400 and closes the connection.
 //!
-//! Characters in a query that only lack their percent-encoding are encoded here, because hyper would reject them.
+//! Characters in a query that only lack their percent-encoding are encoded here, because hyper would reject
+//! them.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,8 +20,8 @@ use tracing::debug;
 use super::linger::Linger;
 use super::scan::{Progress, Scan};
 
-/// Invalid everywhere: NUL in a head, in a trailer or after CR, bare LF in a chunk extension. The two line ends make hyper
-/// parse it.
+/// Invalid everywhere: NUL in a head, in a trailer or after CR, bare LF in a chunk extension. The two line
+/// ends make hyper parse it.
 const POISON: &[u8] = b"\0\n\0\r\n\r\n";
 
 /// Stops a [`Strict`] stream's checks when the connection switches protocols. Also reports what was read.
@@ -115,7 +116,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for Strict<S> {
             return Poll::Ready(Ok(()));
         }
         if self.rejected {
-            // hyper already has enough to reject the request. EOF would cut off a response that is being written.
+            // hyper already has enough to reject the request. EOF would cut off a response that is being
+            // written.
             return Poll::Pending;
         }
 

@@ -1,6 +1,7 @@
 //! The streams of one connection that wait for the [pacer](crate::pacing).
 //!
-//! They count against `streams_max`, which slows the client down. A stream that the client resets meanwhile is never started.
+//! They count against `streams_max`, which slows the client down. A stream that the client resets meanwhile
+//! is never started.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -15,8 +16,9 @@ use tokio::time::Instant;
 
 use crate::pacing::{Pacer, StreamCredit};
 
-/// While the oldest stream's wait is in this range, the newest stream starts first. In order of arrival, every stream would start
-/// just before its client gives up. A client that waits beyond the range is patient, and must not starve.
+/// While the oldest stream's wait is in this range, the newest stream starts first. In order of arrival,
+/// every stream would start just before its client gives up. A client that waits beyond the range is patient,
+/// and must not starve.
 const NEWEST_FIRST: Range<Duration> = Duration::from_secs(1)..Duration::from_secs(5);
 
 pub(super) struct NewStream {

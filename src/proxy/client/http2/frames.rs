@@ -1,12 +1,12 @@
 //! Works around two gaps in the h2 library's frame parsing:
 //!
-//! - It ignores pseudo-headers at the start of request trailers, although they make the request malformed (RFC 9113 section
-//!   8.1). It does reject them after a regular header, so `age` is inserted at the start of all trailers. `age` is not
-//!   allowed in trailers and is removed later.
+//! - It ignores pseudo-headers at the start of request trailers, although they make the request malformed
+//!   (RFC 9113 section 8.1). It does reject them after a regular header, so `age` is inserted at the start of
+//!   all trailers. `age` is not allowed in trailers and is removed later.
 //! - It does not report when the client last sent or read something.
 //!
-//! Not fixable here: a `"`, `<` or `>` in the query of `:path` resets the stream, and an invalid header name or value closes
-//! the connection, before the gateway sees the request.
+//! Not fixable here: a `"`, `<` or `>` in the query of `:path` resets the stream, and an invalid header name
+//! or value closes the connection, before the gateway sees the request.
 
 use std::io;
 use std::pin::Pin;
@@ -26,7 +26,8 @@ const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 /// The preface comes before the first frame.
 const PREFACE_BYTES: usize = 24;
-/// At most two table size updates of a few bytes may come first (RFC 7541 section 4.2); h2 rejects any after `age`.
+/// At most two table size updates of a few bytes may come first (RFC 7541 section 4.2); h2 rejects any after
+/// `age`.
 const SIZES_BYTES_MAX: usize = 16;
 /// Streams to remember. After an early response, a client may never end its request.
 const OPEN_MAX: usize = 1024;
@@ -69,7 +70,8 @@ impl<S> Frames<S> {
         self.is_active.clone()
     }
 
-    /// A write that was never blocked proves nothing, because the kernel also buffers data for a client that has vanished.
+    /// A write that was never blocked proves nothing, because the kernel also buffers data for a client that
+    /// has vanished.
     fn track_write<T>(&mut self, polled: Poll<T>) -> Poll<T> {
         if self.is_write_blocked && polled.is_ready() {
             self.is_active.store(true, Ordering::Relaxed);
@@ -78,7 +80,8 @@ impl<S> Frames<S> {
         polled
     }
 
-    /// How many bytes can be passed on unchanged. `None`: these are trailers, or the frame header is incomplete.
+    /// How many bytes can be passed on unchanged. `None`: these are trailers, or the frame header is
+    /// incomplete.
     fn pass(&mut self, bytes: &[u8]) -> Option<usize> {
         if self.left_bytes > 0 {
             let count = self.left_bytes.min(bytes.len());
@@ -91,7 +94,8 @@ impl<S> Frames<S> {
         let [_, _, _, frame_type, flags, ..] = *head;
         let ends_stream = flags & END_STREAM != 0;
         match (frame_type, self.position(head)) {
-            // A frame of the maximum size has no room for another header, and is too long for trailers anyway.
+            // A frame of the maximum size has no room for another header, and is too long for trailers
+            // anyway.
             (HEADERS, Some(_)) if length(head) < self.frame_bytes_max => return None,
             (HEADERS, None) if !ends_stream => {
                 if self.open.len() == OPEN_MAX {
@@ -163,8 +167,8 @@ fn stream(head: &[u8; HEAD_BYTES]) -> u32 {
     u32::from_be_bytes([head[5] & 0x7f, head[6], head[7], head[8]])
 }
 
-/// The position of the first header in the payload of a HEADERS frame: after padding length, priority and table size
-/// updates. `None`: more bytes are needed.
+/// The position of the first header in the payload of a HEADERS frame: after padding length, priority and
+/// table size updates. `None`: more bytes are needed.
 fn fields_at(flags: u8, payload: &[u8], length: usize) -> Option<usize> {
     let pad_length_bytes = usize::from(flags & PADDED != 0);
     let priority_bytes = if flags & PRIORITY != 0 { 5 } else { 0 };
@@ -304,6 +308,7 @@ mod tests {
     #[tokio::test]
     async fn trailers_begin_with_a_regular_header_at_any_read_size() {
         let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+
         // given requests, and trailers: plain, padded with a priority, after table size updates, and empty
         let heads = [1, 3, 5, 7, 9, 11].map(|stream| frame(HEADERS, 4, stream, &[0x82])).concat();
         let ends = [frame(DATA, END_STREAM, 9, b"hi"), frame(RST_STREAM, 0, 11, &[0, 0, 0, 8])].concat();
@@ -326,9 +331,11 @@ mod tests {
             sent.extend(given);
             expected.extend(made);
         }
+
         // and HEADERS that are not trailers: of a new stream, and of ended streams, which h2 rejects
         let last = [13, 1, 9, 11].map(|stream| frame(HEADERS, 5, stream, &[0x82])).concat();
         (sent, expected) = ([sent, last.clone()].concat(), [expected, last].concat());
+
         for piece in 1..=sent.len() {
             // when they arrive in pieces, and the last frame is truncated
             let (client, theirs) = tokio::io::duplex(piece);
@@ -338,6 +345,7 @@ mod tests {
                 let mut client = client;
                 tokio::io::AsyncWriteExt::write_all(&mut client, &text).await
             });
+
             let mut got = Vec::new();
             frames.read_to_end(&mut got).await.expect("no error");
             write.await.expect("no panic").expect("it is read");

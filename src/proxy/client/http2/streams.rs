@@ -1,7 +1,7 @@
 //! The streams of one HTTP/2 connection. They run inside the connection's task and end with it.
 //!
-//! A stream that panics is reset, and the others continue. A stream is also reset if the client does not read the response
-//! in time: it may keep its flow-control window closed, and writes then wait without an error.
+//! A stream that panics is reset, and the others continue. A stream is also reset if the client does not read
+//! the response in time: it may keep its flow-control window closed, and writes then wait without an error.
 
 use std::future::{Future, poll_fn};
 use std::panic::AssertUnwindSafe;
@@ -260,7 +260,8 @@ impl ResponseSender {
             self.to_client.reserve_capacity(piece.len());
             while self.to_client.capacity() == 0 {
                 if !is_copied {
-                    // The piece may be a slice of a large read buffer, which it would keep in memory while it waits.
+                    // The piece may be a slice of a large read buffer, which it would keep in memory while it
+                    // waits.
                     piece = Bytes::copy_from_slice(&piece);
                     is_copied = true;
                 }

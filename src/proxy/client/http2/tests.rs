@@ -1,4 +1,5 @@
-//! HTTP/2 from the client's side: through hyper's client, and frame by frame for what no well-behaved client does.
+//! HTTP/2 from the client's side: through hyper's client, and frame by frame for what no well-behaved client
+//! does.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -165,7 +166,8 @@ impl Raw {
         self.0.stream.write_all(bytes).await.expect("open");
     }
 
-    /// Returns stream and payload of the next frame of `kind`, and skips others. `None`: the connection has closed.
+    /// Returns stream and payload of the next frame of `kind`, and skips others. `None`: the connection has
+    /// closed.
     async fn next(&mut self, kind: u8) -> Option<(u32, Vec<u8>)> {
         loop {
             let mut head = [0; 9];
@@ -199,7 +201,8 @@ async fn rapid_resets_close_the_connection() {
 
 #[tokio::test(start_paused = true)]
 async fn provoked_server_resets_close_the_connection() {
-    // given a client that makes the gateway reset its streams (CVE-2025-8671), by growing a window beyond its maximum
+    // given a client that makes the gateway reset its streams (CVE-2025-8671), by growing a window beyond its
+    // maximum
     let mut client = Raw::connect(|_, _| UpstreamAction::RespondAfter(Duration::from_secs(5), OK), &[]).await;
     let mut ended = false;
     let mut number = 1;
@@ -280,13 +283,16 @@ async fn a_panic_affects_one_stream_and_all_are_dropped_with_the_connection() {
             ended.fetch_add(1, Ordering::Relaxed);
         });
     }
+
     std::future::poll_fn(|cx| {
         running.poll(cx);
         if running.is_empty() { std::task::Poll::Ready(()) } else { std::task::Poll::Pending }
     })
     .await;
+
     // then the others finish
     assert_eq!(ended.load(Ordering::Relaxed), 2);
+
     // and a stream that was never polled is dropped with the connection
     let kept = Arc::new(());
     let held = kept.clone();

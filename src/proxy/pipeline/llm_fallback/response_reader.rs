@@ -46,8 +46,8 @@ pub(super) struct ResponseReader<'r> {
 }
 
 impl ResponseReader<'_> {
-    /// Attaches `meter`, and reads the body until it is clear whether the attempt has failed and what the cost
-    /// header is.
+    /// Attaches `meter`, and reads the body until it is clear whether the attempt has failed and what the
+    /// cost header is.
     pub(super) async fn read(
         &self,
         response: &mut Response<ResponseBody>,

@@ -110,7 +110,11 @@ async fn decide(
         Err(rejection) => {
             // Envoy ignores the response to a report.
             if check.purpose == Purpose::Report && revision.named_quotas.should_warn_of_unbilled_cost() {
-                tracing::warn!(id = %exchange.arrival.id, reason = %rejection, "a cost that Envoy reported is not billed");
+                tracing::warn!(
+                    id = %exchange.arrival.id,
+                    reason = %rejection,
+                    "a cost that Envoy reported is not billed"
+                );
             }
             return Err(rejection);
         }
@@ -118,8 +122,8 @@ async fn decide(
     if denial.is_some() && check.may_be_report && revision.named_quotas.should_warn_of_unbilled_cost() {
         tracing::warn!(
             id = %exchange.arrival.id,
-            "a cost from Envoy was denied and is not billed. If its descriptor has apply_on_stream_done, add the entry \
-             `mode: report`; otherwise `mode: check` turns this warning off"
+            "a cost from Envoy was denied and is not billed. If its descriptor has apply_on_stream_done, add \
+             the entry `mode: report`; otherwise `mode: check` turns this warning off"
         );
     }
 

@@ -17,10 +17,12 @@ use crate::steps::ProposeIdempotency;
 /// The route that takes `/v1`, of a configuration with these routes. `again` has the endpoint of `blue`.
 pub(super) fn route_of(routes: &[&str]) -> Arc<RouteRule> {
     let text = format!(
-        "upstreams: {{blue: {{endpoints: \"http://blue.test\"}}, again: {{endpoints: \"http://blue.test:80\"}}, \
+        "upstreams: {{blue: {{endpoints: \"http://blue.test\"}}, \
+         again: {{endpoints: \"http://blue.test:80\"}}, \
          sticky: {{endpoints: \"http://sticky.test\", sticky_cookie: {{name: s, path: /v1}}}}, \
          green: {{endpoints: \"http://green.test\"}}, gate: {{endpoints: \"http://gate.test\"}}}}\n\
-         issuers: {{dev: {{issuer: i, audiences: [a], keys: [{{kid: k, algorithm: HS256, secret: {{file: s}}}}]}}}}\n\
+         issuers: {{dev: {{issuer: i, audiences: [a], keys: [{{kid: k, algorithm: HS256, \
+         secret: {{file: s}}}}]}}}}\n\
          routes: [{}]\n",
         routes.join(", ")
     );
@@ -147,8 +149,9 @@ impl Client {
 
 const TOKEN_ONCE: &str =
     "{name: v1, match: {path: /v1}, upstream: blue, access: {issuers: [dev]}, idempotency_keys: {}}";
-const FORWARD_AUTH_ONCE: &str = "{name: v1, match: {path: /v1}, upstream: blue, access: public, idempotency_keys: {}, \
-                                 permission: {upstream: gate, path: /, copy_headers: [x-user]}}";
+const FORWARD_AUTH_ONCE: &str = "{name: v1, match: {path: /v1}, \
+    upstream: blue, access: public, idempotency_keys: {}, \
+    permission: {upstream: gate, path: /, copy_headers: [x-user]}}";
 const ANN: [&str; 4] = ["dev", "ann", "", "ann"];
 
 /// The first connection is the forward-auth service's, which identifies ann and bob in turns.
@@ -279,6 +282,7 @@ async fn a_stored_response_is_dropped_once_the_upstream_denies_or_deletes_the_re
         (|_, n| after(OK, n), "DELETE", "503"),
         (|_, n| after("HTTP/1.1 429 Later\r\ncontent-length: 0\r\n\r\n", n), "GET", "200"),
     ];
+
     for (index, (script, method, expected)) in cases.into_iter().enumerate() {
         let rule =
             route_of(&["{name: v1, match: {path: /v1}, upstream: blue, access: public, last_good_for: 10m}"]);
@@ -386,7 +390,8 @@ async fn a_cached_forward_auth_decision_is_for_the_same_claims_and_cookies() {
     assert_eq!(client.seen_by("gate.test").len(), 2);
     // `cache_by` names a header that only the service's response has.
     let rule = route_of(&["{name: v1, match: {path: /v1}, upstream: blue, access: public, \
-                           permission: {upstream: gate, path: /, copy_headers: [x-user], cache_for: 1m, cache_by: [x-user]}}"]);
+                           permission: {upstream: gate, path: /, copy_headers: [x-user], cache_for: 1m, \
+                           cache_by: [x-user]}}"]);
     let mut client = Client::connect_to(ann_then_bob, rule).await;
     for session in ["ann", "ann", "bob"] {
         client.request(&get(&format!("cookie: session={session}\r\n"))).await;
@@ -440,8 +445,10 @@ async fn an_id_token_is_not_a_bearer_token() {
 
 #[tokio::test(start_paused = true)]
 async fn an_upstream_sets_no_session_cookie_with_a_1xx_response() {
-    const RESPONSES: &str = "HTTP/1.1 103 Early Hints\r\nset-cookie: quorumgate-session-dev=1.x\r\nset-cookie: own=1\r\n\r\n\
-                             HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
+    const RESPONSES: &str = "HTTP/1.1 103 Early Hints\r\nset-cookie: quorumgate-session-dev=1.x\r\n\
+        set-cookie: own=1\r\n\r\n\
+                             HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\n\
+                             upgrade: websocket\r\n\
                              set-cookie: quorumgate-session-dev=1.x\r\nset-cookie: own=1\r\n\r\n";
     let mut client = Client::connect(|_, _| UpstreamAction::Echo(RESPONSES)).await;
     client.send(&get("connection: upgrade\r\nupgrade: websocket\r\n")).await;

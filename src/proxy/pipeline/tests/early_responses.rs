@@ -25,6 +25,7 @@ async fn a_rejection_reaches_a_client_that_sends_its_whole_body_before_reading()
     let own = public_route("match: {path: /v1}, respond: {status: 200, body: hello}");
     let guarded = route_with_access("match: {path: /v1}, upstream: blue", "{issuers: [dev]}");
     let counted = public_route("match: {path: /v1}, upstream: blue, quotas: [some]");
+
     // given a body that is sent at once, and one that takes ten seconds
     for (pieces, every) in [(1, Duration::ZERO), (10, Duration::from_secs(1))] {
         for (rule, head, status) in [
@@ -38,9 +39,11 @@ async fn a_rejection_reaches_a_client_that_sends_its_whole_body_before_reading()
         ] {
             let mut client = Client::connect_to(|_, _| UpstreamAction::RespondAfter(WEEK, OK), rule).await;
             let answer = client.upload(head, pieces, every).await;
+
             // then the client gets the response, which announces the close
             assert!(answer.starts_with(&format!("http/1.1 {status}")), "{head}: {answer}");
             assert!(status == "400" || answer.contains("connection: close\r\n"), "{head}: {answer}");
+
             // and the connection closes as soon as the request is complete
             sleep(Duration::from_millis(10)).await;
             assert_eq!(client.telemetry.summary().connections, 0, "{head}");
@@ -55,6 +58,7 @@ async fn lingering_is_bounded_in_time_and_bytes() {
         sleep(Duration::from_millis(10)).await;
         client.telemetry.summary().connections
     };
+
     // given a client that stalls, one that never finishes, and one that exceeds the linger limit
     let mut client = Client::connect(|_, _| UpstreamAction::Respond(OK)).await;
     client.request(refused).await;
@@ -62,6 +66,7 @@ async fn lingering_is_bounded_in_time_and_bytes() {
     assert_eq!(connections(&client).await, 1);
     sleep(Duration::from_secs(1)).await;
     assert_eq!(connections(&client).await, 0);
+
     let mut client = Client::connect(|_, _| UpstreamAction::Respond(OK)).await;
     client.request(refused).await;
     let begin = Instant::now();
@@ -69,6 +74,7 @@ async fn lingering_is_bounded_in_time_and_bytes() {
         sleep(Duration::from_millis(500)).await;
     }
     assert_eq!(begin.elapsed().as_secs(), 20);
+
     let mut client = Client::connect(|_, _| UpstreamAction::Respond(OK)).await;
     client.request(refused).await;
     let mut sent = 0;

@@ -85,11 +85,13 @@ async fn an_exchange_records_its_endpoint_attempts_and_byte_counts() {
         keyring_changed_at: Arc::default(),
     });
     let mut client = Client::of(Arc::new(gateway), net, telemetry, PortSettings::default()).await;
+
     // when a client sends two requests, one with a body, and one whose body is too large
     client.request(GET).await;
     client.request(GET).await;
     client.request("POST /v1 HTTP/1.1\r\nhost: h\r\ncontent-length: 5\r\n\r\nhello").await;
     client.request("POST /v1 HTTP/1.1\r\nhost: h\r\ncontent-length: 11\r\n\r\n").await;
+
     // then each is reported once, with its outcome
     let reported = notes.0.lock().clone();
     assert_eq!(

@@ -10,7 +10,8 @@ use super::*;
 
 /// The handshake response for the key that the tests' fixed random source produces.
 const SWITCHED: &str = "HTTP/1.1 101 Switching Protocols\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\
-                        sec-websocket-accept: CdXSYUsvsaMthlEXWDNURGWA/1o=\r\nsec-websocket-protocol: chat\r\n\r\n";
+                        sec-websocket-accept: CdXSYUsvsaMthlEXWDNURGWA/1o=\r\n\
+                        sec-websocket-protocol: chat\r\n\r\n";
 
 /// An HTTP/2 client.
 struct Http2 {
@@ -112,6 +113,7 @@ async fn extended_connect_becomes_an_http1_upgrade_at_the_upstream() {
     // given a client that requests WebSocket, which needs no key over HTTP/2
     let mut client = Http2::connect(|_, _| UpstreamAction::Echo(SWITCHED)).await;
     let mut stream = client.ask(websocket("/v1/chat?a=b").header("sec-websocket-key", "mine")).await;
+
     // when the upstream accepts, then it has seen a handshake that the gateway generated
     let seen = client.client.seen().remove(0);
     assert!(seen.starts_with("GET /chat?a=b HTTP/1.1\r\n"), "{seen}");
@@ -130,6 +132,7 @@ async fn extended_connect_becomes_an_http1_upgrade_at_the_upstream() {
         !seen.contains("mine") && !seen.contains("content-length") && !seen.contains("transfer"),
         "{seen}"
     );
+
     // which the client does not see
     let status = stream.head.status.as_u16();
     let fields = &stream.head.headers;
@@ -138,12 +141,14 @@ async fn extended_connect_becomes_an_http1_upgrade_at_the_upstream() {
         assert!(!fields.contains_key(hidden), "{hidden}");
     }
     assert!(fields.contains_key("x-request-id"));
+
     // and data flows both ways, alongside other streams
     stream.echoes("ping").await;
     let mut second = client.open().await;
     second.echoes("other").await;
     stream.echoes("pong").await;
     assert_eq!(client.tunnels().await, 2);
+
     // and a half-close is passed on, while the other direction stays open
     stream.to.send_data("last".into(), true).expect("it is open");
     assert_eq!(stream.text().await, "last");
@@ -221,6 +226,7 @@ async fn a_tunnel_needs_a_correct_101_from_the_upstream() {
     fn forbids(_: usize, _: usize) -> UpstreamAction {
         UpstreamAction::Respond("HTTP/1.1 403 Forbidden\r\ncontent-length: 2\r\n\r\nno")
     }
+
     // given upstreams that decline the upgrade or accept it incorrectly; a 200 would open the tunnel
     for (script, status, words) in [
         (chats as Script, 502, "upstream-broken"),
@@ -244,6 +250,7 @@ async fn a_disallowed_protocol_is_rejected_before_anything_is_charged() {
     let none = "match: {path: /v1}, respond: {status: 200}".to_owned();
     let plain = || http::Request::builder().method("CONNECT").uri("api.test:80");
     let call = || websocket("/v1/chat").header("content-type", "application/grpc");
+
     // given routes without upgrades, with another protocol, with a token, and no route at all
     for (edit, access, request, status) in [
         (aimed(""), "public", websocket("/v1/chat"), 501),
@@ -259,6 +266,7 @@ async fn a_disallowed_protocol_is_rejected_before_anything_is_charged() {
         let rule = route_with_access(&edit, access);
         let mut client =
             Http2::of(Client::connect_to(|_, _| UpstreamAction::Echo(SWITCHED), rule).await).await;
+
         // when a stream requests the upgrade, then it is rejected before the upstream, and the connection
         // stays open
         let head = client.ask(request).await.head;

@@ -30,6 +30,7 @@ fn with_forward_auth() -> Arc<RouteRule> {
         cache_for: Duration::ZERO,
         cache_by: vec![],
     };
+
     rule.forward_auth =
         Some(Box::new(ForwardAuthRule::compile(&forward_auth, Arc::new(upstream)).expect("a valid rule")));
     Arc::new(rule)
@@ -48,8 +49,10 @@ async fn an_approved_request_is_forwarded_with_the_copied_headers() {
         _ => UpstreamAction::Respond(OK),
     };
     let mut client = Client::connect_to(script, with_forward_auth()).await;
+
     let (head, _) = client.request(POST).await;
     assert!(head.starts_with("http/1.1 200") && head.contains("set-cookie: sid=2"), "{head}");
+
     let seen = client.seen();
     let [request, sent] = seen.as_slice() else { panic!("{seen:?}") };
     assert!(
@@ -67,6 +70,7 @@ async fn an_approved_request_is_forwarded_with_the_copied_headers() {
     for claim in ["content-length", "x-original-url", "proxy: ", "10.0.0.1", "x-forwarded-method: GET"] {
         assert!(!request.contains(claim), "{claim} in {request}");
     }
+
     assert!(
         sent.contains("remote-user: ann") && !sent.contains("forged") && !sent.contains("x-other"),
         "{sent}"
@@ -89,11 +93,13 @@ async fn an_approval_is_cached_per_caller_and_target_until_it_expires() {
             "GET /v1/{path} HTTP/1.1\r\nhost: api.test\r\nauthorization: {who}\r\nx-other: {path}\r\n\r\n"
         )
     };
+
     // when the same caller repeats a request, then the service is called once
     for _ in 0..3 {
         client.request(&request("a", "ann")).await;
     }
     assert_eq!(auth_calls(&client), 1);
+
     // but it is called again for another path, for another caller, and after expiry
     client.request(&request("b", "ann")).await;
     client.request(&request("a", "bob")).await;

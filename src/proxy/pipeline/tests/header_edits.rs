@@ -19,8 +19,8 @@ fn values<'a>(head: &'a str, name: &str) -> Vec<&'a str> {
 async fn templates_are_filled_from_the_request_before_its_rewrite() {
     let rule = route_with(
         "access: public, rewrite: {template: '/item?id={item}'}, headers: {request: {set: {\
-         x-a: {template: '{client_address} {scheme}://{host}{path} {{{route}}}'}, x-b: {template: '{request_uri}'}}}, \
-         response: {add: {x-c: {template: 'item={item}'}}}}",
+         x-a: {template: '{client_address} {scheme}://{host}{path} {{{route}}}'}, \
+         x-b: {template: '{request_uri}'}}}, response: {add: {x-c: {template: 'item={item}'}}}}",
     );
     let mut client = Client::connect_to(|_, _| UpstreamAction::Respond(OK), rule).await;
     let (head, _) =
@@ -73,7 +73,8 @@ async fn a_stale_response_is_edited_like_a_fresh_one() {
 async fn only_the_cookies_of_the_upstream_are_rewritten() {
     const COOKIE: &str = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\nset-cookie: a=1; path=/\r\n\r\n";
     let rule = route_with(
-        "access: public, rewrite_cookies: {path: {/: /v1}}, headers: {response: {add: {set-cookie: 'b=1; path=/'}}}",
+        "access: public, rewrite_cookies: {path: {/: /v1}}, \
+         headers: {response: {add: {set-cookie: 'b=1; path=/'}}}",
     );
     let mut client = Client::connect_to(|_, _| UpstreamAction::Respond(COOKIE), rule).await;
     let (head, _) = client.request(&get("")).await;
@@ -129,7 +130,8 @@ async fn forward_auth_gets_no_replaced_value_except_a_credential() {
         ("set: {x-api-key: internal}", "x-api-key", "acme"),
     ] {
         let rule = route_with(&format!(
-            "access: public, forward_auth: {{upstream: gate, path: /check}}, headers: {{request: {{{edits}}}}}"
+            "access: public, forward_auth: {{upstream: gate, path: /check}}, \
+             headers: {{request: {{{edits}}}}}"
         ));
         let mut client = Client::connect_to(|_, _| UpstreamAction::Respond(OK), rule).await;
         client.request(&format!("GET /v1/globex HTTP/1.1\r\nhost: api.test\r\n{name}: acme\r\n\r\n")).await;

@@ -74,11 +74,13 @@ async fn serve(stream: DuplexStream, script: Script, streams_max: u32, connectio
     let mut builder = h2::server::Builder::new();
     builder.max_concurrent_streams(streams_max).initial_window_size(WINDOW_BYTES);
     let Ok(mut http2) = builder.handshake(stream).await else { return };
+
     let mut ignored = Vec::new();
     for number in 0.. {
         let Some(Ok((request, mut respond))) = http2.accept().await else { return };
         let line = format!("{} {} {:?}", request.method(), request.uri(), request.headers());
         seen.requests.lock().push(line);
+
         match script(connection, number) {
             Act::SayAfter(wait, text) => {
                 tokio::spawn(say(request, respond, wait, text, seen.clone()));
@@ -138,6 +140,7 @@ async fn say(
         }
     };
     seen.bodies.lock().push(ended);
+
     sleep(wait).await;
     let head = Response::builder().header("content-length", text.len()).body(()).expect("a head");
     // The gateway may have disconnected.
@@ -247,22 +250,26 @@ async fn requests_share_connections_and_no_more_are_opened_than_needed() {
     for _ in 0..4 {
         others.push(first.another().await);
     }
+
     let begin = Instant::now();
     first.send(GET).await;
     for other in &mut others {
         other.send(GET).await;
     }
+
     // when they get their responses, then it is concurrently, over three connections
     first.read_response().await;
     for other in &mut others {
         other.read_response().await;
     }
     assert_eq!((begin.elapsed().as_secs(), count(&seen)), (1, (3, 5)));
+
     // and later requests reuse those until their idle timeout
     for _ in 0..3 {
         first.request(GET).await;
     }
     assert_eq!(count(&seen), (3, 8));
+
     drop(others);
     let mut late = first.another().await;
     sleep(Duration::from_secs(62)).await;
@@ -405,12 +412,14 @@ async fn a_grpc_call_gets_grpc_errors_and_its_own_timeout() {
             format!("content-type: application/grpc\r\ngrpc-timeout: {timeout}\r\ncontent-length: 0");
         format!("POST {path} HTTP/1.1\r\nhost: h\r\n{fields}\r\n\r\n")
     };
+
     // given calls without a route, with a shorter timeout than the upstream's, and with a longer one
     for (path, timeout, code, after_ms) in
         [("/other", "1S", "12", 0), ("/v1", "1500m", "4", 1_500), ("/v1", "1H", "4", 10_000)]
     {
         let begin = Instant::now();
         let (head, body) = client.request(&call(path, timeout)).await;
+
         // then each gets a gRPC status, on time
         assert!(head.starts_with("http/1.1 200") && body.is_empty(), "{head}{body}");
         assert!(
@@ -419,6 +428,7 @@ async fn a_grpc_call_gets_grpc_errors_and_its_own_timeout() {
         );
         assert_eq!(begin.elapsed().as_millis(), after_ms);
     }
+
     // and the metrics count the real status
     let summary = client.telemetry.summary();
     assert_eq!((summary.answered_2xx, summary.answered_4xx, summary.upstream_failed), (0, 1, 2));

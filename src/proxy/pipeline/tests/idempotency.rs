@@ -87,6 +87,7 @@ async fn a_request_that_the_upstream_did_not_process_can_be_retried() {
             ["503", "503 replayed", "503 replayed"],
         ),
     ];
+
     for protocol in [3, 4] {
         for (script, outcomes) in cases {
             let mut client = client_of(&Store::at_protocol(protocol), script).await;

@@ -6,7 +6,8 @@ use super::*;
 fn hints(_: usize, _: usize) -> UpstreamAction {
     UpstreamAction::Pieces(&[
         "HTTP/1.1 100 Continue\r\n\r\n\
-         HTTP/1.1 103 Early Hints\r\nlink: </a.css>; rel=preload\r\nconnection: x-a\r\nx-a: 1\r\nx-secret: 1\r\n\r\n\
+         HTTP/1.1 103 Early Hints\r\nlink: </a.css>; rel=preload\r\nconnection: x-a\r\nx-a: 1\r\n\
+         x-secret: 1\r\n\r\n\
          HTTP/1.1 103 Early Hints\r\nlink: </b.css>; rel=preload\r\ncontent-length: 5\r\n\r\n",
         OK,
     ])

@@ -10,25 +10,30 @@ fn options(forwards: &str) -> String {
 async fn options_honours_max_forwards() {
     let rule = public_route("match: {path: /v1, methods: [OPTIONS, GET, PUT]}, upstream: blue");
     let mut client = Client::connect_to(|_, _| UpstreamAction::Respond(OK), rule).await;
+
     for (given, passed) in [("1", "0"), ("10", "9"), ("99999999999999999999", "18446744073709551614")] {
         let (head, _) = client.request(&options(given)).await;
         assert!(head.starts_with("http/1.1 200"), "{head}");
         let seen = client.seen().pop().expect("the upstream got a request");
         assert!(seen.contains(&format!("max-forwards: {passed}\r\n")), "{seen}");
     }
+
     // and at zero the gateway responds itself
     let (head, body) = client.request(&options("0")).await;
     assert!(head.starts_with("http/1.1 200") && body.is_empty(), "{head}{body}");
     assert!(head.contains("allow: get, head, options, put\r\n"), "{head}");
+
     for bad in ["", "-1", "1, 2", "1\r\nmax-forwards: 1"] {
         let (head, body) = client.request(&options(bad)).await;
         assert!(head.starts_with("http/1.1 400") && body.contains("Max-Forwards"), "{bad}: {head}{body}");
     }
     assert_eq!(client.seen().len(), 3);
+
     // and other methods ignore the header
     let (head, _) = client.request(&options("0").replace("OPTIONS", "GET")).await;
     assert!(head.starts_with("http/1.1 200"), "{head}");
     assert!(client.seen()[3].contains("max-forwards: 0\r\n"), "{}", client.seen()[3]);
+
     // and TRACE is never forwarded
     for forwards in ["0", "5"] {
         let (head, _) = client.request(&options(forwards).replace("OPTIONS", "TRACE")).await;

@@ -88,6 +88,7 @@ async fn a_body_is_copied_whole_or_not_at_all() {
         |length: &str, body: &str| format!("POST /v1/a HTTP/1.1\r\nhost: api.test\r\n{length}\r\n\r\n{body}");
     let chunked = "transfer-encoding: chunked";
     let of = |bytes: u64| Client::connect_to(|_, _| UpstreamAction::Respond(OK), rule_with(81, bytes));
+
     // given limits that the body fits in
     for (length, body) in
         [("content-length: 2", "hi"), (chunked, "2\r\nhi\r\n0\r\n\r\n"), ("content-length: 0", "")]
@@ -100,12 +101,14 @@ async fn a_body_is_copied_whole_or_not_at_all() {
         assert_eq!(copy.contains("content-length: 2"), !body.is_empty(), "{copy}");
         assert!(!copy.contains("chunked"), "{copy}");
     }
+
     // and limits that it exceeds, with or without `Content-Length`
     for (length, body) in [("content-length: 3", "hey"), (chunked, "2\r\nhe\r\n1\r\ny\r\n0\r\n\r\n")] {
         let mut client = of(2).await;
         assert!(client.request(&post(length, body)).await.0.starts_with("http/1.1 200"));
         wait_for(&client, "too-large", 1).await;
     }
+
     // and a client that disconnects mid-body
     let mut client = of(10).await;
     client.send(&post("content-length: 9", "half")).await;
@@ -163,9 +166,9 @@ async fn one_client_cannot_take_every_mirror_slot() {
     let script: Script = |connection, _| {
         if connection == 0 { UpstreamAction::Respond(OK) } else { UpstreamAction::RespondAfter(WEEK, OK) }
     };
-    let rule = callers::route_of(&[
-        "{name: v1, match: {path: /v1}, upstream: blue, access: {issuers: [dev]}, mirror: {upstream: green, percentage: 100%}}",
-    ]);
+    let rule =
+        callers::route_of(&["{name: v1, match: {path: /v1}, upstream: blue, access: {issuers: [dev]}, \
+         mirror: {upstream: green, percentage: 100%}}"]);
     let net = Arc::new(TestNet { script, connections: AtomicUsize::new(0), seen: Arc::default() });
     let telemetry = Telemetry::new();
     let mut gateway = Arc::into_inner(gateway(net.clone(), rule, &telemetry)).expect("the only reference");
@@ -179,11 +182,13 @@ async fn one_client_cannot_take_every_mirror_slot() {
     );
     let mut client = Client::of(Arc::new(gateway), net, telemetry, PortSettings::default()).await;
     let request_of = |name: &str| callers::get(&callers::bearer(&format!(r#""sub":"{name}""#)));
+
     // when one client sends six requests, then it gets half of the slots
     for _ in 0..6 {
         client.request(&request_of("ann")).await;
     }
     wait_for(&client, "busy", 4).await;
+
     // and another client's request is still mirrored
     client.request(&request_of("bob")).await;
     let usage = capacity.mirrored_requests();

@@ -1,4 +1,5 @@
-//! Calendar quotas, late costs, concurrency limits and shadow mode in the request path, against in-memory ledgers.
+//! Calendar quotas, late costs, concurrency limits and shadow mode in the request path, against in-memory
+//! ledgers.
 
 mod concurrency;
 mod pricing;
@@ -88,11 +89,14 @@ impl Fixture {
         .await
     }
 
-    /// The configuration gets the upstreams `blue` and `dead`, and the issuer `dev`. Two requests per owner can be detached.
+    /// The configuration gets the upstreams `blue` and `dead`, and the issuer `dev`. Two requests per owner
+    /// can be detached.
     async fn start(configuration: &str, script: Script) -> Self {
         let text = format!(
-            "upstreams: {{blue: {{endpoints: \"http://blue.test\"}}, dead: {{endpoints: \"http://dead.test:1\"}}}}\n\
-             issuers: {{dev: {{issuer: i, audiences: [a], keys: [{{kid: k, algorithm: HS256, secret: {{file: s}}}}]}}}}\n\
+            "upstreams: {{blue: {{endpoints: \"http://blue.test\"}}, \
+             dead: {{endpoints: \"http://dead.test:1\"}}}}\n\
+             issuers: {{dev: {{issuer: i, audiences: [a], keys: [{{kid: k, algorithm: HS256, \
+             secret: {{file: s}}}}]}}}}\n\
              {configuration}\n"
         );
         let mut document = config::gateway::parse(&text).unwrap_or_else(|errors| panic!("{errors:?}")).value;
@@ -154,7 +158,8 @@ impl Fixture {
         [&head[9..12]].into_iter().chain(problem).collect::<Vec<_>>().join(" ")
     }
 
-    /// What the ledger has booked as used, lost and overage, in the first account of `/v1`, which has `key: all`.
+    /// What the ledger has booked as used, lost and overage, in the first account of `/v1`, which has
+    /// `key: all`.
     async fn booked(&self) -> [u64; 3] {
         let row = self.booked_row().await;
         [row.used, row.lost, row.overage]

@@ -185,6 +185,7 @@ async fn a_stale_response_replaces_an_upstream_failure() {
         rule.route.stale_if_error = Some(Duration::from_secs(60));
     });
     let mut client = Client::connect_to(script, rule).await;
+
     for age in [None, Some("age: 5"), Some("age: 10")] {
         let (head, body) = client.request(GET).await;
         assert!(head.starts_with("http/1.1 200") && body == "good", "{head}");
@@ -195,6 +196,7 @@ async fn a_stale_response_replaces_an_upstream_failure() {
         }
         sleep(Duration::from_secs(5)).await;
     }
+
     // there is no stale response for an uncached or different request, nor after it has expired
     let other = GET.replace("\r\n\r\n", "\r\naccept-language: de\r\n\r\n");
     assert!(client.request(&other).await.0.starts_with("http/1.1 502"));

@@ -12,7 +12,10 @@ macro_rules! responds {
     ($($status:literal $cache_control:literal),+) => {
         |connection, request| {
             let responses = [$(
-                concat!("HTTP/1.1 ", $status, " X\r\ncontent-length: 0\r\ncache-control: ", $cache_control, "\r\n\r\n")
+                concat!(
+                    "HTTP/1.1 ", $status,
+                    " X\r\ncontent-length: 0\r\ncache-control: ", $cache_control, "\r\n\r\n"
+                )
             ),+];
             match responses.get(request).copied() {
                 Some(response) if connection == 0 => UpstreamAction::Respond(response),

@@ -31,17 +31,20 @@ async fn bytes_go_both_ways_after_both_sides_have_agreed() {
     // given a client that sends data right after its handshake
     let mut client = Client::connect(|_, _| UpstreamAction::Echo(SWITCHED)).await;
     let head = client.switch(&format!("{HANDSHAKE}early")).await;
+
     // when the upstream accepts, then the client gets a 101 with the gateway's own hop-by-hop headers
     assert!(head.starts_with("http/1.1 101") && head.contains("sec-websocket-accept: eq==\r\n"), "{head}");
     assert!(head.contains("connection: upgrade\r\n") && head.contains("upgrade: websocket\r\n"), "{head}");
     assert!(head.contains("x-request-id: ") && !head.contains("content-length"), "{head}");
     let seen = client.seen().remove(0);
     assert!(seen.contains("connection: upgrade\r\n") && seen.contains("upgrade: websocket\r\n"), "{seen}");
+
     // and data flows both ways, including the early data
     client.receives("early").await;
     client.send("ping").await;
     client.receives("ping").await;
     assert_eq!(client.open_tunnels(), 1);
+
     // and a half-close is passed on, while the other direction stays open
     client.send("last").await;
     client.stream.shutdown().await.expect("the gateway listens");

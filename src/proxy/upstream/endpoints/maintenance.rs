@@ -113,7 +113,12 @@ impl Endpoints {
         next.extend(found.into_iter().map(address));
         next.sort_by(|a, b| (a.endpoint, &a.location).cmp(&(b.endpoint, &b.location)));
 
-        tracing::debug!(upstream = %self.upstream.name, name = endpoint.host, addresses = next.len(), "DNS addresses changed");
+        tracing::debug!(
+            upstream = %self.upstream.name,
+            name = endpoint.host,
+            addresses = next.len(),
+            "DNS addresses changed"
+        );
         self.addresses.store(Arc::new(next));
     }
 }

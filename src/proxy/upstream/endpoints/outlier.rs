@@ -533,6 +533,7 @@ mod tests {
         let mut opinion = EndpointHealth::default();
         assert!(!opinion.is_known());
         let ejected_s = |opinion: &EndpointHealth, s| opinion.ejected_ns(at(s)) / S;
+
         // given an endpoint that was unreachable for 7 s
         for then in [0, 1, 3, 7] {
             opinion.record(Outcome::Unreachable, 5, FIVE, true, at(then));
@@ -543,6 +544,7 @@ mod tests {
         }
         opinion.record_connection(at(7));
         assert!(opinion.is_known() && ejected_s(&opinion, 20) == 7);
+
         // when it is ejected for 5 s, recovers, and is ejected again
         (0..5).for_each(|_| {
             opinion.record(Outcome::Failed, 5, FIVE, true, at(20));

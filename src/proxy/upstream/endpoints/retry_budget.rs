@@ -41,11 +41,13 @@ mod tests {
     #[test]
     fn an_upstream_that_always_fails_gets_a_fifth_more() {
         let budget = RetryBudget::default();
-        let retries = (0..10_000).filter(|_| {
+
+        let mut retries = 0;
+        for _ in 0..10_000 {
             budget.earn(200_000);
-            budget.spend()
-        });
-        let count = retries.count();
-        assert!((2_000..=2_010).contains(&count), "{count}");
+            retries += u32::from(budget.spend());
+        }
+
+        assert!((2_000..=2_010).contains(&retries), "{retries}");
     }
 }

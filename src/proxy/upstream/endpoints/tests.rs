@@ -12,7 +12,8 @@ const MS: u64 = 1_000_000;
 
 fn upstream(text: &str) -> Arc<Upstream> {
     let text = format!(
-        "upstreams:\n  shop: {text}\nroutes: [{{name: a, match: {{path: /}}, upstream: shop, access: public}}]\n"
+        "upstreams:\n  shop: {text}\nroutes: [{{name: a, match: {{path: /}}, \
+         upstream: shop, access: public}}]\n"
     );
     let checked = config::gateway::parse(&text);
     let configuration = checked.unwrap_or_else(|errors| panic!("{errors:?}")).value;

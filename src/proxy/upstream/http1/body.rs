@@ -75,11 +75,9 @@ impl Chunked {
             match &mut self.next {
                 ChunkPart::SizeLine => {
                     let Some(end) = find_end(buffer, |bytes| memchr(b'\n', bytes))? else { return Ok(None) };
-                    self.next =
-                        match self.chunk_size(&buffer[..end]).ok_or(Malformed("invalid chunk size line"))? {
-                            0 => ChunkPart::Trailers,
-                            size => ChunkPart::Data(size),
-                        };
+                    let size = self.chunk_size(&buffer[..end]).ok_or(Malformed("invalid chunk size line"))?;
+
+                    self.next = if size == 0 { ChunkPart::Trailers } else { ChunkPart::Data(size) };
                     buffer.advance(end + 1);
                 }
                 // All data of the chunk was taken, and its CR LF follows.

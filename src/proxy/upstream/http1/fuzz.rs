@@ -1,8 +1,8 @@
 //! Fuzz target: this client and hyper's read the same response, in pieces of any size.
 //!
-//! They must agree on the interim responses, the head, the body, the trailers, and on whether it is all valid. A connection may
-//! count as reusable only if hyper, too, finds the next response exactly where this client has stopped. An earlier response
-//! on the connection must make no difference.
+//! They must agree on the interim responses, the head, the body, the trailers, and on whether it is all
+//! valid. A connection may count as reusable only if hyper, too, finds the next response exactly where this
+//! client has stopped. An earlier response on the connection must make no difference.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -155,19 +155,24 @@ fn last_by_hyper(responses: &[&[u8]], method: &Method) -> Option<Reading> {
 
 /// The first byte selects the method and the size of the pieces.
 pub fn check(input: &[u8]) {
-    let Some((&selector, response)) = input.split_first().filter(|_| input.len() <= INPUT_BYTES_MAX) else {
+    if input.len() > INPUT_BYTES_MAX {
         return;
-    };
+    }
+    let Some((&selector, response)) = input.split_first() else { return };
+
     let method = if selector & 1 == 0 { Method::GET } else { Method::HEAD };
     let script = Script::new(&[response], if selector < 2 { usize::MAX } else { usize::from(selector / 2) });
     let unread = Arc::clone(&script.unread);
     let mut client = Http1Client::new(Box::new(script), HEADERS_MAX);
     let ours = read(&mut client, &method).now_or_never().expect("the script never waits");
-    // hyper ends the trailers at an empty line with a bare LF, but reads on to the next CR LF. This client rejects that.
+
+    // hyper ends the trailers at an empty line with a bare LF, but reads on to the next CR LF. This client
+    // rejects that.
     if matches!(ours, Err(Http1Error::Malformed("a trailer does not end in CR LF"))) {
         return;
     }
     assert_eq!(ours.as_ref().ok(), last_by_hyper(&[response], &method).as_ref(), "{ours:?}");
+
     for earlier in RESPONSES {
         let mut used = Http1Client::new(Box::new(Script::new(&[response], usize::MAX)), HEADERS_MAX);
         let _ = used.head.parse(&mut earlier.into());
@@ -175,6 +180,7 @@ pub fn check(input: &[u8]) {
         assert_eq!(again.as_ref().ok(), ours.as_ref().ok(), "after {earlier:?}");
         assert!(ours.is_err() || used.keeps_alive == client.keeps_alive, "after {earlier:?}");
     }
+
     if ours.is_ok() && client.finish() {
         let consumed = &response[..response.len() - unread.lock().len()];
         let next = last_by_hyper(&[consumed, NEXT_RESPONSE], &method);
@@ -185,11 +191,15 @@ pub fn check(input: &[u8]) {
 const RESPONSES: [&str; 11] = [
     "HTTP/1.1 200 OK\r\nDate: today\r\nContent-Length: 2\r\nConnection: keep-alive\r\nX-Id: 7\r\n\r\nok",
     "HTTP/1.1 200 OK\r\nconnection: clone\r\ncontent-length: 02\r\n\r\nok",
-    "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: keep-alive\r\nKeep-Alive: timeout=5\r\nEmpty:\r\n\r\nok",
-    "HTTP/1.1 200 Fine\r\ncontent-length: 02, 2\r\ncontent-length: 2\r\nconnection: a, close\r\na: b\r\n\r\nok",
-    "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2 ;a=b\r\nok\r\n00A\r\n0123456789\r\n0\r\nsum: 1\r\n\r\n",
+    "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: keep-alive\r\nKeep-Alive: timeout=5\r\n\
+     Empty:\r\n\r\nok",
+    "HTTP/1.1 200 Fine\r\ncontent-length: 02, 2\r\ncontent-length: 2\r\nconnection: a, close\r\na: b\r\n\r\n\
+     ok",
+    "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2 ;a=b\r\nok\r\n00A\r\n0123456789\r\n0\r\n\
+     sum: 1\r\n\r\n",
     "HTTP/1.1 200 OK\r\ntransfer-encoding: gzip, chunked\r\ncontent-length: 9\r\n\r\n0\r\n\r\n",
-    "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\nHTTP/1.1 204\r\ncontent-length: 1\r\n\r\nx",
+    "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\nHTTP/1.1 204\r\n\
+     content-length: 1\r\n\r\nx",
     "HTTP/1.1 304 Not Modified\ncontent-length: 18446744073709551615\nset-cookie: a=b\n\n",
     "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\nframe",
     "HTTP/1.0 500 Oops\r\ntrailer: a\r\n\r\nup to the close",

@@ -135,11 +135,13 @@ impl HeadParser {
         if self.is_head_request || matches!(parts.status.as_u16(), ..200 | 204 | 304) {
             return Ok(BodyDecoder::Length(0));
         }
+
         let until_close = BodyDecoder::UntilClose { is_closed: false };
         // The usual case: a single plain `Content-Length` is in `summary.length`, and does not set `FRAMING`.
         if !summary.present.has(HeaderSet::FRAMING) {
             return Ok(summary.length.map_or(until_close, BodyDecoder::Length));
         }
+
         if let Some(codings) = parts.headers.get_all(header::TRANSFER_ENCODING).iter().next_back() {
             if parts.version == Version::HTTP_10 {
                 return Err(Malformed("HTTP/1.0 has no Transfer-Encoding"));
@@ -150,6 +152,7 @@ impl HeadParser {
                     .is_some_and(|last| last.eq_ignore_ascii_case(b"chunked"));
             return Ok(if is_chunked { BodyDecoder::chunked(self.headers_max) } else { until_close });
         }
+
         if !parts.headers.contains_key(header::CONTENT_LENGTH) {
             return Ok(until_close);
         }
@@ -159,8 +162,8 @@ impl HeadParser {
     }
 }
 
-/// Fills `headers` with the `fields` of `head`, as slices of its `copy`. It leaves out the usual headers about keep-alive, which would
-/// only be removed again.
+/// Fills `headers` with the `fields` of `head`, as slices of its `copy`. It leaves out the usual headers
+/// about keep-alive, which would only be removed again.
 fn collect(
     head: &[u8],
     copy: &Bytes,
@@ -170,12 +173,15 @@ fn collect(
     let mut summary = Summary::default();
     *headers =
         HeaderMap::try_with_capacity(fields.len() + ADDED_HEADERS).map_err(|_| Http1Error::TooManyHeaders)?;
+
     for field in fields {
         let is_named = |name: &str| field.name.eq_ignore_ascii_case(name);
-        if is_named("keep-alive") || is_named("connection") && field.value.eq_ignore_ascii_case(b"keep-alive")
-        {
+        let is_keep_alive = is_named("keep-alive")
+            || (is_named("connection") && field.value.eq_ignore_ascii_case(b"keep-alive"));
+        if is_keep_alive {
             continue;
         }
+
         let name = header_name(field)?;
         if name == header::CONTENT_LENGTH
             && summary.length.is_none()
@@ -188,10 +194,13 @@ fn collect(
             summary.closes |=
                 name == header::CONNECTION && list(field.value).any(|it| it.eq_ignore_ascii_case(b"close"));
         }
+
+        // The value has the same offset in `copy` as in `head`, so it can share that buffer.
         let start = field.value.as_ptr().addr() - head.as_ptr().addr();
         let value = header_value(copy.slice(start..start + field.value.len()))?;
         headers.try_append(name, value).map_err(|_| Http1Error::TooManyHeaders)?;
     }
+
     Ok(summary)
 }
 

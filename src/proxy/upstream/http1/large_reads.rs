@@ -1,7 +1,7 @@
 //! Limits how many responses of a worker are read in large pieces.
 //!
-//! Large reads save CPU time, but a piece stays in memory until the client has received it. A response without a permit is read
-//! in small pieces. It never waits, and is never rejected.
+//! Large reads save CPU time, but a piece stays in memory until the client has received it. A response
+//! without a permit is read in small pieces. It never waits, and is never rejected.
 
 use std::sync::Arc;
 
@@ -9,7 +9,8 @@ use bytes::Bytes;
 use gateway_io::fair_semaphore::{FairSemaphore, Permit};
 use world::capacity::Owner;
 
-/// One response's access to the permits. It takes one only when it needs one, which a stream of small events does not.
+/// One response's access to the permits. It takes one only when it needs one, which a stream of small events
+/// does not.
 pub(super) struct LargeReads {
     permits: FairSemaphore<Owner>,
     owner: Owner,
@@ -29,7 +30,8 @@ impl LargeReads {
         self.permit.is_some()
     }
 
-    /// Makes `data` hold the permit, because the last piece can wait for its client long after the upstream has finished.
+    /// Makes `data` hold the permit, because the last piece can wait for its client long after the upstream
+    /// has finished.
     pub fn attach_permit(&self, data: Bytes) -> Bytes {
         match &self.permit {
             Some(permit) => Bytes::from_owner(LargePiece { data, _permit: Arc::clone(permit) }),

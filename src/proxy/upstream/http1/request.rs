@@ -1,4 +1,5 @@
-//! Encodes a request and writes it. The framing always comes from the body, never from a header that may disagree with it.
+//! Encodes a request and writes it. The framing always comes from the body, never from a header that may
+//! disagree with it.
 
 use std::io::{self, ErrorKind, IoSlice, Write as _};
 use std::pin::Pin;
@@ -56,6 +57,7 @@ impl RequestWriter {
     pub fn start(&mut self, head: &RequestHead<'_>, body: ClientBody) -> bool {
         let RequestHead { request, host, proxy_headers } = *head;
         let out = &mut self.prefix;
+
         out.extend_from_slice(request.method().as_str().as_bytes());
         out.push(b' ');
         out.extend_from_slice(request.uri().path().as_bytes());
@@ -64,6 +66,7 @@ impl RequestWriter {
             out.extend_from_slice(query.as_bytes());
         }
         out.extend_from_slice(b" HTTP/1.1\r\n");
+
         if let Some(host) = host {
             encode_header(out, "host", host.as_bytes());
         }
@@ -83,6 +86,7 @@ impl RequestWriter {
         if let Some((proxy_headers, arrival)) = proxy_headers {
             proxy_headers.encode(arrival, out);
         }
+
         let length = body.size_hint().exact();
         match length {
             // A request without a body gets `Content-Length: 0` only if it had a framing header.
@@ -93,9 +97,13 @@ impl RequestWriter {
             None => encode_header(out, "transfer-encoding", b"chunked"),
         }
         out.extend_from_slice(b"\r\n");
+
         if !body.is_empty() {
-            let chunked = || Framing::Chunked(announced_trailers(request.headers()));
-            self.body = Some((body, length.map_or_else(chunked, Framing::Length)));
+            let framing = match length {
+                Some(length) => Framing::Length(length),
+                None => Framing::Chunked(announced_trailers(request.headers())),
+            };
+            self.body = Some((body, framing));
         }
         self.is_unflushed = true;
         is_reusable
@@ -106,7 +114,8 @@ impl RequestWriter {
         self.body.is_none() && !self.is_unflushed && !self.is_aborted
     }
 
-    /// Ready once the request is written, or the server has closed the connection: it may have responded without reading the rest.
+    /// Ready once the request is written, or the server has closed the connection: it may have responded
+    /// without reading the rest.
     pub fn poll_write(
         &mut self,
         stream: &mut Box<dyn Stream>,
@@ -146,6 +155,7 @@ impl RequestWriter {
         {
             let frame = ready!(Pin::new(body).poll_frame(cx)).transpose().map_err(Http1Error::RequestBody)?;
             self.is_unflushed = true;
+
             // `Some(Ok)` is data, `Some(Err)` is trailers, and `None` is the end of the body.
             match (frame.map(Frame::into_data), framing) {
                 (Some(Ok(data)), _) if data.is_empty() => {}

@@ -1,7 +1,7 @@
 //! The limits on the requests in flight to one upstream.
 //!
-//! Transparent routes have their own limit, so that their long polls leave the connections of strict routes free. If the
-//! upstream sets `connections_max` itself, both profiles share that.
+//! Transparent routes have their own limit, so that their long polls leave the connections of strict routes
+//! free. If the upstream sets `connections_max` itself, both profiles share that.
 
 use config::profile::Profile;
 use config::upstream::{Protocol, Upstream};
@@ -28,7 +28,8 @@ pub(super) fn permits(upstream: &Upstream, connections_max: usize) -> FairSemaph
 }
 
 impl Pool {
-    /// The connections to an upstream without a limit of its own. An eighth of the worker's sockets is left to the others.
+    /// The connections to an upstream without a limit of its own. An eighth of the worker's sockets is left
+    /// to the others.
     pub(super) fn connections_max(&self) -> usize {
         let sockets = self.world.net.descriptors_max().unwrap_or(u64::MAX).min(WORKER_SOCKETS_MAX);
         (sockets - sockets / 8) as usize
@@ -54,8 +55,8 @@ impl Pool {
 }
 
 impl Group {
-    /// Whether `owner` is held to a share of the permits. The queue alone is not fair to the other tenants if a request may
-    /// keep its permit for an hour.
+    /// Whether `owner` is held to a share of the permits. The queue alone is not fair to the other tenants if
+    /// a request may keep its permit for an hour.
     #[inline]
     fn is_held_to_share(&self, owner: &Owner) -> bool {
         if !self.has_node_limit {
@@ -63,7 +64,8 @@ impl Group {
         }
         match owner {
             Owner::Tenant(_) | Owner::Client(_) => self.in_flight() >= self.connections_max / 2,
-            // Anonymous callers may be all the traffic of a site, and an internal address may be its load balancer.
+            // Anonymous callers may be all the traffic of a site, and an internal address may be its load
+            // balancer.
             Owner::Visitor(visitor) => {
                 !visitor.address.is_internal() && self.is_excluded_from_reserve(visitor.address)
             }

@@ -89,7 +89,11 @@ impl Pool {
         match discovery::look_up(&*self.world.net, &endpoint, &group.endpoints.addresses()).await {
             Ok(found) => group.endpoints.apply_dns_result(&endpoint, found, begun),
             Err(error) => {
-                tracing::debug!(name = endpoint.host, %error, "DNS lookup failed; keeping the previous addresses")
+                tracing::debug!(
+                    name = endpoint.host,
+                    %error,
+                    "DNS lookup failed; keeping the previous addresses"
+                )
             }
         }
     }

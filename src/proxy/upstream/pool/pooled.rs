@@ -125,7 +125,8 @@ impl PooledConnection {
         Some(connection.client.into_upgraded())
     }
 
-    /// Lets an HTTP/1.1 response use a large buffer from `owner`'s share. The stream window bounds an HTTP/2 response.
+    /// Lets an HTTP/1.1 response use a large buffer from `owner`'s share. The stream window bounds an HTTP/2
+    /// response.
     #[inline]
     pub(crate) fn allow_large_reads(&mut self, owner: &Owner) {
         if let Transport::Http1(connection) = &mut self.transport

@@ -103,6 +103,7 @@ async fn an_unresponsive_endpoint_delays_one_request_and_is_used_again_after_it_
         AllEndpoints::default(),
     );
     let upstream = Arc::new(upstream(&["a", "b", "c"]));
+
     // when thirty requests come in ten seconds
     let mut waited = Duration::ZERO;
     for _ in 0..30 {
@@ -111,8 +112,10 @@ async fn an_unresponsive_endpoint_delays_one_request_and_is_used_again_after_it_
         waited += begin.elapsed();
         sleep(SECOND / 3).await;
     }
+
     // then only one request has waited for it
     assert_eq!(waited, SECOND);
+
     // and once it recovers, it gets requests again without any wait
     hosts.silent.lock().clear();
     sleep(SECOND * 31).await;
@@ -154,6 +157,7 @@ async fn an_unrepeatable_request_follows_a_stream_only_if_the_upstream_keeps_con
         let upstream = Arc::new(upstream(&["a"]));
         let wish = EndpointConstraints { is_unrepeatable: true, ..EndpointConstraints::default() };
         let owner = tenant("acme");
+
         // when each stream is requested as soon as the last one has ended
         let mut reused = Vec::new();
         for _ in 0..4 {
@@ -170,6 +174,7 @@ async fn an_unrepeatable_request_follows_a_stream_only_if_the_upstream_keeps_con
             sleep(SECOND * 5).await;
             lease.release();
         }
+
         // then a connection is reused only after one has survived its stream
         assert_eq!(reused, expected, "closes: {closes}");
     }
@@ -229,6 +234,7 @@ async fn a_quiet_http2_connection_is_pinged_no_sooner_than_grpc_servers_permit()
     const PREFACE_BYTES: usize = 24;
     const EMPTY_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     const PING: u8 = 6;
+
     // given a request to which the endpoint does not respond
     let hosts = Arc::new(Hosts::default());
     let world = World { net: hosts.clone(), ..TestWorld::new().world() };
@@ -243,6 +249,7 @@ async fn a_quiet_http2_connection_is_pinged_no_sooner_than_grpc_servers_permit()
     lease.start(&head, Default::default()).expect("a valid host");
     let (_, mut endpoint) = hosts.made.lock().remove(0);
     endpoint.write_all(&EMPTY_SETTINGS).await.expect("it is open");
+
     // when the endpoint reads frames until the first ping
     let first_ping = async {
         endpoint.read_exact(&mut [0; PREFACE_BYTES]).await.expect("a preface");
@@ -254,6 +261,7 @@ async fn a_quiet_http2_connection_is_pinged_no_sooner_than_grpc_servers_permit()
         }
     };
     timeout(SECOND * 3_600, first_ping).await.expect("a ping");
+
     // then five minutes have passed
     assert!(begin.elapsed() >= SECOND * 300, "{:?}", begin.elapsed());
 }

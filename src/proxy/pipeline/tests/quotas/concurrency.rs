@@ -39,7 +39,8 @@ async fn a_slot_is_held_until_the_client_leaves_and_is_reused_after_a_complete_r
         drop(holder);
         let left_at = Instant::now();
         assert_eq!(fixture.outcome(GET).await, "200");
-        // The upstream of a cancelled request gets time to notice the close. A tunnel is closed by both sides.
+        // The upstream of a cancelled request gets time to notice the close. A tunnel is closed by both
+        // sides.
         assert!(request == UPGRADE || left_at.elapsed() >= Duration::from_millis(100));
         for _ in 0..3 {
             assert_eq!(fixture.outcome(GET).await, "200");

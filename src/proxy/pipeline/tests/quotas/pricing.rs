@@ -70,7 +70,8 @@ async fn a_soft_limit_without_a_bound_never_tells_the_client_to_wait() {
 async fn credit_pays_after_the_included_amount() {
     for key in ["tenant", "[tenant, client, route]"] {
         let quotas = format!(
-            "quotas: {{q: {{key: {key}, limit: 2, period: day, overflow: top-up}}, top-up: {{key: {key}, limit: 2, period: never}}}}"
+            "quotas: {{q: {{key: {key}, limit: 2, period: day, overflow: top-up}}, top-up: {{key: {key}, \
+             limit: 2, period: never}}}}"
         );
         let fixture = Fixture::selling(&quotas, "q").await;
         assert_eq!(fixture.own_usage("").await, ["q=0", "top-up=0"]);
@@ -92,7 +93,8 @@ async fn a_request_that_fits_no_period_is_not_told_to_wait() {
         [(0, "has a limit of 0 requests"), (4, "allows 4 requests per period, but the request may cost 5")]
     {
         let top_level = format!(
-            "quotas: {{q: {{key: tenant, limit: 100, period: day}}}}\ntenants: {{acme: {{limits: {{q: {limit}}}}}}}"
+            "quotas: {{q: {{key: tenant, limit: 100, period: day}}}}\n\
+             tenants: {{acme: {{limits: {{q: {limit}}}}}}}"
         );
         let (head, problem) = Fixture::selling(&top_level, "{quota: q, cost: 5}").await.get("/v1").await;
         assert_eq!(problem["detail"], format!("Quota \"q\" {cause}, so waiting does not help."));

@@ -18,6 +18,7 @@ async fn an_exhausted_quota_says_when_its_period_ends() {
     let is_midnight = |seconds: Option<&str>| {
         (57_540..=57_600).contains(&seconds.and_then(|text| text.parse().ok()).unwrap_or(0))
     };
+
     for (status, left) in [("200", "1"), ("200", "0"), ("429", "0")] {
         let (head, _) = fixture.client.request(GET).await;
         assert_eq!(&head[9..12], status);
@@ -27,6 +28,7 @@ async fn an_exhausted_quota_says_when_its_period_ends() {
         assert!(is_midnight(reset) && is_midnight(header(&head, "x-ratelimit-reset")), "{head}");
         assert_eq!(header(&head, "x-ratelimit-remaining"), Some(left));
     }
+
     let (head, body) = fixture.client.request(GET).await;
     assert!(is_midnight(header(&head, "retry-after")), "{head}");
     assert_eq!(header(&head, "x-should-retry"), Some("false"));
@@ -40,6 +42,7 @@ async fn an_exhausted_quota_says_when_its_period_ends() {
         "{body}"
     );
     assert_eq!(problem["error"], Value::Null);
+
     fixture.client.send(&GET.replace("\r\n\r\n", "\r\ncontent-type: application/grpc\r\n\r\n")).await;
     let head = read_head(&mut fixture.client.stream).await.expect("a response");
     assert_eq!(header(&head, "grpc-status"), Some("8"));
@@ -47,7 +50,8 @@ async fn an_exhausted_quota_says_when_its_period_ends() {
 
 #[tokio::test(start_paused = true)]
 async fn money_is_advertised_in_millionths_and_credit_has_no_reset() {
-    let quotas = "q: {key: all, unit: USD, limit: 1.5, period: never}, free: {key: all, limit: unlimited, period: day}";
+    let quotas = "q: {key: all, unit: USD, limit: 1.5, period: never}, \
+        free: {key: all, limit: unlimited, period: day}";
     let route =
         "upstream: blue, quotas: [{quota: q, cost: 1}, free], rate_limit_headers: {x_ratelimit: true}";
     let mut fixture = Fixture::public(quotas, route, RESPOND).await;
@@ -75,6 +79,7 @@ async fn a_metered_route_reserves_and_settles_and_its_errors_suit_the_sdks() {
     let fixture =
         Fixture::public(quota, route, |_, _| UpstreamAction::RespondAfter(Duration::from_secs(5), ANSWER))
             .await;
+
     let mut first = fixture.begin(GET).await;
     let (head, body) = fixture.client.another().await.request(GET).await;
     assert_eq!([header(&head, "retry-after"), header(&head, "x-should-retry")], [Some("1"), None]);
@@ -85,10 +90,12 @@ async fn a_metered_route_reserves_and_settles_and_its_errors_suit_the_sdks() {
         "status": "RESOURCE_EXHAUSTED",
     });
     assert_eq!(json_of(&body)["error"], error);
+
     assert_eq!(first.read_response().await.1, "{\"cost\":30}");
     // The second request is metered although its client leaves.
     drop(fixture.begin(GET).await);
     assert_eq!(fixture.booked().await, [60, 0, 0]);
+
     let (_, body) = fixture.client.another().await.request(GET).await;
     assert_eq!(json_of(&body)["error"]["type"], "insufficient_quota");
 }
@@ -96,7 +103,8 @@ async fn a_metered_route_reserves_and_settles_and_its_errors_suit_the_sdks() {
 #[tokio::test(start_paused = true)]
 async fn shadow_quotas_reject_nothing_and_are_not_advertised() {
     let quotas = format!(
-        "q: {{key: all, limit: 1, period: month, mode: shadow}}, rate: {{key: all, limit: {BUCKET}, mode: shadow}}"
+        "q: {{key: all, limit: 1, period: month, mode: shadow}}, rate: {{key: all, limit: {BUCKET}, \
+         mode: shadow}}"
     );
     let mut fixture =
         Fixture::public(&quotas, "upstream: blue, quotas: [q, {quota: rate, cost: 5}]", RESPOND).await;
@@ -124,6 +132,7 @@ routes:
     for _ in 0..3 {
         assert_eq!(fixture.outcome(&get_as("acme", "/v1")).await, "200");
     }
+
     for (tenant, used, remaining) in [("acme", "3", "7"), ("globex", "0", "10")] {
         let (head, body) = fixture.client.request(&get_as(tenant, "/usage?tenant=acme")).await;
         assert_eq!(header(&head, "cache-control"), Some("no-store"));
@@ -132,6 +141,7 @@ routes:
             rows.iter().map(|row| json!([row["quota"], row["key"], row["used"], row["remaining"]])).collect();
         assert_eq!(rows, [json!(["monthly", {"tenant": tenant}, used, remaining])]);
     }
+
     assert_eq!(fixture.outcome(&GET.replace("/v1/a", "/usage")).await, "401 no-token");
     assert_eq!(
         fixture.outcome(&get_as("acme", "/usage").replace("GET", "DELETE")).await,

@@ -37,6 +37,7 @@ async fn the_response_decides_what_is_used_and_lost() {
         (|_, _| UpstreamAction::HangUp, [0, 0], [0, 8]),
         (|_, _| UpstreamAction::RespondAfter(WEEK, COSTS_3), [0, 0], [0, 8]),
     ];
+
     for (number, (script, fixed, late)) in cases.into_iter().enumerate() {
         for (cost, [used, lost]) in [(FIXED, fixed), (LATE, late)] {
             let fixture = Fixture::public(MONTHLY, &format!("upstream: blue, {cost}"), script).await;
@@ -131,11 +132,13 @@ async fn a_token_bucket_gets_back_what_a_request_did_not_use() {
 #[tokio::test(start_paused = true)]
 async fn buckets_and_accounts_are_charged_together_or_not_at_all() {
     let configuration = format!(
-        "quotas: {{monthly: {{key: all, limit: 20, period: month}}, small: {{key: route, limit: 2, period: month}}, \
-                   rate: {{key: tenant, limit: {BUCKET}}}}}\n\
+        "quotas: {{monthly: {{key: all, limit: 20, period: month}}, \
+         small: {{key: route, limit: 2, period: month}}, rate: {{key: tenant, limit: {BUCKET}}}}}\n\
          routes:\n\
-         - {{name: v1, match: {{path: /v1}}, upstream: blue, access: {{issuers: [dev]}}, quotas: [monthly, rate]}}\n\
-         - {{name: v2, match: {{path: /v2}}, upstream: blue, access: {{issuers: [dev]}}, quotas: [monthly, rate, small]}}"
+         - {{name: v1, match: {{path: /v1}}, upstream: blue, access: {{issuers: [dev]}}, \
+         quotas: [monthly, rate]}}\n\
+         - {{name: v2, match: {{path: /v2}}, upstream: blue, access: {{issuers: [dev]}}, \
+         quotas: [monthly, rate, small]}}"
     );
     let fixture = Fixture::start(&configuration, |_, _| UpstreamAction::Respond(OK)).await;
     // Requests that an account rejects spend no tokens, and those that the bucket rejects are not billed.
@@ -165,11 +168,13 @@ async fn a_client_error_or_a_redirect_is_free_unless_it_reports_a_cost() {
         ("GET", "", |_, _| UpstreamAction::Respond(IN_HEADER), [3, 0]),
         ("GET", "", |_, _| UpstreamAction::Respond(IN_TRAILER), [3, 0]),
     ];
+
     for (number, (method, keys, script, [used, lost])) in cases.into_iter().enumerate() {
         let fixture = Fixture::public(MONTHLY, &format!("upstream: blue, {LATE}{keys}"), script).await;
         let _client = fixture.begin(&GET.replace("GET", method)).await;
         assert_eq!(fixture.booked().await, [used, lost, 0], "case {number}");
     }
+
     let mut fixture = Fixture::public(MONTHLY, &format!("upstream: blue, {LATE}"), NOT_FOUND).await;
     let (head, _) = fixture.client.request(GET).await;
     assert!(head.contains(";r=1000;"), "{head}");

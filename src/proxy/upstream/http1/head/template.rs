@@ -1,7 +1,8 @@
 //! Reuses the last parsed response head of a connection for the next one. Pure.
 //!
-//! Consecutive responses usually differ only in some values, such as those of `Date` and `Content-Length`. Comparing the rest is
-//! several times cheaper than parsing, validating and hashing it again. Any other head goes to the parser.
+//! Consecutive responses usually differ only in some values, such as those of `Date` and `Content-Length`.
+//! Comparing the rest is several times cheaper than parsing, validating and hashing it again. Any other head
+//! goes to the parser.
 
 use std::ops::Range;
 
@@ -26,7 +27,8 @@ pub(super) struct HeadTemplate {
 }
 
 impl HeadTemplate {
-    /// The values in `parts` must be slices of `text`. `None`: the head is large, repeats a name or has an empty value.
+    /// The values in `parts` must be slices of `text`. `None`: the head is large, repeats a name or has an
+    /// empty value.
     pub fn new(text: Bytes, parts: &Parts, summary: Summary) -> Option<Self> {
         if text.len() > BYTES_MAX || parts.headers.len() != parts.headers.keys_len() {
             return None;
@@ -44,8 +46,8 @@ impl HeadTemplate {
         Some(Self { parts: parts.clone(), summary, text, prefixes, suffix: end })
     }
 
-    /// Takes over the values of the head at the start of `input`, and returns its length. `None`: the head is incomplete or differs
-    /// in more than its values.
+    /// Takes over the values of the head at the start of `input`, and returns its length. `None`: the head is
+    /// incomplete or differs in more than its values.
     pub fn update(&mut self, input: &[u8]) -> Option<usize> {
         let input = &input[..input.len().min(BYTES_MAX)];
         let mut rest = input;

@@ -62,6 +62,7 @@ routes: []
     let all = AllEndpoints::default().following(environment.clone());
     let pool =
         Pool::new(World { net: environment.clone(), ..TestWorld::new().world() }, "/".into(), all.clone());
+
     // when no request arrives for a long time, then the endpoint is still checked
     sleep(UNUSED_RETENTION * 2 + SWEEP_INTERVAL / 2).await;
     environment.requests.lock().clear();
@@ -70,6 +71,7 @@ routes: []
     assert_eq!(port, 81);
     assert!(head.starts_with("GET /up ") && head.contains("host: shop.example\r\n"), "{head}");
     assert_eq!(all.all()[0].addresses()[0].report(pool.now()).state, "good");
+
     // and when the upstream is removed, its checks stop
     environment.upstreams.lock().clear();
     sleep(REPLACED_RETENTION * 2).await;
