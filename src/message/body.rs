@@ -59,8 +59,8 @@ impl From<BodyError> for Rejection {
     }
 }
 
-/// The deadline for a sender that is silent or too slow. Time only counts while the reader waits for data, so that a slow
-/// reader is not mistaken for a slow sender.
+/// The deadline for a sender that is silent or too slow. Time only counts while the reader waits for data, so
+/// that a slow reader is not mistaken for a slow sender.
 #[derive(Debug)]
 pub struct ReadTimeout {
     idle_timeout: Duration,
@@ -359,8 +359,9 @@ impl ClientBody {
         }
     }
 
-    /// The body of a gRPC call: messages may come at any rate and, once the response has begun, after any pause. The
-    /// response's deadline limits the call. `idle_timeout` replaces the limit on pauses before the response.
+    /// The body of a gRPC call: messages may come at any rate and, once the response has begun, after any
+    /// pause. The response's deadline limits the call. `idle_timeout` replaces the limit on pauses before the
+    /// response.
     pub fn set_grpc(&mut self, idle_timeout: Option<Duration>) {
         if let Some(streamed) = &mut self.streamed {
             streamed.is_grpc = true;
@@ -376,7 +377,8 @@ impl ClientBody {
         }
     }
 
-    /// Applies the size limit to each gRPC message instead of the whole body. No data must have been read yet.
+    /// Applies the size limit to each gRPC message instead of the whole body. No data must have been read
+    /// yet.
     pub fn limit_each_message(&mut self) {
         if let Some(streamed) = &mut self.streamed {
             streamed.messages = Some(MessageScanner::default());
@@ -524,7 +526,8 @@ impl Streamed {
     }
 }
 
-/// Pending if the frame decodes to nothing: an upstream may close a shared connection after many empty frames.
+/// Pending if the frame decodes to nothing: an upstream may close a shared connection after many empty
+/// frames.
 #[cold]
 fn decode_frame(
     decoder: &mut RequestDecoder,

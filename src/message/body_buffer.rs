@@ -1,7 +1,7 @@
 //! Buffers for the bodies that the gateway needs in full, within a memory budget for the whole node.
 //!
-//! A buffer is charged as its data arrives, so a client cannot occupy the budget by announcing a large body. Tenants share
-//! the budget by the rule of [`world::capacity`].
+//! A buffer is charged as its data arrives, so a client cannot occupy the budget by announcing a large body.
+//! Tenants share the budget by the rule of [`world::capacity`].
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,7 +11,8 @@ use config::node::MemoryLimit;
 use parking_lot::Mutex;
 use world::capacity::{Holdings, Owner, Usage, VisitorTotals, is_within_share};
 
-/// Without a memory limit. One tenant gets less than half of it, which is more than the highest `meter.body_bytes_max`.
+/// Without a memory limit. One tenant gets less than half of it, which is more than the highest
+/// `meter.body_bytes_max`.
 const BUDGET_BYTES: u32 = 512 << 20;
 /// Spare capacity, so that edits need no second allocation.
 const EDIT_BYTES: usize = 384;
@@ -77,8 +78,9 @@ impl BufferBudget {
         let held = visitors.weighted(owner.visitor(), holdings.held(owner)) + bytes;
         let used = holdings.total() + bytes;
 
-        // Under a memory limit, a share can be smaller than a body that its route allows. The only body of a tenant or an
-        // address may therefore have its share of the full budget, if it leaves an eighth of this budget to others.
+        // Under a memory limit, a share can be smaller than a body that its route allows. The only body of a
+        // tenant or an address may therefore have its share of the full budget, if it leaves an eighth of
+        // this budget to others.
         let is_only_body = match owner.visitor() {
             Some(visitor) => visitors.held_by(visitor.address) == charged,
             None => holdings.held(owner) == charged,

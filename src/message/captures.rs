@@ -1,9 +1,11 @@
-//! What a route's path captures from a request, and how a capture is encoded for its place in a URL or a header. Pure.
+//! What a route's path captures from a request, and how a capture is encoded for its place in a URL or a
+//! header. Pure.
 
 use config::path::{Path, Segment};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-/// For a query or a header. Nothing that delimits a parameter, a list item or a quoted string stays unencoded.
+/// For a query or a header. Nothing that delimits a parameter, a list item or a quoted string stays
+/// unencoded.
 pub(super) const IN_VALUE: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
@@ -55,7 +57,8 @@ impl<'a> Captures<'a> {
     }
 }
 
-/// Appends a part of a normalized path, percent-encoded. The escapes that normalization keeps, such as `%2F`, are not encoded again.
+/// Appends a part of a normalized path, percent-encoded. The escapes that normalization keeps, such as `%2F`,
+/// are not encoded again.
 pub(super) fn encode(normalized: &str, escapes: &'static AsciiSet, out: &mut String) {
     for (index, piece) in normalized.split('%').enumerate() {
         if index > 0 {

@@ -1,4 +1,5 @@
-//! Decides whether a response is compressed, and adjusts its headers (RFC 9110 sections 8.4, 8.8.3 and 12.5.3). Pure.
+//! Decides whether a response is compressed, and adjusts its headers (RFC 9110 sections 8.4, 8.8.3 and
+//! 12.5.3). Pure.
 
 use config::response::{Coding, Compression};
 use http::StatusCode;
@@ -81,8 +82,8 @@ fn weight(parameter: &str) -> Option<f32> {
     value.trim().parse().ok()
 }
 
-/// Whether the response may be compressed for this request. Adds `Vary` if the answer depends on the request, and gives a
-/// 304 the `ETag` of the response that it confirms.
+/// Whether the response may be compressed for this request. Adds `Vary` if the answer depends on the request,
+/// and gives a 304 the `ETag` of the response that it confirms.
 pub fn negotiate(
     settings: &Compression,
     request: Option<&AcceptedCoding>,
@@ -236,6 +237,7 @@ mod tests {
                 "{value}"
             );
         }
+
         assert!(AcceptedCoding::of(&settings("{}"), &HeaderMap::new()).is_none());
         assert!(
             AcceptedCoding::of(

@@ -59,6 +59,7 @@ fn read_location<'r>(
             single_value(tokens.map(|(_, token)| Some(Cow::Owned(token.to_owned()))))?
         }
     };
+
     Ok(text.map(|text| Credential { text, user: None }))
 }
 
@@ -135,7 +136,8 @@ fn authorization_of_any_scheme(headers: &HeaderMap) -> Result<Option<Credential<
     Ok(Some(Credential { text: text.into(), user: None }))
 }
 
-/// Whether `text` has at least 32 bytes, all from `-` to the end of ASCII, as a JWT does. Whole blocks are checked in parallel.
+/// Whether `text` has at least 32 bytes, all from `-` to the end of ASCII, as a JWT does. Whole blocks are
+/// checked in parallel.
 fn is_long_token(text: &str) -> bool {
     // As signed numbers, non-ASCII bytes are negative, so one comparison checks both bounds.
     let is_plain = |block: &[u8; 32]| {

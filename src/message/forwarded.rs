@@ -1,8 +1,8 @@
 //! The forwarding headers: `X-Forwarded-For`, `-Proto`, `-Host`, `-Port`, and `Forwarded` (RFC 7239). Pure.
 //!
-//! Any client can send these headers. They are only trusted and extended if they come from a trusted proxy, and replaced
-//! otherwise. Each proxy appends to the list, so it is read from the right: the client is the first address that is not a
-//! trusted proxy.
+//! Any client can send these headers. They are only trusted and extended if they come from a trusted proxy,
+//! and replaced otherwise. Each proxy appends to the list, so it is read from the right: the client is the
+//! first address that is not a trusted proxy.
 
 use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
@@ -131,8 +131,8 @@ fn from_the_right<'h>(headers: &'h HeaderMap, name: &HeaderName) -> impl Iterato
     fields.into_iter().rev().flat_map(|field| header_values::items(field).rev())
 }
 
-/// The value of a parameter in a `Forwarded` element, without quotes. Commas and semicolons inside quotes are not supported:
-/// addresses and schemes do not contain them.
+/// The value of a parameter in a `Forwarded` element, without quotes. Commas and semicolons inside quotes are
+/// not supported: addresses and schemes do not contain them.
 fn parameter<'e>(element: &'e str, name_to_find: &str) -> Option<&'e str> {
     let pairs = element.split(';').filter_map(|pair| pair.split_once('='));
     let mut values = pairs.filter(|(name, _)| name.trim().eq_ignore_ascii_case(name_to_find));
@@ -186,9 +186,11 @@ mod tests {
         let of =
             |peer: &str, fields: &[(&'static str, &str)]| client(&headers(fields), &caller(peer)).to_string();
         let xff = "x-forwarded-for";
+
         // given headers from an untrusted client
         assert_eq!(of("192.0.2.9", &[(xff, "203.0.113.1")]), "192.0.2.9");
         assert_eq!(of("192.0.2.9", &[("forwarded", "for=203.0.113.1")]), "192.0.2.9");
+
         // and headers from trusted proxies
         assert_eq!(of("10.0.0.1", &[]), "10.0.0.1");
         assert_eq!(of("::ffff:10.0.0.1", &[(xff, "203.0.113.1")]), "203.0.113.1");
@@ -200,10 +202,12 @@ mod tests {
         assert_eq!(of("10.0.0.1", &[(xff, "10.0.0.3,10.0.0.2")]), "10.0.0.3");
         assert_eq!(of("10.0.0.1", &[(xff, "203.0.113.1:80")]), "203.0.113.1");
         assert_eq!(of("fd00::1", &[(xff, "[2001:db8::1]:80")]), "2001:db8::1");
+
         // then an invalid entry ends the list
         for broken in ["unknown", "", "1.1.1", "203.0.113.1,", "a b", "[::1", "203.0.113.1 10.0.0.1"] {
             assert_eq!(of("10.0.0.1", &[(xff, broken)]), "10.0.0.1", "{broken:?}");
         }
+
         // and `Forwarded` is used if `X-Forwarded-For` is missing
         let forwarded = "for=1.1.1.1, For=\"[2001:db8::1]:4711\";proto=http, for=10.9.9.9";
         assert_eq!(of("10.0.0.1", &[("forwarded", forwarded)]), "2001:db8::1");
@@ -227,6 +231,7 @@ mod tests {
             ("x-forwarded-port", "80"),
             ("forwarded", "for=1.1.1.1"),
         ];
+
         let untrusted = reported("192.0.2.9", &fields);
         assert_eq!(untrusted["x-forwarded-for"], "192.0.2.9");
         assert_eq!(untrusted.get_all("x-forwarded-for").iter().count(), 1);
@@ -236,6 +241,7 @@ mod tests {
         );
         assert_eq!(untrusted["x-forwarded-host"], "api.test:8443");
         assert!(!untrusted.contains_key("forwarded"));
+
         let trusted = reported("10.0.0.1", &fields);
         assert_eq!(trusted["x-forwarded-for"], "1.1.1.1, 2.2.2.2, 10.0.0.1");
         assert_eq!(
@@ -245,6 +251,7 @@ mod tests {
         assert_eq!(trusted["x-forwarded-host"], "shop.test");
         let forwarded: Vec<_> = trusted.get_all("forwarded").iter().collect();
         assert_eq!(forwarded, ["for=1.1.1.1", "for=10.0.0.1;proto=https"]);
+
         // and a trusted proxy without these headers is treated like a client
         let quiet = reported("fd00::1", &[]);
         assert_eq!(

@@ -56,8 +56,8 @@ pub fn message(message: &str) -> Option<HeaderValue> {
     header_values::display(utf8_percent_encode(message, MESSAGE_ESCAPES))
 }
 
-/// The HTTP status that corresponds to the error of a Trailers-Only response, as in `google.rpc.Code`. `None`: the headers
-/// have no gRPC error.
+/// The HTTP status that corresponds to the error of a Trailers-Only response, as in `google.rpc.Code`.
+/// `None`: the headers have no gRPC error.
 pub fn equivalent_status(headers: &HeaderMap) -> Option<StatusCode> {
     let status = match headers.get(GRPC_STATUS)?.to_str().ok()?.parse::<u8>().ok()? {
         0 => return None,

@@ -39,7 +39,8 @@ impl MessageScanner {
         self.prefix_len == 0 && self.left_bytes == 0
     }
 
-    /// Reads the next piece of the stream. Returns the largest message length that it announces, or `None` if it is not gRPC.
+    /// Reads the next piece of the stream. Returns the largest message length that it announces, or `None` if
+    /// it is not gRPC.
     pub(crate) fn scan(&mut self, mut data: &[u8]) -> Option<u32> {
         let mut largest = 0;
         loop {

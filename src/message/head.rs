@@ -22,8 +22,8 @@ use super::{forwarded, grpc, max_forwards, trace_context};
 use crate::rejection::Rejection;
 use crate::{header_values, paths};
 
-/// Headers that are not allowed in trailers, because they control framing, routing, authorization or caching (RFC 9110
-/// section 6.5.1).
+/// Headers that are not allowed in trailers, because they control framing, routing, authorization or caching
+/// (RFC 9110 section 6.5.1).
 static NO_TRAILERS: [HeaderName; 20] = [
     header::AGE,
     header::AUTHORIZATION,
@@ -81,8 +81,8 @@ fn strip_named_by_connection(headers: &mut HeaderMap) {
     }
 }
 
-/// Removes the headers that `is_removed` selects. One pass over the existing headers is cheaper than a lookup for every possible
-/// name.
+/// Removes the headers that `is_removed` selects. One pass over the existing headers is cheaper than a lookup
+/// for every possible name.
 pub fn remove(headers: &mut HeaderMap, is_removed: impl Fn(&HeaderName) -> bool) {
     let mut gone = SmallVec::<[HeaderName; 4]>::new();
     // A loop, because `collect` costs more than the whole search if it finds nothing.
@@ -96,8 +96,8 @@ pub fn remove(headers: &mut HeaderMap, is_removed: impl Fn(&HeaderName) -> bool)
     }
 }
 
-/// Leaves at most one `Content-Length` in an upstream's response, and none beside a chunked body: it could truncate the
-/// body, or break the client's HTTP/2 stream (RFC 9112 section 6.3).
+/// Leaves at most one `Content-Length` in an upstream's response, and none beside a chunked body: it could
+/// truncate the body, or break the client's HTTP/2 stream (RFC 9112 section 6.3).
 ///
 /// # Errors
 /// Why the body's length is ambiguous, for the log.
@@ -155,7 +155,8 @@ pub fn clean_trailers(trailers: &mut HeaderMap) {
     });
 }
 
-/// The same for a client's trailers. Also removes forwarding headers, and names that a service may mistake for others.
+/// The same for a client's trailers. Also removes forwarding headers, and names that a service may mistake
+/// for others.
 pub fn clean_client_trailers(trailers: &mut HeaderMap) {
     remove(trailers, |name| HeaderSet::of_name(name).has(HeaderSet::LOOKALIKE | HeaderSet::FORWARDING));
     clean_trailers(trailers);
@@ -332,7 +333,8 @@ pub fn replace_query(uri: &mut Uri, query: &str) {
     *uri = text.parse().unwrap_or_else(|_| Uri::from_static("/"));
 }
 
-/// Percent-encodes the non-ASCII characters of a target, as curl sends them in a query. `None`: the result is too long.
+/// Percent-encodes the non-ASCII characters of a target, as curl sends them in a query. `None`: the result is
+/// too long.
 #[cold]
 pub(super) fn encode_non_ascii(uri: &Uri) -> Option<Uri> {
     let target = utf8_percent_encode(uri.path_and_query()?.as_str(), CONTROLS).to_string();

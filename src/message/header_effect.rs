@@ -1,4 +1,5 @@
-//! Compares the header edits of a route with those of `route_defaults`, for the grants of teams and namespaces.
+//! Compares the header edits of a route with those of `route_defaults`, for the grants of teams and
+//! namespaces.
 
 use config::headers::{EditValue, Edits, HeaderValues, Headers, ResponseEdits};
 

@@ -1,10 +1,10 @@
 //! Header names that a service may mistake for others. Pure.
 //!
-//! CGI, WSGI and PHP pass headers on as variables, with `_` for every `-`; some servers also replace other special
-//! characters. So a service may read a client's `X_Admin` as the `X-Admin` that the route removes.
+//! CGI, WSGI and PHP pass headers on as variables, with `_` for every `-`; some servers also replace other
+//! special characters. So a service may read a client's `X_Admin` as the `X-Admin` that the route removes.
 //!
-//! A few names also collide with a server's own variables. gunicorn cuts the value of `SCRIPT_NAME` off the path, so a request
-//! that was routed as `/x/admin` is served as `/admin`.
+//! A few names also collide with a server's own variables. gunicorn cuts the value of `SCRIPT_NAME` off the
+//! path, so a request that was routed as `/x/admin` is served as `/admin`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,13 +22,14 @@ const IS_PLAIN: [bool; 256] = {
     table
 };
 
-/// CGI turns this header into `HTTP_PROXY`, which sends a service's own requests to the client's proxy (httpoxy).
+/// CGI turns this header into `HTTP_PROXY`, which sends a service's own requests to the client's proxy
+/// (httpoxy).
 pub const PROXY: &str = "proxy";
 /// Some PHP frameworks serve the path in this header instead of the path that was routed.
 pub const REWRITE_URL: &str = "x-rewrite-url";
 
-/// Variables that describe the target, the client, the server or its proxy, as [`lookalike_of`] spells them. A header that is
-/// itself written with `-`, such as Authelia's `Remote-User`, is an ordinary header.
+/// Variables that describe the target, the client, the server or its proxy, as [`lookalike_of`] spells them.
+/// A header that is itself written with `-`, such as Authelia's `Remote-User`, is an ordinary header.
 const SERVER_VARIABLES: [&str; 19] = [
     "document-root",
     "document-uri",
@@ -75,7 +76,8 @@ pub fn is_server_variable(name: &HeaderName) -> bool {
 pub struct Lookalikes {
     /// Whether names with `_` may pass. By default they are removed, since most services read `_` as `-`.
     pub keeps_underscores: bool,
-    /// Names that the gateway configuration reads, removes or sets. Names that may be mistaken for them are always removed.
+    /// Names that the gateway configuration reads, removes or sets. Names that may be mistaken for them are
+    /// always removed.
     pub known: Arc<BTreeSet<String>>,
 }
 
@@ -117,6 +119,7 @@ mod tests {
         let known = Arc::new(["x-admin".to_owned()].into());
         let [dropping, keeping] = [false, true]
             .map(|keeps_underscores| Lookalikes { keeps_underscores, known: Arc::clone(&known) });
+
         for (name, dropped, dropped_of_kept) in [
             ("x-admin", false, false),
             ("content-type", false, false),

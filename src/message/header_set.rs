@@ -1,6 +1,7 @@
 //! Which of the headers that the gateway acts on a message has. Pure.
 //!
-//! A usual message has almost none of them. So each name is classified once, and later steps test a bit before they look one up.
+//! A usual message has almost none of them. So each name is classified once, and later steps test a bit
+//! before they look one up.
 
 use std::ops::{BitOr, BitOrAssign};
 

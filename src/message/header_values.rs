@@ -1,7 +1,7 @@
 //! Splits header values into items, and creates header values without one allocation for each.
 //!
-//! Values are written to a thread-local buffer and share its memory. Each value keeps up to 4 KiB alive, so only a few
-//! may outlive their requests.
+//! Values are written to a thread-local buffer and share its memory. Each value keeps up to 4 KiB alive, so
+//! only a few may outlive their requests.
 
 use std::cell::RefCell;
 use std::fmt::{self, Write as _};
@@ -29,8 +29,8 @@ thread_local! {
 /// What [`items`] returns for an item that is not ASCII. It is not a token, an address or a header name.
 pub const INVALID_ITEM: &str = "?";
 
-/// The trimmed items of a comma-separated value. Each item is decoded separately, because a client and a proxy
-/// may have written different parts of one value: `é, 203.0.113.1` still ends with an address.
+/// The trimmed items of a comma-separated value. Each item is decoded separately, because a client and a
+/// proxy may have written different parts of one value: `é, 203.0.113.1` still ends with an address.
 pub fn items(value: &HeaderValue) -> impl DoubleEndedIterator<Item = &str> {
     value.as_bytes().split(|byte| *byte == b',').map(|item| match str::from_utf8(item.trim_ascii()) {
         Ok(text) if text.is_ascii() => text,
@@ -50,7 +50,8 @@ pub fn value(write: impl FnOnce(&mut BytesMut) -> fmt::Result) -> Option<HeaderV
     })
 }
 
-/// A number in 32 lower-case hexadecimal digits. Each request has several, and `format!` takes several times as long.
+/// A number in 32 lower-case hexadecimal digits. Each request has several, and `format!` takes several times
+/// as long.
 pub fn digits(number: u128) -> [u8; 32] {
     let mut text = [0; 32];
     for (pair, byte) in text.as_chunks_mut().0.iter_mut().zip(number.to_be_bytes()) {

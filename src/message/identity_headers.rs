@@ -127,10 +127,12 @@ mod tests {
         ];
         let configured = configured.into_iter().map(|(name, part)| (name.to_owned(), part)).collect();
         let configured = IdentityHeaders::compile(&configured).expect("valid names");
+
         let mut headers = HeaderMap::new();
         for name in ["x-tenant", "x-user-id", "x-user_id", "x-issuer", "x-mail", "x-other"] {
             headers.append(HeaderName::from_static(name), "forged".parse().expect("a value"));
         }
+
         configured.apply(&mut headers, Some(&identity()));
         let mut found: Vec<_> =
             headers.iter().map(|(name, value)| (name.as_str(), value.to_str().expect("ASCII"))).collect();
@@ -143,6 +145,7 @@ mod tests {
             ("x-user_id", "ci"),
         ];
         assert_eq!(found, expected);
+
         configured.apply(&mut headers, None);
         assert_eq!(headers.len(), 1);
     }

@@ -22,7 +22,8 @@ pub struct Interim {
     waiting: Mutex<Vec<Response<()>>>,
     /// Spares the usual request, which has no interim response, the lock.
     has_waiting: AtomicBool,
-    /// Whether the request body may queue a response. Only the body can be polled by another task than `task`.
+    /// Whether the request body may queue a response. Only the body can be polled by another task than
+    /// `task`.
     is_shared: AtomicBool,
     task: AtomicWaker,
 }
@@ -31,7 +32,8 @@ impl Interim {
     /// Further ones are dropped.
     const WAITING_MAX: usize = 8;
 
-    /// Queues an interim response of the upstream. Call it from the future that [`Self::poll_response`] polls.
+    /// Queues an interim response of the upstream. Call it from the future that [`Self::poll_response`]
+    /// polls.
     pub fn forward(&self, status: StatusCode, mut headers: HeaderMap, edits: &RouteEdits) {
         // The gateway itself sends `100 Continue` to the client.
         if status == StatusCode::CONTINUE {

@@ -1,4 +1,5 @@
-//! HTTP messages: validation, header rewriting, body streaming and rejections, independent of routing and upstreams.
+//! HTTP messages: validation, header rewriting, body streaming and rejections, independent of routing and
+//! upstreams.
 
 pub mod auth_decision;
 pub mod body;

@@ -1,5 +1,5 @@
-//! `Max-Forwards`: how many more proxies may forward an OPTIONS request (RFC 9110 section 7.6.2). It also applies to TRACE,
-//! which the gateway rejects. Pure.
+//! `Max-Forwards`: how many more proxies may forward an OPTIONS request (RFC 9110 section 7.6.2). It also
+//! applies to TRACE, which the gateway rejects. Pure.
 
 use http::Method;
 use http::header::{HeaderMap, HeaderValue, MAX_FORWARDS};

@@ -13,7 +13,8 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_enco
 use super::captures::{self, Captures, IN_PATH, IN_VALUE};
 use crate::rejection::Rejection;
 
-/// The ASCII characters that are not allowed in a path or query. `%` is kept, so that nothing is encoded twice.
+/// The ASCII characters that are not allowed in a path or query. `%` is kept, so that nothing is encoded
+/// twice.
 const ESCAPES: &AsciiSet = &CONTROLS
     .add(b' ')
     .add(b'"')
@@ -31,8 +32,8 @@ const ESCAPES: &AsciiSet = &CONTROLS
 
 /// The new path for a request, without a query.
 ///
-/// It begins with exactly one `/` and is percent-encoded, so it can neither break a `Location` header or a request line, nor
-/// name another host.
+/// It begins with exactly one `/` and is percent-encoded, so it can neither break a `Location` header or a
+/// request line, nor name another host.
 ///
 /// - `matched`: the route's path. `path`: the request's path as it was sent.
 pub fn rewrite(new: &NewPath, matched: &Path, path: &str) -> String {
@@ -48,7 +49,8 @@ pub fn rewrite(new: &NewPath, matched: &Path, path: &str) -> String {
 /// The new path and query for a request. The request's `query` follows the template's.
 ///
 /// # Errors
-/// [`Rejection::Malformed`] if captures form a dot segment, as `/img..` does for `/img(?<rest>.*)` and `/static/{rest}`.
+/// [`Rejection::Malformed`] if captures form a dot segment, as `/img..` does for `/img(?<rest>.*)` and
+/// `/static/{rest}`.
 pub fn rewrite_target(
     new: &NewPath,
     matched: &Path,
@@ -112,8 +114,8 @@ fn parsed_name(parameter: &str) -> String {
     name.replace(|c: char| c == ' ' || c == '.' || (c == '[' && !is_array), "_")
 }
 
-/// The part of `path` after a prefix that it matches: empty, or beginning with `/`. Counts segments, because the path may be
-/// encoded differently from the prefix.
+/// The part of `path` after a prefix that it matches: empty, or beginning with `/`. Counts segments, because
+/// the path may be encoded differently from the prefix.
 pub fn after_prefix<'p>(prefix: &str, path: &'p str) -> &'p str {
     let segments = prefix.split('/').filter(|segment| !segment.is_empty()).count();
     path.match_indices('/').nth(segments).map_or("", |(at, _)| &path[at..])
@@ -136,16 +138,17 @@ pub fn with_query(mut path: String, query: Option<&str>) -> String {
     path
 }
 
-/// Appends `text`, and percent-encodes characters that are not allowed in a path or query (RFC 3986 sections 3.3 and 3.4).
-/// Existing encoding is kept.
+/// Appends `text`, and percent-encodes characters that are not allowed in a path or query (RFC 3986 sections
+/// 3.3 and 3.4). Existing encoding is kept.
 pub fn encode(text: &str, out: &mut String) {
     out.extend(utf8_percent_encode(text, ESCAPES));
 }
 
 /// Fills the placeholders of a path template with the captures from the request's `path`.
 ///
-/// Whole segments that stay whole segments, as in `/users/{id}`, are copied as they were sent, and so is the rest of the
-/// path that an expression captures. All other captures, as in `/user-{id}`, come from the normalized path.
+/// Whole segments that stay whole segments, as in `/users/{id}`, are copied as they were sent, and so is the
+/// rest of the path that an expression captures. All other captures, as in `/user-{id}`, come from the
+/// normalized path.
 fn fill_path(parts: &[Part], matched: &Path, path: &str) -> String {
     let as_sent = matches!(matched, Path::Template(_)).then(|| Captures::of(matched, path));
     let normalized = LazyCell::new(|| normalize(path));
@@ -180,7 +183,8 @@ fn fill_path(parts: &[Part], matched: &Path, path: &str) -> String {
     out
 }
 
-/// The end of `path` that the group `name` captures, if it is only another spelling of `captured`, the capture from the normalized path.
+/// The end of `path` that the group `name` captures, if it is only another spelling of `captured`, the
+/// capture from the normalized path.
 fn rest_as_sent<'p>(matched: &Path, name: &str, path: &'p str, captured: &str) -> Option<&'p str> {
     let start = path.strip_suffix(Captures::of(matched, path).get(name))?.len();
     let rest = &path[start..];
@@ -346,6 +350,7 @@ mod tests {
             "/\0",
             "/a b#c",
         ];
+
         for path in nasty {
             let news = [
                 NewPath::Path("//evil".into()),
@@ -361,6 +366,7 @@ mod tests {
                 assert!(found.bytes().all(plain), "{path:?} became {found:?}");
             }
         }
+
         assert_eq!(rooted("/a%2fb%0d"), "/a%2fb%0d");
     }
 }

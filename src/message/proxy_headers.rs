@@ -1,7 +1,8 @@
-//! The headers that the gateway adds to every proxied request: `X-Request-Id`, `Via`, and `X-Forwarded-*` for a direct client. Pure.
+//! The headers that the gateway adds to every proxied request: `X-Request-Id`, `Via`, and `X-Forwarded-*` for
+//! a direct client. Pure.
 //!
-//! Inserting them into a header map costs several times as much as writing them. So they stay outside the map until an HTTP/1.1 head
-//! is encoded, unless something has to read or change them.
+//! Inserting them into a header map costs several times as much as writing them. So they stay outside the map
+//! until an HTTP/1.1 head is encoded, unless something has to read or change them.
 
 use http::Version;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};

@@ -302,8 +302,8 @@ impl Received {
         is_page && *self.method() == Method::GET
     }
 
-    /// The requested URL, in a form that is safe to redirect to after a login. Behind a trusted proxy, it has the
-    /// host that the proxy reports.
+    /// The requested URL, in a form that is safe to redirect to after a login. Behind a trusted proxy, it has
+    /// the host that the proxy reports.
     pub fn visit(&self) -> RequestedUrl {
         let requested = self.requested_host();
         let reported = forwarded::host(self.headers(), &self.arrival().caller)
@@ -354,7 +354,8 @@ impl Received {
     }
 }
 
-/// Removes the headers that the gateway replaces in any case, so that no route matches on a client's value of one.
+/// Removes the headers that the gateway replaces in any case, so that no route matches on a client's value of
+/// one.
 fn remove_gateway_headers(headers: &mut HeaderMap, present: HeaderSet, caller: &Caller) {
     let replaced = HeaderSet::FROM_GATEWAY | HeaderSet::FORWARDING.only_if(!caller.is_trusted);
     if present.has(replaced) {

@@ -1,7 +1,8 @@
 //! The path of a request, as operators see it in `quorumgate explain`. Pure.
 //!
-//! Webhooks, password resets and share links carry a secret in the path, and nothing marks it as one. So every
-//! segment that looks random is masked, although that also hides UUIDs and digests. The query is never copied.
+//! Webhooks, password resets and share links carry a secret in the path, and nothing marks it as one. So
+//! every segment that looks random is masked, although that also hides UUIDs and digests. The query is never
+//! copied.
 
 use percent_encoding::percent_decode_str;
 use smallvec::SmallVec;
@@ -15,7 +16,8 @@ const SECRET_BYTES_MIN: usize = 15;
 const WORD_BYTES_MAX: usize = 19;
 const MASK: &str = "...";
 
-/// A copy of the beginning of a path. A reference would keep the connection's read buffer alive during a stream.
+/// A copy of the beginning of a path. A reference would keep the connection's read buffer alive during a
+/// stream.
 #[derive(Default)]
 pub struct RecordedPath(SmallVec<[u8; 64]>);
 

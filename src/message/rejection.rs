@@ -67,7 +67,8 @@ impl From<IdempotencyConflict> for Rejection {
     }
 }
 
-/// Why the gateway responded instead of the upstream. docs/reference/errors.md describes each case for clients.
+/// Why the gateway responded instead of the upstream. docs/reference/errors.md describes each case for
+/// clients.
 #[derive(Debug, thiserror::Error)]
 pub enum Rejection {
     /// The request is invalid or ambiguous. The client sees `why`.
@@ -155,15 +156,18 @@ pub enum Rejection {
     /// No leader decided in time whether the quotas allow the request.
     #[error("quota undecided: {}", names(quotas))]
     QuotaUndecided { quotas: Vec<Arc<QuotaRule>>, retry_after: Duration },
-    /// The request needs a new bucket, and the ledger has no room for one. This is not a 5xx, which would make load
-    /// balancers eject a healthy node.
+    /// The request needs a new bucket, and the ledger has no room for one. This is not a 5xx, which would
+    /// make load balancers eject a healthy node.
     #[error("quota {} has reached its maximum number of keys", quota.name)]
     TooManyKeys { quota: Arc<QuotaRule>, retry_after: Duration },
     /// A calendar quota or a concurrency limit did not admit the request.
     #[error("{0}")]
     Account(Box<AccountRejection>),
     /// The worst-case cost of the request is more than a token bucket can ever admit.
-    #[error("The request may cost {reservation}, but quota \"{}\" admits at most {reservation_max} at once.", quota.name)]
+    #[error(
+        "The request may cost {reservation}, but quota \"{}\" admits at most {reservation_max} at once.",
+        quota.name
+    )]
     ReservationTooLarge { quota: Arc<QuotaRule>, reservation: u64, reservation_max: u64 },
     /// The node lost contact with the leader while the request held a concurrency slot.
     #[error("the request's concurrency slot expired")]
@@ -410,7 +414,8 @@ impl Rejection {
         }
     }
 
-    /// What the client may learn about this occurrence: never an address, an internal name or a library's error text.
+    /// What the client may learn about this occurrence: never an address, an internal name or a library's
+    /// error text.
     pub fn detail(&self) -> Option<Cow<'static, str>> {
         Some(match self {
             Self::RouteMismatch(mismatch) => mismatch.why.into(),

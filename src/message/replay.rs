@@ -1,9 +1,10 @@
 //! The bounded, replayable request body that retries, mirroring and idempotency keys share.
 //!
-//! [`ReplayableBody::buffer`] reads a body completely before it is sent. A [`Tee`] collects it while it streams. When a
-//! request is both buffered and mirrored, the two use the same bytes.
+//! [`ReplayableBody::buffer`] reads a body completely before it is sent. A [`Tee`] collects it while it
+//! streams. When a request is both buffered and mirrored, the two use the same bytes.
 //!
-//! Chunks are copied into the buffer: a shared slice would keep its whole read buffer in memory, beyond any limit.
+//! Chunks are copied into the buffer: a shared slice would keep its whole read buffer in memory, beyond any
+//! limit.
 
 use std::sync::Arc;
 
@@ -78,7 +79,8 @@ impl Buffer {
     }
 }
 
-/// Collects a body while it streams, without delaying it. Inactive once it is too large or the receiver is gone.
+/// Collects a body while it streams, without delaying it. Inactive once it is too large or the receiver is
+/// gone.
 #[derive(Debug)]
 pub struct Tee(Option<ActiveTee>);
 

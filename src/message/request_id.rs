@@ -10,7 +10,8 @@ use super::header_values;
 
 pub const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
-/// A request's id, unique in the cluster for all practical purposes. Sent as `x-request-id`, and written to logs.
+/// A request's id, unique in the cluster for all practical purposes. Sent as `x-request-id`, and written to
+/// logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u128);
 
@@ -37,7 +38,8 @@ impl fmt::Display for RequestId {
     }
 }
 
-/// The `X-Request-Id` that a proxy sent, unless it is repeated or does not look like an ID. Many proxies pass on the client's.
+/// The `X-Request-Id` that a proxy sent, unless it is repeated or does not look like an ID. Many proxies pass
+/// on the client's.
 pub(super) fn of_proxy(headers: &HeaderMap) -> Option<Box<str>> {
     let mut values = headers.get_all(X_REQUEST_ID).iter();
     let (Some(value), None) = (values.next(), values.next()) else { return None };
@@ -47,8 +49,8 @@ pub(super) fn of_proxy(headers: &HeaderMap) -> Option<Box<str>> {
     (is_plain && (1..=200).contains(&id.len())).then(|| id.into())
 }
 
-/// Generates request ids. They double as trace ids, which samplers expect to be random in every bit. An id is a permutation of 64
-/// random bits per worker and a counter with a random start, so it never repeats.
+/// Generates request ids. They double as trace ids, which samplers expect to be random in every bit. An id is
+/// a permutation of 64 random bits per worker and a counter with a random start, so it never repeats.
 #[derive(Debug)]
 pub struct RequestIds {
     worker: u64,

@@ -1,4 +1,5 @@
-//! Rewrites the `Path` and `Domain` of an upstream's cookies, like nginx's `proxy_cookie_path` and `proxy_cookie_domain`. Pure.
+//! Rewrites the `Path` and `Domain` of an upstream's cookies, like nginx's `proxy_cookie_path` and
+//! `proxy_cookie_domain`. Pure.
 
 use config::headers::RewriteCookies;
 use http::header::{Entry, HeaderMap, HeaderValue, SET_COOKIE};
@@ -44,7 +45,8 @@ fn replacement(rules: &RewriteCookies, attribute: &[u8], may_be_public: bool) ->
     Some(if new.is_empty() { new } else { format!(";{name}={new}") })
 }
 
-/// Whether `path` matches a replacement more closely than any prefix to replace, as `/shop` does with `{/: /shop}`.
+/// Whether `path` matches a replacement more closely than any prefix to replace, as `/shop` does with
+/// `{/: /shop}`.
 fn is_public(rules: &RewriteCookies, path: &str) -> bool {
     let matched_bytes = |prefix: &String| {
         let rest = path.strip_prefix(prefix.trim_end_matches('/'))?;

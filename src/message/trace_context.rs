@@ -1,7 +1,7 @@
 //! W3C Trace Context: the trace that a request belongs to. Pure.
 //!
-//! A valid context is forwarded unchanged, and an invalid one is dropped. An oversized `tracestate` loses whole entries.
-//! If the gateway records spans, its span becomes the parent.
+//! A valid context is forwarded unchanged, and an invalid one is dropped. An oversized `tracestate` loses
+//! whole entries. If the gateway records spans, its span becomes the parent.
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 

@@ -1,4 +1,5 @@
-//! Protocol upgrades, of an HTTP/1.1 connection (RFC 9110 section 7.8) or of one HTTP/2 stream (RFC 8441). Pure.
+//! Protocol upgrades, of an HTTP/1.1 connection (RFC 9110 section 7.8) or of one HTTP/2 stream (RFC 8441).
+//! Pure.
 
 use config::route::Route;
 use http::header::{self, HeaderMap, HeaderValue};
@@ -35,9 +36,9 @@ pub fn not_permitted<'h>(headers: &'h HeaderMap, route: &Route) -> Option<&'h st
 
 /// The first requested protocol that the route permits. `None`: the request is handled as a normal one.
 ///
-/// Over HTTP/1.1 an upgrade is optional, so it is ignored rather than rejected if it is not permitted, if `Connection:
-/// upgrade` is missing, with other versions, or if the request has a body. Over HTTP/2, the protocol was already checked
-/// when the route was selected.
+/// Over HTTP/1.1 an upgrade is optional, so it is ignored rather than rejected if it is not permitted, if
+/// `Connection: upgrade` is missing, with other versions, or if the request has a body. Over HTTP/2, the
+/// protocol was already checked when the route was selected.
 ///
 /// - `nonce`: random.
 pub fn negotiate(
@@ -185,6 +186,7 @@ mod tests {
             // given a stream that requests a protocol
             let stream = stream(protocol);
             assert!(stream.is_extended_connect());
+
             // when the upstream request is built, then it is an HTTP/1.1 upgrade, with a generated key for
             // WebSocket only
             let mut headers = HeaderMap::new();
@@ -194,8 +196,10 @@ mod tests {
                 (&"upgrade".parse().expect("a value"), &stream.protocol)
             );
             assert_eq!(headers.contains_key("sec-websocket-key"), has_key);
+
             // and for WebSocket, the upstream must prove that it has read the key
             assert_eq!(stream.check(&headers).is_err(), has_key);
+
             // and the client sees nothing of the handshake
             headers.insert("sec-websocket-accept", HeaderValue::from_static("x"));
             headers.insert("sec-websocket-protocol", HeaderValue::from_static("chat"));

@@ -1,9 +1,9 @@
 //! Timeouts for request bodies on HTTP/2 upstream connections.
 //!
-//! hyper sends each body in its own task. While the upstream's window is closed, that task waits for the window only: it
-//! neither polls the body nor notices that the response is no longer needed. So it is stopped here, if the response is no
-//! longer needed or the upstream does not accept data in time. This resets the stream, unless its response is still being
-//! read.
+//! hyper sends each body in its own task. While the upstream's window is closed, that task waits for the
+//! window only: it neither polls the body nor notices that the response is no longer needed. So it is stopped
+//! here, if the response is no longer needed or the upstream does not accept data in time. This resets the
+//! stream, unless its response is still being read.
 
 use std::convert::Infallible;
 use std::pin::Pin;

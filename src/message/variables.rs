@@ -110,7 +110,8 @@ fn for_header(value: &str) -> String {
     encoded
 }
 
-/// The values of nginx's `$ssl_client_escaped_cert`, `$ssl_client_s_dn`, `$ssl_client_i_dn` and `$ssl_client_verify`.
+/// The values of nginx's `$ssl_client_escaped_cert`, `$ssl_client_s_dn`, `$ssl_client_i_dn` and
+/// `$ssl_client_verify`.
 fn certificate_field(received: &Received, field: CertificateField) -> String {
     const PEM_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
 

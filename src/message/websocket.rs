@@ -1,5 +1,5 @@
-//! The part of WebSocket's handshake that HTTP/2 clients leave out (RFC 8441 section 5.1) and HTTP/1.1 upstreams require: a
-//! key, and the proof that it was read (RFC 6455 section 4). Pure.
+//! The part of WebSocket's handshake that HTTP/2 clients leave out (RFC 8441 section 5.1) and HTTP/1.1
+//! upstreams require: a key, and the proof that it was read (RFC 6455 section 4). Pure.
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use base64::Engine as _;

@@ -46,14 +46,15 @@ pub(super) fn check_names(headers: &HeaderMap) -> Result<(), Rejection> {
     };
     if headers.keys().any(imitates_reserved) {
         return Err(Rejection::Malformed {
-            why: "a header name imitates a reserved header, with an underscore or another character for a hyphen",
+            why: "a header name imitates a reserved header, with an underscore or another character for a \
+                hyphen",
         });
     }
     Ok(())
 }
 
-/// Rejects values with whitespace around them. HTTP/2 can transmit it, but in HTTP/1.1 it is not part of the value (RFC 9113
-/// section 8.2.1), and a strict upstream would reject the gateway's request.
+/// Rejects values with whitespace around them. HTTP/2 can transmit it, but in HTTP/1.1 it is not part of the
+/// value (RFC 9113 section 8.2.1), and a strict upstream would reject the gateway's request.
 ///
 /// Returns the `Host` header, of which there must not be two.
 pub(super) fn check_values(headers: &HeaderMap) -> Result<Option<&HeaderValue>, Rejection> {
@@ -69,8 +70,9 @@ pub(super) fn check_values(headers: &HeaderMap) -> Result<Option<&HeaderValue>, 
     Ok(host)
 }
 
-/// The host, from an absolute target (in HTTP/2, `:authority`), from `Host`, or from both. They must be equal: otherwise the
-/// gateway could route by one, and the service respond for the other (RFC 9112 section 3.2.2, RFC 9113 section 8.3.1).
+/// The host, from an absolute target (in HTTP/2, `:authority`), from `Host`, or from both. They must be
+/// equal: otherwise the gateway could route by one, and the service respond for the other (RFC 9112 section
+/// 3.2.2, RFC 9113 section 8.3.1).
 pub(super) fn host(parts: &Parts, host_header: Option<&HeaderValue>) -> Result<Box<str>, Rejection> {
     let invalid = || Rejection::Malformed { why: "the Host header or the authority is invalid" };
     let authority = parts.uri.authority();
@@ -146,7 +148,8 @@ fn one_length(headers: &HeaderMap, length: &HeaderValue) -> Option<u64> {
     if is_repeated { None } else { plain_length(length.as_bytes()) }
 }
 
-/// Parses a length of digits only, without a leading zero, which some parsers read as octal. It must fit into an `i64`.
+/// Parses a length of digits only, without a leading zero, which some parsers read as octal. It must fit into
+/// an `i64`.
 pub fn plain_length(value: &[u8]) -> Option<u64> {
     if matches!(value, [] | [b'0', _, ..]) {
         return None;
@@ -160,7 +163,8 @@ pub fn plain_length(value: &[u8]) -> Option<u64> {
     u64::try_from(length).ok()
 }
 
-/// Only `100-continue` is supported (RFC 9110 section 10.1.1). The response to it is sent once the body is needed.
+/// Only `100-continue` is supported (RFC 9110 section 10.1.1). The response to it is sent once the body is
+/// needed.
 pub(super) fn check_expectation(headers: &HeaderMap) -> Result<(), Rejection> {
     for expectation in headers.get_all(header::EXPECT) {
         if !expectation.as_bytes().eq_ignore_ascii_case(b"100-continue") {

@@ -25,7 +25,8 @@ pub struct AccountViolation {
     pub status: AccountStatus,
     /// What the request would have reserved.
     pub amount: u64,
-    /// The limit without grants, if it is less than `amount`. The next period would then reject the request too.
+    /// The limit without grants, if it is less than `amount`. The next period would then reject the request
+    /// too.
     insufficient_limit: Option<u64>,
     /// The state of the quota's overflow, which could not pay either.
     credit: Option<AccountStatus>,
@@ -42,7 +43,8 @@ impl AccountRejection {
         Self { reason: error.reason, violations, retry_after: error.retry_after }
     }
 
-    /// Adds the credit of each exhausted quota, and removes the reset time if the request would not fit the next period either.
+    /// Adds the credit of each exhausted quota, and removes the reset time if the request would not fit the
+    /// next period either.
     ///
     /// - `may_change`: the tenant has a scheduled change, so its next period may have another limit.
     pub fn explained(

@@ -27,7 +27,10 @@ pub enum MeterError {
     UnsupportedField { field: Box<str> },
     #[error("this route rejects {field:?}, because its effect on the cost is unknown")]
     UnknownField { field: Box<str> },
-    #[error("{:?} is not available with the model {}, because the gateway has no price for it in `{}`", .0.feature, .0.model, .0.key)]
+    #[error(
+        "{:?} is not available with the model {}, because the gateway has no price for it in `{}`",
+        .0.feature, .0.model, .0.key
+    )]
     Unpriced(Box<MissingPrice>),
     /// Agents compact their history when they find Anthropic's or OpenAI's wording in the message.
     #[error(

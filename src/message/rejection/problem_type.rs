@@ -115,8 +115,8 @@ problem_types! {
     }
     BodyTooLarge("body-too-large", PAYLOAD_TOO_LARGE, ResourceExhausted) {
         title: "Request body too large",
-        cause: "The body exceeds the route's `body_bytes_max`, by default `limits.body_bytes_max`, or 1 MiB for a request that is deduplicated by its \
-            `Idempotency-Key`. `detail` gives the limit.",
+        cause: "The body exceeds the route's `body_bytes_max`, by default `limits.body_bytes_max`, or 1 MiB \
+            for a request that is deduplicated by its `Idempotency-Key`. `detail` gives the limit.",
         remedy: "Send a smaller body, or raise `body_bytes_max`.",
     }
     BodyTooSlow("body-too-slow", REQUEST_TIMEOUT, DeadlineExceeded) {
@@ -129,8 +129,8 @@ problem_types! {
         title: "Request body incomplete",
         cause: "The client closed its connection or stream before the end of the body. It rarely sees this \
             response.",
-        remedy: "If it is frequent in the logs, check the clients' timeouts and the load balancer in front of \
-            the gateway.",
+        remedy: "If it is frequent in the logs, check the clients' timeouts and the load balancer in front \
+            of the gateway.",
     }
     NotSupported("not-supported", NOT_IMPLEMENTED, Unimplemented) {
         title: "Not supported by the gateway",
@@ -196,7 +196,8 @@ problem_types! {
         title: "Invalid credentials",
         cause: "The credential is malformed, expired, revoked or not valid for this route. The response does \
             not reveal which signature or claim check failed.",
-        remedy: "Get a new token or API key. An operator can find the exact reason with `quorumgate explain`.",
+        remedy: "Get a new token or API key. An operator can find the exact reason with `quorumgate \
+            explain`.",
     }
     InsufficientScope("insufficient-scope", FORBIDDEN, PermissionDenied) {
         title: "Insufficient scope",
@@ -228,8 +229,8 @@ problem_types! {
     }
     TenantSuspended("tenant-suspended", FORBIDDEN, PermissionDenied) {
         title: "Account suspended",
-        cause: "The credential is valid, but an operator has suspended its tenant. `detail` is the operator's reason, if \
-            one was given. Routes with `usage: true` stay readable.",
+        cause: "The credential is valid, but an operator has suspended its tenant. `detail` is the \
+            operator's reason, if one was given. Routes with `usage: true` stay readable.",
         remedy: "Contact the API's provider, who can run `quorumgate tenant resume`. Retrying does not help.",
     }
     NotPermitted("not-permitted", FORBIDDEN, PermissionDenied) {
@@ -246,10 +247,10 @@ problem_types! {
     }
     LoginFailed("login-failed", BAD_GATEWAY, Unavailable) {
         title: "The login failed",
-        cause: "The identity provider rejected the gateway's client or request, or did not issue a token that the \
-            gateway needs. `detail` has the provider's error code.",
-        remedy: "Compare the issuer's `login` settings with the client at the provider. The node's log has the \
-            provider's description of the error.",
+        cause: "The identity provider rejected the gateway's client or request, or did not issue a token \
+            that the gateway needs. `detail` has the provider's error code.",
+        remedy: "Compare the issuer's `login` settings with the client at the provider. The node's log has \
+            the provider's description of the error.",
     }
     ProviderDown("provider-down", SERVICE_UNAVAILABLE, Unavailable) {
         title: "The authentication service is unavailable",
@@ -269,19 +270,21 @@ problem_types! {
     }
     UnsupportedMediaType("unsupported-media-type", UNSUPPORTED_MEDIA_TYPE, InvalidArgument) {
         title: "Unsupported media type",
-        cause: "The operation takes no body, or none with this `Content-Type`. Or a JSON or form body is compressed or not UTF-8.",
+        cause: "The operation takes no body, or none with this `Content-Type`. Or a JSON or form body is \
+            compressed or not UTF-8.",
         remedy: "Send one of the media types that `detail` lists.",
     }
     InvalidRequest("invalid-request", BAD_REQUEST, InvalidArgument) {
         title: "Invalid request",
-        cause: "A parameter or the JSON body violates the OpenAPI contract. `errors` lists up to 10 violations, each with \
-            `in`, the parameter's `name`, a JSON `pointer` and a `detail`.",
+        cause: "A parameter or the JSON body violates the OpenAPI contract. `errors` lists up to 10 \
+            violations, each with `in`, the parameter's `name`, a JSON `pointer` and a `detail`.",
         remedy: "Correct the request. Retrying it unchanged fails again.",
     }
     InvalidLlmRequest("invalid-llm-request", BAD_REQUEST, Internal) {
         title: "Invalid model request",
-        cause: "The route's meter cannot bound the cost of the request. Its body is not valid JSON, has a duplicate \
-            key or an invalid maximum, is compressed, or starts a background job. `detail` names the defect.",
+        cause: "The route's meter cannot bound the cost of the request. Its body is not valid JSON, has a \
+            duplicate key or an invalid maximum, is compressed, or starts a background job. `detail` names \
+            the defect.",
         remedy: "Correct the request. Nothing was reserved or sent to the provider.",
     }
     UnmeteredEndpoint("unmetered-endpoint", NOT_FOUND, Unimplemented) {
@@ -292,7 +295,8 @@ problem_types! {
     }
     UnknownModel("unknown-model", NOT_FOUND, Unimplemented) {
         title: "Unknown model",
-        cause: "The request names a model that is not in `models`, or not among the `models` of the route's meter.",
+        cause: "The request names a model that is not in `models`, or not among the `models` of the route's \
+            meter.",
         remedy: "Use another model, or add this one to the configuration.",
     }
     ModelNotAllowed("model-not-allowed", FORBIDDEN, PermissionDenied) {
@@ -309,15 +313,16 @@ problem_types! {
         title: "Quota exhausted",
         cause: "What is left of a calendar quota or of prepaid credit does not cover the request. \
             `violated-policies` names the quota. The response has `x-should-retry: false`.",
-        remedy: "Wait until the period ends, which `Retry-After` gives, or raise the limit with a plan change or \
-            `quorumgate quota grant`. There is no `Retry-After` if the next period would not help: for prepaid \
-            credit, a limit of 0, or a request that may cost more than the whole limit.",
+        remedy: "Wait until the period ends, which `Retry-After` gives, or raise the limit with a plan \
+            change or `quorumgate quota grant`. There is no `Retry-After` if the next period would not help: \
+            for prepaid credit, a limit of 0, or a request that may cost more than the whole limit.",
     }
     QuotaReserved("quota-reserved", TOO_MANY_REQUESTS, ResourceExhausted) {
         title: "Quota reserved by other requests",
-        cause: "What is left of a calendar quota is reserved by requests in progress, or held by a node that has \
-            not returned it yet. `violated-policies` names the quota.",
-        remedy: "Retry after `Retry-After`. A smaller worst-case cost, such as a lower `max_tokens`, fits sooner.",
+        cause: "What is left of a calendar quota is reserved by requests in progress, or held by a node that \
+            has not returned it yet. `violated-policies` names the quota.",
+        remedy: "Retry after `Retry-After`. A smaller worst-case cost, such as a lower `max_tokens`, fits \
+            sooner.",
     }
     ConcurrencyExceeded("concurrency-exceeded", TOO_MANY_REQUESTS, ResourceExhausted) {
         title: "Too many concurrent requests",
@@ -333,23 +338,23 @@ problem_types! {
     }
     SlotExpired("slot-expired", SERVICE_UNAVAILABLE, Unavailable) {
         title: "The concurrency slot expired",
-        cause: "The node lost contact with the leader while the request held a concurrency slot, and cancelled \
-            it. The upstream may have executed the request.",
+        cause: "The node lost contact with the leader while the request held a concurrency slot, and \
+            cancelled it. The upstream may have executed the request.",
         remedy: "Retry if the request is idempotent, ideally through another node; see [concurrency \
             limits](../guides/concurrency-limits.md).",
     }
     TooManyKeys("too-many-keys", TOO_MANY_REQUESTS, ResourceExhausted) {
         title: "Too many rate limit keys",
-        cause: "The request needs a new bucket or account, and the ledger has no room for one. `violated-policies` \
-            names the quota. Existing buckets keep working.",
+        cause: "The request needs a new bucket or account, and the ledger has no room for one. \
+            `violated-policies` names the quota. Existing buckets keep working.",
         remedy: "Retry after `Retry-After`. A bucket is dropped once it has refilled; see \
             [capacity](../operate/capacity.md).",
     }
     QuotaUndecided("quota-undecided", SERVICE_UNAVAILABLE, Unavailable) {
         title: "The rate limit could not be checked in time",
-        cause: "The node had no tokens, budget or slot for a quota and got no decision from the leader in time, \
-            or the last tokens are with a node that has failed. Without a quorum, the quota fails closed or the \
-            node's local share is used up. `undecided-policies` names the quota.",
+        cause: "The node had no tokens, budget or slot for a quota and got no decision from the leader in \
+            time, or the last tokens are with a node that has failed. Without a quorum, the quota fails \
+            closed or the node's local share is used up. `undecided-policies` names the quota.",
         remedy: "Retry after `Retry-After`. If it persists, run `quorumgate cluster status`; see [quorum \
             loss](../operate/quorum-loss.md).",
     }
@@ -419,8 +424,10 @@ problem_types! {
     }
     CallerDenied("caller-denied", FORBIDDEN, Unauthenticated) {
         title: "The caller of the quota service is not authenticated",
-        cause: "A call to the [quota service](../guides/quota-service.md) has none of the node's `quota_service.tokens`, or comes from outside `allow`.",
-        remedy: "Have the proxy or the application send one in the `quorumgate-token` header, or allow its network.",
+        cause: "A call to the [quota service](../guides/quota-service.md) has none of the node's \
+            `quota_service.tokens`, or comes from outside `allow`.",
+        remedy: "Have the proxy or the application send one in the `quorumgate-token` header, or allow its \
+            network.",
     }
     UnknownQuota("unknown-quota", BAD_REQUEST, InvalidArgument) {
         title: "Unknown quota",
@@ -429,19 +436,24 @@ problem_types! {
     }
     InvalidQuotaKey("invalid-quota-key", BAD_REQUEST, InvalidArgument) {
         title: "Invalid quota key",
-        cause: "A call to the quota service lacks a part of the quota's key, or has a surplus or invalid one.",
-        remedy: "Send exactly the [parts of the key](../guides/quota-service.md#keys). `detail` names the wrong one.",
+        cause: "A call to the quota service lacks a part of the quota's key, or has a surplus or invalid \
+            one.",
+        remedy: "Send exactly the [parts of the key](../guides/quota-service.md#keys). `detail` names the \
+            wrong one.",
     }
     InvalidCheck("invalid-check", BAD_REQUEST, InvalidArgument) {
         title: "Invalid call to the quota service",
-        cause: "The message is malformed, a cost is invalid, or a forward auth call lacks an `X-Forwarded-*` header.",
-        remedy: "Correct what `detail` names. The [guide](../guides/quota-service.md) has a recipe for each proxy.",
+        cause: "The message is malformed, a cost is invalid, or a forward auth call lacks an `X-Forwarded-*` \
+            header.",
+        remedy: "Correct what `detail` names. The [guide](../guides/quota-service.md) has a recipe for each \
+            proxy.",
     }
     NeedsProxying("needs-proxying", NOT_IMPLEMENTED, Unimplemented) {
         title: "Not supported by the quota service",
-        cause: "The quota or the route needs more than a request's headers, such as a concurrency limit, a late cost or \
-            a meter.",
-        remedy: "Proxy these requests through the gateway, or use a quota with a cost that is known up front.",
+        cause: "The quota or the route needs more than a request's headers, such as a concurrency limit, a \
+            late cost or a meter.",
+        remedy: "Proxy these requests through the gateway, or use a quota with a cost that is known up \
+            front.",
     }
     NoConfiguration("no-configuration", SERVICE_UNAVAILABLE, Unavailable) {
         title: "The gateway has no configuration yet",
@@ -452,8 +464,8 @@ problem_types! {
         title: "This gateway node cannot serve the request",
         cause: "The request needs a part of the configuration that this node cannot use, such as a secret \
             file that is missing there.",
-        remedy: "Retry, ideally through another node. `quorumgate cluster status` or `quorumgate explain` shows \
-            the node's problem.",
+        remedy: "Retry, ideally through another node. `quorumgate cluster status` or `quorumgate explain` \
+            shows the node's problem.",
     }
     StaleView("stale-view", SERVICE_UNAVAILABLE, Unavailable) {
         title: "The gateway has lost contact with its cluster",

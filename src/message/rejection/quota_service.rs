@@ -33,7 +33,10 @@ pub enum CallError {
     Protobuf(#[from] prost::DecodeError),
     #[error("The proxy must send exactly one valid {0} header.")]
     ForwardedHeader(HeaderName),
-    #[error("Reporting a cost to a calendar quota requires cluster protocol {protocol}: {UPGRADE_ALL}.", protocol = Feature::Billing.since())]
+    #[error(
+        "Reporting a cost to a calendar quota requires cluster protocol {protocol}: {UPGRADE_ALL}.",
+        protocol = Feature::Billing.since()
+    )]
     OldProtocol,
     /// A complete sentence.
     #[error("{0}")]

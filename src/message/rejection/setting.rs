@@ -1,4 +1,5 @@
-//! What a rejection records about the setting behind it, where its route does not show that. Clients see none of it.
+//! What a rejection records about the setting behind it, where its route does not show that. Clients see none
+//! of it.
 
 use config::ids::RouteName;
 
@@ -15,8 +16,8 @@ pub enum UpstreamLimit {
     ResponseHeadersMax,
 }
 
-/// A request that routing has rejected because of one route. The exchange does not get that route, because its
-/// policies do not apply.
+/// A request that routing has rejected because of one route. The exchange does not get that route, because
+/// its policies do not apply.
 #[derive(Debug)]
 pub struct RouteMismatch {
     /// The message for the client.
