@@ -9,7 +9,8 @@ use config::route::Route;
 
 use super::endpoint::key_header;
 
-/// A model can think for minutes before its first byte, and between two. The official SDKs wait this long, too.
+/// A model can think for minutes before its first byte, and between two. The official SDKs wait this long,
+/// too.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The route with these defaults filled in. The stored configuration keeps what the operator wrote.

@@ -1,7 +1,7 @@
 //! The endpoints of each LLM API, and the headers that carry its key.
 //!
-//! A metered route forwards only what its meter can price and what providers do not charge for. Anything else, such as a
-//! batch or a file upload, would spend the provider account's money outside of every budget.
+//! A metered route forwards only what its meter can price and what providers do not charge for. Anything
+//! else, such as a batch or a file upload, would spend the provider account's money outside of every budget.
 
 use std::ops::Range;
 
@@ -88,7 +88,8 @@ impl Call {
         Self { api, counts_tokens, path: path.to_owned(), base_bytes: base.len(), model }
     }
 
-    /// Lets the body name the model if the path has the `deployment` that the operator has chosen for the route.
+    /// Lets the body name the model if the path has the `deployment` that the operator has chosen for the
+    /// route.
     #[must_use]
     pub fn with_fixed(self, deployment: Option<&str>) -> Self {
         if self.api != Api::Gemini && self.model() == deployment {
@@ -151,7 +152,8 @@ pub(super) fn is_compaction(api: Api, path: &str) -> bool {
     api == Api::OpenaiResponses && path.ends_with("/responses/compact")
 }
 
-/// The model in a path such as Azure's `/openai/deployments/MODEL/embeddings`. It runs whichever model the body names.
+/// The model in a path such as Azure's `/openai/deployments/MODEL/embeddings`. It runs whichever model the
+/// body names.
 fn deployment(path: &str) -> Option<&str> {
     let mut segments = path.split('/').filter(|segment| !segment.is_empty());
     segments.find(|segment| ["deployments", "engines"].iter().any(|it| segment.eq_ignore_ascii_case(it)))?;

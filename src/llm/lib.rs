@@ -1,7 +1,7 @@
 //! LLM meters: the worst-case cost of a request to an LLM API, and the actual cost that its response reports.
 //!
-//! Everything here is synchronous. The pipeline reads the request body, reserves the worst case, passes the response
-//! through the meter, and settles. See docs/reference/llm-metering.md.
+//! Everything here is synchronous. The pipeline reads the request body, reserves the worst case, passes the
+//! response through the meter, and settles. See docs/reference/llm-metering.md.
 
 mod decimal;
 mod defaults;

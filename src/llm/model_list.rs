@@ -1,4 +1,5 @@
-//! The responses to `GET …/models`. They come from the configuration, because a provider's list shows the whole account.
+//! The responses to `GET …/models`. They come from the configuration, because a provider's list shows the
+//! whole account.
 
 use config::meter::{Api, Model};
 use config::model_routing::ModelMatch;
@@ -11,8 +12,8 @@ use super::LlmMeter;
 use super::endpoint::key_header;
 
 impl LlmMeter {
-    /// The models that the tenant may call, or the one with this `name`, in the format of the client's API. The list has no
-    /// patterns, because clients would offer them as models.
+    /// The models that the tenant may call, or the one with this `name`, in the format of the client's API.
+    /// The list has no patterns, because clients would offer them as models.
     ///
     /// # Errors
     /// The tenant cannot call the model `name`.

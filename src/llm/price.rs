@@ -1,4 +1,5 @@
-//! Selects the prices that apply to a request, and converts token counts into costs in exact integer arithmetic.
+//! Selects the prices that apply to a request, and converts token counts into costs in exact integer
+//! arithmetic.
 
 use std::collections::BTreeMap;
 use std::ops::Add;
@@ -95,7 +96,8 @@ pub enum ServerTool {
     ImageGeneration,
 }
 
-/// Tokens and their price. Money is rounded up to a billionth once per request, so no request is free through rounding.
+/// Tokens and their price. Money is rounded up to a billionth once per request, so no request is free through
+/// rounding.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Subtotal {
     tokens: u64,
@@ -210,7 +212,8 @@ impl PriceList {
         rate
     }
 
-    /// The highest rate of any of `kinds`. The prompt may be shorter, and the provider may use the standard tier instead.
+    /// The highest rate of any of `kinds`. The prompt may be shorter, and the provider may use the standard
+    /// tier instead.
     pub fn rate_max(&self, kinds: impl IntoIterator<Item = TokenKind>, conditions: Conditions<'_>) -> u128 {
         // A rate changes only where an override starts, so these prompt lengths cover all rates.
         let thresholds = self.overrides.iter().map(|entry| entry.above_input_tokens + 1);

@@ -1,7 +1,7 @@
 //! Classifies the error responses of providers, to decide whether another model could serve the request.
 //!
-//! The status is not enough. Anthropic reports an empty account, and Gemini an invalid key, with 400 and the same
-//! code as an invalid request, so those are recognized by the start of their message.
+//! The status is not enough. Anthropic reports an empty account, and Gemini an invalid key, with 400 and the
+//! same code as an invalid request, so those are recognized by the start of their message.
 
 use http::StatusCode;
 use serde::Deserialize;
@@ -30,7 +30,8 @@ pub enum ProviderError {
     /// The path, or something that the request refers to, does not exist.
     NotFound,
     RateLimited,
-    /// A 429 that other clients would not get, such as for a request that alone exceeds the tokens per minute.
+    /// A 429 that other clients would not get, such as for a request that alone exceeds the tokens per
+    /// minute.
     RequestLimited,
     Unavailable,
 }

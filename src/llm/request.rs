@@ -1,6 +1,7 @@
 //! Reads everything from a request body that affects its cost.
 //!
-//! The body is inspected once. The result does not borrow it, and yields a [`Quote`] for each model that may serve it.
+//! The body is inspected once. The result does not borrow it, and yields a [`Quote`] for each model that may
+//! serve it.
 
 mod inspect;
 mod json;
@@ -50,7 +51,8 @@ impl Request {
     /// Validates the body, and reads what affects its cost. Takes time in proportion to the size of the body.
     ///
     /// # Errors
-    /// If the body is not a JSON object, parsers could read it differently, or a field is invalid or cannot be priced.
+    /// If the body is not a JSON object, parsers could read it differently, or a field is invalid or cannot
+    /// be priced.
     pub fn inspect(api: Api, path: &str, body: &[u8], settings: &Meter) -> Result<Self, MeterError> {
         let root = Object::root(body)?;
         let mut request = Self {
@@ -125,8 +127,8 @@ impl Request {
         self.is_stream
     }
 
-    /// Whether it refers to something that only one provider account can read, such as a stored conversation or
-    /// encrypted reasoning.
+    /// Whether it refers to something that only one provider account can read, such as a stored conversation
+    /// or encrypted reasoning.
     pub fn has_provider_id(&self) -> bool {
         self.features.has_provider_id
     }

@@ -1,8 +1,8 @@
 //! Reads the usage from a response while it streams to the client.
 //!
-//! The scanner's memory does not depend on the response. Chunks are forwarded as they arrive and without a copy. The one
-//! exception is a usage event that only the meter requested: to remove it, the start of an event is held back until it
-//! turns out to be something else.
+//! The scanner's memory does not depend on the response. Chunks are forwarded as they arrive and without a
+//! copy. The one exception is a usage event that only the meter requested: to remove it, the start of an
+//! event is held back until it turns out to be something else.
 
 mod billing;
 mod counts;

@@ -38,7 +38,8 @@ pub struct ModelRequest {
 }
 
 pub struct Candidate {
-    /// Its name in `models`, so that clients cannot invent labels through a pattern. `None`: the request only counts tokens.
+    /// Its name in `models`, so that clients cannot invent labels through a pattern. `None`: the request only
+    /// counts tokens.
     pub model: Option<Arc<str>>,
     pub provider_model: Option<String>,
     /// `None`: the route's.
@@ -57,7 +58,8 @@ impl std::fmt::Debug for ModelRequest {
 }
 
 impl ModelRequest {
-    /// What admission reserves: the worst case of the costliest candidate. The candidate that serves brings its own meter.
+    /// What admission reserves: the worst case of the costliest candidate. The candidate that serves brings
+    /// its own meter.
     pub fn metered(&self) -> Metered {
         let costs = || self.candidates.iter().map(|candidate| candidate.quote.reservation);
         let reservation = Cost {
@@ -79,7 +81,8 @@ struct TokenCountBody<'b> {
 }
 
 impl LlmMeter {
-    /// Finds the candidates of a request. A fallback that the tenant may not call, or that cannot serve the request, is left out.
+    /// Finds the candidates of a request. A fallback that the tenant may not call, or that cannot serve the
+    /// request, is left out.
     ///
     /// # Errors
     /// The body is invalid, or the caller cannot use its model.

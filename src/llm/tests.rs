@@ -1,4 +1,5 @@
-//! What a request and its response cost together. Amounts are in millionths, so one token costs its price per million.
+//! What a request and its response cost together. Amounts are in millionths, so one token costs its price per
+//! million.
 
 use config::meter::{Api, Meter, Model, UnpricedTools};
 use http::StatusCode;
@@ -60,13 +61,19 @@ fn each_kind_of_token_is_billed_at_its_price() {
     ] {
         assert_eq!(bill(api, json!({}), &json!({"usage": usage})), expected, "{usage}");
     }
+
     let gemini = json!({"usageMetadata": {
         "promptTokenCount": 30, "cachedContentTokenCount": 10, "candidatesTokenCount": 3,
-        "promptTokensDetails": [{"modality": "IMAGE", "tokenCount": 10}, {"tokenCount": 15, "modality": "AUDIO"}],
+        "promptTokensDetails": [
+            {"modality": "IMAGE", "tokenCount": 10}, {"tokenCount": 15, "modality": "AUDIO"}
+        ],
         "cacheTokensDetails": [{"modality": "AUDIO", "tokenCount": 10}],
-        "candidatesTokensDetails": [{"modality": "IMAGE", "tokenCount": 2}, {"modality": "TEXT", "tokenCount": 1}],
+        "candidatesTokensDetails": [
+            {"modality": "IMAGE", "tokenCount": 2}, {"modality": "TEXT", "tokenCount": 1}
+        ],
     }});
     assert_eq!(bill(Api::Gemini, json!({}), &gemini), 5 + 12 + 50 + 10 + 8 + 5);
+
     let without_lifetimes = json!({"usage": {"cache_creation_input_tokens": 100}});
     assert_eq!(bill(Api::Anthropic, json!({"cache_control": {"ttl": "1h"}}), &without_lifetimes), 200);
 }
@@ -86,7 +93,9 @@ fn the_tier_that_served_is_billed_or_else_the_requested_one() {
 #[test]
 fn server_tools_are_billed_by_their_calls() {
     let search = |action| json!({"type": "web_search_call", "action": {"type": action}});
-    let output = json!({"response": {"output": [search("search"), search("open_page"), {"type": "file_search_call"}]}});
+    let output = json!({
+        "response": {"output": [search("search"), search("open_page"), {"type": "file_search_call"}]}
+    });
     assert_eq!(bill(Api::OpenaiResponses, json!({"tools": [{"type": "code_interpreter"}]}), &output), 42_000);
     let searches = json!({"usage": {"server_tool_use": {"web_search_requests": 3}}});
     assert_eq!(bill(Api::Anthropic, json!({}), &searches), 30_000);
@@ -196,6 +205,7 @@ fn an_error_event_loses_nothing_before_content_and_only_what_was_sent_after_it()
     let chunk = |content: &str| json!({"choices": [{"delta": {"role": "assistant", "content": content}}]});
     let created = json!({"type": "response.created", "response": {"error": null, "output": []}});
     let started = json!({"message": {"content": [], "usage": {"input_tokens": 9, "output_tokens": 1}}});
+
     for (api, start, content, error, lost) in [
         (Api::OpenaiChat, &chunk(""), chunk(&text), &error, 1_258),
         (Api::OpenaiResponses, &created, json!({"delta": text}), &json!({"type": "error"}), 1_258),
@@ -216,9 +226,11 @@ fn an_error_event_loses_nothing_before_content_and_only_what_was_sent_after_it()
                 lost_max.and_then(|it| it.tokens),
             )
         };
+
         assert_eq!(outcome(&[start, error]), (Progress::Failed, Some(0)), "{api:?}");
         assert_eq!(outcome(&[start, &content, error]), (Progress::Content, Some(lost)), "{api:?}");
     }
+
     let indented = format!("{error:#}");
     assert_eq!(ResponseProbe::new(Api::Gemini, &headers(EVENTS)).feed(indented.as_bytes()), Progress::Failed);
 }
@@ -247,6 +259,7 @@ fn a_cut_response_is_worth_the_output_that_the_client_has_received() {
     let error = |code: &str| stream(&[&json!({"error": {"code": code}})]);
     let invalid = stream(&[&json!({"error": {"type": "invalid_request_error", "code": "tool_use_failed"}})]);
     let tokens = |tokens| Delivered::Worth(Cost { tokens: Some(tokens), money: Some(5_000 * tokens) });
+
     for (content_type, body, expected) in [
         (EVENTS, format!("{role}: ping\n"), Delivered::Nothing),
         (EVENTS, format!("{role}{hello}"), tokens(5)),

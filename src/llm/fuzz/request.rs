@@ -20,14 +20,17 @@ const EDITED: [&str; 8] = [
 ];
 
 pub(crate) fn model() -> Model {
-    let model = json!({"name": "small", "max_input_tokens": 10_000, "max_output_tokens": 100, "max_image_tokens": 1_000});
+    let model = json!({
+        "name": "small", "max_input_tokens": 10_000, "max_output_tokens": 100, "max_image_tokens": 1_000
+    });
     serde_json::from_value(model).expect("a valid model")
 }
 
 /// A model with every kind of price.
 pub(crate) fn priced_model() -> Model {
     let model = json!({
-        "name": "large", "max_input_tokens": 1_000_000, "max_output_tokens": 64_000, "max_tokens_field": "max_tokens",
+        "name": "large", "max_input_tokens": 1_000_000, "max_output_tokens": 64_000,
+        "max_tokens_field": "max_tokens",
         "per_million": {
             "input": "1", "cache_read": "0.1", "cache_write": "1.25", "cache_write_12h": "3", "output": "5",
             "audio_input": "10", "audio_output": "20", "image_input": "1.2", "image_output": "4",
@@ -54,8 +57,9 @@ pub(crate) fn quote(api: Api, body: &[u8], model: &Model, settings: &Meter) -> R
     request.quote(Target { model, provider_model: model.name.as_str() }, advisor)
 }
 
-/// Checks for each API that an edited request is valid, needs no further edits, and differs from the original only in the
-/// fields that a meter may edit. Also checks that the tight estimate is at least a quarter of the worst case.
+/// Checks for each API that an edited request is valid, needs no further edits, and differs from the original
+/// only in the fields that a meter may edit. Also checks that the tight estimate is at least a quarter of the
+/// worst case.
 ///
 /// # Panics
 /// If a property does not hold.

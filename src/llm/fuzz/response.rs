@@ -45,46 +45,58 @@ pub(crate) fn scan<'c>(
     (output, scanner.measurement())
 }
 
-/// Checks that the result does not depend on how the body is split, and that the body passes unchanged unless a usage event
-/// is removed. Also checks that the token count never falls.
+/// Checks that the result does not depend on how the body is split, and that the body passes unchanged unless
+/// a usage event is removed. Also checks that the token count never falls.
 ///
 /// # Panics
 /// If a property does not hold.
 pub fn check(input: &[u8]) {
-    let check = |scanner: &dyn Fn() -> Box<dyn ResponseMeter>, may_remove: bool| {
-        for content_type in [EVENTS, JSON] {
-            let whole = scan(scanner(), content_type, [input]);
-            for chunk_bytes in [1, 7] {
-                assert_eq!(scan(scanner(), content_type, input.chunks(chunk_bytes)), whole);
-            }
-            let half = scan(scanner(), content_type, [&input[..input.len() / 2]]).1;
-            assert!(half.input_tokens + half.output_tokens <= whole.1.input_tokens + whole.1.output_tokens);
-            let mut remaining = input.iter();
-            let is_subsequence = whole.0.iter().all(|byte| remaining.any(|it| it == byte));
-            assert!(whole.0 == input || (may_remove && is_subsequence));
-        }
-    };
     for (_, api) in Api::WORDS {
-        check(&|| meter(api, false), false);
-        for content_type in [EVENTS, JSON] {
-            let mut probe = ResponseProbe::new(api, &headers(content_type));
-            let first = input.chunks(1).map(|byte| probe.feed(byte)).find(|it| *it != Progress::Pending);
-            assert_eq!(
-                ResponseProbe::new(api, &headers(content_type)).feed(input),
-                first.unwrap_or_default()
-            );
-        }
+        check_meter(input, &|| meter(api, false), false);
+        check_probe(input, api);
     }
-    check(&|| meter(Api::OpenaiChat, true), true);
-    check(&|| pointer_meter("/usage/0/cost"), false);
+    check_meter(input, &|| meter(Api::OpenaiChat, true), true);
+    check_meter(input, &|| pointer_meter("/usage/0/cost"), false);
+}
+
+/// With `may_remove`, the meter may omit bytes from what it forwards.
+fn check_meter(input: &[u8], new_meter: &dyn Fn() -> Box<dyn ResponseMeter>, may_remove: bool) {
+    for content_type in [EVENTS, JSON] {
+        let whole = scan(new_meter(), content_type, [input]);
+        for chunk_bytes in [1, 7] {
+            assert_eq!(scan(new_meter(), content_type, input.chunks(chunk_bytes)), whole);
+        }
+
+        let (forwarded, measured) = whole;
+        let (_, half) = scan(new_meter(), content_type, [&input[..input.len() / 2]]);
+        assert!(half.input_tokens + half.output_tokens <= measured.input_tokens + measured.output_tokens);
+
+        let mut remaining = input.iter();
+        let is_subsequence = forwarded.iter().all(|byte| remaining.any(|original| original == byte));
+        assert!(forwarded == input || (may_remove && is_subsequence));
+    }
+}
+
+/// A probe has the same result for single bytes as for the whole input.
+fn check_probe(input: &[u8], api: Api) {
+    for content_type in [EVENTS, JSON] {
+        let mut probe = ResponseProbe::new(api, &headers(content_type));
+        let bytewise =
+            input.chunks(1).map(|byte| probe.feed(byte)).find(|progress| *progress != Progress::Pending);
+
+        let whole = ResponseProbe::new(api, &headers(content_type)).feed(input);
+        assert_eq!(whole, bytewise.unwrap_or_default());
+    }
 }
 
 /// A response of each API.
 pub fn seeds() -> Vec<Vec<u8>> {
     [
         ": ping\r\ndata: {\"choices\":[{}],\"usage\":null}\r\n\r\n\
-         data: {\"choices\":[],\"usage\":{\"prompt_tokens\":3,\"completion_tokens\":2}}\r\n\r\ndata: [DONE]\n\n",
-        "event: a\ndata: {\"type\":\"response.completed\",\ndata: \"response\":{\"usage\":{\"input_tokens\":1}}}\n\n",
+         data: {\"choices\":[],\"usage\":{\"prompt_tokens\":3,\"completion_tokens\":2}}\r\n\r\n\
+         data: [DONE]\n\n",
+        "event: a\ndata: {\"type\":\"response.completed\",\n\
+         data: \"response\":{\"usage\":{\"input_tokens\":1}}}\n\n",
         r#"{"content":"\"\\","usage":{"input_tokens":1,"cache_read_input_tokens":2,"output_tokens":3}}"#,
         r#"[{"candidates":[{"finishReason":"STOP"}],"usageMetadata":{"promptTokenCount":4}},{}]"#,
         r#"{"usage":{"speed":"fast","iterations":[{"type":"compaction","input_tokens":7},{"type":"advisor_message"}]}}"#,

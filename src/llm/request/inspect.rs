@@ -10,7 +10,8 @@ use super::object::{Member, Object};
 use super::rules::{self, Place, Rule};
 use crate::price::{ServerTool, TokenKind};
 
-/// Each level of the API's own structure scans its part of the body again. Opaque values may be nested deeper.
+/// Each level of the API's own structure scans its part of the body again. Opaque values may be nested
+/// deeper.
 const DEPTH_MAX: usize = 16;
 
 /// Reserved for the definition of a tool such as `bash` or `computer`.
@@ -47,7 +48,8 @@ pub struct Features {
     pub required_tool: Option<ServerTool>,
     pub advisor: Option<Advisor>,
     pub has_stored_input: bool,
-    /// It has the ID of something in the provider account, such as a file, or content encrypted for that account.
+    /// It has the ID of something in the provider account, such as a file, or content encrypted for that
+    /// account.
     pub has_provider_id: bool,
     pub has_hosted_tool: bool,
     pub may_be_shortened: bool,

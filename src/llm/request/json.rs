@@ -1,7 +1,7 @@
 //! Validates a request body, and splits it into values without decoding or copying them.
 //!
-//! A tree could take many times the memory of the body. Decoding would also reject half of a surrogate pair, which is valid
-//! JSON, and which clients send when they cut text inside an emoji.
+//! A tree could take many times the memory of the body. Decoding would also reject half of a surrogate pair,
+//! which is valid JSON, and which clients send when they cut text inside an emoji.
 
 use std::borrow::Cow;
 
@@ -19,6 +19,7 @@ pub fn validate(body: &[u8]) -> Result<&str, MeterError> {
     let text = std::str::from_utf8(body).map_err(|_| MeterError::NotUtf8)?;
     serde_json::from_str::<IgnoredAny>(text)
         .map_err(|error| MeterError::InvalidJson { line: error.line(), column: error.column() })?;
+
     // The syntax is valid, so this second pass can take the string before each colon as a key. `keys` is a
     // stack of the keys of all open objects.
     let mut keys = Vec::new();
@@ -26,6 +27,7 @@ pub fn validate(body: &[u8]) -> Result<&str, MeterError> {
     let mut open = Vec::new();
     let mut last_string = "";
     let mut at = 0;
+
     while let Some(&byte) = body.get(at) {
         match byte {
             b'"' => {
@@ -52,6 +54,7 @@ pub fn validate(body: &[u8]) -> Result<&str, MeterError> {
         }
         at += 1;
     }
+
     Ok(text)
 }
 

@@ -104,6 +104,7 @@ fn stored_content_and_hosted_tools_reserve_the_whole_context() {
     ] {
         assert!(is_external(api, body), "{body}");
     }
+
     for (api, body) in [
         (Api::OpenaiChat, r#"{"tools":[{"type":"function","function":{"parameters":{"image_url":{}}}}]}"#),
         (
@@ -136,6 +137,7 @@ fn stored_content_and_hosted_tools_reserve_the_whole_context() {
 fn invalid_and_ambiguous_requests_are_rejected_with_the_reason() {
     let deep = format!(r#"{{"a":{}{}}}"#, "[".repeat(200), "]".repeat(200));
     let wide = format!("{{{}\"a\":0}}", (0..10_000).map(|key| format!("\"{key}\":0,")).collect::<String>());
+
     for (api, body, expected) in [
         (Api::OpenaiChat, "", "not valid JSON (line 1, column 0)"),
         (Api::OpenaiChat, r#"{"a":1} {}"#, "not valid JSON (line 1, column 9)"),
@@ -218,6 +220,7 @@ fn edits_leave_a_request_that_its_server_accepts() {
     ] {
         assert_eq!(edited(api, body, &model), expected);
     }
+
     let compaction =
         Request::inspect(Api::OpenaiResponses, "/v1/responses/compact", b"{}", &settings("worst-case"));
     let quote = compaction

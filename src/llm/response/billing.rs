@@ -115,7 +115,8 @@ impl Billing {
         }
     }
 
-    /// If the request has a costlier kind of token and the response does not count it separately, all tokens get its price.
+    /// If the request has a costlier kind of token and the response does not count it separately, all tokens
+    /// get its price.
     fn with_assumed_details(&self, api: Api, usage: &ReportedUsage) -> Counts {
         let mut counts = usage.parts.main;
         for kind in &self.token_kinds {

@@ -1,4 +1,5 @@
-//! The numbers that a response reports, which overlap, and their division into tokens that have one price each.
+//! The numbers that a response reports, which overlap, and their division into tokens that have one price
+//! each.
 
 use std::ops::{Index, IndexMut};
 

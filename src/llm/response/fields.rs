@@ -1,7 +1,7 @@
 //! The rules that `fields.txt` assigns to the fields of a response.
 //!
-//! The place `response` has the fields of a complete response, which the events of some APIs wrap in one more object. The
-//! place `event` has the other fields of events. `*` stands for each element of an array.
+//! The place `response` has the fields of a complete response, which the events of some APIs wrap in one more
+//! object. The place `event` has the other fields of events. `*` stands for each element of an array.
 
 use std::sync::{Arc, LazyLock};
 

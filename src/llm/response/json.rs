@@ -1,7 +1,7 @@
 //! An incremental JSON scanner that captures the values at a few paths, in constant memory.
 //!
-//! It does not validate: the response reaches the client whatever it contains. It tracks strings and nesting exactly,
-//! so text that a model generates can never be mistaken for a field.
+//! It does not validate: the response reaches the client whatever it contains. It tracks strings and nesting
+//! exactly, so text that a model generates can never be mistaken for a field.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -76,8 +76,8 @@ pub struct Captures {
 }
 
 impl Captures {
-    /// The JSON text of the value at a path. It is empty for an object, an array or an overlong value. `None`: the
-    /// value is absent or `null`.
+    /// The JSON text of the value at a path. It is empty for an object, an array or an overlong value.
+    /// `None`: the value is absent or `null`.
     pub fn get(&self, path: usize) -> Option<&[u8]> {
         (self.found & 1 << path != 0).then(|| self.values[path].0.as_slice()).filter(|text| *text != b"null")
     }
@@ -194,7 +194,8 @@ impl JsonScanner {
         self.captures.found_since_reset = 0;
     }
 
-    /// Scans the next bytes, and calls `on_document` at the end of each document, and of each element that a wildcard matches.
+    /// Scans the next bytes, and calls `on_document` at the end of each document, and of each element that a
+    /// wildcard matches.
     pub fn feed(&mut self, mut bytes: &[u8], mut on_document: impl FnMut(&Captures)) {
         while let Some((&byte, rest)) = bytes.split_first() {
             if self.is_in_string {
@@ -280,16 +281,19 @@ impl JsonScanner {
             self.captures.found = 0;
             self.matching_paths = self.paths.all();
         }
+
         let ending = self.paths.select(self.matching_paths, |path| path.len() == depth);
         // A path that ends at this container captures only its presence. The longer paths lead into it.
         self.captures.set(ending, b"", 0);
         let paths = std::mem::take(&mut self.matching_paths) & !ending;
         self.token.clear();
         self.is_in_key = false;
+
         if paths == 0 {
             self.skipped_depth = 1;
             return;
         }
+
         self.open.push(Container {
             paths,
             ending,

@@ -55,8 +55,8 @@ impl Default for EventFramer {
 }
 
 impl EventFramer {
-    /// Consumes `bytes` up to the next boundary, and returns how many that were. `on_data` receives the event's data in
-    /// pieces.
+    /// Consumes `bytes` up to the next boundary, and returns how many that were. `on_data` receives the
+    /// event's data in pieces.
     pub fn advance(&mut self, bytes: &[u8], mut on_data: impl FnMut(&[u8])) -> (usize, Boundary) {
         let mut at = 0;
         while let Some(&byte) = bytes.get(at) {

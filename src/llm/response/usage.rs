@@ -1,7 +1,7 @@
 //! Collects what the events of a response report.
 //!
-//! Streams repeat cumulative figures, so events are never added up. For each count the highest value applies, because some
-//! servers send zeros in their last event.
+//! Streams repeat cumulative figures, so events are never added up. For each count the highest value applies,
+//! because some servers send zeros in their last event.
 
 use config::amount::Unit;
 use config::meter::Api;
@@ -136,7 +136,8 @@ impl ReportedUsage {
             self.has_failed = true;
             self.is_rejected |= code.is_some_and(provider_error::blames_request);
 
-            // Errors of the account can have the type of an invalid request too. Only a limit can follow content.
+            // Errors of the account can have the type of an invalid request too. Only a limit can follow
+            // content.
             if self.has_content && !matches!(code, Some("insufficient_quota" | "rate_limit_exceeded")) {
                 self.is_rejected |= error_type.is_some_and(provider_error::blames_request);
             }
@@ -201,7 +202,8 @@ impl ReportedUsage {
 
     /// Merges an event's own counts, and the sums over its array elements, into those of the response.
     fn add_totals(&mut self, api: Api, mut counts: Counts) {
-        // Some compatible servers include cached input only in the total, where it would be taken for reasoning.
+        // Some compatible servers include cached input only in the total, where it would be taken for
+        // reasoning.
         let cached = counts.cache_reads_and_writes();
         let input_and_output = counts.input() + counts.get(Count::Output);
         let is_cache_only_in_total = api == Api::OpenaiChat
@@ -248,7 +250,8 @@ impl ReportedUsage {
 
     /// Whether the counts are the final ones.
     ///
-    /// - `is_stream`: the response is a sequence of events. It can end without an HTTP error before the model has finished.
+    /// - `is_stream`: the response is a sequence of events. It can end without an HTTP error before the model
+    ///   has finished.
     /// - `has_ended`: the response body is complete.
     pub fn is_final(&self, api: Api, is_stream: bool, has_ended: bool) -> bool {
         let has_output_count = match api {
@@ -284,7 +287,8 @@ fn is_last_event(name: &str) -> bool {
     matches!(name, "DONE" | "message_stop" | "response.completed" | "response.incomplete" | "response.failed")
 }
 
-/// Records a tier or a region, unless the provider has not chosen one yet. Vertex AI calls `flex` `ON_DEMAND_FLEX`.
+/// Records a tier or a region, unless the provider has not chosen one yet. Vertex AI calls `flex`
+/// `ON_DEMAND_FLEX`.
 fn record_name(known: &mut Option<String>, text: &[u8]) {
     let name = unquoted(text).trim_start_matches("ON_DEMAND_");
     let is_undecided =
