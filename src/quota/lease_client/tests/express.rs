@@ -52,11 +52,22 @@ fn an_earlier_recall_does_not_return_the_lease_of_an_express_batch() {
     bench.admit(&request(2));
     bench.asks.swap(0, 1);
     bench.answer(MS);
-    // when the next regular batch is sent, then it does not deny that lease
-    bench.answer(MS);
-    bench.pass(20 * MS);
-    let mut items = bench.asks.iter().flat_map(|ask| &ask.items);
-    assert!(items.all(|item| item.key != key || item.lid.is_some()));
+
+    // when a recall of another key forces the next regular batch, and a recall of this key the one after it
+    let mut reported_leases = Vec::new();
+    for recalled in [request(1)[0].key, key] {
+        bench.lease_client.on_pushed(bench.now, Push::Recall(recalled));
+        bench.answer(MS);
+        bench.pass(20 * MS);
+
+        assert!(in_flight(&bench).concat().contains(&recalled.value), "{recalled:?} is not reported");
+        let items = bench.asks.iter().flat_map(|batch| &batch.items);
+        reported_leases.extend(items.filter(|item| item.key == key).map(|item| item.lid));
+    }
+
+    // then the key is reported, and always with its lease
+    reported_leases.dedup();
+    assert!(matches!(reported_leases[..], [Some(_)]), "{reported_leases:?}");
 }
 
 #[test]
