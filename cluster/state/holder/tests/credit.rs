@@ -182,20 +182,14 @@ fn all_bounds_hold_with_pledges_under_faults() {
         let wait = if seed % 2 == 0 { "wait: 2s" } else { "wait: 20s" };
         let mut rig = rig(&quotas(wait, if seed % 4 < 2 { DEDUCT } else { "" }).replace("9000", "500"));
         rig.rng.0 = seed;
-        rig.loss_percent = 10;
-        rig.late_percent = 10;
+        rig.set_network_faults(10);
 
         for _ in 0..300 {
             let node = rig.rng.pick(&[0, 1, 2]);
             let call =
                 call(rig.rng.pick(&[1, 30, 300]), rig.rng.pick(&[0, 1, 1, 10, 100]), rig.rng.below(4_000));
             rig.call(node, call);
-            match rig.rng.below(100) {
-                0 => rig.crash(node, 500),
-                1 => rig.stop(node, 500),
-                2 => rig.nodes[node].lags_until = rig.now_ms + 3_000,
-                _ => rig.run(100),
-            }
+            rig.run_or_inject_fault(node);
 
             let exposure: u64 = rig.truth.values().map(|truth| truth.exposure).sum();
             let rows = ["q", "credit"].map(|quota| rig.ledger.row(quota, "acme"));
@@ -203,8 +197,7 @@ fn all_bounds_hold_with_pledges_under_faults() {
             assert!(rows[0].used <= MONTH && rows[1].used <= 500, "{rows:?}");
         }
 
-        rig.loss_percent = 0;
-        rig.late_percent = 0;
+        rig.set_network_faults(0);
         rig.run(40_000);
         rig.check_rows();
         assert_eq!((credit(&rig).1, rig.cells()), (0, 0));

@@ -47,22 +47,15 @@ fn the_bound_holds_under_faults_and_the_budget_is_still_used_up() {
     for seed in 0..8 {
         let mut rig = rig(if seed % 2 == 0 { "wait: 2s" } else { "wait: 20s" });
         rig.rng.0 = seed;
-        rig.loss_percent = 10;
-        rig.late_percent = 10;
+        rig.set_network_faults(10);
         for _ in 0..200 {
             let node = rig.rng.pick(&[0, 1, 2]);
             let call = turn(rig.rng.pick(&[1, 1, 30, 100]), rig.rng.pick(&[0, 10, 100]));
             rig.call(node, call);
-            match rig.rng.below(100) {
-                0 => rig.crash(node, 500),
-                1 => rig.stop(node, 500),
-                2 => rig.nodes[node].lags_until = rig.now_ms + 3_000,
-                _ => rig.run(100),
-            }
+            rig.run_or_inject_fault(node);
         }
 
-        rig.loss_percent = 0;
-        rig.late_percent = 0;
+        rig.set_network_faults(0);
         rig.run(30_000);
         run_batch(&mut rig, 12, &turn(99, 100));
         rig.check_rows();

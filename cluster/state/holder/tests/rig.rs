@@ -421,6 +421,22 @@ impl Rig {
         }
     }
 
+    /// Sets both the percentage of messages that are lost, and of those that are late or duplicated.
+    pub fn set_network_faults(&mut self, percent: u64) {
+        self.loss_percent = percent;
+        self.late_percent = percent;
+    }
+
+    /// Usually runs for 100 ms. With a chance of 1% each, `node` instead crashes, stops or begins to lag.
+    pub fn run_or_inject_fault(&mut self, node: usize) {
+        match self.rng.below(100) {
+            0 => self.crash(node, 500),
+            1 => self.stop(node, 500),
+            2 => self.nodes[node].lags_until = self.now_ms + 3_000,
+            _ => self.run(100),
+        }
+    }
+
     /// Kills a node's process, and starts another after `down_ms`.
     pub fn crash(&mut self, node: usize, down_ms: u64) {
         let Some(process) = self.nodes[node].process.take() else { return };
