@@ -9,7 +9,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use config::node::MemoryLimit;
 use parking_lot::Mutex;
+use world::BootNs;
 use world::capacity::{Holdings, Owner, Usage, VisitorTotals, is_within_share};
+use world::warnings::WarningLimiter;
 
 /// Without a memory limit. One tenant gets less than half of it, which is more than the highest
 /// `meter.body_bytes_max`.
@@ -26,6 +28,7 @@ pub struct BudgetExhausted;
 pub struct BufferBudget {
     bytes_max: u64,
     charged: Arc<Mutex<ChargedBytes>>,
+    warnings: Arc<Mutex<WarningLimiter>>,
 }
 
 #[derive(Debug, Default)]
@@ -43,7 +46,11 @@ impl Default for BufferBudget {
 impl BufferBudget {
     /// 512 MiB, or half of a lower memory limit than 1 GiB.
     pub fn new(memory: MemoryLimit) -> Self {
-        Self { bytes_max: memory.scale(BUDGET_BYTES).into(), charged: Arc::default() }
+        Self {
+            bytes_max: memory.scale(BUDGET_BYTES).into(),
+            charged: Arc::default(),
+            warnings: Arc::default(),
+        }
     }
 
     /// An empty buffer. `expected_bytes` is the length of the body, or an upper bound.
@@ -70,6 +77,12 @@ impl BufferBudget {
     pub fn usage(&self) -> Usage {
         let ChargedBytes { holdings, visitors } = &*self.charged.lock();
         visitors.include_in(Usage::new(holdings.total(), self.bytes_max, holdings.largest()))
+    }
+
+    /// If the node may warn now of a body that is too large to buffer, returns the number of such warnings
+    /// that were suppressed since the last one.
+    pub fn oversize_warning(&self, now: BootNs) -> Option<u64> {
+        self.warnings.lock().line("oversized-body", now)
     }
 
     /// Charges `bytes` more for a buffer that already has `charged`.
@@ -190,7 +203,7 @@ mod tests {
 
     #[test]
     fn one_body_may_exceed_its_share_of_a_small_budget_but_leaves_room() {
-        let budget = BufferBudget { bytes_max: 80_000, charged: Arc::default() };
+        let budget = BufferBudget { bytes_max: 80_000, ..BufferBudget::default() };
         let mut large = budget.buffer(owner("a"), 69_000);
         (0..69).for_each(|_| large.push(&[b' '; 1_000]).expect("within seven eighths of the budget"));
 
@@ -200,8 +213,18 @@ mod tests {
     }
 
     #[test]
+    fn all_workers_together_warn_of_oversized_bodies_once_per_second() {
+        let budget = BufferBudget::default();
+        let other_worker = budget.clone();
+
+        assert_eq!(budget.oversize_warning(BootNs(0)), Some(0));
+        assert_eq!(other_worker.oversize_warning(BootNs(999_999_999)), None);
+        assert_eq!(budget.oversize_warning(BootNs(1_000_000_000)), Some(1));
+    }
+
+    #[test]
     fn an_adopted_body_is_charged_once() {
-        let budget = BufferBudget { bytes_max: 10_000, charged: Arc::default() };
+        let budget = BufferBudget { bytes_max: 10_000, ..BufferBudget::default() };
         let mut read = budget.buffer(owner("a"), 4_000);
         read.push(&[b'x'; 4_000]).expect("within half of the budget");
 
@@ -212,7 +235,7 @@ mod tests {
 
     #[test]
     fn one_tenant_cannot_use_up_the_budget_and_sent_bodies_are_released() {
-        let budget = BufferBudget { bytes_max: 10_000, charged: Arc::default() };
+        let budget = BufferBudget { bytes_max: 10_000, ..BufferBudget::default() };
         let mut large = budget.buffer(owner("a"), 4_000);
         assert_eq!(budget.usage().used, 0, "an announced length costs nothing");
         (0..4).for_each(|_| large.push(&[b' '; 1_000]).expect("within half of the budget"));
@@ -227,7 +250,7 @@ mod tests {
 
     #[test]
     fn unfinished_anonymous_uploads_leave_room_for_other_addresses_and_for_tenants() {
-        let budget = BufferBudget { bytes_max: 100_000, charged: Arc::default() };
+        let budget = BufferBudget { bytes_max: 100_000, ..BufferBudget::default() };
         let upload = |owner: Owner| {
             let mut buffer = budget.buffer(owner, 1_000);
             buffer.push(&[b' '; 1_000]).ok().map(|()| buffer)
@@ -248,7 +271,7 @@ mod tests {
 
     #[test]
     fn one_large_anonymous_body_leaves_room_for_other_addresses() {
-        let budget = BufferBudget { bytes_max: 80_000, charged: Arc::default() };
+        let budget = BufferBudget { bytes_max: 80_000, ..BufferBudget::default() };
         let mut large = budget.buffer(visitor("shop", 1), 69_000);
         (0..69).for_each(|_| large.push(&[b' '; 1_000]).expect("within seven eighths of the budget"));
 

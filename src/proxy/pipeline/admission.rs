@@ -119,7 +119,7 @@ pub(super) async fn inspect(
     if estimated.is_metered() {
         exchange.step("meter");
     }
-    estimated.buffer(&gateway.metered_bodies).await
+    estimated.buffer(&gateway.services, &gateway.metered_bodies).await
 }
 
 /// Selects the upstream and charges the remaining quotas.

@@ -45,7 +45,11 @@ impl Authenticated {
 
     /// With `request_buffering`, reads the whole body, so that a slow client does not occupy the upstream,
     /// and gives it a `Content-Length`.
-    pub(super) async fn buffer_for_upstream(&mut self, buffers: &BufferBudget) -> Result<(), Rejection> {
+    pub(super) async fn buffer_for_upstream(
+        &mut self,
+        services: &StepServices,
+        buffers: &BufferBudget,
+    ) -> Result<(), Rejection> {
         let Routed { received, rule, .. } = &mut self.limited.routed;
         if !rule.route.request_buffering || received.body_mut().is_in_memory() {
             return Ok(());
@@ -63,13 +67,18 @@ impl Authenticated {
             Buffered::Whole(buffer) => received.replace_body(buffer.finish(Vec::new())),
             // The upstream receives the same request either way.
             Buffered::OverLimit(_) if has_length => {}
-            Buffered::OverLimit(Rejection::BodyTooLarge { bytes_max }) => tracing::warn!(
-                route = rule.route.name.as_str(),
-                bytes_max,
-                "a request body exceeds the buffer of `request_buffering`, and is forwarded without a \
-                 Content-Length; if the upstream requires one, set the route's `body_bytes_max` to 64MiB or \
-                 less"
-            ),
+            Buffered::OverLimit(Rejection::BodyTooLarge { bytes_max }) => {
+                if let Some(suppressed) = buffers.oversize_warning(services.world.clock.boot()) {
+                    tracing::warn!(
+                        route = rule.route.name.as_str(),
+                        bytes_max,
+                        suppressed,
+                        "a request body exceeds the buffer of `request_buffering`, and is forwarded without \
+                         a Content-Length; if the upstream requires one, set the route's `body_bytes_max` to \
+                         64MiB or less"
+                    );
+                }
+            }
             Buffered::OverLimit(overloaded) => return Err(overloaded),
         }
         Ok(())

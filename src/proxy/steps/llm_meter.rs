@@ -68,8 +68,12 @@ impl Estimated {
     ///
     /// # Errors
     /// The body cannot be read, or the caller's share of `buffers` is used up.
-    pub async fn buffer(mut self, buffers: &BufferBudget) -> Result<Self, Rejection> {
-        self.request.buffer_for_upstream(buffers).await?;
+    pub async fn buffer(
+        mut self,
+        services: &StepServices,
+        buffers: &BufferBudget,
+    ) -> Result<Self, Rejection> {
+        self.request.buffer_for_upstream(services, buffers).await?;
         Ok(self)
     }
 
