@@ -27,8 +27,13 @@ pub struct BudgetExhausted;
 #[derive(Clone, Debug)]
 pub struct BufferBudget {
     bytes_max: u64,
-    charged: Arc<Mutex<ChargedBytes>>,
-    warnings: Arc<Mutex<WarningLimiter>>,
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    charged: Mutex<ChargedBytes>,
+    warnings: Mutex<WarningLimiter>,
 }
 
 #[derive(Debug, Default)]
@@ -46,11 +51,7 @@ impl Default for BufferBudget {
 impl BufferBudget {
     /// 512 MiB, or half of a lower memory limit than 1 GiB.
     pub fn new(memory: MemoryLimit) -> Self {
-        Self {
-            bytes_max: memory.scale(BUDGET_BYTES).into(),
-            charged: Arc::default(),
-            warnings: Arc::default(),
-        }
+        Self { bytes_max: memory.scale(BUDGET_BYTES).into(), shared: Arc::default() }
     }
 
     /// An empty buffer. `expected_bytes` is the length of the body, or an upper bound.
@@ -75,19 +76,19 @@ impl BufferBudget {
     }
 
     pub fn usage(&self) -> Usage {
-        let ChargedBytes { holdings, visitors } = &*self.charged.lock();
+        let ChargedBytes { holdings, visitors } = &*self.shared.charged.lock();
         visitors.include_in(Usage::new(holdings.total(), self.bytes_max, holdings.largest()))
     }
 
     /// If the node may warn now of a body that is too large to buffer, returns the number of such warnings
     /// that were suppressed since the last one.
     pub fn oversize_warning(&self, now: BootNs) -> Option<u64> {
-        self.warnings.lock().line("oversized-body", now)
+        self.shared.warnings.lock().line("oversized-body", now)
     }
 
     /// Charges `bytes` more for a buffer that already has `charged`.
     fn charge(&self, owner: &Owner, charged: u64, bytes: u64) -> Result<(), BudgetExhausted> {
-        let ChargedBytes { holdings, visitors } = &mut *self.charged.lock();
+        let ChargedBytes { holdings, visitors } = &mut *self.shared.charged.lock();
         let held = visitors.weighted(owner.visitor(), holdings.held(owner)) + bytes;
         let used = holdings.total() + bytes;
 
@@ -162,7 +163,7 @@ impl AsRef<[u8]> for BodyBuffer {
 
 impl Drop for BodyBuffer {
     fn drop(&mut self) {
-        let ChargedBytes { holdings, visitors } = &mut *self.budget.charged.lock();
+        let ChargedBytes { holdings, visitors } = &mut *self.budget.shared.charged.lock();
         holdings.release(&self.owner, self.charged as u64);
         visitors.release(self.owner.visitor(), self.charged as u64);
     }
@@ -266,7 +267,7 @@ mod tests {
         assert!(upload(owner("paying")).is_some());
 
         drop(held);
-        assert_eq!(budget.charged.lock().visitors, VisitorTotals::default());
+        assert_eq!(budget.shared.charged.lock().visitors, VisitorTotals::default());
     }
 
     #[test]
