@@ -78,38 +78,46 @@ impl<'a> Guards<'a> {
 
     /// Whether `other` could reject or charge this request where these guards do not.
     pub(super) fn lack_any_of(&self, other: &Self, request: &MatchInput<'_>) -> bool {
-        other.is_blocking
-            || self.lack_authorization_of(other)
-            || self.lack_charges_of(other)
-            || self.lack_validation_of(other, request)
-            || (excludes(other.ip_restriction, request.address)
-                && !excludes(self.ip_restriction, request.address))
+        // No `..`, so that the compiler reports a new field until it is compared here.
+        let Self {
+            is_blocking,
+            access,
+            ip_restriction,
+            forward_auth,
+            require,
+            contract,
+            body_limit,
+            charges,
+            values,
+            meter,
+        } = *other;
+
+        is_blocking
+            || access.is_some_and(|access| self.lack_access(access))
+            || forward_auth.is_some_and(|forward_auth| self.lack_forward_auth(forward_auth))
+            || !has_rules_of(self.require, require)
+            || self.lack_charges(charges, values)
+            || (meter.is_some() && meter != self.meter)
+            || (contract.is_some() && contract != self.contract)
+            || body_limit.is_some_and(|limit| self.lack_body_limit(limit, request))
+            || (excludes(ip_restriction, request.address) && !excludes(self.ip_restriction, request.address))
     }
 
-    fn lack_authorization_of(&self, other: &Self) -> bool {
-        if let Some(access) = other.access
-            && self.access.is_none_or(|own| access.missing_in(own) != MissingAccess::default())
-        {
-            return true;
-        }
-        if let Some(forward_auth) = other.forward_auth
-            && self.forward_auth.is_none_or(|own| !own.has_same_policy(forward_auth))
-        {
-            return true;
-        }
-        !has_rules_of(self.require, other.require)
+    fn lack_access(&self, access: &CredentialAccess) -> bool {
+        self.access.is_none_or(|own| access.missing_in(own) != MissingAccess::default())
     }
 
-    fn lack_charges_of(&self, other: &Self) -> bool {
-        !other.charges.iter().all(|charge| self.charges.iter().any(|own| covers(own, charge)))
-            || (!other.charges.is_empty() && redefines(self.values, other.values))
-            || (other.meter.is_some() && other.meter != self.meter)
+    fn lack_forward_auth(&self, forward_auth: &ForwardAuth) -> bool {
+        self.forward_auth.is_none_or(|own| !own.has_same_policy(forward_auth))
     }
 
-    fn lack_validation_of(&self, other: &Self, request: &MatchInput<'_>) -> bool {
-        let own_limit = self.body_limit.unwrap_or(u64::MAX);
-        (other.contract.is_some() && other.contract != self.contract)
-            || other.body_limit.is_some_and(|limit| limit < own_limit && may_exceed(request, limit))
+    fn lack_charges(&self, charges: &[Charge], values: &NamedExpressions) -> bool {
+        !charges.iter().all(|charge| self.charges.iter().any(|own| covers(own, charge)))
+            || (!charges.is_empty() && redefines(self.values, values))
+    }
+
+    fn lack_body_limit(&self, limit: u64, request: &MatchInput<'_>) -> bool {
+        limit < self.body_limit.unwrap_or(u64::MAX) && may_exceed(request, limit)
     }
 }
 
