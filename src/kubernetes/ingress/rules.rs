@@ -70,12 +70,15 @@ struct HostTranslator<'a, 'b> {
 impl HostTranslator<'_, '_> {
     fn translate(&mut self, paths: &[IngressPath], all: &AdmittedIngresses) {
         let ingress = self.ingress;
+
+        // ACME challenges are solved even on a closed host, and without protections.
         for path in paths.iter().filter(|path| path.is_acme_solver()) {
             let mut rule = self.rule(path.text(), PathMatch::Exact(path.text().to_owned()), SOLVER_TIER);
             rule.backends =
                 vec![(backends::resolve(ingress, &path.backend, &ingress.object, false, self.builder), 1)];
             self.rules.push(rule);
         }
+
         if let Some(cause) = &self.host.closed_by {
             let message =
                 format!("All of {} responds with 500, because of an annotation of {cause}.", self.name);
@@ -86,6 +89,7 @@ impl HostTranslator<'_, '_> {
             }
             return;
         }
+
         if let Some(root) = &ingress.annotations.app_root
             && !ingress.annotations.is_closed()
             && self.host.direct_response().is_none()
@@ -94,16 +98,24 @@ impl HostTranslator<'_, '_> {
             self.rules.push(Rule { settings: redirect_to(302, &json!(root)), ..rule });
         }
 
-        let protections = self
-            .resolve_protections(all)
-            .inspect_err(|error| {
+        self.serve_paths(paths, all);
+    }
+
+    /// Adds the rules of the paths and of the default backend, with the protections of the Ingress.
+    fn serve_paths(&mut self, paths: &[IngressPath], all: &AdmittedIngresses) {
+        let ingress = self.ingress;
+        let protections = match self.resolve_protections(all) {
+            Ok(protections) => Some(protections),
+            Err(error) => {
                 self.builder.error(
                     &ingress.object,
                     "InvalidAnnotation",
                     format_args!("The Ingress responds with 500. {error}"),
                 );
-            })
-            .ok();
+                None
+            }
+        };
+
         // The Ingress may have an implicit path for a `server-snippet` that does not apply.
         let needs_backend = !ingress.annotations.responds_itself() && self.host.direct_response().is_none();
         for path in paths {
@@ -117,6 +129,7 @@ impl HostTranslator<'_, '_> {
             }
             self.serve(rule, &path.backend, &variables, protections.as_ref(), !path.is_acme_challenge());
         }
+
         if let Some(backend) = &ingress.spec.default_backend {
             let rule = self.rule(" (defaultBackend)", everything(), DEFAULT_BACKEND_TIER);
             let variables = self.variables(backend);

@@ -67,33 +67,9 @@ impl<T> Table<T> {
             }
         }
 
-        // Without its prefix, `/app//x/admin` begins with `//`, and can be read as `/admin`.
         let entry = best?.entry;
-        if let Some(prefix) = entry.prefix_to_strip() {
-            let mut other_route = |reading: &str| {
-                let request = MatchInput { path: reading, ..*request };
-                let other = self.search(&request, has_claims).0.best?.entry;
-                (!std::ptr::eq(entry, other)).then_some(other)
-            };
-            for (whole, rest) in path.readings().filter_map(|reading| without_host(prefix, reading)) {
-                if let Some(other) = other_route(&whole) {
-                    return Some(Ambiguity::Another(other, rest));
-                }
-            }
-
-            // The upstream may also remove the host first, and decode only the rest.
-            if let Some(sent) = &path.with_double_slash
-                && let Some((whole, rest)) = without_host(prefix, sent)
-            {
-                let other = match path_normalization::read(&whole) {
-                    Ok(Some(shortened)) => shortened.readings().find_map(&mut other_route),
-                    Ok(None) => other_route(&whole),
-                    Err(_) => Some(entry),
-                };
-                if let Some(other) = other {
-                    return Some(Ambiguity::Another(other, rest));
-                }
-            }
+        if let Some(ambiguity) = self.ambiguity_without_prefix(entry, request, path, has_claims) {
+            return Some(ambiguity);
         }
 
         // No interpretation leads to another route. The route must still accept the unusual spelling.
@@ -106,6 +82,44 @@ impl<T> Table<T> {
         ];
         let (_, form) = forms.into_iter().find(|&(is_present, form)| is_present && !entry.accepts(form))?;
         Some(Ambiguity::NotAccepted(entry, form))
+    }
+
+    /// Checks the path that remains if `entry` strips its prefix. For example, `/app//x/admin` becomes
+    /// `//x/admin`, which an upstream may read as the host `x` and the path `/admin`.
+    fn ambiguity_without_prefix<'t, 'p>(
+        &'t self,
+        entry: &'t Entry<T>,
+        request: &MatchInput<'_>,
+        path: &'p NormalizedPath,
+        has_claims: &mut impl FnMut(&Entry<T>) -> bool,
+    ) -> Option<Ambiguity<'t, 'p, T>> {
+        let prefix = entry.prefix_to_strip()?;
+        let mut other_route = |reading: &str| {
+            let request = MatchInput { path: reading, ..*request };
+            let other = self.search(&request, has_claims).0.best?.entry;
+            (!std::ptr::eq(entry, other)).then_some(other)
+        };
+
+        for (whole, rest) in path.readings().filter_map(|reading| without_host(prefix, reading)) {
+            if let Some(other) = other_route(&whole) {
+                return Some(Ambiguity::Another(other, rest));
+            }
+        }
+
+        // The upstream may also remove the host first, and decode only the rest.
+        if let Some(sent) = &path.with_double_slash
+            && let Some((whole, rest)) = without_host(prefix, sent)
+        {
+            let other = match path_normalization::read(&whole) {
+                Ok(Some(shortened)) => shortened.readings().find_map(&mut other_route),
+                Ok(None) => other_route(&whole),
+                Err(_) => Some(entry),
+            };
+            if let Some(other) = other {
+                return Some(Ambiguity::Another(other, rest));
+            }
+        }
+        None
     }
 }
 
