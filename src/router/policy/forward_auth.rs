@@ -33,7 +33,7 @@ use crate::error::RouteError;
 
 const METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");
 const TARGET: HeaderName = HeaderName::from_static("x-forwarded-uri");
-const HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const REDIRECT: &str = "x-auth-request-redirect";
 const REAL_IP_NAME: &str = "x-real-ip";
@@ -196,7 +196,7 @@ impl ForwardAuthRule {
 
         // The service must evaluate the host by which the request was routed. Many proxies pass on a client's
         // `X-Forwarded-Host` and `Forwarded` unchanged, so not even a trusted proxy's are kept.
-        headers.remove(HOST);
+        headers.remove(FORWARDED_HOST);
         forwarded::set_headers(headers, caller, received.requested_host());
         headers.remove(header::FORWARDED);
         headers.remove(header::HOST);
@@ -259,7 +259,7 @@ impl ForwardAuthRule {
 
     /// Repeats the `X-Forwarded-*` headers under the names that services for nginx read.
     fn describe_original_request(&self, headers: &mut HeaderMap, received: &Received) {
-        let [method, host, target] = [METHOD, HOST, TARGET]
+        let [method, host, target] = [METHOD, FORWARDED_HOST, TARGET]
             .map(|name| headers.get(name).map(|it| it.as_bytes().to_vec()).unwrap_or_default());
         let url = [received.scheme().as_str().as_bytes(), b"://", &host, &target].concat();
         let redirect = self.headers.get(REDIRECT).map_or(&target[..], HeaderValue::as_bytes);

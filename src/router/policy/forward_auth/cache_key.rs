@@ -9,7 +9,7 @@ use http::request::Parts;
 use message::credential;
 use message::received::Received;
 
-use super::{ForwardAuthRule, HOST, METHOD, PROTO, REAL_IP_NAME, TARGET};
+use super::{FORWARDED_HOST, ForwardAuthRule, METHOD, PROTO, REAL_IP_NAME, TARGET};
 use crate::RouteRule;
 
 impl ForwardAuthRule {
@@ -30,7 +30,7 @@ impl ForwardAuthRule {
         let revision = rule.revision.0.to_le_bytes();
         let mut parts = vec![rule.route.name.as_str().as_bytes(), &revision, caller.as_bytes(), &credentials];
 
-        let request_line = [METHOD, TARGET, HOST, PROTO];
+        let request_line = [METHOD, TARGET, FORWARDED_HOST, PROTO];
         let set_by_gateway =
             request_line.iter().chain(rule.identity_headers.names()).chain(self.edits.keyed_names());
         let mut names: Vec<&str> = set_by_gateway.map(HeaderName::as_str).collect();
