@@ -11,6 +11,7 @@ use clap::{Args, Parser, Subcommand};
 use gateway_io::{print, say};
 
 use crate::error::{FileError, PlanError, SimulatorError};
+use crate::invariant::expectations::not_injected;
 use crate::plan::{Plan, duration};
 use crate::run::report::{Files, Report};
 use crate::run::sweep::{COVERAGE, Sweep, Swept, seeds};
@@ -395,9 +396,9 @@ fn print_report(report: &Report) -> Result<(), SimulatorError> {
         say!("{outcome}");
     }
 
-    // With expectations, skipped faults were already reported as unmet.
-    if expected.is_empty() {
-        for what in skipped {
+    for what in skipped {
+        let is_reported_as_unmet = expected.contains(&not_injected(what));
+        if !is_reported_as_unmet {
             say!("not injected: {what}");
         }
     }

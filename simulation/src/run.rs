@@ -67,6 +67,14 @@ pub fn run(plan: &Plan, files: &Files) -> Result<Run, FileError> {
         recorder.count(&shrunk.shrunk_event(), 1);
         recorder.count(&shrunk.reached_event(), shrunk.bound.times_reached());
     }
+
+    // A momentary fault at the very start of the fault-free period is valid, but comes too late to be
+    // injected. It fails no expectation, because shrunk plans can end with such a fault.
+    let failed_faults = recorder.skipped();
+    for fault in plan.faults.iter().filter(|fault| fault.at_ms >= plan.for_ms - plan.calm_ms) {
+        recorder.skip(fault.to_string());
+    }
+
     let counts = recorder.counts();
     let timeline = checker.timeline.take();
     let skipped = recorder.skipped();
@@ -76,7 +84,7 @@ pub fn run(plan: &Plan, files: &Files) -> Result<Run, FileError> {
         let ran = cluster.restart_from_disks(|recorder, now| checker.step(recorder, now));
         checker.finish(&recorder, cluster.now(), ran);
     }
-    let expected = checker.outcomes(now, &skipped);
+    let expected = checker.outcomes(now, &failed_faults);
 
     // Nodes log while they are torn down.
     drop(cluster);

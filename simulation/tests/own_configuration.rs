@@ -103,6 +103,25 @@ fn an_outage_that_did_not_happen_is_not_as_expected() {
 }
 
 #[test]
+fn a_fault_at_the_start_of_the_fault_free_period_is_reported_as_not_injected() {
+    // given one fault just before that period, one at its start, and an expectation that is met
+    let plan = std::env::temp_dir().join(format!("quorumgate-too-late-{}.yaml", std::process::id()));
+    let yaml = "{for: 3s, calm: 2s, nodes: 1, expect: [{recovery: at most 1m}], \
+        faults: [at 999ms wall-jump node-1 by +1s, at 1s wall-jump node-1 by +2s]}";
+    std::fs::write(&plan, yaml).expect("the folder exists");
+
+    // when the plan runs
+    let ran = simulator(&["replay", &plan.to_string_lossy()]);
+    std::fs::remove_file(&plan).expect("it was written");
+
+    // then it passes, and only the second fault is reported
+    let output = text(&ran);
+    assert!(ran.status.success(), "{output}");
+    let skipped: Vec<&str> = output.lines().filter_map(|line| line.strip_prefix("not injected: ")).collect();
+    assert_eq!(skipped, ["at 1s wall-jump node-1 by +2s"], "{output}");
+}
+
+#[test]
 fn errors_are_reported_with_their_positions() {
     let ran = simulator(&["run", "--gateway", "outage.yaml"]);
     assert_eq!(ran.status.code(), Some(2));

@@ -137,7 +137,7 @@ impl Recorder {
         }
     }
 
-    /// Records a fault that had no valid target, or that the operator could not execute.
+    /// Records a fault that had no valid target, came too late, or that the operator could not execute.
     pub fn skip(&self, what: String) {
         self.count("faults not injected", 1);
         self.inner().skipped.push(what);
