@@ -28,7 +28,7 @@ BATCH, SINGLES = 10_000, 50
 LIMIT = "{rate: 5/s, burst: 40}"
 # `quorumgate top` names so many tenants, by the requests of so many seconds at least.
 NAMED, REMEMBERED_S = 20, 300
-# Each thread of a node tells so many tenants apart (src/telemetry/callers.rs): a count may be too high by this part of all requests.
+# Each thread of a node tells so many tenants apart (src/telemetry/tenant_counts.rs): a count may be too high by this part of all requests.
 TOLD_APART = 512
 # What a node may hold: so much, and so much more for each tenant.
 MEMORY_BYTES, TENANT_BYTES = 512 << 20, 8 << 10
