@@ -29,7 +29,7 @@ use crate::history::event::{self, Event, RequestEnd};
 use crate::history::observations::Service;
 use crate::history::recorder::Recorder;
 use crate::history::request::{Protocol, RequestNumber, Target, Token};
-use crate::history::script::{ModelCall, Outage, Script, Usage};
+use crate::history::script::{ModelCall, Outage, Script};
 use crate::machine::addresses::{HTTP_PORT, HostNumber, NUMBER, address_of};
 use crate::machine::host::Ended;
 use crate::machine::network::Network;
@@ -296,7 +296,7 @@ impl Client {
         }
 
         let logged = self.logged_time(sent);
-        let sent = event::Request {
+        let recorded = event::Request {
             number,
             from: self.behaviour.address,
             node,
@@ -308,21 +308,20 @@ impl Client {
             key,
             waited_ms: u64::try_from(waited.as_millis()).expect("a few seconds"),
         };
-        self.shared.recorder.record(Event::RequestSent(sent));
+        self.shared.recorder.record(Event::RequestSent(recorded));
 
         let script = self.script(number, logged);
-        let call = script.as_ref().and_then(|script| match &script.usage {
-            Some(Usage::Model(call)) => Some(call),
-            _ => None,
-        });
+        let call = script.as_deref().and_then(Script::call);
         let request = self.head(number, token, call);
         let is_empty = !has_body(request.method());
+
+        // The error of a failed connection is whether that connection was reused.
         let response = async {
             if *kind == Kind::HangsUp {
                 self.hang_up(node, number, request.map(|()| content(number))).await;
                 return Err(true);
             }
-            let whole = || {
+            let with_body = || {
                 let body = match call {
                     Some(call) => Full::new(metered::request(call)).boxed(),
                     None if is_empty => bodies::empty(),
@@ -331,17 +330,16 @@ impl Client {
                 request.clone().map(|()| body)
             };
             if self.behaviour.is_idempotency_route && *spread != Spread::Balanced {
-                self.send_until_final(node, number, whole).await
+                self.send_until_final(node, number, with_body).await
             } else {
-                self.response(node, number, whole()).await
+                self.response(node, number, with_body()).await
             }
         };
 
         let disconnect = script.as_ref().and_then(|script| script.disconnect_ms).map(Duration::from_millis);
         let timeout = REQUEST_TIMEOUT + Duration::from_millis(logged.map_or(0, |time| time.total_ms));
-        let end = match tokio::time::timeout(disconnect.unwrap_or(timeout.saturating_sub(waited)), response)
-            .await
-        {
+        let give_up_after = disconnect.unwrap_or(timeout.saturating_sub(waited));
+        let end = match tokio::time::timeout(give_up_after, response).await {
             Ok(Ok(responded)) => responded,
             Ok(Err(reused)) => RequestEnd::ConnectionFailed { reused },
             Err(_) if disconnect.is_some() => RequestEnd::ConnectionFailed { reused: true },

@@ -39,14 +39,18 @@ impl SimulatedCluster {
     ) -> Option<Arc<AtomicBool>> {
         let tenant = tenant(fault, &self.plan.setup)?;
         let revision = self.plan.setup.gateway.first()?;
-        let posts = matches!(kind, Kind::HangsUp | Kind::LongBodies).then_some("POST");
+
+        let sends_bodies = matches!(kind, Kind::HangsUp | Kind::LongBodies);
+        let method = if sends_bodies { Some("POST") } else { None };
         let mut targets = BTreeMap::new();
         // A later route replaces an earlier one.
         for route in revision.document.routes.iter().filter(|route| revision.counts_by_tenant(route)) {
-            let Some(Ok(target)) = revision.target(route.name.as_str(), posts) else { continue };
-            let upstream = posts.and_then(|_| route.upstreams().next());
+            let Some(Ok(target)) = revision.target(route.name.as_str(), method) else { continue };
+            let upstream = if sends_bodies { route.upstreams().next() } else { None };
             targets.insert(upstream, (route.name.to_string(), target.method));
         }
+
+        // The protocols alternate. Counting from `every_ms` varies the first one between faults.
         let clients = (every_ms..).zip(targets.into_values()).map(|(number, (route, method))| ClientPlan {
             route,
             tenant: tenant.clone(),

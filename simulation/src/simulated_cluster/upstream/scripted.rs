@@ -51,6 +51,7 @@ pub async fn respond(
         None => time * (100 - script.headers_percent) / 100,
     };
     tokio::time::sleep(time - body_time).await;
+
     if script.failure == Some(Failure::Error) {
         head = head.status(500);
     }
@@ -59,6 +60,7 @@ pub async fn respond(
             head = head.header(name, cost.to_string());
         }
     }
+
     let (content, truncated_bytes) = match metered::response(script, metered::includes_usage(request)) {
         Some(metered) => {
             head = head.header("content-type", metered.content_type);
@@ -66,6 +68,7 @@ pub async fn respond(
         }
         None => (bodies::scripted_content(number, script), 1),
     };
+
     let aborts = script.failure == Some(Failure::Truncated);
     let sent = if aborts { content.slice(..truncated_bytes) } else { content.clone() };
     let body = if body_time.is_zero() && !aborts {
