@@ -125,7 +125,7 @@ impl CredentialRule {
 
 impl Authenticator {
     /// Hashes a password that [`CredentialRule::authenticate_user`] did not find in the cache, and caches it
-    /// if it is correct.
+    /// if it is correct. A wrong password also returns `Ok`, so the caller must check the cache again.
     ///
     /// # Errors
     /// [`AuthError::TooManyPasswords`].
@@ -167,6 +167,7 @@ impl Authenticator {
             if password_hash::matches(&user.entry, password.as_bytes()) && is_known {
                 user.cache(&password);
             } else {
+                // After a wrong password, the next hash waits for as long as this one took.
                 let end = clock.mono();
                 *next_start = MonoNs(end.0 + end.since(start));
             }

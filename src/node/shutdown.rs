@@ -44,6 +44,8 @@ impl Node {
         if served.is_ok() {
             let drain_start = Instant::now() + file.limits.drain_delay;
             self.keep_accepting().await;
+
+            // The time spent accepting beyond `drain_delay` counts against the drain timeout.
             let drain_timeout = file.limits.drain_timeout;
             let left = drain_timeout.saturating_sub(drain_start.elapsed());
             self.drain_workers(left.max(CLOSED_DRAIN_MIN).min(drain_timeout)).await;

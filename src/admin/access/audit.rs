@@ -138,28 +138,18 @@ async fn try_handle(
         rejection.get_or_insert_with(|| AdminRejection::invalid("The body must be a JSON object."));
     }
 
-    let is_audited = match operation.audit {
-        AuditRule::Always => true,
-        // Operators can use the controller's name, so this relies on `is_overwritten_by_controller` to reject
-        // them.
-        AuditRule::ExceptController => admin.controller.is_none() || principal.name != controller::NAME,
-        AuditRule::Never => false,
-    };
+    let is_audited = is_audited(admin, operation, &principal);
     let fields = if is_audited || rejection.is_some() {
         recorded_fields(operation.body_content, &body)
     } else {
         Fields::new()
     };
     let mut what = describe(&head.method, &head.uri, &fields);
-    if operation.body_content == BodyContent::Tenants && rejection.is_none() {
-        let body = body.clone();
-        what += &admin.offload.run(Lane::Configuration, move || Ok(describe_tenants(&body))).await?;
-    }
-    if operation.body_content == BodyContent::Keys && rejection.is_none() {
-        what += &describe_keys(&body);
+    if rejection.is_none() {
+        what += &describe_import(admin, operation, &body).await?;
     }
 
-    // The handler rejects a body that does not parse.
+    // Only an owner may revoke the tokens of operators. The handler rejects a body that does not parse.
     if operation.body_content == BodyContent::Revocation
         && principal.role < Role::Owner
         && rejection.is_none()
@@ -176,6 +166,7 @@ async fn try_handle(
         return Err(rejection);
     }
 
+    // The entry comes first, so that no change is made without one.
     let is_recorded = is_audited && !dry_run::is_valid(operation, &head.uri);
     if is_recorded {
         entry.record(None).await.map_err(unavailable)?;
@@ -188,6 +179,33 @@ async fn try_handle(
         entry.record_rejection(&reason).await;
     }
     Ok(response)
+}
+
+/// Whether the request gets an entry even if it is not rejected.
+fn is_audited(admin: &AdminState, operation: &Description, principal: &Principal) -> bool {
+    match operation.audit {
+        AuditRule::Always => true,
+        // Operators can use the controller's name, so this relies on `is_overwritten_by_controller` to reject
+        // them.
+        AuditRule::ExceptController => admin.controller.is_none() || principal.name != controller::NAME,
+        AuditRule::Never => false,
+    }
+}
+
+/// Summarizes the tenants or API keys of an import. Empty for other operations.
+async fn describe_import(
+    admin: &AdminState,
+    operation: &Description,
+    body: &Bytes,
+) -> Result<String, AdminRejection> {
+    match operation.body_content {
+        BodyContent::Tenants => {
+            let body = body.clone();
+            admin.offload.run(Lane::Configuration, move || Ok(describe_tenants(&body))).await
+        }
+        BodyContent::Keys => Ok(describe_keys(body)),
+        _ => Ok(String::new()),
+    }
 }
 
 /// Why the handler rejected a request, if that belongs in the audit trail. `can_amend`: the request already

@@ -195,19 +195,7 @@ impl Scope {
         let is_transparent: BTreeSet<_> = after.transparent_upstreams().collect();
         let before = self.split(before);
         let mut after = self.split(after);
-
-        // Parsing extends an upstream's `ignore_profile` only while a transparent route uses it. That route
-        // may be the team's.
-        for (old, new) in before.foreign.upstreams.iter().zip(&mut after.foreign.upstreams) {
-            let is_implied = match (was_transparent.contains(&old.name), is_transparent.contains(&old.name)) {
-                (false, true) => old.ignore_profile.iter().all(|key| new.ignore_profile.contains(key)),
-                (true, false) => new.ignore_profile.iter().all(|key| old.ignore_profile.contains(key)),
-                _ => false,
-            };
-            if is_implied {
-                new.ignore_profile.clone_from(&old.ignore_profile);
-            }
-        }
+        undo_implied_profile_changes(&before, &mut after, &was_transparent, &is_transparent);
 
         // A change of the defaults is reported as such, and not as a change of the first route that inherits
         // them.
@@ -221,12 +209,16 @@ impl Scope {
             return Err(Violation::ForeignSection { team: self.team() });
         }
         on_listeners?;
+
+        // The team's own part must fit its shares, and refer only to what the team may use.
         self.check_shares(&before, &after)?;
         let routes = changed(&before.routes, &after.routes);
         protections::check_issuer_upstreams(&before, &after)?;
         references::check_upstreams(self, &before, &after)?;
         references::check_routes(self, &routes, &after.foreign)?;
         references::check_identity_headers(&before, &after)?;
+
+        // It must keep the protections that an owner has set up, and take no requests from other routes.
         for replaced in changed(&after.routes, &before.routes) {
             protections::check_unlocked(self, replaced)?;
         }
@@ -286,6 +278,26 @@ impl Split {
             json.len(),
             expressions.len(),
         ]
+    }
+}
+
+/// Parsing extends an upstream's `ignore_profile` only while a transparent route uses it. That route may be
+/// the team's, so this side effect must not count as a change of a foreign upstream.
+fn undo_implied_profile_changes(
+    before: &Split,
+    after: &mut Split,
+    was_transparent: &BTreeSet<&UpstreamName>,
+    is_transparent: &BTreeSet<&UpstreamName>,
+) {
+    for (old, new) in before.foreign.upstreams.iter().zip(&mut after.foreign.upstreams) {
+        let is_implied = match (was_transparent.contains(&old.name), is_transparent.contains(&old.name)) {
+            (false, true) => old.ignore_profile.iter().all(|key| new.ignore_profile.contains(key)),
+            (true, false) => new.ignore_profile.iter().all(|key| old.ignore_profile.contains(key)),
+            _ => false,
+        };
+        if is_implied {
+            new.ignore_profile.clone_from(&old.ignore_profile);
+        }
     }
 }
 

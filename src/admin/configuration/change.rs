@@ -476,6 +476,7 @@ async fn propose(
                 tenants_with_records,
             }))
         }
+        // Another change was committed first. Unless the client named a revision, the checks run again.
         Err(ProposeError::Rejected(_))
             if change.needs_base(&view)
                 && requested.is_none()

@@ -50,6 +50,7 @@ pub fn check_default_quotas(scope: &Scope, before: &Split, changed: &[&Route]) -
         if scope.owns(charge.quota.as_str()) || scope.grants.quotas.contains(&charge.quota) {
             continue;
         }
+
         let was_exempt =
             |new: &Route| predecessor(before, new).is_some_and(|old| !old.charges.contains(charge));
         if let Some(route) =
@@ -62,6 +63,7 @@ pub fn check_default_quotas(scope: &Scope, before: &Split, changed: &[&Route]) -
             });
         }
 
+        // Anonymous callers skip a quota that is keyed by identity.
         let becomes_optional = |new: &Route| {
             new.access.is_optional() && predecessor(before, new).is_none_or(|old| !old.access.is_optional())
         };
@@ -75,6 +77,7 @@ pub fn check_default_quotas(scope: &Scope, before: &Split, changed: &[&Route]) -
             });
         }
 
+        // A refund would undo the charge.
         let changes_refunds = |new: &Route| {
             let old = predecessor(before, new);
             new.refund_on.as_ref().is_some_and(|statuses| !statuses.is_empty())
