@@ -129,10 +129,9 @@ impl<'a> Converter<'a> {
                 &config,
                 quota,
             );
-            if let Some(name) = charge(name, draft)
-                && counted_by == "tenant"
-            {
-                quotas.push(name);
+            let charged = charge(name, draft);
+            if counted_by == "tenant" {
+                quotas.extend(charged);
             }
         }
 

@@ -23,6 +23,7 @@ pub(super) fn is_harmless(plugin: &str) -> bool {
 
 impl<'a> Converter<'a> {
     pub(super) fn add_plugins(&mut self, route: usize, protocols: &[&str], draft: &mut Draft) -> Result<()> {
+        // Of several plugins with the same name and consumer, only the most specific applies.
         let mut plugins = self.entities.plugins_of(route);
         let mut seen = BTreeSet::new();
         plugins.retain(|plugin| plugin.scope.has_group || seen.insert((plugin.name, plugin.scope.consumer)));
@@ -37,6 +38,7 @@ impl<'a> Converter<'a> {
         let anonymous = self.add_access(route, config_of, draft)?;
         let is_public = draft.route["access"].is_string();
 
+        // A public route identifies no consumer, so only its general plugins apply.
         let mut limits = Vec::new();
         for plugin in plugins.into_iter().filter(|plugin| !is_public || is_general(plugin.scope)) {
             let item = &plugin.item;
@@ -66,6 +68,7 @@ impl<'a> Converter<'a> {
                 _ if plugin.scope.has_group => {
                     draft.block(item, "Plugins of consumer groups are not converted. Use plans.")
                 }
+                // `add_access` has converted these.
                 "key-auth" | "jwt" | "acl" => {}
                 "rate-limiting" => limits.push(plugin),
                 "cors" => self.add_cors(&config, draft)?,

@@ -126,6 +126,7 @@ impl<'a> Converter<'a> {
             draft.block(item, "The route has no service.");
         }
 
+        // The more restricted route wins a tie, and a blocked route is the most restricted.
         let restrictions = ["access", "ip_restriction", "respond"]
             .iter()
             .filter(|key| draft.route[**key].is_object())
@@ -216,6 +217,7 @@ impl<'a> Converter<'a> {
     ) {
         let forms = candidate.path.forms(&kong.forwarding, with_partial_segments);
         for (index, form) in forms.into_iter().enumerate() {
+            // The forms of a regular expression can overlap, so the first needs a higher priority.
             let order = (candidate.rank, index == 0 || !candidate.rank.is_regex);
             let mut route = kong.draft.route.clone();
             route["name"] = json!(self.name("routes", kong.name));

@@ -161,37 +161,14 @@ impl<'a> EntryConverter<'a, '_> {
         }
 
         let mut model = prices::model(provider, &fields, &mut notes)?;
-        notes.extend(
-            self.prices
-                .add_supported_features(provider, &fields, &mut model)
-                .into_iter()
-                .map(|note| note.about(group)),
-        );
+        let feature_notes = self.prices.add_supported_features(provider, &fields, &mut model);
+        notes.extend(feature_notes.into_iter().map(|note| note.about(group)));
         if !is_embedding {
             limit_output(deployment, &mut model, &mut notes);
         }
-        for (key, assumed) in
-            [("max_input_tokens", 128_000), ("max_output_tokens", if is_embedding { 0 } else { 16_384 })]
-        {
-            if model[key].is_null() {
-                model[key] = json!(assumed);
-                let message = format!(
-                    "`{key}` is unknown, and is set to {assumed}. Correct it if the model has another limit."
-                );
-                notes.push(deployment.warning(WarningKind::Assumed, message));
-            }
-        }
-
-        // `cache_read` defaults to `input`, but every `apply` would warn of that for each model.
-        if !is_embedding
-            && model["per_million"]["input"].as_f64() > Some(0.0)
-            && model["per_million"]["cache_read"].is_null()
-        {
-            model["per_million"]["cache_read"] = model["per_million"]["input"].clone();
-            notes.push(
-                deployment
-                    .warning(WarningKind::Price, "`cache_read` has no price, and gets that of `input`."),
-            );
+        assume_token_limits(deployment, is_embedding, &mut model, &mut notes);
+        if !is_embedding {
+            assume_cache_price(deployment, &mut model, &mut notes);
         }
 
         // The price file may not know the model, but OpenAI itself accepts `max_completion_tokens` for all.
@@ -270,6 +247,35 @@ impl<'a> EntryConverter<'a, '_> {
             }
         }
         Ok(fields)
+    }
+}
+
+/// Fills in the token limits that neither the deployment nor the price file gives.
+fn assume_token_limits(
+    deployment: &Deployment<'_>,
+    is_embedding: bool,
+    model: &mut Value,
+    notes: &mut Vec<Note>,
+) {
+    let output_tokens = if is_embedding { 0 } else { 16_384 };
+    for (key, assumed) in [("max_input_tokens", 128_000), ("max_output_tokens", output_tokens)] {
+        if model[key].is_null() {
+            model[key] = json!(assumed);
+            let message = format!(
+                "`{key}` is unknown, and is set to {assumed}. Correct it if the model has another limit."
+            );
+            notes.push(deployment.warning(WarningKind::Assumed, message));
+        }
+    }
+}
+
+/// `cache_read` defaults to `input`, but every `apply` would warn of that for each model.
+fn assume_cache_price(deployment: &Deployment<'_>, model: &mut Value, notes: &mut Vec<Note>) {
+    let input = model["per_million"]["input"].clone();
+    if input.as_f64() > Some(0.0) && model["per_million"]["cache_read"].is_null() {
+        model["per_million"]["cache_read"] = input;
+        let message = "`cache_read` has no price, and gets that of `input`.";
+        notes.push(deployment.warning(WarningKind::Price, message));
     }
 }
 
