@@ -117,6 +117,8 @@ impl CompiledContract {
                 operation.query().map(|(name, value)| (name.to_owned(), value.map(str::to_owned))),
             );
 
+            // A twin is an earlier operation that matches the same requests. Without one, `first` is this
+            // operation, which is not in `operations` yet.
             let endpoint = (&operation.method, shape.clone(), operation.multi_segment, query.clone());
             let first = *endpoints.entry(endpoint).or_insert(index);
             let mut warn = |message| findings.warning(&operation.at.pointer, message);

@@ -431,18 +431,20 @@ impl<'a, 'd> Schemas<'a, 'd> {
         };
         let has_tag =
             |tag: Value| json!({"type": "object", "required": [property], "properties": {property: tag}});
-        let known =
+        let known_tags =
             json!({"enum": Value::from_iter(tagged.keys().flat_map(|tag| discriminator::values(tag)))});
 
+        // One case for each known tag, then one for any other tag, and one for a value without a tag.
         let mut cases = Vec::new();
         for (tag, schemas) in tagged {
             let values = Value::from_iter(discriminator::values(&tag));
             cases.push([has_tag(json!({"enum": values})), union("anyOf", schemas)]);
         }
         if !untagged.is_empty() {
-            cases.push([has_tag(json!({"not": known})), union("anyOf", untagged)]);
+            cases.push([has_tag(json!({"not": known_tags})), union("anyOf", untagged)]);
         } else if is_validation {
-            cases.push([true.into(), json!({"properties": {property: known}})]);
+            // No schema serves another tag, so every value must have a known tag or none.
+            cases.push([true.into(), json!({"properties": {property: known_tags}})]);
         }
 
         let without_tag = match (default, union_keyword(at.value)) {

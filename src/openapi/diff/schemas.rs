@@ -157,6 +157,7 @@ impl<'d> Comparisons<'d> {
             return values::compare(&pair, node);
         }
 
+        // A scalar parameter may become a list, which reads the old value as an item.
         if let Some(item) = list_item(&pair) {
             values::compare_defaults(&pair, node);
             let null = pair.wide.unconstrained_types() & NULL;
@@ -168,6 +169,7 @@ impl<'d> Comparisons<'d> {
             return self.some_branch(&pair, node);
         }
 
+        // Report the types that the wide side lacks, and compare the constraints of the others.
         let lost = possible & !pair.wide.types;
         if lost != 0 {
             let [old, new] = pair.versions().map(|shape| types::names(shape.types));
