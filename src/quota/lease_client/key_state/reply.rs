@@ -67,10 +67,10 @@ impl KeyState {
             tracing::debug!(target: HISTORY, "leases taken away");
             self.void_tokens();
         }
+        let has_no_tokens = !reply.keep || item.held == 0;
 
         // A reply without a TTL renews nothing.
         if reply.ttl_ns == 0 {
-            let has_no_tokens = !reply.keep || item.held == 0;
             if reply.lid.is_none() && has_no_tokens {
                 self.replace_lease(None, 0, BootNs(0));
             }
@@ -82,18 +82,21 @@ impl KeyState {
         let deadline = sent.plus(ttl_node);
         self.ttl_node = ttl_node;
 
-        // The same lease ID extends the lease. Another ID replaces it, and voids its tokens.
-        match (self.lid, reply.lid) {
-            (Some(current), Some(granted)) if current == granted => {
-                self.entry.cell.renew(deadline.0);
-                self.entry.cell.add(reply.grant);
-                self.issued += reply.grant;
+        // The ledger never sends a TTL without a lease ID. Such a reply confirms no lease and grants nothing.
+        if reply.lid.is_none() {
+            if self.lid.is_some() || has_no_tokens {
+                self.replace_lease(None, 0, BootNs(0));
             }
-            (_, Some(_)) => self.replace_lease(reply.lid, reply.grant, deadline),
-            // The ledger sends a TTL only with a lease ID. Any other reply is treated like one without a TTL,
-            // except that a lease of this node ends.
-            (None, None) if reply.keep && item.held > 0 => {}
-            (_, None) => self.replace_lease(None, 0, BootNs(0)),
+            return;
+        }
+
+        // The same lease ID extends the lease. Another ID replaces it, and voids its tokens.
+        if reply.lid == self.lid {
+            self.entry.cell.renew(deadline.0);
+            self.entry.cell.add(reply.grant);
+            self.issued += reply.grant;
+        } else {
+            self.replace_lease(reply.lid, reply.grant, deadline);
         }
     }
 

@@ -131,8 +131,9 @@ impl KeyState {
         cycle: Cycle,
         is_draining: bool,
     ) -> Option<LeaseRequestItem> {
-        if std::mem::take(&mut self.is_lease_replaced) {
-            // Backdating the last request makes the lease idle, so its tokens are returned at once.
+        if std::mem::take(&mut self.has_new_rate_share) {
+            // The rate share replaces the lease. Backdating the last request makes the lease idle, so its
+            // tokens are returned at once.
             self.last_wanted = BootNs(now.0.saturating_sub(IDLE_LEASE_MAX.as_nanos() as u64));
             self.is_on_tick = true;
         }
@@ -142,7 +143,7 @@ impl KeyState {
         let burst = self.entry.limit().burst;
         let plan = self.plan_item(held, burst, first_cost, now, cycle, is_draining);
 
-        let requests_tokens = plan.need > 0 || plan.should_prefetch;
+        // An urgent item is sent at once. An item that is only due waits for the tick.
         let is_due = plan.should_prefetch
             || plan.is_idle
             || self.is_report_due(held, now, cycle)
@@ -155,20 +156,11 @@ impl KeyState {
             return None;
         }
 
-        // Requests spend concurrently, so the item uses the counts from the instant at which the cell closes.
         let keep = if is_draining { 0 } else { self.tokens_to_keep(&plan, held, burst, cycle) };
-        let (returned, held) = self.entry.cell.close(keep);
-        self.issued -= returned;
-        self.publish_lease();
-        let spent = self.issued.checked_sub(held.total()).expect("a cell holds only what it was given");
-        self.spent_reported = spent;
-        self.free_seen = held.without_late();
+        let (held, spent) = self.trim_lease(keep);
 
-        // `want` is the total that the node would like to hold, not an increment. `min` is what the first
-        // waiting request or part of the debt lacks, which the leader grants in full or not at all.
-        let desired = self.prefetch_size().max(held.without_late() + plan.need);
-        let want =
-            if requests_tokens { desired.min(burst.max(plan.first_cost)) + held.late } else { held.total() };
+        let want = self.tokens_wanted(&plan, held, burst);
+        // What the first waiting request or part of the debt lacks. The leader grants all of it or nothing.
         let min = if plan.need > 0 { plan.first_cost.saturating_sub(held.tokens) } else { 0 };
 
         self.on_item_closed(&plan, now);
@@ -177,6 +169,7 @@ impl KeyState {
             lid: self.lid,
             held: held.total(),
             spent,
+            // Tokens that are reserved for late costs are still needed.
             need: plan.need + held.late,
             min,
             want,
@@ -189,6 +182,29 @@ impl KeyState {
                 rejected_at: None,
             },
         })
+    }
+
+    /// Gives up all free tokens but `keep`. Returns what the lease still holds and what was spent from it.
+    /// Requests spend concurrently, so both counts are from the instant of the removal.
+    fn trim_lease(&mut self, keep: Tokens) -> (Held, Tokens) {
+        let (returned, held) = self.entry.cell.close(keep);
+        self.issued -= returned;
+        self.publish_lease();
+
+        let spent = self.issued.checked_sub(held.total()).expect("a cell holds only what it was given");
+        self.spent_reported = spent;
+        self.free_seen = held.without_late();
+        (held, spent)
+    }
+
+    /// The total that the node would like to hold, including what it already holds.
+    fn tokens_wanted(&self, plan: &ItemPlan, held: Held, burst: Tokens) -> Tokens {
+        let desired = self.prefetch_size().max(held.without_late() + plan.need);
+        let desired_max = burst.max(plan.first_cost);
+        let requests_tokens = plan.need > 0 || plan.should_prefetch;
+
+        // Reservations for late costs do not count against the maximum.
+        if requests_tokens { desired.min(desired_max) + held.late } else { held.total() }
     }
 
     /// Whether the key needs an item that cannot wait for the next tick.
