@@ -76,27 +76,8 @@ impl Command {
     pub fn protocol(&self) -> u16 {
         match self {
             Self::Keyring(change) => change.protocol(),
-            Self::Stamped(stamped) if !stamped.draws.is_empty() => Feature::Draws.since(),
-            Self::Stamped(Stamped { tenants: Some(TenantsChange::ClosePeriod(_)), .. }) => {
-                Feature::Subscriptions.since()
-            }
-            Self::Stamped(Stamped { document: Some(change), .. })
-                if stored_json::is_compressed(&change.json) =>
-            {
-                Feature::CompressedConfigurations.since()
-            }
-            Self::Stamped(stamped) if stamped.needs_billing() => Feature::Billing.since(),
-            Self::Stamped(stamped) if stamped.has_shares() => Feature::RateShares.since(),
-            Self::Stamped(Stamped { accounts: Some(_), .. }) => Feature::Accounts.since(),
-            Self::Stamped(Stamped { document: Some(ConfigChange { note: Some(note), .. }), .. })
-                if matches!(note.lasting, ChangeKind::Tracked(_)) =>
-            {
-                Feature::TrackedChanges.since()
-            }
-            Self::Stamped(Stamped { tenants: Some(_), .. }) => Feature::TenantRecords.since(),
-            Self::Stamped(Stamped { document: Some(document), .. }) if document.note.is_some() => {
-                Feature::ChangeNotes.since()
-            }
+            Self::Stamped(stamped) => stamped.protocol(),
+            // A node that does not support the new protocol must stop at this entry.
             Self::SetProtocol(protocol) => (*protocol).max(Feature::RollingUpgrades.since()),
             Self::Idempotency(change) => change.protocol(),
             Self::Contract(_) => Feature::Contracts.since(),
@@ -105,8 +86,7 @@ impl Command {
             Self::Confirm(_) => Feature::ChangeNotes.since(),
             Self::Audit(_) => Feature::Operators.since(),
             Self::AdmitNonVoter(_) | Self::RemoveNonVoters(_) => Feature::NonVoters.since(),
-            Self::Stamped(_)
-            | Self::Bootstrap { .. }
+            Self::Bootstrap { .. }
             | Self::Admit(_)
             | Self::BeginMemberChange(_)
             | Self::FinishMemberChange { .. } => FIRST_PROTOCOL,
@@ -132,6 +112,34 @@ pub struct Stamped {
 }
 
 impl Stamped {
+    /// The protocol of the newest feature that this entry uses. The checks must run from newest to oldest.
+    fn protocol(&self) -> u16 {
+        let config_change = self.document.as_ref();
+        let note = config_change.and_then(|change| change.note.as_ref());
+
+        if !self.draws.is_empty() {
+            Feature::Draws.since()
+        } else if matches!(self.tenants, Some(TenantsChange::ClosePeriod(_))) {
+            Feature::Subscriptions.since()
+        } else if config_change.is_some_and(|change| stored_json::is_compressed(&change.json)) {
+            Feature::CompressedConfigurations.since()
+        } else if self.needs_billing() {
+            Feature::Billing.since()
+        } else if self.has_shares() {
+            Feature::RateShares.since()
+        } else if self.accounts.is_some() {
+            Feature::Accounts.since()
+        } else if note.is_some_and(|note| matches!(note.lasting, ChangeKind::Tracked(_))) {
+            Feature::TrackedChanges.since()
+        } else if self.tenants.is_some() {
+            Feature::TenantRecords.since()
+        } else if note.is_some() {
+            Feature::ChangeNotes.since()
+        } else {
+            FIRST_PROTOCOL
+        }
+    }
+
     fn needs_billing(&self) -> bool {
         self.tenants.as_ref().is_some_and(TenantsChange::needs_billing)
             || self
