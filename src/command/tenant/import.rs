@@ -57,17 +57,14 @@ pub(super) async fn run(
         client::send(admin.address, &GET_CONFIG.with_query(&RevisionQuery::default()), CHANGE_TIMEOUT).await;
     let active = active.map_err(ImportError::ConfigUnavailable)?.value;
     let active = config::gateway::parse(&active.0).map_err(|_| ImportError::ConfigUnsupported)?.value;
+    let file = parse_and_warn(input, &active)?;
 
-    let checked = config::tenants::parse_yaml_or_csv(&input.text, &active).map_err(|errors| {
-        ImportError::Invalid { diagnostics: config::diagnostic::render(&input.name, &input.text, &errors) }
-    })?;
-    print::notice(&input.warnings);
-    print::notice(&config::diagnostic::render(&input.name, &input.text, &checked.warnings));
-    print_warnings(decomposed_ids(&checked.value.tenants).as_slice());
+    // A YAML entry replaces the tenant's whole record. A CSV row changes only the settings in its columns.
+    let is_yaml = file.columns.is_none();
+    let query = TenantsUpdateQuery { replace: is_yaml, dry_run };
 
-    let total = checked.value.tenants.len();
-    let query = TenantsUpdateQuery { replace: checked.value.columns.is_none(), dry_run };
-    let batches = batches(checked.value);
+    let total = file.tenants.len();
+    let batches = batches(file);
     let shows_progress = batches.len() > 1 && !dry_run;
     let mut result = TenantsSet::default();
     for batch in batches {
@@ -92,9 +89,21 @@ pub(super) async fn run(
     Ok(report_unconfirmed(&result.unconfirmed, IF_UNCONFIRMED))
 }
 
+/// Validates the file against the active configuration, and prints its warnings.
+fn parse_and_warn(input: &Input, active: &GatewayConfiguration) -> Result<TenantFile, CommandError> {
+    let checked = config::tenants::parse_yaml_or_csv(&input.text, active).map_err(|errors| {
+        ImportError::Invalid { diagnostics: config::diagnostic::render(&input.name, &input.text, &errors) }
+    })?;
+
+    print::notice(&input.warnings);
+    print::notice(&config::diagnostic::render(&input.name, &input.text, &checked.warnings));
+    print_warnings(combining_accent_warning(&checked.value.tenants).as_slice());
+    Ok(checked.value)
+}
+
 /// A warning about IDs with combining accents, as macOS writes them. They look like the IDs in credentials,
 /// but rarely equal them.
-fn decomposed_ids(tenants: &[Tenant]) -> Option<String> {
+fn combining_accent_warning(tenants: &[Tenant]) -> Option<String> {
     let is_accent = |character| ('\u{300}'..='\u{36f}').contains(&character);
     let mut ids = tenants.iter().map(|tenant| tenant.id.as_str()).filter(|id| id.contains(is_accent));
     let first = ids.next()?;
@@ -179,7 +188,7 @@ mod tests {
     fn only_decomposed_accents_get_a_warning() {
         let warning = |id: &str| {
             let file = config::tenants::parse(&format!("tenants: {{{id}: {{}}}}"), &Default::default());
-            decomposed_ids(&file.expect("valid").value)
+            combining_accent_warning(&file.expect("valid").value)
         };
         assert!(warning("Zoe\u{301}").is_some());
         assert_eq!(warning("Zo\u{e9}"), None);

@@ -29,6 +29,8 @@ pub(super) struct Rank {
 }
 
 /// Sets the route's `match` without its path, and returns the part of the rank that all its paths share.
+///
+/// - `is_legacy`: the file is for a version of Kong before 3.0.
 pub(super) fn add_conditions(route: &Item<'_>, is_legacy: bool, draft: &mut Draft) -> Result<Rank> {
     let hosts = route.get("hosts").texts()?;
     let headers = route.get("headers").entries()?;
@@ -45,26 +47,34 @@ pub(super) fn add_conditions(route: &Item<'_>, is_legacy: bool, draft: &mut Draf
         if value.is_null() {
             continue;
         }
+
+        // Each condition is validated alone, with a placeholder path, so that only invalid ones are dropped.
         match validate(&route.get(key), &json!({"path": "/", key: value})) {
             Ok(()) => draft.route["match"][key] = value,
             Err(reason) => draft.blockers.push(reason),
         }
     }
 
-    let kinds = ["hosts", "methods", "headers", "paths", "snis", "sources", "destinations"];
-    let rank = Rank {
-        is_expression: route.get("expression").is_set(),
-        conditions: kinds.iter().filter(|key| route.get(key).is_set()).count(),
-        legacy_kinds: ["hosts", "headers", "paths", "methods"]
-            .map(|key| is_legacy && route.get(key).is_set()),
-        has_only_plain_hosts: !hosts.is_empty() && !hosts.iter().any(|host| host.contains('*')),
-        headers: headers.len(),
-        ..Rank::default()
-    };
+    let rank = shared_rank(route, &hosts, headers.len(), is_legacy);
     if rank.conditions == 0 && !rank.is_expression {
         draft.block(route, "The route has no condition.");
     }
     Ok(rank)
+}
+
+/// The fields of the rank that are the same for all paths of a route.
+fn shared_rank(route: &Item<'_>, hosts: &[&str], header_count: usize, is_legacy: bool) -> Rank {
+    let kinds = ["hosts", "methods", "headers", "paths", "snis", "sources", "destinations"];
+    let legacy_precedence = ["hosts", "headers", "paths", "methods"];
+
+    Rank {
+        is_expression: route.get("expression").is_set(),
+        conditions: kinds.iter().filter(|key| route.get(key).is_set()).count(),
+        legacy_kinds: legacy_precedence.map(|key| is_legacy && route.get(key).is_set()),
+        has_only_plain_hosts: !hosts.is_empty() && !hosts.iter().any(|host| host.contains('*')),
+        headers: header_count,
+        ..Rank::default()
+    }
 }
 
 /// The hosts in lower case and without their ports.

@@ -144,16 +144,14 @@ impl<'a> EntryConverter<'a, '_> {
         let fields = self.fields(item, provider, provider_model, &mut notes)?;
 
         let mode = fields.get("mode").map_or(Ok(None), Item::text)?;
-        let is_embedding = mode.map_or(provider_model.contains("embed"), |mode| mode == "embedding");
-        let apis: &[&str] = match provider {
-            _ if !matches!(mode, None | Some("chat" | "responses" | "embedding")) => {
-                return Err(item.note("Only chat, responses and embeddings are metered."));
-            }
-            _ if is_embedding => &["openai-embeddings"],
-            "anthropic" => &["openai-chat", "anthropic"],
-            "gemini" => &["openai-chat", "gemini"],
-            _ => &["openai-chat", "openai-responses"],
+        if !matches!(mode, None | Some("chat" | "responses" | "embedding")) {
+            return Err(item.note("Only chat, responses and embeddings are metered."));
+        }
+        let is_embedding = match mode {
+            Some(mode) => mode == "embedding",
+            None => provider_model.contains("embed"),
         };
+        let apis = served_apis(provider, is_embedding);
         if mode == Some("responses") {
             let message = "The provider may serve this model only through the Responses API. \
                 Chat requests are not translated.";
@@ -171,12 +169,8 @@ impl<'a> EntryConverter<'a, '_> {
             assume_cache_price(deployment, &mut model, &mut notes);
         }
 
-        // The price file may not know the model, but OpenAI itself accepts `max_completion_tokens` for all.
         let params = item.get("litellm_params");
-        let is_reasoning =
-            ["gpt-5", "o1", "o3", "o4"].iter().any(|prefix| provider_model.starts_with(prefix));
-        let has_own_server = params.get("api_base").or(params.get("base_url")).is_set();
-        if provider == "openai" && !is_embedding && (!has_own_server || is_reasoning) {
+        if provider == "openai" && !is_embedding && accepts_max_completion_tokens(&params, provider_model) {
             model["rename_max_tokens"] = json!(true);
         }
         if provider == "gemini" {
@@ -248,6 +242,26 @@ impl<'a> EntryConverter<'a, '_> {
         }
         Ok(fields)
     }
+}
+
+/// The APIs through which clients can call a model of this provider.
+fn served_apis(provider: &str, is_embedding: bool) -> &'static [&'static str] {
+    if is_embedding {
+        return &["openai-embeddings"];
+    }
+    match provider {
+        "anthropic" => &["openai-chat", "anthropic"],
+        "gemini" => &["openai-chat", "gemini"],
+        _ => &["openai-chat", "openai-responses"],
+    }
+}
+
+/// OpenAI itself accepts `max_completion_tokens` for all models, even those that the price file lacks.
+/// Another server is assumed to accept it only for OpenAI's reasoning models.
+fn accepts_max_completion_tokens(params: &Item<'_>, provider_model: &str) -> bool {
+    let is_reasoning = ["gpt-5", "o1", "o3", "o4"].iter().any(|prefix| provider_model.starts_with(prefix));
+    let has_own_server = params.get("api_base").or(params.get("base_url")).is_set();
+    !has_own_server || is_reasoning
 }
 
 /// Fills in the token limits that neither the deployment nor the price file gives.
