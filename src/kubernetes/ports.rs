@@ -48,30 +48,17 @@ impl Ports {
         observed: &Observed,
         targeted: impl Iterator<Item = u16>,
     ) -> Self {
-        let of_base: BTreeSet<u16> = base.listeners.iter().map(|listener| listener.port).collect();
-        let usable = settings.ports.clone().filter(|port| !of_base.contains(port));
-        let usable: Vec<u16> = usable.take(Listener::COUNT_MAX.saturating_sub(of_base.len())).collect();
-
-        // Every remembered port counts as released, unless a Service or an active listener still uses it. It
-        // is forgotten after its quarantine.
-        let mut assigned = observed.ports.0.clone();
-        assigned.retain(|_, assignment| {
-            let released = assignment.released.get_or_insert(observed.now);
-            observed.now.0 < released.0 + QUARANTINE_MS
-        });
-        for port in targeted.chain(observed.listeners.values().copied()) {
-            assigned.entry(port).or_default().released = None;
-        }
-        for (name, port) in &observed.listeners {
-            assigned.entry(*port).or_default().listener = Some(name.clone());
-        }
+        let usable = usable_ports(base, settings);
+        let mut assigned = current_assignments(observed, targeted);
         assigned.retain(|port, _| usable.binary_search(port).is_ok());
 
+        // A listener's active port comes last, so it overrides a port that the listener had earlier.
         let remembered =
             assigned.iter().filter_map(|(port, assignment)| Some((assignment.listener.clone()?, *port)));
         let active = observed.listeners.clone().into_iter().filter(|(_, port)| assigned.contains_key(port));
         let by_listener = remembered.chain(active).collect();
 
+        // The more ports a namespace holds, the more it must leave free for the others.
         let mut held = BTreeMap::new();
         for namespace in assigned.values().filter_map(|assignment| assignment.namespace.clone()) {
             *held.entry(namespace).or_default() += 1;
@@ -121,4 +108,36 @@ impl Ports {
     pub(crate) fn into_history(self) -> PortHistory {
         PortHistory(self.assigned)
     }
+}
+
+/// The ports that may be allocated, in ascending order. The base configuration's listeners keep their ports,
+/// and count against the maximum number of listeners.
+fn usable_ports(base: &GatewayConfiguration, settings: &Settings) -> Vec<u16> {
+    let base_ports: BTreeSet<u16> = base.listeners.iter().map(|listener| listener.port).collect();
+    let count_max = Listener::COUNT_MAX.saturating_sub(base_ports.len());
+    settings.ports.clone().filter(|port| !base_ports.contains(port)).take(count_max).collect()
+}
+
+/// The ports that a Service or an active listener uses, and those that are still in quarantine.
+fn current_assignments(
+    observed: &Observed,
+    targeted: impl Iterator<Item = u16>,
+) -> BTreeMap<u16, Assignment> {
+    // Mark every remembered port as released, and forget those whose quarantine is over.
+    let mut assigned = BTreeMap::new();
+    for (port, assignment) in &observed.ports.0 {
+        let released = assignment.released.unwrap_or(observed.now);
+        if observed.now.0 < released.0 + QUARANTINE_MS {
+            assigned.insert(*port, Assignment { released: Some(released), ..assignment.clone() });
+        }
+    }
+
+    // Clear that mark for the ports that are in use.
+    for port in targeted.chain(observed.listeners.values().copied()) {
+        assigned.entry(port).or_default().released = None;
+    }
+    for (name, port) in &observed.listeners {
+        assigned.entry(*port).or_default().listener = Some(name.clone());
+    }
+    assigned
 }

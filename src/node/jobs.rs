@@ -74,6 +74,8 @@ pub fn admin_listeners(
     jobs
 }
 
+/// The jobs that reload TLS certificates and the quota service's tokens from their files.
+///
 /// - `reloads`: changes when the files must be reloaded immediately.
 pub fn certificate_reload(
     services: &Services,
@@ -86,6 +88,8 @@ pub fn certificate_reload(
             while reloads.changed().await.is_ok() {
                 replica.reload_certificates();
             }
+
+            // The supervisor treats a job that returns as failed.
             std::future::pending().await
         })
     })];
@@ -97,14 +101,16 @@ pub fn certificate_reload(
         }));
     }
 
-    let named = certificates.mutual_tls.into_values().map(|files| ("listener-certificates", Some(files)));
-    let built_in = [
+    // A named listener has a separate store only if it has its own `client_ca`.
+    let named_listeners =
+        certificates.mutual_tls.into_values().map(|files| ("listener-certificates", Some(files)));
+    let built_in_listeners = [
         ("https-certificates", certificates.clients),
         ("admin-certificates", certificates.admin),
         ("controller-certificates", certificates.controller),
         ("quota-service-certificates", certificates.quota_service),
     ];
-    for (name, files) in built_in.into_iter().chain(named) {
+    for (name, files) in built_in_listeners.into_iter().chain(named_listeners) {
         if let Some(files) = files {
             jobs.push(job(name, (files, reloads.clone()), |(files, reloads)| {
                 Box::pin(files.reload_forever(reloads))

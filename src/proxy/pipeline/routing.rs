@@ -20,6 +20,7 @@ pub(super) async fn route(
     received: Received,
     exchange: &mut Exchange,
 ) -> Result<ControlFlow<Box<Response<Bytes>>, Routed>, Rejection> {
+    // During a rollout, the client's cohort selects the canary or the baseline revision.
     exchange.cohort = gateway.services.routes.cohort(&received);
     let address = received.address();
     exchange.address = Some(address);
@@ -61,17 +62,24 @@ pub(super) async fn route(
         Err(rejection) => return Err(rejection),
     };
 
-    exchange.rule = Some(routed.rule().clone());
-    exchange.variables = routed.received().variables().cloned();
-    if exchange.present.has(Dropped::CANDIDATES) {
-        exchange.dropped = Dropped::of(routed.rule(), routed.received().headers());
-    }
+    record_route(&routed, exchange);
     if exchange.is_grpc {
         grpc_web::translate_request(&mut routed, exchange);
     }
     match routed.preflight() {
         Some(response) => Ok(Break(Box::new(response))),
         None => Ok(Continue(routed)),
+    }
+}
+
+/// Records the request's route and variables, and the headers that the route will drop.
+fn record_route(routed: &Routed, exchange: &mut Exchange) {
+    exchange.rule = Some(routed.rule().clone());
+    exchange.variables = routed.received().variables().cloned();
+
+    let has_droppable_headers = exchange.present.has(Dropped::CANDIDATES);
+    if has_droppable_headers {
+        exchange.dropped = Dropped::of(routed.rule(), routed.received().headers());
     }
 }
 
