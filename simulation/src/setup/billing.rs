@@ -50,7 +50,7 @@ pub fn draw(seed: u64, machines: Setup) -> Setup {
     let lead = SignedDuration::from_secs(random.within(11..=20).cast_signed());
     let mut setup = Setup { start: at.parse::<Timestamp>().expect("a valid timestamp") - lead, ..machines };
     let pricing = Pricing {
-        period: format!("period: {period}, time_zone: {zone}"),
+        period_yaml: format!("period: {period}, time_zone: {zone}"),
         anchor,
         has_late_costs: random.one_in(3),
     };
@@ -102,7 +102,7 @@ pub fn draw(seed: u64, machines: Setup) -> Setup {
 
 /// What all revisions have in common.
 struct Pricing {
-    period: String,
+    period_yaml: String,
     anchor: &'static str,
     has_late_costs: bool,
 }
@@ -110,15 +110,31 @@ struct Pricing {
 /// A quota's name and its `renamed_from`.
 type Name = (&'static str, Option<&'static str>);
 
+/// The text to append to a quota's settings. Empty if the quota keeps its name.
+fn renamed_from_yaml(old_name: Option<&str>) -> String {
+    match old_name {
+        Some(name) => format!(", renamed_from: {name}"),
+        None => String::new(),
+    }
+}
+
 impl Pricing {
-    fn revision(&self, calls: Name, credit: Name, changing_anchor: &str) -> Revision {
-        let Self { period, anchor, has_late_costs } = self;
-        let [calls_renamed, credit_renamed] = [calls, credit]
-            .map(|(_, old)| old.map(|old| format!(", renamed_from: {old}")).unwrap_or_default());
-        let [calls, credit] = [calls, credit].map(|(name, _)| name);
+    fn revision(
+        &self,
+        (calls, old_calls): Name,
+        (credit, old_credit): Name,
+        initech_anchor: &str,
+    ) -> Revision {
+        let Self { period_yaml, anchor, has_late_costs } = self;
+        let calls_renamed = renamed_from_yaml(old_calls);
+        let credit_renamed = renamed_from_yaml(old_credit);
+
+        // The limits last for about 10, 25 and 50 requests. A late cost is a random part of its reservation.
         let cost = if *has_late_costs { "{reserve: 10, settle: {header: x-cost}}" } else { "1" };
-        let [small, medium, large] =
-            [10, 25, 50].map(|requests| if *has_late_costs { 6 * requests } else { requests });
+        let typical_cost = if *has_late_costs { 6 } else { 1 };
+        let small = 10 * typical_cost;
+        let medium = 25 * typical_cost;
+        let large = 50 * typical_cost;
 
         let route = "upstream: api, access: {issuers: [dev]}";
         let text = format!(
@@ -129,10 +145,10 @@ issuers:
   dev: {{issuer: quorumgate-dev, audiences: [quorumgate], \
       keys: [{{kid: dev, algorithm: HS256, secret: {{file: dev.secret}}}}]}}
 quotas:
-  {calls}: {{key: tenant, limit: {{included: {medium}, up_to: {large}}}, {period}{calls_renamed}}}
-  bundle: {{key: tenant, limit: {medium}, {period}, overflow: {credit}}}
+  {calls}: {{key: tenant, limit: {{included: {medium}, up_to: {large}}}, {period_yaml}{calls_renamed}}}
+  bundle: {{key: tenant, limit: {medium}, {period_yaml}, overflow: {credit}}}
   {credit}: {{key: tenant, limit: {small}, period: never{credit_renamed}}}
-  output: {{key: tenant, unit: tokens, limit: {{included: 100, up_to: 5000}}, {period}}}
+  output: {{key: tenant, unit: tokens, limit: {{included: 100, up_to: 5000}}, {period_yaml}}}
 plans:
   free: {{limits: {{{calls}: {small}, bundle: {small}}}}}
   starter: {{limits: {{{calls}: {{included: {small}, up_to: {medium}}}, \
@@ -143,7 +159,7 @@ tenants:
   acme: {{plan: standard, billing_anchor: \"{anchor}\"}}
   globex: {{plan: standard, billing_anchor: \"{anchor}\"}}
   initech: {{limits: {{{calls}: {{included: {medium}, up_to: 50000}}}}, \
-      billing_anchor: \"{changing_anchor}\"}}
+      billing_anchor: \"{initech_anchor}\"}}
   umbrella: {{plan: gold, billing_anchor: \"{anchor}\"}}
 routes:
   - {{name: stream, match: {{path: /stream}}, {route}, meter: {{pointer: /cost, reserve: 100}}, \
