@@ -61,7 +61,7 @@ pub struct KeyState {
     /// At the last reply, some node had a rate share of the key.
     pub(crate) has_rate_shares_out: bool,
     /// A rate share has replaced the lease, which is still to be returned.
-    has_new_rate_share: bool,
+    is_lease_replaced: bool,
     pub(crate) has_late_costs: bool,
     /// When its next check is scheduled.
     pub(crate) check_at: Option<BootNs>,
@@ -130,7 +130,7 @@ impl KeyState {
             local_share: None,
             rate_share: KeyRateShare::new(now),
             has_rate_shares_out: false,
-            has_new_rate_share: false,
+            is_lease_replaced: false,
             has_late_costs: false,
             check_at: None,
             is_on_tick: false,
@@ -185,7 +185,7 @@ impl KeyState {
 
     pub(crate) fn open_rate_share(&mut self, cell: RateShareCell) {
         self.entry.rate_share.open(cell);
-        self.has_new_rate_share = true;
+        self.is_lease_replaced = true;
         self.outgrows_draws = false;
     }
 

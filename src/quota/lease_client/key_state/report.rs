@@ -131,7 +131,8 @@ impl KeyState {
         cycle: Cycle,
         is_draining: bool,
     ) -> Option<LeaseRequestItem> {
-        if std::mem::take(&mut self.has_new_rate_share) {
+        let has_new_rate_share = std::mem::take(&mut self.is_lease_replaced);
+        if has_new_rate_share {
             // The rate share replaces the lease. Backdating the last request makes the lease idle, so its
             // tokens are returned at once.
             self.last_wanted = BootNs(now.0.saturating_sub(IDLE_LEASE_MAX.as_nanos() as u64));
