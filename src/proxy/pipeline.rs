@@ -39,7 +39,7 @@ use quota::QuotaStatuses;
 use telemetry::Recorder;
 use telemetry::exchange::{Exchange, Observers};
 
-use self::admission::{admit, authenticate, inspect, limit};
+use self::admission::{admit, authenticate, inspect, inspect_head, limit};
 use self::dispatch::dispatch;
 pub use self::receive::{PendingRequest, begin};
 use self::respond::{ResponseContext, respond};
@@ -127,6 +127,9 @@ async fn pipeline(
     // `Err` is no rejection: it hands the request back if its route has anything to inspect.
     let estimated = match Estimated::without_inspection(authenticated) {
         Ok(estimated) => estimated,
+        Err(authenticated) if !authenticated.may_read_body() => {
+            inspect_head(gateway, authenticated, exchange)?
+        }
         Err(authenticated) => Box::pin(inspect(gateway, authenticated, exchange)).await?,
     };
     let admitted = admit(gateway, estimated, exchange, quotas).await?;

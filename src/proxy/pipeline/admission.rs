@@ -94,11 +94,7 @@ pub(super) async fn inspect(
     authenticated: Authenticated,
     exchange: &mut Exchange,
 ) -> Result<Estimated, Rejection> {
-    // An operation of the contract can require further scopes.
-    let routed = authenticated.routed();
-    if routed.rule().resource_metadata.is_some() {
-        exchange.challenge = Challenge::of(routed.rule(), routed.received());
-    }
+    prepare_challenge(authenticated.routed(), exchange);
 
     let validated =
         Validated::check(&gateway.services, authenticated, &gateway.metered_bodies, &mut exchange.validation)
@@ -120,6 +116,29 @@ pub(super) async fn inspect(
         exchange.step("meter");
     }
     estimated.buffer(&gateway.services, &gateway.metered_bodies).await
+}
+
+/// [`inspect`] for a route with expressions that read no body. That function's future would cost a simple
+/// rule half as many instructions again.
+#[inline(never)]
+pub(super) fn inspect_head(
+    gateway: &Gateway,
+    authenticated: Authenticated,
+    exchange: &mut Exchange,
+) -> Result<Estimated, Rejection> {
+    prepare_challenge(authenticated.routed(), exchange);
+
+    let estimated = Estimated::from_head(&gateway.services, authenticated)?;
+    exchange.variables = estimated.routed().received().variables().cloned();
+    exchange.step("evaluate");
+    Ok(estimated)
+}
+
+/// An authenticated request can still be rejected, as when a contract's operation requires further scopes.
+fn prepare_challenge(routed: &Routed, exchange: &mut Exchange) {
+    if routed.rule().resource_metadata.is_some() {
+        exchange.challenge = Challenge::of(routed.rule(), routed.received());
+    }
 }
 
 /// Selects the upstream and charges the remaining quotas.

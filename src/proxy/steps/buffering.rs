@@ -33,6 +33,16 @@ pub(super) enum Buffered<T> {
 }
 
 impl Authenticated {
+    /// Whether the route has a contract, a meter, `request_buffering`, or an expression that reads the body.
+    #[inline]
+    pub fn may_read_body(&self) -> bool {
+        let rule = &self.limited.routed.rule;
+        rule.contract.is_some()
+            || rule.meter.is_some()
+            || rule.route.request_buffering
+            || rule.expressions.as_deref().is_some_and(|expressions| expressions.json_bytes_max().is_some())
+    }
+
     /// See [`off_worker`].
     pub(super) fn off_worker<'s, T: Send + 'static>(
         &self,

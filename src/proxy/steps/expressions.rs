@@ -87,10 +87,7 @@ impl Evaluated {
             return Ok(Self(request));
         };
 
-        let plan = match request.identity().and_then(|identity| identity.tenant.as_ref()) {
-            Some(tenant) if expressions.reads_plan() => services.tenants.plan(tenant),
-            _ => None,
-        };
+        let plan = request.plan_if_read(services);
         if let Some(bytes_max) = expressions.json_bytes_max() {
             return Box::pin(Self::check_with_body(services, request, plan, bytes_max, buffers)).await;
         }
@@ -150,7 +147,15 @@ impl Authenticated {
         }
     }
 
-    fn evaluate(&mut self, plan: Option<&PlanName>, body: &[u8]) -> Result<(), Rejection> {
+    /// The caller's plan, which is looked up only if an expression reads it.
+    pub(super) fn plan_if_read(&self, services: &StepServices) -> Option<PlanName> {
+        if !self.routed().rule.expressions.as_deref()?.reads_plan() {
+            return None;
+        }
+        services.tenants.plan(self.identity()?.tenant.as_ref()?)
+    }
+
+    pub(super) fn evaluate(&mut self, plan: Option<&PlanName>, body: &[u8]) -> Result<(), Rejection> {
         let auth = AuthResult {
             identity: self.identity.as_deref(),
             forward_auth: self.approved_edits.as_deref().map(ApprovedEdits::copied),

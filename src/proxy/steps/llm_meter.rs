@@ -38,16 +38,31 @@ impl Estimated {
     /// # Errors
     /// The request, if its route has a contract, expressions, a meter or `request_buffering`.
     pub fn without_inspection(request: Authenticated) -> Result<Self, Authenticated> {
-        let rule = &request.limited.routed.rule;
-        if rule.contract.is_none()
-            && rule.expressions.is_none()
-            && rule.meter.is_none()
-            && !rule.route.request_buffering
-        {
+        if request.routed().rule.expressions.is_none() && !request.may_read_body() {
             Ok(Self { request, metered: None })
         } else {
             Err(request)
         }
+    }
+
+    /// Evaluates the route's expressions, and skips validation and metering.
+    ///
+    /// # Errors
+    /// A rule is not met, or a value cannot be computed.
+    ///
+    /// # Panics
+    /// If the route [may read the body](Authenticated::may_read_body).
+    #[inline]
+    pub fn from_head(services: &StepServices, mut request: Authenticated) -> Result<Self, Rejection> {
+        assert!(!request.may_read_body(), "a step that reads the body is never skipped");
+
+        let plan = request.plan_if_read(services);
+        request.evaluate(plan.as_ref(), &[])?;
+        Ok(Self { request, metered: None })
+    }
+
+    pub fn routed(&self) -> &Routed {
+        self.request.routed()
     }
 
     /// Applies the route's meter, if it has one.
