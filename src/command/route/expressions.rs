@@ -114,8 +114,7 @@ impl Sample<'_> {
         };
 
         if let Some(issuer) = issuer {
-            // The claims of an auth service are headers, and therefore strings.
-            let claims = typed(self.claims, issuer.service.is_none());
+            let claims = if issuer.service.is_some() { joined(self.claims) } else { typed(self.claims) };
             let issuer = issuer.name.clone();
             let facts = TokenFacts { issuer, tenant: None, subject: None, id: None, issued: None };
             identity.token = Some(Box::new(facts));
@@ -129,13 +128,22 @@ impl Sample<'_> {
     }
 }
 
-/// With `reads_json`, a value that parses as JSON has that type. A repeated claim is a list, and `a.b` is
-/// also the member `b` of `a`.
-fn typed(claims: &BTreeMap<String, Vec<String>>, reads_json: bool) -> Map<String, Value> {
-    let parse = |text: &String| match serde_json::from_str::<Value>(text) {
-        Ok(value) if reads_json => value,
-        _ => Value::from(text.as_str()),
-    };
+/// The claims of an auth service are headers. Each is one string, without spaces around its commas.
+fn joined(claims: &BTreeMap<String, Vec<String>>) -> Map<String, Value> {
+    let mut all = Map::new();
+    for (name, texts) in claims {
+        let text = texts.join(",");
+        let items: Vec<&str> = text.split(',').map(str::trim).filter(|item| !item.is_empty()).collect();
+        all.insert(name.clone(), Value::from(items.join(",")));
+    }
+    all
+}
+
+/// A value that parses as JSON has that type. A repeated claim is a list, and `a.b` is also the member `b`
+/// of `a`.
+fn typed(claims: &BTreeMap<String, Vec<String>>) -> Map<String, Value> {
+    let parse =
+        |text: &String| serde_json::from_str::<Value>(text).unwrap_or_else(|_| Value::from(text.as_str()));
 
     let mut all = Map::new();
     for (name, texts) in claims {
@@ -155,4 +163,17 @@ fn insert_nested(members: &mut Map<String, Value>, name: &str, value: Value) {
         insert_nested(nested, inner, value.clone());
     }
     members.insert(name.to_owned(), value);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_claim_of_an_auth_service_is_one_string_without_spaces_around_commas() {
+        let groups = vec!["dev, admin".to_owned(), "7".to_owned()];
+        let claims = BTreeMap::from([("x-groups".to_owned(), groups)]);
+
+        assert_eq!(joined(&claims)["x-groups"], "dev,admin,7");
+    }
 }
