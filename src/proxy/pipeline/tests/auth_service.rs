@@ -127,6 +127,22 @@ async fn an_optional_route_serves_a_request_without_a_credential_anonymously() {
     assert_eq!(client.outcome(&get("authorization: Bearer qg_deleted\r\n")).await, "401");
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_empty_cookie_is_anonymous_only_on_an_optional_route() {
+    for (optional, headers, status) in [
+        (true, "cookie: sid=\r\n", "200"),
+        (true, "cookie: sid=; sid=1\r\n", "401"),
+        (true, "cookie: sid=\r\nx-key: qg_deleted\r\n", "401"),
+        (false, "cookie: sid=\r\n", "401"),
+    ] {
+        let access = format!(", optional: {optional}, credential_from: [{{cookie: sid}}, {{header: x-key}}]");
+        let mut client = as_ann(accepting("", &access, "")).await;
+
+        assert_eq!(client.outcome(&get(headers)).await, status, "{optional} {headers}");
+        assert!(client.seen_by("gate.test").is_empty(), "{optional} {headers}");
+    }
+}
+
 fn post(rest: &str) -> String {
     format!("POST /v1 HTTP/1.1\r\nhost: api.test\r\n{rest}")
 }

@@ -1,7 +1,9 @@
 //! Requests without a credential, on a route with `access.optional` or `contract.allow_anonymous`.
 
 use auth::{AccessRule, AuthError};
+use config::access::CredentialLocation;
 use message::credential::{self, Sources};
+use message::named_values::cookies;
 use message::rejection::Rejection;
 
 use crate::steps::Routed;
@@ -44,6 +46,7 @@ impl Routed {
             CredentialNeed::Required => false,
             CredentialNeed::Optional => {
                 matches!(rejection, Rejection::Auth(AuthError::Missing))
+                    || self.has_only_empty_cookies(&rejection)
                     || self.has_only_lapsed_session(&rejection)
             }
             CredentialNeed::Unused => matches!(
@@ -62,10 +65,16 @@ impl Routed {
         Ok(())
     }
 
+    /// Whether a request to an optional route was rejected only for an empty cookie, as a logout leaves it.
+    fn has_only_empty_cookies(&self, rejection: &Rejection) -> bool {
+        matches!(rejection, Rejection::Auth(AuthError::Malformed { .. }))
+            && self.rule.route.access.is_optional()
+            && self.has_no_credential()
+    }
+
     /// Whether a request to an optional route has no credential but a login session that cannot be renewed.
     /// Its user cannot correct that, as an API client can.
     fn has_only_lapsed_session(&self, rejection: &Rejection) -> bool {
-        let AccessRule::Credential(access) = &self.rule.access else { return false };
         let has_lapsed = match rejection {
             Rejection::Auth(error) => !error.is_forbidden(),
             other => matches!(other, Rejection::ProviderDown),
@@ -74,7 +83,19 @@ impl Routed {
         has_lapsed
             && self.session.is_some()
             && self.rule.route.access.is_optional()
-            && credential::position(&access.locations, self.received.headers(), self.received.query())
-                .is_none()
+            && self.has_no_credential()
+    }
+
+    /// Whether the route's credential locations hold nothing, or only empty cookies.
+    fn has_no_credential(&self) -> bool {
+        let AccessRule::Credential(access) = &self.rule.access else { return false };
+        let (headers, query) = (self.received.headers(), self.received.query());
+
+        access.locations.iter().all(|location| match location {
+            CredentialLocation::Cookie(name) => {
+                cookies(headers, name).all(|value| value.as_deref() == Some(""))
+            }
+            other => credential::position(std::slice::from_ref(other), headers, query).is_none(),
+        })
     }
 }
