@@ -99,6 +99,7 @@ fn rules_compare_the_request_with_the_caller(client: &Client) {
     let post = |headers: &[(&str, &str)]| client.send("POST", "/account", headers, "");
     assert_eq!(post(&[("cookie", "csrf=a"), ("x-csrf-token", "a")]).status, 200);
     assert_eq!(post(&[("cookie", "csrf=a"), ("x-csrf-token", "b")]).status, 403);
+    assert_eq!(post(&[("cookie", "csrf="), ("x-csrf-token", "")]).status, 403);
     assert_eq!(post(&[]).json()["detail"], "the request does not meet the rule \"csrf\"");
 }
 
