@@ -11,7 +11,9 @@ use message::received::Received;
 use message::rejection::Rejection;
 use message::variables::Variables;
 use router::policy::decision_headers::AuthResult;
-use router::policy::expressions::{Attributes, ComputedValues, Evaluation, RouteExpressions, json_body};
+use router::policy::expressions::{
+    Attributes, ComputedValues, Evaluation, Programs, RouteExpressions, json_body,
+};
 use serde_json::{Map, Value};
 use state::keyring::TokenFacts;
 
@@ -104,21 +106,32 @@ impl Sample<'_> {
             }
             None => ["tenant", "sub", "scope"],
         };
-        let first = |claim: &str| self.claims.get(claim)?.first();
-        let scopes = self.claims.get(scope).into_iter().flatten().flat_map(|list| list.split_whitespace());
+        let is_service = issuer.is_some_and(|issuer| issuer.service.is_some());
+        let given = if is_service {
+            let programs = Programs::compile(route.expressions());
+            let names: Vec<&str> =
+                programs.claims().chain(route.claims()).chain([tenant, client, scope]).collect();
+            select_ignoring_case(self.claims, &names)
+        } else {
+            self.claims.clone()
+        };
+
+        let first = |claim: &str| given.get(claim)?.first();
+        let is_separator = |it: char| it.is_whitespace() || (is_service && it == ',');
+        let scopes = given.get(scope).into_iter().flatten().flat_map(|list| list.split(is_separator));
         let mut identity = Identity {
             tenant: first(tenant).and_then(|tenant| TenantId::parse(tenant).ok()),
             client: first(client).map(|client| client.as_str().into()),
-            scopes: scopes.map(Box::from).collect(),
+            scopes: scopes.filter(|scope| !scope.is_empty()).map(Box::from).collect(),
             ..Identity::default()
         };
 
         if let Some(issuer) = issuer {
-            let claims = if issuer.service.is_some() { joined(self.claims) } else { typed(self.claims) };
+            let claims = if is_service { joined(&given) } else { typed(&given) };
             let issuer = issuer.name.clone();
             let facts = TokenFacts { issuer, tenant: None, subject: None, id: None, issued: None };
             identity.token = Some(Box::new(facts));
-            for (name, values) in self.claims {
+            for (name, values) in &given {
                 let values = values.iter().map(|value| Box::from(value.as_str())).collect();
                 identity.claims.insert(name.as_str().into(), values);
             }
@@ -126,6 +139,22 @@ impl Sample<'_> {
         }
         Some(identity)
     }
+}
+
+/// The claims in `names`, spelled as they are there. Header names are case-insensitive.
+fn select_ignoring_case(
+    claims: &BTreeMap<String, Vec<String>>,
+    names: &[&str],
+) -> BTreeMap<String, Vec<String>> {
+    let mut selected = BTreeMap::new();
+    for &name in names {
+        let matching = claims.iter().filter(|(given, _)| given.eq_ignore_ascii_case(name));
+        let values: Vec<String> = matching.flat_map(|(_, values)| values).cloned().collect();
+        if !values.is_empty() {
+            selected.insert(name.to_owned(), values);
+        }
+    }
+    selected
 }
 
 /// The claims of an auth service are headers. Each is one string, without spaces around its commas.

@@ -142,6 +142,31 @@ fn headers_cookies_query_and_source_are_matched() {
 }
 
 #[test]
+fn the_claims_of_an_auth_service_are_read_as_headers() {
+    let text = "
+upstreams: {a: {endpoints: 'http://a'}}
+issuers: {own: {service: {upstream: a, path: /}, tenant_claim: X-Tenant}}
+routes:
+- name: r
+  match: {path: /}
+  upstream: a
+  access: {issuers: own}
+  require:
+    all: caller.tenant == 'acme' && caller.claims['x-role'] == 'dev' && 'write' in caller.scopes";
+    let document = config::gateway::parse(text).expect("it is valid").value;
+    let received = request("GET", "a.example", "/").received().expect("a valid request");
+    let claims = [("x-tenant", "acme"), ("X-Role", "dev"), ("Scope", "read,write")];
+    let claims = BTreeMap::from(claims.map(|(name, value)| (name.to_owned(), vec![value.to_owned()])));
+
+    let mut explanation = explain(&document, &received, &claims);
+    let sample = Sample { received: &received, claims: &claims, plan: None, body: &[] };
+    sample.explain(&document, &mut explanation);
+
+    let output = render(&explanation);
+    assert!(output.contains("meets the rule all"), "{output}");
+}
+
+#[test]
 fn claim_conditions_are_explained() {
     let text = include_str!("../../../config/examples/routing.yaml");
     let document =
