@@ -89,6 +89,7 @@ pub fn warnings(document: &GatewayConfiguration, programs: &Programs) -> Vec<Dia
                 warnings.extend(unknown_plan(document, source, program.reads(), &path));
             }
             warnings.extend(missing_caller(route, key, source, program.reads(), &path));
+            warnings.extend(service_claim_as_list(document, route, source, program.reads(), &path));
             warnings.extend(hidden_credential(route, source, program.reads(), &path));
             if program.reads().json && matches!(key, ExpressionKey::Rule(_)) && route.allows_upgrades() {
                 let sentence = "This rule reads the body, but cannot see the messages of a WebSocket.";
@@ -156,6 +157,31 @@ fn missing_caller(
     Some(Diagnostic::warning_at(path, sentence, help))
 }
 
+/// Warns of `in` with a claim, if only an auth service can supply it.
+fn service_claim_as_list(
+    document: &GatewayConfiguration,
+    route: &Route,
+    source: &ExpressionSource,
+    reads: &Reads,
+    path: &str,
+) -> Option<Diagnostic> {
+    let [only] = route.access.credentials()?.issuers.as_slice() else { return None };
+    if !document.issuers.iter().any(|issuer| issuer.name == *only && issuer.service.is_some()) {
+        return None;
+    }
+
+    let text = source.as_str().replace('"', "'");
+    let ends_operand = |rest: &str| rest.trim_start().chars().next().is_none_or(|next| ")&|?".contains(next));
+    let mut spellings = reads
+        .claims
+        .iter()
+        .flat_map(|name| [format!("caller.claims['{name}']"), format!("caller.claims.{name}")]);
+    let claim = spellings.find(|claim| text.split(&format!(" in {claim}")).skip(1).any(ends_operand))?;
+
+    let sentence = "The claims of an auth service are strings, so `in` always fails here.";
+    Some(Diagnostic::warning_at(path, sentence, format!("write `{claim}.split(',')`")))
+}
+
 fn hidden_credential(
     route: &Route,
     source: &ExpressionSource,
@@ -219,4 +245,31 @@ fn forgeable_headers(document: &GatewayConfiguration, programs: &Programs) -> Ve
         }
     }
     warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_claim_of_an_auth_service_used_as_a_list_gets_a_warning() {
+        let service = "service: {upstream: a, path: /}";
+        for (issuer, rule, count) in [
+            (service, "'admin' in caller.claims['x-groups']", 1),
+            (service, "'admin' in caller.claims.groups || request.method == 'GET'", 1),
+            (service, "'admin' in caller.claims['x-groups'].split(',')", 0),
+            ("issuer: 'https://id.example', audiences: api", "'admin' in caller.claims.groups", 0),
+        ] {
+            let text = format!(
+                "upstreams: {{a: {{endpoints: 'http://a'}}}}\n\
+                 issuers: {{own: {{{issuer}}}}}\n\
+                 routes: [{{name: r, match: {{path: /}}, upstream: a, access: {{issuers: own}}, \
+                 require: {{admin: {rule:?}}}}}]"
+            );
+            let document = config::gateway::parse(&text).expect("it is valid").value;
+            let programs = Programs::compile(document.routes[0].expressions());
+
+            assert_eq!(warnings(&document, &programs).len(), count, "{rule}");
+        }
+    }
 }
