@@ -7,6 +7,9 @@ use api::tenants::DryRunQuery;
 use http::StatusCode;
 use loader::input::Input;
 use state::view::UPGRADE_ALL;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+use world::UnixMs;
 
 use super::key_file::{self, KeyFileError};
 use crate::command::batches;
@@ -41,6 +44,7 @@ pub(super) async fn run(
     let keys = key_file::parse(&input.text)
         .map_err(|source| ImportFailure::File { name: input.name.clone(), source })?;
     print_warnings(keys_without_tenant(&keys).as_slice());
+    print_warnings(expired_keys(&keys, gateway_io::os::real().clock.wall()).as_slice());
 
     let batches = batches(keys);
     let validated = validate(admin, &batches).await?;
@@ -60,6 +64,22 @@ fn keys_without_tenant(keys: &[HashedKey]) -> Option<String> {
     Some(format!(
         "{count} API key(s), such as {first}, have no tenant, so no plan or suspension applies to them."
     ))
+}
+
+fn expired_keys(keys: &[HashedKey], now: UnixMs) -> Option<String> {
+    let mut found = keys.iter().filter(|key| key.expires_at.as_deref().is_some_and(|at| has_passed(at, now)));
+    let first = &found.next()?.name;
+    let count = 1 + found.count();
+    Some(format!("{count} API key(s), such as {first}, have expired, so their requests are rejected."))
+}
+
+/// False if `text` cannot be parsed, because the node validates it.
+fn has_passed(text: &str, now: UnixMs) -> bool {
+    // PostgreSQL writes a space before the time, and omits the minutes of the offset.
+    let text = text.replacen(' ', "T", 1);
+    let parsed = OffsetDateTime::parse(&text, &Rfc3339)
+        .or_else(|_| OffsetDateTime::parse(&format!("{text}:00"), &Rfc3339));
+    parsed.is_ok_and(|at| at.unix_timestamp_nanos() / 1_000_000 <= i128::from(now.0))
 }
 
 fn batches(keys: Vec<HashedKey>) -> Vec<KeyImport> {
@@ -118,6 +138,19 @@ mod tests {
                 assert!(batch.keys.len() <= KeyImport::KEYS_MAX);
                 assert!(json!(batch).to_string().len() <= KeyImport::BYTES_MAX);
             }
+        }
+    }
+
+    #[test]
+    fn an_expired_key_gets_a_warning() {
+        for (expiry, warns) in [
+            (Some("1970-01-01T00:00:01Z"), true),
+            (Some("1970-01-01 01:00:01.5+01"), true),
+            (Some("1970-01-01T00:00:03Z"), false),
+            (None, false),
+        ] {
+            let key = HashedKey { expires_at: expiry.map(str::to_owned), ..HashedKey::default() };
+            assert_eq!(expired_keys(&[key], UnixMs(2_000)).is_some(), warns, "{expiry:?}");
         }
     }
 }
