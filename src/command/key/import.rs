@@ -2,8 +2,10 @@
 
 use std::process::ExitCode;
 
+use api::config::{GET_CONFIG, RevisionQuery};
 use api::keys::{HashedKey, IMPORT_KEYS, KeyImport, KeysImported};
 use api::tenants::DryRunQuery;
+use config::gateway::GatewayConfiguration;
 use http::StatusCode;
 use loader::input::Input;
 use state::view::UPGRADE_ALL;
@@ -13,7 +15,9 @@ use world::UnixMs;
 
 use super::key_file::{self, KeyFileError};
 use crate::command::batches;
-use crate::command::client::{self, AdminArgs, CHANGE_TIMEOUT, print_value, report_unconfirmed};
+use crate::command::client::{
+    self, AdminArgs, CHANGE_TIMEOUT, READ_TIMEOUT, print_value, report_unconfirmed,
+};
 use crate::command::error::{CommandError, CommandFailure};
 use crate::command::print::Format;
 use crate::command::usage::print_warnings;
@@ -45,6 +49,11 @@ pub(super) async fn run(
         .map_err(|source| ImportFailure::File { name: input.name.clone(), source })?;
     print_warnings(keys_without_tenant(&keys).as_slice());
     print_warnings(expired_keys(&keys, gateway_io::os::real().clock.wall()).as_slice());
+    if keys.iter().any(|key| key.scopes.is_empty())
+        && let Some(active) = active_configuration(admin).await
+    {
+        print_warnings(keys_without_scopes(&keys, &active).as_slice());
+    }
 
     let batches = batches(keys);
     let validated = validate(admin, &batches).await?;
@@ -63,6 +72,29 @@ fn keys_without_tenant(keys: &[HashedKey]) -> Option<String> {
     let count = 1 + found.count();
     Some(format!(
         "{count} API key(s), such as {first}, have no tenant, so no plan or suspension applies to them."
+    ))
+}
+
+/// Only a warning depends on the result, so a failure does not stop the import.
+async fn active_configuration(admin: AdminArgs) -> Option<GatewayConfiguration> {
+    let call = GET_CONFIG.with_query(&RevisionQuery::default());
+    let reply = client::send(admin.address, &call, READ_TIMEOUT).await.ok()?;
+    Some(config::gateway::parse(&reply.value.0).ok()?.value)
+}
+
+fn keys_without_scopes(keys: &[HashedKey], active: &GatewayConfiguration) -> Option<String> {
+    let route = active.routes.iter().find(|route| {
+        let Some(access) = route.access.credentials() else { return false };
+        access.api_keys && (!access.scopes.is_empty() || !access.any_scope.is_empty())
+    })?;
+
+    let mut found = keys.iter().filter(|key| key.scopes.is_empty());
+    let first = &found.next()?.name;
+    let count = 1 + found.count();
+    Some(format!(
+        "{count} API key(s), such as {first}, have no `scopes`, so they get 403 on routes that require a \
+         scope, such as {}.",
+        route.name
     ))
 }
 
@@ -151,6 +183,24 @@ mod tests {
         ] {
             let key = HashedKey { expires_at: expiry.map(str::to_owned), ..HashedKey::default() };
             assert_eq!(expired_keys(&[key], UnixMs(2_000)).is_some(), warns, "{expiry:?}");
+        }
+    }
+
+    #[test]
+    fn a_key_without_scopes_gets_a_warning_if_a_route_requires_one() {
+        for (required, warns) in
+            [(", scopes: [read]", true), (", any_scope: [read, write]", true), ("", false)]
+        {
+            let text = format!(
+                "upstreams: {{a: {{endpoints: ['http://127.0.0.1:1']}}}}\n\
+                 routes: [{{name: a, match: {{path: /a}}, upstream: a, \
+                 access: {{api_keys: true{required}}}}}]"
+            );
+            let active = config::gateway::parse(&text).expect("a valid configuration").value;
+            let scoped = HashedKey { scopes: vec!["read".to_owned()], ..HashedKey::default() };
+
+            assert_eq!(keys_without_scopes(&[HashedKey::default()], &active).is_some(), warns, "{required}");
+            assert_eq!(keys_without_scopes(&[scoped], &active), None);
         }
     }
 }
