@@ -98,7 +98,15 @@ pub async fn create(
     let patch = KeyPatch { limits: request.limits, models: Some(request.models) };
     let update = settings::read(&view, &patch, &KeySettings::default()).map_err(AdminRejection::invalid)?;
     let settings = update.applied_to(KeySettings::default()).map_err(AdminRejection::invalid)?;
-    let warnings = settings::warnings(&view, key.tenant.as_ref(), &settings);
+    let mut warnings = settings::warnings(&view, key.tenant.as_ref(), &settings);
+    if let Some(tenant) = &key.tenant
+        && view.tenants.suspension(tenant).is_some()
+    {
+        warnings.push(format!(
+            "Tenant {tenant} is suspended, so the key's requests get 403 until you run `quorumgate tenant \
+             resume`."
+        ));
+    }
 
     // A repetition is proposed too, because the first request may not have reached every node yet.
     if request.sha256.is_some()

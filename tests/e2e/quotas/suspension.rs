@@ -92,3 +92,15 @@ fn a_suspended_tenant_can_only_read_its_usage_until_it_is_resumed() {
     let response = cluster.decided(0, "/search", &cluster.token("globex", &[]));
     assert_eq!(response.json()["type"], "urn:quorumgate:problem:reservation-too-large");
 }
+
+#[test]
+fn a_new_key_of_a_suspended_tenant_gets_a_warning() {
+    let cluster = Cluster::start(1, &GATEWAY.replace("@CHAT@", "@UPSTREAM@"));
+    ok(&cluster.run(&["tenant", "suspend", "acme"]));
+
+    for (tenant, warns) in [("acme", true), ("globex", false)] {
+        let created = cluster.run(&["key", "create", tenant, "--tenant", tenant]);
+        ok(&created);
+        assert_eq!(String::from_utf8_lossy(&created.stderr).contains("is suspended"), warns, "{tenant}");
+    }
+}
