@@ -140,6 +140,9 @@ pub async fn void(
         return Err(AdminRejection::new(StatusCode::GATEWAY_TIMEOUT, IF_UNKNOWN));
     };
 
+    let mut warnings = Vec::from_iter(warnings::kept_after_void(&grant));
+    warnings.extend(warnings::unreported_before_void(&accounts, &grant));
+
     let amount = |scaled| grant.quota.unit.unscale(scaled).to_string();
     Ok(Json(GrantVoided {
         id,
@@ -148,7 +151,7 @@ pub async fn void(
         spent: amount(grant.amount.saturating_sub(voided.amount + grant.left)),
         grant: Grant::new(&grant, &accounts),
         usage: (&usage).into(),
-        warnings: Vec::from_iter(warnings::kept_after_void(&grant)),
+        warnings,
         unconfirmed: response.unconfirmed,
     }))
 }

@@ -3,6 +3,7 @@
 use api::usage::time_of;
 use config::ids::TenantId;
 use config::protocol::{Feature, ProtocolVersion};
+use config::quota::OverflowAfter;
 use state::accounts::{AccountId, Accounts, Adjustment, AdjustmentKind, GrantRow, Label, UsageRow};
 use state::view::View;
 
@@ -121,6 +122,22 @@ pub fn kept_after_void(grant: &GrantRow) -> Option<String> {
     ))
 }
 
+/// With `overflow_after: included`, credit pays only when a node reports the usage.
+pub fn unreported_before_void(accounts: &Accounts, grant: &GrantRow) -> Option<String> {
+    let Some((_, 1..)) = grant.voided else { return None };
+
+    let (_, quota) = accounts.active_quotas().find(|(_, quota)| {
+        quota.overflow.as_ref() == Some(&grant.quota.name)
+            && quota.overflow_after == Some(OverflowAfter::Included)
+    })?;
+    Some(format!(
+        "Nodes report usage after about a second. Requests that were unreported at the void are not deducted \
+         from the removed amount, and can become overage in quota {}. Check `quorumgate usage` before you \
+         refund.",
+        quota.name
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use control::testing::TestCluster;
@@ -196,5 +213,23 @@ mod tests {
         cluster.send(AccountCommand::Void(account.key.limit, "order-1".into()));
         let voided = cluster.accounts().grant(account.key.limit, "order-1").expect("a grant");
         assert!(kept_after_void(&voided).expect("a warning").contains("keeps 3 requests"));
+    }
+
+    #[test]
+    fn a_void_of_credit_that_pays_before_overage_warns_of_unreported_requests() {
+        let credit = "quotas:\n  credit: {key: tenant, limit: 0, period: never}\n";
+        for (order, warns) in [("included", true), ("overage", false)] {
+            let mut cluster = TestCluster::new(credit);
+            let account = cluster.spend("acme", 0, 0);
+            cluster.send(AccountCommand::Adjust(grant(account, "acme")));
+            cluster.send(AccountCommand::Void(account.key.limit, "order-1".into()));
+            let voided = cluster.accounts().grant(account.key.limit, "order-1").expect("a grant");
+            cluster.configure(&format!(
+                "{credit}  monthly: {{key: tenant, limit: {{included: 5, up_to: 50}}, period: month, \
+                 overflow: credit, overflow_after: {order}}}"
+            ));
+
+            assert_eq!(unreported_before_void(cluster.accounts(), &voided).is_some(), warns, "{order}");
+        }
     }
 }
