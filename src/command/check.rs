@@ -62,8 +62,7 @@ impl Check {
 impl FileReport {
     fn of(path: &Path, args: &Check) -> Self {
         let file = path.display().to_string();
-        let secrets = if args.deny_warnings { Secrets::Optional } else { Secrets::Here };
-        match validate(path, &args.overlays, secrets) {
+        match validate(path, &args.overlays, args.deny_warnings) {
             Validation::Valid { warnings } if args.deny_warnings && !warnings.is_empty() => {
                 let messages = format!(
                     "{warnings}{file}: error: there are warnings, and --deny-warnings is set\n  {}\n",
@@ -82,7 +81,9 @@ impl FileReport {
 }
 
 /// Validates a file, and reads the files that it refers to as a node would.
-fn validate(path: &Path, overlays: &OverlayArgs, secrets: Secrets) -> Validation {
+///
+/// `deny_warnings` omits the advisory warnings, which must not fail a pipeline.
+fn validate(path: &Path, overlays: &OverlayArgs, deny_warnings: bool) -> Validation {
     let Input { name, folder, text, warnings: skipped } = match Input::load_with(path, &overlays.overlays) {
         Ok(input) => input,
         Err(error) => {
@@ -90,15 +91,17 @@ fn validate(path: &Path, overlays: &OverlayArgs, secrets: Secrets) -> Validation
         }
     };
     if loader::looks_like_a_node_file(&text) {
-        return validate_node(path, &folder, &name, &text);
+        return validate_node(path, &folder, &name, &text, deny_warnings);
     }
+
+    let secrets = if deny_warnings { Secrets::Optional } else { Secrets::Here };
     match validation::validate(&name, &folder, &text, secrets) {
         Ok((_, warnings)) => Validation::Valid { warnings: skipped + &warnings },
         Err(errors) => Validation::Invalid { errors: format!("{skipped}{errors}") },
     }
 }
 
-fn validate_node(file: &Path, folder: &Path, name: &str, text: &str) -> Validation {
+fn validate_node(file: &Path, folder: &Path, name: &str, text: &str, deny_warnings: bool) -> Validation {
     let folder = match std::path::absolute(folder.join(".")) {
         Ok(folder) => folder,
         Err(error) => return Validation::Invalid { errors: format!("{name}: {error}\n") },
@@ -154,6 +157,13 @@ fn validate_node(file: &Path, folder: &Path, name: &str, text: &str) -> Validati
         }
     }
 
+    if !deny_warnings
+        && let Some(message) = nested_data_warning(&node.data)
+        && let Some(message) = suppressions.label("data", &message)
+    {
+        warnings += &render_at(name, text, Severity::Warning, "data", &message);
+    }
+
     if let Some(user) = ServiceUser::of(&node.data) {
         for (path, message) in user.problems(file, node) {
             if user.is_certain() {
@@ -164,4 +174,37 @@ fn validate_node(file: &Path, folder: &Path, name: &str, text: &str) -> Validati
         }
     }
     if errors.is_empty() { Validation::Valid { warnings } } else { Validation::Invalid { errors } }
+}
+
+/// The Debian package stores its data in `/var/lib/quorumgate/node`, and many node files name the parent.
+fn nested_data_warning(data: &Path) -> Option<String> {
+    let has_identity = |directory: &Path| directory.join("identity").is_file();
+    let nested = data.join("node");
+    if has_identity(data) || !has_identity(&nested) {
+        return None;
+    }
+
+    Some(format!(
+        "this directory holds no cluster data, but {} does; to keep that cluster, set `data` to that path",
+        nested.display()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_parent_of_a_data_directory_gets_a_warning() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let data = directory.path();
+        std::fs::create_dir(data.join("node")).expect("a subdirectory");
+        assert_eq!(nested_data_warning(data), None);
+
+        std::fs::write(data.join("node/identity"), "").expect("a file");
+        assert!(nested_data_warning(data).expect("a warning").contains("set `data`"));
+
+        std::fs::write(data.join("identity"), "").expect("a file");
+        assert_eq!(nested_data_warning(data), None);
+    }
 }
