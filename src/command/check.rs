@@ -8,6 +8,8 @@ use std::process::ExitCode;
 use auth::tls::files::CertificateStore;
 use cluster::credentials;
 use config::diagnostic::{Severity, render, render_at};
+use config::gateway::{GatewayConfiguration, quotas_with_written_deduct};
+use config::protocol::Feature;
 use loader::input::Input;
 use loader::suppression::{self, Suppressions};
 use loader::validation::{self, Secrets};
@@ -96,9 +98,39 @@ fn validate(path: &Path, overlays: &OverlayArgs, deny_warnings: bool) -> Validat
 
     let secrets = if deny_warnings { Secrets::Optional } else { Secrets::Here };
     match validation::validate(&name, &folder, &text, secrets) {
-        Ok((_, warnings)) => Validation::Valid { warnings: skipped + &warnings },
+        Ok((source, mut warnings)) => {
+            if !deny_warnings {
+                warnings += &crash_warnings(&name, &text, &source.document);
+            }
+            Validation::Valid { warnings: skipped + &warnings }
+        }
         Err(errors) => Validation::Invalid { errors: format!("{skipped}{errors}") },
     }
+}
+
+/// Rendered warnings for the money quotas that overflow into credit, and deduct after a crash by default.
+fn crash_warnings(name: &str, text: &str, document: &GatewayConfiguration) -> String {
+    const MESSAGE: &str = "a crash deducts the reservations of open requests from this quota, so its credit \
+                           pays sooner; set `on_crash: forgive`, or `on_crash: deduct` to accept that";
+    let suppressions = Suppressions::read(text, &document.routes);
+    let written = quotas_with_written_deduct(text);
+
+    let mut warnings = String::new();
+    for quota in &document.quotas {
+        if !quota.unit.is_money() || quota.overflow.is_none() {
+            continue;
+        }
+        if quota.forgives_crashes(Feature::CreditPledges.since()) || written.contains(&quota.name.to_string())
+        {
+            continue;
+        }
+
+        let path = format!("quotas.{}.overflow", quota.name);
+        if let Some(message) = suppressions.label(&path, MESSAGE) {
+            warnings += &render_at(name, text, Severity::Warning, &path, &message);
+        }
+    }
+    warnings
 }
 
 fn validate_node(file: &Path, folder: &Path, name: &str, text: &str, deny_warnings: bool) -> Validation {
@@ -206,5 +238,25 @@ mod tests {
 
         std::fs::write(data.join("identity"), "").expect("a file");
         assert_eq!(nested_data_warning(data), None);
+    }
+
+    #[test]
+    fn a_budget_with_credit_gets_a_warning_unless_on_crash_is_written() {
+        for (unit, setting, warns) in [
+            ("USD", "", true),
+            ("USD", ", on_crash: deduct", false),
+            ("USD", ", on_crash: forgive", false),
+            ("requests", "", false),
+        ] {
+            let text = format!(
+                "routes: []\nquotas:\n  \
+                 budget: {{key: tenant, unit: {unit}, limit: 5, period: month, overflow: credit{setting}}}\n  \
+                 credit: {{key: tenant, unit: {unit}, limit: 0, period: never}}\n"
+            );
+            let document = config::gateway::parse(&text).expect("a valid configuration").value;
+
+            let warnings = crash_warnings("gateway.yaml", &text, &document);
+            assert_eq!(warnings.contains("pays sooner"), warns, "{text}");
+        }
     }
 }
