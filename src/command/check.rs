@@ -7,8 +7,10 @@ use std::process::ExitCode;
 
 use auth::tls::files::CertificateStore;
 use cluster::credentials;
+use config::cost::Cost;
 use config::diagnostic::{Severity, render, render_at};
 use config::gateway::{GatewayConfiguration, quotas_with_written_deduct};
+use config::ids::QuotaName;
 use config::protocol::Feature;
 use loader::input::Input;
 use loader::suppression::{self, Suppressions};
@@ -64,7 +66,8 @@ impl Check {
 impl FileReport {
     fn of(path: &Path, args: &Check) -> Self {
         let file = path.display().to_string();
-        match validate(path, &args.overlays, args.deny_warnings) {
+        let secrets = if args.deny_warnings { Secrets::Optional } else { Secrets::Here };
+        match validate(path, &args.overlays, secrets) {
             Validation::Valid { warnings } if args.deny_warnings && !warnings.is_empty() => {
                 let messages = format!(
                     "{warnings}{file}: error: there are warnings, and --deny-warnings is set\n  {}\n",
@@ -83,9 +86,7 @@ impl FileReport {
 }
 
 /// Validates a file, and reads the files that it refers to as a node would.
-///
-/// `deny_warnings` omits the advisory warnings, which must not fail a pipeline.
-fn validate(path: &Path, overlays: &OverlayArgs, deny_warnings: bool) -> Validation {
+fn validate(path: &Path, overlays: &OverlayArgs, secrets: Secrets) -> Validation {
     let Input { name, folder, text, warnings: skipped } = match Input::load_with(path, &overlays.overlays) {
         Ok(input) => input,
         Err(error) => {
@@ -93,15 +94,12 @@ fn validate(path: &Path, overlays: &OverlayArgs, deny_warnings: bool) -> Validat
         }
     };
     if loader::looks_like_a_node_file(&text) {
-        return validate_node(path, &folder, &name, &text, deny_warnings);
+        return validate_node(path, &folder, &name, &text);
     }
 
-    let secrets = if deny_warnings { Secrets::Optional } else { Secrets::Here };
     match validation::validate(&name, &folder, &text, secrets) {
         Ok((source, mut warnings)) => {
-            if !deny_warnings {
-                warnings += &crash_warnings(&name, &text, &source.document);
-            }
+            warnings += &crash_warnings(&name, &text, &source.document);
             Validation::Valid { warnings: skipped + &warnings }
         }
         Err(errors) => Validation::Invalid { errors: format!("{skipped}{errors}") },
@@ -117,7 +115,7 @@ fn crash_warnings(name: &str, text: &str, document: &GatewayConfiguration) -> St
 
     let mut warnings = String::new();
     for quota in &document.quotas {
-        if !quota.unit.is_money() || quota.overflow.is_none() {
+        if !quota.unit.is_money() || quota.overflow.is_none() || !has_reservations(document, &quota.name) {
             continue;
         }
         if quota.forgives_crashes(Feature::CreditPledges.since()) || written.contains(&quota.name.to_string())
@@ -133,7 +131,12 @@ fn crash_warnings(name: &str, text: &str, document: &GatewayConfiguration) -> St
     warnings
 }
 
-fn validate_node(file: &Path, folder: &Path, name: &str, text: &str, deny_warnings: bool) -> Validation {
+fn has_reservations(document: &GatewayConfiguration, quota: &QuotaName) -> bool {
+    let mut charges = document.routes.iter().flat_map(|route| &route.charges);
+    charges.any(|charge| charge.quota == *quota && matches!(charge.cost, Cost::Late(_) | Cost::Metered))
+}
+
+fn validate_node(file: &Path, folder: &Path, name: &str, text: &str) -> Validation {
     let folder = match std::path::absolute(folder.join(".")) {
         Ok(folder) => folder,
         Err(error) => return Validation::Invalid { errors: format!("{name}: {error}\n") },
@@ -189,8 +192,7 @@ fn validate_node(file: &Path, folder: &Path, name: &str, text: &str, deny_warnin
         }
     }
 
-    if !deny_warnings
-        && let Some(message) = nested_data_warning(&node.data)
+    if let Some(message) = nested_data_warning(&node.data)
         && let Some(message) = suppressions.label("data", &message)
     {
         warnings += &render_at(name, text, Severity::Warning, "data", &message);
@@ -242,16 +244,21 @@ mod tests {
 
     #[test]
     fn a_budget_with_credit_gets_a_warning_unless_on_crash_is_written() {
-        for (unit, setting, warns) in [
-            ("USD", "", true),
-            ("USD", ", on_crash: deduct", false),
-            ("USD", ", on_crash: forgive", false),
-            ("requests", "", false),
+        let late = "{reserve: 1, settle: {header: x-cost}}";
+        for (unit, cost, setting, warns) in [
+            ("USD", late, "", true),
+            ("USD", late, ", on_crash: deduct", false),
+            ("USD", late, ", on_crash: forgive", false),
+            ("USD", "1", "", false),
+            ("requests", late, "", false),
         ] {
             let text = format!(
-                "routes: []\nquotas:\n  \
-                 budget: {{key: tenant, unit: {unit}, limit: 5, period: month, overflow: credit{setting}}}\n  \
-                 credit: {{key: tenant, unit: {unit}, limit: 0, period: never}}\n"
+                "upstreams: {{app: {{endpoints: ['http://127.0.0.1:1']}}}}\n\
+                 routes: [{{name: api, match: {{path: /}}, upstream: app, access: public, \
+                 quotas: [{{quota: budget, cost: {cost}}}]}}]\n\
+                 quotas:\n  \
+                 budget: {{key: all, unit: {unit}, limit: 5, period: month, overflow: credit{setting}}}\n  \
+                 credit: {{key: all, unit: {unit}, limit: 0, period: never}}\n"
             );
             let document = config::gateway::parse(&text).expect("a valid configuration").value;
 
