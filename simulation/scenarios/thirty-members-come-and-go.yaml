@@ -18,7 +18,7 @@ faults:
   - at 12s revoke every 200ms for 10s
   - at 20s scale to 25
   - at 21s kill leader for 3s
-  - at 36s scale to 2
+  - at 35s scale to 2
 gateway:
   - |
     upstreams: {api: {endpoints: ["http://api.internal:8080"]}}

@@ -11,7 +11,7 @@ faults:
   - at 3s wall-jump node-1 by +1h
   - at 6s wall-jump node-2 by -1h
   - at 9s wall-jump leader by +1h
-  - at 12s wall-jump leader by -1h
+  - at 11s wall-jump leader by -1h
 expect:
   - {served: 100%, tenant: acme}
   - {utilisation: at least 98%, quota: limit, tenant: greedy}
