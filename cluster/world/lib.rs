@@ -23,6 +23,7 @@ mod contract;
 pub mod fatal;
 pub mod histogram;
 pub mod hooks;
+pub mod shards;
 pub mod testing;
 pub mod warnings;
 pub use contract::contract;
