@@ -15,7 +15,7 @@ use super::named_values::{cookies, parameters, remove_cookie, without_parameter}
 /// The longest credential that is accepted.
 const LEN_BYTES_MAX: usize = auth::jwt::token::TOKEN_LEN_BYTES_MAX;
 
-/// The credential from the first source that has one.
+/// The credential from the first source that has one. An empty cookie yields to a later credential.
 ///
 /// # Errors
 /// [`AuthError::Missing`], or [`AuthError::Malformed`] if that source has several or an invalid one.
@@ -25,14 +25,39 @@ pub fn find<'r>(
     query: Option<&'r str>,
 ) -> Result<Credential<'r>, AuthError> {
     for location in locations {
-        if let Some(credential) = read_location(location, headers, query)? {
-            if credential.text.len() > LEN_BYTES_MAX {
+        match read_location(location, headers, query) {
+            Ok(Some(credential)) if credential.text.len() > LEN_BYTES_MAX => {
                 return Err(AuthError::Malformed { reason: "longer than 64 KiB" });
             }
-            return Ok(credential);
+            Ok(Some(credential)) => return Ok(credential),
+            Err(error) if !is_skipped(location, locations, headers, query) => return Err(error),
+            Ok(None) | Err(_) => {}
         }
     }
     Err(AuthError::Missing)
+}
+
+/// Whether the locations hold nothing, or only empty cookies.
+pub fn is_absent(locations: &[CredentialLocation], headers: &HeaderMap, query: Option<&str>) -> bool {
+    locations.iter().all(|location| {
+        is_empty_cookie(location, headers) || matches!(read_location(location, headers, query), Ok(None))
+    })
+}
+
+/// A logout often leaves an empty cookie, which the browser keeps sending beside another credential.
+#[cold]
+fn is_skipped(
+    location: &CredentialLocation,
+    all: &[CredentialLocation],
+    headers: &HeaderMap,
+    query: Option<&str>,
+) -> bool {
+    is_empty_cookie(location, headers) && !is_absent(all, headers, query)
+}
+
+fn is_empty_cookie(location: &CredentialLocation, headers: &HeaderMap) -> bool {
+    let CredentialLocation::Cookie(name) = location else { return false };
+    cookies(headers, name).all(|value| value.as_deref() == Some(""))
 }
 
 /// The credential at one location. `None`: the request has none there.
@@ -165,7 +190,10 @@ fn offers(headers: &HeaderMap) -> impl Iterator<Item = &str> {
 
 /// The index of the source from which [`find`] reads the credential.
 pub fn position(locations: &[CredentialLocation], headers: &HeaderMap, query: Option<&str>) -> Option<usize> {
-    locations.iter().position(|location| !matches!(read_location(location, headers, query), Ok(None)))
+    locations.iter().position(|location| match read_location(location, headers, query) {
+        Ok(credential) => credential.is_some(),
+        Err(_) => !is_skipped(location, locations, headers, query),
+    })
 }
 
 /// A set of indexes into a route's credential locations, of which there are at most eight.
@@ -291,6 +319,20 @@ mod tests {
     }
 
     #[test]
+    fn an_empty_cookie_yields_to_a_later_credential() {
+        for cookie in ["sid=", "sid=; a=1; sid="] {
+            let fields = [("cookie", cookie)];
+            let parts = request("/?key=d", &fields);
+
+            assert_eq!(found("/?key=d", &fields).as_deref(), Ok("d"), "{cookie}");
+            assert_eq!(position(&places(), &parts.headers, parts.uri.query()), Some(3), "{cookie}");
+            for target in ["/", "/?key=d&key=e"] {
+                assert!(matches!(found(target, &fields), Err(AuthError::Malformed { .. })), "{target}");
+            }
+        }
+    }
+
+    #[test]
     fn a_key_in_the_authorization_header_may_follow_any_scheme() {
         for value in ["k", "Token k", "Bearer k", "Basic YTpr"] {
             let parts = request("/", &[("authorization", value)]);
@@ -311,6 +353,7 @@ mod tests {
             &[("x-api-key", "a"), ("x-api-key", "b")],
             &[("x-api-key", "")],
             &[("cookie", "sid=a; sid=b")],
+            &[("cookie", "sid=; sid=b")],
         ] {
             assert!(matches!(found("/?key=d", fields), Err(AuthError::Malformed { .. })), "{fields:?}");
         }

@@ -1,9 +1,7 @@
 //! Requests without a credential, on a route with `access.optional` or `contract.allow_anonymous`.
 
 use auth::{AccessRule, AuthError};
-use config::access::CredentialLocation;
 use message::credential::{self, Sources};
-use message::named_values::cookies;
 use message::rejection::Rejection;
 
 use crate::steps::Routed;
@@ -89,13 +87,6 @@ impl Routed {
     /// Whether the route's credential locations hold nothing, or only empty cookies.
     fn has_no_credential(&self) -> bool {
         let AccessRule::Credential(access) = &self.rule.access else { return false };
-        let (headers, query) = (self.received.headers(), self.received.query());
-
-        access.locations.iter().all(|location| match location {
-            CredentialLocation::Cookie(name) => {
-                cookies(headers, name).all(|value| value.as_deref() == Some(""))
-            }
-            other => credential::position(std::slice::from_ref(other), headers, query).is_none(),
-        })
+        credential::is_absent(&access.locations, self.received.headers(), self.received.query())
     }
 }
