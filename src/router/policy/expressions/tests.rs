@@ -126,6 +126,16 @@ fn expressions_see_what_routing_saw_and_the_gateways_own_headers() {
 }
 
 #[test]
+fn cookies_are_not_decoded() {
+    let received = request("/o/p", &[("cookie", r#"encoded=%61+b; quoted="a"; percent=5%"#)]);
+
+    for (name, sent) in [("encoded", "%61+b"), ("quoted", r#""a""#), ("percent", "5%")] {
+        let expression = format!("request.cookies.{name} == '{sent}' ? 'same' : 'changed'");
+        assert_eq!(forwarded(API_KEYS, &expression, &received), "same", "{name}");
+    }
+}
+
+#[test]
 fn credentials_and_sessions_are_not_visible() {
     let access = "access: {api_keys: true, credential_from: [authorization, {cookie: key}, {query: key}]}";
     let cookies = format!("key=secret; a=1; {}session=secret", auth::login::COOKIE_PREFIX);
