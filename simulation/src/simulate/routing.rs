@@ -158,6 +158,32 @@ impl<'r> Router<'r> {
         }
     }
 
+    /// Replaces a guessed host if `after` restricts the request's route to other hosts that fit the log too.
+    /// Otherwise the guess alone would make the request lose its route.
+    pub fn align_guessed_host(&self, request: &mut CompletedRequest<'_>, after: &Router<'_>) {
+        let Some(index) = self.find(request) else { return };
+        let old = &self.revision.written.routes[index];
+        let is_successor = |found: usize| {
+            let new = &after.revision.written.routes[found];
+            let is_renamed = !after.indexes.contains_key(old.name.as_str())
+                && !self.indexes.contains_key(new.name.as_str())
+                && new.matches.path == old.matches.path;
+            new.name == old.name || is_renamed
+        };
+        if after.find(request).is_some_and(is_successor) {
+            return;
+        }
+
+        let guess = request.target.host.clone();
+        for host in after.hosts.iter().chain(&self.hosts) {
+            request.target.host.clone_from(host);
+            if self.find(request) == Some(index) && after.find(request).is_some_and(is_successor) {
+                return;
+            }
+        }
+        request.target.host = guess;
+    }
+
     /// The index of the route that has the logged name.
     pub fn logged_route(&self, entry: &Entry) -> Option<usize> {
         self.indexes.get(entry.route.as_deref()?).copied()

@@ -153,6 +153,36 @@ fn what_the_log_cannot_show_is_not_tested() {
 }
 
 #[test]
+fn new_hosts_take_a_route_from_a_request_only_if_the_log_shows_that() {
+    let with_hosts = |hosts: &str| SHOP.replace("/orders", &format!("/orders, hosts: [{hosts}]"));
+    let only_b = with_hosts("b.example");
+    let nginx = nginx_line("/orders/1", 200, "");
+
+    for (before, after, route) in [
+        (SHOP.to_owned(), only_b.clone(), "orders"),
+        (SHOP.to_owned(), with_hosts("'*.b.example'"), "orders"),
+        (SHOP.to_owned(), only_b.replace("name: orders", "name: new"), "new"),
+        (with_hosts("a.example, b.example"), only_b.clone(), "orders"),
+    ] {
+        let cases = prepare(&[&before, &after], &nginx).cases;
+
+        let untested = cases[1].untested.concat();
+        assert_eq!(destinations(&cases[1]), [route], "{after}");
+        assert!(untested.ends_with(&format!("which requests match the route: {route}")), "{untested}");
+    }
+
+    // but the log or the first configuration may rule out the new host
+    for (before, log) in [
+        (SHOP.to_owned(), line(json!({})) + &line(json!({"path": "/posts", "route": "posts"}))),
+        (with_hosts("a.example"), nginx + &nginx_line("/posts", 200, "")),
+    ] {
+        let cases = prepare(&[&before, &only_b], &log).cases;
+
+        assert_eq!(destinations(&cases[1]), ["no-route", "posts"], "{before}");
+    }
+}
+
+#[test]
 fn what_nginx_served_counts_even_without_a_route() {
     let lines = [("/orders/1", 404), ("/forgotten", 200), ("/wp-login.php", 404), ("/orders/2", 401)];
     let experiment = prepare(&[SHOP], &lines.map(|(path, status)| nginx_line(path, status, "")).concat());

@@ -79,7 +79,13 @@ pub fn of_logs(
 
 impl Collector {
     fn add(&mut self, at_ms: u64, entry: &Entry, routers: &[Router<'_>]) -> Result<(), LeftOut> {
-        let request = routers[0].complete(entry)?;
+        let mut request = routers[0].complete(entry)?;
+        if entry.host.is_none()
+            && let [before, after] = routers
+        {
+            before.align_guessed_host(&mut request, after);
+        }
+
         let destinations = super::destinations(routers, &request, entry)?;
         let first = &destinations[0];
         check_replayable(entry, first)?;
