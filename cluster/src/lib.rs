@@ -30,5 +30,7 @@ pub mod record_file;
 pub mod recover;
 pub mod replica;
 
+pub use membership::identity::{IdentityError, identity_conflict};
+
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

@@ -192,7 +192,10 @@ fn validate_node(file: &Path, folder: &Path, name: &str, text: &str) -> Validati
         }
     }
 
-    if let Some(message) = nested_data_warning(&node.data)
+    // Not an error, because the file may be for another machine that uses the same path.
+    let conflict = cluster::identity_conflict(&world, node)
+        .map(|error| format!("the node would not start on this machine: {error}"));
+    if let Some(message) = conflict.or_else(|| nested_data_warning(&node.data))
         && let Some(message) = suppressions.label("data", &message)
     {
         warnings += &render_at(name, text, Severity::Warning, "data", &message);

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use config::node::NodeFile;
 use state::codec::{self, Kind};
 use state::ids::RaftId;
 use world::World;
@@ -17,7 +18,7 @@ pub const IDENTITY: &str = "identity";
 
 /// Why a node cannot start on an existing data directory.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum IdentityError {
+pub enum IdentityError {
     #[error(
         "the data directory belongs to node {stored:?}, but the node configuration names {configured:?}: \
          use this node's own data directory, or set `name` to {stored:?} if the node was renamed"
@@ -44,8 +45,8 @@ impl From<IdentityError> for Fatal {
     }
 }
 
-fn stored(world: &World) -> io::Result<Option<IdentityV1>> {
-    let Some(record) = world.disk.read(Path::new(IDENTITY))? else { return Ok(None) };
+fn stored(world: &World, path: &Path) -> io::Result<Option<IdentityV1>> {
+    let Some(record) = world.disk.read(path)? else { return Ok(None) };
     Ok(Some(codec::decode_stored(codec::open(Kind::Identity, &record)?)?))
 }
 
@@ -66,9 +67,9 @@ pub(crate) fn find_nearby(world: &World, data: &Path) -> Option<PathBuf> {
 /// Deletes what an earlier run of a non-voter left in the data directory. The outer error is a disk failure.
 /// Blocks.
 pub(crate) fn discard_non_voter(world: &World) -> io::Result<Result<(), IdentityError>> {
-    let Some(identity) = stored(world)? else { return Ok(Ok(())) };
-    if !RaftId(identity.raft_id).is_non_voter() {
-        return Ok(Err(IdentityError::OfVoter { stored: identity.name }));
+    let Some(identity) = stored(world, Path::new(IDENTITY))? else { return Ok(Ok(())) };
+    if let Err(error) = check_non_voter(&identity) {
+        return Ok(Err(error));
     }
     offline::remove(world)?;
     // Last, so that the next start repeats an interrupted attempt.
@@ -77,20 +78,39 @@ pub(crate) fn discard_non_voter(world: &World) -> io::Result<Result<(), Identity
 
 /// Reads a voter's identity file, if there is one. The outer error is a disk failure. Blocks.
 pub(crate) fn read(world: &World, name: &str) -> io::Result<Result<Option<IdentityV1>, IdentityError>> {
-    let Some(identity) = stored(world)? else { return Ok(Ok(None)) };
+    let Some(identity) = stored(world, Path::new(IDENTITY))? else { return Ok(Ok(None)) };
+    Ok(check_voter(&identity, name).map(|()| Some(identity)))
+}
+
+/// Why this node would reject its data directory. `None` also if the identity file is unreadable. Takes no
+/// lock and writes nothing, so the node may be running. Blocks.
+pub fn identity_conflict(world: &World, node: &NodeFile) -> Option<IdentityError> {
+    let identity = stored(world, &node.data.join(IDENTITY)).ok()??;
+    if node.is_non_voter() {
+        check_non_voter(&identity).err()
+    } else {
+        check_voter(&identity, node.name.as_str()).err()
+    }
+}
+
+fn check_non_voter(identity: &IdentityV1) -> Result<(), IdentityError> {
+    if !RaftId(identity.raft_id).is_non_voter() {
+        return Err(IdentityError::OfVoter { stored: identity.name.clone() });
+    }
+    Ok(())
+}
+
+fn check_voter(identity: &IdentityV1, name: &str) -> Result<(), IdentityError> {
     if RaftId(identity.raft_id).is_non_voter() {
-        return Ok(Err(IdentityError::OfNonVoter));
+        return Err(IdentityError::OfNonVoter);
     }
     if identity.name != name {
-        return Ok(Err(IdentityError::OtherNode { stored: identity.name, configured: name.to_owned() }));
+        return Err(IdentityError::OtherNode { stored: identity.name.clone(), configured: name.to_owned() });
     }
     if identity.removed {
-        return Ok(Err(IdentityError::Removed {
-            raft_id: identity.raft_id,
-            cluster_id: identity.cluster_id,
-        }));
+        return Err(IdentityError::Removed { raft_id: identity.raft_id, cluster_id: identity.cluster_id });
     }
-    Ok(Ok(Some(identity)))
+    Ok(())
 }
 
 /// Durable on return.

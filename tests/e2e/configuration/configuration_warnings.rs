@@ -87,3 +87,16 @@ admin: {listen: '127.0.0.1:3', https: {listen: '127.0.0.1:4', certificate: absen
         ok(&run(&text));
     }
 }
+
+#[test]
+fn check_warns_of_the_data_directory_of_another_node() {
+    let cluster = Cluster::start(2, GATEWAY);
+    let folder = cluster.folder.path();
+    let own = std::fs::read_to_string(folder.join("node-1.yaml")).expect("the node file");
+    std::fs::write(folder.join("other.yaml"), own.replace("data/node-1", "data/node-2")).expect("a file");
+
+    let output = ok(&quorumgate(folder, &["check", "other.yaml"]));
+
+    assert!(output.contains("the data directory belongs to node \"node-2\""), "{output}");
+    assert!(!ok(&quorumgate(folder, &["check", "node-1.yaml"])).contains("would not start"));
+}
