@@ -67,7 +67,9 @@ route_defaults:
     assert_eq!(with_filter(base, &same_value).events, []);
 
     let quota_key = format!("{request}: {{set: [{{name: x-org, value: b}}]}}");
-    assert_eq!(outcome(&with_filter(base, &quota_key), "h/"), "500");
+    let closed = with_filter(base, &quota_key);
+    assert_eq!(outcome(&closed, "h/"), "500");
+    assert!(closed.events.iter().any(|event| event.is_error && event.message.contains("teams.shop.quotas")));
     assert_eq!(outcome(&with_filter(&granted, &quota_key), "h/"), "shop.r.0");
 }
 
