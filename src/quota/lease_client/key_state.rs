@@ -60,8 +60,8 @@ pub struct KeyState {
     pub(crate) rate_share: KeyRateShare,
     /// At the last reply, some node had a rate share of the key.
     pub(crate) has_rate_shares_out: bool,
-    /// A rate share has replaced the lease, which is still to be returned.
-    is_lease_replaced: bool,
+    /// A rate share has opened since the last [`KeyState::close`], which returns the lease if there is one.
+    has_new_rate_share: bool,
     pub(crate) has_late_costs: bool,
     /// When its next check is scheduled.
     pub(crate) check_at: Option<BootNs>,
@@ -130,7 +130,7 @@ impl KeyState {
             local_share: None,
             rate_share: KeyRateShare::new(now),
             has_rate_shares_out: false,
-            is_lease_replaced: false,
+            has_new_rate_share: false,
             has_late_costs: false,
             check_at: None,
             is_on_tick: false,
@@ -185,7 +185,7 @@ impl KeyState {
 
     pub(crate) fn open_rate_share(&mut self, cell: RateShareCell) {
         self.entry.rate_share.open(cell);
-        self.is_lease_replaced = true;
+        self.has_new_rate_share = true;
         self.outgrows_draws = false;
     }
 

@@ -131,7 +131,7 @@ impl KeyState {
         cycle: Cycle,
         is_draining: bool,
     ) -> Option<LeaseRequestItem> {
-        let has_new_rate_share = std::mem::take(&mut self.is_lease_replaced);
+        let has_new_rate_share = std::mem::take(&mut self.has_new_rate_share);
         if has_new_rate_share {
             // The rate share replaces the lease. Backdating the last request makes the lease idle, so its
             // tokens are returned at once.
