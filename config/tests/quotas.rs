@@ -240,6 +240,16 @@ fn only_a_configuration_for_the_quota_service_may_omit_its_routes() {
 }
 
 #[test]
+fn a_stock_that_all_customers_share_deducts_crashes_by_default() {
+    for (key, forgives) in [("all", false), ("route", false), ("client", true), ("[tenant, route]", true)] {
+        let text = format!("routes: []\nquotas: {{q: {{key: {key}, limit: 1000, period: never}}}}");
+        let parsed = gateway::parse(&text).expect("valid").value;
+
+        assert_eq!(parsed.quotas[0].forgives_crashes(10), forgives, "{key}");
+    }
+}
+
+#[test]
 fn only_credit_forgives_crashes_by_default_and_a_written_exception_is_stored() {
     for (settings, forgives, is_stored) in [
         ("never", [false, true], false),

@@ -202,7 +202,7 @@ section! {
         /// be spent again (`forgive`). It is never billed. `forgive` also releases the reservations of a node
         /// that has been unreachable for one to two minutes. Requires a `period`.
         on_crash: Option<OnCrash> = Words(&[("deduct", OnCrash::Deduct), ("forgive", OnCrash::Forgive)])
-            .optional("`forgive` with `period: never`, otherwise `deduct`")
+            .optional("`forgive` with `period: never` per tenant, client or claim, otherwise `deduct`")
             .since(4),
         /// `one-request` admits a request while any part of the limit is unreserved. The whole limit can then
         /// be used, and the cluster exceeds it by at most one request. With `none`, the whole reservation
@@ -342,8 +342,13 @@ impl Quota {
     pub fn forgives_crashes(&self, protocol: u16) -> bool {
         match self.on_crash {
             Some(on_crash) => on_crash == OnCrash::Forgive,
-            None => self.period == Some(PeriodKind::Never) && protocol.supports(Feature::CreditPledges),
+            None => self.is_customer_balance() && protocol.supports(Feature::CreditPledges),
         }
+    }
+
+    /// Whether each customer has its own amount that never renews, as opposed to a stock that all share.
+    fn is_customer_balance(&self) -> bool {
+        self.period == Some(PeriodKind::Never) && self.key.iter().any(KeyPart::is_authenticated)
     }
 
     pub fn has_overdraft(&self) -> bool {
