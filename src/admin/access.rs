@@ -10,7 +10,7 @@ pub mod authentication;
 pub mod authorization;
 pub mod controller;
 pub mod credentials;
-mod dry_run;
+pub mod dry_run;
 pub mod provisioner;
 mod team;
 

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use api::keys::{CookieKeyRotated, RotateCookieKeyRequest};
+use api::keys::CookieKeyRotated;
 use axum::Json;
+use axum::body::Bytes;
 use axum::extract::State;
 use state::command::Command;
 use state::keyring::KeyringChange;
@@ -11,14 +12,18 @@ use state::secret::SecretKey;
 use state::view::UPGRADE_ALL;
 
 use super::AdminState;
-use super::extract::JsonBody;
+use super::access::dry_run;
 use super::rejection::AdminRejection;
 
 /// Replaces the key with a random one, which invalidates every session. The key is never returned.
 pub async fn rotate(
     State(admin): State<Arc<AdminState>>,
-    JsonBody(RotateCookieKeyRequest {}): JsonBody<RotateCookieKeyRequest>,
+    body: Bytes,
 ) -> Result<Json<CookieKeyRotated>, AdminRejection> {
+    // Clients of released versions may send any body, such as `null`.
+    if dry_run::is_in_body(&body) {
+        return Err(dry_run::unsupported());
+    }
     admin.require_cluster()?;
 
     let mut bytes = [0; 16];

@@ -18,7 +18,7 @@ pub fn is_valid(operation: &Description, uri: &Uri) -> bool {
 pub fn reject_invalid(operation: &Description, uri: &Uri, body: &[u8]) -> Option<AdminRejection> {
     let is_in_query = parameters(uri).iter().any(|(_, value)| value != "false");
     // Handlers reject unknown fields in a body, except in the `ConfigSource` that the CLI and the controller
-    // send.
+    // send. The rotation of the cookie key calls `is_in_body` itself.
     let is_requested = is_in_query || (!operation.has_body && is_in_body(body));
     if !is_requested || is_valid(operation, uri) {
         return None;
@@ -29,8 +29,12 @@ pub fn reject_invalid(operation: &Description, uri: &Uri, body: &[u8]) -> Option
             "For a dry run, send `dry_run=true` once, in the query. Nothing was changed.",
         )
     } else {
-        AdminRejection::invalid("This operation has no dry run. Nothing was changed.")
+        unsupported()
     })
+}
+
+pub fn unsupported() -> AdminRejection {
+    AdminRejection::invalid("This operation has no dry run. Nothing was changed.")
 }
 
 /// The decoded query parameters that name a dry run.
@@ -42,7 +46,7 @@ fn parameters(uri: &Uri) -> Vec<(String, String)> {
 }
 
 /// Reads a JSON object, or a form as `curl -d dry_run=true` sends it.
-fn is_in_body(body: &[u8]) -> bool {
+pub fn is_in_body(body: &[u8]) -> bool {
     let body = String::from_utf8_lossy(body);
     if let Ok(fields) = serde_json::from_str::<Map<String, Value>>(&body) {
         return fields.iter().any(|(name, value)| names_dry_run(name) && value.as_bool() != Some(false));

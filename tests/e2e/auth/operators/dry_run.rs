@@ -88,6 +88,16 @@ fn request_dry_runs(cluster: &Cluster, method: &str, path: &str, operation: &Val
 }
 
 #[test]
+fn a_cookie_key_rotation_ignores_a_body_that_requests_no_dry_run() {
+    let cluster = Cluster::start(1, GATEWAY);
+
+    for body in ["null", r#"{"reason": "leaked"}"#, r#"{"dry_run": false}"#] {
+        let response = send(&cluster, "POST", "/v1/cluster/cookie-key/rotate", body);
+        assert_eq!(response.status, 200, "{body}: {response:?}");
+    }
+}
+
+#[test]
 fn no_spelling_of_dry_run_other_than_false_changes_anything() {
     // given two revisions, a tenant, an API key and an operator
     let cluster = Cluster::start(1, GATEWAY);
