@@ -22,8 +22,7 @@ else
 fi
 install -Dm644 "$here/quorumgate.service" "$tree/lib/systemd/system/quorumgate.service"
 install -Dm644 "$here/node.yaml" "$tree/etc/quorumgate/node.yaml"
-install -Dm600 "$here/debian/default" "$tree/etc/default/quorumgate"
-install -Dm644 "$here/debian/logrotate" "$tree/etc/logrotate.d/quorumgate"
+install -Dm644 -t "$tree/usr/share/quorumgate" "$here/debian/default" "$here/debian/logrotate"
 install -Dm644 -t "$tree/usr/share/quorumgate" "$here/prometheus.rules.yaml" "$here/grafana.json"
 # The manual, with the examples that it links to. A trial of the examples leaves keys beside them.
 (cd "$root" && find docs config/examples config/schema config/deploy/grafana.json config/deploy/helm/files \
@@ -54,6 +53,6 @@ Description: API gateway with exact cluster-wide quotas
  Three to five equal nodes authenticate, route and limit requests. A limit holds
  for all of them together, without any external store.
 FILE
-printf '%s\n' /etc/quorumgate/node.yaml /etc/default/quorumgate /etc/logrotate.d/quorumgate >"$tree/DEBIAN/conffiles"
+echo /etc/quorumgate/node.yaml >"$tree/DEBIAN/conffiles"
 install -m755 "$here/debian/postinst" "$here/debian/prerm" "$here/debian/postrm" "$tree/DEBIAN"
 dpkg-deb --root-owner-group --build "$tree" "${2:-.}"
