@@ -129,7 +129,7 @@ impl Entry {
 
     /// If the replica does not have the key yet, the count of the leader's last reply stays.
     fn refresh_count(&self, key: Key, has_late_costs: bool, draws: &SharedDraws, now: BootNs) {
-        if let Some(remaining) = draws.lock().remaining(key, self.count.lease(has_late_costs), now) {
+        if let Some(remaining) = draws.lock(key).remaining(key, self.count.lease(has_late_costs), now) {
             self.cache_count(remaining, now);
         }
     }

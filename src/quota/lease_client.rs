@@ -232,7 +232,7 @@ impl LeaseClient {
 
         // A request that arrives before draws are permitted never draws: the switch to protocol 9, which
         // enables draws, may replace its key while it waits.
-        let payment = if self.draws.lock().is_permitted(now) { payment } else { Payment::WithoutDraws };
+        let payment = if self.draws.is_permitted(now) { payment } else { Payment::WithoutDraws };
 
         self.update_waiter_counts(&charges, |waiter_count| waiter_count + 1);
         let waiter = Waiter {

@@ -284,7 +284,7 @@ impl QuotaManager {
         }
 
         let lease = OwnLease { has_late_costs: charge.is_late, ..OwnLease::default() };
-        let remaining = self.shared.draws.lock().remaining(charge.key, lease, now);
+        let remaining = self.shared.draws.lock(charge.key).remaining(charge.key, lease, now);
         match remaining {
             Some(remaining) => QuotaStatus::new(charge, remaining.limit, remaining.left()),
             None => {
@@ -345,7 +345,7 @@ impl QuotaManager {
     /// - `is_wanted`: selects by tenant hash.
     pub fn usage(&self, is_wanted: impl Fn(u64) -> bool) -> Vec<Usage> {
         let now = self.shared.world.clock.boot();
-        let drawn = self.shared.draws.lock().usage(|key| is_wanted(key.tenant), now);
+        let drawn = self.shared.draws.usage(|key| is_wanted(key.tenant), now);
         let mut by_key: BTreeMap<Key, Usage> = drawn.into_iter().map(|usage| (usage.key, usage)).collect();
 
         // An entry's demand includes the draws, but only since the entry was created.

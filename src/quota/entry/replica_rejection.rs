@@ -9,12 +9,12 @@ use state::times::{OVER_LIMIT_FOR, REFILL_WAIT_MAX};
 use world::BootNs;
 
 use super::Entry;
-use crate::draws::Draws;
+use crate::draws::DrawShard;
 use crate::rule::Charge;
 
 impl Entry {
     /// The key's tokens, including this node's lease.
-    pub fn headroom(&self, key: Key, draws: &Draws, now: BootNs) -> Option<Headroom> {
+    pub fn headroom(&self, key: Key, draws: &DrawShard, now: BootNs) -> Option<Headroom> {
         let headroom = draws.headroom(key, self.count.lease(false), now)?;
         Some(Headroom { at_most: headroom.at_most.plus(self.cell.held().total()), ..headroom })
     }
@@ -27,7 +27,7 @@ impl Entry {
         &self,
         charge: &Charge,
         queued_ahead: Tokens,
-        draws: &Draws,
+        draws: &DrawShard,
         now: BootNs,
     ) -> Option<Duration> {
         // Refunds can pay a late cost at any time, and a rate share refills on this node.

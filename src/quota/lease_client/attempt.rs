@@ -73,7 +73,7 @@ impl<'a> Attempt<'a> {
             && state.queue.is_empty()
             && state.entry.may_pay_unleased(charge)
             && has_view_lease
-            && draws.lock().can_take(charge.key, charge.cost, now);
+            && draws.lock(charge.key).can_take(charge.key, charge.cost, now);
         if can_draw {
             self.reservation.mark_unleased(index, view_until);
             self.to_draw.push(index);

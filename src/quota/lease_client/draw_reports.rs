@@ -63,11 +63,31 @@ impl LeaseClient {
             return;
         }
 
-        // Declared before the guard, so that the old replica is freed after the lock is released.
+        // Kept to the end, so that the old replica is not freed under the lock of a shard.
         let _previous = std::mem::replace(&mut self.replica, Arc::clone(replica));
-        let mut draws = self.draws.lock();
-        draws.set_replica(Arc::clone(replica));
-        let Some(session) = self.session.id() else { return };
+        let applied = self.review_permit(replica);
+        let renewed_at = match self.session.id() {
+            Some(session) if !self.draining => replica.ledger().permits().renewed_at(session),
+            _ => None,
+        };
+
+        // One step per shard, so that no request counts a draw both in the replica and as unbooked.
+        self.draws.update(|shard| {
+            shard.set_replica(Arc::clone(replica));
+            let Some(applied) = &applied else { return };
+
+            shard.booked();
+            if let Some(stamp) = renewed_at {
+                shard.set_last_report(stamp, applied.first_sent);
+                // The ledger counts from its stamp, which may belong to the first attempt.
+                shard.permit_until(applied.first_sent.plus(TTL_NODE));
+            }
+        });
+    }
+
+    /// Follows the session's permit in a new replica. Returns the report in flight, if that is now applied.
+    fn review_permit(&mut self, replica: &LedgerReplica) -> Option<InFlight> {
+        let session = self.session.id()?;
 
         // A permit is the session's right to draw. When it expires, the ledger charges the unreported draws
         // itself, so this node forgets them.
@@ -75,14 +95,13 @@ impl LeaseClient {
         let has_permit = permits.is_held_by(session);
         if self.reports.has_permit && !has_permit {
             tracing::debug!(target: HISTORY, "permits to draw ended");
-            draws.reset(session);
+            self.draws.reset(session);
         }
         self.reports.has_permit = has_permit;
 
         // The replica acknowledges the report in flight. Each report but the last should renew the permit.
         let is_applied = |sent: &mut InFlight| sent.report.seq <= permits.last_report(session);
-        let Some(applied) = self.reports.in_flight.take_if(is_applied) else { return };
-        draws.booked(&applied.report);
+        let applied = self.reports.in_flight.take_if(is_applied)?;
 
         let is_refused = !has_permit && !applied.report.is_last;
         if is_refused && !self.reports.is_refused {
@@ -93,14 +112,7 @@ impl LeaseClient {
             );
         }
         self.reports.is_refused = is_refused;
-
-        if let Some(stamp) = permits.renewed_at(session)
-            && !self.draining
-        {
-            draws.set_last_report(stamp, applied.first_sent);
-            // The ledger counts from its stamp, which may belong to the first attempt.
-            draws.permit_until(applied.first_sent.plus(TTL_NODE));
-        }
+        Some(applied)
     }
 
     /// Handles a report that the leader has not queued.
@@ -111,7 +123,7 @@ impl LeaseClient {
 
     /// Stops drawing under the previous session, and starts the reports of this one.
     pub(super) fn reset_draws(&mut self, session: Option<SessionId>) {
-        self.draws.lock().reset(session.unwrap_or_default());
+        self.draws.reset(session.unwrap_or_default());
         self.reports = DrawReports::default();
     }
 
@@ -153,11 +165,9 @@ impl LeaseClient {
 
         self.reports.seq += 1;
         self.reports.early_at = None;
-        let mut draws = self.draws.lock();
-        let mut report = draws.close_report(self.reports.seq, now);
+        let mut report = self.draws.close_report(self.reports.seq, now);
         // The last report returns the permit. A pace is still set if some draws did not fit into this one.
-        report.is_last = !self.wants_permit() && draws.pace().is_none();
-        drop(draws);
+        report.is_last = !self.wants_permit() && self.draws.pace().is_none();
 
         tracing::debug!(target: HISTORY, count = report.draws.len(), "draws reported");
         self.outputs.push_back(Output::Report(report.clone(), pace));
@@ -168,9 +178,9 @@ impl LeaseClient {
 
     /// The pace of the report that is due now, if any. Flushes the draws if it must have all of them.
     fn due_report(&mut self, now: BootNs) -> Option<ReportPace> {
-        let mut draws = self.draws.lock();
+        let draws = &self.draws;
         if !self.wants_permit() {
-            draws.permit_until(BootNs(0));
+            draws.stop();
             draws.flush();
             // A last report returns the permit.
             return if self.reports.has_permit { Some(ReportPace::Immediate) } else { None };

@@ -25,7 +25,8 @@ impl LeaseClient {
                 0
             };
 
-            let retry_after = state.entry.replica_retry_after(charge, queued_ahead, &self.draws.lock(), now);
+            let retry_after =
+                state.entry.replica_retry_after(charge, queued_ahead, &self.draws.lock(charge.key), now);
             rejected.extend(retry_after.map(|retry_after| (index, retry_after)));
         }
 
@@ -47,7 +48,7 @@ impl LeaseClient {
         if !entry.over_limit.is_active(now) {
             return;
         }
-        let Some(headroom) = entry.headroom(key, &self.draws.lock(), now) else { return };
+        let Some(headroom) = entry.headroom(key, &self.draws.lock(key), now) else { return };
 
         // A tick is the instant with the most unreported spends, which count as unspent. Hence the margin.
         entry.over_limit.recover_if_refilled(headroom.at_most, 1, now);

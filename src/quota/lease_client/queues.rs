@@ -204,7 +204,7 @@ impl LeaseClient {
                 }
 
                 // The ledger sets tokens aside for draws, so it needs their report to know what is left.
-                self.draws.lock().report_now(charge.key);
+                self.draws.lock(charge.key).report_now(charge.key);
                 self.dirty.insert(charge.key);
                 if self.may_pipeline && state.queue.len() == 1 {
                     self.express.insert(charge.key);

@@ -279,7 +279,7 @@ impl LeaseClient {
         if item.hints.can_wait {
             state.update_demand(now, self.session.cycle);
         }
-        let draws = self.draws.lock();
+        let draws = self.draws.lock(key);
         let effect = state.on_reply(item, granted, sent, now);
         drop(draws);
         // The waiting requests are about to spend this grant. A slow key reports that with the next draws,

@@ -38,15 +38,15 @@ impl QuotaManager {
             wanted.push(Draw { key: charge.key, cost: charge.cost, lease });
         }
 
-        // The clock is read after the last reservation, and under the lock: this is the instant of the
+        // The clock is read after the last reservation, and under the locks: this is the instant of the
         // admission.
-        let mut draws = self.shared.draws.lock();
+        let mut draws = self.shared.draws.lock_for(&wanted);
         let at = self.shared.world.clock.boot();
         let mut drawn = None;
         if reservation.is_alive(at) {
             // If a draw fails, the rate shares get their tokens back.
             reservation.take_rate_shares(at, &mut || {
-                drawn = draws.take_each(&wanted, at);
+                drawn = draws.take_each(at);
                 drawn.is_some()
             });
         }

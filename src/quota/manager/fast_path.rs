@@ -210,7 +210,7 @@ impl QuotaManager {
         }
 
         self.reject(keys, now, count_rejection, |charge, entry| {
-            entry.replica_retry_after(charge, 0, &self.shared.draws.lock(), now)
+            entry.replica_retry_after(charge, 0, &self.shared.draws.lock(charge.key), now)
         })
     }
 

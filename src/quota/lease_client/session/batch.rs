@@ -77,7 +77,7 @@ impl LeaseClient {
         let state = self.keys.get_mut(&key)?;
         state.may_draw = self.may_draw;
 
-        let draws = self.draws.lock();
+        let draws = self.draws.lock(key);
         let mut item = state.close(key, first_cost, now, self.session.cycle, self.draining)?;
         drop(draws);
 

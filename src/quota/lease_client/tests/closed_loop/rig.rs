@@ -376,7 +376,10 @@ impl Rig {
         let Node { entries, draws, .. } = &self.nodes[node];
         match entries.get(&charge.key) {
             Some(entry) => entry.status(charge, draws, now).left,
-            None => draws.lock().remaining(charge.key, OwnLease::default(), now).map_or(0, |it| it.left()),
+            None => draws
+                .lock(charge.key)
+                .remaining(charge.key, OwnLease::default(), now)
+                .map_or(0, |it| it.left()),
         }
     }
 
@@ -562,7 +565,7 @@ impl Rig {
 
         let draws = &self.nodes[at].draws;
         let retry_after =
-            entry.as_ref().and_then(|it| it.replica_retry_after(&charge, 0, &draws.lock(), now));
+            entry.as_ref().and_then(|it| it.replica_retry_after(&charge, 0, &draws.lock(charge.key), now));
         match entry.zip(retry_after) {
             Some((entry, retry_after)) => self.reject(number, &entry, retry_after),
             None => self.wait(at, number),
@@ -589,7 +592,8 @@ impl Rig {
         let now = self.local_time(at);
         let entry = self.nodes[at].entries.get(&key).cloned();
         let lease = entry.as_ref().map(|entry| entry.count.lease(false)).unwrap_or_default();
-        let Some(drawn) = self.nodes[at].draws.lock().take_each(&[Draw { key, cost: 1, lease }], now) else {
+        let Some(drawn) = self.nodes[at].draws.lock_for(&[Draw { key, cost: 1, lease }]).take_each(now)
+        else {
             return false;
         };
 
