@@ -8,7 +8,10 @@
 //! address, even with a request in progress. Connections without an owner, such as those of trusted proxies,
 //! are never evicted during a request.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod table;
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
@@ -17,8 +20,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
-use world::capacity::{Holdings, Usage};
+use world::capacity::Usage;
 
+use self::table::ConnectionTable;
 use super::client_address::ClientAddress;
 
 /// No connection is evicted before it has waited this long, so that a burst of new clients does not evict
@@ -34,23 +38,14 @@ const SAMPLE_SIZE: usize = 64;
 #[derive(Clone, Debug)]
 pub struct ConnectionLimit {
     permits: Arc<Semaphore>,
-    open: Arc<Mutex<OpenConnections>>,
+    open: Arc<ConnectionTable>,
     connections_max: usize,
-}
-
-#[derive(Debug, Default)]
-struct OpenConnections {
-    by_id: BTreeMap<u64, (Arc<Activity>, Option<ClientAddress>)>,
-    by_owner: Holdings<ClientAddress>,
-    next_id: u64,
-    /// Where the next sample begins.
-    cursor: u64,
 }
 
 /// Counts one connection until it is dropped.
 #[derive(Debug)]
 pub struct Slot {
-    open: Arc<Mutex<OpenConnections>>,
+    open: Arc<ConnectionTable>,
     id: u64,
     activity: Arc<Activity>,
     _permit: OwnedSemaphorePermit,
@@ -73,7 +68,11 @@ struct ActivityState {
 impl ConnectionLimit {
     /// A limit of `connections_max` open connections.
     pub fn new(connections_max: usize) -> Self {
-        Self { permits: Arc::new(Semaphore::new(connections_max)), open: Arc::default(), connections_max }
+        Self {
+            permits: Arc::new(Semaphore::new(connections_max)),
+            open: Arc::new(ConnectionTable::new()),
+            connections_max,
+        }
     }
 
     /// A slot for a new connection. `None`: the limit is reached, and no connection could be evicted.
@@ -107,9 +106,7 @@ impl ConnectionLimit {
 
     /// The IDs of the connections that have a request in progress. An ID is never reused.
     pub fn busy_ids(&self) -> BTreeSet<u64> {
-        let open = self.open.lock();
-        let busy = open.by_id.iter().filter(|(_, (activity, _))| activity.waiting_since().is_none());
-        busy.map(|(id, _)| *id).collect()
+        self.open.busy_ids()
     }
 
     /// Waits until a slot is released, or a connection can be evicted. The connection has no owner.
@@ -132,48 +129,43 @@ impl ConnectionLimit {
     fn slot(&self, permit: OwnedSemaphorePermit, owner: Option<ClientAddress>) -> Slot {
         let activity = Arc::<Activity>::default();
         activity.set_waiting();
-        let mut open = self.open.lock();
-        let id = open.next_id;
-        open.next_id += 1;
-        open.by_id.insert(id, (activity.clone(), owner));
-        if let Some(owner) = owner {
-            open.by_owner.add(&owner, 1);
-        }
+        let id = self.open.insert(activity.clone(), owner);
         Slot { open: self.open.clone(), id, activity, _permit: permit }
     }
 
     /// Evicts the connection of the next sample that has waited longest. Returns whether there was one.
     fn evict(&self, now: Instant) -> bool {
-        let mut open = self.open.lock();
-        let OpenConnections { by_id, cursor, .. } = &mut *open;
-
-        let sample = by_id.range(*cursor..).chain(by_id.range(..*cursor)).take(SAMPLE_SIZE);
-        let candidates = sample.filter_map(|(id, (activity, _))| {
-            *cursor = id + 1;
-            let state = activity.0.lock();
-            let since = state.waiting_since?;
-            let is_evictable = !state.is_evicted && since + EVICTABLE_AFTER <= now;
-            if is_evictable { Some((since, activity)) } else { None }
+        let mut candidates = Vec::new();
+        self.open.visit_sample(|id, activity| {
+            if let Some(since) = activity.waiting_since()
+                && since + EVICTABLE_AFTER <= now
+            {
+                candidates.push((since, id, Arc::clone(activity)));
+            }
         });
 
-        candidates.min_by_key(|(since, _)| *since).is_some_and(|(since, activity)| activity.evict(since))
+        // The first candidates may be evicted already, or by another thread meanwhile.
+        candidates.sort_unstable_by_key(|(since, id, _)| (*since, *id));
+        candidates.iter().any(|(since, _, activity)| activity.evict(*since))
     }
 
     /// Evicts a connection of the address that holds more than half of the slots, if `newcomer` holds at
     /// least two fewer. Prefers a connection without a request in progress, then the newest. Returns whether
     /// there was one.
     fn evict_from_majority(&self, newcomer: Option<ClientAddress>) -> bool {
-        let open = self.open.lock();
-        let Some((majority, held)) = open.by_owner.largest() else { return false };
-        let held_by_newcomer = newcomer.map_or(0, |newcomer| open.by_owner.held(&newcomer));
-        if held * 2 <= self.connections_max as u64 || held < held_by_newcomer + 2 {
+        let Some((majority, held)) = self.open.majority(self.connections_max) else { return false };
+        if newcomer == Some(majority) {
             return false;
         }
-        let of_majority = open.by_id.values().rev().filter(|(_, owner)| owner.as_ref() == Some(majority));
-        let candidates =
-            of_majority.map(|(activity, _)| activity).filter(|activity| !activity.0.lock().is_evicted);
-        let victim = candidates.take(SAMPLE_SIZE).min_by_key(|activity| activity.waiting_since().is_none());
-        victim.inspect(|activity| activity.force_eviction()).is_some()
+        let held_by_newcomer = newcomer.map_or(0, |newcomer| self.open.held_by(newcomer));
+        if held < held_by_newcomer + 2 {
+            return false;
+        }
+
+        // The keys are cached, because a connection can become busy during the sort.
+        let mut candidates = self.open.newest_of(majority);
+        candidates.sort_by_cached_key(|(id, activity)| (activity.waiting_since().is_none(), Reverse(*id)));
+        candidates.iter().any(|(_, activity)| activity.force_eviction())
     }
 }
 
@@ -187,10 +179,7 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut open = self.open.lock();
-        if let Some((_, Some(owner))) = open.by_id.remove(&self.id) {
-            open.by_owner.release(&owner, 1);
-        }
+        self.open.remove(self.id);
     }
 }
 
@@ -228,19 +217,28 @@ impl Activity {
         })
     }
 
-    fn force_eviction(&self) {
+    fn is_evicted(&self) -> bool {
+        self.0.lock().is_evicted
+    }
+
+    /// Returns false if the connection is already evicted.
+    fn force_eviction(&self) -> bool {
         let mut state = self.0.lock();
+        if state.is_evicted {
+            return false;
+        }
         state.is_forced = true;
         state.is_evicted = true;
         if let Some(task) = state.task.take() {
             task.wake();
         }
+        true
     }
 
-    /// Returns false if the wait that began at `since` is already over.
+    /// Returns false if the connection is already evicted, or the wait that began at `since` is over.
     fn evict(&self, since: Instant) -> bool {
         let mut state = self.0.lock();
-        if state.waiting_since != Some(since) {
+        if state.is_evicted || state.waiting_since != Some(since) {
             return false;
         }
         state.is_evicted = true;
@@ -321,6 +319,24 @@ mod tests {
             connect(&limit).await.0.set_busy();
         }
         assert!(limit.try_admit(Some(std::net::IpAddr::from([192, 0, 2, 2]).into())).await.is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn threads_that_evict_at_once_each_free_another_slot() {
+        let limit = ConnectionLimit::new(SAMPLE_SIZE);
+        let mut slots = Vec::new();
+        for _ in 0..SAMPLE_SIZE {
+            slots.push(limit.admit().await);
+        }
+
+        let later = Instant::now() + EVICTABLE_AFTER;
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| assert!((0..10).all(|_| limit.evict(later))));
+            }
+        });
+
+        assert_eq!(slots.iter().filter(|slot| slot.activity().is_evicted()).count(), 40);
     }
 
     #[tokio::test(start_paused = true)]
