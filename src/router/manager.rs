@@ -308,7 +308,8 @@ impl FindRoute for Routes {
 
         // Another reading of the path may select another route, or make the request ambiguous.
         let spelled = received.spelled();
-        let mut ambiguity = spelled.and_then(|spelled| table.ambiguity(&request, spelled, &mut has_claims));
+        let mut ambiguity = spelled
+            .and_then(|spelled| table.ambiguity(&request, spelled, |rule| &rule.route, &mut has_claims));
         let mut serving = search.best.map(|best| best.entry);
         if ambiguity.is_none()
             && let Some(best) = search.best

@@ -63,6 +63,8 @@ pub struct Interpretation {
     pub path: String,
     /// Whether path parameters were kept as part of their segments.
     pub keeps_parameters: bool,
+    /// Whether it arises only at a server that removes a host or parameters before it decodes the path.
+    pub is_cut_early: bool,
 }
 
 /// Normalizes a request path. Returns `None` if it is already normal and unambiguous.
@@ -117,12 +119,21 @@ fn read_unusual(path: &str) -> Result<Option<Box<NormalizedPath>>, &'static str>
         interpretations: Vec::new(),
     };
 
-    let variants = decoded_early(cut_early(path), escapes);
-    if variants.len() > VARIANTS_MAX {
+    let whole = decoded_early(vec![Cow::Borrowed(path)], escapes);
+    let cut = decoded_early(cut_early(path), escapes);
+    if whole.len() + cut.len() > VARIANTS_MAX {
         return Err("the path is ambiguous");
     }
-    for variant in variants {
+
+    for variant in whole {
         spelled.add_interpretations(&variant)?;
+    }
+    let whole_count = spelled.interpretations.len();
+    for variant in cut {
+        spelled.add_interpretations(&variant)?;
+    }
+    for interpretation in &mut spelled.interpretations[whole_count..] {
+        interpretation.is_cut_early = true;
     }
     Ok(Some(Box::new(spelled)))
 }
@@ -133,10 +144,9 @@ pub fn after_host(path: &str) -> Option<&str> {
     rest.find('/').map(|at| &rest[at..])
 }
 
-/// The path itself, and what is left of it at a server that removes a part before decoding it.
+/// What is left of the path at a server that removes a part before decoding it.
 fn cut_early(path: &str) -> Vec<Cow<'_, str>> {
-    let mut variants = vec![Cow::Borrowed(path)];
-    variants.extend(after_host(path).map(Cow::Borrowed));
+    let mut variants = Vec::from_iter(after_host(path).map(Cow::Borrowed));
 
     // A servlet container removes parameters first, so an encoded slash does not end one.
     let segments = || path.split('/').map(|segment| segment.split_once(';').unwrap_or((segment, "")));
@@ -215,7 +225,7 @@ impl NormalizedPath {
         match self.interpretations.iter_mut().find(|reading| reading.path == path) {
             Some(known) => known.keeps_parameters &= keeps_parameters,
             None if path == self.normalized => {}
-            None => self.interpretations.push(Interpretation { path, keeps_parameters }),
+            None => self.interpretations.push(Interpretation { path, keeps_parameters, is_cut_early: false }),
         }
     }
 }

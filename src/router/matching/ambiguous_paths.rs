@@ -8,7 +8,7 @@
 //! Letter case and trailing slashes have a narrower rule; see `table/variants.rs`.
 
 use config::path_normalization::{self, NormalizedPath, after_host};
-use config::route::Accept;
+use config::route::{Accept, Protections, Route};
 use message::paths::after_prefix;
 
 use super::entry::Entry;
@@ -48,6 +48,7 @@ impl<T> Table<T> {
         &'t self,
         request: &MatchInput<'_>,
         path: &'p NormalizedPath,
+        route_of: fn(&T) -> &Route,
         has_claims: &mut impl FnMut(&Entry<T>) -> bool,
     ) -> Option<Ambiguity<'t, 'p, T>> {
         let best = self.search(request, has_claims).0.best;
@@ -55,6 +56,10 @@ impl<T> Table<T> {
         for interpretation in &path.interpretations {
             let request = MatchInput { path: &interpretation.path, ..*request };
             let Some(other) = self.search(&request, has_claims).0.best else { continue };
+            let is_harmless = interpretation.is_cut_early
+                && best.is_some_and(|best| {
+                    can_replace(route_of(&best.entry.value), route_of(&other.entry.value))
+                });
             let changes_route = match best {
                 None => true,
                 Some(best) if std::ptr::eq(best.entry, other.entry) => false,
@@ -62,13 +67,13 @@ impl<T> Table<T> {
                 // precedence.
                 Some(best) => !interpretation.keeps_parameters || other.is_preferred_to(&best),
             };
-            if changes_route {
+            if changes_route && !is_harmless {
                 return Some(Ambiguity::Another(other.entry, &interpretation.path));
             }
         }
 
         let entry = best?.entry;
-        if let Some(ambiguity) = self.ambiguity_without_prefix(entry, request, path, has_claims) {
+        if let Some(ambiguity) = self.ambiguity_without_prefix(entry, request, path, route_of, has_claims) {
             return Some(ambiguity);
         }
 
@@ -91,13 +96,16 @@ impl<T> Table<T> {
         entry: &'t Entry<T>,
         request: &MatchInput<'_>,
         path: &'p NormalizedPath,
+        route_of: fn(&T) -> &Route,
         has_claims: &mut impl FnMut(&Entry<T>) -> bool,
     ) -> Option<Ambiguity<'t, 'p, T>> {
         let prefix = entry.prefix_to_strip()?;
         let mut other_route = |reading: &str| {
             let request = MatchInput { path: reading, ..*request };
             let other = self.search(&request, has_claims).0.best?.entry;
-            (!std::ptr::eq(entry, other)).then_some(other)
+            let is_harmless =
+                std::ptr::eq(entry, other) || can_replace(route_of(&entry.value), route_of(&other.value));
+            (!is_harmless).then_some(other)
         };
 
         for (whole, rest) in path.readings().filter_map(|reading| without_host(prefix, reading)) {
@@ -121,6 +129,17 @@ impl<T> Table<T> {
         }
         None
     }
+}
+
+/// Whether a request gains nothing by going through `matched` instead of `other`.
+fn can_replace(matched: &Route, other: &Route) -> bool {
+    // A route that changes the path hides whatever the upstream has at the original one.
+    if other.strip_prefix || other.rewrite.is_some() {
+        return false;
+    }
+
+    let own = Protections { matches: &other.matches, strip_prefix: false, ..matched.protections() };
+    matched.action == other.action && own == other.protections()
 }
 
 /// What the upstream can read once `prefix` is stripped, if it takes the next segment for a host. Each has

@@ -120,7 +120,8 @@ impl<T> Table<T> {
     ) -> Result<Option<&'t Entry<T>>, Ambiguity<'t, 'p, T>> {
         let mut has_claims =
             |entry: &Entry<T>| entry.unmet_claim(|name, text| has(claims, name, text)).is_none();
-        if let Some(ambiguity) = spelled.and_then(|it| self.ambiguity(request, it, &mut has_claims)) {
+        if let Some(ambiguity) = spelled.and_then(|it| self.ambiguity(request, it, route_of, &mut has_claims))
+        {
             return Err(ambiguity);
         }
 

@@ -16,7 +16,7 @@ use crate::ip_restriction::IpRestriction;
 use crate::meter::Meter;
 
 /// The effective values that limit who may send which requests, and what they cost.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Protections<'a> {
     // Who may send requests.
     pub is_blocking: bool,
@@ -53,7 +53,7 @@ pub struct Protections<'a> {
 }
 
 /// The protocols that clients may upgrade to.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Upgrades<'a> {
     Any,
     Only(&'a [String]),

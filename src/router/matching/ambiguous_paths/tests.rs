@@ -10,7 +10,7 @@ use proptest::sample::select;
 use super::*;
 
 /// Routes as in a gateway configuration: name → the rest.
-fn table(rest: &[(&str, &str)]) -> Table<String> {
+fn table(rest: &[(&str, &str)]) -> Table<Route> {
     let mut text = "upstreams: {u: {endpoints: \"http://127.0.0.1:9000\"}}\nroutes:\n".to_owned();
     for (name, rest) in rest {
         text += &format!("  - {{name: {name}, upstream: u, access: public, {rest}}}\n");
@@ -19,11 +19,11 @@ fn table(rest: &[(&str, &str)]) -> Table<String> {
         .unwrap_or_else(|diagnostics| panic!("{diagnostics:#?}\n{text}"))
         .value
         .routes;
-    Table::new(routes.iter().map(|route| (route, route.name.to_string())))
+    Table::new(routes.iter().map(|route| (route, route.clone())))
 }
 
 /// The name of the matching route, `none`, or why the path is rejected.
-fn outcome(table: &Table<String>, path: &str) -> String {
+fn outcome(table: &Table<Route>, path: &str) -> String {
     let spelled = match path_normalization::read(path) {
         Ok(spelled) => spelled,
         Err(why) => return format!("400: {why}"),
@@ -32,10 +32,11 @@ fn outcome(table: &Table<String>, path: &str) -> String {
     let headers = HeaderMap::new();
     let address = IpAddr::from([127, 0, 0, 1]);
     let request = MatchInput::get("h", form, &headers, address);
-    let doubt = spelled.as_ref().and_then(|spelled| table.ambiguity(&request, spelled, &mut |_| true));
+    let doubt =
+        spelled.as_ref().and_then(|spelled| table.ambiguity(&request, spelled, |route| route, &mut |_| true));
     match (doubt, table.find(&request, |_| true)) {
         (Some(doubt), _) => format!("400: {}", doubt.why()),
-        (None, Ok(name)) => name.clone(),
+        (None, Ok(route)) => route.name.to_string(),
         (None, Err(_)) => "none".to_owned(),
     }
 }

@@ -139,13 +139,16 @@ fn conditions_match_as_in_kubernetes() {
 
 #[test]
 fn only_a_reachable_route_makes_a_path_ambiguous() {
-    let table = table(&["listeners: any, path: /a/b", "listeners: [any, sites], path: /", "path: /a/b"]);
+    let document =
+        configuration(&["listeners: any, path: /a/b", "listeners: [any, sites], path: /", "path: /a/b"]);
+    let routes = document.routes.iter().map(|route| (route, route.clone()));
+    let table = Table::with_listeners(&document.listeners, routes);
     let headers = HeaderMap::new();
     for path in ["/a%2Fb", "/a//b"] {
         let spelled = path_normalization::read(path).expect("valid").expect("not plain");
         for (listener, is_ambiguous) in [("any", true), ("sites", false)] {
             let request = format!("{listener} GET h {path}");
-            let found = table.ambiguity(&input(&request, &headers), &spelled, &mut |_| true);
+            let found = table.ambiguity(&input(&request, &headers), &spelled, |route| route, &mut |_| true);
             assert_eq!(found.is_some(), is_ambiguous, "{request}");
         }
     }

@@ -106,6 +106,29 @@ fn variants_combine_with_the_other_readings_of_a_path() {
 }
 
 #[test]
+fn a_path_that_is_cut_early_is_served_if_the_other_route_is_equivalent() {
+    for (difference, expected) in [
+        ("timeout: 5s", "unchanged"),
+        ("KEY", "400"),
+        ("quotas: [q]", "400"),
+        ("upstream: other", "400"),
+        ("strip_prefix: true", "400"),
+        ("headers: {request: {remove: [x-debug]}}", "400"),
+    ] {
+        let table = table(&[
+            "/; profile: transparent",
+            "/app; profile: transparent, strip_prefix: true",
+            &format!("/docs; {difference}, profile: transparent"),
+            &format!("/app/docs; {difference}, profile: transparent"),
+        ]);
+        for path in ["//x/docs", "/;%2Fx/docs%2Fa", "/app//x/docs"] {
+            assert_eq!(outcome(&table, path), expected, "{path} with {difference}");
+        }
+        assert_eq!(outcome(&table, "/docs%2Fa"), "400", "{difference}");
+    }
+}
+
+#[test]
 fn a_variant_is_guarded_only_if_its_route_lacks_the_protection() {
     for (protection, weaker) in [
         ("KEY", "forward_auth: {upstream: other, path: /}"),
