@@ -91,6 +91,13 @@ section! {
     }
 }
 
+impl RouteContract {
+    /// The effective mode of the operation with this `operationId`.
+    pub fn mode_of(&self, operation: &str) -> Mode {
+        self.operations.get(operation).and_then(|it| it.mode).unwrap_or(self.mode)
+    }
+}
+
 section! {
     /// How one operation of a contract is validated.
     stored pub struct OperationSettings {

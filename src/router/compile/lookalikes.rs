@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use config::access::CredentialLocation;
 use config::action::{Action, Partition, PartitionBy, Split, SplitOverride};
+use config::contract::Mode;
 use config::flag::Flag;
 use config::gateway::GatewayConfiguration;
 use config::quota::{KeyPart, Quota};
@@ -61,15 +62,17 @@ impl Compiler<'_> {
         names
     }
 
-    /// The headers that the route's contract validates, except those for which it also declares a look-alike.
+    /// The headers that the route's contract enforces, except those for which it also declares a look-alike.
     fn validated_names(&self, route: &Route) -> Vec<String> {
-        let Some(served) = route.contract.as_ref().and_then(|it| self.contracts.get(&it.name)) else {
-            return Vec::new();
-        };
+        let Some(settings) = &route.contract else { return Vec::new() };
+        let Some(served) = self.contracts.get(&settings.name) else { return Vec::new() };
 
-        let operations = served.compiled.operations().iter();
-        let mut names: BTreeSet<&str> = operations.flat_map(|operation| operation.header_names()).collect();
-        let imitated: BTreeSet<String> = names.iter().copied().filter_map(lookalike_of).collect();
+        let operations = served.compiled.operations();
+        let declared = operations.iter().flat_map(|operation| operation.header_names());
+        let imitated: BTreeSet<String> = declared.filter_map(lookalike_of).collect();
+
+        let enforced = operations.iter().filter(|operation| settings.mode_of(&operation.id) == Mode::Enforce);
+        let mut names: BTreeSet<&str> = enforced.flat_map(|operation| operation.header_names()).collect();
         names.retain(|name| lookalike_of(name).is_none() && !imitated.contains(*name));
         names.into_iter().map(str::to_owned).collect()
     }

@@ -209,7 +209,7 @@ impl ContractRule {
     }
 
     pub fn mode(&self, operation: &str) -> Mode {
-        self.settings.operations.get(operation).and_then(|it| it.mode).unwrap_or(self.settings.mode)
+        self.settings.mode_of(operation)
     }
 
     /// The rule that replaces the route's own for this operation.

@@ -312,6 +312,30 @@ routes: [{name: r, match: {path: /}, upstream: a, access: public, profile: trans
 }
 
 #[test]
+fn a_contract_drops_look_alike_headers_only_where_it_is_enforced() {
+    let cluster = Cluster::start(1, EMPTY);
+    let contract = "openapi: 3.1.0
+info: {title: Files, version: '1'}
+paths:
+  /files:
+    get: {operationId: list, parameters: [{name: X-Region, in: header, schema: {enum: [eu]}}]}
+    put: {operationId: store, parameters: [{name: X-Class, in: header, schema: {enum: [cold]}}]}";
+    std::fs::write(cluster.folder.path().join("files.yaml"), contract).expect("written");
+    ok(&cluster.apply(
+        "upstreams: {a: {endpoints: 'http://@UPSTREAM@'}}
+contracts: {files: {file: files.yaml}}
+routes: [{name: r, match: {path: /}, upstream: a, access: public, accept: [underscores], \
+    contract: {name: files, mode: report, operations: {store: {mode: enforce}}}}]",
+    ));
+
+    for (method, name, is_forwarded) in [("GET", "x_region", true), ("PUT", "x_class", false)] {
+        let response =
+            request(cluster.nodes[0].http, method, "/files", &[(name, "1")], "").expect("it listens");
+        assert_eq!((response.status, response.body.contains(name)), (200, is_forwarded), "{name}");
+    }
+}
+
+#[test]
 fn a_header_is_validated_wherever_the_client_chooses_its_value() {
     // given a numeric header, and routes that edit it
     let cluster = Cluster::start(1, EMPTY);
