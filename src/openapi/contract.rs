@@ -305,7 +305,9 @@ pub fn path_tree(operations: &[Operation], multi_segment: impl Fn(&Operation) ->
         };
 
         if operation.has_resource_names() {
-            tree.encoded.get_or_insert_default().insert(&operation.encoded_shape, None, operation.index);
+            let is_partial = |position: &usize| names[*position].as_ref().is_some_and(|name| name.is_partial);
+            let spanning = multi_segment(operation).filter(is_partial);
+            tree.encoded.get_or_insert_default().insert(&operation.encoded_shape, spanning, operation.index);
         }
         tree.insert(&operation.shape, position, operation.index);
         if let Some(folded) = &mut tree.folded {

@@ -1,4 +1,4 @@
-//! Matches the operations whose path parameters are [resource names](crate::ResourceName).
+//! Matches the operations whose path parameters are [resource names](ResourceName).
 
 use std::cmp::Reverse;
 
@@ -6,6 +6,7 @@ use message::received::Received;
 
 use super::paths::{PathTree, Segments};
 use super::{Call, CompiledContract, Operation};
+use crate::ResourceName;
 
 impl Operation {
     pub fn has_resource_names(&self) -> bool {
@@ -26,9 +27,9 @@ impl Operation {
         values.collect()
     }
 
-    fn matches_resource_names(&self, values: &[String]) -> bool {
+    fn matches_resource_names(&self, values: &[String], matches: fn(&ResourceName, &str) -> bool) -> bool {
         let mut pairs = self.resource_names.iter().zip(values);
-        pairs.all(|(name, value)| name.as_ref().is_none_or(|name| name.matches(value)))
+        pairs.all(|(name, value)| name.as_ref().is_none_or(|name| matches(name, value)))
     }
 }
 
@@ -54,7 +55,9 @@ impl CompiledContract {
             let Some((_, values)) = found else { continue };
             let operations = indexes.iter().map(|index| &self.operations[*index]);
             let mut matching: Vec<&Operation> = operations
-                .filter(|it| it.matches_query(request) && it.matches_resource_names(&values))
+                .filter(|it| {
+                    it.matches_query(request) && it.matches_resource_names(&values, ResourceName::may_match)
+                })
                 .collect();
 
             // As without encoding, `users/me` precedes `users/*`, which precedes `users/**`.
@@ -67,6 +70,11 @@ impl CompiledContract {
                 calls.push(Call { operation, path_parameters: values.clone(), contract: self });
             }
         }
+
+        // A pattern that describes the whole value precedes one that describes only a part.
+        calls.sort_by_key(|call| {
+            !call.operation.matches_resource_names(&call.path_parameters, ResourceName::matches)
+        });
         calls
     }
 }

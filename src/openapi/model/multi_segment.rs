@@ -59,17 +59,22 @@ impl<'d> Api<'d> {
 
     fn resource_name(&self, pattern: &str, is_marked: bool) -> Option<ResourceName> {
         // A marker allows any number of segments, and an unanchored pattern may describe only some of them.
-        if is_marked && !(pattern.starts_with('^') && pattern.ends_with('$')) {
+        let is_anchored = pattern.starts_with('^') && pattern.ends_with('$');
+        if is_marked && !is_anchored {
             return None;
         }
+
+        let schemas = &self.document["components"]["schemas"];
+        let is_generated = GRPC_STATUS_SCHEMAS.iter().any(|name| schemas.get(name).is_some());
         if pattern.contains('/') {
-            return ResourceName::from_pattern(pattern).filter(ResourceName::has_slash);
+            let mut name = ResourceName::from_pattern(pattern).filter(ResourceName::has_slash)?;
+            // grpc-gateway omits the anchors, but means the whole value.
+            name.is_partial = !is_anchored && !is_generated;
+            return Some(name);
         }
 
         // grpc-gateway writes these for `{name=**}` and `{name=operations}`. Elsewhere, `.+` only means "not
         // empty".
-        let schemas = &self.document["components"]["schemas"];
-        let is_generated = GRPC_STATUS_SCHEMAS.iter().any(|name| schemas.get(name).is_some());
         if is_generated && (pattern == ".+" || is_literal(pattern)) {
             return ResourceName::from_pattern(pattern);
         }

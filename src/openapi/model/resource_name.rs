@@ -7,8 +7,19 @@
 use crate::pattern;
 
 /// The segments of a parameter's value. At most one of them is [`Segment::Several`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ResourceName(Vec<Segment>);
+#[derive(Clone, Debug, Eq)]
+pub struct ResourceName {
+    segments: Vec<Segment>,
+    /// Whether a valid value can have more text around the segments, as with the pattern `^refs/heads`.
+    pub(crate) is_partial: bool,
+}
+
+/// Equal names give a parameter the same value for the same path.
+impl PartialEq for ResourceName {
+    fn eq(&self, other: &Self) -> bool {
+        self.segments == other.segments
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Segment {
@@ -51,15 +62,15 @@ impl ResourceName {
     fn new(segments: impl Iterator<Item = Option<Segment>>) -> Option<Self> {
         let segments: Vec<Segment> = segments.collect::<Option<_>>()?;
         let spanning = segments.iter().filter(|it| **it == Segment::Several).count();
-        (spanning <= 1).then_some(Self(segments))
+        (spanning <= 1).then_some(Self { segments, is_partial: false })
     }
 
     pub(super) fn has_slash(&self) -> bool {
-        self.0.len() > 1
+        self.segments.len() > 1
     }
 
     fn wildcards(&self) -> impl Iterator<Item = &Segment> {
-        self.0.iter().filter(|it| !matches!(it, Segment::Literal(_)))
+        self.segments.iter().filter(|it| !matches!(it, Segment::Literal(_)))
     }
 
     /// Which of its wildcards spans segments.
@@ -69,7 +80,7 @@ impl ResourceName {
 
     /// The name with one of `values` in place of each wildcard.
     pub(crate) fn fill(&self, values: &mut impl Iterator<Item = String>) -> String {
-        let segments = self.0.iter().map(|segment| match segment {
+        let segments = self.segments.iter().map(|segment| match segment {
             Segment::Literal(text) => text.clone(),
             Segment::One | Segment::Several => values.next().unwrap_or_default(),
         });
@@ -77,15 +88,29 @@ impl ResourceName {
     }
 
     pub(crate) fn matches(&self, value: &str) -> bool {
-        let Some(surplus) = value.split('/').count().checked_sub(self.0.len()) else { return false };
+        let Some(surplus) = value.split('/').count().checked_sub(self.segments.len()) else { return false };
 
         let mut parts = value.split('/');
-        let has_all = self.0.iter().all(|segment| match segment {
+        let has_all = self.segments.iter().all(|segment| match segment {
             Segment::Literal(text) => parts.next() == Some(text),
             Segment::One => parts.next().is_some(),
             Segment::Several => parts.nth(surplus).is_some(),
         });
         has_all && parts.next().is_none()
+    }
+
+    /// Like [`Self::matches`], but a partial name may be anywhere in the value. The parameter's schema then
+    /// decides whether the value is valid.
+    pub(crate) fn may_match(&self, value: &str) -> bool {
+        if !self.is_partial {
+            return self.matches(value);
+        }
+
+        let has_literals = self.segments.iter().all(|segment| match segment {
+            Segment::Literal(text) => value.contains(text.as_str()),
+            Segment::One | Segment::Several => true,
+        });
+        has_literals && value.split('/').count() >= self.segments.len()
     }
 
     /// How many `{}` these parameters have in the shape of their path. `None` is an ordinary parameter.

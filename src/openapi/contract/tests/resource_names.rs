@@ -76,6 +76,43 @@ fn a_resource_name_with_encoded_slashes_selects_the_same_operation() {
     }
 }
 
+/// A document that grpc-gateway has not written.
+fn repository() -> CompiledContract {
+    let mut document = document(&[
+        ("branch", "/git/{name}", &["^refs/heads"]),
+        ("main", "/git/{name_1}", &["^refs/heads/main$"]),
+        ("project", "/projects/{id}", &["[a-z]+/[a-z]+"]),
+    ]);
+    document["definitions"] = json!({});
+    compile(&document.to_string())
+}
+
+#[test]
+fn a_value_can_be_longer_than_its_unanchored_pattern() {
+    let contract = repository();
+    for (target, expected) in [
+        ("/git/refs%2Fheads%2Ffix", "branch refs/heads/fix"),
+        ("/git/refs%2Fheads%2Fmain", "main refs/heads/main"),
+        ("/git/x%2Frefs%2Fheads", "400"),
+        ("/git/refs%2Ftags%2Fv1", "404"),
+        ("/git/refs/heads/fix", "404"),
+        ("/projects/a%2Fb%2Fc", "project a/b/c"),
+        ("/projects/a/b", "project a/b"),
+    ] {
+        assert_eq!(outcome(&contract, target), expected, "{target}");
+    }
+}
+
+#[test]
+fn multi_segment_applies_to_a_parameter_with_an_unanchored_pattern() {
+    let contract = repository();
+    let tree = path_tree(contract.operations(), |_| Some(0));
+
+    let call = contract.find_in(&tree, "", &request("GET /git/refs/heads/fix", &[])).ok().flatten();
+
+    assert_eq!(call.expect("a call").path_parameters, ["refs/heads/fix"]);
+}
+
 #[test]
 fn a_pattern_that_requires_no_slash_matches_one_segment() {
     for pattern in [".+", "[^/]+", "[a-z/]+", "a/?b", "a/b|ab", "(a/)?a?b"] {
