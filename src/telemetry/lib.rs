@@ -145,7 +145,7 @@ impl Telemetry {
             .iter()
             .flat_map(|recent| recent.held.lock().1.failed_or_rejected(filter, limit))
             .collect();
-        failure_list::merge(all, filter, limit)
+        failure_list::merge(all, limit)
     }
 
     /// The number of stored records, and of requests that sampling skipped.

@@ -146,7 +146,7 @@ impl Records {
                 let route = it.route.as_ref().map(|(name, _)| name.as_str());
                 query.matches(it.tenant.as_ref().map(TenantId::as_str), route, it.status, it.reason)
             });
-            failure_list::select(matching, Record::group, query, limit)
+            failure_list::select(matching, Record::group, limit)
                 .into_iter()
                 .map(Record::to_api)
                 .collect::<Vec<_>>()

@@ -5,7 +5,7 @@ import { send } from "./api.js";
 import { lineChart, stackedChart } from "./chart.js";
 import { at, draw, make, mark, show, table, tenantLink } from "./dom.js";
 import { count, plural, quotaLimit, rate, time, took, whole } from "./format.js";
-import { explain, requestTable } from "./requests.js";
+import { explain, requestTable, withFew429s } from "./requests.js";
 import { compare } from "./rollback.js";
 import { updateQuotas } from "./tenants.js";
 
@@ -140,7 +140,7 @@ function render(all) {
   const ago = all.from_ms ? `in the last ${Math.max(1, Math.round(wait))} min` : "yet";
   show("busiest", tenants("Top tenants", all.busiest, "bar", `No requests ${ago}.`));
   show("refused", tenants("Rate-limited tenants", all.most_refused, "bar hot", `No rate-limited requests ${ago}.`));
-  show("bad", requestTable(all.requests.slice(0, 12)));
+  show("bad", requestTable(withFew429s(all.requests).slice(0, 12)));
 
   const state = (it) => {
     // A node that has not asked it yet knows nothing of it.

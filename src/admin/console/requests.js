@@ -63,6 +63,16 @@ export const requestTable = (requests, ifEmpty = "No recent failed or rejected r
   ["Request", (it) => make("button", { class: "id", click: () => explain(it.id), "aria-label": `Explain request ${it.id}` }, `…${it.id.slice(-8)}`)],
 ], requests, ifEmpty);
 
+/**
+ * Keeps three 429s of each tenant, so that a short list has room for other failures.
+ * @param {RequestRecord[]} requests
+ */
+export const withFew429s = (requests) => requests.filter((request, index) => {
+  const caller = request.tenant ?? request.route;
+  const newer = requests.slice(0, index).filter((it) => it.status === 429 && (it.tenant ?? it.route) === caller);
+  return request.status !== 429 || newer.length < 3;
+});
+
 /** @param {string[]} nodes */
 export const unreachableWarning = (nodes) => (nodes.length ? warning(`Without ${nodes.join(", ")}, which did not respond.`) : null);
 
@@ -74,7 +84,8 @@ export async function recentFailures(filter) {
   const query = new URLSearchParams(filter);
   /** @type {FailedRequests} */
   const { requests, silent } = await call(`v1/requests?${query}`);
-  return [unreachableWarning(silent), requestTable(requests.slice(0, EXCERPT_ROWS)), requests.length ? link(`#/requests?${query}`, "Show more and filter") : null];
+  const shown = "tenant" in filter ? requests : withFew429s(requests);
+  return [unreachableWarning(silent), requestTable(shown.slice(0, EXCERPT_ROWS)), requests.length ? link(`#/requests?${query}`, "Show more and filter") : null];
 }
 
 /** @type {import("./pages.js").Page} */
@@ -85,7 +96,7 @@ export function requestsPage(_, filters) {
     "request-list": list.then(({ requests, silent }) => [
       unreachableWarning(silent),
       requestTable(requests, "No recent request matches."),
-      hint("Up to 50 matches, newest first. Filter by tenant or status to see more than three of a tenant's 429s. Busy nodes keep only a sample; the access log has every request."),
+      hint("Up to 50 matches, newest first. Busy nodes keep only a sample; the access log has every request."),
     ]),
     reasons: list.then(({ requests }) => [...new Set(requests.map((it) => it.reason))].sort().map((it) => it && new Option(it)), () => []),
   };

@@ -104,7 +104,7 @@ impl From<StatusFilter> for String {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct FailedRequests {
     /// At most 50, newest first. Each combination of tenant and status gets one entry before any gets a
-    /// second. Without a filter by tenant, status or reason, a tenant has at most three with status 429.
+    /// second.
     pub requests: Vec<RequestRecord>,
     /// Nodes that did not respond.
     #[serde(rename = "silent")]

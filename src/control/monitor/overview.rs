@@ -68,7 +68,7 @@ impl Monitor {
             let of_tenant = RequestsQuery { tenant: tenant.cloned(), ..RequestsQuery::default() };
             self.failed_requests(of_tenant).await.requests
         } else {
-            requests::merge(failed_requests, &RequestsQuery::default())
+            requests::merge(failed_requests)
         };
 
         Overview {

@@ -101,7 +101,7 @@ impl Monitor {
             }
         }
 
-        let mut requests = merge(by_node, &query);
+        let mut requests = merge(by_node);
         let configuration = self.node.replica.view().configuration.clone().unwrap_or_default();
         for record in &mut requests {
             record.advice = advice(record, &configuration);
@@ -120,12 +120,12 @@ impl Monitor {
 }
 
 /// Merges the records of several nodes, newest first, and sets their `node`.
-pub(super) fn merge(by_node: Vec<(String, Vec<RequestRecord>)>, query: &RequestsQuery) -> Vec<RequestRecord> {
+pub(super) fn merge(by_node: Vec<(String, Vec<RequestRecord>)>) -> Vec<RequestRecord> {
     let mut all = Vec::new();
     for (node, records) in by_node {
         all.extend(records.into_iter().map(|record| RequestRecord { node: node.clone(), ..record }));
     }
-    failure_list::merge(all, query, RECORDS_MAX)
+    failure_list::merge(all, RECORDS_MAX)
 }
 
 /// What the route's issuers require of the token that they have rejected. Empty if the configuration has
