@@ -4,7 +4,8 @@
     simulation/mutants/refresh.py REVISION      a revision to which the patches still apply
 
 Each mutation is transferred token by token, so it follows moved files, renamed identifiers, rewritten comments and
-reformatting. Read the resulting diff. Patches that are reported as failed must be rewritten by hand.
+reformatting. Read the resulting diff. Patches that are reported as failed must be rewritten by hand. So must two patches
+that apply alone but not together, because one changes a context line of the other.
 """
 
 import collections
@@ -99,14 +100,21 @@ def refresh(patch: Path, revision: str) -> None:
     patch.write_text(text[: text.index("diff --git ")] + "".join(diffs))
 
 
-def applies(patch: Path) -> bool:
-    return subprocess.run(["git", "apply", "--check", str(patch)], cwd=ROOT, capture_output=True, check=False).returncode == 0
+def apply_errors(patches: list[Path]) -> str:
+    """Returns git's errors for applying the patches one after the other, or nothing if all apply."""
+    text = "".join(patch.read_text() for patch in patches)
+    try:
+        run("git", "apply", "--check", stdin=text)
+    except subprocess.CalledProcessError as error:
+        return str(error.stderr)
+    return ""
 
 
 def main(revision: str) -> int:
     status = 0
-    for patch in sorted(Path(__file__).resolve().parent.glob("*.patch")):
-        if applies(patch):
+    patches = sorted(Path(__file__).resolve().parent.glob("*.patch"), key=lambda patch: patch.stem)
+    for patch in patches:
+        if not apply_errors([patch]):
             continue
         try:
             refresh(patch, revision)
@@ -114,6 +122,10 @@ def main(revision: str) -> int:
         except (TransferError, subprocess.CalledProcessError) as error:
             print(f"{patch.stem}: FAILED: {error}")
             status = 1
+
+    if status == 0 and (errors := apply_errors(patches)):
+        print(f"The patches do not apply together:\n{errors}")
+        return 1
     return status
 
 

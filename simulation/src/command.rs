@@ -310,7 +310,7 @@ impl Cli {
 
                 let source = plan_source.clone();
                 let plan = Box::new(move |seed| source.plan(Some(seed)));
-                let sweep = Sweep { seeds, jobs, keep_going, program: std::env::current_exe()?, plan };
+                let sweep = Sweep { seeds, jobs, keep_going, program: process::Program::current()?, plan };
                 let swept = sweep.run()?;
                 report_sweep(&swept, &draw, junit.as_deref())?;
 

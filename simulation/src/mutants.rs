@@ -1,9 +1,10 @@
 //! Mutation testing of the invariants. Each `simulation/mutants/*.patch` is one plausible bug in the product.
-//! It is applied to a clone of the current commit, and a simulator built from that clone searches for an
-//! invariant violation. A surviving mutant shows a gap in the invariants or the faults.
+//! All of them are applied to a clone of the current commit and compiled once, and an environment variable
+//! activates one at a time (mutant schemata). That simulator searches for an invariant violation. A surviving
+//! mutant shows a gap in the invariants or the faults.
 //!
-//! A violation only counts if the same plan passes without the mutant. Results are saved as they arrive, so
-//! an interrupted search can resume.
+//! A failure only counts if the same plan or test passes in the same build with no active mutant. Results are
+//! saved as they arrive, so an interrupted search can resume.
 
 mod error;
 mod finding;
@@ -24,7 +25,7 @@ use self::patch::{Mutant, Search};
 use self::scratch::{Scratch, last};
 use crate::error::SimulatorError;
 use crate::plan::Plan;
-use crate::run::process;
+use crate::run::process::{self, Program};
 use crate::run::report::{Files, Report, Violation};
 use crate::run::sweep::{Sweep, seeds};
 
@@ -58,10 +59,21 @@ pub struct Options {
 /// If the patches, the clone or the results file cannot be prepared.
 pub fn run(options: &Options) -> Result<ExitCode, SimulatorError> {
     let root = scratch::root()?;
-    let mutants = chosen(patch::all(&root.join(patch::FOLDER))?, &options.only)?;
-    let scratch = Scratch::of(&root, &options.scratch)?;
+    let patches = patch::all(&root.join(patch::FOLDER))?;
+    let mutants = chosen(&patches, &options.only)?;
+    let scratch = Scratch::of(&root, &options.scratch, options.opt_level)?;
     let file = options.results.clone().unwrap_or_else(|| options.scratch.join("results.jsonl"));
     let mut findings = Findings::open(&file, scratch.sources())?;
+
+    // The build has every patch, so that another `--only` reuses it.
+    scratch.check_out(&patches)?;
+    let needs_simulator = |mutant: &Mutant| {
+        !matches!(mutant.search, Search::Test(_)) && findings.of(mutant, &options.seeds).is_none()
+    };
+    if mutants.iter().any(needs_simulator) {
+        note!("building the simulator with all {} mutants", patches.len());
+        scratch.build()?;
+    }
 
     let mut failures = Vec::new();
     for (number, mutant) in mutants.iter().enumerate() {
@@ -97,12 +109,12 @@ pub fn run(options: &Options) -> Result<ExitCode, SimulatorError> {
     Ok(if count == all.len() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn chosen(all: Vec<Mutant>, only: &[String]) -> Result<Vec<Mutant>, MutantError> {
+fn chosen(all: &[Mutant], only: &[String]) -> Result<Vec<Mutant>, MutantError> {
     if let Some(unknown) = only.iter().find(|only| !all.iter().any(|mutant| mutant.name == **only)) {
         let known = all.iter().map(|mutant| mutant.name.clone()).collect();
         return Err(MutantError::Unknown { name: unknown.clone(), known });
     }
-    Ok(all.into_iter().filter(|mutant| only.is_empty() || only.contains(&mutant.name)).collect())
+    Ok(all.iter().filter(|mutant| only.is_empty() || only.contains(&mutant.name)).cloned().collect())
 }
 
 struct Searched {
@@ -110,19 +122,18 @@ struct Searched {
     runs: u64,
 }
 
-/// Applies one mutant and searches for a violation.
+/// Activates one mutant and searches for a violation.
 fn test_mutant(mutant: &Mutant, scratch: &Scratch, options: &Options) -> Result<Finding, MutantError> {
     let begun = Instant::now();
-    scratch.apply(mutant)?;
     let searched = match &mutant.search {
-        Search::Test(command) => test(command, scratch)?,
+        Search::Test(command) => test(command, mutant, scratch)?,
         &Search::Random(workload) => {
             let plan = move |seed| Plan::generate(seed, workload);
-            sweep(scratch.build(options.opt_level)?, plan, options)?
+            sweep(&scratch.simulator(mutant), plan, options)?
         }
         Search::Plan(file) => {
             let plan = Plan::read(&scratch.tree().join(file))?;
-            replay(scratch.build(options.opt_level)?, &plan, options)?
+            replay(&scratch.simulator(mutant), &plan, options)?
         }
     };
 
@@ -139,28 +150,33 @@ fn test_mutant(mutant: &Mutant, scratch: &Scratch, options: &Options) -> Result<
 
 /// Searches with generated plans, seed by seed.
 fn sweep(
-    program: PathBuf,
+    program: &Program,
     plan: impl Fn(u64) -> Plan + Sync + Clone + 'static,
     options: &Options,
 ) -> Result<Searched, MutantError> {
     let seeds = options.seeds.clone();
     let jobs = options.jobs;
     let drawn = plan.clone();
-    let swept =
-        Sweep { seeds, jobs, keep_going: false, program, plan: Box::new(move |seed| Ok(drawn(seed))) };
+    let swept = Sweep {
+        seeds,
+        jobs,
+        keep_going: false,
+        program: program.clone(),
+        plan: Box::new(move |seed| Ok(drawn(seed))),
+    };
     let swept = swept.run()?;
     let found = swept.broken.into_iter().next();
     if let Some(report) = &found {
-        holds_without(&plan(report.seed))?;
+        holds_without(program, &plan(report.seed))?;
     }
     Ok(Searched { found, runs: swept.ran.len() as u64 })
 }
 
 /// Searches with one plan as it is, and then with other seeds.
-fn replay(program: PathBuf, plan: &Plan, options: &Options) -> Result<Searched, MutantError> {
-    let first = process::run_by(&program, plan, &Files::default())?;
+fn replay(program: &Program, plan: &Plan, options: &Options) -> Result<Searched, MutantError> {
+    let first = process::run_by(program, plan, &Files::default())?;
     if first.broken.is_some() {
-        holds_without(plan)?;
+        holds_without(program, plan)?;
         return Ok(Searched { found: Some(first), runs: 1 });
     }
     let plan = plan.clone();
@@ -168,8 +184,10 @@ fn replay(program: PathBuf, plan: &Plan, options: &Options) -> Result<Searched, 
     Ok(Searched { runs: swept.runs + 1, ..swept })
 }
 
-fn holds_without(plan: &Plan) -> Result<(), MutantError> {
-    let report = process::run(plan, &Files::default())?;
+/// Checks that the plan passes in the same build with no active mutant.
+fn holds_without(program: &Program, plan: &Plan) -> Result<(), MutantError> {
+    let baseline = Program { path: program.path.clone(), mutant: None };
+    let report = process::run_by(&baseline, plan, &Files::default())?;
     match report.broken {
         None => Ok(()),
         Some(broken) => Err(MutantError::BaselineFails {
@@ -180,13 +198,19 @@ fn holds_without(plan: &Plan) -> Result<(), MutantError> {
     }
 }
 
-/// Runs tests that the mutant must make fail.
-fn test(command: &str, scratch: &Scratch) -> Result<Searched, MutantError> {
-    let built = scratch.shell(&format!("{command} --no-run"))?;
+/// Runs a test that must pass without the mutant, and fail with it.
+fn test(command: &str, mutant: &Mutant, scratch: &Scratch) -> Result<Searched, MutantError> {
+    let built = scratch.shell(&format!("{command} --no-run"), None)?;
     if !built.is_success {
         return Err(MutantError::Build { output: last(&built.output) });
     }
-    let ran = scratch.shell(command)?;
+
+    let baseline = scratch.shell(command, None)?;
+    if !baseline.is_success {
+        return Err(MutantError::BaselineTestFails { output: last(&baseline.output) });
+    }
+
+    let ran = scratch.shell(command, Some(mutant))?;
     if ran.is_success {
         return Ok(Searched { found: None, runs: 1 });
     }

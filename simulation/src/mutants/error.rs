@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::patch::{FIELDS, FOLDER};
+use super::patch::{FIELDS, FOLDER, GUARD};
 use crate::error::{FileError, PlanError};
 
 #[derive(Debug, thiserror::Error)]
@@ -20,12 +20,17 @@ pub enum MutantError {
     Spawn { program: String, source: io::Error },
     #[error("git failed:\n{output}")]
     Git { output: String },
-    #[error("The patch does not apply to commit {commit}. Regenerate it with {FOLDER}/refresh.py.\n{source}")]
-    StalePatch { commit: String, source: Box<Self> },
-    #[error("The mutant does not compile. Fix the patch:\n{output}")]
+    #[error(
+        "{name} does not apply to commit {commit} after the patches before it. Regenerate it with \
+         {FOLDER}/refresh.py.\n{source}"
+    )]
+    StalePatch { name: String, commit: String, source: Box<Self> },
+    #[error("The mutants do not compile. Fix the patch that changes this code:\n{output}")]
     Build { output: String },
     #[error("The test command failed, but no test did:\n{output}")]
     NoFailedTest { output: String },
+    #[error("The test fails even without the mutant:\n{output}")]
+    BaselineTestFails { output: String },
     #[error("Seed {seed} violates {invariant} even without the mutant: {description}")]
     BaselineFails { seed: u64, invariant: String, description: String },
     #[error(transparent)]
@@ -36,11 +41,13 @@ pub enum MutantError {
     Process(#[from] io::Error),
 }
 
-/// An invalid header of a mutant patch.
+/// A mutant patch with an invalid header, or without a guarded diff.
 #[derive(Debug, thiserror::Error)]
 pub enum HeaderError {
     #[error("no line starts with `diff --git`")]
     NoDiff,
+    #[error("no added line contains `{GUARD}`, so the change would also affect every other mutant")]
+    NoGuard,
     #[error("found {line:?} in the header, expected `# FIELD: VALUE`")]
     Syntax { line: String },
     #[error("unknown or duplicate field {field:?}, expected each of {} once", FIELDS.join(", "))]

@@ -25,7 +25,7 @@ pub struct Finding {
     /// The seed and its violation, or `None` if the mutant survived.
     pub found: Option<(u64, Violation)>,
     pub runs: u64,
-    /// Including the build.
+    /// Excludes the build of the simulator, but includes that of a test.
     pub seconds: u64,
 }
 

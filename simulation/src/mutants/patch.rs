@@ -9,9 +9,12 @@
 //! # search: random                                   with generated plans, seed by seed
 //! # search: random held-slots                        likewise, with this workload instead of `rate-limits`
 //! # search: plan simulation/mutants/plans/some.yaml  with this plan, seed by seed
-//! # search: test cargo test …                        these tests must fail
+//! # search: test cargo test …                        this test must fail, and pass without the mutant
 //! diff --git …
 //! ```
+//!
+//! All patches are compiled together, so each guards its change with the condition `MUTATED`, as in
+//! `if MUTATED { wrong } else { right }`. While that is false, the code must behave exactly as the product.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,10 +22,13 @@ use std::path::{Path, PathBuf};
 
 use super::error::{HeaderError, MutantError};
 use crate::error::FileError;
+use crate::run::process::ACTIVE_MUTANT;
 use crate::setup::Workload;
 
 /// The folder of the patches, from the repository's root.
 pub const FOLDER: &str = "simulation/mutants";
+/// In a patch, the condition that is true while its mutant is active.
+pub const GUARD: &str = "MUTATED";
 
 /// How to search for a mutant's effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,9 +86,12 @@ impl Mutant {
     /// Reads the file `name`.patch.
     ///
     /// # Errors
-    /// If its header is invalid.
+    /// If its header is invalid, or its diff has no guard.
     pub fn parse(name: &str, text: &str) -> Result<Self, HeaderError> {
-        let (head, _) = text.split_once("\ndiff --git ").ok_or(HeaderError::NoDiff)?;
+        let (head, diff) = text.split_once("\ndiff --git ").ok_or(HeaderError::NoDiff)?;
+        if !diff.lines().any(|line| line.starts_with('+') && line.contains(GUARD)) {
+            return Err(HeaderError::NoGuard);
+        }
 
         let mut fields = BTreeMap::new();
         for line in head.lines() {
@@ -113,6 +122,20 @@ impl Mutant {
             search: Search::parse(field("search")?)?,
             text: text.to_owned(),
         })
+    }
+
+    /// The patch to apply, in which each [`GUARD`] is a cached check of the environment.
+    pub fn expanded(&self) -> String {
+        // The check is one line, so the hunks keep their lengths. Unlike a bare block, a call is a valid
+        // operand at the start of a statement.
+        let name = &self.name;
+        let check = format!(
+            "std::convert::identity({{ \
+             static IS_ACTIVE: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| \
+             std::env::var({ACTIVE_MUTANT:?}).is_ok_and(|active| active == {name:?})); \
+             *IS_ACTIVE }})"
+        );
+        self.text.replace(GUARD, &check)
     }
 }
 
@@ -153,9 +176,9 @@ mod tests {
         all(&root().join(FOLDER)).unwrap_or_else(|why| panic!("{why}"))
     }
 
-    /// `-p quorumgate-router a::b` tests `src/router/a/b`. A filter that matches no test would succeed with
-    /// any mutant.
-    fn tested_module(command: &str) -> PathBuf {
+    /// Whether the package of `cargo test -p PACKAGE --lib TEST` has that test. A filter that matches no test
+    /// would succeed with any mutant.
+    fn test_exists(command: &str) -> bool {
         let after = |option: &str| command.split(' ').skip_while(|word| *word != option).nth(1);
         let package = after("-p").expect("the command names a package");
         let sources = match package.trim_start_matches("quorumgate-") {
@@ -163,8 +186,11 @@ mod tests {
             "state" => "cluster/state".to_owned(),
             name => format!("src/{name}"),
         };
-        let filter = command.rsplit(' ').next().filter(|last| *last != package).unwrap_or_default();
-        root().join(sources).join(filter.trim_end_matches("::").replace("::", "/"))
+
+        let definition = format!("fn {}()", after("--lib").expect("the command names a test"));
+        let mut grep = Command::new("grep");
+        grep.arg("-rqF").arg(definition).arg(root().join(sources));
+        grep.status().expect("grep is installed").success()
     }
 
     #[test]
@@ -191,9 +217,7 @@ mod tests {
                     Plan::read(&root().join(file)).unwrap_or_else(|why| panic!("{name}: {why}"));
                 }
                 Search::Test(command) => {
-                    let module = tested_module(command);
-                    let is_there = module.is_dir() || module.with_extension("rs").is_file();
-                    assert!(is_there, "{name}: found no module {module:?}, whose tests should fail");
+                    assert!(test_exists(command), "{name}: `{command}` matches no test");
                 }
             }
         }
@@ -201,28 +225,24 @@ mod tests {
     }
 
     #[test]
-    fn every_patch_applies_to_the_sources_as_they_are() {
-        let mut stale = Vec::new();
-        for mutant in all_mutants() {
-            let file = root().join(FOLDER).join(format!("{}.patch", mutant.name));
-            let applied =
-                Command::new("git").current_dir(root()).args(["apply", "--check"]).arg(file).output();
-            let applied = applied.expect("git is installed");
-            if !applied.status.success() {
-                stale.push(format!("{}: {}", mutant.name, String::from_utf8_lossy(&applied.stderr)));
-            }
-        }
-        assert!(
-            stale.is_empty(),
-            "regenerate these with simulation/mutants/refresh.py:\n{}",
-            stale.join("\n")
-        );
+    fn all_patches_apply_together() {
+        // Within one file, git checks each diff against the result of the earlier ones.
+        let patches: String = all_mutants().iter().map(Mutant::expanded).collect();
+        let file = tempfile::NamedTempFile::new().expect("the disk has room");
+        fs::write(file.path(), patches).expect("the disk has room");
+
+        let applied =
+            Command::new("git").current_dir(root()).args(["apply", "--check"]).arg(file.path()).output();
+        let applied = applied.expect("git is installed");
+
+        let errors = String::from_utf8_lossy(&applied.stderr);
+        assert!(applied.status.success(), "regenerate the patches with {FOLDER}/refresh.py:\n{errors}");
     }
 
     #[test]
     fn an_invalid_header_is_rejected() {
         let good = "# name: a\n# mistake: b\n# rule: c\n# noticed by: exact, calm\n# search: random\n\
-                    diff --git a/x b/x\n";
+                    diff --git a/x b/x\n+MUTATED\n";
         let mutant = Mutant::parse("a", good).expect("nothing is wrong with it");
         assert_eq!(
             (mutant.noticed_by, mutant.search),
@@ -236,5 +256,6 @@ mod tests {
         assert!(refused("random", "luck") && refused("random", "test cargo test -- --nocapture"));
         assert!(refused("random", "random luck") && !refused("random", "random overruns"));
         assert!(refused("diff --git", "index"));
+        assert!(refused("+MUTATED", "+true"));
     }
 }

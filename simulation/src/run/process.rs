@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,28 +21,50 @@ use crate::machine::clock::SIMULATED_MS;
 use crate::plan::Plan;
 use crate::run::report::{Files, Report, Run, Violation};
 
+/// The environment variable that names the active mutant. Only the build with all mutants reads it.
+pub const ACTIVE_MUTANT: &str = "QUORUMGATE_MUTANT";
+
+/// A build of the simulator.
+#[derive(Clone)]
+pub struct Program {
+    pub path: PathBuf,
+    /// The value of [`ACTIVE_MUTANT`].
+    pub mutant: Option<String>,
+}
+
+impl Program {
+    /// The running binary. Its children inherit the active mutant, so that a finding can be replayed.
+    ///
+    /// # Errors
+    /// If its path is unknown.
+    pub fn current() -> io::Result<Self> {
+        Ok(Self { path: std::env::current_exe()?, mutant: std::env::var(ACTIVE_MUTANT).ok() })
+    }
+}
+
 /// Runs a plan in a process of its own.
 ///
 /// # Errors
 /// If the process cannot be started, read its plan or write its files. A crash is not an error: it is
 /// reported as a violation.
 pub fn run(plan: &Plan, files: &Files) -> io::Result<Report> {
-    run_by(&std::env::current_exe()?, plan, files)
+    run_by(&Program::current()?, plan, files)
 }
 
 /// Like [`run`], with another build of the simulator.
 ///
 /// # Errors
 /// As [`run`].
-pub fn run_by(program: &Path, plan: &Plan, files: &Files) -> io::Result<Report> {
+pub fn run_by(program: &Program, plan: &Plan, files: &Files) -> io::Result<Report> {
     run_in_child(program, plan, files).map(|run| run.report)
 }
 
-fn run_in_child(program: &Path, plan: &Plan, files: &Files) -> io::Result<Run> {
+fn run_in_child(program: &Program, plan: &Plan, files: &Files) -> io::Result<Run> {
     // Keeps the linker from discarding it.
     std::hint::black_box(&BEFORE_MAIN);
 
-    let mut child = Command::new(program);
+    let mut child = Command::new(&program.path);
+    child.env(ACTIVE_MUTANT, program.mutant.as_deref().unwrap_or_default());
     child.env(IS_CHILD, serde_json::to_string(files).map_err(io::Error::other)?);
     child.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = child.spawn()?;
@@ -73,7 +95,7 @@ pub fn run_all<'p>(
     files: &Files,
     progress: &(dyn Fn(usize) + Sync),
 ) -> io::Result<Vec<Run>> {
-    let program = std::env::current_exe()?;
+    let program = Program::current()?;
     let plans: Vec<&Plan> = plans.collect();
     let next = AtomicUsize::new(0);
     let reports = Mutex::new(BTreeMap::new());

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal;
 use std::ops::Range;
-use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
@@ -13,7 +12,7 @@ use gateway_io::{note, print};
 use crate::error::PlanError;
 use crate::history::recorder::Counts;
 use crate::plan::{Plan, bounds};
-use crate::run::process;
+use crate::run::process::{self, Program};
 use crate::run::report::{Files, Report};
 
 pub struct Sweep {
@@ -23,7 +22,7 @@ pub struct Sweep {
     /// Whether the other seeds are run after one has violated an invariant.
     pub keep_going: bool,
     /// The simulator that runs them.
-    pub program: PathBuf,
+    pub program: Program,
     /// Builds the plan of a seed.
     pub plan: Box<dyn Fn(u64) -> Result<Plan, PlanError> + Sync>,
 }
