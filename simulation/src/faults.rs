@@ -12,7 +12,7 @@ mod targeted;
 
 pub use accounts::{many_adjustments, with_accounts};
 pub use billing::with_billing;
-pub use draw::with_rate_limits;
+pub use draw::{with_rate_limits, with_varied_rate_limits};
 pub use kind::{
     ALIASES, CaFault, Fault, FaultKind, NAMES, NonVoterFault, ProviderFault, TenantChange, Unsynced,
     UpstreamFault, WhichNode, current_name,
@@ -22,5 +22,5 @@ pub use sentence::manual;
 pub use several_nodes::parse_all;
 pub use targeted::{
     with_certificates, with_held_slots, with_machines, with_outages, with_quorum_loss, with_rollouts,
-    with_slot_queues, with_snapshots, with_surges,
+    with_slot_queues, with_snapshots, with_surges, with_varied_machines,
 };

@@ -124,10 +124,12 @@ impl Plan {
             Workload::Rollouts => faults::with_rollouts,
             Workload::QuorumLoss => faults::with_quorum_loss,
             Workload::Outages => faults::with_outages,
+            Workload::Machines if flags.is_varied => faults::with_varied_machines,
             Workload::Machines => faults::with_machines,
             Workload::RateShares | Workload::Draws => faults::with_surges,
             Workload::Billing if setup.has_accounts() => faults::with_billing,
             _ if setup.has_accounts() => faults::with_accounts,
+            Workload::RateLimits if flags.is_varied => faults::with_varied_rate_limits,
             _ => faults::with_rate_limits,
         };
         let mut faults = generate(seed, setup, until_ms, &kinds);
@@ -349,6 +351,16 @@ mod tests {
                 assert_eq!(Plan::parse(&text).unwrap_or_else(|error| panic!("{error}\n{text}")), plan);
             }
         }
+    }
+
+    #[test]
+    fn the_disk_of_the_leader_hangs_in_at_least_5_percent_of_the_seeds() {
+        let hang = FaultKind::DiskHang { node: faults::WhichNode::Leader };
+        let seeds = (0..300).filter(|seed| Workload::of_seed(*seed) == Workload::Machines);
+        let plans = seeds.map(|seed| Plan::generate(seed, Workload::Machines));
+
+        let count = plans.filter(|plan| plan.faults.iter().any(|fault| fault.kind == hang)).count();
+        assert!(count >= 15, "{count} of 300");
     }
 
     #[test]

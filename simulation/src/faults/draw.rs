@@ -18,6 +18,9 @@ const FAULTS_MAX: u64 = 12;
 /// Fault kinds per seed. A few at a time find more bugs than all at once.
 const KINDS_MIN: u64 = 2;
 const KINDS_MAX: u64 = 7;
+/// Kinds whose required events a sweep of a few hundred seeds could miss. Other workloads omit the first four,
+/// and the last two must hit the right node or moment.
+const RARE: [&str; 6] = ["key-flood", "long-bodies", "trial", "canary", "no-secret", "cut-join"];
 
 /// Generates the faults of a plan without accounts. See [`draw`].
 pub fn with_rate_limits(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
@@ -27,6 +30,24 @@ pub fn with_rate_limits(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str
         faults.extend(alone(seed, setup.nodes, until_ms));
         faults.sort_by_key(|fault| fault.at_ms);
     }
+    faults
+}
+
+/// Like [`with_rate_limits`], and adds each [`RARE`] kind to a quarter of the plans.
+pub fn with_varied_rate_limits(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
+    if until_ms == 0 {
+        return Vec::new();
+    }
+
+    let mut faults = with_rate_limits(seed, setup, until_ms, allowed);
+    let mut random = Random::new(seed, "rare faults");
+    for name in RARE {
+        if random.one_in(4) && allowed.contains(&name) {
+            faults.push(draw_fault(name, setup.nodes, until_ms, &setup.upstreams(), &mut random));
+        }
+    }
+
+    faults.sort_by_key(|fault| fault.at_ms);
     faults
 }
 
@@ -54,16 +75,21 @@ pub fn draw(seed: u64, nodes: u8, until_ms: u64, allowed: &[&str], upstreams: &[
     let mut faults = Vec::new();
     for _ in 0..random.within(FAULTS_MIN..=FAULTS_MAX) {
         let name = *random.pick::<&str>(&kinds);
-        let kind = draw_kind(name, nodes, upstreams, &mut random);
-        let at_ms = random.within(0..=until_ms * 9 / 10);
-        let for_ms = duration_ms(&kind, &mut random).min(until_ms - at_ms);
-        faults.push(Fault { at_ms, for_ms, kind });
+        faults.push(draw_fault(name, nodes, until_ms, upstreams, &mut random));
     }
 
     add_rollbacks(&mut faults, seed, until_ms);
     faults.sort_by_key(|fault| fault.at_ms);
     keep_a_majority_of_disks(&mut faults, nodes);
     faults
+}
+
+/// Draws one fault of the kind that is called `name`.
+fn draw_fault(name: &str, nodes: u8, until_ms: u64, upstreams: &[String], random: &mut Random) -> Fault {
+    let kind = draw_kind(name, nodes, upstreams, random);
+    let at_ms = random.within(0..=until_ms * 9 / 10);
+    let for_ms = duration_ms(&kind, random).min(until_ms - at_ms);
+    Fault { at_ms, for_ms, kind }
 }
 
 /// Follows half of the revisions with another within seconds. Every other generated revision tends to roll

@@ -15,6 +15,10 @@ use crate::setup::quorum_loss::RESTART_MS;
 const OUTAGE_ROUND_MS: u64 = 10_500;
 /// A slow snapshot, a restart, and the time to catch up.
 const SNAPSHOT_ROUND_MS: u64 = 10_500;
+/// A leader resigns 5 s to 6 s after the first write that hangs.
+const LEADER_HANG_MS: u64 = 8_000;
+/// Delays the second fault of [`with_machines`] until that leader's disk has worked again for 2 s.
+const AFTER_HANG_DELAY_MS: u64 = 3_500;
 
 /// Cuts off or pauses a node until its slots have expired, removes a node that may be cut off, or lowers the
 /// limit.
@@ -85,7 +89,7 @@ pub fn with_surges(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) ->
             FaultKind::Mute { node },
             FaultKind::Kill { node },
         ];
-        // The ledger takes a share back 6.25 s after its last renewal, which was up to 2 s before the fault.
+        // The ledger reclaims a share 6.25 s after its last renewal, which was up to 2 s before the fault.
         let for_ms = random.within(4_000..=8_500);
         faults.push(Fault { at_ms: start_ms, for_ms, kind: random.pick(&kinds).clone() });
     }
@@ -209,7 +213,7 @@ pub fn with_snapshots(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str])
 }
 
 /// A node is cloned. Then a follower is reverted, all nodes get wrong addresses, all nodes stop, or the
-/// leader's disk hangs.
+/// leader's disk is very slow.
 ///
 /// There are no general faults, because together with a reverted disk they could lose a majority of the
 /// copies of an entry.
@@ -234,6 +238,25 @@ pub fn with_machines(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) 
     }
 
     faults.retain(|fault| allowed.contains(&fault.kind.name()) && fault.at_ms + fault.for_ms <= until_ms);
+    faults
+}
+
+/// Like [`with_machines`], but in half of the plans no node is cloned. Instead, the leader's disk hangs until
+/// the leader resigns.
+pub fn with_varied_machines(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
+    let mut faults = with_machines(seed, setup, until_ms, allowed);
+    if !allowed.contains(&"disk-hang") || !Random::new(seed, "hung leader").one_in(2) {
+        return faults;
+    }
+
+    faults.retain(|fault| !matches!(fault.kind, FaultKind::Clone { .. } | FaultKind::EmptyClone { .. }));
+    for fault in &mut faults {
+        fault.at_ms += AFTER_HANG_DELAY_MS;
+    }
+    let kind = FaultKind::DiskHang { node: WhichNode::Leader };
+    faults.insert(0, Fault { at_ms: 500, for_ms: LEADER_HANG_MS, kind });
+
+    faults.retain(|fault| fault.at_ms + fault.for_ms <= until_ms);
     faults
 }
 

@@ -79,6 +79,13 @@ impl Workload {
         if Random::new(seed, "billing workload").one_in(8) {
             return Self::Billing;
         }
+        // These two are also in `TARGETED`, but each has several situations that a sweep must cover.
+        if Random::new(seed, "machine workload").one_in(9) {
+            return Self::Machines;
+        }
+        if Random::new(seed, "held slot workload").one_in(25) {
+            return Self::HeldSlots;
+        }
         if Random::new(seed, "draw workload").one_in(7) {
             return Self::Draws;
         }
