@@ -53,21 +53,15 @@ pub fn draw(seed: u64, nodes: u8, revision: &Revision) -> Vec<ClientPlan> {
             let expected = if greedy { allowed * 2 } else { allowed / 8 };
             let per_1000_s = u64::try_from(expected).unwrap_or(u64::MAX).clamp(100, PER_S_MAX * 1_000);
             let node = u8::try_from(random.within(1..=u64::from(nodes))).expect("a node's number");
+            let rate = Rate { tokens: 1, per_ns: (1_000_000 / per_1000_s).max(1) * MS_NS };
             clients.push(ClientPlan {
-                route: target.route,
                 tenant,
-                client: None,
-                rate: Rate { tokens: 1, per_ns: (1_000_000 / per_1000_s).max(1) * MS_NS },
                 at_once: if greedy { *random.pick(&[1, 1, 6]) } else { 1 },
                 spread: *random.pick(&[Spread::Turns, Spread::Turns, Spread::Skewed, Spread::One(node)]),
                 method: target.method,
-                token: Token::Good,
                 protocol: *random.pick(&[Protocol::Http1, Protocol::Http2]),
-                tenants: 1,
                 responses: responses(revision, route),
-                during_ms: None,
-                address: None,
-                replay: None,
+                ..ClientPlan::new(&target.route, rate)
             });
         }
     }
@@ -87,20 +81,10 @@ pub fn draw(seed: u64, nodes: u8, revision: &Revision) -> Vec<ClientPlan> {
     let closed = revision.document.routes.iter().find(|route| route.access != Access::Public);
     if let Some(Some(Ok(target))) = closed.map(|route| revision.target(route.name.as_str(), None)) {
         clients.push(ClientPlan {
-            route: target.route,
             tenant: "stranger".to_owned(),
-            client: None,
-            rate: Rate { tokens: 5, per_ns: SECOND_NS },
-            at_once: 1,
-            spread: Spread::Turns,
             method: target.method,
             token: *random.pick(&[Token::Forged, Token::Expired, Token::None]),
-            protocol: Protocol::Http1,
-            tenants: 1,
-            responses: ResponsePlan::default(),
-            during_ms: None,
-            address: None,
-            replay: None,
+            ..ClientPlan::new(&target.route, Rate { tokens: 5, per_ns: SECOND_NS })
         });
     }
     clients

@@ -99,7 +99,7 @@ pub struct ResponsePlan {
 
 impl ClientPlan {
     /// Sends `GET` requests with a valid token over HTTP/1.1, to every node in turn. It has no tenant yet.
-    pub(super) fn new(route: &str, rate: Rate) -> Self {
+    pub(crate) fn new(route: &str, rate: Rate) -> Self {
         Self {
             route: route.to_owned(),
             tenant: String::new(),

@@ -2,7 +2,7 @@
 
 use super::Setup;
 use super::client::{ClientPlan, ResponsePlan, Spread, every};
-use crate::history::request::{Protocol, Token};
+use crate::history::request::Protocol;
 use crate::history::script::Failure;
 use crate::machine::addresses::ca_url;
 use crate::machine::random::Random;
@@ -160,19 +160,11 @@ routes:
 
 pub(super) fn client(every_ms: u64, spread: Spread, time_ms: (u64, u64), random: &mut Random) -> ClientPlan {
     ClientPlan {
-        route: "jobs".to_owned(),
         tenant: "acme".to_owned(),
-        client: None,
-        rate: every(every_ms),
-        at_once: 1,
         spread,
         method: "POST".to_owned(),
-        token: Token::Good,
         protocol: *random.pick(&[Protocol::Http1, Protocol::Http2]),
-        tenants: 1,
         responses: ResponsePlan { headers_percent: None, time_ms, failures: Vec::new() },
-        during_ms: None,
-        address: None,
-        replay: None,
+        ..ClientPlan::new("jobs", every(every_ms))
     }
 }
