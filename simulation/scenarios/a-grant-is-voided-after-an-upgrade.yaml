@@ -1,4 +1,4 @@
-# A grant from protocol 5 survives the upgrade and a rename to a soft limit. The void takes back the half that is left.
+# A grant from protocol 5 survives the upgrade and a rename to a soft limit. The void removes the half that is left.
 nodes: 3
 network: {delay: 1ms to 2ms}
 disk: {sync: 1ms to 4ms}

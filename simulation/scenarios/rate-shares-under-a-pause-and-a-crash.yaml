@@ -1,5 +1,5 @@
 # The traffic is well below the limit, so the nodes get rate shares. One node is paused until its share has expired, and then the
-# leader is killed. The shares must be taken back and granted again without a false rejection.
+# leader is killed. The shares must be reclaimed and granted again without a false rejection.
 for: 30s
 calm: 8s
 nodes: 3

@@ -274,7 +274,7 @@ pub enum Event {
     VoidSent {
         id: u64,
     },
-    /// The cluster reports what it took back. Also recorded when the request is repeated.
+    /// The cluster reports what it removed. Also recorded when the request is repeated.
     VoidAccepted {
         id: u64,
         amount: String,

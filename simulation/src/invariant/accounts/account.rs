@@ -238,7 +238,7 @@ impl<'b> Account<'b> {
         self.contains(&self.steps_of(trace))
     }
 
-    /// What a void took back of a grant.
+    /// What a void removed from a grant.
     pub fn voided(&self, trace: &AdjustmentTrace) -> Bounds {
         let amount = self.grant_amount(trace).unwrap_or(0);
         match trace.voided.first() {

@@ -6,7 +6,7 @@
 //! * `loss`: no more is lost than the reservations of failed requests, and for each crash a draw, L/256 and
 //!   the node's unreported reservations. No reservation without a cost is returned.
 //! * `waivers`: nothing is waived of a delivered response, or of one that its client has cut.
-//! * `grants`: each grant and each reset is applied once, although it is sent again. A void takes back what
+//! * `grants`: each grant and each reset is applied once, although it is sent again. A void removes what
 //!   it reports.
 
 use super::account::Account;

@@ -95,7 +95,7 @@ pub struct AdjustmentTrace {
     pub accepted: TrueNs,
     /// When the operator began to void it, or [`NEVER`].
     pub void_sent: TrueNs,
-    /// Each response to that void, with the amount that was taken back.
+    /// Each response to that void, with the amount that was removed.
     pub voided: Vec<(TrueNs, String)>,
 }
 

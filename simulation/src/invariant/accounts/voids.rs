@@ -1,7 +1,7 @@
-//! `voids`: a void takes back what is left of its grant, and reports the same amount when it is repeated.
+//! `voids`: a void removes what is left of its grant, and reports the same amount when it is repeated.
 //!
 //! A key spends its limit first, and then its grants, oldest first. With a limit of 10, grants of 5 and 20,
-//! and 12 used, a void of the first grant takes back 3. What nodes hold is not taken back.
+//! and 12 used, a void of the first grant removes 3. What nodes hold is not removed.
 
 use super::account::Account;
 use super::books::Books;
@@ -18,13 +18,13 @@ pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Fi
             };
             let subject = format!("the void of grant {} to {account}", grant.adjustment.id);
             if let Some((at, again)) = grant.voided.iter().find(|(_, again)| again != first) {
-                return Err((*at, format!("{subject} took back {first}, and {again} when it was repeated")));
+                return Err((*at, format!("{subject} removed {first}, and {again} when it was repeated")));
             }
             let expected = left(&account, grant, amount, Interval { from: grant.void_sent, until: *at });
             let voided = account.key.parse(first);
             if !(expected.min..=expected.max).contains(&voided) {
                 let [min, max] = [expected.min, expected.max].map(|amount| account.key.show(amount));
-                return Err((*at, format!("{subject} took back {first}, expected {min} to {max}")));
+                return Err((*at, format!("{subject} removed {first}, expected {min} to {max}")));
             }
             coverage.count("voids repeated", grant.voided.len() > 1);
             coverage.count("voids of a partly spent grant", (1..amount).contains(&voided));

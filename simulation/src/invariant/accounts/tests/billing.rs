@@ -107,7 +107,7 @@ fn a_failed_node_neither_consumes_nor_locks_credit() {
 }
 
 #[test]
-fn a_void_takes_back_what_is_left() {
+fn a_void_removes_what_is_left() {
     let run = Run::new().adjust(500, Some(5)).serve(1_000, "calls", 5);
     assert_eq!([2, 3, 4].map(|amount| run.clone().void(9_000, amount).verdict()), ["voids", "ok", "voids"]);
     let voided = run.void(9_000, 3);
