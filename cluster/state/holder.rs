@@ -16,6 +16,7 @@
 //! | `assessment` | decides whether each charge fits, must wait or is rejected |
 //! | `admission` | reserves all charges of a request or none |
 //! | `settlement` | replaces a reservation by the actual cost |
+//! | `fast_path` | admits and settles in cells that the holder has lent, without its lock |
 //! | `overflow` | charges that do not fit: lets prepaid credit pay, and reports the rejection |
 //! | `waiters` | requests that wait for a lease |
 //! | `queue` | the order of requests that wait for open reservations |
@@ -31,6 +32,7 @@ mod admission;
 mod assessment;
 mod cell;
 mod cells;
+mod fast_path;
 mod journal;
 mod last_reports;
 mod local_share;
@@ -54,7 +56,10 @@ use config::protocol::{Feature, ProtocolVersion};
 use world::BootNs;
 use world::capacity::Usage;
 
+use self::cell::Cell;
 use self::cells::Cells;
+use self::fast_path::Lender;
+pub use self::fast_path::{FastAdmission, FastPath};
 use self::journal::Journal;
 pub use self::journal::{JournalRecord, JournalWrite};
 use self::last_reports::Checkpoint;
@@ -70,11 +75,12 @@ use self::review::Scan;
 pub use self::saved_usage::SavedUsage;
 pub use self::waiters::WaiterId;
 use self::waiters::Waiters;
-use crate::accounts::{Accounts, HolderId, UsageRow};
+use crate::accounts::{AccountId, Accounts, HolderId, UsageRow};
 use crate::ids::{Key, LimitId, RaftId};
 use crate::outage::Outage;
 
 /// The accounts of one process.
+// Clones share their fast path, so a test that clones a holder must not lend cells.
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone))]
 pub struct Holder {
@@ -202,9 +208,38 @@ impl Holder {
     /// Stops admitting, reports everything, returns all leases and deregisters.
     pub fn drain(&mut self) {
         self.is_draining = true;
+        self.cells.reclaim_all();
         self.needs_poll = true;
         self.scan.request();
         self.reject_waiters();
+    }
+
+    /// The table to which [`Holder::lend_cells`] lends. It outlasts a [`Holder::restart`].
+    pub fn fast_path(&self) -> &Arc<FastPath> {
+        &self.cells.fast_path
+    }
+
+    /// Lends the cells that were used since the last call to the fast path, as far as they qualify. Call it
+    /// after each change, once the waiting requests are served.
+    pub fn lend_cells(&mut self) {
+        let lender = self.lender();
+        self.cells.lend(lender);
+    }
+
+    /// `None` while this holder must not spend its leases.
+    fn lender(&self) -> Option<Lender> {
+        if self.is_draining || self.checkpoint != Checkpoint::Absent {
+            return None;
+        }
+
+        let record = self.own_record()?;
+        Some(Lender {
+            node: record.node,
+            id: self.id?,
+            generation: self.generation,
+            version: self.accounts.version(),
+            seq: record.seq,
+        })
     }
 
     /// Whether [`Holder::drain`] is complete.
@@ -230,20 +265,26 @@ impl Holder {
     /// The current usage of a key, including what this node has not reported yet.
     pub fn usage(&self, key: Key) -> Option<UsageRow> {
         let id = self.accounts.position_at(key, self.minute())?.id;
-        let unbooked = self.cells.get(id).into_iter().flat_map(|cell| cell.unbooked());
+        self.cells.inspect(id, |cell| self.usage_with(id, cell))
+    }
+
+    fn usage_with(&self, id: AccountId, cell: Option<&Cell>) -> Option<UsageRow> {
+        let unbooked = cell.into_iter().flat_map(Cell::unbooked);
         let local = self.cells.journal.get(id).map(|usage| usage.unreported.clone());
         let mut row = self.accounts.usage_after(id, unbooked.map(|usage| usage.to_item(id)).chain(local))?;
 
         // This node's lease still includes what the row already shows as used.
-        if let Some(cell) = self.cells.get(id) {
+        if let Some(cell) = cell {
             row.reserved = row.reserved.saturating_sub(cell.leased).saturating_add(cell.reserved);
         }
         Some(row)
     }
 
     /// Counters since the process started.
-    pub fn counters(&self) -> &BTreeMap<LimitId, QuotaCounters> {
-        &self.counters
+    pub fn counters(&self) -> BTreeMap<LimitId, QuotaCounters> {
+        let mut counters = self.counters.clone();
+        self.cells.fast_path.add_counters_to(&mut counters);
+        counters
     }
 
     /// How full [`Bounds::keys_max`] is.

@@ -1,13 +1,15 @@
 //! Calendar quotas and concurrency limits on this node: the handle through which requests reserve from
 //! accounts.
 //!
-//! The logic is in [`state::holder`], behind one lock. A request that this node's leases or draws cover takes
-//! that lock once to reserve, and once per charge to settle. It sends no message. The actor (`driver`) only
-//! runs timers and sends reports, and keeps no state of its own, so its restart loses nothing.
+//! The logic is in [`state::holder`], behind one lock. A request for recently used keys that this node's
+//! leases or draws cover locks only their shards of the [`FastPath`]. It sends no message. The actor
+//! (`driver`) only runs timers and sends reports, and keeps no state of its own, so its restart loses
+//! nothing.
 
 mod driver;
 mod hold;
 mod journal;
+mod latest;
 mod reported_costs;
 mod rule;
 pub mod testing;
@@ -17,6 +19,7 @@ mod wait_timer;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use config::ids::{QuotaName, TenantId};
@@ -24,8 +27,8 @@ use config::node::Limits;
 use config::quota::Quota;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
-use state::accounts::{AccountCommand, Accounts, Label, UsageRow};
-use state::holder::{Bounds, Charge, Decision, Holder, LastReports, Request, Status, WaiterId};
+use state::accounts::{AccountCommand, Accounts, Label, Minute, UsageRow};
+use state::holder::{Bounds, Charge, Decision, FastPath, Holder, LastReports, Request, Status, WaiterId};
 pub use state::holder::{Included, QuotaCounters, RejectionReason};
 use state::ids::{Key, RaftId};
 use state::lease::LeaseError;
@@ -36,6 +39,7 @@ use world::capacity::Usage;
 use world::{BootNs, BoxFuture, Clock, UnixMs, World};
 
 pub use self::hold::{AccountHold, AccountReservation};
+use self::latest::LatestAccounts;
 pub use self::rule::{AccountCharge, AccountError, AccountRule, AccountStatus};
 use self::wait_timer::WaitTimer;
 use crate::wait_times::WaitTimes;
@@ -86,6 +90,11 @@ struct Shared {
     clock: Arc<dyn Clock>,
     ledger: Arc<dyn AccountLedger>,
     state: Mutex<State>,
+    /// [`Holder::fast_path`].
+    fast_path: Arc<FastPath>,
+    latest: LatestAccounts,
+    /// The wall clock minus the boot clock, in ms. It saves each request a second clock read.
+    wall_offset_ms: AtomicU64,
     /// Wakes the actor.
     wake: Notify,
     /// [`Holder::slot_epoch`].
@@ -108,15 +117,14 @@ struct State {
     /// Set while the holder is being changed. If it is found set, a panic has interrupted a change.
     is_changing: bool,
     published_slot_epoch: u64,
-    /// The wall clock minus the boot clock, in ms. It saves each request a second clock read.
-    wall_offset_ms: u64,
     reports_sent: u64,
     waits: BTreeMap<QuotaName, WaitTimes>,
 }
 
 impl State {
     /// Passes the view lease and any new accounts to the holder.
-    fn follow_replica(&mut self, ledger: &dyn AccountLedger, now: BootNs) {
+    fn follow_replica(&mut self, shared: &Shared, now: BootNs) {
+        let ledger = &*shared.ledger;
         // Read first: the lease must not belong to later accounts than the holder's.
         let view_lease = ledger.view_lease();
         if self.accounts.has_changed().unwrap_or(false) {
@@ -126,17 +134,7 @@ impl State {
         if let Some(until) = view_lease {
             self.holder.set_view_lease(until);
         }
-        self.holder.set_outage(now, self.wall(now), ledger.outage(now));
-    }
-
-    fn wall(&self, now: BootNs) -> UnixMs {
-        UnixMs((now.0 / NS_PER_MS).wrapping_add(self.wall_offset_ms))
-    }
-
-    /// Seconds since the Unix epoch, kept within the calendar's minute in case this node's clock is wrong.
-    fn unix_s(&self, now: BootNs) -> u64 {
-        let start = u64::from(self.holder.minute()) * 60;
-        (self.wall(now).0 / 1000).clamp(start, start + 59)
+        self.holder.set_outage(now, shared.wall(now), ledger.outage(now));
     }
 
     fn deliver_verdicts(&mut self) {
@@ -161,6 +159,24 @@ impl State {
 }
 
 impl Shared {
+    fn wall(&self, now: BootNs) -> UnixMs {
+        UnixMs((now.0 / NS_PER_MS).wrapping_add(self.wall_offset_ms.load(Ordering::Relaxed)))
+    }
+
+    /// Seconds since the Unix epoch, kept within the calendar's `minute` in case this node's clock is wrong.
+    fn unix_s(&self, now: BootNs, minute: Minute) -> u64 {
+        let start = u64::from(minute) * 60;
+        (self.wall(now).0 / 1000).clamp(start, start + 59)
+    }
+
+    /// [`Holder::try_reserve`] under the lock. Also returns [`Shared::unix_s`].
+    fn try_reserve_in_holder(&self, now: BootNs, request: &Request<'_>) -> (Option<Decision>, u64) {
+        self.update(|state| {
+            state.follow_replica(self, now);
+            (state.holder.try_reserve(now, request), self.unix_s(now, state.holder.minute()))
+        })
+    }
+
     /// Runs `change` under the lock, then serves the requests and wakes the tasks that it has affected.
     fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
@@ -177,6 +193,7 @@ impl Shared {
             state.holder.serve(self.clock.boot());
             state.deliver_verdicts();
         }
+        state.holder.lend_cells();
 
         // A new epoch notifies open requests that their concurrency slots have expired.
         if state.published_slot_epoch != state.holder.slot_epoch() {
@@ -270,15 +287,17 @@ impl AccountManager {
             waiting: BTreeMap::new(),
             is_changing: false,
             published_slot_epoch: 0,
-            wall_offset_ms: 0,
             reports_sent: 0,
             waits: BTreeMap::new(),
         };
 
         let shared = Shared {
             clock: Arc::clone(&world.clock),
+            fast_path: Arc::clone(state.holder.fast_path()),
+            latest: LatestAccounts::new(ledger.accounts()),
             ledger,
             state: Mutex::new(state),
+            wall_offset_ms: AtomicU64::new(0),
             wake: Notify::new(),
             slot_epoch: watch::Sender::new(0),
             is_drained: watch::Sender::new(false),
@@ -302,13 +321,35 @@ impl AccountManager {
         charges: &[AccountCharge],
         label: &dyn Fn(usize) -> Label,
     ) -> Option<Result<AccountReservation, AccountError>> {
-        let request = Request { tenant, charges: &holder_charges(charges), label };
         let now = self.shared.clock.boot();
-        let (verdict, unix_s) = self.shared.update(|state| {
-            state.follow_replica(&*self.shared.ledger, now);
-            (state.holder.try_reserve(now, &request), state.unix_s(now))
-        });
+        if let Some(reservation) = self.try_fast_path(now, charges) {
+            return Some(Ok(reservation));
+        }
+
+        let request = Request { tenant, charges: &holder_charges(charges), label };
+        let (verdict, unix_s) = self.shared.try_reserve_in_holder(now, &request);
         Some(self.conclude(charges, verdict?, unix_s))
+    }
+
+    /// Reserves all charges without the holder's lock. `None` if the holder must decide.
+    fn try_fast_path(&self, now: BootNs, charges: &[AccountCharge]) -> Option<AccountReservation> {
+        let shared = &self.shared;
+        if charges.iter().any(|charge| charge.rule.is_concurrency) {
+            return None;
+        }
+        // Read first: the lease must not belong to later accounts than those that admit the request.
+        if now >= shared.ledger.view_lease()? || shared.ledger.outage(now).is_some() {
+            return None;
+        }
+
+        shared.latest.read(|accounts| {
+            let unix_s = shared.unix_s(now, accounts.calendar()?);
+            let admission = shared.fast_path.try_reserve(now, accounts, &holder_charges(charges))?;
+            if admission.needs_poll {
+                shared.wake.notify_one();
+            }
+            Some(AccountReservation::new(shared, charges, admission.tickets, unix_s))
+        })
     }
 
     /// As [`AccountManager::try_reserve`], but waits for a lease as long as the quotas allow. Cancel safe.
@@ -355,7 +396,7 @@ impl AccountManager {
 
         // A request that spends a local share may have to wait until the disk has recorded that.
         let needs_write = verdict.iter().flatten().any(|ticket| ticket.needs_journal_write());
-        let unix_s = shared.state.lock().unix_s(shared.clock.boot());
+        let unix_s = shared.unix_s(shared.clock.boot(), shared.state.lock().holder.minute());
         let reservation = self.conclude(charges, verdict, unix_s)?;
         if needs_write && !self.wait_for_journal().await {
             return Err(undecided(charges));
@@ -386,7 +427,7 @@ impl AccountManager {
     /// its quota or the calendar is unknown.
     pub fn usage(&self, key: Key) -> Option<UsageRow> {
         self.shared.update(|state| {
-            state.follow_replica(&*self.shared.ledger, self.shared.clock.boot());
+            state.follow_replica(&self.shared, self.shared.clock.boot());
             state.holder.usage(key)
         })
     }

@@ -47,6 +47,13 @@ impl Holder {
         request: &Request<'_>,
         waiting: Waiting,
     ) -> Option<Decision> {
+        for charge in request.charges {
+            self.cells.reclaim(charge.key);
+            if let Some(credit) = charge.overflow {
+                self.cells.reclaim(credit);
+            }
+        }
+
         let (context, cells, waiters) = self.split(now);
         let assessments = context.assess(cells, request, waiting.arrival());
 
@@ -144,7 +151,13 @@ impl Context<'_> {
     }
 
     /// Reserves `amount`, of which `draw` is taken without a lease. Returns how soon to report the cell.
-    fn reserve_in_cell(&self, position: &Position<'_>, cell: &mut Cell, amount: u64, draw: u64) -> Urgency {
+    pub(super) fn reserve_in_cell(
+        &self,
+        position: &Position<'_>,
+        cell: &mut Cell,
+        amount: u64,
+        draw: u64,
+    ) -> Urgency {
         cell.available -= amount - draw;
         cell.reserved = cell.reserved.saturating_add(amount);
         cell.unreported.drawn = cell.unreported.drawn.saturating_add(draw);

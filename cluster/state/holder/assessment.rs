@@ -150,7 +150,7 @@ impl<'a> Context<'a> {
     }
 
     /// Checks a charge against what its account has left, and against this node's lease and draw.
-    fn check_balance(
+    pub(super) fn check_balance(
         &self,
         position: &Position<'_>,
         cell: Option<&Cell>,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use config::quota::Quota;
 use world::BootNs;
 
-use super::request::Owner;
+use super::request::{Owner, Settlement};
 use super::waiters::WaiterId;
 use crate::accounts::{AccountId, Label, Minute, ModelUsage, ReportItem, SettledLosses, UNLIMITED};
 use crate::times::ns;
@@ -202,6 +202,20 @@ impl Cell {
     /// Whether any request on this node waits for the account.
     pub fn is_contended(&self) -> bool {
         !self.blocked.is_empty() || !self.queued.is_empty()
+    }
+
+    /// Whether the fast path may have the cell: no request here or elsewhere waits for its settlements.
+    pub fn is_lendable(&self) -> bool {
+        let is_awaited = self.is_contended() || self.wanted > 0 || self.constrained_since.is_some();
+        !self.is_slots && !self.has_ended && !is_awaited
+    }
+
+    /// Ends one open ticket, and attributes its cost to its model.
+    pub fn close_ticket(&mut self, cost: Settlement<'_>) {
+        self.open -= 1;
+        if let Some(model) = cost.model {
+            self.unreported.models.add(model, cost.used);
+        }
     }
 
     /// Whether the cell holds nothing, has nothing to report, and is not needed by any request.

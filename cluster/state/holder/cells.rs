@@ -1,17 +1,23 @@
 //! The table of this node's cells, and the queue of those that the next report includes.
+//!
+//! A cell may be lent to the fast path. The methods that change a cell reclaim it first.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use config::ids::TenantId;
 use world::capacity::{Holdings, Usage, is_within_share};
 
 use super::cell::{Cell, Urgency};
+use super::fast_path::{FastPath, Lender};
 use super::journal::Journal;
 use super::request::Owner;
 use crate::accounts::{AccountId, Label, Minute, Position};
 use crate::ids::Key;
+
+const NOT_LENT: &str = "the cell has been reclaimed from the fast path";
 
 /// Cells in the order in which they became due. An entry is stale if its cell has another urgency, or is in a
 /// pending report.
@@ -43,6 +49,14 @@ impl ReportQueue {
         self.push(id, cell, urgency);
     }
 
+    /// Moves the entries of `other` to the end of this queue.
+    pub fn append(&mut self, other: &mut Self) {
+        if !other.is_empty() {
+            self.immediate.append(&mut other.immediate);
+            self.routine.append(&mut other.routine);
+        }
+    }
+
     fn list_for(&mut self, urgency: Urgency) -> &mut VecDeque<AccountId> {
         if urgency == Urgency::Immediate { &mut self.immediate } else { &mut self.routine }
     }
@@ -63,7 +77,12 @@ impl ReportQueue {
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone))]
 pub(super) struct Cells {
-    by_id: BTreeMap<AccountId, Box<Cell>>,
+    /// `None` while the cell is lent.
+    by_id: BTreeMap<AccountId, Option<Box<Cell>>>,
+    pub fast_path: Arc<FastPath>,
+    lent_cells: u64,
+    /// The cells that were opened or reclaimed since the last [`Cells::lend`].
+    to_lend: Vec<AccountId>,
     queue: ReportQueue,
     /// The number of cells by their [`Cell::unsettled_end`].
     period_ends: BTreeMap<Minute, u64>,
@@ -87,6 +106,9 @@ impl Cells {
     pub fn new(keys_max: u64, journal: Journal) -> Self {
         Self {
             by_id: BTreeMap::new(),
+            fast_path: Arc::new(FastPath::new()),
+            lent_cells: 0,
+            to_lend: Vec::new(),
             queue: ReportQueue::default(),
             period_ends: BTreeMap::new(),
             slot_cells: 0,
@@ -99,13 +121,70 @@ impl Cells {
 
     /// Drops the cells. Local shares belong to the node and not to one holder, so they stay.
     pub fn clear(&mut self) {
+        self.reclaim_all();
+
+        let fast_path = Arc::clone(&self.fast_path);
         let local_slots = std::mem::take(&mut self.local_slots);
         let journal = std::mem::take(&mut self.journal);
-        *self = Self { local_slots, ..Self::new(self.keys_max, journal) };
+        *self = Self { fast_path, local_slots, ..Self::new(self.keys_max, journal) };
     }
 
+    /// Lends the recently used cells that qualify. Without a `lender`, they stay until they are used again.
+    pub fn lend(&mut self, lender: Option<Lender>) {
+        let Some(lender) = lender else {
+            self.to_lend.clear();
+            return;
+        };
+
+        for id in self.to_lend.drain(..) {
+            let Some(place) = self.by_id.get_mut(&id) else { continue };
+            let Some(cell) = place.take_if(|cell| cell.is_lendable()) else { continue };
+            *place = self.fast_path.lend(id, cell, lender);
+            self.lent_cells += u64::from(place.is_none());
+        }
+    }
+
+    /// Takes a key's cell back from the fast path, if one is lent.
+    pub fn reclaim(&mut self, key: Key) {
+        if self.lent_cells > 0
+            && let Some((id, cell)) = self.fast_path.reclaim(key, &mut self.queue)
+        {
+            self.by_id.insert(id, Some(cell));
+            self.lent_cells -= 1;
+            self.to_lend.push(id);
+        }
+    }
+
+    pub fn reclaim_all(&mut self) {
+        let lent = self.by_id.iter().filter(|(_, cell)| cell.is_none());
+        for key in Vec::from_iter(lent.map(|(id, _)| id.key)) {
+            self.reclaim(key);
+        }
+    }
+
+    /// Completes the queue with the lent cells that are due. Must precede a report that is synced to
+    /// `version`.
+    pub fn collect_due(&mut self, version: u64) {
+        self.fast_path.set_poll_expected(false);
+        // Reclaiming a cell empties the queue of its shard, so nothing is due there if no cell is lent.
+        if self.lent_cells > 0 {
+            self.fast_path.collect_due(version, &mut self.queue);
+        }
+    }
+
+    /// Reads a cell even if it is lent, in which case it can change directly afterwards.
+    pub fn inspect<T>(&self, id: AccountId, read: impl FnOnce(Option<&Cell>) -> T) -> T {
+        match self.by_id.get(&id) {
+            Some(None) => self.fast_path.inspect(id.key, read),
+            Some(cell) => read(cell.as_deref()),
+            None => read(None),
+        }
+    }
+
+    /// # Panics
+    /// If a cell is lent; see [`Cells::reclaim_all`].
     pub fn iter(&self) -> impl Iterator<Item = (AccountId, &Cell)> {
-        self.by_id.iter().map(|(id, cell)| (*id, &**cell))
+        self.by_id.iter().map(|(id, cell)| (*id, cell.as_deref().expect(NOT_LENT)))
     }
 
     /// The exchanges of a concurrency limit that are in progress on this node.
@@ -144,12 +223,15 @@ impl Cells {
         &self.queue
     }
 
+    /// # Panics
+    /// If the cell is lent; see [`Cells::reclaim`].
     pub fn get(&self, id: AccountId) -> Option<&Cell> {
-        self.by_id.get(&id).map(|cell| &**cell)
+        self.by_id.get(&id).map(|cell| cell.as_deref().expect(NOT_LENT))
     }
 
     pub fn get_mut(&mut self, id: AccountId) -> Option<(&mut Cell, &mut ReportQueue)> {
-        Some((self.by_id.get_mut(&id)?, &mut self.queue))
+        self.reclaim(id.key);
+        Some((self.by_id.get_mut(&id)?.as_deref_mut().expect(NOT_LENT), &mut self.queue))
     }
 
     /// Finds or creates the cell of an account. For a new cell, the caller has checked [`Cells::has_room`].
@@ -160,6 +242,11 @@ impl Cells {
         label: impl FnOnce() -> Label,
     ) -> (&mut Cell, &mut ReportQueue) {
         let id = position.id;
+        self.reclaim(id.key);
+        if !position.is_slots {
+            self.to_lend.push(id);
+        }
+
         let cell = self.by_id.entry(id).or_insert_with(|| {
             let is_slots = position.is_slots;
             let owner = share_owner(tenant, id.key);
@@ -179,14 +266,14 @@ impl Cells {
             // Fixed windows are never listed, so addresses and header values stay out of the log.
             let label = if may_be_new && !position.quota.is_fixed_window() { Some(label()) } else { None };
 
-            Box::new(Cell { label, owner, is_slots, unsettled_end, ..Cell::default() })
+            Some(Box::new(Cell { label, owner, is_slots, unsettled_end, ..Cell::default() }))
         });
-        (cell, &mut self.queue)
+        (cell.as_deref_mut().expect(NOT_LENT), &mut self.queue)
     }
 
     /// Sets [`Cell::unsettled_end`], and moves the cell from the count of its old end to that of the new one.
     pub fn set_unsettled_end(&mut self, id: AccountId, end: Option<Minute>) {
-        let Some(cell) = self.by_id.get_mut(&id) else { return };
+        let Some((cell, _)) = self.get_mut(id) else { return };
         let old_end = std::mem::replace(&mut cell.unsettled_end, end);
 
         if let Some(end) = end {
@@ -205,6 +292,7 @@ impl Cells {
     pub fn remove(&mut self, id: AccountId) {
         self.set_unsettled_end(id, None);
         let Some(cell) = self.by_id.remove(&id) else { return };
+        let cell = cell.expect(NOT_LENT);
         if let Some(owner) = &cell.owner {
             self.owners.release(owner, 1);
         }
@@ -221,12 +309,12 @@ impl Cells {
     pub fn pop_due(&mut self, urgency: Urgency) -> Option<(AccountId, &mut Cell)> {
         let id = loop {
             let id = self.queue.list_for(urgency).pop_front()?;
-            if self.get(id).is_some_and(|cell| cell.urgency == urgency && cell.in_flight.is_none()) {
+            if self.get_mut(id).is_some_and(|(cell, _)| cell.urgency == urgency && cell.in_flight.is_none()) {
                 break id;
             }
         };
 
-        let cell = self.by_id.get_mut(&id)?;
+        let (cell, _) = self.get_mut(id)?;
         cell.urgency = Urgency::None;
         Some((id, cell))
     }
@@ -235,7 +323,7 @@ impl Cells {
         if !self.has_slots() {
             return;
         }
-        for cell in self.by_id.values_mut().filter(|cell| cell.is_slots) {
+        for cell in self.by_id.values_mut().flatten().filter(|cell| cell.is_slots) {
             cell.available = 0;
         }
     }

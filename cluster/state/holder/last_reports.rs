@@ -102,7 +102,7 @@ impl Holder {
         Some(reports)
     }
 
-    /// The reports that book all usage and return all leases.
+    /// The reports that book all usage and return all leases. No cell may be lent.
     fn last_reports(&self) -> LastReports {
         // The pending reports may have been committed, so they must not change.
         let mut reports = Vec::from_iter(self.reporter.outbox.reports().cloned());
@@ -150,6 +150,7 @@ impl Holder {
     /// Saves a checkpoint while the node fails open, and removes it once the node has a view lease again.
     pub(super) fn update_checkpoint(&mut self, now: BootNs) {
         if self.is_checkpoint_due(now) {
+            self.cells.reclaim_all();
             self.cells.journal.set_checkpoint(Some(self.last_reports()));
             self.checkpoint = Checkpoint::Saved { at: now, is_outdated: false };
             return;

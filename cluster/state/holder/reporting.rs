@@ -87,6 +87,7 @@ impl Holder {
         }
         self.continue_scan(now);
 
+        self.cells.collect_due(self.accounts.version());
         if let Some(command) = self.next_command(now) {
             self.reporter.outbox.push(now, command);
             self.reporter.first_sent_at = now;
@@ -94,6 +95,9 @@ impl Holder {
         let commands = self.reporter.outbox.send_due(now);
         // Urgent cells that are still queued must wait, so further urgent cells need not trigger a poll.
         self.reporter.is_report_deferred = self.cells.queue().has_immediate();
+        if self.reporter.is_report_deferred && !self.reporter.outbox.is_empty() {
+            self.cells.fast_path.set_poll_expected(true);
+        }
 
         self.needs_poll = false;
         let was_journal_outdated = self.cells.journal.take_was_outdated();
@@ -291,7 +295,7 @@ impl Holder {
     fn has_unreportable_draws(&self) -> bool {
         for item in self.reporter.outbox.reports().flat_map(|report| &report.items) {
             let id = item.account;
-            let has_draws = self.cells.get(id).is_some_and(|cell| cell.unreported.drawn > 0);
+            let has_draws = self.cells.inspect(id, |cell| cell.is_some_and(|cell| cell.unreported.drawn > 0));
             if !has_draws {
                 continue;
             }

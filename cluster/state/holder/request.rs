@@ -269,6 +269,11 @@ pub struct QuotaCounters {
 }
 
 impl QuotaCounters {
+    pub(super) fn count_admitted(&mut self, requests: u64, used: u64) {
+        self.admitted += requests;
+        self.used = self.used.saturating_add(used);
+    }
+
     pub(super) fn count_rejection(&mut self, reason: RejectionReason) {
         let counter = match reason {
             RejectionReason::Exhausted => &mut self.exhausted,

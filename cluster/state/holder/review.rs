@@ -19,7 +19,7 @@ use crate::times::ns;
 /// How long a node retains idle slots of an account that is not constrained.
 const IDLE_SLOT_TTL: Duration = Duration::from_secs(5);
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
-/// Cells per step of the scan. Requests wait for the holder's lock meanwhile.
+/// Cells per step of the scan. Requests for these cells wait for the holder's lock meanwhile.
 const SCAN_STEP: usize = 128;
 /// The least time between two scans, per cell. It keeps scanning to a fraction of one core.
 const SCAN_PAUSE_NS_PER_CELL: u64 = 4_000;
@@ -310,5 +310,6 @@ impl Holder {
         self.scan.minute = self.accounts.calendar().unwrap_or(0);
 
         self.counters.retain(|id, _| self.accounts.has_quota(*id));
+        self.cells.fast_path.prune_counters(&self.accounts);
     }
 }

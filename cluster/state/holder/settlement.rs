@@ -44,14 +44,13 @@ impl Holder {
             return;
         }
 
-        counters.admitted += 1;
+        counters.count_admitted(1, cost.used);
         if ticket.is_local() {
             counters.paid_by_local_share += 1;
         }
         if ticket.is_overage() && self.accounts.is_shadow(quota) {
             counters.shadow_rejected += 1;
         }
-        counters.used = counters.used.saturating_add(cost.used);
         counters.lost = counters.lost.saturating_add(cost.lost);
         counters.waived = counters.waived.saturating_add(cost.waived);
     }
@@ -60,10 +59,7 @@ impl Holder {
     fn settle_in_cell(&mut self, ticket: &Ticket, cost: Settlement<'_>, was_admitted: bool) {
         let id = ticket.account();
         let Some((cell, queue)) = self.cells.get_mut(id) else { return };
-        cell.open -= 1;
-        if let Some(model) = cost.model {
-            cell.unreported.models.add(model, cost.used);
-        }
+        cell.close_ticket(cost);
 
         // Each branch releases what the ticket holds, and finds out whether other nodes may be waiting for
         // it.
@@ -107,7 +103,7 @@ impl Holder {
 
 /// If 100 were reserved and the cost is 70, then 30 become available again. If the cost is 120, the overrun
 /// of 20 is paid from what is available, as far as that goes.
-fn settle_budget(cell: &mut Cell, reserved: u64, cost: Settlement<'_>) {
+pub(super) fn settle_budget(cell: &mut Cell, reserved: u64, cost: Settlement<'_>) {
     cell.unreported.used = cell.unreported.used.saturating_add(cost.used);
     cell.unreported.lost = cell.unreported.lost.saturating_add(cost.lost);
 

@@ -3,6 +3,7 @@
 mod billing;
 mod closed_period_model;
 mod credit;
+mod fast_path;
 mod faults;
 mod outages;
 mod overdraft;

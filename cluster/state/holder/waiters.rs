@@ -12,7 +12,7 @@ use world::capacity::{Holdings, Usage, is_within_share};
 use super::Holder;
 use super::admission::Waiting;
 use super::assessment::{Assessments, Check};
-use super::cell::WAITERS_EXAMINED_MAX;
+use super::cell::{Cell, WAITERS_EXAMINED_MAX};
 use super::cells::Cells;
 use super::queue::Arrival;
 use super::request::{Charge, Decision, HolderRejection, Owner, RejectionReason, Request, Status, Ticket};
@@ -271,11 +271,11 @@ impl Holder {
             return true;
         }
 
+        let is_waiting_in = |cell: &Cell| cell.blocked.contains_key(&id) || cell.queued.contains_key(&id);
         let accounts = waiter.cells.iter().map(|(account, _)| *account);
         accounts
             .filter(|account| account.key == charge.key || Some(account.key) == charge.overflow)
-            .filter_map(|account| self.cells.get(account))
-            .any(|cell| cell.blocked.contains_key(&id) || cell.queued.contains_key(&id))
+            .any(|account| self.cells.inspect(account, |cell| cell.is_some_and(is_waiting_in)))
     }
 
     /// Withdraws a request. Does nothing if it already has a decision.
@@ -306,6 +306,7 @@ impl Holder {
         let mut to_review = std::mem::take(&mut self.waiters.due);
         // Serving a request adds its other accounts to `to_review`, so the loop runs over a copy.
         for account in to_review.clone() {
+            self.cells.reclaim(account.key);
             self.serve_blocked(now, account, &mut to_review);
             self.serve_queued(now, account, &mut to_review);
         }

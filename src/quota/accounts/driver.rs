@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::future::{pending, poll_fn};
+use std::sync::atomic::Ordering;
 use std::task;
 use std::time::Duration;
 
@@ -96,13 +97,16 @@ impl AccountManager {
     /// Passes the time and the replica to the holder, and returns what to send and when to poll again.
     fn poll(&self) -> Poll {
         let shared = &*self.shared;
+        shared.latest.refresh();
+
         shared.update(|state| {
             let now = shared.clock.boot();
-            state.wall_offset_ms = shared.clock.wall().0.wrapping_sub(now.0 / NS_PER_MS);
+            let wall_offset_ms = shared.clock.wall().0.wrapping_sub(now.0 / NS_PER_MS);
+            shared.wall_offset_ms.store(wall_offset_ms, Ordering::Relaxed);
 
             // The node's ID can become known without a change of the accounts.
             state.accounts.mark_changed();
-            state.follow_replica(&*shared.ledger, now);
+            state.follow_replica(shared, now);
             state.holder.set_protocol(shared.ledger.protocol());
 
             let poll = state.holder.poll(now);

@@ -143,7 +143,8 @@ impl AccountHold {
 
     /// Settles the ticket, unless it is settled already. `None` returns the whole reservation.
     fn finish(&mut self, settlement: Option<Settlement<'_>>) {
-        if let Some(ticket) = self.ticket.take() {
+        let Some(ticket) = self.ticket.take() else { return };
+        if let Some(ticket) = self.shared.fast_path.try_settle(ticket, settlement) {
             self.shared.update(|state| state.holder.settle(ticket, settlement));
         }
     }

@@ -36,10 +36,8 @@ impl AccountManager {
         // An exhausted account does not reject a shadow charge.
         let charges = [Charge { key: charge.key, overflow: None, amount: 0, is_shadow: true, wait: None }];
         let now = self.shared.clock.boot();
-        let (verdict, unix_s) = self.shared.update(|state| {
-            state.follow_replica(&*self.shared.ledger, now);
-            (state.holder.try_reserve(now, &Request { tenant, charges: &charges, label }), state.unix_s(now))
-        });
+        let (verdict, unix_s) =
+            self.shared.try_reserve_in_holder(now, &Request { tenant, charges: &charges, label });
 
         if let Some(Ok(tickets)) = verdict
             && let Some(ticket) = tickets.iter().find(|ticket| ticket.is_counted())

@@ -1,8 +1,9 @@
-//! The handle and the actor, with paused time. The protocol itself is tested in `state::holder`.
+//! The handle and the actor. The protocol itself is tested in `state::holder`.
 
 use futures_util::FutureExt;
 use state::holder::Settlement;
 use state::key::{KeyValues, key};
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use world::testing::TestWorld;
 
@@ -125,4 +126,84 @@ async fn an_abandoned_wait_is_counted_once_with_its_duration() {
     assert!(timeout(Duration::from_millis(200), fixture.reserve()).await.is_err());
 
     assert_eq!((waits().count - before.count, waits().sum - before.sum), (1, 200_000));
+}
+
+#[tokio::test]
+async fn a_known_key_is_admitted_and_settled_while_the_holder_is_locked() {
+    let fixture = Fixture::new("limit: 1000000, period: month").await;
+    fixture.admit().await.settle(ONE_USED);
+    let manager = fixture.manager.clone();
+    let charges = [fixture.charge.clone()];
+    let (sender, remaining) = std::sync::mpsc::channel();
+
+    let _locked = fixture.manager.shared.state.lock();
+    std::thread::spawn(move || {
+        let decision = manager.try_reserve(None, &charges, &|_| Label::of_tenant("acme"));
+        let hold = decision.expect("the node can draw").expect("it fits").admit().remove(0);
+        let status = hold.status();
+        hold.settle(ONE_USED);
+        sender.send(status.remaining)
+    });
+
+    assert_eq!(remaining.recv_timeout(Duration::from_secs(60)), Ok(999_998));
+}
+
+/// Sends requests until a quota is exhausted, and voids every seventh. Returns how many were admitted.
+async fn exhaust(manager: AccountManager, tenant: &'static str, charges: Vec<AccountCharge>) -> u64 {
+    let mut admitted = 0;
+    for is_voided in [false, false, false, false, false, false, true].into_iter().cycle().take(100_000) {
+        match manager.reserve(None, &charges, &|_| Label::of_tenant(tenant)).await {
+            Ok(reservation) if is_voided => drop(reservation),
+            Ok(reservation) => {
+                reservation.admit().into_iter().for_each(|hold| hold.settle(ONE_USED));
+                admitted += 1;
+            }
+            Err(error) if error.reason == RejectionReason::Exhausted => break,
+            // A wait can time out on a busy machine.
+            Err(_) => {}
+        }
+    }
+    admitted
+}
+
+#[tokio::test]
+async fn parallel_threads_are_admitted_and_billed_exactly() {
+    const TENANTS: [&str; 3] = ["a", "b", "c"];
+    let text = "{upstreams: {}, routes: [], quotas: {\
+        own: {key: tenant, limit: 10000, period: month}, \
+        shared: {key: tenant, limit: 1000000, period: month}}}";
+    let configuration = config::gateway::parse(text).expect("a valid configuration").value;
+    let charge = |name: &str, tenant: &str| {
+        let quota = configuration.quota(name).expect("the quota exists");
+        let key = key(&SECRET, quota, &KeyValues { tenant: Some(tenant), ..KeyValues::default() });
+        AccountCharge { rule: Arc::new(AccountRule::compile(quota)), key, overflow: None, amount: 1 }
+    };
+    let shared = charge("shared", "all");
+    let ledger = TestLedger::start(TestWorld::new().world(), &configuration, SECRET).await;
+
+    // Each tenant has two threads, which name their charges in opposite orders.
+    let mut threads = Vec::new();
+    for tenant in TENANTS {
+        let own = charge("own", tenant);
+        for charges in [vec![own.clone(), shared.clone()], vec![shared.clone(), own]] {
+            let manager = ledger.manager();
+            let runtime = tokio::runtime::Handle::current();
+            threads.push(spawn_blocking(move || runtime.block_on(exhaust(manager, tenant, charges))));
+        }
+    }
+    let mut admitted = 0;
+    for thread in threads {
+        admitted += thread.await.expect("no thread panics");
+    }
+    ledger.manager().drain().await;
+
+    let booked = |key: Key| {
+        let row = ledger.accounts().current_usage(key).expect("the quota exists");
+        (row.used, row.lost, row.reserved)
+    };
+    assert_eq!(admitted, 30_000);
+    assert_eq!(TENANTS.map(|tenant| booked(charge("own", tenant).key)), [(10_000, 0, 0); 3]);
+    assert_eq!(booked(shared.key), (30_000, 0, 0));
+    let counters = ledger.manager().stats().quotas[&shared.rule.name];
+    assert_eq!((counters.admitted, counters.used), (30_000, 30_000));
 }

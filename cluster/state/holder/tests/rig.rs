@@ -65,6 +65,20 @@ struct Process {
     poll_at: Option<u64>,
 }
 
+impl Process {
+    /// Tries the fast path first, as the handle does.
+    fn try_reserve(&mut self, now: BootNs, request: &Request<'_>) -> Option<Decision> {
+        let holder = &mut self.holder;
+        if now < holder.view_until
+            && let Some(admission) = holder.fast_path().try_reserve(now, holder.accounts(), request.charges)
+        {
+            holder.needs_poll |= admission.needs_poll;
+            return Some(Ok(admission.tickets));
+        }
+        holder.try_reserve(now, request)
+    }
+}
+
 #[derive(Default)]
 pub struct Node {
     process: Option<Process>,
@@ -321,6 +335,7 @@ impl Rig {
             } else if process.holder.needs_poll() {
                 self.poll(node);
             } else {
+                process.holder.lend_cells();
                 if process.holder.is_drained() {
                     self.nodes[node].process = None;
                     self.schedule(1_000, Event::Start(node));
@@ -343,7 +358,7 @@ impl Rig {
         let request = Request { tenant: None, charges: &charges, label: &|_| label.clone() };
         let now = self.now();
         let Some(process) = &mut self.nodes[node].process else { return };
-        match process.holder.try_reserve(now, &request) {
+        match process.try_reserve(now, &request) {
             Some(verdict) => self.conclude(node, call, verdict),
             None => {
                 self.waited += 1;
@@ -417,7 +432,10 @@ impl Rig {
             }
             let lost = if self.waived_percent.is_some() { ticket.amount().saturating_sub(used) } else { 0 };
             let waived = lost * self.waived_percent.unwrap_or(0) / 100;
-            process.holder.settle(ticket, Some(Settlement { used, lost, waived, model: Some("m") }));
+            let settlement = Some(Settlement { used, lost, waived, model: Some("m") });
+            if let Some(ticket) = process.holder.fast_path().try_settle(ticket, settlement) {
+                process.holder.settle(ticket, settlement);
+            }
         }
     }
 
@@ -439,7 +457,8 @@ impl Rig {
 
     /// Kills a node's process, and starts another after `down_ms`.
     pub fn crash(&mut self, node: usize, down_ms: u64) {
-        let Some(process) = self.nodes[node].process.take() else { return };
+        let Some(mut process) = self.nodes[node].process.take() else { return };
+        process.holder.cells.reclaim_all();
         for id in self.truth.keys() {
             let unbooked = process.holder.cells.get(*id).into_iter().flat_map(|cell| cell.unbooked());
             *self.unreported.entry(*id).or_default() += unbooked.map(|usage| usage.used).sum::<u64>();
