@@ -18,8 +18,8 @@ const FAULTS_MAX: u64 = 12;
 /// Fault kinds per seed. A few at a time find more bugs than all at once.
 const KINDS_MIN: u64 = 2;
 const KINDS_MAX: u64 = 7;
-/// Kinds whose required events a sweep of a few hundred seeds could miss. Other workloads omit the first four,
-/// and the last two must hit the right node or moment.
+/// Kinds whose required events a sweep of a few hundred seeds could miss. Other workloads omit the first
+/// four, and the last two must hit the right node or moment.
 const RARE: [&str; 6] = ["key-flood", "long-bodies", "trial", "canary", "no-secret", "cut-join"];
 
 /// Generates the faults of a plan without accounts. See [`draw`].
