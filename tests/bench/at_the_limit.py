@@ -1,8 +1,10 @@
-"""What tenants at and over their limit cost three nodes, beside nginx with a rate limit in Redis. Prints a Markdown table.
+"""What tenants below and over their limit cost three nodes, beside nginx with Redis. Prints a Markdown table.
 
     python3 tests/bench/at_the_limit.py target/release/quorumgate
 
-Tenants send at random times, to the nodes in turn. Only quorumgate verifies their tokens. See cpu_at_low_rate.py for the packages that it needs.
+Both check an API key, a rate limit and a monthly quota; with `100/s`, that is the README's configuration. Tenants send at random times, to the
+nodes in turn. The CPU time of all three nodes counts, and so does that of Redis. "served" is a share of what an ideal bucket admits.
+See redis_peer.py for the packages that it needs.
 """
 
 import argparse
@@ -12,17 +14,27 @@ import pathlib
 import tempfile
 from collections.abc import Iterable, Iterator
 
-from cpu_at_low_rate import nginx_with_redis
-from ideal_bucket import Limit
-from limited_cluster import limited_cluster, percentile
-from open_loop import Request
+from cpu_per_request import Proxy
+from ideal_bucket import Comparison, Limit, compare
+from limited_cluster import percentile, readme_cluster
+from open_loop import Exchange, Request
 from ordinary_limits import Row, Tenants, columns, print_table
+from redis_peer import nginx_with_redis
 from workloads import nginx
 
 from cluster import free_ports
 
 # Tenants, their limit, and their load as a multiple of its rate.
-CASES = [(300, "10/s", 0.3), (100, "10/s", 0.9), (50, "10/s", 2), (300, "60/min", 2), (5, "100/s", 2), (1, "100/s", 20)]
+CASES = [
+    (1000, "100/s", 0.03),
+    (100, "100/s", 0.3),
+    (15, "100/s", 2),
+    (1, "100/s", 20),
+    (1000, "100/min", 0.3),
+    (100, "10/s", 0.9),
+    (50, "10/s", 2),
+    (300, "60/min", 2),
+]
 BURSTS_SENT_PER_S = 4000
 WARM_UP_S = 3
 
@@ -36,25 +48,32 @@ def redirected(requests: Iterable[Request], port: int) -> Iterator[Request]:
     return (dataclasses.replace(request, port=port) for request in requests)
 
 
+def served(exchanges: list[Exchange], comparisons: list[Comparison]) -> str:
+    return f"{100 * sum(it.is_admitted for it in exchanges) / sum(it.ideal_admits for it in comparisons):.1f} %"
+
+
 def measure(binary: pathlib.Path, count: int, limit: Limit, load: float, seconds: float) -> Row:
     with contextlib.ExitStack() as stack:
         folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory()))
         [upstream] = free_ports(1)
         stack.enter_context(nginx(folder / "upstream", f"listen 127.0.0.1:{upstream};"))
-        peer = stack.enter_context(nginx_with_redis(folder, upstream, limit))
-        cluster = stack.enter_context(limited_cluster(binary, 3, limit, upstream_port=upstream))
+        pids, port = stack.enter_context(nginx_with_redis(folder, upstream, limit, count))
+        peer = Proxy("nginx with Redis", pids, port, 0, b"unused")
+        cluster = stack.enter_context(readme_cluster(binary, upstream, limit, count))
 
-        tenants = Tenants(cluster, count, "round-robin")
+        tenants = Tenants(cluster, count, "round-robin", api_keys=True)
         spent = count * limit.burst if load > 1 else 0
         bursts = [tenants.request(number / BURSTS_SENT_PER_S, number % count) for number in range(spent)]
         warm_up = list(tenants.at_random(load * limit.per_s, WARM_UP_S))
         requests = list(tenants.at_random(load * limit.per_s, seconds))
 
-        # A fixed window that the burst has used up would reject everything, so the peer gets no burst.
-        cluster.client.run(redirected(warm_up, peer.http))
+        peer_history = cluster.client.run(redirected(bursts, peer.http))
+        peer_history += cluster.client.run(redirected(warm_up, peer.http))
         before_ns = peer.cpu_ns()
         peer_exchanges = cluster.client.run(redirected(requests, peer.http))
         peer_cpu_ns = peer.cpu_ns() - before_ns
+        if statuses := {it.status for it in peer_exchanges if it.has_failed}:
+            raise RuntimeError(f"requests to {peer.name} failed: {statuses}")
 
         cluster.send(bursts)
         cluster.send(warm_up)
@@ -62,13 +81,14 @@ def measure(binary: pathlib.Path, count: int, limit: Limit, load: float, seconds
         measurement = cluster.measure(requests, seconds)
         written = max(written_bytes(pid) - before for pid, before in before_bytes.items())
 
-    served = sum(it.is_admitted for it in measurement.exchanges) / sum(it.ideal_admits for it in measurement.comparisons)
     return {
         "tenants": f"{count} at {load} × `{limit}`",
-        "served": f"{100 * served:.1f} %",
-        "CPU ratio": f"{measurement.cpu_ns / peer_cpu_ns:.1f}",
+        "served": served(measurement.exchanges, measurement.comparisons),
+        "served with Redis": served(peer_exchanges, compare(limit, peer_history + peer_exchanges)[len(peer_history) :]),
+        **columns(measurement, "CPU per request"),
+        "CPU ratio": f"{measurement.cpu_ns / peer_cpu_ns:.2f}",
         **columns(measurement, "waited", "latency, p99"),
-        "with Redis": f"{percentile([1000 * (it.received_s - it.sent_s) for it in peer_exchanges], 0.99):.1f} ms",
+        "p99 with Redis": f"{percentile([1000 * (it.received_s - it.sent_s) for it in peer_exchanges], 0.99):.1f} ms",
         **columns(measurement, "log entries/s"),
         "disk writes per node": f"{written / measurement.seconds / 1e6:.1f} MB/s",
     }
@@ -78,10 +98,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", type=lambda path: pathlib.Path(path).resolve())
     parser.add_argument("--seconds", type=float, default=6, help="the measured time of each row (default: %(default)s)")
+    parser.add_argument("--limit", choices=sorted({limit for _, limit, _ in CASES}), help="only the rows with this rate limit")
     options = parser.parse_args()
 
-    rows = (measure(options.binary, count, Limit(limit), load, options.seconds) for count, limit, load in CASES)
-    print_table("Tenants at and over their limit", rows)
+    rows = (measure(options.binary, count, Limit(limit), load, options.seconds) for count, limit, load in CASES if options.limit in (None, limit))
+    print_table("Tenants below and over their limit", rows)
 
 
 if __name__ == "__main__":

@@ -13,8 +13,9 @@ import threading
 import time
 from collections.abc import Iterator
 
-from limited_cluster import ISSUER, authorizations
+from limited_cluster import ISSUER
 from open_loop import Client, Request, random_times
+from workloads import authorizations
 
 from cluster import Node, cluster, until
 

@@ -19,6 +19,7 @@ sys.path.insert(0, str(pathlib.Path(__file__).parent.parent / "third_party"))
 from gateway import PATIENCE_S, free_ports, until  # noqa: E402
 
 NODES = 3
+BEARER = b"authorization: Bearer "
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 
@@ -112,9 +113,9 @@ class Connection:
     def __init__(self, port):
         self.socket, self.number, self.answer = socket.create_connection(("127.0.0.1", port), PATIENCE_S), None, b""
 
-    def send(self, number, token, path=b"/"):
+    def send(self, number, token, path=b"/", prefix=BEARER):
         self.number, self.answer = number, b""
-        self.socket.sendall(b"GET " + path + b" HTTP/1.1\r\nhost: a\r\nauthorization: Bearer " + token + b"\r\n\r\n")
+        self.socket.sendall(b"GET " + path + b" HTTP/1.1\r\nhost: a\r\n" + prefix + token + b"\r\n\r\n")
 
     def receive(self):
         """The head of the answer, once all of it is there."""

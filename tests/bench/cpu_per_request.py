@@ -1,4 +1,4 @@
-"""CPU time per request of one or more builds, as a ratio to plain proxying by nginx.
+"""CPU time per request of one or more builds, as a ratio to nginx.
 
     python3 tests/bench/cpu_per_request.py target/dist/quorumgate [OTHER_BINARY...]
 
@@ -9,6 +9,7 @@ slows them alike; their latency then means nothing. Needs two cores, nginx, wrk 
 
 Each workload gets new processes and a warm-up. `1000-tenants-cold` gets new processes for each round, and no warm-up.
 nginx does the same work as quorumgate in the TLS, access log and 1 MB workloads; workloads.py has its settings.
+It checks no credential and no limit, except in `readme`: there it calls Redis (see redis_peer.py), which shares its core and counts too.
 """
 
 import argparse
@@ -26,11 +27,14 @@ import time
 from collections.abc import Iterator
 
 import full_handshakes
+from ideal_bucket import Limit
+from redis_peer import nginx_with_redis
 from workloads import (
+    RATE_LIMIT,
     WORKLOADS,
     Workload,
     configuration,
-    has_calendar_quotas,
+    create_api_keys,
     https_settings,
     nginx,
 )
@@ -99,7 +103,12 @@ class Testbed:
     load_cores: list[int]
 
     @contextlib.contextmanager
-    def reference(self, folder: pathlib.Path) -> Iterator[Proxy]:
+    def reference(self, folder: pathlib.Path, workload: Workload) -> Iterator[Proxy]:
+        if workload.api_keys:
+            with nginx_with_redis(folder, self.upstream, Limit(RATE_LIMIT), workload.tenants) as (pids, http):
+                yield Proxy("nginx", pids, http, 0, b"unused")
+            return
+
         http, https = free_ports(2)
         listen = f"listen 127.0.0.1:{http}; listen 127.0.0.1:{https} ssl http2; ssl_protocols TLSv1.3;"
         listen += f"ssl_certificate {self.pki}/localhost.pem; ssl_certificate_key {self.pki}/localhost.key;"
@@ -107,14 +116,16 @@ class Testbed:
             yield Proxy("nginx", [process.pid], http, https, b"unused", folder / "nginx")
 
     @contextlib.contextmanager
-    def gateway(self, folder: pathlib.Path, variant: Variant, access_log: bool) -> Iterator[Proxy]:
+    def gateway(self, folder: pathlib.Path, variant: Variant, workload: Workload) -> Iterator[Proxy]:
         # Above the ports that the nodes take.
         https = free_ports(10)[-1]
         settings = https_settings(https, self.pki)
-        if access_log:
+        if workload.access_log:
             settings += f"access_log: {{file: {folder}/access.log}}"
-        text = configuration(self.upstream, has_calendar_quotas(variant.binary), variant.routes)
+        text = configuration(self.upstream, variant.routes)
         with cluster(variant.binary, text, last_node_settings=settings, workers=variant.workers) as (nodes, secret):
+            if workload.api_keys:
+                create_api_keys(nodes[0].admin, workload.tenants)
             yield Proxy(variant.name, [node.process.pid for node in nodes], nodes[-1].http, https, secret, folder)
 
     @contextlib.contextmanager
@@ -129,9 +140,9 @@ class Testbed:
                 workload = WORKLOADS[name]
                 folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory()))
                 # With --against, one cluster serves both workloads if it can: two processes of one build differ by a few percent.
-                key = (variant, workload.access_log)
+                key = (variant, workload.access_log, workload.api_keys)
                 if not (may_share and key in proxies):
-                    starting = self.gateway(folder, variant, workload.access_log) if variant else self.reference(folder)
+                    starting = self.gateway(folder, variant, workload) if variant else self.reference(folder, workload)
                     proxies[key] = stack.enter_context(starting)
                 (folder / "requests").write_bytes(b"".join(workload.requests(proxies[key].secret)))
                 runs.append((proxies[key], workload, folder / "requests"))
@@ -183,9 +194,10 @@ def load(proxy: Proxy, workload: Workload, requests_file: pathlib.Path, seconds:
 
 def warm_up(proxy: Proxy, workload: Workload, requests_file: pathlib.Path) -> None:
     # A node records its first few thousand requests for `explain`, which is more than a slow workload sends in a second.
-    plain_file = requests_file.with_name("plain")
-    plain_file.write_bytes(b"".join(WORKLOADS["plain"].requests(proxy.secret)))
-    send(proxy, WORKLOADS["plain"], plain_file, 1, 0)
+    if proxy.name != "nginx":
+        plain_file = requests_file.with_name("plain")
+        plain_file.write_bytes(b"".join(WORKLOADS["plain"].requests(proxy.secret)))
+        send(proxy, WORKLOADS["plain"], plain_file, 1, 0)
     load(proxy, workload, requests_file, max(1, workload.tenants // 10_000), 0)
 
 
@@ -217,7 +229,8 @@ def compare(cases: list[Case], rounds: list[list[Result]]) -> None:
         kernel_us = cpu_us * statistics.mean(result.kernel_fraction for result in results)
         p99 = "" if WORKLOADS[name].http2_over_tls else f"   p99 {statistics.median(result.p99_ms for result in results):.1f} ms"
         ratio = f"ratio {statistics.median(ratios):.3f} ({min(ratios):.2f}-{max(ratios):.2f})"
-        print(f"{name:22} {variant.name if variant else 'nginx':24} {cpu_us:6.1f} µs ({kernel_us:4.1f} in the kernel)   {ratio}{p99}", flush=True)
+        reference = "nginx with Redis" if WORKLOADS[name].api_keys else "nginx"
+        print(f"{name:22} {variant.name if variant else reference:24} {cpu_us:6.1f} µs ({kernel_us:4.1f} in the kernel)   {ratio}{p99}", flush=True)
 
 
 def main():
@@ -248,7 +261,7 @@ def main():
 
         for name in options.workloads:
             cases = [(options.against, variants[0]) if options.against else (name, None)]
-            cases += [(name, variant) for variant in variants if "monthly" not in name or has_calendar_quotas(variant.binary)]
+            cases += [(name, variant) for variant in variants]
             compare(cases, list(measure(cases, testbed, options)))
 
 

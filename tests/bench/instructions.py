@@ -2,35 +2,26 @@
 
     python3 tests/bench/instructions.py --binary target/release/quorumgate --baseline OLD_BINARY
 
-With a baseline, it fails if a workload needs over 3 % more instructions. Needs Valgrind and nginx.
+With a baseline, it fails if a workload needs more instructions than --tolerance allows. Needs Valgrind, nginx and h2load.
 It also fails if the rule of `own-org` adds over 5 % to `any-org`, which is the same route without it.
 
 Some workloads run only if --workloads names them. `access-log` leaves out the thread that writes the file. Under Valgrind, `tls-handshake`
-may use other cryptographic routines, and the 1 MB workloads depend on how many bytes each read returns.
+may use other cryptographic routines, and the 1 MB workloads depend on how many bytes each read returns. `http2-tls` includes one handshake.
 """
 
 import argparse
+import contextlib
 import pathlib
 import re
-import secrets
-import socket
 import subprocess
 import sys
 import tempfile
 
-import full_handshakes
-from workloads import (
-    WORKLOADS,
-    Workload,
-    configuration,
-    has_calendar_quotas,
-    https_settings,
-    nginx,
-)
+from valgrind_node import Load, valgrind_node
+from workloads import WORKLOADS, Workload
 
-from cluster import PATIENCE_S, free_ports, run, tenant, until
+from cluster import tenant
 
-REGRESSION = 1.03
 RULE_OVERHEAD_MAX = 1.05
 # These run on a node of their own, so that the others have the same configuration as a baseline without expressions.
 RULE_WORKLOADS = {name: Workload(f"/{name}/{tenant(0)}/export", tenants=1) for name in ["any-org", "own-org"]}
@@ -42,50 +33,12 @@ RULE_ROUTES = """\
     access: {issuers: [dev]}
     require: {own-org: request.params.org == caller.claims.tenant || 'admin' in caller.claims.roles}
 """
-DEFAULT_WORKLOADS = ["plain", "new-connection", "jwt", "jwt-3-quotas", "jwt-3-quotas-monthly", "1000-tenants"]
-DEFAULT_WORKLOADS += ["1000-tenants-usual", "ten-headers", *RULE_WORKLOADS]
+DEFAULT_WORKLOADS = ["plain", "new-connection", "http2-tls", "jwt", "jwt-3-quotas", "jwt-3-quotas-monthly", "1000-tenants"]
+DEFAULT_WORKLOADS += ["1000-tenants-usual", "ten-headers", "readme", *RULE_WORKLOADS]
 SLOW_WORKLOADS = ["tls-handshake", "1mb-download", "1mb-upload"]
-# A node records its first few thousand requests for `explain`, and later only a sample.
-WARM_UP_REQUESTS = 8000
 REQUESTS = 8192
 SLOW_REQUESTS = 256
-NODE = """
-name: node-1
-data: ./data
-cluster: {{listen: "127.0.0.1:{}", plaintext: true}}
-http: {{listen: "127.0.0.1:{}", workers: 1}}
-admin: {{listen: "127.0.0.1:{}"}}
-"""
-
-
-def connect(port: int, workload: Workload) -> socket.socket:
-    if workload.full_handshake:
-        return full_handshakes.connect(port)
-    return socket.create_connection(("127.0.0.1", port), PATIENCE_S)
-
-
-def receive(connection: socket.socket, workload: Workload) -> None:
-    with connection.makefile("rb") as reader:
-        status = reader.readline()
-        if not status.startswith(b"HTTP/1.1 200"):
-            raise RuntimeError(f"{workload.path}: {status!r}")
-        while reader.readline().strip():
-            pass
-        if len(reader.read(workload.response_bytes)) < workload.response_bytes:
-            raise RuntimeError(f"{workload.path}: truncated response")
-
-
-def send(port, workload, requests, count, connections):
-    """Sends rounds of one request per connection. `connections` has None for each that is not open."""
-    for first in range(0, count, len(connections)):
-        for index, connection in enumerate(connections):
-            connections[index] = connection or connect(port, workload)
-            connections[index].sendall(requests[(first + index) % len(requests)])
-        for index, connection in enumerate(connections):
-            receive(connection, workload)
-            if not workload.keep_alive:
-                connection.close()
-                connections[index] = None
+CALLGRIND = ["valgrind", "--tool=callgrind", "--separate-threads=yes", "--instr-atstart=no", "--callgrind-out-file=counts"]
 
 
 def measure(binary, names, connection_count, folder):
@@ -104,54 +57,30 @@ def has_expressions(binary: pathlib.Path) -> bool:
 
 
 def measure_node(binary: pathlib.Path, names: list[str], connection_count: int, folder: pathlib.Path, access_log: bool) -> dict[str, float]:
-    upstream, peer, http, https, admin = free_ports(5)
-    run([binary, "pki", "--out", folder / "pki", "localhost"])
-    settings = https_settings(https, folder / "pki")
-    if access_log:
-        settings += "access_log: {file: access.log}"
-    secret = secrets.token_hex(32).encode()
-    has_monthly = has_calendar_quotas(binary)
-    (folder / "dev.secret").write_bytes(secret)
-    (folder / "node.yaml").write_text(NODE.format(peer, http, admin) + settings)
     rules = RULE_ROUTES if RULE_WORKLOADS.keys() & names else ""
-    (folder / "gateway.yaml").write_text(configuration(upstream, has_monthly) + rules)
-    callgrind = ["valgrind", "--tool=callgrind", "--separate-threads=yes", "--instr-atstart=no", "--callgrind-out-file=counts"]
-    # Valgrind runs one thread at a time, and by default lets a busy worker starve the Raft thread.
-    callgrind.append("--fair-sched=yes")
     counts = {}
-    connections = connection_count * [None]
-    with nginx(folder / "nginx", f"listen 127.0.0.1:{upstream};"), open(folder / "log", "w") as log:
-        node = subprocess.Popen([*callgrind, binary, "run", "--config", "node.yaml"], cwd=folder, stdout=log, stderr=log)
-
-        def control(option):
-            subprocess.run(["callgrind_control", option, str(node.pid)], check=True, capture_output=True)
-
-        try:
-            until("the admin API", lambda: socket.create_connection(("127.0.0.1", admin)).close() or True)
-            run([binary, "cluster", "init", "--apply", folder / "gateway.yaml", "--admin", f"127.0.0.1:{admin}"])
-            send(http, WORKLOADS["plain"], WORKLOADS["plain"].requests(secret), WARM_UP_REQUESTS, connections)
-            for name in names:
-                if "monthly" in name and not has_monthly:
-                    print(f"Skipped {name}: {binary} has no calendar quotas")
-                    continue
-                workload = (WORKLOADS | RULE_WORKLOADS)[name]
-                requests = [head + workload.request_bytes * b"x" for head in workload.requests(secret)]
-                count = SLOW_REQUESTS if name in SLOW_WORKLOADS else REQUESTS
-                port = https if workload.full_handshake else http
-                # New tenants have all their requests recorded until they hold their share of the records.
-                send(port, workload, requests, max(count, 12 * len(requests)), connections)
-                control("--instr=on")
-                # Valgrind is slow while it instruments new code, so that timers expire and connections fall idle.
-                send(port, workload, requests, count // 8, connections)
-                control("--zero")
-                send(port, workload, requests, count, connections)
-                control("--dump")
-                control("--instr=off")
-                counts[name] = keep_busiest_thread(folder, name) / count
-        finally:
-            node.kill()
-            node.wait()
+    with valgrind_node(CALLGRIND, binary, folder, access_log, routes=rules) as node:
+        for name in names:
+            count = SLOW_REQUESTS if name in SLOW_WORKLOADS else REQUESTS
+            with contextlib.closing(Load(node, (WORKLOADS | RULE_WORKLOADS)[name], connection_count)) as load:
+                dump_profile(load, count)
+            counts[name] = keep_busiest_thread(folder, name) / count
     return counts
+
+
+def dump_profile(load: Load, count: int) -> None:
+    def control(option: str) -> None:
+        subprocess.run(["callgrind_control", option, str(load.node.pid)], check=True, capture_output=True)
+
+    load.warm_up(count)
+    control("--instr=on")
+    # Valgrind is slow while it instruments new code, so that timers expire and connections fall idle.
+    load.send(count // 8)
+
+    control("--zero")
+    load.send(count)
+    control("--dump")
+    control("--instr=off")
 
 
 def keep_busiest_thread(folder, name):
@@ -168,6 +97,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--binary", type=pathlib.Path, required=True)
     parser.add_argument("--baseline", type=pathlib.Path)
+    parser.add_argument("--tolerance", type=float, default=3, metavar="PERCENT", help="above the baseline (default: %(default)s)")
     parser.add_argument("--workloads", nargs="+", choices=[*DEFAULT_WORKLOADS, "access-log", *SLOW_WORKLOADS], default=DEFAULT_WORKLOADS)
     parser.add_argument("--connections", type=int, choices=[1, 64], default=1, help="with 1, the worker sleeps twice per request")
     parser.add_argument("--profiles", type=pathlib.Path, help="a folder for the profiles of --binary, for callgrind_annotate")
@@ -187,8 +117,8 @@ def main():
         sys.exit("The rule of own-org adds over 5 % of instructions")
     if options.baseline and not ratios:
         sys.exit("No workload ran on both binaries")
-    if regressions := [name for name, ratio in ratios.items() if ratio > REGRESSION]:
-        sys.exit(f"Over 3 % more instructions than the baseline: {', '.join(sorted(regressions))}")
+    if regressions := [name for name, ratio in ratios.items() if ratio > 1 + options.tolerance / 100]:
+        sys.exit(f"Over {options.tolerance:g} % more instructions than the baseline: {', '.join(sorted(regressions))}")
 
 
 if __name__ == "__main__":

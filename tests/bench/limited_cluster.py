@@ -11,29 +11,30 @@ from collections.abc import Iterable, Iterator, Sequence
 from cpu_per_request import Proxy
 from ideal_bucket import Comparison, Limit, compare
 from open_loop import Client, Exchange, Request
+from workloads import MONTHLY_LIMIT, create_api_keys
 
-from cluster import Node, cluster, token, until
+from cluster import Node, cluster, until
 
 WAITS = "quorumgate_quota_waits_total"
 ISSUER = "dev: {issuer: quorumgate-dev, audiences: [quorumgate], keys: [{kid: dev, algorithm: HS256, secret: {file: dev.secret}}]}"
 GATEWAY = """
-upstreams: {{{upstreams}}}
 issuers: {{{issuers}}}
 quotas: {{limited: {{key: {key}, limit: {limit}}}}}
 routes:
-  - {{name: unlimited, match: {{path: /unlimited}}, {action}, access: {access}}}
-  - {{name: limited, match: {{path: /}}, {action}, access: {access}, quotas: [limited]}}
+  - {{name: unlimited, match: {{path: /unlimited}}, respond: {{status: 200, body: ok}}, access: {access}}}
+  - {{name: limited, match: {{path: /}}, respond: {{status: 200, body: ok}}, access: {access}, quotas: [limited]}}
+"""
+README_GATEWAY = """
+upstreams: {{shop: {{endpoints: "http://127.0.0.1:{upstream_port}"}}}}
+quotas:
+  rate: {{key: tenant, limit: {limit}}}
+  monthly: {{key: tenant, limit: {monthly}, period: month}}
+routes: [{{name: orders, match: {{path: /}}, upstream: shop, access: {{api_keys: true}}, quotas: [rate, monthly]}}]
 """
 
 
 def percentile(values: Sequence[float], share: float) -> float:
     return sorted(values)[math.ceil(share * len(values)) - 1] if values else math.nan
-
-
-def authorizations(secret: bytes, tenants: int) -> list[str]:
-    """One header line per tenant."""
-    now = int(time.time())
-    return [f"authorization: Bearer {token(secret, number, now).decode()}" for number in range(tenants)]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -113,19 +114,27 @@ class LimitedCluster:
         return round(sum(float(value) for value in re.findall(rf"(?m)^{WAITS}{{.*}} (\S+)$", metrics)))
 
 
-@contextlib.contextmanager
-def limited_cluster(
-    binary: pathlib.Path, size: int, limit: Limit, key: str = "tenant", upstream_port: int | None = None
-) -> Iterator[LimitedCluster]:
-    """`key` is `tenant` or `address`. The limit applies to every path but `/unlimited`. Without an upstream, the nodes respond directly."""
+def limited_cluster(binary: pathlib.Path, size: int, limit: Limit, key: str = "tenant") -> contextlib.AbstractContextManager[LimitedCluster]:
+    """`key` is `tenant` or `address`. The limit applies to every path but `/unlimited`. The nodes respond without an upstream."""
     configuration = GATEWAY.format(
         key=key,
         limit=limit,
         issuers=ISSUER if key == "tenant" else "",
         access="{issuers: [dev]}" if key == "tenant" else "public",
-        upstreams=f'service: {{endpoints: "127.0.0.1:{upstream_port}"}}' if upstream_port else "",
-        action="upstream: service" if upstream_port else "respond: {status: 200, body: ok}",
     )
+    return start(binary, size, limit, configuration)
+
+
+@contextlib.contextmanager
+def readme_cluster(binary: pathlib.Path, upstream_port: int, limit: Limit, tenants: int) -> Iterator[LimitedCluster]:
+    """Three nodes with the README's configuration, in which `limit` is the rate limit."""
+    with start(binary, 3, limit, README_GATEWAY.format(upstream_port=upstream_port, limit=limit, monthly=MONTHLY_LIMIT)) as started:
+        create_api_keys(started.nodes[0].admin, tenants)
+        yield started
+
+
+@contextlib.contextmanager
+def start(binary: pathlib.Path, size: int, limit: Limit, configuration: str) -> Iterator[LimitedCluster]:
     with (
         cluster(binary, configuration, size * (None,), workers=1, http_keys=", trusted_proxies: [127.0.0.1]") as (nodes, secret),
         contextlib.closing(Client()) as client,

@@ -6,9 +6,7 @@
 Tables:
   steady    tenants send at random times, at 30 % of their limit
   burst     a new tenant sends 20 requests at once
-  overload  a tenant has spent its burst, and sends at twice its limit
   flood     every request comes from a new address
-  cpu       CPU time beside nginx with a script in Redis; see cpu_at_low_rate.py for the packages that it needs
 
 "waited" comes from quorumgate_quota_waits_total, and is n/a for a binary without that counter. "remaining error" is the distance in tokens
 between the RateLimit header and an ideal bucket. A "false 429" rejects a request that an ideal bucket admits. Each row has a new cluster.
@@ -21,14 +19,13 @@ import pathlib
 import random
 from collections.abc import Iterable, Iterator
 
-from cpu_at_low_rate import compare_with_redis
 from ideal_bucket import Limit
-from limited_cluster import LimitedCluster, Measurement, authorizations, limited_cluster
+from limited_cluster import LimitedCluster, Measurement, limited_cluster
 from open_loop import Request, random_times
+from workloads import authorizations
 
 LIMITS = [Limit(text) for text in ("5/min", "10/s", "60/min", "100/min", "1000/h", "5000/h", "100/s")]
 FLOOD_LIMITS = [Limit("100/s"), Limit("100/min")]
-CPU_LIMITS = [Limit("100/min"), Limit("5000/h")]
 ROUTINGS = ["round-robin", "sticky"]
 BURST = 20
 BURST_TENANTS = 5
@@ -42,8 +39,8 @@ Row = dict[str, str]
 class Tenants:
     """With `round-robin`, each tenant sends to the nodes in turn. With `sticky`, each keeps to one node."""
 
-    def __init__(self, cluster: LimitedCluster, count: int, routing: str) -> None:
-        self.keys = authorizations(cluster.proxy.secret, count)
+    def __init__(self, cluster: LimitedCluster, count: int, routing: str, api_keys: bool = False) -> None:
+        self.keys = authorizations(cluster.proxy.secret, count, api_keys)
         self.ports = cluster.ports
         self.turns = [itertools.count(tenant, 0 if routing == "sticky" else 1) for tenant in range(count)]
 
@@ -90,16 +87,6 @@ def burst(options: argparse.Namespace) -> Iterator[Row]:
         yield row | columns(measurement, "requests", "admitted", "ideal bucket admits", "waited", "latency, p99", "5xx")
 
 
-def overload(options: argparse.Namespace) -> Iterator[Row]:
-    for cluster, routing, row in clusters(options, [3], ["round-robin"]):
-        count = options.overload_tenants
-        tenants = Tenants(cluster, count, routing)
-        cluster.send(tenants.request(number / options.rate_max, number % count) for number in range(count * cluster.limit.burst))
-
-        measurement = cluster.measure(tenants.at_random(2 * cluster.limit.per_s, options.seconds), options.seconds)
-        yield row | columns(measurement, "requests", "admitted", "ideal bucket admits", "waited", "latency, p99", "log entries/s", "5xx")
-
-
 def new_addresses(ports: list[int], path: str, per_s: float, seconds: float) -> Iterator[Request]:
     for number, due_s in enumerate(random_times(per_s, seconds)):
         yield Request(due_s, ports[number % len(ports)], path, f"x-forwarded-for: {FIRST_ADDRESS + number}")
@@ -115,23 +102,10 @@ def flood(options: argparse.Namespace) -> Iterator[Row]:
         yield {"limit": name, "nodes": str(size)} | figures
 
 
-def cpu(options: argparse.Namespace) -> Iterator[Row]:
-    for limit in options.limits or CPU_LIMITS:
-        reference, gateway = compare_with_redis([options.binary], limit, options.rounds, options.seconds)
-        yield {
-            "limit": f"`{limit}`",
-            "nginx with Redis": f"{reference.cpu_us:.0f} µs",
-            "quorumgate": f"{gateway.cpu_us:.0f} µs",
-            "ratio": gateway.ratio(),
-        }
-
-
 TABLES = {
     "steady": ("Tenants at {percent:g} % of their limit", steady),
     "burst": (f"A first burst of {BURST} requests, from each of {BURST_TENANTS} tenants", burst),
-    "overload": ("Twice the limit, after the burst is spent", overload),
     "flood": ("A new address with every request", flood),
-    "cpu": ("CPU time per request of 1,000 tenants that each send one every 2 s", cpu),
 }
 
 
@@ -149,17 +123,15 @@ def main() -> None:
     parser.add_argument("--binary", required=True, type=lambda path: pathlib.Path(path).resolve())
     parser.add_argument("--tables", nargs="+", choices=TABLES, default=list(TABLES))
     parser.add_argument("--limits", nargs="+", type=Limit, help="such as 100/min; each table has its own default")
-    parser.add_argument("--nodes", nargs="+", type=int, help="default: 3, and also 5 for steady; cpu always has 3")
-    parser.add_argument("--routing", nargs="+", choices=ROUTINGS, help="for steady, burst and overload")
-    parser.add_argument("--seconds", type=float, default=4, help="the measured time of each row or round (default: %(default)s)")
+    parser.add_argument("--nodes", nargs="+", type=int, help="default: 3, and also 5 for steady")
+    parser.add_argument("--routing", nargs="+", choices=ROUTINGS, help="for steady and burst")
+    parser.add_argument("--seconds", type=float, default=4, help="the measured time of each row (default: %(default)s)")
     parser.add_argument("--warm-up", type=float, default=1, help="seconds of load before steady and flood (default: %(default)s)")
     parser.add_argument("--tenants", type=int, default=1000, help="for steady (default: %(default)s)")
     parser.add_argument("--percent", type=float, default=30, help="of the limit, for steady (default: %(default)s)")
-    parser.add_argument("--overload-tenants", type=int, default=1, help="default: %(default)s")
     parser.add_argument(
         "--rate-max", type=float, default=3000, help="requests per second of flood; steady drops tenants to stay within it (default: %(default)s)"
     )
-    parser.add_argument("--rounds", type=int, default=3, help="for cpu (default: %(default)s)")
     parser.add_argument("--seed", type=int, default=0, help="of the arrival times (default: %(default)s)")
     options = parser.parse_args()
 

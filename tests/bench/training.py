@@ -22,9 +22,9 @@ import threading
 import time
 
 from rate_limit_service import Grpc
-from workloads import LARGE_BODY_BYTES, REQUEST_HEADERS
+from workloads import LARGE_BODY_BYTES, REQUEST_HEADERS, api_key, create_api_keys
 
-from cluster import Connection, Node, cluster, run, token
+from cluster import BEARER, Connection, Node, cluster, run, token
 from gateway import PATIENCE_S, Gateway, free_ports, until, wanted
 
 CLUSTER = """
@@ -43,6 +43,8 @@ quotas:
   per-hour: {key: tenant, limit: 5000/h}
   daily: {key: tenant, limit: 10000, period: day}
   monthly: {key: tenant, limit: 1000000000, period: month}
+  orders-rate: {key: tenant, limit: 100/s}
+  orders-monthly: {key: tenant, limit: 10000, period: month}
   keys-1000: {key: tenant, limit: 1000/s}
   small: {key: address, limit: 10/s}
 routes:
@@ -53,6 +55,7 @@ routes:
   - {name: minute, match: {path: /minute}, upstream: echo, access: {issuers: [dev]}, quotas: [per-minute]}
   - {name: plan, match: {path: /plan}, upstream: echo, access: {issuers: [dev]}, quotas: [per-hour, daily]}
   - {name: large, match: {path: /large}, upstream: large, access: public}
+  - {name: orders, match: {path: /orders}, upstream: echo, access: {api_keys: true}, quotas: [orders-rate, orders-monthly]}
   - {name: small, match: {path: /small}, upstream: echo, access: public, quotas: [small]}
   - {name: seldom, match: {path: /}, upstream: echo, access: {issuers: [dev]}, quotas: [usual]}
 """
@@ -130,14 +133,14 @@ def send_large(origin: str, count: int, *options: str) -> int:
     return downloads + send(f"{origin}/large", count, *options, body=LARGE_BODY, size_upload=LARGE_BODY_BYTES)
 
 
-def send_as_tenants(nodes: list[Node], path: str, tokens: list[bytes]) -> None:
+def send_as_tenants(nodes: list[Node], path: str, tokens: list[bytes], prefix: bytes = BEARER) -> None:
     """Sends a request with each token, several at once, spread over the nodes."""
     admitted = 0
     clients = [Connection(nodes[number % len(nodes)].http) for number in range(CONNECTIONS)]
     for first in range(0, len(tokens), CONNECTIONS):
         batch = tokens[first : first + CONNECTIONS]
         for client, credential in zip(clients, batch):
-            client.send(first, credential, path.encode())
+            client.send(first, credential, path.encode(), prefix)
         admitted += sum(client.wait().startswith(b"HTTP/1.1 200") for client in clients[: len(batch)])
     for client in clients:
         client.socket.close()
@@ -175,6 +178,17 @@ def train_busy_tenants(nodes: list[Node], secret: bytes, count: int) -> None:
         tokens = 120 * new_tenants(secret, count // 20)
         send_as_tenants([node], "/second", tokens)
         require("admitted under 300/s", metric([node], "quota_decisions_total", "per-second", "admitted"), len(tokens))
+
+
+def train_api_keys(nodes: list[Node], count: int) -> None:
+    """The README's configuration: first all tenants at all nodes, and then a third of them at each node, within their burst."""
+    keys = [api_key(number).encode() for number in range(max(len(nodes), count // 8))]
+    create_api_keys(nodes[0].admin, len(keys))
+
+    send_as_tenants(nodes, "/orders", 20 * keys)
+    for number, node in enumerate(nodes):
+        send_as_tenants([node], "/orders", 80 * keys[number :: len(nodes)], b"x-api-key: ")
+    require("billed to API keys", metric(nodes, "quota_settled_total", "orders-monthly", "billed"), 100 * len(keys))
 
 
 def train_cluster(nodes, secret, count):
@@ -253,6 +267,7 @@ def main():
             train_draws(nodes, secret, options.requests)
             train_calendar_quotas(nodes, secret, options.requests)
             train_busy_tenants(nodes, secret, options.requests)
+            train_api_keys(nodes, options.requests)
             train_quota_service(service_port, options.requests)
             train_edge(binary, with_ports(EDGE).replace("BEHIND", str(nodes[0].http)), options.requests)
         for node in nodes:

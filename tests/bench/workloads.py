@@ -1,21 +1,55 @@
 """The gateway configuration and the workloads of the CPU benchmarks, and the nginx that serves as upstream and as reference."""
 
+import concurrent.futures
 import contextlib
 import dataclasses
+import hashlib
 import json
 import pathlib
 import subprocess
 import time
+import urllib.request
 
-from cluster import token, until
+from cluster import PATIENCE_S, tenant, token, until
 
 LARGE_BODY_BYTES = 1_000_000
+# The limits of the README's configuration.
+RATE_LIMIT = "100/s"
+MONTHLY_LIMIT = 10_000
+
+
+def api_key(number: int) -> str:
+    """The API key of a tenant. It is as long as a generated one."""
+    return hashlib.sha256(tenant(number).encode()).hexdigest()[:43]
+
+
+def create_api_keys(admin_port: int, tenants: int) -> None:
+    """Makes one call per key, because a baseline may have no bulk import."""
+
+    def create(number: int) -> None:
+        body = json.dumps({"name": tenant(number), "tenant": tenant(number), "key": api_key(number)})
+        with urllib.request.urlopen(f"http://127.0.0.1:{admin_port}/v1/keys", body.encode(), PATIENCE_S) as response:
+            response.read()
+
+    with concurrent.futures.ThreadPoolExecutor(8) as pool:
+        list(pool.map(create, range(tenants)))
+
+
+def authorizations(secret: bytes, tenants: int, api_keys: bool = False) -> list[str]:
+    """One header line per tenant, with its JWT or its API key."""
+    if api_keys:
+        return [f"x-api-key: {api_key(number)}" for number in range(tenants)]
+
+    now = int(time.time())
+    return [f"authorization: Bearer {token(secret, number, now).decode()}" for number in range(tenants)]
 
 
 @dataclasses.dataclass(frozen=True)
 class Workload:
     path: str
     tenants: int = 0
+    # Tenants send API keys instead of JWTs.
+    api_keys: bool = False
     connections: int = 64
     keep_alive: bool = True
     http2_over_tls: bool = False
@@ -38,8 +72,7 @@ class Workload:
         head += "".join(f"{header}\r\n" for header in self.headers).encode()
         if not self.keep_alive:
             head += b"connection: close\r\n"
-        now = int(time.time())
-        credentials = [b"authorization: Bearer " + token(secret, number, now) + b"\r\n" for number in range(self.tenants)]
+        credentials = [f"{line}\r\n".encode() for line in authorizations(secret, self.tenants, self.api_keys)]
         return [head + credential + b"\r\n" for credential in credentials or [b""]]
 
 
@@ -64,6 +97,7 @@ RESPONSE_HEADERS = (
 )
 
 WORKLOADS = {
+    "readme": Workload("/orders", tenants=1000, api_keys=True, lead_in_s=5),
     "plain": Workload("/plain"),
     "ten-headers": Workload("/plain/headers", headers=REQUEST_HEADERS),
     "new-connection": Workload("/plain", keep_alive=False),
@@ -81,6 +115,7 @@ WORKLOADS = {
     "1000-tenants": Workload("/quotas", tenants=1000),
     "1000-tenants-usual": Workload("/usual", tenants=1000, lead_in_s=5),
     "1000-tenants-cold": Workload("/usual", tenants=1000, is_cold=True),
+    "1000-tenants-hourly": Workload("/hourly", tenants=1000),
     "100000-tenants": Workload("/quotas", tenants=100_000),
 }
 
@@ -106,10 +141,9 @@ NGINX_LOG_FIELDS = {
 NGINX_STREAMING = "proxy_request_buffering off; client_body_buffer_size 256k; proxy_buffering off; proxy_buffer_size 256k; proxy_buffers 4 256k;"
 
 
-def configuration(upstream_port, has_monthly=True, routes=0):
-    """`has_monthly` is false for a binary that has no calendar quotas. Unused routes are added until there are `routes`."""
+def configuration(upstream_port, routes=0):
+    """Unused routes are added until there are `routes`."""
     route = "  - {{name: {0}, match: {{path: /{0}}}, upstream: service, {1}}}\n".format
-    monthly = "  monthly: {key: tenant, limit: 1000000000000, period: month}\n" if has_monthly else ""
     text = f"""
 upstreams: {{service: {{endpoints: ["http://127.0.0.1:{upstream_port}"], idle_timeout: 600s}}}}
 issuers:
@@ -119,20 +153,22 @@ quotas:
   per-client: {{key: [tenant, client], limit: 1000000/s, burst: 5000000}}
   per-route: {{key: route, limit: 1000000/s, burst: 5000000}}
   modest: {{key: tenant, limit: 300/s, burst: 600}}
-{monthly}routes:
+  monthly: {{key: tenant, limit: 1000000000000, period: month}}
+  per-second: {{key: tenant, limit: {RATE_LIMIT}}}
+  per-hour: {{key: tenant, limit: 5000/h}}
+  per-month: {{key: tenant, limit: {MONTHLY_LIMIT}, period: month}}
+routes:
 """
     text += route("plain", "access: public")
     text += route("jwt", "access: {issuers: [dev]}")
     text += route("quotas", "access: {issuers: [dev]}, quotas: [per-tenant, per-client, per-route]")
     # Busy tenants exceed the allowance of this limit, so each needs a rate share.
     text += route("usual", "access: {issuers: [dev]}, quotas: [modest, per-client, per-route]")
-    if has_monthly:
-        text += route("monthly", "access: {issuers: [dev]}, quotas: [per-tenant, per-client, per-route, monthly]")
+    text += route("monthly", "access: {issuers: [dev]}, quotas: [per-tenant, per-client, per-route, monthly]")
+    # This bucket fills too slowly for rate shares, so its requests draw.
+    text += route("hourly", "access: {issuers: [dev]}, quotas: [per-hour]")
+    text += route("orders", "access: {api_keys: true}, quotas: [per-second, per-month]")
     return text + "".join(route(f"other-{number}", "access: public") for number in range(routes - text.count("match:")))
-
-
-def has_calendar_quotas(binary):
-    return subprocess.run([binary, "usage", "--help"], capture_output=True, check=False).returncode == 0
 
 
 def https_settings(port: int, pki: pathlib.Path) -> str:
@@ -167,7 +203,8 @@ def upstream_directives(folder: pathlib.Path) -> str:
 
 @contextlib.contextmanager
 def nginx(folder, listen, upstream_port=None, access_lua=None):
-    """One nginx process. It proxies to `upstream_port`, or else is the upstream. `listen` has its `listen` directives."""
+    """One nginx process. It proxies to `upstream_port`, or else is the upstream. `listen` has its `listen` directives.
+    `access_lua` is a Lua module that returns the function to run before each request is proxied."""
     folder.mkdir()
     upstream = ""
     if upstream_port:
@@ -176,10 +213,12 @@ def nginx(folder, listen, upstream_port=None, access_lua=None):
     else:
         location = upstream_directives(folder)
         (folder / "download").write_bytes(LARGE_BODY_BYTES * b"x")
-    modules = ""
+    modules = lua_path = ""
     if access_lua:
         modules = "".join(f"load_module /usr/lib/nginx/modules/{name}_module.so;" for name in ("ndk_http", "ngx_http_lua"))
-        location += f"access_by_lua_block {{ {access_lua} }}"
+        (folder / "access.lua").write_text(access_lua)
+        lua_path = f'lua_package_path "{folder}/?.lua;;";'
+        location += 'access_by_lua_block { require("access")() }'
     (folder / "nginx.conf").write_text(f"""
 {modules}
 daemon off; master_process off; pid {folder}/pid; error_log stderr crit;
@@ -187,6 +226,7 @@ events {{ worker_connections 4096; }}
 http {{
   access_log off; keepalive_requests 1000000000; keepalive_timeout 600s;
   log_format json escape=json '{json.dumps(NGINX_LOG_FIELDS, separators=(",", ":"))}';
+  {lua_path}
   {upstream}
   server {{ {listen} location / {{ {location} }} }}
 }}""")
