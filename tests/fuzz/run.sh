@@ -25,23 +25,22 @@ for target in "${targets[@]}"; do
     fi
 done
 
-PATH=$PATH:$PWD/target/cargo-fuzz/bin
-if ! command -v cargo-fuzz >/dev/null; then
-    "$cargo" install cargo-fuzz --version 0.13.2 --locked --debug --root target/cargo-fuzz
-fi
+# The coverage feedback that libFuzzer needs. Sanitizers would need a nightly compiler.
+flags=(--cfg tokio_unstable --cfg fuzzing -Cpasses=sancov-module)
+flags+=(-Cllvm-args=-sanitizer-coverage-{level=4,inline-8bit-counters,pc-table,trace-compares})
+host=$(rustc --print host-tuple)
 
-# The same dependency versions as the product. Sanitizers need a nightly compiler.
+# The same dependency versions as the product. With --target, the flags are not for build scripts and macros.
 cp Cargo.lock "$fuzz/Cargo.lock"
-RUSTFLAGS="--cfg tokio_unstable" "$cargo" fuzz build --fuzz-dir "$fuzz" --target-dir target/fuzz \
-    --dev --sanitizer none --strip-dead-code
-binaries=target/fuzz/$(rustc -vV | sed -n 's/^host: //p')/debug
+RUSTFLAGS="${flags[*]}" "$cargo" build --manifest-path "$fuzz/Cargo.toml" --bins --target "$host" --target-dir target/fuzz
+binaries=target/fuzz/$host/debug
 
 status=0
 for target in "${targets[@]}"; do
     corpus=$fuzz/corpus/$target
     artifacts=$fuzz/artifacts/$target
     mkdir -p "$corpus" "$artifacts"
-    if nice -n 19 "$binaries/$target" "$corpus" -artifact_prefix="$artifacts/" -max_total_time="$seconds" \
+    if "$binaries/$target" "$corpus" -artifact_prefix="$artifacts/" -max_total_time="$seconds" \
         -timeout=60 -print_final_stats=1 >"$artifacts/log" 2>&1; then
         awk -v target="$target" '$2 == "DONE" {
             printf "%s: %s executions, %s edges, %s features, no findings\n", target, substr($1, 2), $4, $6
