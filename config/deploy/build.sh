@@ -28,16 +28,14 @@ ship() {
 }
 ship "$built" "$binary"
 
-# image.sh must not find the controller of an earlier build.
-rm -f "$binary-controller" "$binary-controller.debug"
-if [ "${CONTROLLER:-}" = on ]; then
-    RUSTFLAGS='' cargo build --profile dist --package quorumgate-controller --target-dir target
-    ship target/dist/quorumgate-controller "$binary-controller"
-fi
+# image.sh must not find the programs of an earlier build.
+rm -f "$binary"-controller* "$binary"-simulation*
 
-rm -f "$binary-simulation" "$binary-simulation.debug"
-if [ "${SIMULATOR:-}" = on ]; then
-    RUSTFLAGS='--cfg tokio_unstable' cargo build --release --package quorumgate-simulation --target-dir target
-    ship target/release/quorumgate-simulation "$binary-simulation"
-fi
+# Neither serves requests, so they share one build without link-time optimization.
+set --
+[ "${CONTROLLER:-}" != on ] || set -- "$@" --package quorumgate-controller
+[ "${SIMULATOR:-}" != on ] || set -- "$@" --package quorumgate-simulation
+[ $# -eq 0 ] || RUSTFLAGS='--cfg tokio_unstable' cargo build --release "$@" --target-dir target
+[ "${CONTROLLER:-}" != on ] || ship target/release/quorumgate-controller "$binary-controller"
+[ "${SIMULATOR:-}" != on ] || ship target/release/quorumgate-simulation "$binary-simulation"
 echo "$binary"

@@ -10,18 +10,31 @@
 set -eu
 cd "$(dirname "$0")/../.."
 host=$(rustc --print host-tuple)
-profdata=${LLVM_PROFDATA:-$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata}
+tools=$(rustc --print sysroot)/lib/rustlib/$host/bin
+profdata=${LLVM_PROFDATA:-$tools/llvm-profdata}
 if ! command -v "$profdata" >/dev/null; then
     echo "found no $profdata: run \`rustup component add llvm-tools\`, or set LLVM_PROFDATA" >&2
     exit 1
 fi
 state=$PWD/target/pgo
 
-# build FLAG TARGET_DIR. With --target, the flag is not for build scripts and macros.
-build() { CARGO_ENCODED_RUSTFLAGS=$1 cargo build --profile dist --package quorumgate --bin quorumgate --target "$host" --target-dir "$2"; }
+# build FLAG TARGET_DIR [FLAG_OF_THE_BINARY...]. With --target, FLAG is not for build scripts and macros.
+build() {
+    flag=$1
+    target_dir=$2
+    shift 2
+    CARGO_ENCODED_RUSTFLAGS=$flag cargo rustc --profile dist --package quorumgate --bin quorumgate \
+        --target "$host" --target-dir "$target_dir" -- "$@"
+}
 
 # In its own target directory, this build stays fresh while the second one runs.
-build -Cprofile-generate "$state"
+if [ "$host" = x86_64-unknown-linux-gnu ] && [ -x "$tools/gcc-ld/ld.lld" ]; then
+    # The counters are placed before link-time optimization, so this binary needs none. Turning it off in the Cargo profile would change
+    # the symbol names. The libraries therefore remain bitcode, which only LLD can link, and LLD is the default only on this target.
+    build -Cprofile-generate "$state" -Clto=off -Clink-arg=-Wl,--lto-O0
+else
+    build -Cprofile-generate "$state"
+fi
 instrumented=$state/$host/dist/quorumgate
 
 # The profile's path is a compiler flag, so it must stay the same for cargo to resume, and change with the code or the load.
