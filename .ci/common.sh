@@ -1,7 +1,7 @@
 # shellcheck shell=bash
-# Settings and functions that .ci/run and .ci/extended share.
+# Settings and functions that the scripts in .ci share.
 export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0
-# These builds are neither profiled nor shipped, so link-time optimization would only take time.
+# Link-time optimization would only take time. The shipped gateway has a profile of its own.
 export CARGO_PROFILE_RELEASE_LTO=off
 # The tests' clients, such as curl and Python's urllib, would send loopback requests to a configured proxy.
 export no_proxy="localhost,127.0.0.1,::1,${no_proxy:-${NO_PROXY:-}}"
@@ -14,6 +14,12 @@ step() {
     printf '\n=== %s (%s s, CPU %s s)\n' "$1" "$SECONDS" "$(((stat[15] + stat[16]) / $(getconf CLK_TCK)))"
 }
 
+# locked NAME COMMAND...: suites can run at the same time, but two installations into one place cannot.
+locked() {
+    mkdir -p target/locks
+    flock --close "target/locks/$1" "${@:2}"
+}
+
 # need COMMAND PACKAGE...: installs the Debian packages unless the command exists.
 need() {
     local command=$1
@@ -22,23 +28,46 @@ need() {
 }
 
 debian_packages() {
-    apt-get -o Acquire::Retries=5 update -q
-    apt-get -o Acquire::Retries=5 install -qy --no-install-recommends "$@"
+    locked apt apt-get -o Acquire::Retries=5 update -q
+    locked apt apt-get -o Acquire::Retries=5 install -qy --no-install-recommends "$@"
 }
 
 # virtualenv NAME PIP_ARGUMENT...: installs Python packages into target/NAME.
 virtualenv() {
     local folder=target/$1
     shift
-    [ -x "$folder/bin/pip" ] || python3 -m venv "$folder"
-    "$folder/bin/pip" install --quiet --disable-pip-version-check "$@"
+    [ -x "$folder/bin/pip" ] || locked pip python3 -m venv "$folder"
+    locked pip "$folder/bin/pip" install --quiet --disable-pip-version-check "$@"
 }
 
 # conda_forge PACKAGE [PROGRAM]: installs a program from conda-forge into target/conda/PROGRAM. By default it has the package's name.
-conda_forge() {
-    local program=${2:-$1}
-    [ -x "target/conda/$program/bin/$program" ] && return
-    micromamba create --yes --quiet --prefix "$PWD/target/conda/$program" --override-channels --channel conda-forge "$1"
+conda_forge() { conda_environment "${2:-$1}" "${2:-$1}" "$1"; }
+
+# conda_environment NAME PROGRAM PACKAGE...: installs packages from conda-forge into target/conda/NAME, unless it has the program.
+conda_environment() {
+    local prefix=$PWD/target/conda/$1
+    # shellcheck disable=SC2016  # The inner shell looks for the program once it holds the lock.
+    locked conda sh -c '[ -x "$0" ] || "$@"' "$prefix/bin/$2" \
+        micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge "${@:3}"
+}
+
+# Sets $llvm to a folder with the tools of the compiler's LLVM version: those of rustup, or else those of conda-forge.
+llvm_tools() {
+    llvm=$(rustc --print sysroot)/lib/rustlib/$(rustc --print host-tuple)/bin
+    [ ! -x "$llvm/llvm-profdata" ] || return 0
+
+    local version
+    version=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
+    conda_environment "llvm-$version" llvm-profdata "llvm-tools=$version"
+    llvm=$PWD/target/conda/llvm-$version/bin
+}
+
+# release_files FOLDER: installs the tools of release.sh, and runs it.
+release_files() {
+    need curl curl ca-certificates
+    command -v helm >/dev/null || conda_forge kubernetes-helm helm
+    [ -n "${LLVM_PROFDATA:-}" ] || llvm_tools
+    LLVM_PROFDATA=${LLVM_PROFDATA:-$llvm/llvm-profdata} PATH=$PATH:$PWD/target/conda/helm/bin sh config/deploy/release.sh --out "$1"
 }
 
 # Builds target/optimized/debug/quorumgate-simulation: our crates with light optimization, and the libraries that `cargo test` has built.
@@ -47,19 +76,17 @@ optimized_build() {
         cargo build --workspace --bin quorumgate-simulation --target-dir target/optimized
 }
 
-# Builds all packages at once. Each alone would select other features and rebuild its dependencies.
-release_build() { cargo build --release --workspace --bins; }
-
 # Sets $gateway to BINARY, or else to a release build. The simulator and the controller are beside it.
 built_gateway() {
-    [ -n "${BINARY:-}" ] || release_build
+    # All packages at once. Each alone would select other features and rebuild its dependencies.
+    [ -n "${BINARY:-}" ] || cargo build --release --workspace --bins
     gateway=$(realpath "${BINARY:-target/release/quorumgate}")
 }
 
-# third_party SCRIPT ARGUMENT...: runs a script of tests/third_party against $gateway, by default the release build.
+# third_party SCRIPT ARGUMENT...: runs a script of tests/third_party against $gateway.
 third_party() {
     local script=$1
     shift
     virtualenv third-party --requirement tests/third_party/requirements.txt
-    target/third-party/bin/python "tests/third_party/$script" --binary "${gateway:-target/release/quorumgate}" "$@"
+    target/third-party/bin/python "tests/third_party/$script" --binary "$gateway" "$@"
 }

@@ -12,9 +12,7 @@ toolchain=$PWD/target/conda/cross
 binaries=$PWD/target/cross/$ARM64/debug
 
 cross_cargo() {
-    [ -x "$toolchain/bin/cargo" ] ||
-        micromamba create --yes --quiet --prefix "$toolchain" --override-channels --channel conda-forge \
-            "rust=$RUST_VERSION" "rust-std-$ARM64" "rust-std-$MACOS"
+    conda_environment cross cargo "rust=$RUST_VERSION" "rust-std-$ARM64" "rust-std-$MACOS"
 
     # parking_lot uses library features that are stable only from Rust 1.95.
     # Not sh, which would drop variables such as CARGO_BIN_EXE_quorumgate-simulation.
@@ -69,7 +67,9 @@ check_arm64() {
     step "arm64: one seed gives the same history twice"
     emulated "$binaries/quorumgate-simulation" meta --seeds 1 --nodes 3 --for 5s
     step "arm64: the unit tests of state and quota"
-    cross_cargo test --target "$ARM64" --lib --package quorumgate-state --package quorumgate-quota
+    # The model checks and the closed-loop simulations have one thread, so they tell nothing about arm64, and are slow under qemu.
+    cross_cargo test --target "$ARM64" --lib --package quorumgate-state --package quorumgate-quota -- \
+        --skip model_check:: --skip _model:: --skip closed_loop:: --skip properties::
     step "arm64: all targets compile"
     cross_cargo check --target "$ARM64" --workspace --all-targets
 }

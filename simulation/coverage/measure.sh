@@ -1,11 +1,17 @@
 #!/usr/bin/env bash
-# measure.sh SIMULATOR SEEDS FOLDER: runs a range of seeds with a simulator that was built with instrument.sh, and prints the line coverage.
-# Run it in the repository's root, with the llvm-profdata and llvm-cov of rustc's LLVM version on the PATH.
+# measure.sh [SEEDS]: builds the simulator with instrument.sh, runs a range of seeds (default: 0..32), and prints the line coverage.
 set -euo pipefail
-simulator=$1
-seeds=$2
-folder=$3
+cd "$(dirname "$0")/../.."
+source .ci/common.sh
+
+simulator=target/optimized/debug/quorumgate-simulation
+seeds=${1:-0..32}
+folder=target/coverage
 sources=(cluster/state cluster/src/raft src/quota)
+
+llvm_tools
+PATH=$llvm:$PATH
+RUSTC_WORKSPACE_WRAPPER=$PWD/simulation/coverage/instrument.sh optimized_build
 
 mkdir -p "$folder"
 rm -f "$folder"/*.profraw

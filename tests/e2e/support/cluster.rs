@@ -21,6 +21,11 @@ pub fn own_secret(node: &str) -> String {
     format!("a-test-secret-that-no-node-has-but-{node}")
 }
 
+/// The program that the nodes run. `TEST_NODE_BINARY` selects another build, such as that of a release.
+fn node_binary() -> String {
+    std::env::var("TEST_NODE_BINARY").unwrap_or_else(|_| env!("CARGO_BIN_EXE_quorumgate").to_owned())
+}
+
 /// One node's process.
 pub struct Node {
     pub name: String,
@@ -182,7 +187,7 @@ impl Cluster {
     }
 
     pub fn start_node(&mut self, index: usize) {
-        self.start_as(index, Command::new(env!("CARGO_BIN_EXE_quorumgate")));
+        self.start_as(index, Command::new(node_binary()));
     }
 
     /// Starts a node with a file size limit, which acts like a full disk even for root.
@@ -194,11 +199,7 @@ impl Cluster {
     /// Starts a node under `ulimit` with these options.
     pub fn start_node_with_ulimit(&mut self, index: usize, options: &str) {
         let mut shell = Command::new("sh");
-        shell.args([
-            "-c",
-            &format!("ulimit {options}; exec \"$0\" \"$@\""),
-            env!("CARGO_BIN_EXE_quorumgate"),
-        ]);
+        shell.args(["-c", &format!("ulimit {options}; exec \"$0\" \"$@\""), &node_binary()]);
         self.start_as(index, shell);
     }
 
