@@ -177,7 +177,7 @@ pub fn compile(
     let rules = compiler.all_routes(last, &mut problems);
     let table =
         Table::with_listeners(&document.listeners, rules.iter().map(|rule| (&rule.route, Arc::clone(rule))))
-            .with_variants(&document.upstreams, |rule| &rule.route);
+            .with_variants(document, |rule| &rule.route);
     let pre_routing_auth = Arc::new(pre_routing_auth(document, &verifiers));
     let common = Arc::new(compiler.common(&rules, &mut problems));
     let header_names = Arc::clone(&compiler.header_names);

@@ -28,7 +28,7 @@ pub(super) fn explain(
 ) -> Explanation {
     let table =
         Table::with_listeners(&document.listeners, document.routes.iter().map(|route| (route, route)))
-            .with_variants(&document.upstreams, |route| route);
+            .with_variants(document, |route| route);
     let input = MatchInput::of(received);
     // A better protected route may take the request, although its path is spelled differently.
     let protected = match table.explain_ambiguity(&input, received.spelled(), claims, |route| route) {

@@ -9,6 +9,7 @@
 
 use config::path_normalization::{self, NormalizedPath, after_host};
 use config::route::{Accept, Protections, Route};
+use config::template::Variable;
 use message::paths::after_prefix;
 
 use super::entry::Entry;
@@ -57,9 +58,7 @@ impl<T> Table<T> {
             let request = MatchInput { path: &interpretation.path, ..*request };
             let Some(other) = self.search(&request, has_claims).0.best else { continue };
             let is_harmless = interpretation.is_cut_early
-                && best.is_some_and(|best| {
-                    can_replace(route_of(&best.entry.value), route_of(&other.entry.value))
-                });
+                && best.is_some_and(|best| can_replace(best.entry, other.entry, route_of));
             let changes_route = match best {
                 None => true,
                 Some(best) if std::ptr::eq(best.entry, other.entry) => false,
@@ -103,8 +102,7 @@ impl<T> Table<T> {
         let mut other_route = |reading: &str| {
             let request = MatchInput { path: reading, ..*request };
             let other = self.search(&request, has_claims).0.best?.entry;
-            let is_harmless =
-                std::ptr::eq(entry, other) || can_replace(route_of(&entry.value), route_of(&other.value));
+            let is_harmless = std::ptr::eq(entry, other) || can_replace(entry, other, route_of);
             (!is_harmless).then_some(other)
         };
 
@@ -132,14 +130,38 @@ impl<T> Table<T> {
 }
 
 /// Whether a request gains nothing by going through `matched` instead of `other`.
-fn can_replace(matched: &Route, other: &Route) -> bool {
+fn can_replace<T>(matched: &Entry<T>, other: &Entry<T>, route_of: fn(&T) -> &Route) -> bool {
+    let own = route_of(&matched.value);
+    let theirs = route_of(&other.value);
+
     // A route that changes the path hides whatever the upstream has at the original one.
-    if other.strip_prefix || other.rewrite.is_some() {
+    if theirs.strip_prefix || theirs.rewrite.is_some() {
+        return false;
+    }
+    if other.exposure.has_quota_by_route || depends_on_match(theirs) {
         return false;
     }
 
-    let own = Protections { matches: &other.matches, strip_prefix: false, ..matched.protections() };
-    matched.action == other.action && own == other.protections()
+    let protections = Protections { matches: &theirs.matches, strip_prefix: false, ..own.protections() };
+    protections == theirs.protections()
+        && own.action == theirs.action
+        && own.headers.response == theirs.headers.response
+        && own.cors == theirs.cors
+        && own.flags == theirs.flags
+        && own.idempotency_keys == theirs.idempotency_keys
+        && own.lifecycle == theirs.lifecycle
+}
+
+/// Whether a setting can read the path or the route's name, and so has another effect on another route.
+fn depends_on_match(route: &Route) -> bool {
+    // A name that is not a variable is a capture of the path, or a value.
+    let is_from_match = |name: &str| matches!(Variable::named(name), None | Some(Variable::Route));
+
+    route.forward_auth.is_some()
+        || route.contract.is_some()
+        || route.meter.is_some()
+        || route.expressions().next().is_some()
+        || route.headers.templates().any(|template| template.names().any(is_from_match))
 }
 
 /// What the upstream can read once `prefix` is stripped, if it takes the next segment for a host. Each has

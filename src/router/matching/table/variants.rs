@@ -11,12 +11,14 @@ mod guards;
 
 use std::borrow::Cow;
 
+use config::gateway::GatewayConfiguration;
 use config::path::Path;
 use config::path_normalization::{Escapes, NormalizedPath, decoded};
+use config::quota::KeyPart;
 use config::route::{Accept, Match, Route};
 use config::upstream::Upstream;
 use message::paths;
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use smallvec::SmallVec;
 
 use self::guards::Guards;
@@ -31,6 +33,8 @@ pub(crate) struct Exposure {
     /// The sorted numbers of its upstreams. Upstreams with the same endpoints have the same number.
     services: SmallVec<[usize; 1]>,
     rivals: Rivals,
+    /// Whether one of its quotas counts each route separately.
+    pub(crate) has_quota_by_route: bool,
 }
 
 /// Summarizes the routes whose protections a request could avoid.
@@ -79,7 +83,7 @@ impl Reading<'_> {
 
 impl<T> Table<T> {
     /// Enables the check for path variants, in time that is linear in the number of routes.
-    pub fn with_variants(mut self, upstreams: &[Upstream], route_of: fn(&T) -> &Route) -> Self {
+    pub fn with_variants(mut self, document: &GatewayConfiguration, route_of: fn(&T) -> &Route) -> Self {
         for node in &mut self.nodes {
             for (segment, child) in &node.children {
                 let lower = lowercase(segment);
@@ -89,6 +93,14 @@ impl<T> Table<T> {
             }
         }
 
+        let by_route = document.quotas.iter().filter(|quota| quota.key.contains(&KeyPart::Route));
+        let by_route: FxHashSet<&str> = by_route.map(|quota| quota.name.as_str()).collect();
+        for entry in &mut self.entries {
+            let charges = &route_of(&entry.value).charges;
+            entry.exposure.has_quota_by_route = charges.iter().any(|it| by_route.contains(it.quota.as_str()));
+        }
+
+        let upstreams = &document.upstreams;
         let numbers = service_numbers(upstreams);
         for entry in &mut self.entries {
             let names = route_of(&entry.value).upstreams();
@@ -121,7 +133,7 @@ impl<T> Table<T> {
         }
 
         for entry in &mut self.entries {
-            let Exposure { services, rivals } = &mut entry.exposure;
+            let Exposure { services, rivals, .. } = &mut entry.exposure;
             for &service in services.iter() {
                 rivals.add(blocking);
                 if by_service[service].exist {

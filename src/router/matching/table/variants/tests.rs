@@ -9,7 +9,7 @@ use super::*;
 const SECTIONS: &str = "
 upstreams: {u: {endpoint_set: pods}, same-pods: {endpoint_set: pods}, other: {endpoints: 'http://other'}, \
     alias: {endpoints: 'http://other'}}
-quotas: {q: {key: all, limit: 5/s}}
+quotas: {q: {key: all, limit: 5/s}, by-route: {key: route, limit: 5/s}}
 routes:
 ";
 
@@ -26,7 +26,7 @@ fn table(lines: &[&str]) -> Table<Route> {
     }
     let document = config::gateway::parse(&text).expect(&text).value;
     Table::new(document.routes.iter().map(|route| (route, route.clone())))
-        .with_variants(&document.upstreams, |route| route)
+        .with_variants(&document, |route| route)
 }
 
 /// For a POST from 127.0.0.1: `400`, `unchanged`, or the name of the route that takes it over.
@@ -114,6 +114,8 @@ fn a_path_that_is_cut_early_is_served_if_the_other_route_is_equivalent() {
         ("upstream: other", "400"),
         ("strip_prefix: true", "400"),
         ("headers: {request: {remove: [x-debug]}}", "400"),
+        ("headers: {response: {remove: [x-debug]}}", "400"),
+        ("cors: {origins: ['https://app.example']}", "400"),
     ] {
         let table = table(&[
             "/; profile: transparent",
@@ -125,6 +127,25 @@ fn a_path_that_is_cut_early_is_served_if_the_other_route_is_equivalent() {
             assert_eq!(outcome(&table, path), expected, "{path} with {difference}");
         }
         assert_eq!(outcome(&table, "/docs%2Fa"), "400", "{difference}");
+    }
+}
+
+#[test]
+fn a_path_that_is_cut_early_is_rejected_if_a_shared_setting_depends_on_the_match() {
+    for (shared, expected) in [
+        ("quotas: [q]", "unchanged"),
+        ("quotas: [by-route]", "400"),
+        ("headers: {request: {set: {x-a: {template: '{host}'}}}}", "unchanged"),
+        ("headers: {request: {set: {x-a: {template: '{route}'}}}}", "400"),
+        (r#"require: {open: "request.path != '/docs'"}"#, "400"),
+        ("forward_auth: {upstream: other, path: /}", "400"),
+    ] {
+        let table = table(&[
+            &format!("/; {shared}, profile: transparent"),
+            &format!("/docs; {shared}, profile: transparent"),
+        ]);
+
+        assert_eq!(outcome(&table, "//x/docs"), expected, "{shared}");
     }
 }
 
