@@ -308,6 +308,12 @@ pub fn path_tree(operations: &[Operation], multi_segment: impl Fn(&Operation) ->
             let is_partial = |position: &usize| names[*position].as_ref().is_some_and(|name| name.is_partial);
             let spanning = multi_segment(operation).filter(is_partial);
             tree.encoded.get_or_insert_default().insert(&operation.encoded_shape, spanning, operation.index);
+            if spanning.is_some()
+                && let Some(folded) = &mut tree.folded
+            {
+                let shape = ambiguity::fold(&operation.encoded_shape);
+                folded.encoded.get_or_insert_default().insert(&shape, spanning, operation.index);
+            }
         }
         tree.insert(&operation.shape, position, operation.index);
         if let Some(folded) = &mut tree.folded {

@@ -115,6 +115,10 @@ impl ParameterRule {
         rule
     }
 
+    pub fn is_in_path(&self) -> bool {
+        self.location == Location::Path
+    }
+
     /// Its name, if it is a header.
     pub fn header(&self) -> Option<&str> {
         (self.location == Location::Header).then_some(&self.name)

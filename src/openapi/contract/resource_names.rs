@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use message::received::Received;
 
 use super::paths::{PathTree, Segments};
-use super::{Call, CompiledContract, Operation};
+use super::{Call, CompiledContract, Operation, tolerance};
 use crate::ResourceName;
 
 impl Operation {
@@ -30,6 +30,14 @@ impl Operation {
     fn matches_resource_names(&self, values: &[String], matches: fn(&ResourceName, &str) -> bool) -> bool {
         let mut pairs = self.resource_names.iter().zip(values);
         pairs.all(|(name, value)| name.as_ref().is_none_or(|name| matches(name, value)))
+    }
+}
+
+impl Call<'_> {
+    fn has_valid_path(&self, request: &Received) -> bool {
+        self.operation.parameters.iter().filter(|rule| rule.is_in_path()).all(|rule| {
+            tolerance::errors(&[], || rule.check(request, &self.path_parameters, self.contract)).is_empty()
+        })
     }
 }
 
@@ -71,9 +79,12 @@ impl CompiledContract {
             }
         }
 
-        // A pattern that describes the whole value precedes one that describes only a part.
-        calls.sort_by_key(|call| {
-            !call.operation.matches_resource_names(&call.path_parameters, ResourceName::matches)
+        // A pattern that describes the whole value precedes one that describes only a part. Among the
+        // latter, the schema decides: `refs/tags/heads-up` also has the literals of `^refs/heads`.
+        calls.sort_by_cached_key(|call| {
+            let is_partial =
+                !call.operation.matches_resource_names(&call.path_parameters, ResourceName::matches);
+            (is_partial, is_partial && !call.has_valid_path(request))
         });
         calls
     }

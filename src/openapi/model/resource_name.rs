@@ -106,8 +106,10 @@ impl ResourceName {
             return self.matches(value);
         }
 
+        // The check for ambiguous paths passes the value in lower case.
+        let value = value.to_ascii_lowercase();
         let has_literals = self.segments.iter().all(|segment| match segment {
-            Segment::Literal(text) => value.contains(text.as_str()),
+            Segment::Literal(text) => value.contains(&text.to_ascii_lowercase()),
             Segment::One | Segment::Several => true,
         });
         has_literals && value.split('/').count() >= self.segments.len()

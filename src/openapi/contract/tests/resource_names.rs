@@ -114,6 +114,38 @@ fn multi_segment_applies_to_a_parameter_with_an_unanchored_pattern() {
 }
 
 #[test]
+fn the_schema_decides_between_unanchored_patterns() {
+    let mut document =
+        document(&[("branch", "/git/{name}", &["^refs/heads"]), ("tag", "/git/{name_1}", &["^refs/tags"])]);
+    document["definitions"] = json!({});
+    let contract = compile(&document.to_string());
+
+    assert_eq!(outcome(&contract, "/git/refs%2Ftags%2Fheads-up"), "tag refs/tags/heads-up");
+    assert_eq!(outcome(&contract, "/git/refs%2Fheads%2Ftags"), "branch refs/heads/tags");
+}
+
+#[test]
+fn an_unanchored_pattern_does_not_span_a_variant_of_a_protected_path() {
+    let mut document = document(&[
+        ("branch", "/git/{name}", &["^refs/Heads"]),
+        ("keys", "/git/{name}/keys", &["^refs/Heads"]),
+    ]);
+    document["definitions"] = json!({});
+    document["securityDefinitions"] = json!({"login": {"type": "basic"}});
+    document["paths"]["/git/{name}/keys"]["get"]["security"] = json!([{"login": []}]);
+    let contract = compile(&document.to_string());
+    let tree = path_tree(contract.operations(), |_| Some(0));
+
+    for (end, expected) in [("Fix", Some("branch")), ("keys", Some("keys")), ("Keys", None), ("keys/", None)]
+    {
+        let request = request(&format!("GET /git/refs/Heads/a/{end}"), &[]);
+        let call = contract.find_in(&tree, "", &request).ok().flatten();
+
+        assert_eq!(call.map(|call| &*call.operation.id), expected, "{end}");
+    }
+}
+
+#[test]
 fn a_pattern_that_requires_no_slash_matches_one_segment() {
     for pattern in [".+", "[^/]+", "[a-z/]+", "a/?b", "a/b|ab", "(a/)?a?b"] {
         let mut document = document(&[("get", "/{id}", &[pattern])]);
