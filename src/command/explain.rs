@@ -7,6 +7,7 @@ use api::monitoring::{
     SettingEffect,
 };
 use config::ids::TenantId;
+use telemetry::failure_list;
 
 use super::client::AdminArgs;
 use super::print::{self, Format};
@@ -57,8 +58,9 @@ fn retry_delay(ms: u64) -> String {
 }
 
 fn explain_recent(failed: &FailedRequests) -> String {
-    let newest = failed.requests.iter().take(EXPLAINED_MAX);
-    let mut parts: Vec<String> = newest.map(|record| format!("{}: {}", record.id, explain(record))).collect();
+    let selected = failure_list::merge(failed.requests.clone(), EXPLAINED_MAX);
+    let mut parts: Vec<String> =
+        selected.iter().map(|record| format!("{}: {}", record.id, explain(record))).collect();
     if parts.is_empty() {
         parts.push("No failed or rejected request was recorded in the last hour.\n".to_owned());
     }
@@ -163,6 +165,24 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn the_429s_of_one_tenant_do_not_hide_an_older_failure() {
+        let record = |status: u16, ended_ms: u64| -> RequestRecord {
+            let record = json!({
+                "id": "0", "node": "node-2", "ended_ms": ended_ms, "method": "GET", "address": "10.0.0.1",
+                "route": "orders", "revision": 7, "tenant": "acme", "attempts": 0, "status": status,
+                "head_us": 120, "limits": [],
+            });
+            serde_json::from_value(record).expect("a record")
+        };
+        let mut requests = vec![record(429, 2); 20];
+        requests.push(record(502, 1));
+
+        let text = explain_recent(&FailedRequests { requests, unreachable: Vec::new() });
+
+        assert!(text.contains("with 502") && text.contains("lists 11 more"), "{text}");
+    }
 
     #[test]
     fn rate_limited_request_is_explained_with_its_quota_and_advice() {
