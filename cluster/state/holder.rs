@@ -162,6 +162,7 @@ impl Holder {
         let old = std::mem::replace(&mut self.accounts, accounts);
         self.observed_at = now;
         self.needs_poll = true;
+        self.cells.fast_path.require_version(self.accounts.version());
 
         // If a period has ended or an account has become constrained, cells must return their leases.
         let is_new_minute = old.calendar() != self.accounts.calendar();
@@ -232,14 +233,7 @@ impl Holder {
             return None;
         }
 
-        let record = self.own_record()?;
-        Some(Lender {
-            node: record.node,
-            id: self.id?,
-            generation: self.generation,
-            version: self.accounts.version(),
-            seq: record.seq,
-        })
+        Some(Lender { node: self.node?, id: self.id?, generation: self.generation })
     }
 
     /// Whether [`Holder::drain`] is complete.

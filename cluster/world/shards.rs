@@ -10,6 +10,9 @@ use parking_lot::{Mutex, MutexGuard};
 #[repr(align(128))]
 struct Shard<T>(Mutex<T>);
 
+/// A locked shard.
+pub type ShardGuard<'a, T> = MutexGuard<'a, T>;
+
 /// A fixed number of values, each under its own lock.
 #[derive(Debug)]
 pub struct Shards<T>(Box<[Shard<T>]>);
@@ -32,12 +35,12 @@ impl<T> Shards<T> {
 
     /// # Panics
     /// If there is no shard with this index.
-    pub fn lock(&self, index: usize) -> MutexGuard<'_, T> {
+    pub fn lock(&self, index: usize) -> ShardGuard<'_, T> {
         self.0[index].0.lock()
     }
 
     /// Locks each shard when the iterator reaches it, in ascending order. A loop holds one at a time.
-    pub fn lock_each(&self) -> impl Iterator<Item = MutexGuard<'_, T>> {
+    pub fn lock_each(&self) -> impl Iterator<Item = ShardGuard<'_, T>> {
         self.0.iter().map(|shard| shard.0.lock())
     }
 }

@@ -28,7 +28,7 @@ pub struct PeriodId {
 }
 
 impl PeriodId {
-    /// The only period of prepaid credit, and of a concurrency limit.
+    /// The only period of prepaid credit, and of a concurrency limit. It sorts before all other periods.
     pub const ENDLESS: Self = Self { start: 0, length: 0, name_offset: 0 };
 
     pub fn start(self) -> Minute {

@@ -47,10 +47,11 @@ impl Holder {
         request: &Request<'_>,
         waiting: Waiting,
     ) -> Option<Decision> {
+        // No other thread may spend from these cells between the assessment and the reservation.
         for charge in request.charges {
-            self.cells.reclaim(charge.key);
+            self.cells.reclaim_key(charge.key);
             if let Some(credit) = charge.overflow {
-                self.cells.reclaim(credit);
+                self.cells.reclaim_key(credit);
             }
         }
 

@@ -140,6 +140,8 @@ pub(super) struct Cell {
     pub unreported: Unbooked,
     /// The cell's usage in a pending report. At most one pending report includes the cell.
     pub in_flight: Option<Unbooked>,
+    /// The sequence number of the last report that included the cell.
+    pub report_seq: u64,
     pub urgency: Urgency,
     /// The total of all waiting requests that charge this account, even if they wait for another one.
     pub wanted: u64,
@@ -225,5 +227,12 @@ impl Cell {
             && self.in_flight.is_none()
             && self.queued.is_empty()
             && self.reported_queue.is_none()
+    }
+
+    /// The cell's state for a model checker, without the sequence number, which would keep equivalent states
+    /// from merging.
+    #[cfg(test)]
+    pub fn model_state(&self) -> String {
+        format!("{:?}", Self { report_seq: 0, ..self.clone() })
     }
 }

@@ -1,6 +1,8 @@
 //! The table of this node's cells, and the queue of those that the next report includes.
 //!
-//! A cell may be lent to the fast path. The methods that change a cell reclaim it first.
+//! A cell may be lent to the fast path. [`Cells::inspect`] and [`Cells::update`] leave it there, so routine
+//! work uses those. The methods that return a mutable cell reclaim it, and its requests then need the
+//! holder's lock until the next [`Cells::lend`].
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -14,10 +16,10 @@ use super::cell::{Cell, Urgency};
 use super::fast_path::{FastPath, Lender};
 use super::journal::Journal;
 use super::request::Owner;
-use crate::accounts::{AccountId, Label, Minute, Position};
+use crate::accounts::{AccountId, Label, Minute, PeriodId, Position};
 use crate::ids::Key;
 
-const NOT_LENT: &str = "the cell has been reclaimed from the fast path";
+const NOT_LENT: &str = "the cell must be reclaimed from the fast path first";
 
 /// Cells in the order in which they became due. An entry is stale if its cell has another urgency, or is in a
 /// pending report.
@@ -139,43 +141,86 @@ impl Cells {
         for id in self.to_lend.drain(..) {
             let Some(place) = self.by_id.get_mut(&id) else { continue };
             let Some(cell) = place.take_if(|cell| cell.is_lendable()) else { continue };
-            *place = self.fast_path.lend(id, cell, lender);
-            self.lent_cells += u64::from(place.is_none());
+            self.fast_path.lend(id, cell, lender);
+            self.lent_cells += 1;
         }
     }
 
-    /// Takes a key's cell back from the fast path, if one is lent.
-    pub fn reclaim(&mut self, key: Key) {
-        if self.lent_cells > 0
-            && let Some((id, cell)) = self.fast_path.reclaim(key, &mut self.queue)
-        {
-            self.by_id.insert(id, Some(cell));
-            self.lent_cells -= 1;
-            self.to_lend.push(id);
+    pub fn is_lent(&self, id: AccountId) -> bool {
+        matches!(self.by_id.get(&id), Some(None))
+    }
+
+    /// Takes a cell back from the fast path, if it is lent.
+    fn reclaim(&mut self, id: AccountId) {
+        if self.lent_cells == 0 || !self.is_lent(id) {
+            return;
         }
+
+        let cell = self.fast_path.lock_cell(id, &mut self.queue).reclaim();
+        self.by_id.insert(id, Some(cell));
+        self.lent_cells -= 1;
+        self.to_lend.push(id);
+    }
+
+    /// Reclaims the cells of a key in all periods.
+    pub fn reclaim_key(&mut self, key: Key) {
+        while let Some(id) = self.first_lent_of(key) {
+            self.reclaim(id);
+        }
+    }
+
+    fn first_lent_of(&self, key: Key) -> Option<AccountId> {
+        if self.lent_cells == 0 {
+            return None;
+        }
+
+        let first = AccountId { key, period: PeriodId::ENDLESS };
+        let mut periods = self.by_id.range(first..).take_while(|(id, _)| id.key == key);
+        periods.find(|(_, cell)| cell.is_none()).map(|(id, _)| *id)
     }
 
     pub fn reclaim_all(&mut self) {
         let lent = self.by_id.iter().filter(|(_, cell)| cell.is_none());
-        for key in Vec::from_iter(lent.map(|(id, _)| id.key)) {
-            self.reclaim(key);
+        for id in Vec::from_iter(lent.map(|(id, _)| *id)) {
+            self.reclaim(id);
         }
     }
 
-    /// Completes the queue with the lent cells that are due. Must precede a report that is synced to
-    /// `version`.
-    pub fn collect_due(&mut self, version: u64) {
+    /// Completes the queue with the lent cells that are due. Must precede each report.
+    pub fn collect_due(&mut self) {
         self.fast_path.set_poll_expected(false);
         // Reclaiming a cell empties the queue of its shard, so nothing is due there if no cell is lent.
         if self.lent_cells > 0 {
-            self.fast_path.collect_due(version, &mut self.queue);
+            self.fast_path.collect_due(&mut self.queue);
         }
+    }
+
+    /// Changes a cell, if it exists. A lent cell is changed under the lock of its shard, and stays lent if it
+    /// still qualifies.
+    pub fn update<T>(
+        &mut self,
+        id: AccountId,
+        change: impl FnOnce(&mut Cell, &mut ReportQueue) -> T,
+    ) -> Option<T> {
+        let place = self.by_id.get_mut(&id)?;
+        if let Some(cell) = place.as_deref_mut() {
+            return Some(change(cell, &mut self.queue));
+        }
+
+        let mut locked = self.fast_path.lock_cell(id, &mut self.queue);
+        let cell = locked.cell();
+        let result = change(cell, &mut self.queue);
+        if !cell.is_lendable() {
+            *place = Some(locked.reclaim());
+            self.lent_cells -= 1;
+        }
+        Some(result)
     }
 
     /// Reads a cell even if it is lent, in which case it can change directly afterwards.
     pub fn inspect<T>(&self, id: AccountId, read: impl FnOnce(Option<&Cell>) -> T) -> T {
         match self.by_id.get(&id) {
-            Some(None) => self.fast_path.inspect(id.key, read),
+            Some(None) => self.fast_path.inspect(id, read),
             Some(cell) => read(cell.as_deref()),
             None => read(None),
         }
@@ -224,13 +269,13 @@ impl Cells {
     }
 
     /// # Panics
-    /// If the cell is lent; see [`Cells::reclaim`].
+    /// If the cell is lent; see [`Cells::reclaim_key`].
     pub fn get(&self, id: AccountId) -> Option<&Cell> {
         self.by_id.get(&id).map(|cell| cell.as_deref().expect(NOT_LENT))
     }
 
     pub fn get_mut(&mut self, id: AccountId) -> Option<(&mut Cell, &mut ReportQueue)> {
-        self.reclaim(id.key);
+        self.reclaim(id);
         Some((self.by_id.get_mut(&id)?.as_deref_mut().expect(NOT_LENT), &mut self.queue))
     }
 
@@ -242,7 +287,7 @@ impl Cells {
         label: impl FnOnce() -> Label,
     ) -> (&mut Cell, &mut ReportQueue) {
         let id = position.id;
-        self.reclaim(id.key);
+        self.reclaim(id);
         if !position.is_slots {
             self.to_lend.push(id);
         }
@@ -289,7 +334,13 @@ impl Cells {
         }
     }
 
-    pub fn remove(&mut self, id: AccountId) {
+    /// Drops a cell, unless a request on the fast path has used it since the caller found it unused.
+    pub fn remove_if_unused(&mut self, id: AccountId) {
+        let Some((cell, _)) = self.get_mut(id) else { return };
+        if !cell.is_unused() {
+            return;
+        }
+
         self.set_unsettled_end(id, None);
         let Some(cell) = self.by_id.remove(&id) else { return };
         let cell = cell.expect(NOT_LENT);
@@ -305,18 +356,22 @@ impl Cells {
         self.by_id.range((from, Bound::Unbounded)).take(max_len).map(|(id, _)| *id).collect()
     }
 
-    /// Takes the next cell of this urgency from the queue, skipping stale entries.
-    pub fn pop_due(&mut self, urgency: Urgency) -> Option<(AccountId, &mut Cell)> {
-        let id = loop {
-            let id = self.queue.list_for(urgency).pop_front()?;
-            if self.get_mut(id).is_some_and(|(cell, _)| cell.urgency == urgency && cell.in_flight.is_none()) {
-                break id;
+    /// Takes the next cell of this urgency from the queue, skipping stale entries, and passes it to `report`.
+    pub fn pop_due<T>(&mut self, urgency: Urgency, report: impl Fn(AccountId, &mut Cell) -> T) -> Option<T> {
+        while let Some(id) = self.queue.list_for(urgency).pop_front() {
+            let reported = self.update(id, |cell, _| {
+                let is_stale = cell.urgency != urgency || cell.in_flight.is_some();
+                if is_stale {
+                    return None;
+                }
+                cell.urgency = Urgency::None;
+                Some(report(id, cell))
+            });
+            if let Some(item) = reported.flatten() {
+                return Some(item);
             }
-        };
-
-        let (cell, _) = self.get_mut(id)?;
-        cell.urgency = Urgency::None;
-        Some((id, cell))
+        }
+        None
     }
 
     pub fn drop_available_slots(&mut self) {

@@ -1,39 +1,38 @@
 //! Admits and settles requests without the holder's lock (docs/internals/accounts.md).
 //!
-//! The holder lends cells to a sharded table, and reclaims a cell before it changes it. A cell is moved and
-//! never copied, so no unit can be spent twice. The fast path only admits what fits at once, by the holder's
-//! own rules. In every other case it changes nothing, and the caller turns to the holder.
+//! The holder lends cells to a sharded table. A cell is moved and never copied, so no unit can be spent
+//! twice. The fast path only admits what fits at once, by the holder's own rules. In every other case it
+//! changes nothing, and the caller turns to the holder.
+//!
+//! A request may have read newer accounts than the holder has. If those already include the cell's pending
+//! report, its usage counts twice and its new lease not at all, so less fits, and never more.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use smallvec::SmallVec;
 use world::BootNs;
-use world::shards::Shards;
+use world::shards::{ShardGuard, Shards};
 
 use super::assessment::Check;
 use super::cell::{Cell, Urgency};
 use super::cells::ReportQueue;
 use super::remaining::{remaining, status};
-use super::request::{Charge, Funding, QuotaCounters, Settlement, Ticket, Tickets};
+use super::request::{Charge, Funding, QuotaCounters, Settlement, Status, Ticket, Tickets};
 use super::review::Context;
 use super::settlement::settle_budget;
 use crate::accounts::{AccountId, Accounts, HolderId, Position};
 use crate::ids::{Key, LimitId, RaftId};
 
 const SHARDS: usize = 64;
+const IS_LENT: &str = "the holder locks only cells that it has lent";
 
-/// The holder at the time when it lends a cell.
+/// The holder that has lent a cell.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lender {
     pub node: RaftId,
     pub id: HolderId,
     pub generation: u64,
-    /// The version of its accounts.
-    pub version: u64,
-    /// Its last report that those accounts have applied.
-    pub seq: u64,
 }
 
 impl Lender {
@@ -61,27 +60,33 @@ impl Lender {
 
 #[derive(Debug)]
 struct Loan {
-    id: AccountId,
     cell: Box<Cell>,
     lender: Lender,
 }
 
 impl Loan {
-    /// Whether the cell's figures are valid together with `accounts`, which may be newer than the holder's.
-    fn is_valid_with(&self, accounts: &Accounts) -> bool {
-        let Some(record) = accounts.holder_on(self.lender.node) else { return false };
+    /// The figures for response headers, in which no usage counts twice.
+    fn status(&self, accounts: &Accounts, position: &Position<'_>) -> Status {
+        let cell = &*self.cell;
+        let is_pending_report_applied = cell.in_flight.is_some()
+            && accounts.holder_on(self.lender.node).is_some_and(|record| record.seq >= cell.report_seq);
+        if !is_pending_report_applied {
+            return status(position, Some(cell));
+        }
 
-        // Once its pending report is applied, the same usage is in both the cell and the accounts.
-        let may_count_twice = self.cell.in_flight.is_some() && record.seq != self.lender.seq;
-        record.id == self.lender.id && !may_count_twice
+        let after_report = Cell {
+            reserved: cell.reserved,
+            unreported: cell.unreported.clone(),
+            leased: accounts.lease(position.id, self.lender.id),
+            ..Cell::default()
+        };
+        status(position, Some(&after_report))
     }
 }
 
 #[derive(Debug, Default)]
 struct Shard {
-    loans: BTreeMap<Key, Loan>,
-    /// Older accounts admit nothing. A report may already have promised that, by its synced version.
-    version_min: u64,
+    loans: BTreeMap<AccountId, Loan>,
     /// The cells that have become due, until the holder collects them.
     queue: ReportQueue,
     /// Only `admitted` and `used` are counted here.
@@ -97,8 +102,9 @@ impl Shard {
         position: &Position<'_>,
         charge: &Charge,
     ) -> Option<u64> {
-        let loan = self.loans.get(&charge.key)?;
-        if loan.id != position.id || accounts.version() < self.version_min || !loan.is_valid_with(accounts) {
+        let loan = self.loans.get(&position.id)?;
+        // Newer accounts than the holder's may count it as crashed.
+        if accounts.holder_on(loan.lender.node)?.id != loan.lender.id {
             return None;
         }
 
@@ -123,22 +129,38 @@ impl Shard {
         charge: &Charge,
         draw: u64,
     ) -> Ticket {
-        let loan = self.loans.get_mut(&charge.key).expect("the shard has stayed locked since the check");
-        let cell = &mut *loan.cell;
+        let loan = self.loans.get_mut(&position.id).expect("the shard has stayed locked since the check");
         let mut ticket = Ticket {
-            account: loan.id,
-            status: status(position, Some(&*cell)),
+            account: position.id,
+            status: loan.status(accounts, position),
             funding: Funding::Reserved,
             generation: loan.lender.generation,
             ..Ticket::uncounted(charge)
         };
         ticket.deduct_from_status();
 
+        let cell = &mut *loan.cell;
         cell.open += 1;
         cell.last_request_at = now;
         let urgency = loan.lender.context(now, accounts).reserve_in_cell(position, cell, charge.amount, draw);
-        self.queue.push(loan.id, cell, urgency);
+        self.queue.push(position.id, cell, urgency);
         ticket
+    }
+}
+
+/// A lent cell whose shard the holder has locked.
+pub(super) struct LockedCell<'a> {
+    shard: ShardGuard<'a, Shard>,
+    id: AccountId,
+}
+
+impl LockedCell<'_> {
+    pub fn cell(&mut self) -> &mut Cell {
+        &mut self.shard.loans.get_mut(&self.id).expect(IS_LENT).cell
+    }
+
+    pub fn reclaim(mut self) -> Box<Cell> {
+        self.shard.loans.remove(&self.id).expect(IS_LENT).cell
     }
 }
 
@@ -154,13 +176,19 @@ pub struct FastAdmission {
 #[derive(Debug)]
 pub struct FastPath {
     shards: Shards<Shard>,
+    /// See [`FastPath::require_version`].
+    version_min: AtomicU64,
     /// A poll will follow anyway, so further urgent cells need none of their own.
     is_poll_expected: AtomicBool,
 }
 
 impl FastPath {
     pub(super) fn new() -> Self {
-        Self { shards: Shards::new(SHARDS, |_| Shard::default()), is_poll_expected: AtomicBool::new(false) }
+        Self {
+            shards: Shards::new(SHARDS, |_| Shard::default()),
+            version_min: AtomicU64::new(0),
+            is_poll_expected: AtomicBool::new(false),
+        }
     }
 
     fn shard_of(&self, key: Key) -> usize {
@@ -177,6 +205,9 @@ impl FastPath {
         let position = accounts.position(charge.key)?;
 
         let mut shard = self.shards.lock(self.shard_of(charge.key));
+        if self.is_outdated(accounts) {
+            return None;
+        }
         let draw = shard.check(now, accounts, &position, charge)?;
 
         let mut tickets = Tickets::new();
@@ -203,6 +234,9 @@ impl FastPath {
         indexes.dedup();
         let mut locked: SmallVec<[_; 4]> = indexes.iter().map(|index| self.shards.lock(*index)).collect();
         let place_of = |key: Key| indexes.partition_point(|index| *index < self.shard_of(key));
+        if self.is_outdated(accounts) {
+            return None;
+        }
 
         let mut draws = SmallVec::<[u64; 4]>::new();
         for (charge, position) in charges.iter().zip(&positions) {
@@ -219,9 +253,24 @@ impl FastPath {
         Some(admission)
     }
 
+    /// Bars older accounts. The holder calls this before it acts on `version`, because a request with older
+    /// accounts could then spend a renewed draw twice, or draw after a report has confirmed a constraint.
+    pub(super) fn require_version(&self, version: u64) {
+        self.version_min.store(version, Ordering::SeqCst);
+    }
+
+    /// Must be called *after* locking the shards. Then either the request sees the holder's new version, or
+    /// the holder sees the request's reservation.
+    fn is_outdated(&self, accounts: &Accounts) -> bool {
+        accounts.version() < self.version_min.load(Ordering::SeqCst)
+    }
+
     /// Whether the caller must trigger a poll for the urgent cells of a shard.
     fn claim_poll(&self, shard: &Shard) -> bool {
-        shard.queue.has_immediate() && !self.is_poll_expected.swap(true, Ordering::SeqCst)
+        // Reading first keeps the workers from writing to a shared cache line until the poll.
+        shard.queue.has_immediate()
+            && !self.is_poll_expected.load(Ordering::SeqCst)
+            && !self.is_poll_expected.swap(true, Ordering::SeqCst)
     }
 
     /// As [`Holder::settle`](super::Holder::settle). Returns the ticket if the holder must settle it.
@@ -236,8 +285,8 @@ impl FastPath {
         let id = ticket.account;
         let mut locked = self.shards.lock(self.shard_of(id.key));
         let shard = &mut *locked;
-        let Some(loan) = shard.loans.get_mut(&id.key) else { return Some(ticket) };
-        if loan.id != id || loan.lender.generation != ticket.generation {
+        let Some(loan) = shard.loans.get_mut(&id) else { return Some(ticket) };
+        if loan.lender.generation != ticket.generation {
             return Some(ticket);
         }
 
@@ -254,39 +303,32 @@ impl FastPath {
         None
     }
 
-    /// Takes a cell. Returns it if the key's cell of another period is lent already.
-    pub(super) fn lend(&self, id: AccountId, cell: Box<Cell>, lender: Lender) -> Option<Box<Cell>> {
+    pub(super) fn lend(&self, id: AccountId, cell: Box<Cell>, lender: Lender) {
+        self.shards.lock(self.shard_of(id.key)).loans.insert(id, Loan { cell, lender });
+    }
+
+    /// Locks a lent cell. Also moves the due cells of its shard to `queue`, because the holder relies on its
+    /// queue having an entry for the urgency that it finds in a cell.
+    pub(super) fn lock_cell(&self, id: AccountId, queue: &mut ReportQueue) -> LockedCell<'_> {
         let mut shard = self.shards.lock(self.shard_of(id.key));
-        shard.version_min = lender.version;
-
-        let Entry::Vacant(entry) = shard.loans.entry(id.key) else { return Some(cell) };
-        entry.insert(Loan { id, cell, lender });
-        None
-    }
-
-    /// Gives back the cell of a key, and moves the due cells of its shard to `queue`.
-    pub(super) fn reclaim(&self, key: Key, queue: &mut ReportQueue) -> Option<(AccountId, Box<Cell>)> {
-        let mut shard = self.shards.lock(self.shard_of(key));
-        let loan = shard.loans.remove(&key)?;
         queue.append(&mut shard.queue);
-        Some((loan.id, loan.cell))
+        LockedCell { shard, id }
     }
 
-    /// Reads the lent cell of a key.
-    pub(super) fn inspect<T>(&self, key: Key, read: impl FnOnce(Option<&Cell>) -> T) -> T {
-        let shard = self.shards.lock(self.shard_of(key));
-        read(shard.loans.get(&key).map(|loan| &*loan.cell))
+    /// Reads a lent cell.
+    pub(super) fn inspect<T>(&self, id: AccountId, read: impl FnOnce(Option<&Cell>) -> T) -> T {
+        let shard = self.shards.lock(self.shard_of(id.key));
+        read(shard.loans.get(&id).map(|loan| &*loan.cell))
     }
 
-    /// Moves all due cells to `queue`. Every later draw is admitted by at least this `version`.
-    pub(super) fn collect_due(&self, version: u64, queue: &mut ReportQueue) {
+    /// Moves all due cells to `queue`.
+    pub(super) fn collect_due(&self, queue: &mut ReportQueue) {
         for mut shard in self.shards.lock_each() {
-            shard.version_min = version;
             queue.append(&mut shard.queue);
         }
     }
 
-    /// It must be cleared *before* [`FastPath::collect_due`], or an urgent cell could miss its poll.
+    /// The flag must be cleared *before* [`FastPath::collect_due`], or an urgent cell could miss its poll.
     pub(super) fn set_poll_expected(&self, is_expected: bool) {
         self.is_poll_expected.store(is_expected, Ordering::SeqCst);
     }

@@ -87,7 +87,7 @@ impl Holder {
         }
         self.continue_scan(now);
 
-        self.cells.collect_due(self.accounts.version());
+        self.cells.collect_due();
         if let Some(command) = self.next_command(now) {
             self.reporter.outbox.push(now, command);
             self.reporter.first_sent_at = now;
@@ -247,7 +247,9 @@ impl Holder {
             return None;
         }
 
-        let items = self.take_items(now);
+        let previous_seq = self.reporter.outbox.reports().last().map_or(record.seq, |report| report.seq);
+        let seq = previous_seq + 1;
+        let items = self.take_items(now, seq);
 
         // A new synced version lets the ledger release what it has set aside for this node's draws, so all of
         // them must have been reported. Every draw puts its cell into the queue, unless the cell is in a
@@ -256,11 +258,10 @@ impl Holder {
         let synced_version =
             if has_reported_all_draws { self.accounts.version() } else { record.synced_version };
 
-        let previous_seq = self.reporter.outbox.reports().last().map_or(record.seq, |report| report.seq);
         Some(Report {
             node: record.node,
             holder: record.id,
-            seq: previous_seq + 1,
+            seq,
             synced_version,
             settled_until: self.settled_until(),
             items,
@@ -312,8 +313,8 @@ impl Holder {
         false
     }
 
-    /// Takes as many cells from the queue as fit into one report.
-    fn take_items(&mut self, now: BootNs) -> Vec<ReportItem> {
+    /// Takes as many cells from the queue as fit into the report with the sequence number `seq`.
+    fn take_items(&mut self, now: BootNs, seq: u64) -> Vec<ReportItem> {
         let (context, cells, _) = self.split(now);
         let mut items = Vec::new();
         let mut name_bytes = 0;
@@ -325,9 +326,8 @@ impl Holder {
             let name_bytes_max = REPORT_NAME_BYTES / 4 * quarters;
             while items.len() < items_max
                 && name_bytes < name_bytes_max
-                && let Some((id, cell)) = cells.pop_due(urgency)
+                && let Some(item) = cells.pop_due(urgency, |id, cell| context.take_item(id, cell, seq))
             {
-                let item = context.take_item(id, cell);
                 name_bytes += item.name_bytes();
                 items.push(item);
             }
@@ -370,34 +370,40 @@ impl Holder {
         self.slots_until = Some(first_sent_at.plus(TTL_NODE));
 
         for item in &report.items {
-            let Some((cell, queue)) = self.cells.get_mut(item.account) else { continue };
-            queue.release(item.account, cell);
+            let leased = self.accounts.lease(item.account, report.holder);
+            self.cells.update(item.account, |cell, queue| {
+                queue.release(item.account, cell);
+                take_lease(now, cell, item, leased);
 
-            // The ledger has less than the retained amount only if it no longer keeps the account.
-            cell.leased = self.accounts.lease(item.account, report.holder).max(item.retained);
-            let gained = cell.leased - item.retained;
-            cell.available = cell.available.saturating_add(gained);
-
-            // Back off if the ledger has leased less than was requested.
-            if gained == 0 && item.needed > 0 {
-                cell.retry_at = now.plus(RETRY_DELAY);
-            }
-            if gained < item.needed.saturating_add(item.prefetch) {
-                cell.prefetch_at = now.plus(PREFETCH_DELAY);
-            }
-
-            // The label is needed only to open the account, which can happen repeatedly for slots.
-            if !cell.is_slots && self.accounts.has_account(item.account) {
-                cell.label = None;
-            }
+                // The label is needed only to open the account, which can happen repeatedly for slots.
+                if cell.label.is_some() && !cell.is_slots && self.accounts.has_account(item.account) {
+                    cell.label = None;
+                }
+            });
             self.waiters.schedule_recheck(item.account);
         }
     }
 }
 
+/// Gives a cell what the ledger has `leased` for its `item`.
+fn take_lease(now: BootNs, cell: &mut Cell, item: &ReportItem, leased: u64) {
+    // The ledger has less than the retained amount only if it no longer keeps the account.
+    cell.leased = leased.max(item.retained);
+    let gained = cell.leased - item.retained;
+    cell.available = cell.available.saturating_add(gained);
+
+    // Back off if the ledger has leased less than was requested.
+    if gained == 0 && item.needed > 0 {
+        cell.retry_at = now.plus(RETRY_DELAY);
+    }
+    if gained < item.needed.saturating_add(item.prefetch) {
+        cell.prefetch_at = now.plus(PREFETCH_DELAY);
+    }
+}
+
 impl Context<'_> {
     /// Moves a cell's unreported usage into an item, and gives up what the cell does not need.
-    fn take_item(&self, id: AccountId, cell: &mut Cell) -> ReportItem {
+    fn take_item(&self, id: AccountId, cell: &mut Cell, seq: u64) -> ReportItem {
         let position = self.current_position(id);
         cell.available = cell.available.min(self.available_max(position.as_ref(), cell));
         let usage = std::mem::take(&mut cell.unreported);
@@ -425,6 +431,7 @@ impl Context<'_> {
         }
 
         cell.in_flight = Some(usage);
+        cell.report_seq = seq;
         item
     }
 }

@@ -10,7 +10,7 @@ use world::BootNs;
 
 use super::Holder;
 use super::cell::{Cell, DEMAND_WINDOW, Urgency};
-use super::cells::Cells;
+use super::cells::{Cells, ReportQueue};
 use super::local_share::LocalTerms;
 use super::waiters::Waiters;
 use crate::accounts::{AccountId, Accounts, HolderId, Minute, Position};
@@ -19,7 +19,7 @@ use crate::times::ns;
 /// How long a node retains idle slots of an account that is not constrained.
 const IDLE_SLOT_TTL: Duration = Duration::from_secs(5);
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
-/// Cells per step of the scan. Requests for these cells wait for the holder's lock meanwhile.
+/// Cells per step of the scan. Requests outside the fast path wait for the holder's lock meanwhile.
 const SCAN_STEP: usize = 128;
 /// The least time between two scans, per cell. It keeps scanning to a fraction of one core.
 const SCAN_PAUSE_NS_PER_CELL: u64 = 4_000;
@@ -117,20 +117,45 @@ impl<'a> Context<'a> {
         if !self.accounts.has_billing() {
             return;
         }
-        let Some((cell, _)) = cells.get_mut(id) else { return };
 
         let period = match position {
             Some(position) => position.period,
             None => self.accounts.bounds(id),
         };
-        cell.has_ended = period.has_ended_by(self.accounts.calendar().unwrap_or(0));
+        let ends = cells.update(id, |cell, _| {
+            cell.has_ended = period.has_ended_by(self.accounts.calendar().unwrap_or(0));
 
-        // A lease in the ledger keeps this one account open, so the node need not delay the others.
-        let was_handed_over = cell.unsettled_end.is_none();
-        let is_handed_over = cell.has_ended && (cell.lease_covers_open_requests() || was_handed_over);
-        let end = if is_handed_over { None } else { period.end() };
-        if end != cell.unsettled_end {
+            // A lease in the ledger keeps this one account open, so the node need not delay the others.
+            let was_handed_over = cell.unsettled_end.is_none();
+            let is_handed_over = cell.has_ended && (cell.lease_covers_open_requests() || was_handed_over);
+            let end = if is_handed_over { None } else { period.end() };
+            (cell.unsettled_end, end)
+        });
+
+        if let Some((old_end, end)) = ends
+            && end != old_end
+        {
             cells.set_unsettled_end(id, end);
+        }
+    }
+
+    /// Records whether the cell's account is constrained, and queues the cell if it must be reported.
+    fn schedule_report(
+        &self,
+        id: AccountId,
+        position: Option<&Position<'_>>,
+        cell: &mut Cell,
+        queue: &mut ReportQueue,
+    ) {
+        // Blocked requests use this time to give the other nodes a moment to return their leases.
+        let is_constrained = position.is_some_and(|position| position.balance.is_constrained);
+        cell.constrained_since =
+            if is_constrained { Some(cell.constrained_since.unwrap_or(self.now)) } else { None };
+
+        // A cell in a pending report is reviewed again when that report has been applied.
+        if cell.in_flight.is_none() {
+            let urgency = self.urgency(id, position, cell);
+            queue.push(id, cell, urgency);
         }
     }
 
@@ -260,23 +285,15 @@ impl Holder {
         let position = context.current_position(id);
         context.update_period_end(id, position.as_ref(), cells);
 
-        let Some((cell, queue)) = cells.get_mut(id) else { return };
-        // Blocked requests use this time to give the other nodes a moment to return their leases.
-        let is_constrained = position.is_some_and(|position| position.balance.is_constrained);
-        cell.constrained_since =
-            if is_constrained { Some(cell.constrained_since.unwrap_or(now)) } else { None };
+        let may_drop = cells.update(id, |cell, queue| {
+            context.schedule_report(id, position.as_ref(), cell, queue);
 
-        // The cell is reviewed again when its report has been applied.
-        if cell.in_flight.is_some() {
-            return;
-        }
-        let urgency = context.urgency(id, position.as_ref(), cell);
-        queue.push(id, cell, urgency);
-
-        // An unused cell is kept for a while, to measure its demand.
-        let is_obsolete = position.is_none() || is_crowded || context.idle_ns(cell) >= ns(DEMAND_WINDOW);
-        if is_obsolete && cell.is_unused() && !context.ledger_shows_slot_wait(id, cell) {
-            cells.remove(id);
+            // An unused cell is kept for a while, to measure its demand.
+            let is_obsolete = position.is_none() || is_crowded || context.idle_ns(cell) >= ns(DEMAND_WINDOW);
+            is_obsolete && cell.is_unused() && !context.ledger_shows_slot_wait(id, cell)
+        });
+        if may_drop == Some(true) {
+            cells.remove_if_unused(id);
         }
 
         self.request_poll_if_due();

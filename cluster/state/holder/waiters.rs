@@ -306,7 +306,10 @@ impl Holder {
         let mut to_review = std::mem::take(&mut self.waiters.due);
         // Serving a request adds its other accounts to `to_review`, so the loop runs over a copy.
         for account in to_review.clone() {
-            self.cells.reclaim(account.key);
+            // No request waits for a lent cell.
+            if self.cells.is_lent(account) {
+                continue;
+            }
             self.serve_blocked(now, account, &mut to_review);
             self.serve_queued(now, account, &mut to_review);
         }

@@ -220,8 +220,8 @@ impl Model {
                 digester.number(report.settled_until.into()).unless_default(&report.items);
                 digester.number((report.synced_version >= ledger.constrained_version()).into());
             }
-            for cell in holder.cells.iter() {
-                digester.bytes(format!("{cell:?}").as_bytes());
+            for (id, cell) in holder.cells.iter() {
+                digester.bytes(format!("{id:?} {}", cell.model_state()).as_bytes());
             }
         }
         digester.finish()

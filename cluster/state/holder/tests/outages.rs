@@ -230,3 +230,18 @@ fn expired_entries_do_not_pile_up_while_the_disk_does_not_work() {
 
     assert!(write.len() < 10, "{} records", write.len());
 }
+
+#[test]
+fn a_checkpoint_includes_lent_cells_and_closes_the_fast_path() {
+    let mut node = Survivor::new(MONTHLY);
+    let open = node.reserve("acme", 1).expect("the node can draw");
+    node.spend("acme", 2).expect("the node can draw");
+    node.holder.lend_cells();
+    assert!(node.holder.cells.is_lent(open.account()));
+
+    node.cut_off_for(10, RateLimits::Share);
+    node.holder.lend_cells();
+
+    assert!(!node.holder.cells.is_lent(open.account()));
+    assert_eq!(node.recover(false), [2]);
+}

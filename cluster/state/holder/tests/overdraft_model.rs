@@ -310,7 +310,7 @@ impl Model {
                 digester.number((report.synced_version >= ledger.constrained_version()).into());
             }
             for (_, cell) in holder.cells.iter() {
-                digester.bytes(format!("{cell:?}").as_bytes());
+                digester.bytes(cell.model_state().as_bytes());
             }
         }
         digester.finish()

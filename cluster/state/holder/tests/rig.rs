@@ -66,16 +66,15 @@ struct Process {
 }
 
 impl Process {
-    /// Tries the fast path first, as the handle does.
-    fn try_reserve(&mut self, now: BootNs, request: &Request<'_>) -> Option<Decision> {
+    fn try_fast_path(&mut self, now: BootNs, charges: &[Charge]) -> Option<Tickets> {
         let holder = &mut self.holder;
-        if now < holder.view_until
-            && let Some(admission) = holder.fast_path().try_reserve(now, holder.accounts(), request.charges)
-        {
-            holder.needs_poll |= admission.needs_poll;
-            return Some(Ok(admission.tickets));
+        if now >= holder.view_until {
+            return None;
         }
-        holder.try_reserve(now, request)
+
+        let admission = holder.fast_path().try_reserve(now, holder.accounts(), charges)?;
+        holder.needs_poll |= admission.needs_poll;
+        Some(admission.tickets)
     }
 }
 
@@ -131,6 +130,8 @@ pub struct Rig {
     pub denials: BTreeMap<RejectionReason, u64>,
     /// Requests that were not decided at once.
     pub waited: u64,
+    /// Admissions and settlements that needed the holder.
+    pub fast_path_misses: u64,
     /// The remaining count of each admitted charge.
     pub remaining_counts: Vec<u64>,
     pub entries: u64,
@@ -172,6 +173,7 @@ impl Rig {
             truth: BTreeMap::new(),
             denials: BTreeMap::new(),
             waited: 0,
+            fast_path_misses: 0,
             remaining_counts: Vec::new(),
             entries: 0,
             unreported: BTreeMap::new(),
@@ -358,7 +360,14 @@ impl Rig {
         let request = Request { tenant: None, charges: &charges, label: &|_| label.clone() };
         let now = self.now();
         let Some(process) = &mut self.nodes[node].process else { return };
-        match process.try_reserve(now, &request) {
+        let decision = match process.try_fast_path(now, &charges) {
+            Some(tickets) => Some(Ok(tickets)),
+            None => {
+                self.fast_path_misses += 1;
+                process.holder.try_reserve(now, &request)
+            }
+        };
+        match decision {
             Some(verdict) => self.conclude(node, call, verdict),
             None => {
                 self.waited += 1;
@@ -434,6 +443,7 @@ impl Rig {
             let waived = lost * self.waived_percent.unwrap_or(0) / 100;
             let settlement = Some(Settlement { used, lost, waived, model: Some("m") });
             if let Some(ticket) = process.holder.fast_path().try_settle(ticket, settlement) {
+                self.fast_path_misses += 1;
                 process.holder.settle(ticket, settlement);
             }
         }
