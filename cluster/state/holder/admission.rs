@@ -10,7 +10,7 @@ use super::cells::Cells;
 use super::queue::Arrival;
 use super::request::{Charge, Decision, Funding, HolderRejection, Request, Ticket, Tickets};
 use super::review::Context;
-use crate::accounts::Position;
+use crate::accounts::{Position, UNLIMITED};
 
 /// Whether a request can wait if its charges do not fit at once.
 #[derive(Clone, Copy)]
@@ -168,25 +168,29 @@ impl Context<'_> {
         }
 
         cell.demand.record(self.now, amount);
-        if self.needs_refill(position, cell) {
-            Urgency::Immediate
-        } else if draw > 0 {
-            Urgency::Routine
-        } else {
+        let for_draw = if draw == 0 {
             Urgency::None
-        }
+        } else if position.balance.limit == UNLIMITED {
+            cell.usage_urgency()
+        } else {
+            // Only a report makes these units drawable again.
+            Urgency::Routine
+        };
+        for_draw.max(self.refill_urgency(position, cell))
     }
 
-    /// Whether to request a lease now, because the cell's available amount and its draw together have fallen
-    /// below half of its prefetch.
-    fn needs_refill(&self, position: &Position<'_>, cell: &Cell) -> bool {
-        let low_water = self.prefetch(position, cell) / 2;
-        if cell.available >= low_water {
-            return false;
+    /// Below half of its prefetch, a cell joins the next report. It causes one only if its available amount
+    /// and its draw could run out before then.
+    fn refill_urgency(&self, position: &Position<'_>, cell: &Cell) -> Urgency {
+        let half = self.prefetch(position, cell) / 2;
+        let may_request_lease = cell.in_flight.is_none() && self.now >= cell.prefetch_at;
+        if cell.available >= half || !may_request_lease {
+            return Urgency::None;
         }
 
-        let may_request_lease = cell.in_flight.is_none() && self.now >= cell.prefetch_at;
-        may_request_lease && self.drawable(position, Some(cell)) < low_water - cell.available
+        let low_water = cell.demand.reserve_min().unwrap_or(half).min(half);
+        let spendable = cell.available.saturating_add(self.drawable(position, Some(cell)));
+        if spendable < low_water { Urgency::Immediate } else { Urgency::Routine }
     }
 }
 

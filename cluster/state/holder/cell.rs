@@ -25,7 +25,9 @@ pub(super) const WAITERS_EXAMINED_MAX: usize = 32;
 pub(super) enum Urgency {
     #[default]
     None,
-    /// Within a second.
+    /// Once per second, however many reports are sent in between.
+    Periodic,
+    /// With the next report, which is sent within a second.
     Routine,
     Immediate,
 }
@@ -110,6 +112,18 @@ impl Demand {
         let Self { current, previous, .. } = self.advanced_to(now);
         let demand = current.prefetch().max(previous.prefetch());
         demand.min(limit / PREFETCH_DIVISOR)
+    }
+
+    /// What the key may need before a report that is sent now brings a lease: half a second of a steady
+    /// demand. `None` while the demand is rising.
+    pub fn reserve_min(self) -> Option<u64> {
+        let Self { current, previous, .. } = self;
+        let is_steady = current.amount <= previous.amount.saturating_mul(2);
+        is_steady.then(|| current.amount.max(previous.amount).div_ceil(4))
+    }
+
+    fn is_busy(self) -> bool {
+        self.current.requests.max(self.previous.requests) >= PREFETCH_REQUESTS_MIN
     }
 }
 
@@ -199,6 +213,13 @@ impl Cell {
     /// Whether the ledger's figures differ from this cell's.
     pub fn has_changes(&self) -> bool {
         !self.unreported.is_empty() || self.leased != self.retained()
+    }
+
+    /// How soon to report changes that nothing waits for. A busy key has new usage all the time, so it would
+    /// be in every report.
+    pub fn usage_urgency(&self) -> Urgency {
+        let may_wait = self.demand.is_busy() && self.constrained_since.is_none();
+        if may_wait { Urgency::Periodic } else { Urgency::Routine }
     }
 
     /// Whether any request on this node waits for the account.

@@ -28,6 +28,8 @@ const NOT_LENT: &str = "the cell must be reclaimed from the fast path first";
 pub(super) struct ReportQueue {
     immediate: VecDeque<AccountId>,
     routine: VecDeque<AccountId>,
+    /// These are not due before [`Cells::make_periodic_due`], so they do not count towards the length.
+    periodic: VecDeque<AccountId>,
 }
 
 impl ReportQueue {
@@ -57,10 +59,17 @@ impl ReportQueue {
             self.immediate.append(&mut other.immediate);
             self.routine.append(&mut other.routine);
         }
+        if !other.periodic.is_empty() {
+            self.periodic.append(&mut other.periodic);
+        }
     }
 
     fn list_for(&mut self, urgency: Urgency) -> &mut VecDeque<AccountId> {
-        if urgency == Urgency::Immediate { &mut self.immediate } else { &mut self.routine }
+        match urgency {
+            Urgency::Immediate => &mut self.immediate,
+            Urgency::Routine => &mut self.routine,
+            Urgency::Periodic | Urgency::None => &mut self.periodic,
+        }
     }
 
     pub fn has_immediate(&self) -> bool {
@@ -193,6 +202,21 @@ impl Cells {
         if self.lent_cells > 0 {
             self.fast_path.collect_due(&mut self.queue);
         }
+    }
+
+    /// Queues the cells that wait for the periodic report. Returns whether there were any.
+    pub fn make_periodic_due(&mut self) -> bool {
+        let ids = std::mem::take(&mut self.queue.periodic);
+        let mut has_any = false;
+        for id in ids {
+            self.update(id, |cell, queue| {
+                if cell.urgency == Urgency::Periodic {
+                    queue.push(id, cell, Urgency::Routine);
+                    has_any = true;
+                }
+            });
+        }
+        has_any
     }
 
     /// Changes a cell, if it exists. A lent cell is changed under the lock of its shard, and stays lent if it

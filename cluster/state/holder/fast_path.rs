@@ -15,7 +15,7 @@ use world::BootNs;
 use world::shards::{ShardGuard, Shards};
 
 use super::assessment::Check;
-use super::cell::{Cell, Urgency};
+use super::cell::Cell;
 use super::cells::ReportQueue;
 use super::remaining::{remaining, status};
 use super::request::{Charge, Funding, QuotaCounters, Settlement, Status, Ticket, Tickets};
@@ -294,7 +294,8 @@ impl FastPath {
         cell.close_ticket(cost);
         settle_budget(cell, ticket.amount, cost);
         if !cell.unreported.is_empty() {
-            shard.queue.push(id, cell, Urgency::Routine);
+            let urgency = cell.usage_urgency();
+            shard.queue.push(id, cell, urgency);
         }
 
         if settlement.is_some() {

@@ -51,6 +51,10 @@ pub(super) struct Reporter {
     pub is_report_deferred: bool,
     /// When the last command was first sent.
     first_sent_at: BootNs,
+    /// When the usage of busy keys is reported next.
+    periodic_at: BootNs,
+    /// That usage is in the queue, so reports follow each other until the queue is empty.
+    is_flushing: bool,
     /// When contended cells are reviewed next.
     review_at: BootNs,
     is_deregistered: bool,
@@ -88,6 +92,7 @@ impl Holder {
         self.continue_scan(now);
 
         self.cells.collect_due();
+        self.queue_periodic_usage(now);
         if let Some(command) = self.next_command(now) {
             self.reporter.outbox.push(now, command);
             self.reporter.first_sent_at = now;
@@ -102,6 +107,21 @@ impl Holder {
         self.needs_poll = false;
         let was_journal_outdated = self.cells.journal.take_was_outdated();
         Poll { commands, local_report, was_journal_outdated, next_at: self.next_poll_at(now) }
+    }
+
+    /// Makes the usage of busy keys due once per second, and before a report confirms a constraint: a key
+    /// that has just got a limit may have draws from before.
+    fn queue_periodic_usage(&mut self, now: BootNs) {
+        let must_sync = self.own_record().is_some_and(|record| self.has_unconfirmed_constraint(record));
+        let is_due = now >= self.reporter.periodic_at || must_sync || self.is_draining;
+        if is_due && self.cells.make_periodic_due() {
+            self.reporter.periodic_at = now.plus(REPORT_INTERVAL);
+            self.reporter.is_flushing = true;
+        }
+    }
+
+    fn has_unconfirmed_constraint(&self, record: &HolderRecord) -> bool {
+        record.synced_version < self.accounts.constrained_version()
     }
 
     /// Requests a poll if a report is due now.
@@ -145,15 +165,8 @@ impl Holder {
 
         // A report time that has passed is ignored, because this poll has already sent what it could.
         let report_at = self.reporter.outbox.resend_at().unwrap_or(self.reporter.routine_report_at());
-        if report_at > now {
-            poll_at = poll_at.min(report_at);
-        }
-        if let Some(pipelined_at) = self.pipelined_report_at()
-            && pipelined_at > now
-        {
-            poll_at = poll_at.min(pipelined_at);
-        }
-        Some(poll_at)
+        let report_times = [Some(report_at), Some(self.reporter.periodic_at), self.pipelined_report_at()];
+        Some(report_times.into_iter().flatten().filter(|at| *at > now).fold(poll_at, BootNs::min))
     }
 
     /// The registration of this process, if the replica shows it.
@@ -250,6 +263,7 @@ impl Holder {
         let previous_seq = self.reporter.outbox.reports().last().map_or(record.seq, |report| report.seq);
         let seq = previous_seq + 1;
         let items = self.take_items(now, seq);
+        self.reporter.is_flushing &= !self.cells.queue().is_empty();
 
         // A new synced version lets the ledger release what it has set aside for this node's draws, so all of
         // them must have been reported. Every draw puts its cell into the queue, unless the cell is in a
@@ -276,7 +290,7 @@ impl Holder {
         }
 
         let has_interval_passed = now >= self.reporter.routine_report_at();
-        if !queue.is_empty() && (has_interval_passed || self.is_draining) {
+        if !queue.is_empty() && (has_interval_passed || self.reporter.is_flushing || self.is_draining) {
             return true;
         }
 
@@ -287,7 +301,7 @@ impl Holder {
 
         // Even without items, the holder confirms each new minute, constraint and settled period.
         Some(record.last_minute) != self.accounts.calendar()
-            || record.synced_version < self.accounts.constrained_version()
+            || self.has_unconfirmed_constraint(record)
             || record.settled_until < self.settled_until()
     }
 

@@ -180,7 +180,7 @@ impl<'a> Context<'a> {
         if position.balance.is_constrained && may_change_lease {
             Urgency::Immediate
         } else {
-            Urgency::Routine
+            cell.usage_urgency()
         }
     }
 

@@ -91,7 +91,8 @@ impl Holder {
         if is_wanted_elsewhere || self.is_draining || cell.has_ended {
             queue.push(id, cell, Urgency::Immediate);
         } else if !cell.unreported.is_empty() {
-            queue.push(id, cell, Urgency::Routine);
+            let urgency = cell.usage_urgency();
+            queue.push(id, cell, urgency);
         }
 
         if cell.is_contended() {

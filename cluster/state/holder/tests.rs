@@ -1,6 +1,7 @@
 //! Both halves of the account protocol in a closed loop.
 
 mod billing;
+mod busy_keys;
 mod closed_period_model;
 mod credit;
 mod fast_path;

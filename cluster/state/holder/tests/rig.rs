@@ -135,6 +135,8 @@ pub struct Rig {
     /// The remaining count of each admitted charge.
     pub remaining_counts: Vec<u64>,
     pub entries: u64,
+    /// The accounts in all committed reports.
+    pub items: usize,
     /// What crashed processes had settled and the ledger had not booked, at most.
     pub unreported: BTreeMap<AccountId, u64>,
     final_rows: BTreeMap<AccountId, UsageRow>,
@@ -176,6 +178,7 @@ impl Rig {
             fast_path_misses: 0,
             remaining_counts: Vec::new(),
             entries: 0,
+            items: 0,
             unreported: BTreeMap::new(),
             final_rows: BTreeMap::new(),
             events: BTreeMap::new(),
@@ -284,6 +287,7 @@ impl Rig {
             return;
         }
         self.entries += 1;
+        self.items += commands.iter().map(AccountCommand::items).sum::<usize>();
         self.ledger.now_ns = self.now_ms * MS;
         self.ledger.commit(Some(CalendarChange::Advance(minute)), commands);
     }
