@@ -18,8 +18,7 @@ const WINDOW: Duration = Duration::from_secs(2);
 /// The wait after a denied or returned share doubles from [`WINDOW`] up to this, for a key that does better
 /// with leases.
 const BACKOFF_MAX: Duration = Duration::from_secs(32);
-/// An unused share is kept for as long as it was in use, within these bounds.
-const IDLE_MIN: Duration = Duration::from_secs(4);
+/// An unused share is kept this long. Getting it back would take seconds of draws, and two log items.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 /// The preferred size for a low demand, whose random peaks are far above its average. Three nodes can each
 /// have this.
@@ -132,7 +131,7 @@ impl KeyRateShare {
                     self.backoff = WINDOW;
                 }
 
-                let is_idle = now >= self.last_used.plus(in_use.clamp(IDLE_MIN, IDLE_MAX));
+                let is_idle = now >= self.last_used.plus(IDLE_MAX);
                 let is_too_small = needs_more && parts_min > grant.parts;
                 // A share is not resized. It is returned, and a later review can request a larger one.
                 if is_idle || is_too_small {

@@ -120,6 +120,19 @@ fn the_remaining_count_falls_with_each_request_of_a_burst() {
 }
 
 #[test]
+fn a_share_outlasts_a_pause_but_not_half_a_minute() {
+    let mut rig = Rig::new(1, Conditions::NEAR, USUAL, 3);
+    rig.run_to(10 * SECOND);
+    offer(&mut rig, 30, 1, 5);
+
+    rig.run_to(rig.now + 25 * SECOND);
+    assert_eq!(rig.shares(), 1);
+
+    rig.run_to(rig.now + 10 * SECOND);
+    assert_eq!(rig.shares(), 0);
+}
+
+#[test]
 fn shares_last_through_a_failover_but_not_without_a_leader() {
     let mut rig = shared(1, Conditions::NEAR);
     rig.kill_leader();
