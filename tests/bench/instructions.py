@@ -1,9 +1,10 @@
-"""Instructions per request on the worker thread, counted by callgrind. Unlike CPU time, they do not depend on the machine's load.
+"""Instructions per request on the worker thread, counted by callgrind. Unlike CPU time, they depend little on the machine's load.
 
     python3 tests/bench/instructions.py --binary target/release/quorumgate --baseline OLD_BINARY
 
 With a baseline, it fails if a workload needs more instructions than --tolerance allows. Needs Valgrind, nginx and h2load.
 It also fails if the rule of `own-org` adds over 5 % to `any-org`, which is the same route without it.
+On a busy machine, timers and the pacing of new connections make `new-connection` vary by about 2 %.
 
 Some workloads run only if --workloads names them. `access-log` leaves out the thread that writes the file. Under Valgrind, `tls-handshake`
 may use other cryptographic routines, and the 1 MB workloads depend on how many bytes each read returns. `http2-tls` includes one handshake.
