@@ -129,6 +129,7 @@ async fn an_abandoned_wait_is_counted_once_with_its_duration() {
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the test needs real threads")]
 async fn a_known_key_is_admitted_and_settled_while_the_holder_is_locked() {
     let fixture = Fixture::new("limit: 1000000, period: month").await;
     fixture.admit().await.settle(ONE_USED);
@@ -167,6 +168,7 @@ async fn exhaust(manager: AccountManager, tenant: &'static str, charges: Vec<Acc
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the test needs real threads")]
 async fn parallel_threads_are_admitted_and_billed_exactly() {
     const TENANTS: [&str; 3] = ["a", "b", "c"];
     let text = "{upstreams: {}, routes: [], quotas: {\
