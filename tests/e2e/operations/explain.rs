@@ -78,7 +78,7 @@ fn a_tenant_with_an_exhausted_quota_is_near_its_limit_and_hides_no_other_failure
     let overview = cluster.wait(0, "/v1/overview", "sampling the usage", is_near).json();
     assert_eq!(overview["near_limits"][0]["tenant"], "acme");
     let requests = overview["requests"].as_array().expect("a list");
-    assert_eq!([429, 404].map(|status| requests.iter().filter(|it| it["status"] == status).count()), [3, 1]);
+    assert_eq!([429, 404].map(|status| requests.iter().filter(|it| it["status"] == status).count()), [19, 1]);
     let setting = &requests[0]["settings"][0];
     assert_eq!([&setting["key"], &setting["value"]], ["quotas.five-a-minute.limit", "5"]);
 }
