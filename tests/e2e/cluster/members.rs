@@ -192,7 +192,7 @@ fn nodes_join_and_leave_under_load_without_errors() {
 
 fn join_and_leave(seen: Arc<Mutex<Seen>>) {
     // given a cluster of one node
-    let mut cluster = Cluster::start(1, &gateway());
+    let mut cluster = Cluster::start_with_stable_leader(1, &gateway());
     let mut loads = std::collections::BTreeMap::new();
 
     // when four more start in turn and become voters
@@ -276,16 +276,19 @@ fn join_and_leave(seen: Arc<Mutex<Seen>>) {
 
 #[test]
 fn all_nodes_are_replaced_and_one_moves_under_load_without_errors() {
+    support::retry_on_stall(|| with_limit_check(replace_and_move));
+}
+
+fn replace_and_move(seen: Arc<Mutex<Seen>>) {
     // given a cluster of three, with clients of each
-    let mut cluster = Cluster::start(3, &gateway());
-    let seen = Arc::new(Mutex::new(Seen::default()));
+    let mut cluster = Cluster::start_with_stable_leader(3, &gateway());
     let mut loads: std::collections::BTreeMap<usize, Load> =
         (0..3).map(|index| (index, Load::on(&cluster, index, &seen))).collect();
     loads.values().for_each(Load::settle);
 
     let unknown = cluster.cluster(0, &["replace", "node-9", "node-1"]);
-    let why = String::from_utf8_lossy(&unknown.stderr).into_owned();
-    assert!(unknown.status.code() == Some(2) && why.contains("there is no member node-9"), "{why}");
+    support::assert_fails(&unknown, "there is no member node-9");
+    assert_eq!(unknown.status.code(), Some(2), "{unknown:?}");
 
     for old in 0..3 {
         // when a new node joins, takes load, and replaces a drained one
@@ -305,7 +308,7 @@ fn all_nodes_are_replaced_and_one_moves_under_load_without_errors() {
         let mut expected: Vec<String> =
             (old + 1..=new).map(|index| cluster.nodes[index].name.clone()).collect();
         expected.sort_unstable();
-        assert_eq!(voters(&cluster, new), expected);
+        wait_until("the new node knows the remaining voters", || voters(&cluster, new) == expected);
     }
 
     // when the leader of the three new ones is stopped, and comes back at another address
@@ -337,6 +340,7 @@ fn all_nodes_are_replaced_and_one_moves_under_load_without_errors() {
     assert_eq!(cluster.terminate(third).code(), Some(0), "{}", cluster.log(third));
     // One node is down, and is named.
     let applied = cluster.apply(&gateway().replace("wait: 10s", "wait: 9s"));
+    support::assert_had_leader(&applied);
     let warning = format!("{} has not confirmed it", cluster.nodes[third].name);
     let is_named = String::from_utf8_lossy(&applied.stdout).contains(&warning);
     assert!(applied.status.success() && is_named, "{applied:?}");

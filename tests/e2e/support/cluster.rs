@@ -75,6 +75,8 @@ pub struct Cluster {
     pub nodes: Vec<Node>,
     pub upstream: Upstream,
     pub folder: TempDir,
+    /// Appended to the configuration of each node, including those added later.
+    settings: String,
 }
 
 impl Cluster {
@@ -119,7 +121,7 @@ impl Cluster {
         };
         let nodes = names.iter().zip(&addresses).map(place).collect();
 
-        let mut cluster = Self { nodes, upstream, folder };
+        let mut cluster = Self { nodes, upstream, folder, settings: settings.to_owned() };
         for index in 0..count {
             cluster.start_node(index);
         }
@@ -150,7 +152,8 @@ impl Cluster {
 
     /// Starts another node, which joins the existing ones automatically. Returns its index.
     pub fn add_node(&mut self) -> usize {
-        let index = self.configure_node(self.nodes.len(), "");
+        let settings = self.settings.clone();
+        let index = self.configure_node(self.nodes.len(), &settings);
         ok(&quorumgate(self.folder.path(), &["pki", "--out", "pki", &self.nodes[index].name]));
         self.start_node(index);
         index

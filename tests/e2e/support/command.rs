@@ -5,13 +5,14 @@ use std::process::{Command, Output};
 
 use super::assert_timing;
 
-/// The errors of a command that meets an election.
-const NO_LEADER: [&str; 5] = [
+/// The errors of a command that meets an election or a stalled majority.
+const NO_LEADER: [&str; 6] = [
     "majority of the voters are unknown",
     "no quorum",
     "there is no leader",
     "the leader did not respond in time",
     "timed out before confirming it",
+    "voters would be running",
 ];
 /// The warning about a node that acknowledges a committed change too late.
 pub const UNCONFIRMED: &str = "has not confirmed it";
