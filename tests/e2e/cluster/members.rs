@@ -276,7 +276,7 @@ fn join_and_leave(seen: Arc<Mutex<Seen>>) {
 
 #[test]
 fn all_nodes_are_replaced_and_one_moves_under_load_without_errors() {
-    support::retry_on_stall(|| with_limit_check(replace_and_move));
+    with_limit_check(replace_and_move);
 }
 
 fn replace_and_move(seen: Arc<Mutex<Seen>>) {
