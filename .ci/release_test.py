@@ -22,6 +22,7 @@ release_files() {
 """
 EXTENDED = r"""#!/bin/bash -e
 [ "$1" != --list ] || exec printf 'first %s waits text\nsecond 1 alone text\n' "${LIMIT:-1}"
+[ "$1" != --missing-data ] || exit 0
 echo "$1:$(cat "$BINARY")" >>target/runs
 [ "$1" != first ] || eval "$FIRST"
 """
@@ -96,6 +97,14 @@ class ReleaseTest(unittest.TestCase):
         self.release(1, "--table")
         self.release(0)
         self.assert_runs("build", "first:other", "second:other", "first:old", "second:old")
+
+        self.release(1, "--binaries", str(folder), "first", FIRST="false")
+        self.release(0, "--table")
+
+    def test_a_failed_build_keeps_the_previous_files(self) -> None:
+        self.release(0)
+        self.release(1, "build", BUILD="false")
+        self.assertTrue(list(self.root.glob("target/release-check/*/files/*.tar.gz")))
 
     def test_two_invocations_run_everything_once(self) -> None:
         for process in [self.start(), self.start()]:
