@@ -1,14 +1,11 @@
-# A bucket has time to refill during long responses. Bursts arrive just before and after their reservations are settled.
+# A bucket has time to refill during long responses. A burst arrives while their reservations are settled.
 nodes: 3
 network: {delay: 1ms to 2ms}
 disk: {sync: 1ms to 4ms}
-for: 5.700s
+for: 4s
 traffic:
-  - {route: export, rate: 1/300ms, at_once: 10, spread: to node-1, response_time: 10s}
-  - {route: lookup, rate: 1/544ms, at_once: 10, spread: to node-1}
-  - {route: lookup, rate: 1/551ms, at_once: 10, spread: to node-1}
-  - {route: lookup, rate: 1/553ms, at_once: 10, spread: to node-1}
-  - {route: lookup, rate: 1/557ms, at_once: 10, spread: to node-1}
+  - {route: export, rate: 10/s, at_once: 10, spread: to node-1, response_time: 2.500s, headers_percent: 100, during: 100ms to 200ms}
+  - {route: lookup, rate: 500/s, spread: to node-1, during: 2.580s to 2.660s}
 faults: []
 gateway:
   - |
