@@ -4,7 +4,8 @@
 
 With a baseline, it fails if a workload needs more instructions than --tolerance allows. Needs Valgrind, nginx and h2load.
 It also fails if the rule of `own-org` adds over 5 % to `any-org`, which is the same route without it.
-On a busy machine, timers and the pacing of new connections make `new-connection` vary by about 2 %.
+With 64 connections or on a busy machine, Valgrind slows the worker so much that it paces new work, as in an overload. That adds
+about 6 % to `new-connection`, and 2 % to `http2-tls`.
 
 Some workloads run only if --workloads names them. `access-log` leaves out the thread that writes the file. Under Valgrind, `tls-handshake`
 may use other cryptographic routines, and the 1 MB workloads depend on how many bytes each read returns. `http2-tls` includes one handshake.
