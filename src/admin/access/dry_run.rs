@@ -16,7 +16,7 @@ pub fn is_valid(operation: &Description, uri: &Uri) -> bool {
 
 /// Rejects a write that requests a dry run which its handler would not perform.
 pub fn reject_invalid(operation: &Description, uri: &Uri, body: &[u8]) -> Option<AdminRejection> {
-    let is_in_query = parameters(uri).iter().any(|(_, value)| value != "false");
+    let is_in_query = parameters(uri).iter().any(|(_, value)| !means_no(value));
     // Handlers reject unknown fields in a body, except in the `ConfigSource` that the CLI and the controller
     // send. The rotation of the cookie key calls `is_in_body` itself.
     let is_requested = is_in_query || (!operation.has_body && is_in_body(body));
@@ -49,13 +49,20 @@ fn parameters(uri: &Uri) -> Vec<(String, String)> {
 pub fn is_in_body(body: &[u8]) -> bool {
     let body = String::from_utf8_lossy(body);
     if let Ok(fields) = serde_json::from_str::<Map<String, Value>>(&body) {
-        return fields.iter().any(|(name, value)| names_dry_run(name) && value.as_bool() != Some(false));
+        return fields
+            .iter()
+            .any(|(name, value)| names_dry_run(name) && !means_no(value.to_string().trim_matches('"')));
     }
 
     body.trim().split('&').any(|field| {
         let (name, value) = field.split_once('=').unwrap_or((field, ""));
-        names_dry_run(name) && value != "false"
+        names_dry_run(name) && !means_no(value)
     })
+}
+
+/// Python clients send `False`, and PHP clients `0`.
+fn means_no(value: &str) -> bool {
+    ["false", "0", "no", "off"].iter().any(|word| value.eq_ignore_ascii_case(word))
 }
 
 /// Includes the spellings of other APIs, such as `dryRun` and `dry-run`.

@@ -17,9 +17,7 @@ const MISSPELLED: &[&str] = &[
     "dry_run",
     "dry_run=",
     "dry_run=1",
-    "dry_run=0",
     "dry_run=True",
-    "dry_run=False",
     "dry_run=%FF",
     "dry-run=true",
     "dryRun=All",
@@ -91,14 +89,26 @@ fn request_dry_runs(cluster: &Cluster, method: &str, path: &str, operation: &Val
 fn a_cookie_key_rotation_ignores_a_body_that_requests_no_dry_run() {
     let cluster = Cluster::start(1, GATEWAY);
 
-    for body in ["null", r#"{"reason": "leaked"}"#, r#"{"dry_run": false}"#] {
+    for body in ["null", r#"{"reason": "leaked"}"#, r#"{"dry_run": false}"#, r#"{"dry_run": 0}"#] {
         let response = send(&cluster, "POST", "/v1/cluster/cookie-key/rotate", body);
         assert_eq!(response.status, 200, "{body}: {response:?}");
     }
 }
 
 #[test]
-fn no_spelling_of_dry_run_other_than_false_changes_anything() {
+fn an_operation_without_a_dry_run_makes_the_change_for_each_spelling_of_no() {
+    let cluster = Cluster::start(1, GATEWAY);
+
+    for (index, no) in ["False", "0", "no", "off"].into_iter().enumerate() {
+        let body = format!(r#"{{"name": "key-{index}"}}"#);
+        let response = send(&cluster, "POST", &format!("/v1/keys?dry_run={no}"), &body);
+        assert_eq!(response.status, 200, "{no}: {response:?}");
+        cluster.wait(0, "/v1/keys", "the key", |response| response.body.contains(&format!("key-{index}")));
+    }
+}
+
+#[test]
+fn no_request_for_a_dry_run_changes_anything() {
     // given two revisions, a tenant, an API key and an operator
     let cluster = Cluster::start(1, GATEWAY);
     cluster.activate(&GATEWAY.replace("limit: 100", "limit: 200"));
