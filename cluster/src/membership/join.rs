@@ -342,6 +342,12 @@ async fn serve_on_leader(context: &Context, raft_node: &RaftNode, kind: u16, joi
         return JoinResponseV1::Refused(format!("{:?} is not a valid node name", join.name));
     };
     if name == context.file.name {
+        // A leader that has lost its quorum asks a follower for its status, which forwards the request.
+        let is_own_request = join.admitted == Some((raft_node.cluster_id, raft_node.raft_id.0))
+            && join.address == context.file.cluster.advertise;
+        if is_own_request {
+            return JoinResponseV1::Member;
+        }
         return JoinResponseV1::Refused(format!(
             "{name} is the leader's own name: two nodes are configured with the same name"
         ));

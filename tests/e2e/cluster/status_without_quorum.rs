@@ -67,3 +67,22 @@ fn status_reports_a_lost_quorum() {
         cluster.wait_until_ready();
     }
 }
+
+#[test]
+fn a_leader_without_a_quorum_does_not_take_itself_for_a_second_node_of_its_name() {
+    // given a leader that reaches only one of four followers
+    let mut cluster = Cluster::start_with(5, GATEWAY, "  election_timeout: 5s\n");
+    let leader = cluster.leader();
+    let logged_before = cluster.log(leader).len();
+    (2..5).for_each(|offset| cluster.kill((leader + offset) % 5));
+
+    // when it has asked that follower whether it is still a member
+    let log = wait_until("the follower responds", || {
+        let log = cluster.log(leader).split_off(logged_before);
+        let responses = ["already a member", "has no leader", "the same name"];
+        responses.iter().any(|response| log.contains(response)).then_some(log)
+    });
+
+    // then it reports no conflict
+    assert!(!log.contains("the same name"), "{log}");
+}
