@@ -1,8 +1,6 @@
 # shellcheck shell=bash
 # Settings and functions that the scripts in .ci share.
 export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0
-# Link-time optimization would only take time. The shipped gateway has a profile of its own.
-export CARGO_PROFILE_RELEASE_LTO=off
 # The tests' clients, such as curl and Python's urllib, would send loopback requests to a configured proxy.
 export no_proxy="localhost,127.0.0.1,::1,${no_proxy:-${NO_PROXY:-}}"
 export NO_PROXY=$no_proxy
