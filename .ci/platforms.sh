@@ -27,7 +27,7 @@ SCRIPT
     chmod +x "$toolchain/wrapper"
 
     RUSTC=$toolchain/bin/rustc RUSTC_WRAPPER=$toolchain/wrapper \
-        "$toolchain/bin/cargo" "$@" --locked --ignore-rust-version --target-dir target/cross
+        "$toolchain/bin/cargo" "$1" --locked --ignore-rust-version --target-dir target/cross "${@:2}"
 }
 
 # Linking would need Apple's SDK. Zig has the headers for the C parts.
