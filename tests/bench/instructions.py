@@ -77,7 +77,7 @@ def dump_profile(load: Load, count: int) -> None:
     load.warm_up(count)
     control("--instr=on")
     # Valgrind is slow while it instruments new code, so that timers expire and connections fall idle.
-    load.send(count // 8)
+    load.settle(count // 8)
 
     control("--zero")
     load.send(count)

@@ -7,6 +7,7 @@ import pathlib
 import secrets
 import socket
 import subprocess
+import time
 from collections.abc import Iterator
 
 import full_handshakes
@@ -43,6 +44,10 @@ class ValgrindNode:
     secret: bytes
 
 
+class Unavailable(RuntimeError):
+    """The node responded with 503."""
+
+
 class Load:
     """Sends one workload, with `parallel` requests in flight."""
 
@@ -56,7 +61,18 @@ class Load:
     def warm_up(self, count: int) -> None:
         if self.workload.api_keys:
             create_api_keys(self.node.admin, self.workload.tenants)
-        self.send(max(count, WARM_UP_REQUESTS_PER_TENANT * self.workload.tenants))
+        self.settle(max(count, WARM_UP_REQUESTS_PER_TENANT * self.workload.tenants))
+
+    def settle(self, count: int) -> None:
+        """Sends until `count` requests in a row succeed. While Valgrind translates new code, the wait for a lease can time out."""
+        deadline = time.monotonic() + PATIENCE_S
+        while True:
+            try:
+                return self.send(count)
+            except Unavailable:
+                if time.monotonic() > deadline:
+                    raise
+                self.close()
 
     def send(self, count: int) -> None:
         if self.workload.http2_over_tls:
@@ -93,7 +109,8 @@ class Load:
         with connection.makefile("rb") as reader:
             status = reader.readline()
             if not status.startswith(b"HTTP/1.1 200"):
-                raise RuntimeError(f"{self.workload.path}: {status!r}")
+                error = Unavailable if status.startswith(b"HTTP/1.1 503") else RuntimeError
+                raise error(f"{self.workload.path}: {status!r}")
             while reader.readline().strip():
                 pass
             if len(reader.read(self.workload.response_bytes)) < self.workload.response_bytes:
