@@ -24,7 +24,7 @@ const DEFAULT_RETENTION: Duration = Duration::from_secs(366 * 86_400);
 /// The retention if it also covers client certificates or the callers of an auth service, whose lifetime the
 /// gateway does not limit.
 const LONG_RETENTION: Duration = Duration::from_secs(3_660 * 86_400);
-const ID_BYTES_MAX: usize = 1_024;
+const ID_BYTES_MAX: usize = RevokeRequest::ID_BYTES_MAX;
 
 #[derive(Debug, thiserror::Error)]
 enum InvalidRevocation {

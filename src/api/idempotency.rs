@@ -24,7 +24,7 @@ pub struct PurgeRequest {
     #[schemars(with = "Option<schema::Tenant>")]
     pub tenant: Option<TenantId>,
     /// Delete the records of this client, which has no tenant.
-    #[schemars(with = "Option<String>", length(min = 1))]
+    #[schemars(with = "Option<String>")]
     pub client: Option<Arc<str>>,
     /// Delete the records of this route, even if it has been removed.
     #[schemars(with = "Option<schema::Name>")]

@@ -127,7 +127,7 @@ pub struct CreateKeyRequest {
     #[schemars(with = "Option<schema::Duration>")]
     pub valid_for: Option<String>,
     /// An existing secret to import from another gateway. Default: a new one is generated.
-    #[schemars(pattern("^[A-Za-z0-9_-]{20,1024}$"))]
+    #[schemars(pattern("^[!-~]{1,1024}$"))]
     pub key: Option<String>,
     /// Instead of `key`, the SHA-256 of an existing secret, in hexadecimal or base64. Such a request is safe
     /// to repeat.

@@ -64,13 +64,13 @@ pub struct AddOperatorRequest {
     #[schemars(with = "Option<schema::Name>")]
     pub team: Option<String>,
     /// Authenticate with a client certificate (mTLS) that has this name, instead of a token.
-    #[schemars(length(min = 1, max = 240))]
+    #[schemars(length(min = 1, max = 253))]
     pub certificate: Option<String>,
     /// Authenticate with OIDC tokens of this issuer, which no route may accept.
     #[schemars(with = "Option<schema::Name>")]
     pub issuer: Option<String>,
     /// The claim that these tokens must have, such as `groups=platform-team`. Default: `sub` equals `name`.
-    #[schemars(pattern("^[^=]+=.+$"), length(max = 200))]
+    #[schemars(pattern("^[^=]+=.+$"), length(max = 253))]
     pub claim: Option<String>,
     /// The scopes that a `provisioner` may give to API keys. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -32,10 +32,10 @@ pub struct RevokeRequest {
     #[schemars(with = "Option<schema::Tenant>")]
     pub tenant: Option<String>,
     /// Revoke tokens with this `sub`, and client certificates with this name.
-    #[schemars(length(min = 1, max = 256))]
+    #[schemars(length(min = 1, max = RevokeRequest::ID_BYTES_MAX))]
     pub subject: Option<String>,
     /// Revoke the token with this `jti`.
-    #[schemars(length(min = 1, max = 256))]
+    #[schemars(length(min = 1, max = RevokeRequest::ID_BYTES_MAX))]
     pub token: Option<String>,
     /// Revoke only tokens issued up to this time. Default: now, plus the issuer's leeway.
     #[schemars(extend("format" = "date-time"))]
@@ -45,6 +45,11 @@ pub struct RevokeRequest {
     pub keep: Option<String>,
     /// Remove the revocation instead.
     pub undo: bool,
+}
+
+impl RevokeRequest {
+    /// The longest `subject` or `token`.
+    pub const ID_BYTES_MAX: usize = 1_024;
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -151,7 +151,15 @@ pub struct TenantUpdateQuery {
 #[serde(deny_unknown_fields)]
 pub struct TenantPatches {
     /// The settings to change, by tenant ID.
+    #[schemars(transform = allow_empty_patches)]
     pub tenants: BTreeMap<String, TenantPatch>,
+}
+
+/// With `replace=true`, an empty patch removes all settings of its tenant.
+fn allow_empty_patches(map: &mut Schema) {
+    if let Some(Value::Object(patch)) = map.get_mut("additionalProperties") {
+        patch.remove("minProperties");
+    }
 }
 
 impl TenantPatches {
@@ -341,7 +349,8 @@ impl Payload for TenantsYaml {
         let description = "Tenants by ID, as in the `tenants` section of the gateway configuration.";
         let object =
             config::schema::object(&["tenants"], [("tenants", config::schema::tenants(), description)]);
-        let schema = Schema::try_from(object).expect("the schema is an object");
+        let schema =
+            Schema::try_from(config::schema::with_extensions(object)).expect("the schema is an object");
         // JSON is valid YAML, and client generators skip an operation that accepts only YAML.
         vec![(YAML, schema.clone()), (JSON, schema)]
     }

@@ -59,9 +59,12 @@ pub fn rate() -> Value {
     json!({"type": "string", "pattern": "^[0-9]+[ A-Za-z]*(/[ 0-9.A-Za-z]+| per [ 0-9.A-Za-z]+|rp[smh])$"})
 }
 
-/// The top level of a file, which may also name its schema and hold anchors.
 fn file(keys: &[Key]) -> Value {
-    let mut schema = section(keys);
+    with_extensions(section(keys))
+}
+
+/// Makes an object the top level of a file, which may also name its schema and hold anchors.
+pub fn with_extensions(mut schema: Value) -> Value {
     schema["patternProperties"] = json!({"^(\\$schema$|x-)": {"description": "Ignored."}});
     schema
 }

@@ -7,7 +7,7 @@ mod resources;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{all, openapi};
 
@@ -79,5 +79,31 @@ fn an_operation_declares_a_dry_run_exactly_if_its_query_has_the_parameter() {
         let described = &document.paths[operation.path][&operation.method.as_str().to_lowercase()];
         let has_parameter = described.parameters.iter().any(|parameter| parameter.name == "dry_run");
         assert_eq!(operation.has_dry_run, has_parameter, "{}", operation.id);
+    }
+}
+
+#[test]
+fn a_client_that_validates_its_requests_can_send_what_a_node_accepts() {
+    let document = document();
+    let javascript_time = "2030-01-31T14:30:00.000Z";
+    let hashed_key = json!({"name": "ci", "sha256": "0".repeat(64), "expires_at": javascript_time});
+    let cases = [
+        ("createKey", json!({"name": "ci", "tenant": "한국 상사"})),
+        ("createKey", json!({"name": "ci", "valid_for": "86400s"})),
+        ("createKey", json!({"name": "ci", "key": "c2hvcnQ=", "migrate": true})),
+        ("createKey", json!({"name": "ci", "scopes": ["s".repeat(100)]})),
+        ("rotateKey", json!({"overlap": "1h30m"})),
+        ("importKeys", json!({"keys": [hashed_key]})),
+        ("updateTenant", json!({"billing_anchor": javascript_time})),
+        ("updateTenants", json!({"tenants": {"acme": {}}})),
+        ("setTenants", json!({"tenants": {}, "x-defaults": {}})),
+        ("revoke", json!({"token": "t".repeat(1_024)})),
+    ];
+
+    for (id, body) in cases {
+        let mut operations = entries(&document["paths"]).flat_map(|(_, item)| entries(item));
+        let (_, operation) = operations.find(|(_, it)| it["operationId"] == id).expect("it is documented");
+        let schema = &operation["requestBody"]["content"]["application/json"]["schema"];
+        assert!(jsonschema::is_valid(schema, &body), "{id} forbids {body}");
     }
 }

@@ -27,7 +27,10 @@ const LAYERS: &[(&str, &[&str])] = &[
 const LIBRARIES: &[(&str, &[&str])] = &[
     ("openraft", &["cluster/src/raft"]),
     ("bincode", &["cluster/state/codec"]),
-    ("jsonschema", &["src/openapi/contract", "simulation/src/plan/schema.rs"]),
+    (
+        "jsonschema",
+        &["src/openapi/contract", "src/admin/routes/reference.rs", "simulation/src/plan/schema.rs"],
+    ),
     ("kube", &["src/controller"]),
     ("k8s_openapi", &["src/controller"]),
     ("cel::", &["src/expression/"]),
