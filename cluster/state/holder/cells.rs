@@ -1,7 +1,7 @@
 //! The table of this node's cells, and the queue of those that the next report includes.
 //!
 //! A cell may be lent to the fast path. [`Cells::inspect`] and [`Cells::update`] leave it there, so routine
-//! work uses those. The methods that return a mutable cell reclaim it, and its requests then need the
+//! work uses those. [`Cells::get_mut`] and [`Cells::reclaim_key`] reclaim it, and its requests then need the
 //! holder's lock until the next [`Cells::lend`].
 
 use std::collections::btree_map::Entry;
@@ -304,6 +304,9 @@ impl Cells {
     }
 
     /// Finds or creates the cell of an account. For a new cell, the caller has checked [`Cells::has_room`].
+    ///
+    /// # Panics
+    /// If the cell is lent; see [`Cells::reclaim_key`].
     pub fn open(
         &mut self,
         position: &Position<'_>,
@@ -311,7 +314,6 @@ impl Cells {
         label: impl FnOnce() -> Label,
     ) -> (&mut Cell, &mut ReportQueue) {
         let id = position.id;
-        self.reclaim(id);
         if !position.is_slots {
             self.to_lend.push(id);
         }
