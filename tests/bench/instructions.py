@@ -9,21 +9,30 @@ about 6 % to `new-connection`, and 2 % to `http2-tls`.
 
 Some workloads run only if --workloads names them. `access-log` leaves out the thread that writes the file. Under Valgrind, `tls-handshake`
 may use other cryptographic routines, and the 1 MB workloads depend on how many bytes each read returns. `http2-tls` includes one handshake.
+How many keys of `readme-idle-keys` fall idle depends on the machine's speed.
 """
 
 import argparse
 import contextlib
+import dataclasses
 import pathlib
 import re
 import subprocess
 import sys
 import tempfile
 
+import workloads
 from valgrind_node import Load, valgrind_node
-from workloads import WORKLOADS, Workload
+from workloads import Workload
 
 from cluster import tenant
 
+# Under callgrind, a node serves a few hundred requests per second. Each of 1,000 tenants then pauses for over 2 s, after which the node
+# drops the cell of its monthly quota. 100 tenants stay busy, as the 1,000 do at full speed.
+WORKLOADS = workloads.WORKLOADS | {
+    "readme": dataclasses.replace(workloads.WORKLOADS["readme"], tenants=100),
+    "readme-idle-keys": workloads.WORKLOADS["readme"],
+}
 RULE_OVERHEAD_MAX = 1.05
 # These run on a node of their own, so that the others have the same configuration as a baseline without expressions.
 RULE_WORKLOADS = {name: Workload(f"/{name}/{tenant(0)}/export", tenants=1) for name in ["any-org", "own-org"]}
@@ -38,6 +47,7 @@ RULE_ROUTES = """\
 DEFAULT_WORKLOADS = ["plain", "new-connection", "http2-tls", "jwt", "jwt-3-quotas", "jwt-3-quotas-monthly", "1000-tenants"]
 DEFAULT_WORKLOADS += ["1000-tenants-usual", "ten-headers", "readme", *RULE_WORKLOADS]
 SLOW_WORKLOADS = ["tls-handshake", "1mb-download", "1mb-upload"]
+OPTIONAL_WORKLOADS = ["access-log", "readme-idle-keys", *SLOW_WORKLOADS]
 REQUESTS = 8192
 SLOW_REQUESTS = 256
 CALLGRIND = ["valgrind", "--tool=callgrind", "--separate-threads=yes", "--instr-atstart=no", "--callgrind-out-file=counts"]
@@ -100,7 +110,7 @@ def main():
     parser.add_argument("--binary", type=pathlib.Path, required=True)
     parser.add_argument("--baseline", type=pathlib.Path)
     parser.add_argument("--tolerance", type=float, default=3, metavar="PERCENT", help="above the baseline (default: %(default)s)")
-    parser.add_argument("--workloads", nargs="+", choices=[*DEFAULT_WORKLOADS, "access-log", *SLOW_WORKLOADS], default=DEFAULT_WORKLOADS)
+    parser.add_argument("--workloads", nargs="+", choices=[*DEFAULT_WORKLOADS, *OPTIONAL_WORKLOADS], default=DEFAULT_WORKLOADS)
     parser.add_argument("--connections", type=int, choices=[1, 64], default=1, help="with 1, the worker sleeps twice per request")
     parser.add_argument("--profiles", type=pathlib.Path, help="a folder for the profiles of --binary, for callgrind_annotate")
     options = parser.parse_args()
