@@ -114,6 +114,9 @@ def main():
     parser.add_argument("--connections", type=int, choices=[1, 64], default=1, help="with 1, the worker sleeps twice per request")
     parser.add_argument("--profiles", type=pathlib.Path, help="a folder for the profiles of --binary, for callgrind_annotate")
     options = parser.parse_args()
+    if {"readme", "readme-idle-keys"} <= set(options.workloads):
+        parser.error("run readme and readme-idle-keys separately, because they use the same API keys")
+
     with tempfile.TemporaryDirectory() as new, tempfile.TemporaryDirectory() as old:
         counts = measure(options.binary.resolve(), options.workloads, options.connections, pathlib.Path(new))
         baseline = measure(options.baseline.resolve(), options.workloads, options.connections, pathlib.Path(old)) if options.baseline else {}
