@@ -33,6 +33,9 @@ use crate::command::usage::table::align;
 const ROUNDS: u32 = 3;
 /// The tolerated noise between phases, in log entries or messages per second.
 const NOISE_PER_S: u64 = 5;
+/// During the overload, every node competes for the one token per second of [`GREEDY`]. That takes about 10
+/// messages per node, and hardly more for a larger flood. The other phases have no such contention.
+const CONTENTION_MESSAGES_PER_NODE_PER_S: u64 = 20;
 /// The tolerated noise in latency: overload may double the median, plus this much.
 const NOISE_US: u64 = 5_000;
 
@@ -154,7 +157,7 @@ pub async fn run(
     let mut checks =
         guarantees::check(&tenants(FORBIDDEN, divisor), &all_sent, &cluster.recorder.recorded(), start_ns);
     if is_strict {
-        check_speed(&mut checks, &phases);
+        check_speed(&mut checks, &phases, cluster.nodes.len());
     }
     Ok(Verdict { figures: table(&phases), checks })
 }
@@ -172,7 +175,7 @@ async fn counters(cluster: &LocalCluster) -> Result<Counters, CommandError> {
 }
 
 /// The checks of `--strict`.
-fn check_speed(checks: &mut Checks, phases: &[PhaseTotals; 3]) {
+fn check_speed(checks: &mut Checks, phases: &[PhaseTotals; 3], nodes: usize) {
     let [baseline, forbidden, overload] = phases;
     checks.require(phases.iter().all(|totals| totals.skipped == 0), "the whole load was sent");
     let is_flood = overload.tally.rate_limited >= 100 && forbidden.tally.forbidden >= 100;
@@ -184,12 +187,13 @@ fn check_speed(checks: &mut Checks, phases: &[PhaseTotals; 3]) {
 
     let without =
         |of: fn(&PhaseTotals) -> u64| baseline.per_s(of(baseline)).max(forbidden.per_s(of(forbidden)));
-    for (what, before, after) in [
-        ("log entries", without(|totals| totals.entries), overload.per_s(overload.entries)),
-        ("messages", without(|totals| totals.messages), overload.per_s(overload.messages)),
+    let contention = CONTENTION_MESSAGES_PER_NODE_PER_S * nodes as u64;
+    for (what, before, after, allowance) in [
+        ("log entries", without(|totals| totals.entries), overload.per_s(overload.entries), 0),
+        ("messages", without(|totals| totals.messages), overload.per_s(overload.messages), contention),
     ] {
         let claim = format!("the overload adds few {what}: from {before}/s to {after}/s");
-        checks.require(after <= before + before / 4 + NOISE_PER_S, claim);
+        checks.require(after <= before + before / 4 + NOISE_PER_S + allowance, claim);
     }
 
     let before = forbidden.calm_us(500);
@@ -235,7 +239,7 @@ mod tests {
 
     fn checked(phases: [PhaseTotals; 3]) -> String {
         let mut checks = Checks::default();
-        check_speed(&mut checks, &phases);
+        check_speed(&mut checks, &phases, 5);
         checks.render()
     }
 
@@ -249,6 +253,17 @@ mod tests {
     fn log_growth_under_overload_fails() {
         let text = checked([phase(500, 900), phase(500, 1_900), phase(900, 1_900)]);
         assert!(text.contains("FAIL  the overload adds few log entries: from 50/s to 90/s"), "{text}");
+    }
+
+    #[test]
+    fn contention_for_tokens_may_add_messages_but_rejections_may_not() {
+        let with_messages = |messages| PhaseTotals { messages, ..phase(190, 900) };
+        let text = checked([130, 90, 610].map(with_messages));
+        assert!(text.ends_with("all checks passed\n"), "{text}");
+
+        // A batch and its reply for each of the 1,000 rejections.
+        let text = checked([130, 90, 2_130].map(with_messages));
+        assert!(text.contains("FAIL  the overload adds few messages: from 13/s to 213/s"), "{text}");
     }
 
     #[test]
