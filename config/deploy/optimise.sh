@@ -5,6 +5,7 @@
 #   binary=$(sh config/deploy/optimise.sh) && sh config/deploy/package.sh "$binary"
 #
 # After an interruption, run it again: it keeps the compiled crates and a complete profile.
+# After a change to code that no request runs, PGO_PROFILE=target/pgo/NAME.profdata reuses that profile and the crates built with it.
 #
 # Needs Python, curl, and the `llvm-profdata` of the compiler's own LLVM: `rustup component add llvm-tools`, or set LLVM_PROFDATA.
 set -eu
@@ -26,6 +27,19 @@ build() {
     CARGO_ENCODED_RUSTFLAGS=$flag cargo rustc --profile dist --package quorumgate --bin quorumgate \
         --target "$host" --target-dir "$target_dir" -- "$@"
 }
+
+# optimize PROFILE: builds the final binary, and prints its path.
+optimize() {
+    build "-Cprofile-use=$1" target
+    echo "$PWD/target/$host/dist/quorumgate"
+}
+
+if [ -n "${PGO_PROFILE:-}" ]; then
+    [ -s "$PGO_PROFILE" ] || { echo "error: PGO_PROFILE=$PGO_PROFILE is missing or empty. Profiles are in $state." >&2; exit 1; }
+    echo "warning: reusing $PGO_PROFILE. Changed functions get no PGO; unset PGO_PROFILE to train again." >&2
+    optimize "$(cd "$(dirname "$PGO_PROFILE")" && pwd)/$(basename "$PGO_PROFILE")"
+    exit
+fi
 
 # In its own target directory, this build stays fresh while the second one runs.
 if [ "$host" = x86_64-unknown-linux-gnu ] && [ -x "$tools/gcc-ld/ld.lld" ]; then
@@ -51,5 +65,4 @@ else
     rm -rf "$counts"
 fi
 
-build "-Cprofile-use=$profile" target
-echo "$PWD/target/$host/dist/quorumgate"
+optimize "$profile"
