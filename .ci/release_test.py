@@ -76,7 +76,7 @@ class ReleaseTest(unittest.TestCase):
         self.assert_runs("build")
 
     def test_the_environment_cannot_narrow_a_suite(self) -> None:
-        self.release(0, FIRST='[ "$ONLY/$SEEDS/$FUZZ_SECONDS" = /0..300/120 ]', ONLY="one", SEEDS="0..1", FUZZ_SECONDS="1")
+        self.release(0, FIRST='[ "$ONLY/$SEEDS/$FUZZ_SECONDS" = /0..325/120 ]', ONLY="one", SEEDS="0..1", FUZZ_SECONDS="1")
 
     def test_older_rows_stay_visible_after_a_fix(self) -> None:
         self.release(1, FIRST="false")
