@@ -23,17 +23,44 @@ import pathlib
 import struct
 import subprocess
 import tempfile
+import time
 import urllib.request
 from collections.abc import Iterator
 from typing import NamedTuple
 
+import workloads
 from ordinary_limits import Row, print_table
 from valgrind_node import Load, valgrind_node
-from workloads import WORKLOADS, Workload
+from workloads import Workload
 
 from cluster import PATIENCE_S
 
-DEFAULT_WORKLOADS = ["plain", "new-connection", "access-log", "1000-tenants-usual", "1000-tenants-hourly", "readme"]
+# These reach the locks that only some requests take. Only their nodes get the quotas and routes below.
+FEATURE_WORKLOADS = {
+    "over-rate-limit": Workload("/over-rate-limit", tenants=100, api_keys=True, status=429),
+    "over-monthly-quota": Workload("/over-monthly-quota", tenants=100, api_keys=True, status=429),
+    "concurrency-limit": Workload("/concurrency-limit", tenants=100, api_keys=True),
+    "buffered-body": Workload("/buffered-body", tenants=100, api_keys=True, request_bytes=1000),
+    "stale-if-error": Workload("/stale-if-error", tenants=100, api_keys=True),
+}
+FEATURE_QUOTAS = """\
+  one-per-day: {key: tenant, limit: 1/d}
+  one-per-month: {key: tenant, limit: 1, period: month}
+  parallel: {key: tenant, concurrent: 10}
+"""
+FEATURE_ROUTES = """\
+  - {name: over-rate-limit, match: {path: /over-rate-limit}, upstream: service, access: {api_keys: true}, quotas: [one-per-day]}
+  - {name: over-monthly-quota, match: {path: /over-monthly-quota}, upstream: service, access: {api_keys: true}, quotas: [per-second, one-per-month]}
+  - {name: concurrency-limit, match: {path: /concurrency-limit}, upstream: service, access: {api_keys: true}, quotas: [parallel]}
+  - {name: buffered-body, match: {path: /buffered-body}, upstream: service, access: {api_keys: true}, request_buffering: true}
+  - {name: stale-if-error, match: {path: /stale-if-error}, upstream: service, access: {api_keys: true}, stale_if_error: 10m}
+"""
+IDLE_KEYS = "readme-idle-keys"
+# A node drops the cell of a key that has been idle for 2 s, in its next scan.
+IDLE_S = 5
+WORKLOADS = workloads.WORKLOADS | FEATURE_WORKLOADS | {IDLE_KEYS: workloads.WORKLOADS["readme"]}
+DEFAULT_WORKLOADS = ["plain", "new-connection", "access-log", "1000-tenants-usual", "1000-tenants-hourly", "readme", IDLE_KEYS]
+DEFAULT_WORKLOADS += FEATURE_WORKLOADS
 WORKERS = 2
 CONNECTIONS = 64
 REQUESTS = 8192
@@ -102,18 +129,31 @@ def build_tool(folder: pathlib.Path) -> list[str]:
     return ["env", f"VALGRIND_LIB={folder}", "valgrind", "--tool=lock_holds", "--vgdb=no"]
 
 
-def trace(valgrind: list[str], binary: pathlib.Path, workload: Workload) -> list[Hold]:
+def send_to_idle_keys(load: Load) -> None:
+    """Sends `REQUESTS` requests, each after a pause of its tenant."""
+    count = max(CONNECTIONS, load.workload.tenants // CONNECTIONS * CONNECTIONS)
+    for sent in range(0, REQUESTS, count):
+        time.sleep(IDLE_S)
+        load.send(min(count, REQUESTS - sent))
+
+
+def trace(valgrind: list[str], binary: pathlib.Path, name: str, tenants_max: int) -> list[Hold]:
     """The holds of all threads of a new node during `REQUESTS` requests."""
+    workload = dataclasses.replace(WORKLOADS[name], tenants=min(WORKLOADS[name].tenants, tenants_max))
+    additions = {"routes": FEATURE_ROUTES, "quotas": FEATURE_QUOTAS} if name in FEATURE_WORKLOADS else {}
     with (
         tempfile.TemporaryDirectory() as folder,
-        valgrind_node(valgrind, binary, pathlib.Path(folder), workload.access_log, WORKERS) as node,
+        valgrind_node(valgrind, binary, pathlib.Path(folder), workload.access_log, WORKERS, **additions) as node,
         contextlib.closing(Load(node, workload, CONNECTIONS)) as load,
     ):
         output = pathlib.Path(folder, "holds")
         load.warm_up(REQUESTS // 8)
 
         first = output.stat().st_size // RECORD.size
-        load.send(REQUESTS)
+        if name == IDLE_KEYS:
+            send_to_idle_keys(load)
+        else:
+            load.send(REQUESTS)
         for path in ("/metrics", "/v1/overview"):
             with urllib.request.urlopen(f"http://127.0.0.1:{node.admin}{path}", timeout=PATIENCE_S) as response:
                 response.read()
@@ -186,8 +226,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as folder:
         valgrind = build_tool(pathlib.Path(folder))
         for name in options.workloads:
-            workload = dataclasses.replace(WORKLOADS[name], tenants=min(WORKLOADS[name].tenants, options.tenants))
-            report(name, trace(valgrind, options.binary, workload))
+            report(name, trace(valgrind, options.binary, name, options.tenants))
 
 
 if __name__ == "__main__":

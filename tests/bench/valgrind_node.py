@@ -44,8 +44,8 @@ class ValgrindNode:
     secret: bytes
 
 
-class Unavailable(RuntimeError):
-    """The node responded with 503."""
+class Unsettled(RuntimeError):
+    """The node responded with 503, or served a tenant that has yet to use up its limit."""
 
 
 class Load:
@@ -64,12 +64,12 @@ class Load:
         self.settle(max(count, WARM_UP_REQUESTS_PER_TENANT * self.workload.tenants))
 
     def settle(self, count: int) -> None:
-        """Sends until `count` requests in a row succeed. While Valgrind translates new code, the wait for a lease can time out."""
+        """Sends until `count` requests in a row get their status. While Valgrind translates new code, the wait for a lease can time out."""
         deadline = time.monotonic() + PATIENCE_S
         while True:
             try:
                 return self.send(count)
-            except Unavailable:
+            except Unsettled:
                 if time.monotonic() > deadline:
                     raise
                 self.close()
@@ -108,12 +108,15 @@ class Load:
     def receive(self, connection: socket.socket) -> None:
         with connection.makefile("rb") as reader:
             status = reader.readline()
-            if not status.startswith(b"HTTP/1.1 200"):
-                error = Unavailable if status.startswith(b"HTTP/1.1 503") else RuntimeError
-                raise error(f"{self.workload.path}: {status!r}")
-            while reader.readline().strip():
-                pass
-            if len(reader.read(self.workload.response_bytes)) < self.workload.response_bytes:
+            if not status.startswith(b"HTTP/1.1 %d" % self.workload.status):
+                is_temporary = status.startswith((b"HTTP/1.1 503", b"HTTP/1.1 200"))
+                raise (Unsettled if is_temporary else RuntimeError)(f"{self.workload.path}: {status!r}")
+
+            length = 0
+            while line := reader.readline().strip().lower():
+                if line.startswith(b"content-length:"):
+                    length = int(line.partition(b":")[2])
+            if not length or len(reader.read(length)) < length:
                 raise RuntimeError(f"{self.workload.path}: truncated response")
 
     def close(self) -> None:
@@ -123,9 +126,9 @@ class Load:
 
 @contextlib.contextmanager
 def valgrind_node(
-    valgrind: list[str], binary: pathlib.Path, folder: pathlib.Path, access_log: bool, workers: int = 1, routes: str = ""
+    valgrind: list[str], binary: pathlib.Path, folder: pathlib.Path, access_log: bool, workers: int = 1, routes: str = "", quotas: str = ""
 ) -> Iterator[ValgrindNode]:
-    """Yields a warm node that runs in `folder`. `valgrind` is the command with its tool's options, and `routes` has additional routes."""
+    """Yields a warm node that runs in `folder`. `valgrind` is the command with its tool's options, and `routes` and `quotas` are additions."""
     upstream, peer, http, https, admin = free_ports(5)
     run([binary, "pki", "--out", folder / "pki", "localhost"])
     settings = NODE.format(peer=peer, http=http, admin=admin, workers=workers) + https_settings(https, folder / "pki")
@@ -135,7 +138,7 @@ def valgrind_node(
     secret = secrets.token_hex(32).encode()
     (folder / "dev.secret").write_bytes(secret)
     (folder / "node.yaml").write_text(settings)
-    (folder / "gateway.yaml").write_text(configuration(upstream) + routes)
+    (folder / "gateway.yaml").write_text(configuration(upstream, quotas=quotas) + routes)
 
     # Valgrind runs one thread at a time, and by default lets a busy worker starve the Raft thread.
     command = [*valgrind, "--fair-sched=yes", str(binary), "run", "--config", "node.yaml"]

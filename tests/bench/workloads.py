@@ -62,6 +62,8 @@ class Workload:
     access_log: bool = False
     request_bytes: int = 0
     response_bytes: int = 100
+    # The status of every response, once the tenants have used up their limits.
+    status: int = 200
 
     def requests(self, secret):
         """The head of one HTTP/1.1 request per tenant."""
@@ -141,8 +143,8 @@ NGINX_LOG_FIELDS = {
 NGINX_STREAMING = "proxy_request_buffering off; client_body_buffer_size 256k; proxy_buffering off; proxy_buffer_size 256k; proxy_buffers 4 256k;"
 
 
-def configuration(upstream_port, routes=0):
-    """Unused routes are added until there are `routes`."""
+def configuration(upstream_port, routes=0, quotas=""):
+    """Unused routes are added until there are `routes`. `quotas` has the lines of additional quotas."""
     route = "  - {{name: {0}, match: {{path: /{0}}}, upstream: service, {1}}}\n".format
     text = f"""
 upstreams: {{service: {{endpoints: ["http://127.0.0.1:{upstream_port}"], idle_timeout: 600s}}}}
@@ -157,7 +159,7 @@ quotas:
   per-second: {{key: tenant, limit: {RATE_LIMIT}}}
   per-hour: {{key: tenant, limit: 5000/h}}
   per-month: {{key: tenant, limit: {MONTHLY_LIMIT}, period: month}}
-routes:
+{quotas}routes:
 """
     text += route("plain", "access: public")
     text += route("jwt", "access: {issuers: [dev]}")
