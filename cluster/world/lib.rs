@@ -144,8 +144,24 @@ pub enum Share {
 pub trait Listener: Send + Sync {
     /// The next connection and its peer's address.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, SocketAddr)>>;
+    /// Takes the oldest connection from the accept queue, without waiting. After `None`, call
+    /// [`Listener::accept`], which also reports errors.
+    fn try_accept(&mut self) -> Option<Box<dyn QueuedConnection>> {
+        None
+    }
     /// The address that was bound; its port is never 0.
     fn local_addr(&self) -> SocketAddr;
+}
+
+/// A connection from the accept queue that is not served yet. Dropping it closes it.
+pub trait QueuedConnection: Send + Sync {
+    /// Whether the client has closed or reset the connection, even if data is still unread.
+    fn is_abandoned(&self) -> bool;
+    /// What [`Listener::accept`] would have returned.
+    ///
+    /// # Errors
+    /// If the runtime cannot register the socket.
+    fn open(self: Box<Self>) -> io::Result<(Box<dyn Stream>, SocketAddr)>;
 }
 
 /// A reading of CLOCK_MONOTONIC_RAW in nanoseconds, for cluster timestamps. Not slewed, and paused during

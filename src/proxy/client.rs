@@ -6,6 +6,7 @@
 //! connection        PROXY protocol, TLS, then HTTP/1.1 or HTTP/2; passes each request to the pipeline
 //! ```
 
+mod accept_queue;
 pub mod configured_port;
 pub mod connection;
 #[cfg(any(test, fuzzing))]

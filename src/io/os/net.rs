@@ -2,6 +2,7 @@
 
 mod coalescing;
 mod connected;
+mod queued;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,10 +17,11 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream};
-use world::{BoxFuture, Listener, Net, Reserved, Service, Share, Stream};
+use world::{BoxFuture, Listener, Net, QueuedConnection, Reserved, Service, Share, Stream};
 
 use self::coalescing::Coalescing;
 use self::connected::ConnectedSocket;
+use self::queued::QueuedSocket;
 use super::{dns, platform};
 
 /// Connections that the kernel queues until they are accepted.
@@ -232,6 +234,11 @@ impl Listener for ListeningSocket {
             let (stream, peer) = listener.accept().await?;
             Ok((Box::new(Coalescing(ConnectedSocket::new(stream))) as Box<dyn Stream>, peer))
         })
+    }
+
+    fn try_accept(&mut self) -> Option<Box<dyn QueuedConnection>> {
+        let (socket, peer) = SockRef::from(self.listener.as_ref()?).accept().ok()?;
+        Some(Box::new(QueuedSocket { socket, peer: peer.as_socket()? }))
     }
 
     fn local_addr(&self) -> SocketAddr {

@@ -14,6 +14,7 @@ compile_error!("quorumgate needs Linux or macOS");
 mod linux {
     use std::ffi::c_int;
 
+    use rustix::event::PollFlags;
     use rustix::rand::{GetRandomFlags, getrandom};
     use rustix::time::ClockId;
 
@@ -25,6 +26,9 @@ mod linux {
     // Flags of send(2), which have the same values on all architectures.
     pub const MSG_NOSIGNAL: c_int = 0x4000;
     pub const MSG_MORE: c_int = 0x8000;
+
+    /// The event of poll(2) for a socket whose peer has sent its FIN.
+    pub const PEER_CLOSED: PollFlags = PollFlags::RDHUP;
 
     /// Whether `SO_REUSEADDR` lets a listener bind the address of a socket that is bound but does not listen.
     pub const CAN_HOLD_PORT: bool = true;
@@ -50,6 +54,7 @@ mod linux {
 mod macos {
     use std::ffi::c_int;
 
+    use rustix::event::PollFlags;
     use rustix::time::ClockId;
 
     pub const MONO_CLOCK: ClockId = ClockId::Monotonic;
@@ -60,6 +65,8 @@ mod macos {
     pub const MSG_NOSIGNAL: c_int = 0;
     /// There is no such flag, so corked writes are sent at once.
     pub const MSG_MORE: c_int = 0;
+
+    pub const PEER_CLOSED: PollFlags = PollFlags::HUP;
 
     pub const CAN_HOLD_PORT: bool = false;
 

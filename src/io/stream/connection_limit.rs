@@ -92,7 +92,17 @@ impl ConnectionLimit {
     /// Lowers the limit by `count` until the permit is dropped. `None` if less than half of the slots would
     /// remain free.
     pub fn try_reserve(&self, count: u32) -> Option<OwnedSemaphorePermit> {
-        if self.permits.available_permits() < self.connections_max / 2 + count as usize {
+        self.try_acquire(count, self.connections_max / 2)
+    }
+
+    /// Counts a socket that is accepted but not served yet, until the permit is dropped. `None` if less than a
+    /// sixteenth of the slots would remain free, so that such sockets cause no eviction.
+    pub fn try_queue(&self) -> Option<OwnedSemaphorePermit> {
+        self.try_acquire(1, self.connections_max.div_ceil(16))
+    }
+
+    fn try_acquire(&self, count: u32, free_min: usize) -> Option<OwnedSemaphorePermit> {
+        if self.permits.available_permits() < free_min + count as usize {
             return None;
         }
         self.permits.clone().try_acquire_many_owned(count).ok()

@@ -16,12 +16,14 @@ use gateway_io::stream::connection_limit::ConnectionLimit;
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 use tokio::sync::{Mutex, oneshot, watch};
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::task::coop::consume_budget;
+use tokio::time::{Instant, timeout};
 use tracing::{error, warn};
 use world::fatal::panic_message;
 use world::hooks::panic_point;
 use world::{BoxFuture, Listener as Socket, Stream};
 
+use super::accept_queue::AcceptQueue;
 use super::connection::{Accepted, PortSettings};
 use super::handler::{CONFIGURED_SPARE_MAX, Handlers, SPARE_MAX};
 use crate::pacing::PacedWork;
@@ -289,6 +291,10 @@ async fn accept(accept_loop: AcceptLoop) {
                     delay.await;
                 }
                 accept_loop.admit(stream, peer).await;
+
+                if accept_loop.gateway.pacer.is_pacing() {
+                    accept_loop.admit_queued(listening.as_mut()).await;
+                }
             }
             Err(error) if is_connection_error(&error) => {}
             Err(error) => {
@@ -313,6 +319,33 @@ async fn accept(accept_loop: AcceptLoop) {
 }
 
 impl AcceptLoop {
+    /// Admits connections until the kernel's queue is empty, the worker has caught up or the socket closes.
+    /// It first finishes the current batch, which only a panic or a stop of the listener loses.
+    async fn admit_queued(&self, socket: &mut dyn Socket) {
+        let pacer = &self.gateway.pacer;
+        let mut queue = AcceptQueue::new(socket, &self.connections, Instant::now());
+        loop {
+            let is_paced = pacer.is_pacing() && !*self.closing.borrow();
+            if is_paced {
+                queue.refill();
+            }
+            if queue.is_empty() {
+                return;
+            }
+
+            // The connection is chosen after the wait, during which its client may give up.
+            if is_paced && let Some(delay) = pacer.delay(PacedWork::Connection) {
+                delay.await;
+            }
+            consume_budget().await;
+            let Some(connection) = queue.pop(Instant::now()).await else { continue };
+            match connection.open() {
+                Ok((stream, peer)) => self.admit(stream, peer).await,
+                Err(error) => warn!(%error, "accept failed"),
+            }
+        }
+    }
+
     async fn admit(&self, stream: Box<dyn Stream>, peer: SocketAddr) {
         panic_point("listener");
 
@@ -346,6 +379,7 @@ mod tests {
     use world::BoxFuture;
 
     use super::*;
+    use crate::client::accept_queue::tests::Kernel;
     use crate::client::connection::PARK_AFTER;
     use crate::pipeline::tests::{Node, quiet_gateway};
 
@@ -490,6 +524,30 @@ mod tests {
         gateway.pacer.grant_each(1);
         sleep(Duration::from_millis(1)).await;
         assert_eq!(telemetry.summary().connections, 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lagging_worker_reaches_the_clients_behind_abandoned_connections_and_a_drain_serves_them() {
+        // given a worker that has lagged for 2 s, in which most clients have given up
+        let kernel = Kernel::default();
+        kernel.connect(1..=903);
+        let gateway = quiet_gateway(&Telemetry::new());
+        gateway.pacer.grant_each(1);
+        let (node, _) = Actor::spawn(None, Node, ()).await.expect("the node starts");
+        let ports = vec![ListenSocket::new(Box::new(kernel.clone()), PortSettings::default())];
+        let listener = Listener::start(ports, gateway.clone(), ConnectionLimit::new(8), node.get_cell());
+        let listener = listener.await.expect("the listener starts");
+        sleep(Duration::from_secs(2)).await;
+        kernel.abandon(1..=900);
+
+        // when it may accept one more, then that is the newest
+        gateway.pacer.grant_each(1);
+        sleep(Duration::from_millis(1)).await;
+        assert_eq!(kernel.served(), [1, 903]);
+
+        // and a drain serves the others
+        listener.drain(Duration::from_secs(10)).await;
+        assert_eq!(kernel.served(), [1, 903, 902, 901]);
     }
 
     /// Connections that have had a request, and have been idle for so long that they have no handler.
