@@ -16,7 +16,8 @@
 //! | `assessment` | decides whether each charge fits, must wait or is rejected |
 //! | `admission` | reserves all charges of a request or none |
 //! | `settlement` | replaces a reservation by the actual cost |
-//! | `fast_path` | admits and settles in cells that the holder has lent, without its lock |
+//! | `fast_path` | admits, rejects and settles without the holder's lock |
+//! | `exhaustion` | rejections that the replica alone decides |
 //! | `overflow` | charges that do not fit: lets prepaid credit pay, and reports the rejection |
 //! | `waiters` | requests that wait for a lease |
 //! | `queue` | the order of requests that wait for open reservations |
@@ -32,6 +33,7 @@ mod admission;
 mod assessment;
 mod cell;
 mod cells;
+mod exhaustion;
 mod fast_path;
 mod journal;
 mod last_reports;
@@ -58,8 +60,9 @@ use world::capacity::Usage;
 
 use self::cell::Cell;
 use self::cells::Cells;
+pub use self::exhaustion::exhausted_usage;
 use self::fast_path::Lender;
-pub use self::fast_path::{FastAdmission, FastPath};
+pub use self::fast_path::{FastDecision, FastPath};
 use self::journal::Journal;
 pub use self::journal::{JournalRecord, JournalWrite};
 use self::last_reports::Checkpoint;
@@ -199,7 +202,7 @@ impl Holder {
         self.nonce = self.nonce.wrapping_add(1);
         self.id = None;
         self.generation += 1;
-        self.slots_until = None;
+        self.set_slots_until(None);
         self.slot_epoch += 1;
         self.cells.clear();
         self.reporter = Reporter::default();
@@ -233,7 +236,12 @@ impl Holder {
             return None;
         }
 
-        Some(Lender { node: self.node?, id: self.id?, generation: self.generation })
+        Some(Lender {
+            node: self.node?,
+            id: self.id?,
+            generation: self.generation,
+            slot_epoch: self.slot_epoch,
+        })
     }
 
     /// Whether [`Holder::drain`] is complete.
@@ -301,10 +309,15 @@ impl Holder {
     /// gives the slots to other nodes soon after they expire here.
     fn drop_slots_if_expired(&mut self, now: BootNs) {
         if self.slots_until.is_some_and(|until| until <= now) {
-            self.slots_until = None;
+            self.set_slots_until(None);
             self.slot_epoch += 1;
             self.cells.drop_available_slots();
             self.scan.request();
         }
+    }
+
+    fn set_slots_until(&mut self, until: Option<BootNs>) {
+        self.slots_until = until;
+        self.cells.fast_path.set_slots_until(until);
     }
 }

@@ -2,9 +2,9 @@
 //! accounts.
 //!
 //! The logic is in [`state::holder`], behind one lock. A request for recently used keys that this node's
-//! leases or draws cover locks only their shards of the [`FastPath`]. It sends no message. The actor
-//! (`driver`) only runs timers and sends reports, and keeps no state of its own, so its restart loses
-//! nothing.
+//! leases or draws cover locks only their shards of the [`FastPath`], and so does a request over its quota.
+//! It sends no message. The actor (`driver`) only runs timers and sends reports, and keeps no state of its
+//! own, so its restart loses nothing.
 
 mod driver;
 mod hold;
@@ -28,7 +28,9 @@ use config::quota::Quota;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use state::accounts::{AccountCommand, Accounts, Label, Minute, UsageRow};
-use state::holder::{Bounds, Charge, Decision, FastPath, Holder, LastReports, Request, Status, WaiterId};
+use state::holder::{
+    Bounds, Charge, Decision, FastPath, Holder, LastReports, Request, Status, WaiterId, exhausted_usage,
+};
 pub use state::holder::{Included, QuotaCounters, RejectionReason};
 use state::ids::{Key, RaftId};
 use state::lease::LeaseError;
@@ -169,6 +171,15 @@ impl Shared {
         (self.wall(now).0 / 1000).clamp(start, start + 59)
     }
 
+    /// Reads the replica without the holder's lock. `None` if it may be too old to decide by.
+    fn read_current<T>(&self, now: BootNs, read: impl FnOnce(&Accounts) -> Option<T>) -> Option<T> {
+        // Read first: the lease must not belong to later accounts than those that decide.
+        if now >= self.ledger.view_lease()? || self.ledger.outage(now).is_some() {
+            return None;
+        }
+        self.latest.read(read)
+    }
+
     /// [`Holder::try_reserve`] under the lock. Also returns [`Shared::unix_s`].
     fn try_reserve_in_holder(&self, now: BootNs, request: &Request<'_>) -> (Option<Decision>, u64) {
         self.update(|state| {
@@ -193,13 +204,14 @@ impl Shared {
             state.holder.serve(self.clock.boot());
             state.deliver_verdicts();
         }
-        state.holder.lend_cells();
 
-        // A new epoch notifies open requests that their concurrency slots have expired.
+        // A new epoch notifies open requests that their concurrency slots have expired. It is published before
+        // the fast path can hand out its slots, whose exchanges would otherwise end at once.
         if state.published_slot_epoch != state.holder.slot_epoch() {
             state.published_slot_epoch = state.holder.slot_epoch();
             self.slot_epoch.send_replace(state.published_slot_epoch);
         }
+        state.holder.lend_cells();
         state.is_changing = false;
 
         // Requests share the lock, so old accounts are freed and tasks are woken after its release.
@@ -322,8 +334,8 @@ impl AccountManager {
         label: &dyn Fn(usize) -> Label,
     ) -> Option<Result<AccountReservation, AccountError>> {
         let now = self.shared.clock.boot();
-        if let Some(reservation) = self.try_fast_path(now, charges) {
-            return Some(Ok(reservation));
+        if let Some(result) = self.try_fast_path(now, charges) {
+            return Some(result);
         }
 
         let request = Request { tenant, charges: &holder_charges(charges), label };
@@ -331,24 +343,20 @@ impl AccountManager {
         Some(self.conclude(charges, verdict?, unix_s))
     }
 
-    /// Reserves all charges without the holder's lock. `None` if the holder must decide.
-    fn try_fast_path(&self, now: BootNs, charges: &[AccountCharge]) -> Option<AccountReservation> {
+    /// Decides without the holder's lock. `None` if the holder must decide.
+    fn try_fast_path(
+        &self,
+        now: BootNs,
+        charges: &[AccountCharge],
+    ) -> Option<Result<AccountReservation, AccountError>> {
         let shared = &self.shared;
-        if charges.iter().any(|charge| charge.rule.is_concurrency) {
-            return None;
-        }
-        // Read first: the lease must not belong to later accounts than those that admit the request.
-        if now >= shared.ledger.view_lease()? || shared.ledger.outage(now).is_some() {
-            return None;
-        }
-
-        shared.latest.read(|accounts| {
+        shared.read_current(now, |accounts| {
             let unix_s = shared.unix_s(now, accounts.calendar()?);
-            let admission = shared.fast_path.try_reserve(now, accounts, &holder_charges(charges))?;
-            if admission.needs_poll {
+            let fast = shared.fast_path.try_reserve(now, accounts, &holder_charges(charges))?;
+            if fast.needs_poll {
                 shared.wake.notify_one();
             }
-            Some(AccountReservation::new(shared, charges, admission.tickets, unix_s))
+            Some(self.conclude(charges, fast.decision, unix_s))
         })
     }
 
@@ -430,6 +438,14 @@ impl AccountManager {
             state.follow_replica(&self.shared, self.shared.clock.boot());
             state.holder.usage(key)
         })
+    }
+
+    /// As [`AccountManager::usage`], for a key that could not pay `amount`. It rarely needs the holder's
+    /// lock.
+    pub fn usage_after_rejection(&self, key: Key, amount: u64) -> Option<UsageRow> {
+        let now = self.shared.clock.boot();
+        let usage = self.shared.read_current(now, |accounts| exhausted_usage(accounts, key, amount));
+        usage.or_else(|| self.usage(key))
     }
 
     /// This node's replica of the accounts, without what this node has not reported yet.

@@ -91,7 +91,7 @@ impl Holder {
         match decision {
             Ok(tickets) => {
                 for ticket in tickets.iter().filter(|ticket| ticket.is_slot) {
-                    self.counters.entry(ticket.account.key.limit).or_default().slots_in_use += 1;
+                    self.cells.fast_path.count_slot(ticket.account.key, 1);
                 }
             }
             Err(rejection) => {
@@ -132,6 +132,10 @@ impl Context<'_> {
             cell.open += 1;
             cell.last_request_at = self.now;
             ticket.account = position.id;
+            // This keeps the cell from the fast path, which does not yield slots to other nodes.
+            if position.is_slots && position.balance.is_constrained {
+                cell.constrained_since.get_or_insert(self.now);
+            }
 
             let Check::Fits { draw } = assessment.check else {
                 // The overage of a shadow quota reserves nothing.
@@ -140,10 +144,7 @@ impl Context<'_> {
             };
             ticket.funding = Funding::Reserved;
             ticket.deduct_from_status();
-            // With `deny`, the exchange must end if its slot expires, because another node may then get the
-            // slot.
-            ticket.is_revocable =
-                position.is_slots && !charge.is_shadow && position.quota.on_quorum_loss == OnQuorumLoss::Deny;
+            ticket.is_revocable = is_revocable(position, charge);
 
             let urgency = self.reserve_in_cell(position, cell, charge.amount, draw);
             queue.push(position.id, cell, urgency);
@@ -192,6 +193,11 @@ impl Context<'_> {
         let spendable = cell.available.saturating_add(self.drawable(position, Some(cell)));
         if spendable < low_water { Urgency::Immediate } else { Urgency::Routine }
     }
+}
+
+/// With `deny`, the exchange must end if its slot expires, because another node may then get the slot.
+pub(super) fn is_revocable(position: &Position<'_>, charge: &Charge) -> bool {
+    position.is_slots && !charge.is_shadow && position.quota.on_quorum_loss == OnQuorumLoss::Deny
 }
 
 /// The most important reason for which a charge is rejected, with all charges to which that reason applies.

@@ -230,7 +230,7 @@ impl Cell {
     /// Whether the fast path may have the cell: no request here or elsewhere waits for its settlements.
     pub fn is_lendable(&self) -> bool {
         let is_awaited = self.is_contended() || self.wanted > 0 || self.constrained_since.is_some();
-        !self.is_slots && !self.has_ended && !is_awaited
+        !self.has_ended && !is_awaited
     }
 
     /// Ends one open ticket, and attributes its cost to its model.

@@ -314,9 +314,7 @@ impl Cells {
         label: impl FnOnce() -> Label,
     ) -> (&mut Cell, &mut ReportQueue) {
         let id = position.id;
-        if !position.is_slots {
-            self.to_lend.push(id);
-        }
+        self.to_lend.push(id);
 
         let cell = self.by_id.entry(id).or_insert_with(|| {
             let is_slots = position.is_slots;
@@ -403,6 +401,11 @@ impl Cells {
     pub fn drop_available_slots(&mut self) {
         if !self.has_slots() {
             return;
+        }
+
+        // Their loans name the epoch that has ended.
+        for id in self.fast_path.lent_slots() {
+            self.reclaim(id);
         }
         for cell in self.by_id.values_mut().flatten().filter(|cell| cell.is_slots) {
             cell.available = 0;

@@ -1,8 +1,8 @@
-//! Admits and settles requests without the holder's lock (docs/internals/accounts.md).
+//! Admits, rejects and settles requests without the holder's lock (docs/internals/accounts.md).
 //!
 //! The holder lends cells to a sharded table. A cell is moved and never copied, so no unit can be spent
-//! twice. The fast path only admits what fits at once, by the holder's own rules. In every other case it
-//! changes nothing, and the caller turns to the holder.
+//! twice. The fast path only admits what fits at once, by the holder's own rules, and rejects what the
+//! replica shows as exhausted. In every other case it changes nothing, and the caller turns to the holder.
 //!
 //! A request may have read newer accounts than the holder has. If those already include the cell's pending
 //! report, its usage counts twice and its new lease not at all, so less fits, and never more.
@@ -14,14 +14,16 @@ use smallvec::SmallVec;
 use world::BootNs;
 use world::shards::{ShardGuard, Shards};
 
+use super::admission::is_revocable;
 use super::assessment::Check;
 use super::cell::Cell;
 use super::cells::ReportQueue;
+use super::exhaustion;
 use super::remaining::{remaining, status};
-use super::request::{Charge, Funding, QuotaCounters, Settlement, Status, Ticket, Tickets};
+use super::request::{Charge, Decision, Funding, QuotaCounters, Settlement, Status, Ticket, Tickets};
 use super::review::Context;
 use super::settlement::settle_budget;
-use crate::accounts::{AccountId, Accounts, HolderId, Position};
+use crate::accounts::{AccountId, Accounts, HolderId, Position, UNLIMITED};
 use crate::ids::{Key, LimitId, RaftId};
 
 const SHARDS: usize = 64;
@@ -33,6 +35,7 @@ pub(super) struct Lender {
     pub node: RaftId,
     pub id: HolderId,
     pub generation: u64,
+    pub slot_epoch: u64,
 }
 
 impl Lender {
@@ -53,7 +56,7 @@ impl Lender {
             is_draining: false,
             is_ledger_silent: false,
             generation: self.generation,
-            slot_epoch: 0,
+            slot_epoch: self.slot_epoch,
         }
     }
 }
@@ -75,6 +78,7 @@ impl Loan {
         }
 
         let after_report = Cell {
+            available: cell.available,
             reserved: cell.reserved,
             unreported: cell.unreported.clone(),
             leased: accounts.lease(position.id, self.lender.id),
@@ -89,11 +93,17 @@ struct Shard {
     loans: BTreeMap<AccountId, Loan>,
     /// The cells that have become due, until the holder collects them.
     queue: ReportQueue,
-    /// Only `admitted` and `used` are counted here.
+    /// `admitted`, `used` and `exhausted` of the fast path. `slots_in_use` includes the holder's slots,
+    /// because either side can release a slot that the other has taken.
     counters: BTreeMap<LimitId, QuotaCounters>,
 }
 
 impl Shard {
+    fn count_slot(&mut self, quota: LimitId, change: i64) {
+        let counters = self.counters.entry(quota).or_default();
+        counters.slots_in_use = counters.slots_in_use.saturating_add_signed(change);
+    }
+
     /// How much a charge must draw. `None` if the holder must decide.
     fn check(
         &self,
@@ -134,7 +144,10 @@ impl Shard {
             account: position.id,
             status: loan.status(accounts, position),
             funding: Funding::Reserved,
+            is_slot: position.is_slots,
+            is_revocable: is_revocable(position, charge),
             generation: loan.lender.generation,
+            slot_epoch: loan.lender.slot_epoch,
             ..Ticket::uncounted(charge)
         };
         ticket.deduct_from_status();
@@ -144,6 +157,10 @@ impl Shard {
         cell.last_request_at = now;
         let urgency = loan.lender.context(now, accounts).reserve_in_cell(position, cell, charge.amount, draw);
         self.queue.push(position.id, cell, urgency);
+
+        if position.is_slots {
+            self.count_slot(position.id.key.limit, 1);
+        }
         ticket
     }
 }
@@ -166,8 +183,8 @@ impl LockedCell<'_> {
 
 /// The result of [`FastPath::try_reserve`].
 #[derive(Debug)]
-pub struct FastAdmission {
-    pub tickets: Tickets,
+pub struct FastDecision {
+    pub decision: Decision,
     /// [`Holder::poll`](super::Holder::poll) must be called now.
     pub needs_poll: bool,
 }
@@ -178,6 +195,8 @@ pub struct FastPath {
     shards: Shards<Shard>,
     /// See [`FastPath::require_version`].
     version_min: AtomicU64,
+    /// When the concurrency slots of the lent cells expire, as a [`BootNs`].
+    slots_until: AtomicU64,
     /// A poll will follow anyway, so further urgent cells need none of their own.
     is_poll_expected: AtomicBool,
 }
@@ -187,6 +206,7 @@ impl FastPath {
         Self {
             shards: Shards::new(SHARDS, |_| Shard::default()),
             version_min: AtomicU64::new(0),
+            slots_until: AtomicU64::new(0),
             is_poll_expected: AtomicBool::new(false),
         }
     }
@@ -195,24 +215,46 @@ impl FastPath {
         self.shards.index_of(key.value)
     }
 
-    /// Reserves all charges, whose keys must be distinct. `None` if the holder must decide; nothing is
-    /// reserved then.
+    /// Reserves all charges, whose keys must be distinct, or rejects the request. `None` if the holder must
+    /// decide; nothing is reserved then.
     ///
     /// The node must not be in an outage, and must have a view lease at `now`. The caller must read that
     /// lease *before* `accounts`.
-    pub fn try_reserve(&self, now: BootNs, accounts: &Accounts, charges: &[Charge]) -> Option<FastAdmission> {
-        let [charge] = charges else { return self.try_reserve_several(now, accounts, charges) };
+    pub fn try_reserve(&self, now: BootNs, accounts: &Accounts, charges: &[Charge]) -> Option<FastDecision> {
+        let [charge] = charges else { return self.try_decide(now, accounts, charges) };
         let position = accounts.position(charge.key)?;
+        if position.balance.remaining < charge.amount.into() {
+            return self.try_decide(now, accounts, charges);
+        }
 
         let mut shard = self.shards.lock(self.shard_of(charge.key));
-        if self.is_outdated(accounts) {
+        if self.is_outdated(accounts) || self.lacks_slots(now, &position) {
             return None;
         }
         let draw = shard.check(now, accounts, &position, charge)?;
 
         let mut tickets = Tickets::new();
         tickets.push(shard.reserve(now, accounts, &position, charge, draw));
-        Some(FastAdmission { tickets, needs_poll: self.claim_poll(&shard) })
+        Some(FastDecision { decision: Ok(tickets), needs_poll: self.claim_poll(&shard) })
+    }
+
+    /// The general case of [`FastPath::try_reserve`]: several charges, or an exhausted quota.
+    fn try_decide(&self, now: BootNs, accounts: &Accounts, charges: &[Charge]) -> Option<FastDecision> {
+        let mut positions = SmallVec::<[Position<'_>; 4]>::new();
+        for charge in charges {
+            positions.push(accounts.position(charge.key)?);
+        }
+
+        if let Some(rejection) = exhaustion::rejection(accounts, charges, &positions) {
+            for (index, _) in &rejection.charges {
+                let key = charges[*index].key;
+                let mut shard = self.shards.lock(self.shard_of(key));
+                shard.counters.entry(key.limit).or_default().count_rejection(rejection.reason);
+            }
+            return Some(FastDecision { decision: Err(rejection), needs_poll: false });
+        }
+
+        self.try_reserve_several(now, accounts, charges, &positions)
     }
 
     /// Holds the shards of all charges from the first check to the last reservation.
@@ -221,36 +263,33 @@ impl FastPath {
         now: BootNs,
         accounts: &Accounts,
         charges: &[Charge],
-    ) -> Option<FastAdmission> {
-        let mut positions = SmallVec::<[Position<'_>; 4]>::new();
-        for charge in charges {
-            positions.push(accounts.position(charge.key)?);
-        }
-
+        positions: &[Position<'_>],
+    ) -> Option<FastDecision> {
         // Locking in ascending order rules out deadlocks.
         let mut indexes: SmallVec<[usize; 4]> =
-            charges.iter().map(|charge| self.shard_of(charge.key)).collect();
+            positions.iter().map(|position| self.shard_of(position.id.key)).collect();
         indexes.sort_unstable();
         indexes.dedup();
         let mut locked: SmallVec<[_; 4]> = indexes.iter().map(|index| self.shards.lock(*index)).collect();
         let place_of = |key: Key| indexes.partition_point(|index| *index < self.shard_of(key));
-        if self.is_outdated(accounts) {
+        if self.is_outdated(accounts) || positions.iter().any(|position| self.lacks_slots(now, position)) {
             return None;
         }
 
         let mut draws = SmallVec::<[u64; 4]>::new();
-        for (charge, position) in charges.iter().zip(&positions) {
-            let shard: &Shard = &locked[place_of(charge.key)];
+        for (charge, position) in charges.iter().zip(positions) {
+            let shard: &Shard = &locked[place_of(position.id.key)];
             draws.push(shard.check(now, accounts, position, charge)?);
         }
 
-        let mut admission = FastAdmission { tickets: Tickets::new(), needs_poll: false };
-        for ((charge, position), draw) in charges.iter().zip(&positions).zip(draws) {
-            let shard: &mut Shard = &mut locked[place_of(charge.key)];
-            admission.tickets.push(shard.reserve(now, accounts, position, charge, draw));
-            admission.needs_poll |= self.claim_poll(shard);
+        let mut tickets = Tickets::new();
+        let mut needs_poll = false;
+        for ((charge, position), draw) in charges.iter().zip(positions).zip(draws) {
+            let shard: &mut Shard = &mut locked[place_of(position.id.key)];
+            tickets.push(shard.reserve(now, accounts, position, charge, draw));
+            needs_poll |= self.claim_poll(shard);
         }
-        Some(admission)
+        Some(FastDecision { decision: Ok(tickets), needs_poll })
     }
 
     /// Bars older accounts. The holder calls this before it acts on `version`, because a request with older
@@ -265,6 +304,19 @@ impl FastPath {
         accounts.version() < self.version_min.load(Ordering::SeqCst)
     }
 
+    /// `None` bars all slots. The holder sets that before it reclaims the cells of expired slots.
+    pub(super) fn set_slots_until(&self, until: Option<BootNs>) {
+        self.slots_until.store(until.map_or(0, |until| until.0), Ordering::SeqCst);
+    }
+
+    /// Whether only the holder can decide about a concurrency limit, because this node's slots have expired
+    /// or the key has no limit. Must be called *after* locking the shard, so that a later renewal cannot
+    /// apply to an expired loan.
+    fn lacks_slots(&self, now: BootNs, position: &Position<'_>) -> bool {
+        position.is_slots
+            && (position.balance.limit == UNLIMITED || now.0 >= self.slots_until.load(Ordering::SeqCst))
+    }
+
     /// Whether the caller must trigger a poll for the urgent cells of a shard.
     fn claim_poll(&self, shard: &Shard) -> bool {
         // Reading first keeps the workers from writing to a shared cache line until the poll.
@@ -277,8 +329,8 @@ impl FastPath {
     #[must_use]
     pub fn try_settle(&self, ticket: Ticket, settlement: Option<Settlement<'_>>) -> Option<Ticket> {
         // How a loss is booked depends on the cluster's protocol.
-        let cost = settlement.unwrap_or_default();
-        if ticket.funding != Funding::Reserved || ticket.is_slot || cost.lost > 0 {
+        let cost = ticket.cost(settlement);
+        if ticket.funding != Funding::Reserved || cost.lost > 0 {
             return Some(ticket);
         }
 
@@ -286,7 +338,8 @@ impl FastPath {
         let mut locked = self.shards.lock(self.shard_of(id.key));
         let shard = &mut *locked;
         let Some(loan) = shard.loans.get_mut(&id) else { return Some(ticket) };
-        if loan.lender.generation != ticket.generation {
+        let has_expired = ticket.is_slot && loan.lender.slot_epoch != ticket.slot_epoch;
+        if loan.lender.generation != ticket.generation || has_expired {
             return Some(ticket);
         }
 
@@ -298,6 +351,9 @@ impl FastPath {
             shard.queue.push(id, cell, urgency);
         }
 
+        if ticket.is_slot {
+            shard.count_slot(id.key.limit, -1);
+        }
         if settlement.is_some() {
             shard.counters.entry(id.key.limit).or_default().count_admitted(1, cost.used);
         }
@@ -314,6 +370,15 @@ impl FastPath {
         let mut shard = self.shards.lock(self.shard_of(id.key));
         queue.append(&mut shard.queue);
         LockedCell { shard, id }
+    }
+
+    /// The lent cells of concurrency limits.
+    pub(super) fn lent_slots(&self) -> Vec<AccountId> {
+        let mut ids = Vec::new();
+        for shard in self.shards.lock_each() {
+            ids.extend(shard.loans.iter().filter(|(_, loan)| loan.cell.is_slots).map(|(id, _)| *id));
+        }
+        ids
     }
 
     /// Reads a lent cell.
@@ -334,10 +399,18 @@ impl FastPath {
         self.is_poll_expected.store(is_expected, Ordering::SeqCst);
     }
 
+    /// Counts a slot that the holder has handed out (1) or taken back (-1).
+    pub(super) fn count_slot(&self, key: Key, change: i64) {
+        self.shards.lock(self.shard_of(key)).count_slot(key.limit, change);
+    }
+
     pub(super) fn add_counters_to(&self, totals: &mut BTreeMap<LimitId, QuotaCounters>) {
         for shard in self.shards.lock_each() {
             for (quota, counters) in &shard.counters {
-                totals.entry(*quota).or_default().count_admitted(counters.admitted, counters.used);
+                let total = totals.entry(*quota).or_default();
+                total.count_admitted(counters.admitted, counters.used);
+                total.exhausted += counters.exhausted;
+                total.slots_in_use += counters.slots_in_use;
             }
         }
     }

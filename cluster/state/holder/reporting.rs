@@ -381,7 +381,7 @@ impl Holder {
     fn on_report_applied(&mut self, now: BootNs, report: &Report, first_sent_at: BootNs) {
         // The ledger renews the slots from when it applied the report. That is after the report was first
         // sent, so the slots expire on this node first.
-        self.slots_until = Some(first_sent_at.plus(TTL_NODE));
+        self.set_slots_until(Some(first_sent_at.plus(TTL_NODE)));
 
         for item in &report.items {
             let leased = self.accounts.lease(item.account, report.holder);

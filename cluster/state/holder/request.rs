@@ -148,6 +148,11 @@ impl Ticket {
         self.amount
     }
 
+    /// What a settlement books. A concurrency slot costs nothing.
+    pub(super) fn cost<'a>(&self, settlement: Option<Settlement<'a>>) -> Settlement<'a> {
+        if self.is_slot { Settlement::default() } else { settlement.unwrap_or_default() }
+    }
+
     pub(super) fn deduct_from_status(&mut self) {
         self.overdraft = self.amount.saturating_sub(self.status.remaining);
         self.status.reserve(self.amount);

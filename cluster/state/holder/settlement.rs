@@ -12,7 +12,7 @@ impl Holder {
     /// - `settlement`: `None` if the request was not admitted after all.
     pub fn settle(&mut self, ticket: Ticket, settlement: Option<Settlement<'_>>) {
         let was_admitted = settlement.is_some();
-        let mut cost = if ticket.is_slot { Settlement::default() } else { settlement.unwrap_or_default() };
+        let mut cost = ticket.cost(settlement);
         if !self.accounts.has_waivers() {
             cost.waived = 0;
         }
@@ -36,14 +36,14 @@ impl Holder {
 
     fn count_settlement(&mut self, ticket: &Ticket, cost: Settlement<'_>, was_admitted: bool) {
         let quota = ticket.account.key.limit;
-        let counters = self.counters.entry(quota).or_default();
         if ticket.is_slot {
-            counters.slots_in_use = counters.slots_in_use.saturating_sub(1);
+            self.cells.fast_path.count_slot(ticket.account.key, -1);
         }
         if !was_admitted {
             return;
         }
 
+        let counters = self.counters.entry(quota).or_default();
         counters.count_admitted(1, cost.used);
         if ticket.is_local() {
             counters.paid_by_local_share += 1;

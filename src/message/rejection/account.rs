@@ -65,10 +65,10 @@ impl AccountRejection {
             let charge = charges.iter().find(|charge| charge.rule.limit_id == violation.rule.limit_id);
             let Some(charge) = charge else { continue };
 
-            let credit = charge.overflow.and_then(|key| accounts.usage(key));
+            let credit = charge.overflow.and_then(|key| accounts.usage_after_rejection(key, charge.amount));
             violation.credit = credit.as_ref().map(AccountStatus::of_credit);
 
-            let Some(row) = accounts.usage(charge.key) else { continue };
+            let Some(row) = accounts.usage_after_rejection(charge.key, charge.amount) else { continue };
             let required = row.quota.required_for(charge.amount);
             violation.insufficient_limit = row.limit.filter(|limit| *limit < required && !may_change);
             if violation.insufficient_limit.is_some() {

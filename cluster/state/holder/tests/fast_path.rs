@@ -8,8 +8,10 @@ use world::BootNs;
 
 use super::rig::{Call, Rig};
 use crate::accounts::fixture::{Ledger, START};
-use crate::accounts::{AccountCommand, Accounts, Label, Registration};
-use crate::holder::{Bounds, Charge, Holder, Request, Settlement, Ticket};
+use crate::accounts::{AccountCommand, Accounts, Label, Registration, Report, ReportItem};
+use crate::holder::{Bounds, Charge, Holder, QuotaCounters, RejectionReason, Request, Settlement, Ticket};
+
+use crate::times::TTL_NODE;
 
 const LIMIT: u64 = 1_000_000;
 const ONE_USED: Option<Settlement<'_>> = Some(Settlement { used: 1, lost: 0, waived: 0, model: None });
@@ -32,7 +34,29 @@ impl Fixture {
     }
 
     fn with_protocol(protocol: u16) -> Self {
-        let ledger = Ledger::with_protocol(protocol, 1, &hourly(LIMIT));
+        let mut fixture = Self::registered(protocol, &hourly(LIMIT));
+        fixture.spend_in_holder();
+        fixture
+    }
+
+    /// The node has one idle slot, and its cell is lent.
+    fn with_slot() -> Self {
+        let mut fixture = Self::registered(Feature::Billing.since(), "q: {key: tenant, concurrent: 5}");
+        let request =
+            Request { tenant: None, charges: &[fixture.charge], label: &|_| Label::of_tenant("acme") };
+        fixture.holder.enqueue(fixture.now, &request);
+        let commands = fixture.holder.poll(fixture.now).commands;
+        fixture.ledger.commit(None, commands);
+        fixture.observe();
+
+        let (_, decision) = fixture.holder.take_verdicts().pop().expect("the slot is leased");
+        fixture.holder.settle(decision.expect("it fits").remove(0), ONE_USED);
+        fixture.holder.lend_cells();
+        fixture
+    }
+
+    fn registered(protocol: u16, quotas: &str) -> Self {
+        let ledger = Ledger::with_protocol(protocol, 1, quotas);
         let key = ledger.key("q", "acme");
         let charge = Charge { key, overflow: None, amount: 1, is_shadow: false, wait: None };
         let mut holder = Holder::new(1, Bounds { keys_max: 100, waiters_max: 100 });
@@ -42,9 +66,11 @@ impl Fixture {
         fixture.observe();
         fixture.poll_and_commit();
         fixture.observe();
-
-        fixture.spend_in_holder();
         fixture
+    }
+
+    fn counters(&self) -> QuotaCounters {
+        self.holder.counters()[&self.charge.key.limit]
     }
 
     /// No other method lends, so the tests notice if a scan or a report reclaims the cell.
@@ -80,8 +106,8 @@ impl Fixture {
     }
 
     fn reserve_by(&self, accounts: &Accounts) -> Option<Ticket> {
-        let mut admission = self.holder.fast_path().try_reserve(self.now, accounts, &[self.charge])?;
-        admission.tickets.pop()
+        let fast = self.holder.fast_path().try_reserve(self.now, accounts, &[self.charge])?;
+        fast.decision.ok()?.pop()
     }
 
     fn reserve(&self) -> Option<Ticket> {
@@ -200,6 +226,120 @@ fn steady_traffic_stays_on_the_fast_path() {
         let billed: u64 = rig.ledger.accounts().usage(None).map(|row| row.used).sum();
         assert_eq!((rig.fast_path_misses, billed), (0, 6_000), "limit {limit}, {tenants} tenants");
     }
+}
+
+#[test]
+fn a_busy_tenant_stays_on_the_fast_path_with_slots_and_over_its_quota() {
+    let without_credit = "q: {key: tenant, limit: 10, period: month, overflow: credit},
+                          credit: {key: tenant, limit: 0, period: never}";
+    let cases = [
+        ("q: {key: tenant, concurrent: 100}", 0),
+        (without_credit, 3_000),
+        ("q: {key: tenant, limit: 10, period: month}", 3_000),
+        ("q: {key: tenant, limit: 0, period: month}", 3_000),
+    ];
+    for (quotas, rejections) in cases {
+        let mut rig = Rig::with_pledges(0, quotas);
+        send_steadily(&mut rig, 1);
+        send_steadily(&mut rig, 1);
+        rig.fast_path_misses = 0;
+        rig.denials.clear();
+
+        send_steadily(&mut rig, 1);
+
+        assert_eq!(
+            (rig.fast_path_misses, rig.denied(RejectionReason::Exhausted)),
+            (0, rejections),
+            "{quotas}"
+        );
+    }
+}
+
+#[test]
+fn a_rejection_is_counted_and_ends_when_the_limit_is_raised() {
+    let mut fixture = Fixture::new();
+    fixture.poll_and_commit();
+    fixture.ledger.configure(&hourly(1), "");
+    fixture.observe();
+    fixture.poll_and_commit();
+    fixture.observe();
+    let decide = |fixture: &Fixture| {
+        let fast =
+            fixture.holder.fast_path().try_reserve(fixture.now, fixture.ledger.accounts(), &[fixture.charge]);
+        fast.and_then(|fast| fast.decision.err()).map(|rejection| rejection.reason)
+    };
+
+    assert_eq!(decide(&fixture), Some(RejectionReason::Exhausted));
+    assert_eq!(fixture.counters().exhausted, 1);
+
+    fixture.ledger.configure(&hourly(2), "");
+    assert_eq!(decide(&fixture), None);
+}
+
+#[test]
+fn a_slot_serves_one_request_at_a_time_and_either_side_can_release_it() {
+    let mut fixture = Fixture::with_slot();
+
+    let ticket = fixture.reserve().expect("the cell is lent");
+    assert!(fixture.reserve().is_none());
+    assert_eq!(
+        (ticket.slot_epoch(), fixture.counters().slots_in_use),
+        (Some(fixture.holder.slot_epoch()), 1)
+    );
+    fixture.holder.settle(ticket, ONE_USED);
+    fixture.holder.lend_cells();
+    fixture.spend();
+
+    let counters = fixture.counters();
+    assert_eq!((counters.slots_in_use, counters.admitted, counters.used), (0, 3, 0));
+}
+
+#[test]
+fn the_holder_settles_a_slot_of_a_constrained_account_even_before_its_scan() {
+    let mut fixture = Fixture::with_slot();
+    let request = Request { tenant: None, charges: &[fixture.charge], label: &|_| Label::of_tenant("acme") };
+    let holder = fixture.ledger.accounts().holder_on(fixture.ledger.nodes[0]).expect("it is registered");
+    let id = fixture.ledger.accounts().position(fixture.charge.key).expect("the quota exists").id;
+    let item = ReportItem { retained: 1, needed: 9, needed_min: 9, ..ReportItem::empty(id) };
+    let report = Report {
+        node: holder.node,
+        holder: holder.id,
+        seq: holder.seq + 1,
+        synced_version: holder.synced_version,
+        settled_until: holder.settled_until,
+        items: vec![item],
+        is_last: false,
+    };
+    fixture.ledger.commit(None, vec![AccountCommand::Report(report)]);
+    fixture.observe();
+    assert!(fixture.reserve().is_none());
+
+    let decision = fixture.holder.try_reserve(fixture.now, &request).expect("the node has a slot");
+    fixture.holder.lend_cells();
+
+    assert!(fixture.holder.fast_path().try_settle(decision.expect("it fits").remove(0), ONE_USED).is_some());
+}
+
+#[test]
+fn an_expired_slot_admits_nothing_even_before_the_holder_has_noticed() {
+    let mut fixture = Fixture::with_slot();
+
+    fixture.now = fixture.now.plus(TTL_NODE);
+
+    assert!(fixture.reserve().is_none());
+}
+
+#[test]
+fn a_slot_that_has_expired_in_use_does_not_return_to_its_cell() {
+    let mut fixture = Fixture::with_slot();
+    let ticket = fixture.reserve().expect("the cell is lent");
+
+    fixture.now = fixture.now.plus(TTL_NODE);
+    fixture.holder.serve(fixture.now);
+    fixture.holder.lend_cells();
+
+    assert!(fixture.holder.cells.is_lent(ticket.account()));
+    assert!(fixture.holder.fast_path().try_settle(ticket, ONE_USED).is_some());
 }
 
 #[test]

@@ -66,15 +66,23 @@ struct Process {
 }
 
 impl Process {
-    fn try_fast_path(&mut self, now: BootNs, charges: &[Charge]) -> Option<Tickets> {
+    fn try_fast_path(&mut self, now: BootNs, request: &Request<'_>) -> Option<Decision> {
         let holder = &mut self.holder;
         if now >= holder.view_until {
             return None;
         }
 
-        let admission = holder.fast_path().try_reserve(now, holder.accounts(), charges)?;
-        holder.needs_poll |= admission.needs_poll;
-        Some(admission.tickets)
+        let fast = holder.fast_path().try_reserve(now, holder.accounts(), request.charges)?;
+        holder.needs_poll |= fast.needs_poll;
+
+        // The holder gives other reasons while it is not ready, or has no room for a cell.
+        if let Err(rejection) = &fast.decision {
+            let own = holder.try_reserve(now, request).map(|decision| decision.expect_err("it is exhausted"));
+            if let Some(own) = own.filter(|own| own.reason == RejectionReason::Exhausted) {
+                assert_eq!(rejection, &own, "the fast path and the holder disagree");
+            }
+        }
+        Some(fast.decision)
     }
 }
 
@@ -364,8 +372,8 @@ impl Rig {
         let request = Request { tenant: None, charges: &charges, label: &|_| label.clone() };
         let now = self.now();
         let Some(process) = &mut self.nodes[node].process else { return };
-        let decision = match process.try_fast_path(now, &charges) {
-            Some(tickets) => Some(Ok(tickets)),
+        let decision = match process.try_fast_path(now, &request) {
+            Some(decision) => Some(decision),
             None => {
                 self.fast_path_misses += 1;
                 process.holder.try_reserve(now, &request)
