@@ -1,16 +1,21 @@
 //! Buffers for the bodies that the gateway needs in full, within a memory budget for the whole node.
 //!
 //! A buffer is charged as its data arrives, so a client cannot occupy the budget by announcing a large body.
-//! Tenants share the budget by the rule of [`world::capacity`].
+//! Tenants share the budget by the rule of [`world::capacity`]. What each holds is sharded by owner, and only
+//! the total is node-wide.
 
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use config::node::MemoryLimit;
 use parking_lot::Mutex;
 use world::BootNs;
-use world::capacity::{Holdings, Owner, Usage, VisitorTotals, is_within_share};
+use world::capacity::{Owner, Usage, VisitorTotals, is_within_share};
+use world::shards::Shards;
 use world::warnings::WarningLimiter;
 
 /// Without a memory limit. One tenant gets less than half of it, which is more than the highest
@@ -18,6 +23,9 @@ use world::warnings::WarningLimiter;
 const BUDGET_BYTES: u32 = 512 << 20;
 /// Spare capacity, so that edits need no second allocation.
 const EDIT_BYTES: usize = 384;
+const SHARDS: usize = 32;
+/// The share of a visitor depends on the other visitors, so they are all in one shard.
+const VISITOR_SHARD: usize = 0;
 
 /// The tenant's share of the budget is used up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,16 +38,27 @@ pub struct BufferBudget {
     shared: Arc<Shared>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Shared {
-    charged: Mutex<ChargedBytes>,
+    charged: Shards<ChargedBytes>,
+    /// The sum of all shards.
+    total: AtomicU64,
     warnings: Mutex<WarningLimiter>,
 }
 
 #[derive(Debug, Default)]
 struct ChargedBytes {
-    holdings: Holdings<Owner>,
+    by_owner: BTreeMap<Owner, u64>,
     visitors: VisitorTotals,
+}
+
+impl Shared {
+    fn shard_of(&self, owner: &Owner) -> usize {
+        if owner.visitor().is_some() {
+            return VISITOR_SHARD;
+        }
+        self.charged.index_of(BuildHasherDefault::<DefaultHasher>::default().hash_one(owner))
+    }
 }
 
 impl Default for BufferBudget {
@@ -51,12 +70,18 @@ impl Default for BufferBudget {
 impl BufferBudget {
     /// 512 MiB, or half of a lower memory limit than 1 GiB.
     pub fn new(memory: MemoryLimit) -> Self {
-        Self { bytes_max: memory.scale(BUDGET_BYTES).into(), shared: Arc::default() }
+        let shared = Shared {
+            charged: Shards::new(SHARDS, |_| ChargedBytes::default()),
+            total: AtomicU64::new(0),
+            warnings: Mutex::default(),
+        };
+        Self { bytes_max: memory.scale(BUDGET_BYTES).into(), shared: Arc::new(shared) }
     }
 
     /// An empty buffer. `expected_bytes` is the length of the body, or an upper bound.
     pub fn buffer(&self, owner: Owner, expected_bytes: usize) -> BodyBuffer {
-        BodyBuffer { bytes: Vec::new(), expected_bytes, charged: 0, owner, budget: self.clone() }
+        let shard = self.shared.shard_of(&owner);
+        BodyBuffer { bytes: Vec::new(), expected_bytes, charged: 0, owner, shard, budget: self.clone() }
     }
 
     /// Moves a complete body into a buffer that can be edited. Its earlier charge is returned first.
@@ -70,14 +95,20 @@ impl BufferBudget {
         buffer.bytes.extend_from_slice(&body);
         drop(body);
 
-        self.charge(&buffer.owner, 0, capacity as u64)?;
-        buffer.charged = capacity;
+        buffer.charge_up_to(capacity)?;
         Ok(buffer)
     }
 
     pub fn usage(&self) -> Usage {
-        let ChargedBytes { holdings, visitors } = &*self.shared.charged.lock();
-        visitors.include_in(Usage::new(holdings.total(), self.bytes_max, holdings.largest()))
+        let largest_of = |shard: &ChargedBytes| {
+            let (owner, held) = shard.by_owner.iter().max_by_key(|(_, held)| **held)?;
+            Some((*held, owner.clone()))
+        };
+        let largest = self.shared.charged.lock_each().filter_map(|shard| largest_of(&shard)).max();
+
+        let total = self.shared.total.load(Ordering::Relaxed);
+        let usage = Usage::new(total, self.bytes_max, largest.map(|(held, owner)| (owner, held)));
+        self.shared.charged.lock(VISITOR_SHARD).visitors.include_in(usage)
     }
 
     /// If the node may warn now of a body that is too large to buffer, returns the number of such warnings
@@ -86,30 +117,14 @@ impl BufferBudget {
         self.shared.warnings.lock().line("oversized-body", now)
     }
 
-    /// Charges `bytes` more for a buffer that already has `charged`.
-    fn charge(&self, owner: &Owner, charged: u64, bytes: u64) -> Result<(), BudgetExhausted> {
-        let ChargedBytes { holdings, visitors } = &mut *self.shared.charged.lock();
-        let held = visitors.weighted(owner.visitor(), holdings.held(owner)) + bytes;
-        let used = holdings.total() + bytes;
-
-        // Under a memory limit, a share can be smaller than a body that its route allows. The only body of a
-        // tenant or an address may therefore have its share of the full budget, if it leaves an eighth of
-        // this budget to others.
-        let is_only_body = match owner.visitor() {
-            Some(visitor) => visitors.held_by(visitor.address) == charged,
-            None => holdings.held(owner) == charged,
-        };
+    /// Under a memory limit, a share can be smaller than a body that its route allows. The only body of a
+    /// tenant or an address may therefore have its share of the full budget, if it leaves an eighth of this
+    /// budget to others. `held` and `used` include the body.
+    fn fits_alone(&self, owner: &Owner, body_bytes: u64, held: u64, used: u64) -> bool {
         // One such body can reach the cap of all visitors, so the other addresses share half of that eighth.
         let leaves_room = used <= self.bytes_max / 8 * 7
-            || (owner.visitor().is_some()
-                && is_within_share(charged + bytes, used, self.bytes_max / 16 * 15));
-        let fits_alone = is_only_body && leaves_room && is_within_share(held, used, BUDGET_BYTES.into());
-        if !fits_alone && !is_within_share(held, used, self.bytes_max) {
-            return Err(BudgetExhausted);
-        }
-        holdings.add(owner, bytes);
-        visitors.add(owner.visitor(), bytes);
-        Ok(())
+            || (owner.visitor().is_some() && is_within_share(body_bytes, used, self.bytes_max / 16 * 15));
+        leaves_room && is_within_share(held, used, BUDGET_BYTES.into())
     }
 }
 
@@ -119,6 +134,8 @@ pub struct BodyBuffer {
     expected_bytes: usize,
     charged: usize,
     owner: Owner,
+    /// The index of the owner's shard.
+    shard: usize,
     budget: BufferBudget,
 }
 
@@ -130,11 +147,41 @@ impl BodyBuffer {
         if needed > self.charged {
             // Double the capacity, but not beyond the expected length of the body.
             let capacity = (2 * self.charged).min(self.expected_bytes + EDIT_BYTES).max(needed);
-            self.budget.charge(&self.owner, self.charged as u64, (capacity - self.charged) as u64)?;
-            self.charged = capacity;
+            self.charge_up_to(capacity)?;
             self.bytes.reserve_exact(capacity - self.bytes.len());
         }
         self.bytes.extend_from_slice(data);
+        Ok(())
+    }
+
+    /// Raises the buffer's charge to `capacity`, if that is within its owner's share.
+    fn charge_up_to(&mut self, capacity: usize) -> Result<(), BudgetExhausted> {
+        let Self { owner, budget, .. } = self;
+        let charged = self.charged as u64;
+        let bytes = capacity as u64 - charged;
+
+        let mut shard = budget.shared.charged.lock(self.shard);
+        let ChargedBytes { by_owner, visitors } = &mut *shard;
+        let own = by_owner.get(owner).copied().unwrap_or(0);
+        let held = visitors.weighted(owner.visitor(), own) + bytes;
+        let is_only_body = match owner.visitor() {
+            Some(visitor) => visitors.held_by(visitor.address) == charged,
+            None => own == charged,
+        };
+
+        let grow = |total: u64| {
+            let used = total + bytes;
+            let fits = is_within_share(held, used, budget.bytes_max)
+                || (is_only_body && budget.fits_alone(owner, capacity as u64, held, used));
+            fits.then_some(used)
+        };
+        if budget.shared.total.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow).is_err() {
+            return Err(BudgetExhausted);
+        }
+
+        by_owner.insert(owner.clone(), own + bytes);
+        visitors.add(owner.visitor(), bytes);
+        self.charged = capacity;
         Ok(())
     }
 
@@ -163,9 +210,17 @@ impl AsRef<[u8]> for BodyBuffer {
 
 impl Drop for BodyBuffer {
     fn drop(&mut self) {
-        let ChargedBytes { holdings, visitors } = &mut *self.budget.shared.charged.lock();
-        holdings.release(&self.owner, self.charged as u64);
-        visitors.release(self.owner.visitor(), self.charged as u64);
+        let bytes = self.charged as u64;
+        self.budget.shared.total.fetch_sub(bytes, Ordering::Relaxed);
+
+        let ChargedBytes { by_owner, visitors } = &mut *self.budget.shared.charged.lock(self.shard);
+        visitors.release(self.owner.visitor(), bytes);
+        if let Some(held) = by_owner.get_mut(&self.owner) {
+            *held -= bytes;
+            if *held == 0 {
+                by_owner.remove(&self.owner);
+            }
+        }
     }
 }
 
@@ -267,7 +322,25 @@ mod tests {
         assert!(upload(owner("paying")).is_some());
 
         drop(held);
-        assert_eq!(budget.shared.charged.lock().visitors, VisitorTotals::default());
+        assert_eq!(budget.shared.charged.lock(VISITOR_SHARD).visitors, VisitorTotals::default());
+    }
+
+    #[test]
+    fn owners_in_different_shards_share_one_budget_and_leave_no_entry_behind() {
+        let budget = BufferBudget { bytes_max: 100_000, ..BufferBudget::default() };
+        let upload = |number: usize| {
+            let bytes = if number == 7 { 2_000 } else { 1_000 } - EDIT_BYTES;
+            let mut buffer = budget.buffer(owner(&format!("c{number}")), bytes);
+            buffer.push(&vec![b' '; bytes]).ok().map(|()| buffer)
+        };
+
+        let held: Vec<_> = (0..200).filter_map(upload).collect();
+        let usage = budget.usage();
+        assert_eq!((usage.used, usage.top.unwrap().owner), (98_000, "client \"c7\"".to_owned()));
+        assert!(budget.shared.charged.lock_each().all(|shard| shard.by_owner.len() < 16));
+
+        drop(held);
+        assert_eq!(budget.usage(), Usage::undivided(0, 100_000));
     }
 
     #[test]
