@@ -6,10 +6,9 @@
 //! the upstream denies, redirects or deletes its resource.
 
 mod cache_control;
+mod store;
 mod variant;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,22 +18,20 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Response, StatusCode};
 use message::header_values;
 use message::rejection::{Fault, Rejection};
-use parking_lot::Mutex;
 use router::RouteRule;
 use router::policy::sticky_cookie;
 use router::rule::Choice;
 use world::BootNs;
-use world::capacity::{self, Holdings, Usage};
+use world::capacity::Usage;
 
 use self::cache_control::{StalePolicy, Visibility};
+use self::store::{Digest, Entry, Holder, Key, Store};
 use super::response_head::is_failure;
 use super::{Content, Outgoing, Reply};
 use crate::steps::UpstreamBound;
 
 /// The largest body that is stored.
 const BODY_BYTES_MAX: usize = 256 << 10;
-/// The memory charged for an entry, in addition to its headers and body.
-const OVERHEAD_BYTES: usize = 1 << 10;
 /// A younger entry is not replaced; otherwise a busy route would copy every body.
 const FRESH: Duration = Duration::from_secs(1);
 const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
@@ -46,41 +43,7 @@ pub fn is_served_stale(rejection: &Rejection) -> bool {
 
 /// The cache of one node. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct StaleCache(Arc<Mutex<Entries>>);
-
-#[derive(Debug)]
-struct Entries {
-    by_key: BTreeMap<Key, Entry>,
-    by_age: BTreeSet<(Holder, BootNs, Key)>,
-    by_expiry: BTreeSet<(BootNs, Key)>,
-    /// Bytes by holder.
-    holdings: Holdings<Holder>,
-    bytes_max: usize,
-}
-
-type Digest = [u8; 32];
-
-/// Whose share of the store a response counts against.
-type Holder = Option<capacity::Owner>;
-
-/// Ordered so that the responses for one resource, and among them those of one caller, are adjacent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Key {
-    /// Host and target.
-    resource: Digest,
-    /// [`Audience::caller`] or [`Audience::shared`].
-    audience: Digest,
-    /// The request's headers.
-    variant: Digest,
-}
-
-impl Key {
-    /// The keys of a resource: those of one audience, or of all.
-    fn range(resource: Digest, audience: Option<Digest>) -> RangeInclusive<Self> {
-        let bound = |byte| Self { resource, audience: audience.unwrap_or([byte; 32]), variant: [byte; 32] };
-        bound(0)..=bound(u8::MAX)
-    }
-}
+pub struct StaleCache(Arc<Store>);
 
 /// Whose stored responses a request may get, on its route and partition.
 #[derive(Clone, Copy, Debug)]
@@ -131,18 +94,6 @@ impl Audience {
     }
 }
 
-#[derive(Clone, Debug)]
-struct Entry {
-    holder: Holder,
-    at: BootNs,
-    expires: BootNs,
-    /// The `Vary` of a shared response, and otherwise empty. It is equal for all entries of one resource and
-    /// audience, so that a lookup computes only one key.
-    vary: Vec<HeaderName>,
-    headers: HeaderMap,
-    body: Bytes,
-}
-
 /// Where a response is stored, and for how long.
 struct Placement {
     key: Key,
@@ -169,19 +120,12 @@ pub struct CacheAccess {
 
 impl StaleCache {
     pub fn new(bytes_max: usize) -> Self {
-        Self(Arc::new(Mutex::new(Entries {
-            by_key: BTreeMap::new(),
-            by_age: BTreeSet::new(),
-            by_expiry: BTreeSet::new(),
-            holdings: Holdings::default(),
-            bytes_max,
-        })))
+        Self(Arc::new(Store::new(bytes_max)))
     }
 
     /// Bytes in use.
     pub fn usage(&self) -> Usage {
-        let cache = self.0.lock();
-        Usage::undivided(cache.holdings.total(), cache.bytes_max as u64)
+        self.0.usage()
     }
 
     /// `None`: the route stores no responses, or the request is neither a plain GET nor a DELETE.
@@ -223,67 +167,6 @@ impl StaleCache {
             is_delete,
             now: now(),
         }))
-    }
-}
-
-impl Entry {
-    fn bytes(&self) -> usize {
-        let headers = self.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
-        let vary = self.vary.iter().map(|name| size_of::<HeaderName>() + name.as_str().len());
-        self.body.len() + headers.chain(vary).sum::<usize>() + OVERHEAD_BYTES
-    }
-}
-
-impl Entries {
-    fn remove(&mut self, key: &Key) {
-        if let Some(entry) = self.by_key.remove(key) {
-            self.holdings.release(&entry.holder, entry.bytes() as u64);
-            self.by_expiry.remove(&(entry.expires, *key));
-            self.by_age.remove(&(entry.holder, entry.at, *key));
-        }
-    }
-
-    /// Drops the responses for a resource: those of one audience, or of all.
-    fn invalidate(&mut self, resource: Digest, audience: Option<Digest>) {
-        let keys: Vec<Key> = self.by_key.range(Key::range(resource, audience)).map(|(key, _)| *key).collect();
-        keys.iter().for_each(|key| self.remove(key));
-    }
-
-    /// See [`Entry::vary`]. `None`: there is no such entry.
-    fn vary(&self, resource: Digest, audience: Digest) -> Option<&[HeaderName]> {
-        let (_, entry) = self.by_key.range(Key::range(resource, Some(audience))).next()?;
-        Some(entry.vary.as_slice())
-    }
-
-    fn insert(&mut self, key: Key, entry: Entry) {
-        if self.vary(key.resource, key.audience).is_some_and(|vary| vary != entry.vary.as_slice()) {
-            self.invalidate(key.resource, Some(key.audience));
-        }
-        self.remove(&key);
-
-        let now = entry.at;
-        self.holdings.add(&entry.holder, entry.bytes() as u64);
-        self.by_expiry.insert((entry.expires, key));
-        self.by_age.insert((entry.holder.clone(), entry.at, key));
-        self.by_key.insert(key, entry);
-
-        while self.holdings.total() > self.bytes_max as u64
-            && let Some(evicted) = self.next_to_evict(now)
-        {
-            self.remove(&evicted);
-        }
-    }
-
-    /// An expired response, or else the oldest of the holder that has most. So one tenant's traffic evicts
-    /// its own responses.
-    fn next_to_evict(&self, now: BootNs) -> Option<Key> {
-        if let Some((_, expired)) = self.by_expiry.first().filter(|(expires, _)| *expires < now) {
-            return Some(*expired);
-        }
-
-        let (largest, _) = self.holdings.largest()?;
-        let lowest = Key { resource: [0; 32], audience: [0; 32], variant: [0; 32] };
-        self.by_age.range((largest.clone(), BootNs(0), lowest)..).next().map(|(_, _, key)| *key)
     }
 }
 
@@ -330,7 +213,7 @@ impl CacheAccess {
         let status = response.status();
         if self.is_delete {
             if status.is_success() {
-                self.cache.0.lock().invalidate(self.key.resource, None);
+                self.cache.0.invalidate_for_all(self.key.resource);
             }
             return;
         }
@@ -345,14 +228,13 @@ impl CacheAccess {
             | StatusCode::TOO_MANY_REQUESTS => {}
             _ if status.is_server_error() => {}
             _ => {
-                let mut entries = self.cache.0.lock();
-                entries.invalidate(self.key.resource, Some(self.key.audience));
+                self.cache.0.invalidate(self.key.resource, self.key.audience);
 
                 // One caller's malformed request must not cost the others their shared response.
                 let is_malformed =
                     matches!(status, StatusCode::BAD_REQUEST | StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE);
                 if !is_malformed && let Some((audience, _)) = &self.shared {
-                    entries.invalidate(self.key.resource, Some(*audience));
+                    self.cache.0.invalidate(self.key.resource, *audience);
                 }
             }
         }
@@ -361,35 +243,30 @@ impl CacheAccess {
     /// Drops the responses that this request could get instead of a newer one, which has `new_key` if it
     /// may be stored.
     fn invalidate_other_than(&self, new_key: Option<Key>) {
-        let mut entries = self.cache.0.lock();
+        let store = &self.cache.0;
         if new_key != Some(self.key) {
-            entries.invalidate(self.key.resource, Some(self.key.audience));
+            store.invalidate(self.key.resource, self.key.audience);
         }
-        if let Some(shared_key) = self.shared_key(&entries)
+        if let Some(shared_key) = self.shared_key()
             && new_key != Some(shared_key)
         {
-            entries.remove(&shared_key);
+            store.remove(&shared_key);
         }
     }
 
     /// The key of this request among the stored shared responses.
-    fn shared_key(&self, entries: &Entries) -> Option<Key> {
+    fn shared_key(&self) -> Option<Key> {
         let (audience, request) = self.shared.as_ref()?;
-        let vary = entries.vary(self.key.resource, *audience)?;
-        Some(Key { audience: *audience, variant: variant::shared(vary, request), ..self.key })
+        let vary = self.cache.0.vary(self.key.resource, *audience)?;
+        Some(Key { audience: *audience, variant: variant::shared(&vary, request), ..self.key })
     }
 
     /// The caller's own response, or else a shared one.
     fn find(&self) -> Option<Entry> {
-        let entries = self.cache.0.lock();
         // The route's limit may have been lowered since the response was stored.
         let is_usable = |entry: &Entry| self.now <= entry.expires.min(entry.at.plus(self.keep_for));
-        let keys = [Some(self.key), self.shared_key(&entries)];
-        keys.iter()
-            .flatten()
-            .filter_map(|key| entries.by_key.get(key))
-            .find(|entry| is_usable(entry))
-            .cloned()
+        let usable = |key: Key| self.cache.0.read(&key, Entry::clone).filter(is_usable);
+        usable(self.key).or_else(|| usable(self.shared_key()?))
     }
 
     fn stale_response(&self) -> Option<Response<Bytes>> {
@@ -432,7 +309,7 @@ impl CacheAccess {
         let Some(Placement { key, vary, keep_for }) = self.placement(response.headers()) else { return };
         let is_fresh =
             |entry: &Entry| entry.vary == vary && self.now.since(entry.at) < FRESH.as_nanos() as u64;
-        if self.cache.0.lock().by_key.get(&key).is_some_and(is_fresh) {
+        if self.cache.0.read(&key, is_fresh) == Some(true) {
             return;
         }
 
@@ -468,47 +345,13 @@ impl CacheWriter {
     /// Stores the completed response.
     pub fn commit(self) {
         let Self { cache, key, entry, body } = self;
-        cache.0.lock().insert(key, Entry { body: body.into(), ..entry });
+        cache.0.insert(key, Entry { body: body.into(), ..entry });
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// Stores the responses in order, each with its tenant and expiry, in room for three. Returns the numbers
-    /// of those left.
-    fn survivors(responses: &[(&str, u64)]) -> Vec<u8> {
-        let cache = StaleCache::new(3 * (OVERHEAD_BYTES + 10));
-        for (number, (tenant, expires)) in (0..).zip(responses) {
-            let entry = Entry {
-                holder: config::ids::TenantId::parse(tenant).ok().map(capacity::Owner::Tenant),
-                at: BootNs(u64::from(number)),
-                expires: BootNs(*expires),
-                vary: Vec::new(),
-                headers: HeaderMap::new(),
-                body: vec![0; 10].into(),
-            };
-            let key = Key { resource: [number; 32], audience: [0; 32], variant: [0; 32] };
-            cache.0.lock().insert(key, entry);
-        }
-        assert_eq!(cache.usage().used, 3 * (OVERHEAD_BYTES as u64 + 10));
-        let cache = cache.0.lock();
-        assert_eq!([cache.by_age.len(), cache.by_expiry.len()], [3, 3]);
-        cache.by_key.keys().map(|key| key.resource[0]).collect()
-    }
-
-    #[test]
-    fn the_oldest_responses_are_evicted() {
-        assert_eq!(survivors(&[("a", 99); 9]), [6, 7, 8]);
-    }
-
-    #[test]
-    fn a_busy_tenant_evicts_only_its_own_responses_and_expired_ones() {
-        let busy = [("busy", 99); 8];
-        assert_eq!(survivors(&[&[("quiet", 99)], &busy[..]].concat()), [0, 7, 8]);
-        assert_eq!(survivors(&[&[("quiet", 2)], &busy[..]].concat()), [6, 7, 8]);
-    }
 
     #[test]
     fn the_age_of_a_stale_response_saturates() {
@@ -526,7 +369,7 @@ mod tests {
             headers,
             body: Bytes::new(),
         };
-        cache.0.lock().insert(key, entry);
+        cache.0.insert(key, entry);
 
         // when it is served two seconds later
         let route = router::testing::route("v1", "/v1", "echo");
