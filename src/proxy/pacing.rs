@@ -11,7 +11,8 @@
 //!
 //! A container's CPU limit pauses the process. The timer expires meanwhile, so the timed turn is the first of
 //! a time slice, and no pause falls into it. A late timer therefore begins pacing too. It is not reported as
-//! lag, because an idle process can be paused.
+//! lag, because an idle process can be paused. After a long pause, the pacer holds new connections back for
+//! a moment, and sleeps if nothing else waits.
 
 mod policy;
 
@@ -25,7 +26,7 @@ use telemetry::Recorder;
 use telemetry::worker_load::LoadChange;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::yield_now;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{info, warn};
 use world::BoxFuture;
 
@@ -171,15 +172,24 @@ impl Pacer {
                 let turn = self.take_turn(busy_since, &recorder).await;
                 let now = Instant::now();
                 let has_backlog = self.has_backlog();
+                let has_accepted_backlog = self.has_accepted_backlog();
                 self.grant(policy.allowance(&turn, now));
                 self.is_pacing.store(policy.is_pacing(now), Ordering::Relaxed);
                 report(worker, &recorder, &turn, now);
 
+                let due = match policy.hold_until(now) {
+                    _ if !has_backlog => now + PROBE_INTERVAL,
+                    // Empty turns would use up the CPU limit, and cause the next stall.
+                    Some(hold_until) if !has_accepted_backlog => hold_until,
+                    _ => continue,
+                };
+                // Both outcomes start the next turn.
+                let _ = timeout_at(due, self.demand.notified()).await;
+
+                let woken_at = Instant::now();
+                policy.record_wake(now, due, woken_at);
                 if !has_backlog {
-                    // Both outcomes start the next turn.
-                    let _ = timeout(PROBE_INTERVAL, self.demand.notified()).await;
-                    busy_since = Instant::now();
-                    policy.record_wake(now + PROBE_INTERVAL, busy_since);
+                    busy_since = woken_at;
                 }
             }
         })
@@ -203,8 +213,18 @@ impl Pacer {
     }
 
     fn has_backlog(&self) -> bool {
-        self.queues.iter().any(|queue| queue.waiting.load(Ordering::Relaxed) > 0)
+        self.is_waiting(PacedWork::Connection) || self.has_accepted_backlog()
+    }
+
+    /// Whether work of open connections waits.
+    fn has_accepted_backlog(&self) -> bool {
+        self.is_waiting(PacedWork::Handshake)
+            || self.is_waiting(PacedWork::Rejection)
             || !self.streams.lock().waiting.is_empty()
+    }
+
+    fn is_waiting(&self, work: PacedWork) -> bool {
+        self.queue(work).waiting.load(Ordering::Relaxed) > 0
     }
 
     fn grant(&self, allowance: Allowance) {
@@ -282,20 +302,31 @@ mod tests {
         assert!(!pacer.is_pacing());
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn a_pause_between_short_turns_begins_pacing_and_delays_no_connection() {
+    /// Pauses an idle worker. Returns how long 50 connections then take.
+    async fn accept_time_after(pause: Duration) -> Duration {
         let pacer = Arc::<Pacer>::default();
         tokio::spawn(pacer.clone().run(0, 100, Telemetry::new().recorder()));
         sleep(PROBE_INTERVAL / 2).await;
 
-        advance(Duration::from_millis(400)).await;
-        sleep(PROBE_INTERVAL / 2).await;
+        advance(pause).await;
+        sleep(Duration::from_millis(1)).await;
 
         let begun = Instant::now();
         for _ in 0..50 {
             pacer.delay(PacedWork::Connection).expect("the worker was paused").await;
         }
-        assert_eq!(begun.elapsed(), Duration::ZERO);
+        begun.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_short_pause_between_short_turns_begins_pacing_and_delays_no_connection() {
+        assert_eq!(accept_time_after(Duration::from_millis(150)).await, Duration::ZERO);
+    }
+
+    /// Paused time advances only while all tasks sleep, so the pacer cannot be taking empty turns.
+    #[tokio::test(start_paused = true)]
+    async fn a_stall_holds_connections_back_briefly_while_the_pacer_sleeps() {
+        assert_eq!(accept_time_after(Duration::from_millis(400)).await, Duration::from_millis(49));
     }
 
     #[tokio::test(start_paused = true)]

@@ -13,6 +13,9 @@ const PACE_FOR: Duration = Duration::from_secs(1);
 /// From this lag on, more clients would only add timeouts. The worker then accepts at most one connection per
 /// such interval.
 const SEVERE_LAG: Duration = Duration::from_millis(250);
+/// A CPU limit lets a worker run in slices, within which turns are short however much work waits. So after a
+/// stall of [`SEVERE_LAG`], only this much time without another one shows that there is CPU time to spare.
+const HOLD_AFTER_STALL: Duration = Duration::from_millis(50);
 /// The oldest stream of one HTTP/2 connection can wait for seconds, which must not lock out all new clients.
 const ACCEPT_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
@@ -49,22 +52,33 @@ pub(super) struct Allowance {
 pub(super) struct PacingPolicy {
     connections_max: usize,
     pace_until: Instant,
+    hold_until: Instant,
     connection_allowed_at: Instant,
 }
 
 impl PacingPolicy {
     pub fn new(connections_max: usize, now: Instant) -> Self {
-        Self { connections_max, pace_until: now, connection_allowed_at: now }
+        Self { connections_max, pace_until: now, hold_until: now, connection_allowed_at: now }
     }
 
     pub fn is_pacing(&self, now: Instant) -> bool {
         now < self.pace_until
     }
 
-    /// Records that the pacer's task woke at `now`, with a timer that was set for `due`.
-    pub fn record_wake(&mut self, due: Instant, now: Instant) {
-        if now >= due + PAUSE_MIN {
-            self.pace_until = now + PACE_FOR;
+    /// Until when new connections are held back after a stall, however short the turns are.
+    pub fn hold_until(&self, now: Instant) -> Option<Instant> {
+        (now < self.hold_until).then_some(self.hold_until)
+    }
+
+    /// Records that the pacer's task slept from `begun` to `now`, with a timer that was set for `due`.
+    pub fn record_wake(&mut self, begun: Instant, due: Instant, now: Instant) {
+        if now < due + PAUSE_MIN {
+            return;
+        }
+
+        self.pace_until = now + PACE_FOR;
+        if now >= begun + SEVERE_LAG {
+            self.hold_until = now + HOLD_AFTER_STALL;
         }
     }
 
@@ -73,11 +87,14 @@ impl PacingPolicy {
         if turn.busy_for >= PACE_AFTER {
             self.pace_until = now + PACE_FOR;
         }
+        if turn.lag >= SEVERE_LAG {
+            self.hold_until = now + HOLD_AFTER_STALL;
+        }
 
         // A flood that reached the connection limit would evict the idle connections of other clients.
         let is_flooded = turn.waiting_rejections > self.connections_max / 2;
         let handshakes = 1 + turn.requests / REQUESTS_PER_CONNECTION;
-        let connections = if turn.lag >= SEVERE_LAG || is_flooded {
+        let connections = if now < self.hold_until || is_flooded {
             // The effect of one more connection shows only after the lag, and it may bring 100 streams.
             usize::from(now >= self.connection_allowed_at + turn.lag.clamp(SEVERE_LAG, ACCEPT_INTERVAL_MAX))
         } else {
@@ -114,6 +131,27 @@ mod tests {
     fn new_connections_keep_a_share_beside_busy_ones() {
         assert_eq!(connections(Turn::default()), 100);
         assert_eq!(connections(Turn { requests: 640, ..Turn::default() }), 1_100);
+    }
+
+    #[test]
+    fn short_turns_between_stalls_allow_one_connection_per_slice() {
+        let mut now = Instant::now();
+        let mut policy = PacingPolicy::new(1_000, now);
+        let mut slice = |policy: &mut PacingPolicy, turns: u64| -> usize {
+            let begun = now;
+            now += Duration::from_millis(300);
+            policy.record_wake(begun, begun + HOLD_AFTER_STALL, now);
+
+            let turn = |_| {
+                now += Duration::from_millis(1);
+                policy.allowance(&Turn::default(), now).connections
+            };
+            (0..turns).map(turn).sum()
+        };
+
+        assert_eq!([slice(&mut policy, 10), slice(&mut policy, 10)], [1, 1]);
+        // A worker that runs for longer has CPU time to spare.
+        assert_eq!(slice(&mut policy, 59), 1 + 10);
     }
 
     #[test]
