@@ -18,6 +18,9 @@ use world::{Listener, QueuedConnection};
 const BURST_MAX: Duration = Duration::from_secs(1);
 /// The length of the kernel's queue.
 const BATCH_MAX: usize = 1024;
+/// After a batch with 1,000 abandoned connections, the next one waits for at least 250 allowances of the pacer. An idle
+/// worker gets those at once. A busy one leaves the excess to the kernel, which drops it at no cost.
+const CLOSES_PER_ALLOWANCE: usize = 4;
 
 struct Waiting {
     connection: Box<dyn QueuedConnection>,
@@ -32,11 +35,13 @@ pub(super) struct AcceptQueue<'a> {
     burst_until: Instant,
     /// Taken from the kernel, oldest first.
     waiting: Vec<Waiting>,
+    /// The closed connections that no allowance has covered yet.
+    debt: usize,
 }
 
 impl<'a> AcceptQueue<'a> {
     pub fn new(socket: &'a mut dyn Listener, limit: &'a ConnectionLimit, now: Instant) -> Self {
-        Self { socket, limit, burst_until: now + BURST_MAX, waiting: Vec::new() }
+        Self { socket, limit, burst_until: now + BURST_MAX, waiting: Vec::new(), debt: 0 }
     }
 
     /// Takes the oldest connection from the kernel, unless others are still waiting here.
@@ -52,11 +57,14 @@ impl<'a> AcceptQueue<'a> {
         self.waiting.is_empty()
     }
 
-    /// The connection to serve now. `None` if all clients have given up.
+    /// Spends one allowance. Returns the connection to serve now, or `None` if it has found only abandoned ones.
     pub async fn pop(&mut self, now: Instant) -> Option<Box<dyn QueuedConnection>> {
         if now >= self.burst_until {
+            self.debt = self.debt.saturating_sub(CLOSES_PER_ALLOWANCE);
+            let may_take_batch = self.debt == 0;
+
             self.close_abandoned().await;
-            if self.waiting.is_empty() {
+            if self.waiting.is_empty() && may_take_batch {
                 self.take_batch().await;
             }
         }
@@ -66,6 +74,7 @@ impl<'a> AcceptQueue<'a> {
     /// Closes connections until the newest one has a client.
     async fn close_abandoned(&mut self) {
         while self.waiting.pop_if(|newest| newest.connection.is_abandoned()).is_some() {
+            self.debt += 1;
             consume_budget().await;
         }
     }
@@ -77,6 +86,7 @@ impl<'a> AcceptQueue<'a> {
             consume_budget().await;
             let Some(connection) = self.socket.try_accept() else { return };
             if connection.is_abandoned() {
+                self.debt += 1;
                 continue;
             }
 
@@ -197,6 +207,26 @@ pub(super) mod tests {
 
         assert_eq!(kernel.served(), [904, 902, 901, 905, 906]);
         assert_eq!(limit.usage().used, 0);
+    }
+
+    #[tokio::test]
+    async fn the_next_batch_waits_until_allowances_have_covered_the_closed_connections() {
+        let (kernel, limit, now) = (Kernel::default(), ConnectionLimit::new(100), Instant::now());
+        let mut socket = kernel.clone();
+        let mut queue = AcceptQueue::new(&mut socket, &limit, now);
+        kernel.abandon((1..1_000).filter(|port| *port != 301));
+        kernel.connect(1..=301);
+        serve(&mut queue, 1, now + BURST_MAX).await;
+        kernel.connect(302..=1_000);
+
+        // Each of these covers four closes, and adds one.
+        for _ in 0..99 {
+            queue.refill();
+            assert!(queue.pop(now + BURST_MAX).await.is_none());
+        }
+        serve(&mut queue, 1, now + BURST_MAX).await;
+
+        assert_eq!(kernel.served(), [301, 1_000]);
     }
 
     #[tokio::test]
