@@ -163,7 +163,7 @@ impl StaleCache {
             key,
             shared: audience.shared.map(|shared| (shared, headers.clone())),
             is_verified: audience.is_verified,
-            holder: Some(outgoing.owner.without_address()),
+            holder: Holder::of(&outgoing.owner),
             is_delete,
             now: now(),
         }))
@@ -362,7 +362,7 @@ mod tests {
         let headers = HeaderMap::from_iter([(header::AGE, HeaderValue::from(u64::MAX))]);
         let at = BootNs(0);
         let entry = Entry {
-            holder: None,
+            holder: Holder::default(),
             at,
             expires: at.plus(keep_for),
             vary: Vec::new(),
@@ -382,7 +382,7 @@ mod tests {
             key,
             shared: None,
             is_verified: false,
-            holder: None,
+            holder: Holder::default(),
             is_delete: false,
             now,
         };

@@ -5,6 +5,7 @@
 //! entry is added or removed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use bytes::Bytes;
 use http::header::{HeaderMap, HeaderName};
 use parking_lot::Mutex;
 use world::BootNs;
-use world::capacity::{self, Holdings, Usage};
+use world::capacity::{Holdings, Owner, Usage};
 use world::shards::{ShardGuard, Shards};
 
 /// The memory charged for an entry, in addition to its headers and body.
@@ -22,7 +23,15 @@ const SHARDS: usize = 16;
 pub(super) type Digest = [u8; 32];
 
 /// Whose share of the store a response counts against.
-pub(super) type Holder = Option<capacity::Owner>;
+/// A hash compares much faster than a name, which keeps the node-wide lock short.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Holder(u64);
+
+impl Holder {
+    pub fn of(owner: &Owner) -> Self {
+        Self(BuildHasherDefault::<DefaultHasher>::default().hash_one(owner.without_address()))
+    }
+}
 
 /// Ordered so that the responses for one resource, and among them those of one caller, are adjacent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,7 +104,7 @@ impl Store {
         self.shard(key.resource, key.audience).insert(key, entry);
 
         while let Some(largest) = self.largest_holder_if_full()
-            && let Some(evicted) = self.next_to_evict(now, &largest)
+            && let Some(evicted) = self.next_to_evict(now, largest)
         {
             self.remove(&evicted);
         }
@@ -106,12 +115,12 @@ impl Store {
         if holdings.total() <= self.bytes_max {
             return None;
         }
-        holdings.largest().map(|(holder, _)| holder.clone())
+        holdings.largest().map(|(holder, _)| *holder)
     }
 
     /// An expired response, or else the oldest of the holder that has most. So one tenant's traffic evicts
     /// its own responses.
-    fn next_to_evict(&self, now: BootNs, largest: &Holder) -> Option<Key> {
+    fn next_to_evict(&self, now: BootNs, largest: Holder) -> Option<Key> {
         let mut oldest = None;
         for shard in self.shards.lock_each() {
             if let Some((_, expired)) = shard.by_expiry.first().filter(|(expires, _)| *expires < now) {
@@ -186,14 +195,14 @@ impl Entries {
 
         self.holdings.lock().add(&entry.holder, entry.bytes() as u64);
         self.by_expiry.insert((entry.expires, key));
-        self.by_age.insert((entry.holder.clone(), entry.at, key));
+        self.by_age.insert((entry.holder, entry.at, key));
         self.by_key.insert(key, entry);
     }
 
-    fn oldest_of(&self, holder: &Holder) -> Option<(BootNs, Key)> {
+    fn oldest_of(&self, holder: Holder) -> Option<(BootNs, Key)> {
         let lowest = Key { resource: [0; 32], audience: [0; 32], variant: [0; 32] };
-        let (found, at, key) = self.by_age.range((holder.clone(), BootNs(0), lowest)..).next()?;
-        (found == holder).then_some((*at, *key))
+        let (found, at, key) = self.by_age.range((holder, BootNs(0), lowest)..).next()?;
+        (*found == holder).then_some((*at, *key))
     }
 }
 
@@ -207,7 +216,7 @@ mod tests {
         let store = Store::new(3 * (OVERHEAD_BYTES + 10));
         for (number, (tenant, expires)) in (0..).zip(responses) {
             let entry = Entry {
-                holder: config::ids::TenantId::parse(tenant).ok().map(capacity::Owner::Tenant),
+                holder: Holder::of(&Owner::Client((*tenant).into())),
                 at: BootNs(u64::from(number)),
                 expires: BootNs(*expires),
                 ..entry(vec![0; 10].into())
@@ -257,7 +266,7 @@ mod tests {
 
     fn entry(body: Bytes) -> Entry {
         Entry {
-            holder: None,
+            holder: Holder::default(),
             at: BootNs(0),
             expires: BootNs(1),
             vary: Vec::new(),
