@@ -41,6 +41,7 @@ FEATURE_WORKLOADS = {
     "over-monthly-quota": Workload("/over-monthly-quota", tenants=100, api_keys=True, status=429),
     "concurrency-limit": Workload("/concurrency-limit", tenants=100, api_keys=True),
     "buffered-body": Workload("/buffered-body", tenants=100, api_keys=True, request_bytes=1000),
+    "buffered-public-body": Workload("/buffered-public-body", request_bytes=1000),
     "stale-if-error": Workload("/stale-if-error", tenants=100, api_keys=True),
 }
 FEATURE_QUOTAS = """\
@@ -53,6 +54,7 @@ FEATURE_ROUTES = """\
   - {name: over-monthly-quota, match: {path: /over-monthly-quota}, upstream: service, access: {api_keys: true}, quotas: [per-second, one-per-month]}
   - {name: concurrency-limit, match: {path: /concurrency-limit}, upstream: service, access: {api_keys: true}, quotas: [parallel]}
   - {name: buffered-body, match: {path: /buffered-body}, upstream: service, access: {api_keys: true}, request_buffering: true}
+  - {name: buffered-public-body, match: {path: /buffered-public-body}, upstream: service, access: public, request_buffering: true}
   - {name: stale-if-error, match: {path: /stale-if-error}, upstream: service, access: {api_keys: true}, stale_if_error: 10m}
 """
 IDLE_KEYS = "readme-idle-keys"
