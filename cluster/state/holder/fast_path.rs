@@ -399,7 +399,7 @@ impl FastPath {
         self.is_poll_expected.store(is_expected, Ordering::SeqCst);
     }
 
-    /// Counts a slot that the holder has handed out (1) or taken back (-1).
+    /// Counts a slot that the holder has reserved (1) or released (-1).
     pub(super) fn count_slot(&self, key: Key, change: i64) {
         self.shards.lock(self.shard_of(key)).count_slot(key.limit, change);
     }
