@@ -161,7 +161,7 @@ def send(proxy: Proxy, workload: Workload, requests_file: pathlib.Path, seconds:
     script.write_text(ROTATE.replace("START", str(start)).replace("BODY_BYTES", str(workload.request_bytes)).replace("FILE", str(requests_file)))
     command = ["wrk", "-t1", f"-c{workload.connections}", f"-d{seconds}", "--latency", "-s", script, f"http://127.0.0.1:{proxy.http}"]
     if workload.http2_over_tls:
-        command = ["h2load", "-c8", f"-m{workload.connections // 8}", f"-D{seconds}", f"https://127.0.0.1:{proxy.https}{workload.path}"]
+        command = ["h2load", f"-c{workload.connections // 8}", "-m8", f"-D{seconds}", f"https://127.0.0.1:{proxy.https}{workload.path}"]
     report = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     if re.search(r"Non-2xx|\b[1-9]\d* [45]xx|Socket errors:.*(connect|read|write) [1-9]", report):
         raise RuntimeError(f"requests to {proxy.name} failed:\n{report}")

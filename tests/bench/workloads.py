@@ -50,6 +50,7 @@ class Workload:
     tenants: int = 0
     # Tenants send API keys instead of JWTs.
     api_keys: bool = False
+    # The requests in flight. HTTP/2 sends eight on each connection.
     connections: int = 64
     keep_alive: bool = True
     http2_over_tls: bool = False
@@ -104,6 +105,7 @@ WORKLOADS = {
     "ten-headers": Workload("/plain/headers", headers=REQUEST_HEADERS),
     "new-connection": Workload("/plain", keep_alive=False),
     "http2-tls": Workload("/plain", http2_over_tls=True),
+    "http2-tls-512": Workload("/plain", http2_over_tls=True, connections=512),
     "tls-handshake": Workload("/plain", keep_alive=False, full_handshake=True),
     # These two differ only for nginx, which writes each line at once unless it is given a buffer. quorumgate always buffers.
     "access-log": Workload("/plain/logged", access_log=True),
