@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use gateway_io::stream::rate::Credit;
-use h2::RecvStream;
-use http::header::{CONTENT_LENGTH, EXPECT, HeaderMap};
+use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep, sleep_until};
@@ -21,8 +20,7 @@ use super::edits::RouteEdits;
 use super::grpc_framing::MessageScanner;
 use super::grpc_web::{Encoding, RequestDecoder};
 use super::head;
-use super::interim::Interim;
-use super::received::plain_length;
+use super::http2_body::Http2Body;
 use super::replay::Tee;
 use super::upload::UploadTracker;
 use crate::rejection::Rejection;
@@ -100,54 +98,10 @@ impl ReadTimeout {
 #[derive(Debug)]
 pub enum Incoming {
     Http1(hyper::body::Incoming),
-    Http2(StreamBody),
-}
-
-/// The body of an HTTP/2 request.
-#[derive(Debug)]
-pub struct StreamBody {
-    stream: RecvStream,
-    /// The rest of the announced `Content-Length`.
-    left_bytes: Option<u64>,
-    /// Used to send `100 Continue`, if the client waits for it.
-    pending_continue: Option<Arc<Interim>>,
-}
-
-impl StreamBody {
-    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        // `100 Continue` is sent only once the body is needed.
-        if let Some(interim) = self.pending_continue.take() {
-            interim.send_continue();
-        }
-
-        let frame = match ready!(self.stream.poll_data(cx)) {
-            Some(Ok(data)) => {
-                self.left_bytes = self.left_bytes.map(|left| left.saturating_sub(data.len() as u64));
-                // Reopens the client's flow-control window. Fails only if the stream has ended.
-                let _ = self.stream.flow_control().release_capacity(data.len());
-                Ok(Frame::data(data))
-            }
-            Some(Err(_)) => Err(BodyError::Broken),
-            None => match ready!(self.stream.poll_trailers(cx)) {
-                Ok(Some(trailers)) => Ok(Frame::trailers(trailers)),
-                Ok(None) => return Poll::Ready(None),
-                Err(_) => Err(BodyError::Broken),
-            },
-        };
-        Poll::Ready(Some(frame))
-    }
+    Http2(Http2Body),
 }
 
 impl Incoming {
-    /// The body of an HTTP/2 request with these headers.
-    pub fn of_stream(stream: RecvStream, headers: &HeaderMap, interim: &Arc<Interim>) -> Self {
-        // h2 checks that the body has this length.
-        let left_bytes = headers.get(CONTENT_LENGTH).and_then(|length| plain_length(length.as_bytes()));
-        // Other expectations were rejected.
-        let pending_continue = headers.contains_key(EXPECT).then(|| interim.share_with_body());
-        Self::Http2(StreamBody { stream, left_bytes, pending_continue })
-    }
-
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         match self {
             Self::Http1(body) => Pin::new(body)
@@ -160,16 +114,14 @@ impl Incoming {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Http1(body) => body.is_end_stream(),
-            Self::Http2(body) => body.stream.is_end_stream(),
+            Self::Http2(body) => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Http1(body) => body.size_hint(),
-            Self::Http2(StreamBody { left_bytes: Some(left_bytes), .. }) => SizeHint::with_exact(*left_bytes),
-            Self::Http2(body) if body.stream.is_end_stream() => SizeHint::with_exact(0),
-            Self::Http2(_) => SizeHint::default(),
+            Self::Http2(body) => body.size_hint(),
         }
     }
 }

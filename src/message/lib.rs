@@ -19,6 +19,7 @@ pub mod header_effect;
 pub mod header_names;
 pub mod header_set;
 pub mod header_values;
+pub mod http2_body;
 pub mod identity_headers;
 pub mod interim;
 pub mod max_forwards;

@@ -6,6 +6,7 @@
 mod backlog;
 mod extended;
 mod frames;
+mod linger;
 mod streams;
 #[cfg(test)]
 mod tests;

@@ -23,6 +23,7 @@ use message::body::Incoming;
 use message::caller::Caller;
 use message::head;
 use message::header_set::HeaderSet;
+use message::http2_body::Http2Body;
 use message::interim::Interim;
 use telemetry::settings::Stall;
 use tokio::time::timeout;
@@ -31,6 +32,7 @@ use world::fatal::panic_message;
 use world::hooks::panic_point;
 
 use super::extended::Extended;
+use super::linger;
 use crate::pipeline::{self, Gateway, quota_service};
 use crate::response::ResponseBody;
 
@@ -75,12 +77,17 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
         parts.extensions.insert(hyper::ext::Protocol::from(protocol.as_str()));
     }
     let interim = Arc::new(Interim::default());
-    // After the head of a CONNECT comes the tunnel, not a body.
-    let (body, from_client) = if parts.method == Method::CONNECT {
-        (None, Some(stream))
-    } else {
-        (Some(Incoming::of_stream(stream, &parts.headers, &interim)), None)
-    };
+    let mut body = None;
+    let mut unread = None;
+    let mut from_client = None;
+    if parts.method == Method::CONNECT {
+        // After the head comes the tunnel, not a body.
+        from_client = Some(stream);
+    } else if !stream.is_end_stream() {
+        let (http2_body, rest) = Http2Body::new(stream, &parts.headers, &interim);
+        body = Some(Incoming::Http2(http2_body));
+        unread = Some(rest);
+    }
     let request = Request::from_parts(parts, body);
 
     let response = if IS_QUOTA_SERVICE {
@@ -121,6 +128,10 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
         }
         _ if has_ended => {}
         _ => ResponseSender { to_client, write_timeout: limits.body_idle_timeout }.send(body).await,
+    }
+
+    if let Some(unread) = unread {
+        linger::discard_rest(unread, limits).await;
     }
 }
 

@@ -134,8 +134,10 @@ const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const GOAWAY: u8 = 7;
+const WINDOW_UPDATE: u8 = 8;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
+const NO_ERROR: [u8; 4] = [0; 4];
 const CANCEL: [u8; 4] = [0, 0, 0, 8];
 const ENHANCE_YOUR_CALM: [u8; 4] = [0, 0, 0, 11];
 
@@ -208,8 +210,8 @@ async fn provoked_server_resets_close_the_connection() {
     let mut number = 1;
     while !ended {
         assert!(number < 2 * 2048, "the connection is still open");
-        let made =
-            [head(number, METHOD_GET, END_STREAM), frame(8, 0, number, &[0x7f, 0xff, 0xff, 0xff])].concat();
+        let too_large = frame(WINDOW_UPDATE, 0, number, &[0x7f, 0xff, 0xff, 0xff]);
+        let made = [head(number, METHOD_GET, END_STREAM), too_large].concat();
         ended = client.0.stream.write_all(&made).await.is_err();
         number += 2;
         let word = timeout(Duration::from_millis(1), client.next(GOAWAY)).await;
@@ -268,6 +270,62 @@ async fn a_missing_body_times_out_and_a_silent_connection_is_closed() {
     // and the connection is closed after a ping without a response
     while client.next(GOAWAY).await.is_some() {}
     assert_eq!(begin.elapsed().as_secs(), 40);
+}
+
+/// A client that has received 413 while its request on stream 1 is incomplete.
+async fn with_rejected_upload() -> Raw {
+    let mut client = Raw::connect(|_, _| UpstreamAction::RespondAfter(Duration::from_secs(9), OK), &[]).await;
+    client.send(&[head(1, METHOD_POST, 0), frame(DATA, 0, 1, b"hello world")].concat()).await;
+    let (_, problem) = client.next(DATA).await.expect("a response body");
+    assert!(String::from_utf8_lossy(&problem).contains("413"));
+    client
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_that_completes_soon_after_its_response_is_not_reset() {
+    let mut client = with_rejected_upload().await;
+
+    sleep(Duration::from_millis(500)).await;
+    client.send(&frame(DATA, END_STREAM, 1, b"the rest")).await;
+
+    // The connection closes without a reset.
+    assert_eq!(client.next(RST_STREAM).await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_is_reset_one_second_after_its_response() {
+    let mut client = with_rejected_upload().await;
+    let responded_at = Instant::now();
+
+    sleep(Duration::from_millis(500)).await;
+    client.send(&frame(DATA, 0, 1, b"more")).await;
+
+    assert_eq!(client.next(RST_STREAM).await, Some((1, NO_ERROR.to_vec())));
+    assert_eq!(responded_at.elapsed(), Duration::from_secs(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rejected_upload_is_discarded_up_to_the_linger_limit() {
+    // given a client that sends as fast as flow control allows, and does not read the response
+    let client = Client::connect(|_, _| UpstreamAction::RespondAfter(Duration::from_secs(9), OK)).await;
+    let (mut sender, connection) = h2::client::handshake(client.stream).await.expect("a handshake");
+    tokio::spawn(connection);
+    let request = post().header("content-length", "99999999").body(()).expect("well-formed");
+    let (response, mut upload) = sender.send_request(request, false).expect("a stream");
+    let begin = Instant::now();
+
+    let mut sent = 0;
+    upload.reserve_capacity(16 << 10);
+    while let Some(Ok(room)) = std::future::poll_fn(|cx| upload.poll_capacity(cx)).await {
+        upload.send_data(vec![0; room].into(), false).expect("open");
+        upload.reserve_capacity(16 << 10);
+        sent += room;
+    }
+
+    // then the stream is reset after 1 MiB, without a wait
+    assert!((1 << 20..2 << 20).contains(&sent), "{sent}");
+    assert_eq!(begin.elapsed(), Duration::ZERO);
+    assert_eq!(response.await.expect("a response").status(), 413);
 }
 
 #[tokio::test(start_paused = true)]
