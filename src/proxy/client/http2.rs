@@ -19,6 +19,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use config::node::{Http2Limits, Limits};
+use futures_util::FutureExt;
 use gateway_io::lazy_timer::LazyTimer;
 use gateway_io::stream::read_ahead::ReadAhead;
 use h2::server::Builder;
@@ -29,6 +30,7 @@ use world::Stream;
 
 use self::backlog::{Backlog, NewStream};
 use self::frames::Frames;
+use self::linger::Lingering;
 use self::streams::Running;
 use super::connection::{CloseReason, Drain};
 use super::timeouts::TimeoutKind;
@@ -54,9 +56,9 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
         let gateway = gateway.clone();
         let caller = caller.clone();
         if IS_QUOTA_SERVICE && envoy::is_call(&request) {
-            running.add(envoy::serve(gateway, caller, request, respond));
+            running.add(envoy::serve(gateway, caller, request, respond).map(|()| None));
         } else if IS_QUOTA_SERVICE && health::is_call(&request) {
-            running.add(health::serve(gateway, drain.is_stopping(), request, respond));
+            running.add(health::serve(gateway, drain.is_stopping(), request, respond).map(|()| None));
         } else {
             running.add(streams::serve::<IS_QUOTA_SERVICE>(gateway, caller, request, respond));
         }
@@ -64,6 +66,7 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
 
     let mut pings = connection.ping_pong().map(|pings| Pings::new(pings, is_active, &limits.http2));
     let mut running = Running::default();
+    let mut lingering = Lingering::default();
     let mut backlog = Backlog::default();
     let mut idle = Idle { since: None, closing: false, timer: LazyTimer::default() };
     poll_fn(|cx| {
@@ -97,7 +100,12 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
                 start(&mut running, stream);
             }
 
-            running.poll(cx);
+            running.poll(cx, |unread| lingering.add(unread, limits));
+            if lingering.poll_retire(limits, cx).is_ready() && idle.begin_closing() {
+                connection.graceful_shutdown();
+                continue;
+            }
+
             let is_idle = running.is_empty() && backlog.is_empty();
             if is_idle {
                 drain.activity.set_waiting();

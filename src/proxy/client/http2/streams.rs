@@ -23,11 +23,12 @@ use message::body::Incoming;
 use message::caller::Caller;
 use message::head;
 use message::header_set::HeaderSet;
-use message::http2_body::Http2Body;
+use message::http2_body::{Http2Body, UnreadBody};
 use message::interim::Interim;
 use telemetry::settings::Stall;
 use tokio::time::timeout;
 use tracing::{debug, error};
+use world::BoxFuture;
 use world::fatal::panic_message;
 use world::hooks::panic_point;
 
@@ -36,24 +37,29 @@ use super::linger;
 use crate::pipeline::{self, Gateway, quota_service};
 use crate::response::ResponseBody;
 
-/// The active streams.
+/// The active streams. Each returns its request body if that should be discarded.
 #[derive(Default)]
-pub(crate) struct Running(FuturesUnordered<Pin<Box<dyn Future<Output = ()> + Send>>>);
+pub(crate) struct Running(FuturesUnordered<BoxFuture<'static, Option<UnreadBody>>>);
 
 impl Running {
     /// h2 resets a stream that is dropped before it has ended.
-    pub(crate) fn add(&mut self, stream: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn add(&mut self, stream: impl Future<Output = Option<UnreadBody>> + Send + 'static) {
         let stream = AssertUnwindSafe(stream).catch_unwind().map(|ended| {
-            if let Err(panic) = ended {
+            ended.unwrap_or_else(|panic| {
                 error!(panic = panic_message(&*panic), "stream panicked and was reset");
-            }
+                None
+            })
         });
         self.0.push(Box::pin(stream));
     }
 
     /// Polls all streams that are ready.
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) {
-        while let Poll::Ready(Some(())) = self.0.poll_next_unpin(cx) {}
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>, mut discard: impl FnMut(UnreadBody)) {
+        while let Poll::Ready(Some(unread)) = self.0.poll_next_unpin(cx) {
+            if let Some(unread) = unread {
+                discard(unread);
+            }
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -61,13 +67,14 @@ impl Running {
     }
 }
 
-/// Handles one stream, up to the end of its response or tunnel.
+/// Handles one stream, up to the end of its response or tunnel. Returns the request body if the stream should
+/// [linger].
 pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
     gateway: Arc<Gateway>,
     caller: Arc<Caller>,
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
-) {
+) -> Option<UnreadBody> {
     panic_point("stream");
 
     // Convert the request to the form that the pipeline also gets from hyper.
@@ -98,7 +105,8 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
         let mut responding = pin!(pipeline::handle(&gateway, begun, Some(interim.clone())));
         poll_fn(|cx| poll_response(responding.as_mut(), &interim, &mut respond, cx)).await
     };
-    let Some(mut response) = response else { return };
+    let mut response = response?;
+    let unread = unread.filter(|_| linger::follows(response.status()));
 
     // Send the response head.
     let tunnel = response.body_mut().take_tunnel();
@@ -115,7 +123,8 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
         Ok(to_client) => to_client,
         Err(error) => {
             debug!(%error, "stream was reset before its response");
-            return respond.send_reset(Reason::INTERNAL_ERROR);
+            respond.send_reset(Reason::INTERNAL_ERROR);
+            return None;
         }
     };
 
@@ -129,10 +138,7 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
         _ if has_ended => {}
         _ => ResponseSender { to_client, write_timeout: limits.body_idle_timeout }.send(body).await,
     }
-
-    if let Some(unread) = unread {
-        linger::discard_rest(unread, limits).await;
-    }
+    unread
 }
 
 /// Polls for the final response, and sends the interim responses that precede it. `None`: the client has

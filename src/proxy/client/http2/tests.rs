@@ -329,6 +329,58 @@ async fn a_rejected_upload_is_discarded_up_to_the_linger_limit() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_upload_is_reset_at_once_after_an_early_success() {
+    let mut client = Raw::connect(|_, _| UpstreamAction::Respond(OK), &[]).await;
+    let begin = Instant::now();
+
+    client.send(&[head(1, METHOD_POST, 0), frame(DATA, 0, 1, b"hi")].concat()).await;
+
+    assert_eq!(client.next(DATA).await, Some((1, b"hi".to_vec())));
+    assert_eq!(client.next(RST_STREAM).await, Some((1, NO_ERROR.to_vec())));
+    assert!(begin.elapsed() < Duration::from_secs(1));
+}
+
+/// The HEADERS frame of a POST that announces 99 bytes, which is above the limit.
+fn large_post(stream: u32) -> Vec<u8> {
+    let content_length = [0x0f, 0x0d, 2, b'9', b'9'];
+    frame(HEADERS, END_HEADERS, stream, &[&head(stream, METHOD_POST, 0)[9..], &content_length].concat())
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejected_uploads_hold_at_most_half_of_the_streams() {
+    let mut client = Raw::connect(|_, _| UpstreamAction::Respond(OK), &[]).await;
+    let begin = Instant::now();
+
+    client.send(&(0..100).flat_map(|n| large_post(2 * n + 1)).collect::<Vec<u8>>()).await;
+
+    let mut reset_after_s = Vec::new();
+    while client.next(RST_STREAM).await.is_some() {
+        reset_after_s.push(begin.elapsed().as_secs());
+    }
+    assert_eq!(reset_after_s, [[0; 50], [1; 50]].concat());
+}
+
+#[tokio::test(start_paused = true)]
+async fn uploads_that_end_short_after_their_rejection_do_not_abort_other_streams() {
+    // given a slow request, beside rejected uploads that the client ends as curl 7.88 does
+    let mut client = Raw::connect(|_, _| UpstreamAction::RespondAfter(Duration::from_secs(2), OK), &[]).await;
+    client.send(&head(1, METHOD_GET, END_STREAM)).await;
+    for stream in (3..).step_by(2).take(513) {
+        let reopened = frame(WINDOW_UPDATE, 0, 0, &[0, 0, 4, 0]);
+        client.send(&[reopened, large_post(stream)].concat()).await;
+        client.next(DATA).await.expect("413");
+        client.send(&frame(DATA, END_STREAM, stream, &[])).await;
+    }
+
+    // then the client is asked to reconnect, at half of `resets_local_max`
+    let begin = Instant::now();
+    let (_, payload) = client.next(GOAWAY).await.expect("a GOAWAY frame");
+    assert_eq!((&payload[4..8], begin.elapsed()), (NO_ERROR.as_slice(), Duration::ZERO));
+    // and the slow request completes
+    assert_eq!(client.next(DATA).await, Some((1, b"hi".to_vec())));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_panic_affects_one_stream_and_all_are_dropped_with_the_connection() {
     // given three streams, one of which panics
     let mut running = Running::default();
@@ -339,11 +391,12 @@ async fn a_panic_affects_one_stream_and_all_are_dropped_with_the_connection() {
             sleep(Duration::from_millis(number)).await;
             assert_ne!(number, 1, "the second stream panics");
             ended.fetch_add(1, Ordering::Relaxed);
+            None
         });
     }
 
     std::future::poll_fn(|cx| {
-        running.poll(cx);
+        running.poll(cx, drop);
         if running.is_empty() { std::task::Poll::Ready(()) } else { std::task::Poll::Pending }
     })
     .await;
@@ -354,7 +407,10 @@ async fn a_panic_affects_one_stream_and_all_are_dropped_with_the_connection() {
     // and a stream that was never polled is dropped with the connection
     let kept = Arc::new(());
     let held = kept.clone();
-    running.add(async move { drop(held) });
+    running.add(async move {
+        drop(held);
+        None
+    });
     drop(running);
     assert_eq!(Arc::strong_count(&kept), 1);
 }
