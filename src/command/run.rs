@@ -77,6 +77,10 @@ pub async fn node(file: NodeFile, reloads: watch::Receiver<()>) -> ExitCode {
         tracing::warn!(%error, "cannot raise the limit on open files");
     }
 
+    // The first use seeds the generator of TLS from CPU jitter, which takes about 60 ms of CPU time. On a
+    // node that is short of CPU, the first handshakes would time out. If seeding fails, they report it.
+    let _ = aws_lc_rs::rand::fill(&mut [0]);
+
     let result = match file.access_log.as_ref().map(access_log::start) {
         Some(Err(error)) => Err(access_log_failure(error)),
         _ => node::run(gateway_io::os::real(), file, shutdowns, reloads, systemd::notify_started).await,
