@@ -3,6 +3,7 @@
 //! ```text
 //! run               the thread's main; starts the tasks
 //! slot              the leader's stamped entries, one at a time
+//! clock_handover    a restarted leader continues the cluster time of another voter
 //! lease_rpc         lease RPCs to the leader
 //! change            proposes a change, awaits activation
 //! views             publishes the view
@@ -25,6 +26,7 @@ mod account_rpc;
 mod accounts;
 mod calendar;
 mod change;
+mod clock_handover;
 mod compaction;
 mod leader_watch;
 mod lease_rpc;

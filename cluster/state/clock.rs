@@ -12,11 +12,17 @@
 //! C3  a leader stamps nothing until it has applied every entry that was in its log when it was elected
 //! C4  the batches of an entry are closed before the clock is read   (see `leader::Lender::close`)
 //! C5  restart and snapshot installation set anchor = (cluster time of the state, now)
+//! C6  a node that is not stamping may adopt the later reading of one that has applied the same entries
 //! ```
 //!
 //! C1 anchors at the time of receipt, not of apply. Both are later than the stamping, which is all that the
 //! bound needs. But a new leader applies its predecessor's last entry only after it has committed its own, so
 //! anchoring at the apply would lose the whole leaderless interval, and that much refill in every bucket.
+//!
+//! C6 lets a restarted leader count an outage that another voter has lived through. That voter could have
+//! stamped the same time, if it had won the election.
+
+use std::time::Duration;
 
 use world::MonoNs;
 
@@ -72,6 +78,20 @@ impl ClusterClock {
         if let (Some(tau), false) = (stamp, ours) {
             self.anchor = Anchor { tau, mono };
         }
+    }
+
+    /// C6: continues from `time`, which another node's clock read at index `applied`, no later than `mono`.
+    /// Returns how far this clock has advanced.
+    ///
+    /// At any other index, one of the two clocks may count an interval that a stamp has already dropped.
+    pub fn adopt(&mut self, time: ClusterTime, applied: u64, mono: MonoNs) -> Duration {
+        let own = self.read(mono);
+        if self.leading.is_some() || applied != self.applied || time <= own {
+            return Duration::ZERO;
+        }
+
+        self.anchor = Anchor { tau: time, mono };
+        Duration::from_nanos(time.0 - own.0)
     }
 
     /// This node is the leader in `term`. `gate` is the index of its blank entry of that term or, if it
@@ -235,6 +255,29 @@ mod tests {
         assert_eq!(clock.read(mono_ms(9_000)), tau_ms(5_000));
         clock.applied(901, 2, Some(tau_ms(5_100)), mono_ms(9_200));
         assert_eq!(clock.read(mono_ms(9_200)), tau_ms(5_100));
+    }
+
+    #[test]
+    fn c6_a_restarted_leader_continues_the_later_clock_of_another_node() {
+        // given a node that restarted with the state of 3 s
+        let mut clock = ClusterClock::restarted(tau_ms(3_000), 42, mono_ms(0));
+        // when one node reports an earlier time, and one a later time
+        assert_eq!(clock.adopt(tau_ms(3_050), 42, mono_ms(100)), Duration::ZERO);
+        assert_eq!(clock.adopt(tau_ms(63_100), 42, mono_ms(100)), Duration::from_secs(60));
+        // then it stamps from the later one
+        clock.lead(5, 42);
+        assert_eq!(clock.stamp(5, tau_ms(3_000), mono_ms(110)), Some(tau_ms(63_110)));
+    }
+
+    #[test]
+    fn c6_a_reading_is_ignored_at_another_index_and_by_a_leader_that_may_have_stamped() {
+        let mut clock = ClusterClock::restarted(tau_ms(3_000), 42, mono_ms(0));
+        clock.adopt(tau_ms(63_000), 41, mono_ms(0));
+        clock.adopt(tau_ms(63_000), 43, mono_ms(0));
+        clock.lead(5, 42);
+        clock.adopt(tau_ms(63_000), 42, mono_ms(0));
+
+        assert_eq!(clock.read(mono_ms(0)), tau_ms(3_000));
     }
 
     #[test]

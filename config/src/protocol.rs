@@ -181,6 +181,8 @@ features! {
     PathVariants: 10,
     /// A route's `require` and `values`, and the quota keys and costs that use a value.
     Expressions: 10,
+    /// A leader that has just started continues the cluster time of another voter.
+    ClockHandover: 10,
 }
 
 /// A version of the cluster protocol, which is stored and sent as a plain number.

@@ -32,6 +32,7 @@ const MESSAGE_CHECKS: &[fn(&[u8]) -> bool] = &[
     decodes::<raft::IntroductionV1>,
     decodes::<raft::WatchV1>,
     decodes::<raft::LeaderV1>,
+    decodes::<raft::ClusterTimeV1>,
     decodes::<quota::LeaseRequestV1>,
     decodes::<quota::LeaseResponseV1>,
     decodes::<quota::RegisterV1>,

@@ -48,6 +48,9 @@ pub mod kind {
     pub const WATCH: u16 = 7;
     /// [`super::raft::LeaderV1`] → `super::raft::LostResponseV1`.
     pub const LOST: u16 = 8;
+    /// A log index → [`super::raft::ClusterTimeV1`], once the receiver has applied that index. From
+    /// protocol 10.
+    pub const CLUSTER_TIME: u16 = 9;
     /// [`super::quota::LeaseRequestV1`] → `super::quota::LeaseResponseV1`.
     pub const ASK: u16 = 16;
     /// [`super::quota::RegisterV1`] → `super::quota::RegisterResponseV1`.

@@ -19,7 +19,7 @@ use world::{BoxFuture, UnixMs};
 use super::account_rpc::{self, Proposal};
 use super::change::{self, Applied, Attempt, Change};
 use super::rpc_error::RpcError;
-use super::{calendar, leader_watch, non_voter_access, tenant_update, view_lease};
+use super::{calendar, clock_handover, leader_watch, non_voter_access, tenant_update, view_lease};
 use crate::context::raft_node::RaftNode;
 use crate::context::slot_requests::SlotRequest;
 use crate::context::{Context, PeerQuery};
@@ -155,6 +155,9 @@ async fn consensus(
     match kind {
         kind::WATCH => Ok(codec::encode(&leader_watch::serve_watch(&raft_node, read(payload)?).await).into()),
         kind::LOST => Ok(codec::encode(&leader_watch::serve_lost(&raft_node, read(payload)?)).into()),
+        kind::CLUSTER_TIME => {
+            Ok(codec::encode(&clock_handover::serve(context, &raft_node, read(payload)?).await).into())
+        }
         _ => {
             let response = raft_node.service.serve(id, lane, kind, payload).await;
             if let Err(RaftRpcError::Reverted) = response {

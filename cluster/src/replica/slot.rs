@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 use world::HISTORY;
 use world::hooks::panic_point;
 
-use super::calendar;
+use super::{calendar, clock_handover};
 use crate::context::Context;
 use crate::context::raft_node::RaftNode;
 use crate::context::slot_requests::SlotRequest;
@@ -105,12 +105,18 @@ impl<'a> Slot<'a> {
     }
 
     async fn serve(mut self, requests: &mut mpsc::Receiver<SlotRequest>) {
+        let has_had_quorum = self.context.serving.lease.end().is_some();
+
         // A new leader rejects writes until a majority has responded to it.
         while self.leads() {
             match timeout(CONFIRM_TIMEOUT, self.raft_node.raft.get_read_log_id(ReadPolicy::ReadIndex)).await {
                 Ok(Ok(_)) => break,
                 Ok(Err(_)) | Err(_) => sleep(RETRY_INTERVAL).await,
             }
+        }
+
+        if !has_had_quorum {
+            clock_handover::adopt(self.context, self.raft_node).await;
         }
 
         let gate = self.raft_node.log.last_index().unwrap_or(0);

@@ -259,6 +259,7 @@ pub const COVERAGE: &[&str] = &[
     "writes to a full disk",
     "disk errors",
     "elections won",
+    "cluster clocks adopted",
     "lost leaders with a successor in time",
     "snapshots installed",
     "entries compared",

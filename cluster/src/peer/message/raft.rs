@@ -130,6 +130,14 @@ pub(crate) struct LostResponseV1 {
     pub last: Option<LogIdV1>,
 }
 
+/// A reading of a voter's cluster clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterTimeV1 {
+    /// The last index that the voter had applied.
+    pub applied: u64,
+    pub time_ns: u64,
+}
+
 /// From a member to a node that does not know it yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IntroductionV1 {
