@@ -94,9 +94,16 @@ impl Probe {
         *state = reached.max(*state);
     }
 
-    /// Records whether this node fails closed while a majority of the voters is ready without it.
+    /// Records whether this node fails closed while a majority of the voters is ready without it. The start
+    /// of that state is logged, because the health listener does not show components.
     pub(super) fn set_isolated(&self, is_isolated: bool) {
-        self.is_isolated.store(is_isolated, Ordering::Relaxed);
+        let was_isolated = self.is_isolated.swap(is_isolated, Ordering::Relaxed);
+        if is_isolated && !was_isolated {
+            tracing::warn!(
+                "the readiness and startup probes fail: no leader has confirmed this node, but a majority of \
+                 the voters is ready; check its certificate, network and disk"
+            );
+        }
     }
 
     /// Waits until this node can serve requests as well as it will be able to: it has a configuration; a
