@@ -21,9 +21,8 @@
 //!
 //! `holds(Rule::…)` is always true outside tests, which disable one rule at a time to show that it is needed.
 //!
-//! Extension points: settlements and refunds belong between report and grant, with their accounts beside a
-//! bucket's leases. A calendar window is another kind of limit, whose window opens in `Bucket::advance` once
-//! no lease is left.
+//! Calendar quotas and concurrency limits are in [`crate::accounts`]. A node settles the late costs of a rate
+//! limit within its lease, so the ledger sees only ordinary reports (docs/internals/late-costs.md).
 
 pub mod allowance;
 mod batches;
