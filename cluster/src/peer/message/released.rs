@@ -5,6 +5,7 @@
 //! The bytes are in a file that `.ci/run` does not allow to change. Each line has a section, the type's name
 //! at the time of the release, and the bytes in hex. Each test checks the lines of one section, in order.
 
+mod protocol_10;
 mod protocol_8;
 mod protocol_9;
 
