@@ -93,7 +93,7 @@ use self::revisions::{RevisionHistory, RevisionNote};
 use crate::secret::SecretKey;
 
 /// The newest protocol version that this build supports. [`Feature`] lists what each version enables.
-pub const PROTOCOL_MAX: u16 = 10;
+pub const PROTOCOL_MAX: u16 = 11;
 
 /// Extra items that a tenant change adds to the sweep's budget, on top of one per tenant.
 const TENANT_CHANGE_SWEEP_ITEMS: usize = 256;
