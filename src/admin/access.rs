@@ -10,6 +10,7 @@ pub mod authentication;
 pub mod authorization;
 pub mod controller;
 pub mod credentials;
+mod cross_site;
 pub mod dry_run;
 pub mod provisioner;
 mod team;

@@ -11,7 +11,7 @@ use api::Description;
 use api::operators::{CALLER_HEADER, Role};
 use auth::{AuthError, PeerCertificate, api_key, jwt};
 use axum::extract::{ConnectInfo, Request, State};
-use axum::http::{HeaderMap, HeaderName, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use config::identity::{ANY_TENANT, Issuer};
@@ -19,21 +19,12 @@ use config::ids::{IssuerName, TeamName};
 use state::keyring::KeyHash;
 use state::keyring::operators::ExternalCredential;
 
-use super::{Principal, audit, controller, credentials};
+use super::{Principal, audit, controller, credentials, cross_site};
 use crate::connection::Peer;
 use crate::rejection::AdminRejection;
 use crate::{AdminState, console, routes};
 
 const NAME_CHARS_MAX: usize = 100;
-
-/// A request that a browser sent on behalf of another site.
-#[derive(Debug, thiserror::Error)]
-enum CrossSite {
-    #[error("The Host header is not allowed: found {0:?}, wanted localhost or an address.")]
-    Host(String),
-    #[error("Cross-origin requests are not allowed, and this one is from {0:?}.")]
-    Origin(String),
-}
 
 #[derive(Debug, thiserror::Error)]
 enum Unauthenticated {
@@ -89,10 +80,11 @@ enum Forbidden {
 
 /// The middleware of the loopback listener.
 pub async fn local(State(admin): State<Arc<AdminState>>, request: Request, next: Next) -> Response {
-    if let Err(error) = check_loopback_site(request.headers()) {
+    if let Err(error) = cross_site::check_loopback(request.headers()) {
         return AdminRejection::forbidden(error).into_response();
     }
-    let name = header_text(request.headers(), HeaderName::from_static(CALLER_HEADER)).unwrap_or_default();
+    let caller = request.headers().get(CALLER_HEADER);
+    let name = caller.map(|value| String::from_utf8_lossy(value.as_bytes())).unwrap_or_default();
     let principal = Principal { name: printable_name(&name), role: Role::Owner, ..Principal::default() };
     let operation = routes::matched(&request);
     let denied = controller::reject_other_writer(&admin, operation, request.uri());
@@ -111,12 +103,8 @@ pub async fn remote(
     }
 
     let certificate = certificate.filter(|certificate| admin.world.clock.wall() < certificate.expires);
-    if certificate.is_some() {
-        // A browser presents its certificate regardless of which page makes the request.
-        let host = header_text(request.headers(), header::HOST).unwrap_or_default();
-        if let Err(error) = check_origin(request.headers(), &format!("https://{host}")) {
-            return AdminRejection::forbidden(error).into_response();
-        }
+    if let Err(error) = cross_site::check_remote(request.method(), request.headers(), certificate.is_some()) {
+        return AdminRejection::forbidden(error).into_response();
     }
 
     let principal = match authenticate(&admin, request.headers(), address, certificate.as_ref()).await {
@@ -255,68 +243,6 @@ pub fn check_issuer(admin: &AdminState, issuer: &IssuerName) -> Result<(), Unsui
     Ok(())
 }
 
-/// A browser on this machine can reach the loopback listener from any page. `Origin` reveals a page of
-/// another site, and `Host` reveals one whose DNS name was rebound to this machine.
-fn check_loopback_site(headers: &HeaderMap) -> Result<(), CrossSite> {
-    let host = header_text(headers, header::HOST).unwrap_or_default();
-    let name = host
-        .rsplit_once(':')
-        .filter(|(_, port)| port.parse::<u16>().is_ok())
-        .map_or(&*host, |(name, _)| name);
-    let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-    if !(host.is_empty() || is_address || name.eq_ignore_ascii_case("localhost")) {
-        return Err(CrossSite::Host(host));
-    }
-    check_origin(headers, &format!("http://{host}"))
-}
-
-fn check_origin(headers: &HeaderMap, console_origin: &str) -> Result<(), CrossSite> {
-    match header_text(headers, header::ORIGIN) {
-        Some(origin) if origin != console_origin => Err(CrossSite::Origin(origin)),
-        _ => Ok(()),
-    }
-}
-
-fn header_text(headers: &HeaderMap, name: HeaderName) -> Option<String> {
-    headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
-}
-
 fn printable_name(name: &str) -> String {
     config::printable::line(name).chars().take(NAME_CHARS_MAX).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cross_site_requests_are_rejected() {
-        let is_accepted = |host: &str, origin: Option<&str>| {
-            let mut headers = HeaderMap::new();
-            headers.insert(header::HOST, host.parse().expect("a header value"));
-            if let Some(origin) = origin {
-                headers.insert(header::ORIGIN, origin.parse().expect("a header value"));
-            }
-            check_loopback_site(&headers).is_ok()
-        };
-
-        for (host, origin, expected) in [
-            ("127.0.0.1:8201", None, true),
-            ("[::1]:8201", None, true),
-            ("localhost:8201", Some("http://localhost:8201"), true),
-            ("localhost:8201", Some("https://shop.example"), false),
-            ("localhost:8201", Some("http://localhost:3000"), false),
-            ("localhost:8201", Some("null"), false),
-            // DNS rebinding
-            ("shop.example:8201", Some("http://shop.example:8201"), false),
-            ("shop.example:8201", None, false),
-        ] {
-            assert_eq!(is_accepted(host, origin), expected, "{host} {origin:?}");
-        }
-
-        let headers =
-            HeaderMap::from_iter([(header::ORIGIN, "https://shop.example".parse().expect("a header value"))]);
-        assert!(check_origin(&headers, "https://node-1.internal:9443").is_err());
-        assert!(check_origin(&headers, "https://shop.example").is_ok());
-    }
 }
