@@ -15,7 +15,7 @@ use super::local_cluster::{CALL_TIMEOUT, Condition, LocalCluster, POLL_INTERVAL,
 use super::upgrade::upgrade;
 use super::verdict::{Failover, Observations, Recovery, Verdict};
 use super::waits::Waits;
-use super::workloads::Workload;
+use super::workloads::{CLIENT_QUOTA, PER_CLIENT, Workload};
 use crate::command::error::CommandError;
 use crate::command::probe;
 
@@ -55,8 +55,11 @@ pub async fn run(
     let tenants = workload.tenants;
     let per_s: u64 = tenants.iter().map(|tenant| tenant.offered_per_s).sum();
     say!(
-        "\n{} tenants send {per_s} requests per second. Each has one rate limit for the whole cluster.",
+        "\n{} tenants send {per_s} requests per second. All limits count across the cluster.",
         tenants.len()
+    );
+    say!(
+        "Each tenant has its own rate limit. A second one, {CLIENT_QUOTA}, allows each client {PER_CLIENT}."
     );
 
     let targets = Arc::new(cluster.nodes.iter().map(|node| Target::new(node.http)).collect::<Vec<_>>());

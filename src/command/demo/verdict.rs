@@ -261,7 +261,17 @@ fn wait_table(rows: &[Row<'_>], waits: &Waits) -> String {
         let waited = waits.of(quota);
         lines.push([quota.to_owned(), names, format!("{waited} of {sent} ({})", percent(waited, sent))]);
     }
-    align(&lines, 2..3)
+    align(&lines, 2..3) + &wait_explanation(rows)
+}
+
+/// Who waits and why. Without this line, the table would suggest that ordinary traffic waits as often.
+fn wait_explanation(rows: &[Row<'_>]) -> String {
+    let hard_cases = rows.iter().filter(|row| !row.tenant.is_under()).count();
+    format!(
+        "This load is the hard case: {hard_cases} of {} tenants are near or over a limit, and wait for its \
+         last tokens.\n",
+        rows.len()
+    )
 }
 
 /// The figures that only some tests have.

@@ -21,6 +21,7 @@ fn the_cluster_keeps_its_limits_and_serves_after_the_leader_is_killed() {
 
     assert!(output.contains("PASS  the other nodes served requests after the leader was killed"), "{output}");
     assert!(output.contains("waited for the cluster"), "{output}");
+    assert!(output.contains("A second one, per-client, allows each client 500/s."), "{output}");
 }
 
 #[test]

@@ -253,3 +253,12 @@ fn minimum_utilization_allows_for_lost_leases_and_failover_time() {
     assert_eq!(floor_per_mille(&killed(failover), limit(100)), 914);
     assert_eq!(floor_per_mille(&killed(failover), limit(250)), 964);
 }
+
+#[test]
+fn the_waits_are_followed_by_who_waits_and_why() {
+    let figures = Verdict::new(&Run::ideal().observations(), false).figures;
+
+    let mut lines = figures.lines().skip_while(|line| !line.starts_with("per-tenant"));
+    assert!(lines.next().is_some_and(|row| row.ends_with("%)")), "{figures}");
+    assert!(lines.next().is_some_and(|line| line.contains("5 of 7 tenants are near or over")), "{figures}");
+}
