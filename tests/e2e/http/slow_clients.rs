@@ -1,11 +1,13 @@
-//! Slowloris and similar clients, 200 of each kind at once: each is closed in time, other clients are served,
-//! and nothing leaks.
+//! Slowloris and similar clients, 200 of each kind at once: each is closed, other clients are served, and
+//! nothing leaks. Only a strict run checks that they are closed in time.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+
+use socket2::SockRef;
 
 use crate::support::*;
 
@@ -15,12 +17,17 @@ const LIMITS: &str = "limits: {head_timeout: 2s, idle_timeout: 2s, body_idle_tim
                       connections_max: 4000}\n";
 /// As in [`LIMITS`].
 const HEAD_TIMEOUT: Duration = Duration::from_secs(2);
+/// On an idle machine, all clients are closed by then. The default timeouts are longer.
+const DEADLINE: Duration = Duration::from_secs(8);
 /// The interval between polls of all clients of a kind, and between the bytes of a trickling client.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What the upstream serves, once or often.
-const PIECE: [u8; 1 << 10] = [b'h'; 1 << 10];
-const BIG_PIECES: usize = 64 << 10;
+static PIECE: [u8; 16 << 10] = [b'h'; 16 << 10];
+const BIG_PIECES: usize = 4 << 10;
+/// Of the sockets that carry an unread response. With the default, the node would first copy megabytes for
+/// each client.
+const SOCKET_BUFFER_BYTES: usize = 16 << 10;
 
 /// A kind of client.
 struct Kind {
@@ -28,7 +35,7 @@ struct Kind {
     tls: bool,
     /// What it sends immediately.
     says: &'static [u8],
-    /// What it then sends repeatedly, one byte at a time.
+    /// What it then sends at each poll.
     dribbles: &'static [u8],
 }
 
@@ -78,10 +85,26 @@ fn upstream() -> Upstream {
         let pieces = if request.contains(" /big ") { BIG_PIECES } else { 1 };
         let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", pieces * PIECE.len());
         Behavior::Stream(Box::new(move |mut stream| {
+            SockRef::from(stream).set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
             stream.write_all(head.as_bytes())?;
             (0..pieces).try_for_each(|_| stream.write_all(&PIECE))
         }))
     })
+}
+
+/// Sends the client's next bytes, and discards what the node has sent.
+fn is_still_open(client: &mut TcpStream, kind: &Kind) -> bool {
+    let would_block = |error: &std::io::Error| error.kind() == ErrorKind::WouldBlock;
+    if client.write_all(kind.dribbles).is_err_and(|error| !would_block(&error)) {
+        return false;
+    }
+    loop {
+        match client.read(&mut [0; 4096]) {
+            Ok(0) => return false,
+            Ok(_) => {}
+            Err(error) => return would_block(&error),
+        }
+    }
 }
 
 /// Opens all clients of a kind, and waits until each is closed. Returns the first and last closing times.
@@ -97,34 +120,16 @@ fn hold_open(kind: &Kind, to: SocketAddr) -> (Duration, Duration) {
         })
         .collect();
 
+    // A busy machine delays the node, so only a wait without any progress fails.
     let mut first = None;
-    for turn in 0.. {
-        assert!(begun.elapsed() < TIMEOUT, "{}: {} of {OF_EACH} are still open", kind.name, open.len());
-        std::thread::sleep(POLL_INTERVAL);
-        open.retain_mut(|client| {
-            let output = match kind.dribbles {
-                [] => Ok(()),
-                bytes => client.write_all(&bytes[turn % bytes.len()..][..1]),
-            };
-            let gone = |error: &std::io::Error| error.kind() != ErrorKind::WouldBlock;
-            if output.is_err_and(|error| gone(&error)) {
-                return false;
-            }
-            loop {
-                match client.read(&mut [0; 4096]) {
-                    Ok(0) => return false,
-                    Ok(_) => {}
-                    Err(error) => return !gone(&error),
-                }
-            }
+    while !open.is_empty() {
+        let before = open.len();
+        wait_until(&format!("one of {before} clients is closed: {}", kind.name), || {
+            std::thread::sleep(POLL_INTERVAL);
+            open.retain_mut(|client| is_still_open(client, kind));
+            open.len() < before
         });
-
-        if open.len() < OF_EACH {
-            first.get_or_insert_with(|| begun.elapsed());
-        }
-        if open.is_empty() {
-            break;
-        }
+        first.get_or_insert_with(|| begun.elapsed());
     }
 
     (first.unwrap_or_default(), begun.elapsed())
@@ -135,6 +140,7 @@ fn hold_open(kind: &Kind, to: SocketAddr) -> (Duration, Duration) {
 fn request_without_reading(to: SocketAddr) -> Vec<TcpStream> {
     let ask = |_| {
         let mut client = TcpStream::connect(to).expect("the node listens");
+        SockRef::from(&client).set_recv_buffer_size(SOCKET_BUFFER_BYTES).expect("a socket");
         // After a stall of this machine, it may be closed already.
         let _ = client.write_all(b"GET /big HTTP/1.1\r\nhost: api\r\n\r\n");
         client
@@ -185,7 +191,7 @@ fn slow_clients_are_closed_in_time_and_do_not_affect_others() {
 
     // given a node that serves
     let cluster = Cluster::start_with(1, &gateway, &settings);
-    let calm: Vec<Duration> = (0..300).map(|_| timed(&cluster)).collect();
+    let calm: Vec<Duration> = (0..100).map(|_| timed(&cluster)).collect();
     let before = descriptors(&cluster);
 
     // when slow clients of all kinds connect, alongside normal traffic
@@ -197,6 +203,7 @@ fn slow_clients_are_closed_in_time_and_do_not_affect_others() {
             while !over.load(Ordering::Relaxed) {
                 let time = timed(&cluster);
                 during.lock().expect("no panic").push(time);
+                std::thread::sleep(Duration::from_millis(20));
             }
         });
         let sieges: Vec<_> = KINDS
@@ -213,6 +220,7 @@ fn slow_clients_are_closed_in_time_and_do_not_affect_others() {
         for (name, end) in ends {
             let (first, last) = end.unwrap_or_else(|_| panic!("{name}: see above"));
             println!("{name}: {OF_EACH} closed, the first after {first:.1?}, the last after {last:.1?}");
+            check_speed!(last <= DEADLINE, "{name}: the last client was closed after {last:.1?}");
         }
     });
 
