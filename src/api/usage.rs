@@ -131,8 +131,8 @@ pub struct UsageRow {
     /// Reservations whose real cost is unknown. They are not billed, and count against the limit unless they
     /// are waived.
     pub lost: String,
-    /// The part of `lost` that does not count against the limit, because the upstream or the gateway failed.
-    /// Absent if 0.
+    /// The part of `lost` that does not count against the limit, because the upstream or the gateway failed,
+    /// or a node crashed under `on_crash: forgive`. Absent if 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waived: Option<String>,
     /// What nodes hold for requests in progress, and for the next requests of a busy key. It is not deducted

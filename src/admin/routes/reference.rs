@@ -3,6 +3,7 @@
 mod fields;
 mod pages;
 mod resources;
+mod schemas;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -17,6 +18,10 @@ fn document() -> Value {
 
 fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
     value.as_object().into_iter().flatten()
+}
+
+fn elements(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
 }
 
 /// One line that is safe in a table cell.

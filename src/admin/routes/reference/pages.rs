@@ -1,11 +1,11 @@
-//! Renders the index of the admin API reference, and one page per resource.
+//! Renders the index of the admin API reference, one page per resource, and the page of shared types.
 
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::fields::Schemas;
 use super::resources::{self, RESOURCES};
+use super::schemas::Schemas;
 use super::{cell, entries};
 use crate::routes::all;
 
@@ -26,7 +26,7 @@ struct Example {
 
 /// The text of each page, with its path from the root of the repository.
 pub(super) fn render(document: &Value) -> Vec<(String, String)> {
-    let schemas = Schemas(&document["components"]["schemas"]);
+    let schemas = Schemas::new(document);
     let mut examples: Vec<Example> =
         serde_json::from_str(include_str!("examples.json")).expect("valid examples");
     let mut index = format!("# Admin API\n\n{GENERATED}\n\n{INTRODUCTION}\n```yaml\n{GATEWAY}```\n");
@@ -63,6 +63,13 @@ pub(super) fn render(document: &Value) -> Vec<(String, String)> {
         );
         pages.push((format!("docs/reference/{file}"), page));
     }
+
+    let definitions: String = schemas.shared_types().map(|shared| schemas.definition(&shared)).collect();
+    let types = format!(
+        "# Admin API: Types\n\n{GENERATED}\n\n\
+         These types occur in several requests or responses of the [admin API](../admin-api.md).\n{definitions}"
+    );
+    pages.push(("docs/reference/admin-api/types.md".to_owned(), types));
 
     index += "\n## Errors\n\nErrors are problem documents (RFC 9457). After a 504, the change may or may not \
               have been made.\n";
