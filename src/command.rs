@@ -34,7 +34,7 @@ mod route;
 mod run;
 mod simulate;
 mod tenant;
-mod token;
+pub mod token;
 mod top;
 mod upstreams;
 mod usage;

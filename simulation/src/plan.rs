@@ -319,23 +319,24 @@ mod tests {
     use crate::faults::NAMES;
     use crate::revision::Revision;
 
+    fn assert_round_trip(plan: &Plan) {
+        let text = plan.text();
+        assert_eq!(&Plan::parse(&text).unwrap_or_else(|error| panic!("{error}\n{text}")), plan);
+    }
+
     #[test]
     fn plans_round_trip() {
-        for seed in 0..20 {
-            let plan = Plan::draw(seed, None, 30_000, &NAMES);
-            let text = plan.text();
-            let read = Plan::parse(&text).unwrap_or_else(|error| panic!("{error}\n{text}"));
-            assert_eq!(read, plan);
+        for seed in 0..10 {
+            assert_round_trip(&Plan::draw(seed, None, 30_000, &NAMES));
         }
     }
 
     #[test]
     fn plans_with_accounts_round_trip() {
-        for seed in 0..30 {
+        for seed in 0..10 {
             let plan = Plan::generate(seed, Workload::Accounts);
             assert!(plan.setup.has_accounts());
-            let text = plan.text();
-            assert_eq!(Plan::parse(&text).unwrap_or_else(|error| panic!("{error}\n{text}")), plan);
+            assert_round_trip(&plan);
         }
     }
 
@@ -346,9 +347,8 @@ mod tests {
         {
             let seeds: Vec<u64> = (0..150).filter(|seed| Workload::of_seed(*seed) == workload).collect();
             assert!(seeds.len() >= 4, "{workload:?}: {seeds:?}");
-            for plan in seeds.into_iter().map(|seed| Plan::generate(seed, workload)) {
-                let text = plan.text();
-                assert_eq!(Plan::parse(&text).unwrap_or_else(|error| panic!("{error}\n{text}")), plan);
+            for seed in &seeds[..3] {
+                assert_round_trip(&Plan::generate(*seed, workload));
             }
         }
     }

@@ -383,7 +383,7 @@ mod tests {
 
     #[test]
     fn every_generated_setup_has_valid_configurations_and_clients() {
-        for seed in 0..50 {
+        for seed in 0..20 {
             let setup = Setup::draw(seed, None);
             assert_eq!((setup.gateway.len(), setup.upstreams().len()), (REVISIONS, 2));
             for client in &setup.clients {

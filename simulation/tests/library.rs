@@ -1,7 +1,6 @@
-//! The library gives tests in Rust the same history as the command line.
+//! The library runs simulations from tests in Rust.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use quorumgate_simulation::Simulation;
@@ -11,25 +10,16 @@ fn example(file: &str) -> PathBuf {
 }
 
 #[test]
-fn the_examples_go_as_expected_and_as_by_the_command_line() {
-    // given the example's files
+fn the_examples_violate_no_invariant_and_go_as_the_manual_shows() {
     let simulation = Simulation::default().gateway(example("gateway.yaml")).faults(example("outage.yaml"));
-    // when they run, by the library and by the command line
+
     let ran = simulation.expect(example("expect.yaml")).seed(7).run().expect("the files are good");
-    let args = ["run", "--gateway", "gateway.yaml", "--faults", "outage.yaml", "--seed", "7"];
-    let by_command = Command::new(env!("CARGO_BIN_EXE_quorumgate-simulation"))
-        .args(args)
-        .current_dir(example(""))
-        .output();
-    let output =
-        String::from_utf8(by_command.expect("it was built with this test").stdout).expect("it is text");
-    // then it is one history, and all of it as expected
+
     ran.assert_passed();
     assert!(!ran.expected.is_empty() && ran.expected.iter().all(|outcome| outcome.met), "{:?}", ran.expected);
     let manual = include_str!("../../docs/simulator/plans.md");
     let is_shown = |expected: &str| manual.contains(&format!("\nas expected: {expected}: found "));
     assert!(ran.expected.iter().all(|outcome| is_shown(&outcome.expected)), "{:?}", ran.expected);
-    assert!(output.contains(&format!("history {} ", ran.history)), "{} is not in {output}", ran.history);
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! The examples in `docs/simulator/plans.md` and `finding-bugs.md` work: their commands run, for a shorter
-//! time, and their files are those in `examples/`.
+//! time and on one node, and their files are those in `examples/`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -73,7 +73,7 @@ fn run(folder: &PathBuf, args: &str) {
     let file = match args[0].as_str() {
         // Takes a build.
         "mutants" => Some(here().join("mutants").join(format!("{last}.patch"))),
-        // The CI runs all of these, with an optimised build.
+        // `.ci/run` replays the regression plans, and `.ci/extended sweep` the scenarios.
         "replay" => Some(folder.join(last.trim_end_matches("*.yaml"))),
         _ => None,
     };
@@ -82,7 +82,7 @@ fn run(folder: &PathBuf, args: &str) {
     }
 
     if args.iter().any(|arg| arg == "--gateway") {
-        // `own_configuration.rs` and `library.rs` run these files.
+        // `library.rs` runs these files.
         args.push("--plan".to_owned());
     }
     for at in 0..args.len() {
@@ -94,7 +94,7 @@ fn run(folder: &PathBuf, args: &str) {
         }
     }
     if args.iter().any(|arg| arg == "--seed" || arg == "--seeds") {
-        args.extend(["--for", "3s"].map(str::to_owned));
+        args.extend(["--for", "3s", "--nodes", "1"].map(str::to_owned));
     }
 
     let ran =

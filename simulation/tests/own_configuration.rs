@@ -1,12 +1,17 @@
 //! Runs a gateway configuration and faults that were not made for the simulator: `examples/`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use quorumgate_simulation::Simulation;
+
+fn examples() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("examples")
+}
+
 fn simulator(args: &[&str]) -> Output {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
     let ran =
-        Command::new(env!("CARGO_BIN_EXE_quorumgate-simulation")).args(args).current_dir(folder).output();
+        Command::new(env!("CARGO_BIN_EXE_quorumgate-simulation")).args(args).current_dir(examples()).output();
     ran.expect("the simulator was built with this test")
 }
 
@@ -14,31 +19,36 @@ fn text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
-#[test]
-fn the_examples_violate_no_invariant() {
-    // given a printed plan, which needs no other file
-    let args = ["run", "--gateway", "gateway.yaml", "--faults", "outage.yaml", "--seed", "7"];
-    let printed = simulator(&[&args[..], &["--plan"]].concat());
-    assert!(printed.status.success(), "{}", text(&printed));
-    let plan = std::env::temp_dir().join(format!("quorumgate-own-configuration-{}.yaml", std::process::id()));
-    std::fs::write(&plan, &printed.stdout).expect("the folder exists");
-    // when it runs, and the files that it was made of
-    let ran = [simulator(&args), simulator(&["replay", &plan.to_string_lossy()])];
-    std::fs::remove_file(&plan).expect("it was written");
-    // then both pass, with the same history, and clients were admitted
-    let [own, again] = ran.map(|ran| {
-        assert!(ran.status.success(), "{}", text(&ran));
-        text(&ran)
-    });
-    assert_eq!(own, again);
-    let admissions = own.split(" admissions").next().and_then(|before| before.rsplit(' ').next());
-    assert!(admissions.is_some_and(|count| count.parse::<u32>().is_ok_and(|count| count > 300)), "{own}");
-}
-
-/// Much shorter than the example's outage, which takes minutes without optimization.
+/// Much shorter than the example's outage, which `library.rs` runs.
 const SHORT_OUTAGE: &str = "{for: 3s, calm: 2s, nodes: 1, faults: [at 200ms pause node-1 for 100ms], \
     traffic: [{route: orders, tenant: acme, rate: 10/s}, \
     {route: orders, tenant: mallory, rate: 5/s, token: forged}]}";
+
+#[test]
+fn the_files_their_printed_plan_and_the_library_give_the_same_history() {
+    // given a printed plan, which needs no other file
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let [faults, plan] = ["faults.yaml", "plan.yaml"].map(|name| folder.path().join(name));
+    std::fs::write(&faults, SHORT_OUTAGE).expect("the folder exists");
+    let args = ["run", "--gateway", "gateway.yaml", "--faults", &faults.to_string_lossy(), "--seed", "7"];
+    let printed = simulator(&[&args[..], &["--plan"]].concat());
+    assert!(printed.status.success(), "{}", text(&printed));
+    std::fs::write(&plan, &printed.stdout).expect("the folder exists");
+
+    // when the files run, and the plan, and the files through the library
+    let by_files = simulator(&args);
+    let by_plan = simulator(&["replay", &plan.to_string_lossy()]);
+    let simulation = Simulation::default().gateway(examples().join("gateway.yaml")).faults(&faults).seed(7);
+    let by_library = simulation.run().expect("the files are good");
+
+    // then all pass with the same history, and clients were admitted
+    let output = text(&by_files);
+    assert!(by_files.status.success() && by_plan.status.success(), "{output}");
+    assert_eq!(output, text(&by_plan));
+    assert!(output.contains(&format!("history {} ", by_library.history)), "{output}");
+    let admissions = output.split(" admissions").next().and_then(|before| before.rsplit(' ').next());
+    assert!(admissions.is_some_and(|count| count.parse::<u32>().is_ok_and(|count| count > 20)), "{output}");
+}
 
 /// Runs the example's gateway configuration with these expectations. Returns the exit code, the output and
 /// the JUnit file.
@@ -89,6 +99,7 @@ fn an_outage_that_did_not_happen_is_not_as_expected() {
     // given a plan that kills a node that is down already, and an expectation that is met
     let plan = std::env::temp_dir().join(format!("quorumgate-missed-{}.yaml", std::process::id()));
     let text_of_it = "{for: 9s, calm: 5s, nodes: 3, expect: [{recovery: at most 1m}], \
+        traffic: [{route: orders, tenant: tenant-0, rate: 2/s}], \
         faults: [at 1s kill node-2 for 2s, at 2s kill node-2 for 1s]}";
     std::fs::write(&plan, text_of_it).expect("the folder exists");
     let ran = simulator(&["replay", &plan.to_string_lossy()]);

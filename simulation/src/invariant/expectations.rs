@@ -215,10 +215,10 @@ mod tests {
 
     /// Twelve requests of tenant-1, one a second from the first second on, answered after 100 ms each: six
     /// 200, three 429, 401, 500, and one that was not even sent.
-    fn checked(expect: &str) -> Outcome {
+    fn checked(expectations: &[&str]) -> Vec<Outcome> {
         let mut plan = Plan::draw(3, Some(3), 20_000, &[]);
         limit_second(&mut plan, "{rate: 1/s, burst: 2}");
-        let text = plan.text().replace("expect: []", &format!("expect: [{expect}]"));
+        let text = plan.text().replace("expect: []", &format!("expect: [{}]", expectations.join(", ")));
         let plan = Plan::parse(&text).unwrap_or_else(|diagnostics| panic!("{diagnostics}"));
 
         let mut expected = ExpectationChecker::new(&plan);
@@ -243,12 +243,14 @@ mod tests {
             .observe(12 * S, &Event::RequestNotSent { from, route, tenant: "tenant-1".to_owned(), client });
 
         expected.observe(15 * S, &Event::Recovered { after_ms: 2_000 });
-        expected.outcomes(&[], false).remove(0)
+        let outcomes = expected.outcomes(&[], false);
+        assert_eq!(outcomes.len(), expectations.len());
+        outcomes
     }
 
     #[test]
     fn every_measure_is_measured() {
-        for (expect, found) in [
+        let cases = [
             ("{admitted: 6}", "6 of 12"),
             ("{served: 50%, route: orders}", "50.000% (6 of 12)"),
             ("{refused: 3, after: 5s}", "3 of 7"),
@@ -265,8 +267,11 @@ mod tests {
             ),
             ("{latency: at most 100ms}", "100ms"),
             ("{recovery: 2s}", "2s"),
-        ] {
-            let outcome = checked(expect);
+        ];
+
+        let outcomes = checked(&cases.map(|(expect, _)| expect));
+
+        for ((expect, found), outcome) in cases.into_iter().zip(outcomes) {
             assert_eq!(outcome.found, found, "{expect}: {outcome:?}");
             assert!(outcome.met, "{expect}: {outcome:?}");
         }
@@ -274,7 +279,7 @@ mod tests {
 
     #[test]
     fn unmet_expectations_are_reported() {
-        for expect in [
+        let outcomes = checked(&[
             "{admitted: at least 7}",
             "{served: at least 51%}",
             "{refused: at most 24%}",
@@ -284,17 +289,14 @@ mod tests {
             "{utilisation: at least 28%, quota: per-tenant, tenant: tenant-1}",
             "{latency: at most 99ms}",
             "{recovery: 1s}",
-        ] {
-            assert!(!checked(expect).met, "{expect}");
-        }
-        for no_requests in [
+            // These match no request.
             "{served: 100%, tenant: tenant-3}",
             "{refused: 0, tenant: tenant-3}",
             "{latency: 0s, tenant: tenant-3}",
             "{utilisation: at most 50%, quota: per-tenant, tenant: tenant-3}",
-        ] {
-            assert!(!checked(no_requests).met, "{no_requests}");
-        }
+        ]);
+
+        assert!(outcomes.iter().all(|outcome| !outcome.met), "{outcomes:#?}");
     }
 
     #[test]

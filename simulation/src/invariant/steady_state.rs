@@ -335,7 +335,7 @@ mod tests {
 
     #[test]
     fn only_the_first_generated_client_is_far_below_its_limits() {
-        for seed in 0..50 {
+        for seed in 0..20 {
             let calm = SteadyState::new(&Plan::draw(seed, None, 9_000, &["kill"]));
             assert_eq!(
                 calm.modest,

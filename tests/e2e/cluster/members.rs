@@ -19,6 +19,8 @@ const BURST: f64 = 20.0;
 const EPSILON: f64 = 0.001;
 /// Closed-loop clients per node that exceed the limit. The quota lets each wait for a token.
 const GREEDY: usize = 4;
+/// The clients of one node alone send up to 33 requests per second.
+const GREEDY_PAUSE: Duration = Duration::from_millis(120);
 
 /// The standard configuration with two more routes. One has a tight quota. The other lets requests wait for a
 /// new leader for longer than the default second, for slow machines.
@@ -92,7 +94,7 @@ impl Load {
         };
 
         let mut threads = vec![client("steady", "/patient", Duration::from_millis(250))];
-        threads.extend((0..GREEDY).map(|_| client("greedy", "/tight", Duration::from_millis(20))));
+        threads.extend((0..GREEDY).map(|_| client("greedy", "/tight", GREEDY_PAUSE)));
         Self { seen: seen.clone(), steady, stop, threads }
     }
 

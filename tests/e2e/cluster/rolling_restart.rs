@@ -13,16 +13,16 @@ use crate::support::{
     wait_until,
 };
 
-/// Together, the clients send up to 400 requests per second.
+/// Together, the clients send up to 160 requests per second.
 const CLIENTS: usize = 8;
-const EACH_EVERY: Duration = Duration::from_millis(20);
+const EACH_EVERY: Duration = Duration::from_millis(50);
 /// The load balancer's health check interval.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 const SETTINGS: &str = "limits: {drain_delay: 5s}\n";
 /// A health check that takes this long may miss the drain delay.
 const LATE: Duration = Duration::from_secs(2);
 /// The requests that are served before the first restart, and after each.
-const REQUESTS: usize = 200;
+const REQUESTS: usize = 80;
 
 /// A load balancer with the defaults of HAProxy, nginx or Envoy:
 ///

@@ -150,7 +150,7 @@ fn load(way: &Transport, begun: &AtomicUsize, stop: &AtomicBool) -> (usize, Vec<
             if count == 2 {
                 begun.fetch_add(1, Ordering::SeqCst);
             }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            tokio::time::sleep(Duration::from_millis(150)).await;
         }
     });
 

@@ -111,6 +111,8 @@ fn a_flood_of_new_keys_harms_no_tenant_and_leaves_no_state() {
                             from(Ipv4Addr::LOCALHOST, to, "/clients/1", Some(&token))
                         };
                         flooded.lock().expect("no panic").push(status.expect("the node answers"));
+                        // Together, the threads send up to 240 new keys per second.
+                        std::thread::sleep(Duration::from_millis(50));
                     }
                 });
             }
@@ -145,6 +147,8 @@ fn a_flood_of_new_keys_harms_no_tenant_and_leaves_no_state() {
 
         // and afterwards the lease cells are dropped, and a few ordinary requests clean up the ledger
         wait_until("the state of the flood is dropped", || {
+            // That takes most of a minute, and each probe makes the nodes render their metrics four times.
+            std::thread::sleep(Duration::from_secs(1));
             let cells: Vec<u64> =
                 (0..3).map(|node| gauge(&cluster, node, "quorumgate_lease_cells")).collect();
             let buckets = gauge(&cluster, 0, "quorumgate_ledger_buckets");

@@ -6,6 +6,9 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use config::ids::NodeName;
+use quorumgate::command::pki::write_pki;
+use quorumgate::command::token;
 use tempfile::TempDir;
 
 use super::{
@@ -105,10 +108,10 @@ impl Cluster {
         let upstream = Upstream::start();
         let names: Vec<String> = (1..=count).map(|number| format!("node-{number}")).collect();
 
-        let mut args = vec!["pki", "--out", "pki"];
-        args.extend(names.iter().map(String::as_str));
-        let pki = quorumgate(folder.path(), &args);
-        assert!(pki.status.success(), "{}", String::from_utf8_lossy(&pki.stderr));
+        // Not through the CLI, whose process would first spend 60 ms on seeding its random generator.
+        let node_names: Vec<NodeName> =
+            names.iter().map(|name| NodeName::parse(name).expect("a valid name")).collect();
+        write_pki(&folder.path().join("pki"), &node_names).expect("the folder is new");
         std::fs::write(folder.path().join("dev.secret"), "a-test-secret-that-protects-nothing-at-all\n")
             .expect("written");
 
@@ -324,13 +327,8 @@ impl Cluster {
     }
 
     pub fn token(&self, tenant: &str, scopes: &[&str]) -> String {
-        let mut args = vec!["token", "--tenant", tenant];
-        for scope in scopes {
-            args.extend(["--scope", scope]);
-        }
-        let minted = quorumgate(self.folder.path(), &args);
-        assert!(minted.status.success(), "{}", String::from_utf8_lossy(&minted.stderr));
-        String::from_utf8_lossy(&minted.stdout).trim().to_owned()
+        let secret = std::fs::read(self.folder.path().join("dev.secret")).expect("it was written");
+        token::development(&secret, tenant, "developer", scopes).expect("the secret is long enough")
     }
 
     pub fn get(&self, index: usize, path: &str, token: Option<&str>) -> Response {
@@ -375,7 +373,7 @@ impl Cluster {
                 Err(error) => failed.push(format!("node {node}: {error}")),
             }
             count += 1;
-            std::thread::sleep(Duration::from_millis(20));
+            std::thread::sleep(Duration::from_millis(60));
         }
         (count, failed)
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 
 const INTERVAL_MIN: Duration = Duration::from_millis(5);
-const INTERVAL_MAX: Duration = Duration::from_millis(50);
+const INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 /// The result of one probe. `true`, `Some` and `Ok` end the wait. The last `Err` is reported on a timeout.
 pub trait Observation {
@@ -51,16 +51,15 @@ pub fn wait_until<O: Observation>(what: &str, probe: impl FnMut() -> O) -> O::Va
 
 /// Like [`wait_until`], for a caller that handles the timeout. The error is the last observation.
 pub fn poll<O: Observation>(timeout: Duration, mut probe: impl FnMut() -> O) -> Result<O::Value, String> {
-    let deadline = Instant::now() + timeout;
-    let mut interval = INTERVAL_MIN;
+    let start = Instant::now();
     loop {
         let result = probe().into_result();
-        if result.is_ok() || Instant::now() >= deadline {
+        if result.is_ok() || start.elapsed() >= timeout {
             return result;
         }
 
-        std::thread::sleep(interval);
-        interval = INTERVAL_MAX.min(2 * interval);
+        // A probe costs a node milliseconds of CPU time, so a long wait probes less often.
+        std::thread::sleep((start.elapsed() / 3).clamp(INTERVAL_MIN, INTERVAL_MAX));
     }
 }
 

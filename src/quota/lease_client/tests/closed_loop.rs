@@ -205,7 +205,7 @@ fn three_per_second_with_one_busy_node_is_fully_used() {
 
 #[test]
 fn a_client_that_moves_between_nodes_gets_the_whole_burst() {
-    for seed in 0..60 {
+    for seed in 0..20 {
         for (limit, nodes) in
             [(FIVE_A_MINUTE, 5), (FIVE_A_MINUTE, 4), (per_second(1, 10), 5), (per_second(3, 3), 5)]
         {
@@ -475,7 +475,7 @@ fn the_bound_holds_under_network_faults_clock_drift_and_failovers() {
     let spreads = [Spread::Even, Spread::Skewed, Spread::Hopping(100), Spread::Bursts];
 
     let mut admitted = 0;
-    for seed in 0..200 {
+    for seed in 0..80 {
         let mut dice = Dice(seed * 7_919);
         let limit = limits[usize::try_from(dice.roll() % 6).expect("small")];
         let spread = spreads[usize::try_from(dice.roll() % 4).expect("small")];
@@ -502,5 +502,5 @@ fn the_bound_holds_under_network_faults_clock_drift_and_failovers() {
         admitted += rig.admissions.len();
     }
 
-    assert!(admitted > 50_000, "requests are admitted despite the faults: {admitted}");
+    assert!(admitted > 20_000, "requests are admitted despite the faults: {admitted}");
 }

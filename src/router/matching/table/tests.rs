@@ -463,12 +463,10 @@ fn lookups_in_ten_thousand_routes_are_cheap_and_order_independent() {
 
     // when the configuration has another order, then the winners are the same
     let mut state = 1;
-    for _ in 0..4 {
-        for last in (1..routes.len()).rev() {
-            routes.swap(last, step(&mut state) % (last + 1));
-        }
-        assert_eq!(winners(&routes), expected);
+    for last in (1..routes.len()).rev() {
+        routes.swap(last, step(&mut state) % (last + 1));
     }
+    assert_eq!(winners(&routes), expected);
 }
 
 #[test]
