@@ -153,6 +153,7 @@ impl Scratch {
             // has built. Tests get the same level, so that they reuse the crates of the simulator's build.
             .env("CARGO_PROFILE_DEV_OPT_LEVEL", self.opt_level.to_string())
             .env("CARGO_PROFILE_DEV_DEBUG", "false")
+            .env("CARGO_PROFILE_DEV_LTO", "off")
             .env("CARGO_INCREMENTAL", "1")
             // From the repository's own configuration, which a copy inside of the repository would read
             // twice.
