@@ -35,7 +35,8 @@ virtualenv() {
     local folder=target/$1
     shift
     [ -x "$folder/bin/pip" ] || locked pip python3 -m venv "$folder"
-    locked pip "$folder/bin/pip" install --quiet --disable-pip-version-check "$@"
+    # Python compiles the few modules that are imported.
+    locked pip "$folder/bin/pip" install --quiet --no-compile --disable-pip-version-check "$@"
 }
 
 # conda_forge PACKAGE [PROGRAM]: installs a program from conda-forge into target/conda/PROGRAM. By default it has the package's name.
@@ -66,12 +67,6 @@ release_files() {
     command -v helm >/dev/null || conda_forge kubernetes-helm helm
     [ -n "${LLVM_PROFDATA:-}" ] || llvm_tools
     LLVM_PROFDATA=${LLVM_PROFDATA:-$llvm/llvm-profdata} PATH=$PATH:$PWD/target/conda/helm/bin sh config/deploy/release.sh --out "$1"
-}
-
-# Builds target/optimized/debug/quorumgate-simulation: our crates with light optimization, and the libraries that `cargo test` has built.
-optimized_build() {
-    CARGO_PROFILE_DEV_OPT_LEVEL=1 CARGO_PROFILE_DEV_CODEGEN_UNITS=1 CARGO_BUILD_BUILD_DIR=target \
-        cargo build --workspace --bin quorumgate-simulation --target-dir target/optimized
 }
 
 # Sets $gateway to BINARY, or else to a release build. The simulator and the controller are beside it.

@@ -11,7 +11,9 @@ sources=(cluster/state cluster/src/raft src/quota)
 
 llvm_tools
 PATH=$llvm:$PATH
-RUSTC_WORKSPACE_WRAPPER=$PWD/simulation/coverage/instrument.sh optimized_build
+RUSTC_WORKSPACE_WRAPPER=$PWD/simulation/coverage/instrument.sh \
+    CARGO_PROFILE_DEV_OPT_LEVEL=1 CARGO_PROFILE_DEV_CODEGEN_UNITS=1 CARGO_BUILD_BUILD_DIR=target \
+    cargo build --workspace --bin quorumgate-simulation --target-dir target/optimized
 
 mkdir -p "$folder"
 rm -f "$folder"/*.profraw

@@ -1,6 +1,6 @@
 //! loom tests of the lease cell and the share cell. Each explores every interleaving of its threads.
 //!
-//! `RUSTFLAGS="--cfg loom" cargo test --release --manifest-path tests/loom/Cargo.toml`
+//! `RUSTFLAGS="--cfg loom" cargo test --manifest-path tests/loom/Cargo.toml`
 #![cfg(loom)]
 
 #[path = "../../src/quota/lease_cell.rs"]
