@@ -57,24 +57,31 @@ pub(super) fn check_remote(
 
 /// Whether any page could have made a browser send this change. A proxy such as oauth2-proxy turns a session
 /// cookie into a token, so a valid token does not prove that the page had it.
-///
-/// The proxy may have replaced `Host`, so this reads `Sec-Fetch-Site` instead of comparing `Origin`.
 fn is_forgeable(method: &Method, headers: &HeaderMap) -> bool {
-    let site = header_text(headers, SEC_FETCH_SITE);
-    if !matches!(site.as_deref(), Some("same-site" | "cross-site")) {
+    if method != Method::POST || !is_from_other_origin(headers) {
         return false;
     }
 
-    // Other methods and media types need a CORS preflight, by which the proxy has allowed the page.
+    // Other media types, like other methods, need a CORS preflight, by which the proxy has allowed the page.
     let content_type = header_text(headers, header::CONTENT_TYPE).unwrap_or_default().to_ascii_lowercase();
-    let is_form = content_type.is_empty() || FORM_MEDIA_TYPES.iter().any(|form| content_type.contains(form));
-    if method != Method::POST || !is_form {
+    if !content_type.is_empty() && !FORM_MEDIA_TYPES.iter().any(|form| content_type.contains(form)) {
         return false;
     }
 
-    // A script that sends no cookie has brought its own token, which also needs a preflight.
-    let is_script = header_text(headers, SEC_FETCH_MODE).is_some_and(|mode| mode == "cors");
-    !is_script || headers.contains_key(header::COOKIE)
+    // Without a cookie, a script may have brought its own token, unless its mode cannot send one.
+    let mode = header_text(headers, SEC_FETCH_MODE);
+    headers.contains_key(header::COOKIE) || mode.is_some_and(|mode| mode != "cors")
+}
+
+/// Prefers `Sec-Fetch-Site`, because a proxy may have replaced `Host`. Browsers send it only over HTTPS.
+fn is_from_other_origin(headers: &HeaderMap) -> bool {
+    if let Some(site) = header_text(headers, SEC_FETCH_SITE) {
+        return site == "same-site" || site == "cross-site";
+    }
+
+    let Some(origin) = header_text(headers, header::ORIGIN) else { return false };
+    let authority = origin.split_once("://").map(|(_, authority)| authority);
+    authority != header_text(headers, header::HOST).as_deref()
 }
 
 fn check_origin(headers: &HeaderMap, console_origin: &str) -> Result<(), CrossSite> {
@@ -152,5 +159,20 @@ mod tests {
             assert_eq!(checked.is_ok(), is_accepted, "{method} {headers:?}");
         }
         assert!(check_remote(&Method::POST, &HeaderMap::new(), false).is_ok(), "only browsers are checked");
+    }
+
+    #[test]
+    fn without_fetch_metadata_the_origin_decides() {
+        for (origin, is_accepted) in
+            [("http://console.example", true), ("http://blog.console.example", false), ("null", false)]
+        {
+            let headers = HeaderMap::from_iter([
+                (header::HOST, "console.example".parse().expect("a value")),
+                (header::ORIGIN, origin.parse().expect("a value")),
+                (header::COOKIE, "session=1".parse().expect("a value")),
+            ]);
+
+            assert_eq!(check_remote(&Method::POST, &headers, false).is_ok(), is_accepted, "{origin}");
+        }
     }
 }

@@ -10,7 +10,8 @@ const PAGES_MAX = 10;
  * @param {{method?: string, signal?: AbortSignal, body?: object}} options
  */
 export async function send(path, { method = "GET", signal, body } = {}) {
-  const headers = new Headers(body && { "content-type": "application/json" });
+  // Also without a body: behind a proxy that replaces Host, the node could take a POST without it for a forged one.
+  const headers = new Headers(method === "GET" ? {} : { "content-type": "application/json" });
   const token = sessionStorage.getItem("token");
   if (token) headers.set("authorization", `Bearer ${token}`);
   // The name in the audit log, on the loopback listener.

@@ -53,6 +53,35 @@ fn wait_for_audit(cluster: &Cluster, text: &str) -> String {
 }
 
 #[test]
+fn another_origin_cannot_make_a_change_through_a_proxy_that_adds_the_token() {
+    // given such a proxy: a route to the remote admin listener
+    let mut cluster = Cluster::start(1, GATEWAY);
+    let https = enable_remote_admin(&mut cluster, "", "");
+    let token = ok(&cluster.run(&["operator", "add", "support", "--role", "billing"]));
+    std::fs::write(cluster.folder.path().join("support.token"), token).expect("written");
+    cluster.activate(&format!(
+        "upstreams:
+  admin:
+    endpoints: \"https://127.0.0.1:{https}\"
+    tls: {{ca: pki/ca.pem, server_name: localhost}}
+    credential: {{file: support.token}}
+routes: [{{name: console, match: {{path: /}}, upstream: admin, access: public}}]"
+    ));
+    let suspend = |site: &str| {
+        let headers = [("cookie", "session=1"), ("sec-fetch-site", site), ("sec-fetch-mode", "cors")];
+        request(cluster.nodes[0].http, "POST", "/v1/tenants/acme/suspend", &headers, "").expect("it runs")
+    };
+
+    // when a page on a subdomain sends a change, and then the console itself
+    let forged = suspend("same-site");
+    let own = suspend("same-origin");
+
+    // then only the console's change is made
+    assert!(forged.status == 403 && forged.body.contains("another origin"), "{forged:?}");
+    assert_eq!(own.status, 200, "{own:?}");
+}
+
+#[test]
 fn a_token_is_limited_by_its_role_and_every_change_is_audited() {
     // given a node with a remote admin listener
     let mut cluster = Cluster::start(1, GATEWAY);
