@@ -72,7 +72,7 @@ pub struct CertificateInfo {
     pub hosts: Vec<String>,
     /// The SHA-256 of the server's certificate in DER, in hexadecimal.
     pub fingerprint: Option<String>,
-    /// The same for the concatenated chain, so it also changes with an intermediate certificate.
+    /// The SHA-256 of the concatenated chain, which also changes with an intermediate certificate.
     pub chain_fingerprint: Option<String>,
     /// In Unix milliseconds.
     pub expires_ms: Option<u64>,

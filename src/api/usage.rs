@@ -118,7 +118,7 @@ pub struct UsageRow {
     /// The plans and limits that were replaced during the period, oldest first; at most the first and the
     /// last 15.
     pub earlier_terms: Vec<ReplacedTerms>,
-    /// The sum of grants and resets.
+    /// The sum of grants and resets, minus what was voided.
     pub granted: String,
     /// The cost of admitted requests, without `overage`.
     pub used: String,

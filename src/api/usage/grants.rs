@@ -151,7 +151,7 @@ pub struct GrantList {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Grant {
-    /// Null if it was made before cluster protocol 6. Its ID can still void it.
+    /// Null for a grant from before cluster protocol 6. The ID that its request had can still void it.
     pub id: Option<String>,
     /// The name of the quota.
     pub quota: String,
@@ -162,7 +162,7 @@ pub struct Grant {
     pub kind: GrantKind,
     /// The name of the period in which it can be spent.
     pub period: String,
-    /// Whether that period has ended.
+    /// Whether `period` has ended.
     pub expired: bool,
     /// The minute in which it was made, as in RFC 3339.
     pub created_at: String,
