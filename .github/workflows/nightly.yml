@@ -20,6 +20,8 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup default "$RUST_VERSION"
+      - name: Replay the scenarios
+        run: cargo run --locked --release -p quorumgate-simulation -- replay simulation/scenarios/*.yaml
       - name: Sweep seeds that no earlier run has used
         # A re-run keeps its number, and so its seeds. A rare event may be missing from any range of seeds.
         run: |

@@ -13,7 +13,7 @@ fn text(output: &Output) -> String {
 
 #[test]
 fn the_same_seed_gives_the_same_history() {
-    let compared = simulator(&["meta", "--seeds", "1", "--for", "9s", "--nodes", "2"]);
+    let compared = simulator(&["meta", "--seeds", "1", "--for", "9s", "--nodes", "3"]);
     assert!(compared.status.success(), "{}", text(&compared));
     assert!(text(&compared).starts_with("1 of 1 seeds identical"), "{}", text(&compared));
 }

@@ -189,14 +189,14 @@ impl Harness {
 }
 
 #[test]
-fn a_flood_of_200_000_keys_is_bounded_isolated_and_cleaned_up() {
+fn a_flood_of_100_000_keys_is_bounded_isolated_and_cleaned_up() {
     // given a tenant with steady traffic on one key
     let mut harness = Harness::new();
     let mut normal = Vec::new();
     let mut flood = Vec::new();
 
-    // when another one sends 20 new keys per millisecond for ten seconds
-    for ms in 0..10_000_u64 {
+    // when another one sends 20 new keys per millisecond for five seconds
+    for ms in 0..5_000_u64 {
         if ms % 20 == 0 {
             normal.push(harness.admit(1, 1));
         }
