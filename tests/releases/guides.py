@@ -60,7 +60,9 @@ def documented_configurations(tree: Path) -> Iterator[tuple[str, str]]:
 
         for block in YAML_BLOCK.finditer(text, start):
             keys = set(TOP_LEVEL_KEY.findall(block[1]))
-            if keys >= {"upstreams", "routes"} or keys >= {"name", "data", "cluster"}:
+            # Such a block continues an earlier one of its page.
+            lacks_issuers = "issuers: [" in block[1] and "issuers" not in keys
+            if (keys >= {"upstreams", "routes"} and not lacks_issuers) or keys >= {"name", "data", "cluster"}:
                 line = text.count("\n", 0, block.start()) + 1
                 yield f"{page.relative_to(tree)}:{line}", block[1]
 
@@ -69,8 +71,9 @@ def create_credentials(binary: Path, folder: Path) -> None:
     """Creates the secret and the certificates that the examples refer to."""
     (folder / "dev.secret").write_text(secrets.token_hex(32))
     nodes = [f"node-{number}" for number in range(1, 6)]
-    command = [str(binary), "pki", "--out", "pki", "--non-voter", *nodes]
-    subprocess.run(command, cwd=folder, stdout=subprocess.DEVNULL, check=True, timeout=TIMEOUT_SECONDS)
+    for arguments in [["--out", "pki", "--non-voter", *nodes], ["--out", ".", "gw-1"]]:
+        command = [str(binary), "pki", *arguments]
+        subprocess.run(command, cwd=folder, stdout=subprocess.DEVNULL, check=True, timeout=TIMEOUT_SECONDS)
 
 
 def are_valid(binary: Path, folder: Path, what: str, configurations: dict[str, str]) -> bool:
