@@ -20,7 +20,8 @@ const SIMULATOR: &str = "quorumgate-simulation";
 pub enum SimulatorError {
     #[error(
         "This command needs the program {SIMULATOR}, beside quorumgate or on the PATH. The Debian package \
-         includes it. In a clone of the repository, run `cargo install --locked --path simulation`."
+         includes it. In a clone of the repository, run `cargo build --workspace --bin {SIMULATOR}`. \
+         docs/start/install.md says how to install both programs."
     )]
     Missing,
     #[error(

@@ -16,7 +16,10 @@ fn the_simulator_gets_the_arguments_or_the_error_says_how_to_install_it() {
         (ran.status.code(), String::from_utf8([ran.stdout, ran.stderr].concat()).unwrap())
     };
     let (code, output) = simulate();
-    assert!(code == Some(2) && output.contains("cargo install --locked --path simulation"), "{output}");
+    assert!(
+        code == Some(2) && output.contains("cargo build --workspace --bin quorumgate-simulation"),
+        "{output}"
+    );
 
     // when a program of another version is there, then it runs after a warning
     symlink("/bin/echo", folder.path().join("quorumgate-simulation")).unwrap();
