@@ -1,5 +1,5 @@
 //! `final`: a final row never changes. A row becomes final once its period and its own requests have ended,
-//! whatever the requests of other keys do.
+//! whatever the requests of other keys do, unless those were admitted without a quorum.
 
 use api::usage::UsageRow;
 
@@ -74,8 +74,11 @@ fn count_long_requests(books: &Books<'_>, account: &Account<'_>, row: &UsageRow,
 fn finished(books: &Books<'_>, account: &Account<'_>) -> TrueNs {
     // Before protocol 6, a node reports the end of a period for all of its accounts at once.
     let is_shared = account.ended() < books.history.billing_from;
-    let keys = books.keys.values().filter(|key| is_shared || key.bucket == account.key.bucket);
-    let earlier =
-        keys.flat_map(|key| &key.entries).filter(|entry| entry.steps.start() <= account.steps().end());
+    let delaying = books.keys.values().flat_map(|key| {
+        let is_own = key.bucket == account.key.bucket;
+        // A request that a local share has admitted has no lease, so its node cannot settle any account.
+        key.entries.iter().filter(move |entry| is_shared || is_own || entry.may_be_local)
+    });
+    let earlier = delaying.filter(|entry| entry.steps.start() <= account.steps().end());
     earlier.map(|entry| entry.finished).fold(account.ended(), TrueNs::max)
 }
