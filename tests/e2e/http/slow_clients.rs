@@ -19,6 +19,8 @@ const LIMITS: &str = "limits: {head_timeout: 2s, idle_timeout: 2s, body_idle_tim
 const HEAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// On an idle machine, all clients are closed by then. The default timeouts are longer.
 const DEADLINE: Duration = Duration::from_secs(8);
+/// A body that keeps arriving meets no timeout, but `body_rate_min`, which applies only after this time.
+const RATE_GRACE: Duration = Duration::from_secs(30);
 /// The interval between polls of all clients of a kind, and between the bytes of a trickling client.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -37,6 +39,13 @@ struct Kind {
     says: &'static [u8],
     /// What it then sends at each poll.
     dribbles: &'static [u8],
+}
+
+impl Kind {
+    fn deadline(&self) -> Duration {
+        let trickles_body = self.says.starts_with(b"POST") && !self.dribbles.is_empty();
+        if trickles_body { RATE_GRACE + DEADLINE } else { DEADLINE }
+    }
 }
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -209,18 +218,16 @@ fn slow_clients_are_closed_in_time_and_do_not_affect_others() {
         let sieges: Vec<_> = KINDS
             .iter()
             .map(|kind| {
-                (
-                    kind.name,
-                    scope.spawn(|| hold_open(kind, if kind.tls { https } else { cluster.nodes[0].http })),
-                )
+                (kind, scope.spawn(|| hold_open(kind, if kind.tls { https } else { cluster.nodes[0].http })))
             })
             .collect();
-        let ends: Vec<_> = sieges.into_iter().map(|(name, siege)| (name, siege.join())).collect();
+        let ends: Vec<_> = sieges.into_iter().map(|(kind, siege)| (kind, siege.join())).collect();
         over.store(true, Ordering::Relaxed);
-        for (name, end) in ends {
+        for (kind, end) in ends {
+            let name = kind.name;
             let (first, last) = end.unwrap_or_else(|_| panic!("{name}: see above"));
             println!("{name}: {OF_EACH} closed, the first after {first:.1?}, the last after {last:.1?}");
-            check_speed!(last <= DEADLINE, "{name}: the last client was closed after {last:.1?}");
+            check_speed!(last <= kind.deadline(), "{name}: the last client was closed after {last:.1?}");
         }
     });
 
