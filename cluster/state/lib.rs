@@ -10,8 +10,9 @@
 //! | `ledger` | token buckets and leases for rate limits |
 //! | [`accounts`] | usage of calendar quotas, and concurrency slots |
 //! | `records` | API keys, revocations, operators, tenants, idempotency keys, audit trail, contracts, certificates, endpoint sets; how to add a record type |
-//! | `tenant_limits` | applies the tenants' settings and scheduled changes to the ledger and the accounts |
+//! | `tenant_limits` | applies the tenants' settings to the ledger and the accounts |
 //! | `key_limits` | does the same for the limits of API keys |
+//! | `scheduled_changes` | applies the tenants' scheduled changes when they are due |
 //! | [`snapshot`] | the whole state as plain data, in parts of bounded size |
 //! | `digest` | a fingerprint for detecting divergence between replicas |
 //! | `paged` | the copy-on-write map that makes cloning the state cheap |
@@ -52,6 +53,7 @@ pub mod proposal;
 mod records;
 pub mod replica;
 pub mod revisions;
+mod scheduled_changes;
 pub mod secret;
 pub mod snapshot;
 pub mod stored_json;
