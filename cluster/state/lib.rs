@@ -10,6 +10,7 @@
 //! | `ledger` | token buckets and leases for rate limits |
 //! | [`accounts`] | usage of calendar quotas, and concurrency slots |
 //! | `records` | API keys, revocations, operators, tenants, idempotency keys, audit trail, contracts, certificates, endpoint sets; how to add a record type |
+//! | `tenant_index` | the tenants' settings by hash |
 //! | `tenant_limits` | applies the tenants' settings to the ledger and the accounts |
 //! | `key_limits` | does the same for the limits of API keys |
 //! | `scheduled_changes` | applies the tenants' scheduled changes when they are due |
@@ -57,6 +58,7 @@ mod scheduled_changes;
 pub mod secret;
 pub mod snapshot;
 pub mod stored_json;
+mod tenant_index;
 mod tenant_limits;
 #[cfg(test)]
 mod tests;
@@ -92,6 +94,7 @@ use self::records::tenants::Tenants;
 use self::records::{EntryContext, Record, Records};
 pub use self::records::{audit, certificates, contracts, endpoint_sets, idempotency, keyring, tenants};
 use self::revisions::{RevisionHistory, RevisionNote};
+use self::tenant_index::TenantIndex;
 use crate::secret::SecretKey;
 
 /// The newest protocol version that this build supports. [`Feature`] lists what each version enables.
@@ -108,6 +111,7 @@ pub struct State {
     revisions: RevisionHistory,
     ledger: Ledger,
     records: Records,
+    tenant_index: TenantIndex,
     /// The cluster protocol. `None` stands for protocol 1.
     protocol: Option<u16>,
 }
@@ -341,12 +345,14 @@ impl State {
         let renamed = previous
             .as_ref()
             .and_then(|previous| self.tenants().with_renamed_quotas(previous, &document, self.accounts()));
-        let tenants = renamed.as_ref().unwrap_or(self.tenants());
+        let tenants = renamed.as_ref().map_or(&**self.tenants(), |(tenants, _)| tenants);
         let changed_limits = self
             .limits_under(&document, tenants, &identity.secret)
             .map_err(ConfigChangeError::InvalidLimit)?;
 
-        if let Some(mut tenants) = renamed {
+        let mut rewritten = Vec::new();
+        if let Some((mut tenants, ids)) = renamed {
+            rewritten = ids;
             tenants.changed_at = index;
             self.records.tenants = Arc::new(tenants);
         }
@@ -354,6 +360,8 @@ impl State {
         let revision = self.revisions.push(change, document, self.ledger.cluster_time(), protocol);
         Arc::make_mut(&mut self.records.contracts).retain(&self.revisions);
         self.derive_client_keys();
+        self.index_entries(previous.as_deref());
+        self.index_tenants(&rewritten);
 
         let mut key_overrides = Vec::new();
         if let Some(limits) = changed_limits {

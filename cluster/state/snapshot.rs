@@ -369,6 +369,7 @@ impl StateBuilder {
             revisions: RevisionHistory::default(),
             ledger,
             records: Records::default(),
+            tenant_index: Default::default(),
             protocol: None,
         };
         Ok(Self { state, history: VecDeque::new(), trial: None, tables: Vec::new(), table_parts: Vec::new() })
@@ -470,6 +471,7 @@ impl StateBuilder {
 
         state.ledger.add_missing_default_buckets();
         state.derive_client_keys();
+        state.index_all_tenants();
         Ok(state)
     }
 }

@@ -59,6 +59,8 @@ impl State {
 
     /// Must follow every change of these tenants' records.
     pub(crate) fn update_limits(&mut self, ids: &[&TenantId]) {
+        self.index_tenants(ids.iter().copied());
+
         let Some((secret, document)) = self.secret().zip(self.configuration()) else { return };
         let mut limits = EffectiveLimits::clone(self.ledger.effective_limits());
         for id in ids {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
-use config::ids::QuotaName;
+use config::ids::{QuotaName, TenantId};
 
 use super::{ScheduledChange, TenantRecord, Tenants};
 use crate::accounts::Accounts;
@@ -75,24 +75,26 @@ impl<'a> Renames<'a> {
 }
 
 impl Tenants {
-    /// The tenants after a change of the configuration from `before` to `after`. `None` if they stay the
-    /// same.
+    /// The tenants after a change of the configuration from `before` to `after`, and those whose record
+    /// has changed. `None` if they stay the same.
     pub(crate) fn with_renamed_quotas(
         &self,
         before: &GatewayConfiguration,
         after: &GatewayConfiguration,
         accounts: &Accounts,
-    ) -> Option<Self> {
+    ) -> Option<(Self, Vec<TenantId>)> {
         let renames = Renames::between(before, after, accounts);
         if renames.new_names.is_empty() {
             return None;
         }
 
         let mut tenants = self.clone();
+        let mut rewritten = Vec::new();
         for old in self.all() {
             let mut new = TenantRecord::clone(old);
             renames.record(&mut new);
             if new != **old {
+                rewritten.push(new.id.clone());
                 tenants.put(new);
             }
         }
@@ -107,6 +109,6 @@ impl Tenants {
             });
         }
 
-        (tenants.digest != self.digest).then_some(tenants)
+        (tenants.digest != self.digest).then_some((tenants, rewritten))
     }
 }
