@@ -98,6 +98,12 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
         .expect("versioned structs hold only what bincode writes")
 }
 
+/// Like [`encode`], without an allocation. `None` if `buffer` is too short.
+pub(crate) fn encode_into<'a, T: Serialize>(value: &T, buffer: &'a mut [u8]) -> Option<&'a [u8]> {
+    let len = bincode::serde::encode_into_slice(value, buffer, config::standard()).ok()?;
+    Some(&buffer[..len])
+}
+
 /// Decodes a versioned struct from a peer.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     read(bytes, config::standard().with_limit::<WIRE_BYTES_MAX>())

@@ -5,6 +5,8 @@ use std::hash::Hasher;
 use serde::Serialize;
 use siphasher::sip::SipHasher24;
 
+use crate::codec;
+
 /// Hashes numbers and bytes in a fixed order and width.
 #[derive(Clone, Debug)]
 pub(super) struct Digester(SipHasher24);
@@ -34,7 +36,15 @@ impl Digester {
     /// Hashes the stored form of a value. A default value adds nothing, so a state that does not use it keeps
     /// the digest that older releases compute.
     pub fn unless_default<T: Serialize + Default + PartialEq>(&mut self, value: &T) -> &mut Self {
-        if *value == T::default() { self } else { self.bytes(&crate::codec::encode(value)) }
+        if *value == T::default() {
+            return self;
+        }
+
+        // Every write of an account comes here, and nearly all values are short.
+        match codec::encode_into(value, &mut [0; 128]) {
+            Some(encoded) => self.bytes(encoded),
+            None => self.bytes(&codec::encode(value)),
+        }
     }
 
     pub fn finish(&self) -> u64 {

@@ -15,6 +15,7 @@
 //! | `key_limits` | does the same for the limits of API keys |
 //! | `scheduled_changes` | applies the tenants' scheduled changes when they are due |
 //! | [`snapshot`] | the whole state as plain data, in parts of bounded size |
+//! | `layouts` | the released layouts of snapshots, and their conversions; how to add a field |
 //! | `digest` | a fingerprint for detecting divergence between replicas |
 //! | `paged` | the copy-on-write map that makes cloning the state cheap |
 //!
@@ -42,6 +43,7 @@ mod digest;
 pub mod holder;
 pub mod ids;
 mod key_limits;
+mod layouts;
 pub mod leader;
 pub mod lease;
 pub(crate) mod ledger;

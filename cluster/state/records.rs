@@ -9,7 +9,7 @@
 //!    record is empty it must add nothing to the digest and write no snapshot part, so that older releases
 //!    compute the same bytes.
 //! 2. Append it to `records!`, and add an accessor to `State`.
-//! 3. Append a variant for its data to [`PartV1`].
+//! 3. Append a variant for its data to [`PartV1`], and declare its layout in `layouts/records.rs`.
 //! 4. Append a variant for its change to [`Command`](super::command::Command), `Outcome` and
 //!    `peer::message::log::CommandV1`. The compiler then asks for an arm in `State::apply`, and for the
 //!    protocol that introduces it in `Command::protocol`.

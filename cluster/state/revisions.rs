@@ -13,7 +13,7 @@ use world::UnixMs;
 use super::command::{ConfigChange, ConfigChangeError};
 use super::digest::Digester;
 use super::ids::{ClusterTime, Revision};
-use super::snapshot::format1;
+use super::layouts::format1;
 use super::stored_json::unpack;
 
 /// Who changed the configuration, and why.

@@ -6,8 +6,6 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use super::holders::{HolderRecord, Holders};
 use super::ids::{HolderId, Minute};
 use crate::ids::ClusterTime;
@@ -17,12 +15,11 @@ use crate::times::ns;
 /// does not show that a node is down.
 const MISSED_MINUTE_MIN: Duration = Duration::from_secs(30);
 
-/// This is also the layout in snapshots.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Absences {
-    holders: Vec<HolderId>,
+    pub(crate) holders: Vec<HolderId>,
     /// The calendar has not advanced since this time.
-    minute_began_at: ClusterTime,
+    pub(crate) minute_began_at: ClusterTime,
 }
 
 impl Absences {

@@ -13,7 +13,7 @@ use super::constraint::Demand;
 use super::grants::Leases;
 use super::ids::{AccountId, PeriodId};
 use super::quotas::AccountQuota;
-use super::receipts::{AdjustmentId, GrantEntry, Receipt};
+use super::receipts::{AdjustmentId, Receipt};
 use super::shares::owner;
 use crate::ids::{Key, LimitId};
 
@@ -44,11 +44,20 @@ impl Accounts {
         let is_reset = adjustment.kind == AdjustmentKind::Reset;
         let is_prepaid_credit = id.period == PeriodId::ENDLESS;
 
+        let mut receipt = Receipt {
+            id: None,
+            account: id,
+            amount,
+            is_reset,
+            applied_at: self.calendar.minute,
+            granted_before: 0,
+            voided: None,
+        };
+
         // These steps record the account's figures from before the grant.
-        let mut entry = GrantEntry::default();
         if self.has_billing {
-            entry.id = Some(adjustment.id.clone());
-            entry.granted_before = account.details().topped_up();
+            receipt.id = Some(adjustment.id.clone());
+            receipt.granted_before = account.details().topped_up();
             if is_reset {
                 // A reset is booked as a grant, but must not reduce the overage as a top-up does.
                 account.freeze_overage();
@@ -66,7 +75,6 @@ impl Accounts {
         self.update_constraint(quota, id, &mut account, Demand::Met);
         self.save(id, account);
 
-        let receipt = Receipt { account: id, amount, is_reset, applied_at: self.calendar.minute, entry };
         self.receipts.insert(receipt_id, receipt);
         Ok(Adjusted { account: id, amount, is_repeat: false })
     }
@@ -102,7 +110,7 @@ impl Accounts {
         let id = AdjustmentId::of(quota, id);
         let mut receipt = self.receipts.get(id).cloned().ok_or(AdjustError::UnknownGrant)?;
         let account = receipt.account;
-        if let Some((_, amount)) = receipt.entry.voided {
+        if let Some((_, amount)) = receipt.voided {
             return Ok(Adjusted { account, amount, is_repeat: true });
         }
         if receipt.is_reset {
@@ -117,15 +125,15 @@ impl Accounts {
         self.change_granted(account, |granted| granted - amount);
 
         // Each newer grant records the sum of the grants before it, which has just shrunk.
-        let granted_with_this = receipt.entry.granted_before + receipt.amount;
+        let granted_with_this = receipt.granted_before + receipt.amount;
         let is_newer =
-            |grant: &Receipt| grant.account == account && grant.entry.granted_before >= granted_with_this;
+            |grant: &Receipt| grant.account == account && grant.granted_before >= granted_with_this;
         for (newer_id, mut newer) in self.receipts.grants_where(is_newer) {
-            newer.entry.granted_before -= amount;
+            newer.granted_before -= amount;
             self.receipts.insert(newer_id, newer);
         }
 
-        receipt.entry.voided = Some((self.calendar.minute, amount));
+        receipt.voided = Some((self.calendar.minute, amount));
         self.receipts.insert(id, receipt);
         Ok(Adjusted { account, amount, is_repeat: false })
     }
@@ -171,7 +179,7 @@ impl Accounts {
             // The grant becomes the newest one of the current account.
             receipt.account = current;
             receipt.applied_at = minute;
-            receipt.entry.granted_before = self.topped_up(current);
+            receipt.granted_before = self.topped_up(current);
 
             self.change_granted_or_create(current, future, |granted| granted.saturating_add(amount));
             self.change_granted(future, |granted| granted - amount);
@@ -186,7 +194,7 @@ impl Accounts {
         for (id, mut receipt) in self.receipts.grants_where(|_| true).into_iter().rev() {
             let total = totals.entry(receipt.account).or_insert_with(|| self.topped_up(receipt.account));
             *total = total.saturating_sub(receipt.amount);
-            receipt.entry.granted_before = *total;
+            receipt.granted_before = *total;
             self.receipts.insert(id, receipt);
         }
     }

@@ -6,7 +6,6 @@
 //! time.
 
 use config::period::Cycle;
-use serde::{Deserialize, Serialize};
 
 use super::ids::{AccountId, Minute, PeriodId};
 use super::overrides::TenantOverride;
@@ -15,10 +14,9 @@ use super::quotas::AccountQuota;
 /// A tenant has at most one move for each period, and a quota keeps up to 400 periods.
 const MOVES_MAX: usize = 512;
 
-/// A period during which the anchor changed, a closed period, or the successor of a closed period. This is
-/// also the layout in snapshots.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct MovedPeriod {
+/// A period during which the anchor changed, a closed period, or the successor of a closed period.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct MovedPeriod {
     /// The period in the IDs of its accounts.
     pub id: PeriodId,
     pub bounds: PeriodId,
@@ -29,7 +27,7 @@ pub(super) struct MovedPeriod {
 impl TenantOverride {
     /// The real bounds of the period in an account's ID.
     pub(super) fn bounds(&self, period: PeriodId) -> PeriodId {
-        match self.billing.moves.iter().rfind(|moved| moved.id == period) {
+        match self.moves.iter().rfind(|moved| moved.id == period) {
             Some(moved) => moved.bounds,
             None => period,
         }
@@ -38,7 +36,7 @@ impl TenantOverride {
     /// Gives the current period another end. A second change within one period updates the record of the
     /// first.
     pub(super) fn move_end(&mut self, id: PeriodId, end: Minute, cycle_before: Cycle) {
-        let moves = &mut self.billing.moves;
+        let moves = &mut self.moves;
         let earlier_move = moves.pop_if(|last| last.id == id);
         let mut moved = earlier_move.unwrap_or(MovedPeriod { id, bounds: id, cycle_before });
         moved.bounds = moved.bounds.ending_at(end);
@@ -56,7 +54,7 @@ impl AccountQuota {
 
     /// The period in the IDs of a tenant's current accounts. `None` if the calendar is unknown.
     pub fn current_period(&self, tenant: &TenantOverride, minute: Minute) -> Option<PeriodId> {
-        match tenant.billing.moves.last() {
+        match tenant.moves.last() {
             Some(moved) if !moved.bounds.has_ended_by(minute) => Some(moved.id),
             _ => self.current_of_cycle(tenant.cycle, minute),
         }
@@ -64,7 +62,7 @@ impl AccountQuota {
 
     /// The period in the IDs of a tenant's accounts at a past minute, under the current time zone.
     pub fn past_period(&self, tenant: &TenantOverride, minute: Minute) -> PeriodId {
-        match tenant.billing.moves.iter().find(|moved| !moved.bounds.has_ended_by(minute)) {
+        match tenant.moves.iter().find(|moved| !moved.bounds.has_ended_by(minute)) {
             Some(moved) if moved.bounds.start() <= minute => moved.id,
             // The minute precedes this change of the anchor.
             Some(moved) => self.period_at(minute, moved.cycle_before).into(),
@@ -97,21 +95,21 @@ impl AccountQuota {
         let Some(end) = period_of_new_cycle.end() else { return };
 
         if is_unused {
-            tenant.billing.moves = vec![MovedPeriod { id, bounds: period_of_new_cycle, cycle_before: cycle }];
+            tenant.moves = vec![MovedPeriod { id, bounds: period_of_new_cycle, cycle_before: cycle }];
         } else {
             tenant.move_end(id, end, cycle_before);
         }
 
         // A moved period can be longer than a regular one. The sweep keeps crashed holders and removed quotas
         // for the length of the longest period.
-        self.history.moved_length_max = self.history.moved_length_max.max(end - id.start());
+        self.schedule.moved_length_max = self.schedule.moved_length_max.max(end - id.start());
     }
 
     /// After the calendar was set back to `minute`: repeats the anchor changes of later periods in the
     /// current one.
     pub fn set_moves_back(&mut self, minute: Minute) {
         let is_later = |moved: &MovedPeriod| moved.id.start() > minute;
-        let affected = self.overrides.iter().filter(|(_, tenant)| tenant.billing.moves.iter().any(is_later));
+        let affected = self.overrides.iter().filter(|(_, tenant)| tenant.moves.iter().any(is_later));
         let affected: Vec<_> = affected.cloned().collect();
 
         for (hash, mut tenant) in affected {
@@ -121,7 +119,7 @@ impl AccountQuota {
 
             // Undo the later changes, newest first, and then switch to the latest cycle in one step.
             let latest_cycle = tenant.cycle;
-            while let Some(moved) = tenant.billing.moves.pop_if(|moved| moved.id.start() > begun_until) {
+            while let Some(moved) = tenant.moves.pop_if(|moved| moved.id.start() > begun_until) {
                 tenant.cycle = moved.cycle_before;
             }
             let is_unused = false;

@@ -89,6 +89,6 @@ impl Accounts {
 
     /// Accounts of the quota's periods that end by this minute may have been deleted.
     pub fn expired_until(&self, quota: LimitId) -> Option<Minute> {
-        self.quotas.get(quota).map(|quota| quota.schedule.kept_after.max(quota.history.deleted_until))
+        self.quotas.get(quota).map(|quota| quota.schedule.kept_after.max(quota.schedule.deleted_until))
     }
 }

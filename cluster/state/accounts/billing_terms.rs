@@ -2,7 +2,6 @@
 
 use config::ids::PlanName;
 use config::quota::{LimitValue, Quota};
-use serde::{Deserialize, Serialize};
 
 use super::account::Account;
 use super::ids::Minute;
@@ -15,10 +14,10 @@ use crate::ids::Key;
 const EARLIER_TERMS_MAX: usize = 16;
 
 /// Amounts are in the ledger's unit of the quota.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Terms {
     pub plan: Option<PlanName>,
-    pub(super) limit: u64,
+    pub(crate) limit: u64,
     /// Set for a soft limit.
     pub included: Option<u64>,
 }
@@ -45,7 +44,7 @@ impl Terms {
 }
 
 /// Terms that were replaced during the account's period.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EarlierTerms {
     pub terms: Terms,
     pub until: Minute,
@@ -57,7 +56,7 @@ impl TenantOverride {
     /// The terms of the period that ended at `end`, if they were recorded before a change.
     fn recorded_terms(&self, end: Minute) -> Option<&Terms> {
         let closed = self.closed.iter().map(|closed| (closed.end, &closed.terms));
-        let previous = self.billing.previous.as_deref().map(|(until, terms)| (*until, terms));
+        let previous = self.previous.as_deref().map(|(until, terms)| (*until, terms));
 
         let later = closed.chain(previous).filter(|(until, _)| *until >= end);
         later.min_by_key(|(until, _)| *until).map(|(_, terms)| terms)
@@ -77,7 +76,7 @@ impl Accounts {
         let api_key = quota.overrides.of(key.value);
         match (api_key.recorded_terms(end), api_key.limit) {
             (Some(recorded), _) => Terms { plan: terms.plan, ..*recorded },
-            (None, Some(limit)) => Terms { plan: terms.plan, limit, included: api_key.billing.included },
+            (None, Some(limit)) => Terms { plan: terms.plan, limit, included: api_key.included },
             (None, None) => terms,
         }
     }
@@ -85,23 +84,17 @@ impl Accounts {
 
 impl Account {
     pub(super) fn terms(&self) -> Terms {
-        let billing = self.billing();
-        Terms { plan: billing.plan.clone(), limit: self.limit, included: billing.included }
+        Terms { plan: self.plan.clone(), limit: self.limit, included: self.included }
     }
 
     pub(super) fn has_soft_limit(&self) -> bool {
-        self.billing().included.is_some()
+        self.included.is_some()
     }
 
     pub(super) fn set_terms(&mut self, terms: Terms) {
+        self.plan = terms.plan;
         self.limit = terms.limit;
-
-        // `billing_mut` may allocate, so it is called only for a new plan or included amount.
-        if terms != self.terms() {
-            let billing = self.billing_mut();
-            billing.plan = terms.plan;
-            billing.included = terms.included;
-        }
+        self.included = terms.included;
     }
 
     /// Adds the current terms and the bill so far to `earlier_terms`, if `new` differs. It does not set
@@ -115,7 +108,7 @@ impl Account {
         }
 
         let billed = self.billed();
-        let earlier = &mut self.billing_mut().earlier_terms;
+        let earlier = &mut self.details_mut().earlier_terms;
         if earlier.len() == EARLIER_TERMS_MAX {
             // The terms with which the account began are always kept.
             earlier.remove(1);

@@ -3,8 +3,6 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use super::Accounts;
 use super::change::CalendarChange;
 use super::ids::Minute;
@@ -14,8 +12,8 @@ use crate::times::ns;
 /// A larger step, in minutes, is a [`CalendarJump`].
 const STEP_MAX: Minute = 60;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Calendar {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Calendar {
     /// 0 until the leader has written it.
     pub minute: Minute,
     /// The periods that end by this minute are settled. It is never ahead of `minute`.
@@ -24,7 +22,7 @@ pub(super) struct Calendar {
 }
 
 /// A step of more than an hour: the cluster was down, or most of its clocks are wrong.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CalendarJump {
     pub from: Minute,
     pub to: Minute,

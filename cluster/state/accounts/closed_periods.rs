@@ -5,7 +5,6 @@
 //! settled it, and the usual rules of finality cover whatever a node admits before it learns of the change.
 
 use config::period::{Period, PeriodKind, TimeZone};
-use serde::{Deserialize, Serialize};
 
 use super::Accounts;
 use super::anchors::MovedPeriod;
@@ -25,8 +24,8 @@ const MOVES_MAX: usize = 400;
 /// For how many minutes a request without an ID counts as a repetition of an equal one.
 const REPEAT_WINDOW: Minute = 60;
 
-/// Recognizes a repeated request. This is also the layout in snapshots.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Recognizes a repeated request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClosureFingerprint {
     /// The hash of the operator's idempotency key.
     pub(crate) id: Option<u64>,
@@ -34,15 +33,14 @@ pub struct ClosureFingerprint {
     pub(crate) settings: u64,
 }
 
-/// This is also the layout in snapshots.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClosedPeriod {
     /// The period in the IDs of its accounts.
-    pub(super) id: PeriodId,
-    pub(super) end: Minute,
+    pub(crate) id: PeriodId,
+    pub(crate) end: Minute,
     /// The tenant's terms at the closure, for accounts whose first report is still on its way.
-    pub(super) terms: Terms,
-    request: ClosureFingerprint,
+    pub(crate) terms: Terms,
+    pub(crate) request: ClosureFingerprint,
 }
 
 /// Why a period was not closed. Nothing has changed.
@@ -148,7 +146,7 @@ impl Accounts {
         if bounds.start() >= self.calendar.minute + LEAD_MAX {
             return Err(CloseError::TooOften);
         }
-        if quota.overrides.of(key.tenant).billing.moves.len() >= MOVES_MAX {
+        if quota.overrides.of(key.tenant).moves.len() >= MOVES_MAX {
             return Err(CloseError::TooMany);
         }
 
@@ -183,7 +181,7 @@ impl Accounts {
         let terms = quota.terms(key, &tenant);
         tenant.closed.push(ClosedPeriod { id, end, terms, request });
         tenant.move_end(id, end, tenant.cycle);
-        tenant.billing.moves.push(MovedPeriod { id: next, bounds: next, cycle_before: tenant.cycle });
+        tenant.moves.push(MovedPeriod { id: next, bounds: next, cycle_before: tenant.cycle });
         quota.overrides.set(key.tenant, tenant);
     }
 }

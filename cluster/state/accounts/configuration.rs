@@ -13,7 +13,7 @@ use config::quota::{KeyPart, LimitValue, OnCrash, Quota, QuotaKind};
 use super::Accounts;
 use super::billing_terms::Terms;
 use super::ids::PeriodId;
-use super::overrides::{Overrides, TenantBilling, TenantOverride};
+use super::overrides::{Overrides, TenantOverride};
 use super::quotas::{AccountQuota, Schedule};
 use super::sweep::SWEEP_LARGE;
 use crate::State;
@@ -203,11 +203,11 @@ impl Accounts {
         let old = quota.overrides.of(key.value);
         let mut new = TenantOverride::default();
         if self.has_subscriptions() {
-            new.billing.previous.clone_from(&old.billing.previous);
+            new.previous.clone_from(&old.previous);
         }
         if let Some(terms) = limit.and_then(|limit| Terms::of(&quota.definition, limit)) {
             new.limit = Some(terms.limit);
-            new.billing.included = terms.included;
+            new.included = terms.included;
         }
         if new == *old {
             return;
@@ -218,8 +218,7 @@ impl Accounts {
             && let Some(previous_end) = self.current_bounds(key).map(PeriodId::start)
             && previous_end > self.settled_until()
         {
-            new.billing.previous =
-                Some(Box::new((previous_end, self.terms_at_end(quota, key, previous_end))));
+            new.previous = Some(Box::new((previous_end, self.terms_at_end(quota, key, previous_end))));
         }
 
         if let Some(quota) = self.quotas.get_mut(key.limit) {
@@ -251,11 +250,10 @@ impl Accounts {
             // Those are the terms before the first change in the current period.
             let previous_end = current_period.start();
             let is_previous_settled = previous_end <= self.calendar.final_until;
-            let has_previous_terms =
-                old.billing.previous.as_deref().is_some_and(|(end, _)| *end == previous_end)
-                    || old.closed.last().is_some_and(|closed| closed.end == previous_end);
+            let has_previous_terms = old.previous.as_deref().is_some_and(|(end, _)| *end == previous_end)
+                || old.closed.last().is_some_and(|closed| closed.end == previous_end);
             if !is_previous_settled && !has_previous_terms {
-                new.billing.previous = Some(Box::new((previous_end, quota.terms(key, old))));
+                new.previous = Some(Box::new((previous_end, quota.terms(key, old))));
             }
 
             if new.cycle != old.cycle {
@@ -293,13 +291,10 @@ fn updated_override(
     };
 
     TenantOverride {
+        plan: plan.map(|plan| plan.name.clone()),
         limit: terms.as_ref().map(|terms| terms.limit),
+        included: terms.and_then(|terms| terms.included),
         cycle,
-        closed: old.closed.clone(),
-        billing: TenantBilling {
-            plan: plan.map(|plan| plan.name.clone()),
-            included: terms.and_then(|terms| terms.included),
-            ..old.billing.clone()
-        },
+        ..old.clone()
     }
 }

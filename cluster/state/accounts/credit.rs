@@ -104,8 +104,8 @@ impl Accounts {
 
         let own = cost - paid;
         self.book(quota, account, &item.with_cost(own));
-        let billing = account.billing_mut();
-        billing.paid_by_credit = billing.paid_by_credit.saturating_add(paid);
+        let details = account.details_mut();
+        details.paid_by_credit = details.paid_by_credit.saturating_add(paid);
 
         credit.booking.models = item.models.beyond(own);
         Some(credit)

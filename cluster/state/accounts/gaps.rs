@@ -1,17 +1,14 @@
 //! Gaps in the usage records. A cluster that was restored or recovered may lack the latest reports, so the
 //! usage rows of the affected periods are marked as possibly incomplete.
 
-use serde::{Deserialize, Serialize};
-
 use super::Accounts;
 use super::ids::{Minute, PeriodId};
 
 /// Beyond this number, the two oldest gaps are merged.
 const GAPS_MAX: usize = 64;
 
-/// A time whose usage may be missing, because the cluster was restored or recovered. This is also the layout
-/// in snapshots.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A time whose usage may be missing, because the cluster was restored or recovered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
     /// Periods that ended by this minute were settled in the surviving data.
     pub from: Minute,

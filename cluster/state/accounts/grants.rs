@@ -66,7 +66,7 @@ impl Accounts {
         let account = receipt.account;
         Some(GrantRow {
             cursor,
-            id: receipt.entry.id.clone(),
+            id: receipt.id.clone(),
             account,
             bounds: self.bounds(account),
             quota: Arc::clone(&self.quotas.get(account.key.limit)?.definition),
@@ -75,7 +75,7 @@ impl Accounts {
             applied_at: receipt.applied_at,
             amount: receipt.amount,
             left: self.unspent_of_grant(receipt, Leases::CountAsUnspent),
-            voided: receipt.entry.voided,
+            voided: receipt.voided,
         })
     }
 
@@ -102,7 +102,7 @@ impl Accounts {
 
         // Grants are spent oldest first. If 70 are unspent and newer grants total 50, this grant has 20 left.
         let all_grants = account.details().topped_up();
-        let newer_grants = all_grants.saturating_sub(receipt.entry.granted_before + receipt.net());
+        let newer_grants = all_grants.saturating_sub(receipt.granted_before + receipt.net());
         let left = clamp_to_u64(unspent - i128::from(newer_grants));
         left.min(receipt.net()).min(all_grants)
     }

@@ -3,8 +3,6 @@
 //! Silence does not end a holder, so a node that was partitioned can still report its usage. A holder counts
 //! as crashed when its node's next process registers, or when its node is removed from the cluster.
 
-use serde::{Deserialize, Serialize};
-
 use super::change::Registration;
 use super::ids::{HolderId, Minute, PeriodId};
 use crate::digest::Digester;
@@ -18,8 +16,7 @@ const CRASHED_MAX: usize = 256;
 /// must not fill it.
 const NON_VOTER_DRAWS_MAX: usize = 30;
 
-/// This is also the layout in snapshots.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HolderRecord {
     pub id: HolderId,
     pub node: RaftId,
@@ -67,11 +64,11 @@ impl HolderRecord {
     }
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Holders {
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Holders {
     /// Sorted by ID.
-    records: Vec<HolderRecord>,
-    last_id: HolderId,
+    pub records: Vec<HolderRecord>,
+    pub last_id: HolderId,
 }
 
 impl Holders {

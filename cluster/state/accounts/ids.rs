@@ -106,7 +106,7 @@ impl AccountId {
         [self.key.limit.0, self.key.tenant, self.key.value, self.period.to_bits()]
     }
 
-    pub(super) fn digest(self, into: &mut Digester) {
+    pub(crate) fn digest(self, into: &mut Digester) {
         for number in self.numbers() {
             into.number(number);
         }

@@ -33,7 +33,7 @@ pub struct LocalReport {
     pub items: Vec<ReportItem>,
 }
 
-/// The last applied [`LocalReport::seq`] of each journal, oldest first. This is also the layout in snapshots.
+/// The last applied [`LocalReport::seq`] of each journal, oldest first.
 pub(super) type BookedJournals = Arc<Vec<(u128, u64)>>;
 
 impl Accounts {

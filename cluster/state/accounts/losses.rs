@@ -5,7 +5,6 @@
 //! so `on_crash` decides about that.
 
 use config::quota::{OnCrash, Quota};
-use serde::{Deserialize, Serialize};
 
 use super::Accounts;
 use super::change::ReportItem;
@@ -17,15 +16,15 @@ pub(super) fn is_forgiving(definition: &Quota) -> bool {
     definition.on_crash == Some(OnCrash::Forgive)
 }
 
-/// The losses of requests that were settled from protocol 9. This is also the layout in snapshots.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// The losses of requests that were settled from protocol 9.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SettledLosses {
-    waived: u64,
-    deducted: u64,
+    pub(crate) waived: u64,
+    pub(crate) deducted: u64,
 }
 
 impl SettledLosses {
-    pub(super) const NONE: Self = Self { waived: 0, deducted: 0 };
+    pub(crate) const NONE: Self = Self { waived: 0, deducted: 0 };
 
     /// `waived` is a part of `lost`.
     pub(crate) fn add(&mut self, lost: u64, waived: u64) {

@@ -87,8 +87,8 @@ impl AccountCommand {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum EventState {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EventState {
     Idle,
     Due,
     Delivered,
@@ -115,23 +115,22 @@ impl EventState {
 }
 
 /// A rejected request: its amount, and what remained in the account at that time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Shortfall {
-    amount: u64,
-    remaining: u64,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Shortfall {
+    pub amount: u64,
+    pub remaining: u64,
 }
 
-/// This is also the layout in snapshots.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Events {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Events {
     /// See [`Notice::round`].
-    round: u32,
+    pub round: u32,
     /// What was consumed before the last reset, or the last top-up of prepaid credit. Thresholds are shares
     /// of the rest.
-    baseline: u64,
-    shortfall: Option<Shortfall>,
-    exhausted: EventState,
-    finalized: EventState,
+    pub baseline: u64,
+    pub shortfall: Option<Shortfall>,
+    pub exhausted: EventState,
+    pub finalized: EventState,
 }
 
 impl Events {
@@ -167,7 +166,7 @@ impl Accounts {
         let quota = self.quotas.get(id.key.limit)?;
         let account = self.store.get(id)?;
         let row = self.usage_of(id)?;
-        let state = account.billing().events;
+        let state = account.details().events;
 
         let thresholds = self.due_thresholds(quota, id, account);
         let mut events: Vec<_> = thresholds.into_iter().map(UsageEvent::Threshold).collect();
@@ -186,7 +185,7 @@ impl Accounts {
         let details = account.details();
 
         // A rejection at 60 % of the limit announces a threshold of 100 %, but skips a threshold of 80 %.
-        let has_rejection = account.billing().events.shortfall.is_some();
+        let has_rejection = account.details().events.shortfall.is_some();
         let reached_by_usage =
             if has_rejection { self.reached_share(quota, id, account) } else { details.reached };
         let is_due = |threshold: &Threshold| {
@@ -219,7 +218,7 @@ impl Accounts {
         }
 
         // Thresholds count from the last reset, or the last top-up of prepaid credit.
-        let baseline = i128::from(account.billing().events.baseline);
+        let baseline = i128::from(account.details().events.baseline);
         let total = i128::from(account.covered()) - baseline;
         let consumed = self.consumed(quota, id, account) - baseline;
         if consumed <= 0 {
@@ -233,7 +232,7 @@ impl Accounts {
 
     /// Lets the thresholds count from the account's current usage.
     pub(super) fn restart_thresholds(&self, quota: &AccountQuota, id: AccountId, account: &mut Account) {
-        account.billing_mut().events.baseline =
+        account.details_mut().events.baseline =
             u64::try_from(self.consumed(quota, id, account)).unwrap_or(UNLIMITED);
     }
 
@@ -264,7 +263,7 @@ impl Accounts {
         }
 
         // An exhausted key counts as 100 %, even if a remainder is left that its requests do not fit into.
-        let mut events = account.billing().events;
+        let mut events = account.details().events;
         let is_exhausted = self.update_exhaustion(quota, id, account, &mut events);
         if is_exhausted {
             reached = reached.max(highest_share(quota, |share| share <= Threshold::WHOLE));
@@ -278,9 +277,9 @@ impl Accounts {
             events.round = events.round.wrapping_add(1);
         }
 
-        // `billing_mut` and `details_mut` may allocate, so only changes are written.
-        if events != account.billing().events {
-            account.billing_mut().events = events;
+        // `details_mut` may allocate, so only changes are written.
+        if events != account.details().events {
+            account.details_mut().events = events;
         }
         if reached != reached_before {
             let details = account.details_mut();
@@ -320,9 +319,9 @@ impl Accounts {
 
     /// Makes the event of a final account due, or withdraws it if the quota no longer wants it.
     pub(super) fn update_final_event(quota: &AccountQuota, account: &mut Account) {
-        match (account.billing().events.finalized, quota.definition.notify_final) {
-            (EventState::Idle, true) => account.billing_mut().events.finalized = EventState::Due,
-            (EventState::Due, false) => account.billing_mut().events.finalized = EventState::Idle,
+        match (account.details().events.finalized, quota.definition.notify_final) {
+            (EventState::Idle, true) => account.details_mut().events.finalized = EventState::Due,
+            (EventState::Due, false) => account.details_mut().events.finalized = EventState::Idle,
             _ => {}
         }
     }
@@ -348,7 +347,7 @@ impl Accounts {
         }
 
         // One recorded rejection is enough.
-        self.store.get(position.id).is_none_or(|account| account.billing().events.shortfall.is_none())
+        self.store.get(position.id).is_none_or(|account| account.details().events.shortfall.is_none())
     }
 
     /// Records a rejected request of `amount`, unless it would fit by now or the account has a shortfall.
@@ -361,7 +360,7 @@ impl Accounts {
     ) {
         let remaining = clamp_to_u64(self.balance(quota, id, account).remaining);
         if remaining < amount {
-            account.billing_mut().events.shortfall.get_or_insert(Shortfall { amount, remaining });
+            account.details_mut().events.shortfall.get_or_insert(Shortfall { amount, remaining });
         }
     }
 
@@ -375,12 +374,12 @@ impl Accounts {
     pub(super) fn mark_delivered(&mut self, mark: &Delivered) {
         let Some(stored) = self.store.get(mark.account) else { return };
         // A delivery from an earlier round must not suppress the events that were enabled again since.
-        if stored.billing().events.round != mark.round {
+        if stored.details().events.round != mark.round {
             return;
         }
 
         let mut account = stored.clone();
-        let events = &mut account.billing_mut().events;
+        let events = &mut account.details_mut().events;
         if mark.has_exhausted {
             events.exhausted.mark_delivered();
         }

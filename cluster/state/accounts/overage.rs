@@ -18,7 +18,7 @@ impl Account {
 
     /// How much can be used without overage: the included amount, or else the limit, plus grants.
     pub(super) fn covered(&self) -> u64 {
-        let included = self.billing().included.unwrap_or(self.limit);
+        let included = self.included.unwrap_or(self.limit);
         included.saturating_add(self.details().granted)
     }
 
@@ -26,13 +26,13 @@ impl Account {
     pub(super) fn overage(&self) -> u64 {
         // Holders classify overage themselves only for concurrency limits, and before protocol 6.
         let reported = self.details().overage;
-        let computed = self.billing().overage_before_reset + self.overage_since_reset();
+        let computed = self.details().overage_before_reset + self.overage_since_reset();
         reported.saturating_add(computed)
     }
 
     /// An upgrade or a top-up reduces the overage, but a downgrade never turns earlier usage into overage.
     fn overage_since_reset(&self) -> u64 {
-        let uncovered_when_booked = self.billing().excess;
+        let uncovered_when_booked = self.details().excess;
         let uncovered_now = self.used.saturating_sub(self.covered());
         uncovered_when_booked.min(uncovered_now)
     }
@@ -41,9 +41,9 @@ impl Account {
     /// otherwise reduce the overage as a top-up does.
     pub(super) fn freeze_overage(&mut self) {
         let overage = self.overage_since_reset();
-        let billing = self.billing_mut();
-        billing.overage_before_reset += overage;
-        billing.excess = 0;
+        let details = self.details_mut();
+        details.overage_before_reset += overage;
+        details.excess = 0;
     }
 
     /// Adds `amount` to the bill of a calendar quota, and records the part that is not covered.
@@ -69,18 +69,18 @@ impl Account {
     /// The overage of a dry run (shadow mode) is not invoiced, so it is never added to real overage. If an
     /// account gets both kinds, only the real one stays overage, and the dry run counts as ordinary usage.
     fn add_excess(&mut self, amount: u64, is_shadow_overage: bool) {
-        let billing = self.billing_mut();
+        let details = self.details_mut();
         let has_real_overage =
-            !billing.is_shadow_overage && (billing.excess > 0 || billing.overage_before_reset > 0);
+            !details.is_shadow_overage && (details.excess > 0 || details.overage_before_reset > 0);
         if is_shadow_overage && has_real_overage {
             return;
         }
 
-        if billing.is_shadow_overage != is_shadow_overage {
-            billing.is_shadow_overage = is_shadow_overage;
-            billing.excess = 0;
-            billing.overage_before_reset = 0;
+        if details.is_shadow_overage != is_shadow_overage {
+            details.is_shadow_overage = is_shadow_overage;
+            details.excess = 0;
+            details.overage_before_reset = 0;
         }
-        billing.excess += amount;
+        details.excess += amount;
     }
 }

@@ -2,59 +2,40 @@
 
 use config::ids::PlanName;
 use config::period::Cycle;
-use serde::{Deserialize, Serialize};
 
 use super::anchors::MovedPeriod;
 use super::billing_terms::Terms;
 use super::closed_periods::ClosedPeriod;
 use super::ids::Minute;
-use crate::digest::Digester;
 use crate::paged::Paged;
 
 const PAGES: usize = 1 << 10;
 
-/// This is also the layout in snapshots.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TenantOverride {
-    pub(super) limit: Option<u64>,
-    pub(super) cycle: Cycle,
-    /// Snapshots store it beside the override.
-    #[serde(skip)]
-    pub(super) billing: TenantBilling,
-    /// Oldest first. Snapshots store them separately.
-    #[serde(skip)]
-    pub(super) closed: Vec<ClosedPeriod>,
-}
-
-/// What an override records from protocol 6. This is also the layout in snapshots.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TenantBilling {
-    pub(super) plan: Option<PlanName>,
-    /// The included amount, if [`TenantOverride::limit`] is a soft limit.
-    pub(super) included: Option<u64>,
+/// How one tenant, or one API key, differs from the defaults of a quota.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TenantOverride {
+    pub plan: Option<PlanName>,
+    pub limit: Option<u64>,
+    /// The included amount, if `limit` is a soft limit.
+    pub included: Option<u64>,
+    pub cycle: Cycle,
     /// The end of the previous period and its terms, for accounts whose first report is still on its way.
-    pub(super) previous: Option<Box<(Minute, Terms)>>,
+    pub previous: Option<Box<(Minute, Terms)>>,
     /// Oldest first.
-    pub(super) moves: Vec<MovedPeriod>,
+    pub moves: Vec<MovedPeriod>,
+    /// Oldest first.
+    pub closed: Vec<ClosedPeriod>,
 }
 
 static NO_OVERRIDE: TenantOverride = TenantOverride {
+    plan: None,
     limit: None,
+    included: None,
     cycle: Cycle(0),
-    billing: TenantBilling { plan: None, included: None, previous: None, moves: Vec::new() },
+    previous: None,
+    moves: Vec::new(),
     closed: Vec::new(),
 };
-
-impl TenantOverride {
-    fn digest(&self, tenant: u64) -> u64 {
-        let mut digester = Digester::new();
-        digester.number(tenant).number(self.cycle.0.into());
-        if let Some(limit) = self.limit {
-            digester.number(limit);
-        }
-        digester.unless_default(&self.billing).unless_default(&self.closed).finish()
-    }
-}
 
 /// The overrides of one quota, by tenant hash. Those of API keys are stored by the value of their quota key.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,8 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-
 use super::Accounts;
 use super::balance::{Balance, Position, clamp_to_u64};
 use super::credit::Credit;
@@ -21,11 +19,10 @@ use crate::paged::Paged;
 /// Only an account with open requests at its limit has a pledge.
 const PAGES: usize = 1 << 10;
 
-/// This is also the layout in snapshots.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pledge {
-    pub(super) credit: Key,
-    pub(super) amount: u64,
+    pub(crate) credit: Key,
+    pub(crate) amount: u64,
 }
 
 impl Pledge {

@@ -8,43 +8,37 @@ use std::sync::Arc;
 
 use config::period::{Cycle, Period, PeriodKind};
 use config::quota::{Quota, QuotaKind};
-use serde::{Deserialize, Serialize};
 
 use super::billing_terms::Terms;
 use super::ids::{Minute, PeriodId};
 use super::overrides::{Overrides, TenantOverride};
 use crate::digest::Digester;
 use crate::ids::{Key, LimitId};
+use crate::layouts::quota::QuotaHistoryV1;
 
 pub(super) const DAY: Minute = 24 * 60;
 
-/// The replicated dates of a quota. This is also the layout in snapshots.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Schedule {
+/// The replicated dates of a quota.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Schedule {
     /// The current period for each anchor. It is stored and not derived, so that a change of the time zone or
     /// of its rule takes effect with the next period, and does not reset usage. Empty until the calendar is
     /// known.
-    current: Vec<PeriodId>,
+    pub current: Vec<PeriodId>,
     /// The accounts of periods that end by this minute have expired.
-    pub(super) kept_after: Minute,
+    pub kept_after: Minute,
     /// When the quota was removed from the configuration.
-    pub(super) removed_at: Option<Minute>,
-}
-
-/// What a quota records from protocol 6. This is also the layout in snapshots.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct QuotaHistory {
+    pub removed_at: Option<Minute>,
     /// The longest period that a change of a billing anchor has made.
-    pub(super) moved_length_max: Minute,
+    pub moved_length_max: Minute,
     /// The latest end of a period of which an account was deleted.
-    pub(super) deleted_until: Minute,
+    pub deleted_until: Minute,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct AccountQuota {
     pub definition: Arc<Quota>,
     pub schedule: Schedule,
-    pub history: QuotaHistory,
     pub overrides: Overrides,
     default_terms: Terms,
 }
@@ -59,7 +53,6 @@ impl AccountQuota {
             default_terms: default_terms(&definition),
             definition: Arc::new(definition),
             schedule,
-            history: QuotaHistory::default(),
             overrides: Overrides::default(),
         }
     }
@@ -99,19 +92,19 @@ impl AccountQuota {
         if self.definition.is_per_client() {
             let api_key = self.overrides.of(key.value);
             if let Some(limit) = api_key.limit {
-                return (limit, api_key.billing.included);
+                return (limit, api_key.included);
             }
         }
 
         match tenant.limit {
-            Some(limit) => (limit, tenant.billing.included),
+            Some(limit) => (limit, tenant.included),
             None => (self.default_terms.limit, self.default_terms.included),
         }
     }
 
     pub fn terms(&self, key: Key, tenant: &TenantOverride) -> Terms {
         let (limit, included) = self.limits(key, tenant);
-        Terms { plan: tenant.billing.plan.clone(), limit, included }
+        Terms { plan: tenant.plan.clone(), limit, included }
     }
 
     /// The current period of a billing cycle. `None` if the calendar is unknown.
@@ -141,8 +134,8 @@ impl AccountQuota {
             Some(PeriodKind::Hour) => 60,
             Some(PeriodKind::Day) => 3 * DAY,
             Some(PeriodKind::Week) => 9 * DAY,
-            Some(PeriodKind::Month) => self.history.moved_length_max.max(33 * DAY),
-            Some(PeriodKind::Year) => self.history.moved_length_max.max(368 * DAY),
+            Some(PeriodKind::Month) => self.schedule.moved_length_max.max(33 * DAY),
+            Some(PeriodKind::Year) => self.schedule.moved_length_max.max(368 * DAY),
         }
     }
 
@@ -243,9 +236,9 @@ impl Quotas {
 
     pub fn digest(&self, into: &mut Digester) {
         for (id, quota) in self.iter() {
-            let Schedule { current, kept_after, removed_at } = &quota.schedule;
+            let Schedule { current, kept_after, removed_at, .. } = &quota.schedule;
             into.number(id.0).number(quota.default_terms.limit).number(quota.overrides.digest);
-            into.unless_default(&quota.history);
+            into.unless_default(&QuotaHistoryV1::from(&quota.schedule));
             into.number((*kept_after).into()).number(removed_at.map_or(u64::MAX, u64::from));
             into.number(current.iter().fold(0, |sum: u64, period| sum.wrapping_add(period.to_bits())));
         }

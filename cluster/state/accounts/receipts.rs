@@ -32,38 +32,30 @@ impl PageKey for AdjustmentId {
     }
 }
 
-/// An applied adjustment. This is also the layout in snapshots.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Receipt {
-    pub(super) account: AccountId,
-    pub(super) amount: u64,
-    pub(super) is_reset: bool,
-    pub(super) applied_at: Minute,
-    /// Snapshots store it beside the receipt.
-    #[serde(skip)]
-    pub(super) entry: GrantEntry,
-}
-
-/// What a receipt records from protocol 6. This is also the layout in snapshots.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GrantEntry {
-    /// `None` if it was applied before protocol 6.
-    pub(super) id: Option<Arc<str>>,
+/// An applied adjustment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Receipt {
+    /// The operator's ID of the adjustment. `None` if it was applied before protocol 6.
+    pub id: Option<Arc<str>>,
+    pub account: AccountId,
+    pub amount: u64,
+    pub is_reset: bool,
+    pub applied_at: Minute,
     /// The sum of the account's older grants, without resets and voided amounts.
-    pub(super) granted_before: u64,
+    pub granted_before: u64,
     /// When it was voided, and the amount that was taken back.
-    pub(super) voided: Option<(Minute, u64)>,
+    pub voided: Option<(Minute, u64)>,
 }
 
 impl Receipt {
     /// The amount without what was taken back.
     pub(super) fn net(&self) -> u64 {
-        self.amount - self.entry.voided.map_or(0, |(_, amount)| amount)
+        self.amount - self.voided.map_or(0, |(_, amount)| amount)
     }
 
     /// When the grant was voided, or else when it was applied.
     pub(super) fn changed_at(&self) -> Minute {
-        match self.entry.voided {
+        match self.voided {
             Some((voided_at, _)) => voided_at,
             None => self.applied_at,
         }
@@ -71,17 +63,6 @@ impl Receipt {
 
     pub(super) fn kind(&self) -> AdjustmentKind {
         if self.is_reset { AdjustmentKind::Reset } else { AdjustmentKind::Grant(self.amount) }
-    }
-
-    fn digest(&self, id: AdjustmentId) -> u64 {
-        let mut digester = Digester::new();
-        self.account.digest(&mut digester);
-        digester.number(id.0[0]).number(id.0[1]).number(self.amount);
-        digester
-            .number(self.is_reset.into())
-            .number(self.applied_at.into())
-            .unless_default(&self.entry)
-            .finish()
     }
 }
 
@@ -119,7 +100,7 @@ impl Receipts {
     pub fn grants_where(&self, is_wanted: impl Fn(&Receipt) -> bool) -> Vec<(AdjustmentId, Receipt)> {
         let wanted = self.after(None).filter(|(_, receipt)| !receipt.is_reset && is_wanted(receipt));
         let mut grants: Vec<_> = wanted.cloned().collect();
-        grants.sort_by_key(|(_, receipt)| (receipt.entry.granted_before, receipt.applied_at));
+        grants.sort_by_key(|(_, receipt)| (receipt.granted_before, receipt.applied_at));
         grants
     }
 

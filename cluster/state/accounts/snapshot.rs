@@ -1,85 +1,23 @@
 //! Accounts in snapshots. Counts, indexes and checksums are rebuilt.
 
-use std::sync::Arc;
-
-use serde::{Deserialize, Serialize};
-
 use super::Accounts;
-use super::absences::Absences;
-use super::account::{Account, Billing};
-use super::calendar::Calendar;
-use super::closed_periods::ClosedPeriod;
-use super::gaps::Gap;
-use super::holders::Holders;
-use super::ids::{AccountId, Minute};
-use super::local_usage::BookedJournals;
-use super::losses::SettledLosses;
-use super::overrides::{TenantBilling, TenantOverride};
-use super::pledges::Pledge;
-use super::quotas::{AccountQuota, QuotaHistory, Schedule};
-use super::receipts::{AdjustmentId, GrantEntry, Receipt};
-use super::sweep::Sweep;
-use crate::ids::{ClusterTime, LimitId};
-use crate::secret::SecretKey;
+use super::account::Account;
+use super::ids::AccountId;
+use super::overrides::TenantOverride;
+use super::quotas::AccountQuota;
+use super::receipts::{AdjustmentId, Receipt};
+use crate::ids::LimitId;
+use crate::layouts::account::{AccountV1, BillingV1};
+use crate::layouts::accounts_parts::{AccountsHeadV1, AccountsPartV1};
+use crate::layouts::quota::OverrideBillingV1;
+use crate::layouts::receipt::GrantEntryV1;
 use crate::snapshot::{PART_MAX, in_parts};
 
 /// An account can have several kilobytes of label and model names.
 const ACCOUNTS_PER_PART: usize = 128;
 
-/// Variants are only appended.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AccountsPartV1 {
-    Head(Box<AccountsHeadV1>),
-    /// A quota, with its definition as canonical JSON.
-    Quota(LimitId, String, Schedule),
-    /// Overrides of a preceding quota, by tenant hash.
-    Overrides(LimitId, Vec<(u64, TenantOverride)>),
-    Accounts(Vec<(AccountId, Account)>),
-    Receipts(Vec<(AdjustmentId, Receipt)>),
-    /// The accounts follow the rules of protocol 6, which introduced this variant and the next four.
-    Billing(Vec<Gap>),
-    QuotaHistory(LimitId, QuotaHistory),
-    OverridesV2(LimitId, Vec<(u64, TenantOverride, TenantBilling)>),
-    AccountsV2(Vec<(AccountId, Account, Option<Arc<Billing>>)>),
-    ReceiptsV2(Vec<(AdjustmentId, Receipt, GrantEntry)>),
-    /// Protocol 9 introduced this variant and the next seven.
-    LargeDrawsFrom(Minute),
-    FixedWindows(Vec<(AccountId, Account, Option<Arc<Billing>>)>),
-    FixedWindowCursor(AccountId),
-    Journals(BookedJournals),
-    /// The accounts follow the rules of `Feature::Waivers`.
-    Waivers,
-    /// Of preceding accounts.
-    SettledLosses(Vec<(AccountId, SettledLosses)>),
-    /// The closed periods of a preceding override.
-    ClosedPeriods(LimitId, u64, Vec<ClosedPeriod>),
-    /// What credit has paid for preceding accounts.
-    PaidByCredit(Vec<(AccountId, u64)>),
-    /// The accounts follow the rules of protocol 10, which introduced this variant and those below.
-    CreditPledges(SecretKey, Absences),
-    /// To and from preceding accounts.
-    Pledges(Vec<(AccountId, Pledge)>),
-    PledgeCursor(AccountId),
-}
-
-/// Puts each value's `#[serde(skip)]` field beside it, which is how the layouts from protocol 6 store it.
-fn with_skipped_field<K, V, F>(list: Vec<(K, V)>, field: fn(&V) -> F) -> Vec<(K, V, F)> {
-    let extend = |(key, value)| {
-        let field = field(&value);
-        (key, value, field)
-    };
-    list.into_iter().map(extend).collect()
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AccountsHeadV1 {
-    version: u64,
-    constrained_version: u64,
-    now: ClusterTime,
-    calendar: Calendar,
-    holders: Holders,
-    sweep: Sweep,
-    receipt_cursor: Option<AdjustmentId>,
+fn with_billing((id, account): &(AccountId, Account)) -> (AccountId, AccountV1, Option<BillingV1>) {
+    (*id, account.into(), BillingV1::of(account))
 }
 
 impl Accounts {
@@ -89,22 +27,17 @@ impl Accounts {
         let large_draws = self.large_draws_from.map(AccountsPartV1::LargeDrawsFrom);
         let quotas = self.quotas.iter().flat_map(|(id, quota)| self.quota_parts(id, quota));
 
-        let with_billing = |list| with_skipped_field(list, |account: &Account| account.billing.clone());
-        let accounts_v2 = move |list| AccountsPartV1::AccountsV2(with_billing(list));
         let accounts =
-            self.parts_of(self.store.after(None), ACCOUNTS_PER_PART, AccountsPartV1::Accounts, accounts_v2);
+            in_parts(self.store.after(None), ACCOUNTS_PER_PART).map(|list| self.accounts_part(&list));
 
-        let paid = self.store.after(None).map(|(id, account)| (*id, account.billing().paid_by_credit));
+        let paid = self.store.after(None).map(|(id, account)| (*id, account.details().paid_by_credit));
         let paid_by_credit =
             in_parts(paid.filter(|(_, paid)| *paid > 0), PART_MAX).map(AccountsPartV1::PaidByCredit);
 
-        let receipts_v2 =
-            |list| AccountsPartV1::ReceiptsV2(with_skipped_field(list, |receipt| receipt.entry.clone()));
-        let receipts =
-            self.parts_of(self.receipts.after(None), PART_MAX, AccountsPartV1::Receipts, receipts_v2);
+        let receipts = in_parts(self.receipts.after(None), PART_MAX).map(|list| self.receipts_part(&list));
 
-        let fixed_windows = in_parts(self.fixed_windows.store.after(None).cloned(), ACCOUNTS_PER_PART)
-            .map(move |list| AccountsPartV1::FixedWindows(with_billing(list)));
+        let fixed_windows = self.fixed_windows.store.after(None).map(with_billing);
+        let fixed_windows = in_parts(fixed_windows, ACCOUNTS_PER_PART).map(AccountsPartV1::FixedWindows);
         let fixed_window_cursor = self.fixed_windows.cursor.map(AccountsPartV1::FixedWindowCursor);
         let journals = if self.journals.is_empty() {
             None
@@ -150,14 +83,11 @@ impl Accounts {
     /// The definition comes first, because the other parts are restored into the quota that it creates.
     fn quota_parts(&self, id: LimitId, quota: &AccountQuota) -> impl Iterator<Item = AccountsPartV1> + Send {
         let json = serde_json::to_string(&*quota.definition).expect("a quota is plain data");
-        let definition = AccountsPartV1::Quota(id, json, quota.schedule.clone());
-        let history = self.has_billing.then_some(AccountsPartV1::QuotaHistory(id, quota.history));
+        let definition = AccountsPartV1::Quota(id, json, (&quota.schedule).into());
+        let history = self.has_billing.then_some(AccountsPartV1::QuotaHistory(id, (&quota.schedule).into()));
 
-        let v1 = move |list| AccountsPartV1::Overrides(id, list);
-        let v2 = move |list| {
-            AccountsPartV1::OverridesV2(id, with_skipped_field(list, |tenant| tenant.billing.clone()))
-        };
-        let overrides = self.parts_of(quota.overrides.iter(), PART_MAX, v1, v2);
+        let overrides =
+            in_parts(quota.overrides.iter(), PART_MAX).map(move |list| self.overrides_part(id, &list));
 
         let with_closed = quota.overrides.iter().filter(|(_, tenant)| !tenant.closed.is_empty());
         let closed = with_closed
@@ -166,15 +96,33 @@ impl Accounts {
         std::iter::once(definition).chain(history).chain(overrides).chain(closed)
     }
 
-    /// Divides a table into parts, in the layout of the cluster's protocol.
-    fn parts_of<'a, T: Clone + 'a>(
-        &self,
-        table: impl Iterator<Item = &'a T>,
-        len_max: usize,
-        v1: impl Fn(Vec<T>) -> AccountsPartV1,
-        v2: impl Fn(Vec<T>) -> AccountsPartV1,
-    ) -> impl Iterator<Item = AccountsPartV1> {
-        in_parts(table.cloned(), len_max).map(move |list| if self.has_billing { v2(list) } else { v1(list) })
+    fn accounts_part(&self, accounts: &[&(AccountId, Account)]) -> AccountsPartV1 {
+        let accounts = accounts.iter().copied();
+        if self.has_billing {
+            AccountsPartV1::AccountsV2(accounts.map(with_billing).collect())
+        } else {
+            AccountsPartV1::Accounts(accounts.map(|(id, account)| (*id, account.into())).collect())
+        }
+    }
+
+    fn overrides_part(&self, quota: LimitId, overrides: &[&(u64, TenantOverride)]) -> AccountsPartV1 {
+        let overrides = overrides.iter();
+        if self.has_billing {
+            let stored = overrides.map(|(hash, tenant)| (*hash, tenant.into(), tenant.into()));
+            AccountsPartV1::OverridesV2(quota, stored.collect())
+        } else {
+            AccountsPartV1::Overrides(quota, overrides.map(|(hash, tenant)| (*hash, tenant.into())).collect())
+        }
+    }
+
+    fn receipts_part(&self, receipts: &[&(AdjustmentId, Receipt)]) -> AccountsPartV1 {
+        let receipts = receipts.iter();
+        if self.has_billing {
+            let stored = receipts.map(|(id, receipt)| (*id, receipt.into(), receipt.into()));
+            AccountsPartV1::ReceiptsV2(stored.collect())
+        } else {
+            AccountsPartV1::Receipts(receipts.map(|(id, receipt)| (*id, receipt.into())).collect())
+        }
     }
 
     /// A quota that cannot be restored is skipped. The snapshot's digest then does not match.
@@ -191,23 +139,23 @@ impl Accounts {
             }
             AccountsPartV1::Quota(id, json, schedule) => {
                 if let Ok(definition) = serde_json::from_str(&json) {
-                    self.quotas.insert(id, AccountQuota::new(definition, schedule));
+                    self.quotas.insert(id, AccountQuota::new(definition, schedule.into()));
                 }
             }
             AccountsPartV1::Overrides(id, overrides) => {
                 let Some(quota) = self.quotas.get_mut(id) else { return };
                 for (hash, tenant) in overrides {
-                    quota.overrides.set(hash, tenant);
+                    quota.overrides.set(hash, tenant.restore(OverrideBillingV1::default()));
                 }
             }
             AccountsPartV1::Accounts(accounts) => {
                 for (id, account) in accounts {
-                    self.store.set(id, account);
+                    self.store.set(id, account.restore(None));
                 }
             }
             AccountsPartV1::Receipts(receipts) => {
                 for (id, receipt) in receipts {
-                    self.receipts.insert(id, receipt);
+                    self.receipts.insert(id, receipt.restore(GrantEntryV1::default()));
                 }
             }
 
@@ -218,24 +166,23 @@ impl Accounts {
             }
             AccountsPartV1::QuotaHistory(id, history) => {
                 if let Some(quota) = self.quotas.get_mut(id) {
-                    quota.history = history;
+                    history.restore_into(&mut quota.schedule);
                 }
             }
             AccountsPartV1::OverridesV2(id, overrides) => {
                 let Some(quota) = self.quotas.get_mut(id) else { return };
                 for (hash, tenant, billing) in overrides {
-                    quota.overrides.set(hash, TenantOverride { billing, ..tenant });
+                    quota.overrides.set(hash, tenant.restore(billing));
                 }
             }
             AccountsPartV1::AccountsV2(accounts) => {
-                for (id, mut account, billing) in accounts {
-                    account.billing = billing;
-                    self.store.set(id, account);
+                for (id, account, billing) in accounts {
+                    self.store.set(id, account.restore(billing));
                 }
             }
             AccountsPartV1::ReceiptsV2(receipts) => {
                 for (id, receipt, entry) in receipts {
-                    self.receipts.insert(id, Receipt { entry, ..receipt });
+                    self.receipts.insert(id, receipt.restore(entry));
                 }
             }
 
@@ -249,14 +196,13 @@ impl Accounts {
             AccountsPartV1::PaidByCredit(amounts) => {
                 for (id, paid) in amounts {
                     let Some(mut account) = self.store.get(id).cloned() else { continue };
-                    account.billing_mut().paid_by_credit = paid;
+                    account.details_mut().paid_by_credit = paid;
                     self.store.set(id, account);
                 }
             }
             AccountsPartV1::FixedWindows(accounts) => {
-                for (id, mut account, billing) in accounts {
-                    account.billing = billing;
-                    self.fixed_windows.store_mut().set(id, account);
+                for (id, account, billing) in accounts {
+                    self.fixed_windows.store_mut().set(id, account.restore(billing));
                 }
             }
             AccountsPartV1::Waivers => self.has_waivers = true,

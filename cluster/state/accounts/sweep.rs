@@ -4,7 +4,6 @@
 //! to be forgotten.
 
 use config::period::PeriodKind;
-use serde::{Deserialize, Serialize};
 
 use super::Accounts;
 use super::account::Account;
@@ -30,8 +29,8 @@ pub(super) const REMOVAL_GRACE: Minute = 2;
 /// Beyond this number of removed quotas, those without accounts are dropped without waiting for late reports.
 const REMOVED_QUOTAS_MAX: usize = 256;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Sweep {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Sweep {
     /// The last visited account.
     pub after: Option<AccountId>,
     /// Periods that end by this minute were settled when the pass began.
@@ -84,7 +83,7 @@ impl Accounts {
             && let Some(end) = self.bounds(id).end()
             && let Some(quota) = self.quotas.get_mut(id.key.limit)
         {
-            quota.history.deleted_until = quota.history.deleted_until.max(end);
+            quota.schedule.deleted_until = quota.schedule.deleted_until.max(end);
         }
         self.store.remove(id);
     }
@@ -98,7 +97,7 @@ impl Accounts {
             Some(end) => {
                 // An undelivered webhook for the final bill extends the retention, unless room is short.
                 let waits_for_webhook =
-                    account.billing().events.is_final_due() && !self.store.shares().is_half_full();
+                    account.details().events.is_final_due() && !self.store.shares().is_half_full();
                 let grace = if waits_for_webhook { UNANNOUNCED_RETENTION } else { 0 };
                 end.saturating_add(grace) <= quota.schedule.kept_after && self.is_final(id)
             }
@@ -130,12 +129,12 @@ impl Accounts {
                 quota.schedule.kept_after.min(self.settled_until()).saturating_sub(MOVE_RETENTION);
             for (hash, old) in quota.overrides.due_for_sweep(self.calendar.minute) {
                 let mut new = old.clone();
-                if let Some((end, _)) = old.billing.previous.as_deref()
+                if let Some((end, _)) = old.previous.as_deref()
                     && *end <= self.settled_until()
                 {
-                    new.billing.previous = None;
+                    new.previous = None;
                 }
-                new.billing.moves.retain(|moved| !moved.bounds.has_ended_by(expired_until));
+                new.moves.retain(|moved| !moved.bounds.has_ended_by(expired_until));
                 new.closed.retain(|closed| closed.end > expired_until);
                 if new != *old {
                     changes.push((id, *hash, new));

@@ -416,8 +416,8 @@ fn models_are_bounded_and_extreme_amounts_saturate() {
 }
 
 #[test]
-fn a_stored_account_has_104_bytes_with_a_short_label() {
-    assert_eq!(size_of::<(AccountId, Account)>(), 104);
+fn a_stored_account_has_128_bytes_with_a_short_label_and_a_plan() {
+    assert_eq!(size_of::<(AccountId, Account)>(), 128);
 }
 
 #[test]

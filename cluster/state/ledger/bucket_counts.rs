@@ -17,9 +17,9 @@ use std::collections::BTreeMap;
 
 use world::capacity::{Holdings, ShareUsage, Usage, is_within_share};
 
-use super::header_keys::is_header_key;
 use super::key::limit_id;
 use crate::ids::{Key, LimitId};
+use crate::layouts::header_key::is_header_key;
 use crate::paged::{PageKey, Paged};
 
 /// Maximum number of buckets of all quotas together.

@@ -9,8 +9,8 @@
 //!   idle ones, and a merged bucket keeps the lowest level of those that map to it. So a new customer still
 //!   gets a bucket, and an evicted value gets no second burst. No request is charged to a merged bucket.
 //!
-//! These keys have no tenant, so [`Key::tenant`] marks their kind. Logs of earlier protocols have no such
-//! keys, and are not affected by any rule here.
+//! [`crate::layouts::header_key`] encodes the three kinds of bucket in a [`Key`]. Logs of earlier protocols
+//! have only slots, and are not affected by any rule here.
 
 #[cfg(test)]
 mod tests;
@@ -19,40 +19,8 @@ use super::Ledger;
 use super::bucket::{Bucket, Lease, Tally, signed};
 use super::client_keys::NO_SESSION;
 use crate::ids::{ClusterTime, Key};
+use crate::layouts::header_key::{before_values_of, is_slot, merged_key, slot_of};
 use crate::times::{TTL, ns};
-
-/// Marks the key of one header value. It is stored, and must never change.
-const VALUE_MARK: u64 = 0x48_4452;
-/// Marks a merged bucket. It must sort first: the sweep reads a page ahead, and would otherwise undo a merge
-/// into the same page.
-const MERGED_MARK: u64 = VALUE_MARK - 1;
-/// The most merged buckets of one quota. It divides the number of slots, so each slot has one merged bucket.
-const MERGED_MAX: u64 = Key::SHARED_SLOTS / 4;
-/// A value's slot is in the highest bits of its key, so that the values of a slot are adjacent.
-const SLOT_SHIFT: u32 = u64::BITS - Key::SHARED_SLOTS.ilog2();
-
-/// The key of a header value, given its whole hash. It sorts after `slot << SLOT_SHIFT`, because its lowest
-/// bit is set.
-pub(super) fn value_key(hashed: Key) -> Key {
-    Key { tenant: VALUE_MARK, value: hashed.value.rotate_left(SLOT_SHIFT) | 1, ..hashed }
-}
-
-/// Whether the key is that of a header value or of a merged bucket.
-pub(super) fn is_header_key(key: Key) -> bool {
-    matches!(key.tenant, VALUE_MARK | MERGED_MARK)
-}
-
-/// The slot of a header value. `None` for any other key.
-pub(super) fn slot_of(key: Key) -> Option<Key> {
-    if key.tenant != VALUE_MARK {
-        return None;
-    }
-    Some(Key { tenant: 0, value: key.value >> SLOT_SHIFT, ..key })
-}
-
-fn merged_key(slot: Key) -> Key {
-    Key { tenant: MERGED_MARK, value: slot.value % MERGED_MAX, ..slot }
-}
 
 impl Bucket {
     /// Lowers the level, leased tokens included, to that of `other`. Both buckets must be advanced to the
@@ -68,14 +36,12 @@ impl Bucket {
 impl Ledger {
     /// Whether `key` is a slot that the bucket of one of its values has replaced.
     pub(super) fn is_superseded_slot(&self, key: Key) -> bool {
-        let is_slot = key.tenant == 0 && key.value < Key::SHARED_SLOTS;
-        if !is_slot || !self.census.has_header_keys(key.limit) {
+        if !is_slot(key) || !self.census.has_header_keys(key.limit) {
             return false;
         }
 
         // The values of a slot are adjacent in one page, so one search finds the first of them.
-        let before_values = Key { tenant: VALUE_MARK, value: key.value << SLOT_SHIFT, ..key };
-        let has_value_bucket = self.pages.next_in_page(before_values).and_then(slot_of) == Some(key);
+        let has_value_bucket = self.pages.next_in_page(before_values_of(key)).and_then(slot_of) == Some(key);
 
         // The bucket of a value may also have been evicted into the merged bucket.
         has_value_bucket || self.pages.get(&merged_key(key)).is_some()

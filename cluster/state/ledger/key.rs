@@ -10,8 +10,8 @@ use config::protocol::{Feature, ProtocolVersion};
 use config::quota::{KeyPart, Quota, QuotaKind};
 use siphasher::sip::SipHasher24;
 
-use super::header_keys::value_key;
 use crate::ids::{Key, LimitId, Revision};
+use crate::layouts::header_key::value_key;
 
 /// Not secret, because a quota must have the same ID in every cluster.
 const LIMIT_ID_KEY: &[u8; 16] = b"quorumgate quota";
@@ -433,7 +433,7 @@ mod tests {
 
         for parts in [vec![header.clone()], vec![KeyPart::Address, header.clone()]] {
             let [slot, own] = keys(&parts);
-            assert_eq!(crate::ledger::header_keys::slot_of(own), Some(slot));
+            assert_eq!(crate::layouts::header_key::slot_of(own), Some(slot));
         }
         for parts in [vec![KeyPart::Address], vec![KeyPart::Tenant, header]] {
             let [before, after] = keys(&parts);

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::bucket::Bucket;
-use super::header_keys::slot_of;
 use super::rate_shares::ShareGroup;
 use crate::digest::Digester;
 use crate::ids::{Key, Tokens};
+use crate::layouts::header_key::slot_of;
 use crate::paged::{PageKey, Paged};
 
 /// With a million buckets, a page has about 60. Copying a page that a snapshot shares then takes about as

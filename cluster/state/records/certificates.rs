@@ -17,6 +17,7 @@ use super::{EntryContext, Parts, Record};
 use crate::blob::Blob;
 use crate::codec::encode;
 use crate::digest::Digester;
+use crate::layouts::records::CertificatesPartV1;
 use crate::paged::{PageKey, Paged};
 use crate::snapshot::{PartV1, in_parts};
 
@@ -120,13 +121,6 @@ pub enum CertificateChangeError {
     Full,
     #[error("The ACME order changed at the same time. Try again.")]
     Stale,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum CertificatesPartV1 {
-    Head { changed_at: u64, client: Arc<AcmeClient> },
-    Certificates(Vec<Arc<StoredCertificate>>),
-    AcmeHosts(Vec<(String, Arc<AcmeHost>)>),
 }
 
 /// The name of a certificate or a host.

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{EntryContext, Parts, Record};
 use crate::codec::encode;
 use crate::digest::Digester;
+use crate::layouts::records::EndpointSetsPartV1;
 use crate::paged::{PageKey, Paged};
 use crate::snapshot::PartV1;
 
@@ -76,12 +77,6 @@ pub enum EndpointSetsError {
     Full,
     #[error("An endpoint set changed at the same time. Try again.")]
     Stale,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum EndpointSetsPartV1 {
-    Head { changed_at: u64, removed_at: u64 },
-    Sets(Vec<(EndpointSetName, EndpointSet)>),
 }
 
 impl PageKey for EndpointSetName {

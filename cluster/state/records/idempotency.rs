@@ -190,20 +190,19 @@ pub enum IdempotencyStatus {
 }
 
 /// The record of one key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdempotencyRecord {
-    payload: [u8; 32],
-    attempt: u128,
+    pub(crate) payload: [u8; 32],
+    pub(crate) attempt: u128,
     /// Deadline for the response.
-    until: ClusterTime,
+    pub(crate) until: ClusterTime,
     /// When the record expires.
-    kept_until: ClusterTime,
-    answer: Option<StoredResponse>,
+    pub(crate) kept_until: ClusterTime,
+    pub(crate) answer: Option<StoredResponse>,
     /// The attempt was abandoned. Its `Begin` may still be in transit, and must not claim the key.
-    is_void: bool,
-    /// None: it counts against no share. Snapshots hold it in a part of its own.
-    #[serde(skip)]
-    origin: Option<Origin>,
+    pub(crate) is_void: bool,
+    /// `None`: it counts against no share.
+    pub(crate) origin: Option<Origin>,
 }
 
 impl IdempotencyRecord {
@@ -488,7 +487,7 @@ impl Record for IdempotencyRecords {
     }
 
     fn parts(&self) -> Parts<'_> {
-        let records = self.records.iter().map(|(key, known)| (*key, IdempotencyRecord::clone(known)));
+        let records = self.records.iter().map(|(key, known)| (*key, (&**known).into()));
         let origins = self.records.iter().filter_map(|(key, known)| Some((*key, known.origin.clone()?)));
         let records = in_parts(records, RECORDS_PER_PART).map(PartV1::Idempotency);
         Box::new(records.chain(in_parts(origins, PART_MAX).map(PartV1::IdempotencyOrigins)))
@@ -496,7 +495,9 @@ impl Record for IdempotencyRecords {
 
     fn restore(&mut self, part: PartV1) -> Option<PartV1> {
         match part {
-            PartV1::Idempotency(records) => records.into_iter().for_each(|(key, known)| self.put(key, known)),
+            PartV1::Idempotency(records) => {
+                records.into_iter().for_each(|(key, known)| self.put(key, known.into()))
+            }
             PartV1::IdempotencyOrigins(origins) => {
                 origins.into_iter().for_each(|(key, origin)| self.restore_origin(key, origin));
             }

@@ -8,7 +8,6 @@ mod effective;
 mod rename;
 mod status;
 mod update;
-pub(crate) mod v1;
 
 use std::sync::Arc;
 
@@ -31,7 +30,7 @@ use crate::snapshot::{PART_MAX, PartV1, in_parts};
 
 const PAGES: usize = 1 << 10;
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TenantRecord {
     /// The tenant, as its tokens name it.
     pub id: TenantId,
@@ -123,7 +122,7 @@ impl PageKey for TenantId {
 pub enum TenantsChange {
     /// Adds or replaces records, atomically. They have no amounts and no billing anchors; see
     /// [`TenantsChange::set`].
-    Set(#[serde(with = "v1")] Vec<TenantRecord>),
+    Set(#[serde(with = "crate::layouts::tenant_records_v1")] Vec<TenantRecord>),
     /// Removes records and scheduled changes, if they exist. Suspensions stay.
     Remove(Vec<TenantId>),
     /// From protocol 4: like `Set`, for any records.

@@ -357,12 +357,15 @@ fn released(release: &str) -> Vec<u8> {
     std::fs::read(folder.join("data").join(FILE)).expect("it is kept")
 }
 
-/// During a rolling upgrade, this version sends snapshots to nodes of that release.
+/// During a rolling upgrade, this version sends snapshots to nodes of an older release.
 #[test]
-fn a_snapshot_of_format_3_is_written_back_byte_for_byte() {
-    let bytes = released("6884261");
-    let content = read(std::slice::from_ref(&bytes), CHUNK_BYTES).expect("it is intact");
-    assert!(records(&content).concat() == bytes);
+fn snapshots_from_format_3_on_are_written_back_byte_for_byte() {
+    let protocols = (4..=8).map(|protocol| format!("protocol-{protocol}"));
+    for release in protocols.chain(["6884261", "c3ed611e", "a9cf5237"].map(String::from)) {
+        let bytes = released(&release);
+        let content = read(std::slice::from_ref(&bytes), CHUNK_BYTES).expect("it is intact");
+        assert!(records(&content).concat() == bytes, "{release}");
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@ use config::gateway::GatewayConfiguration;
 use super::*;
 use crate::command::Command;
 use crate::ids::SessionId;
+use crate::layouts::header_key::{MERGED_MAX, value_key};
 use crate::ledger::key::limit_id;
 use crate::rate_shares::{ShareBatch, ShareItem};
 use crate::tests::draws::rig::{EXPIRY, Rig};

@@ -38,8 +38,7 @@ impl From<KeyLimit> for LimitValue {
     }
 }
 
-/// This is also the layout in snapshots.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeySettings {
     /// By [`Quota::original_name`], so a renamed quota keeps them. None of them is a soft limit.
     pub limits: BTreeMap<QuotaName, KeyLimit>,

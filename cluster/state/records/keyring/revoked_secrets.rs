@@ -7,15 +7,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use config::ids::{KeyName, TenantId};
-use serde::{Deserialize, Serialize};
 
 use super::{ApiKey, KeyHash, Keyring};
 use crate::digest::Digester;
 
 const SECRETS_MAX: usize = 10_000;
 
-/// This is also the layout in snapshots.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RevokedSecret {
     /// The tenant of its key.
     pub tenant: Option<TenantId>,

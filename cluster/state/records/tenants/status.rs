@@ -31,14 +31,13 @@ pub struct ScheduledChange {
     pub update: TenantUpdate,
 }
 
-/// This is also the layout in snapshots.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TenantStatus {
     pub suspension: Option<Suspension>,
     pub scheduled: Option<Arc<ScheduledChange>>,
     /// A change that was applied after a jump of the calendar, and the record before it. Setting the calendar
     /// back restores both.
-    pub(super) undo: Option<(Arc<ScheduledChange>, Option<Arc<TenantRecord>>)>,
+    pub(crate) undo: Option<(Arc<ScheduledChange>, Option<Arc<TenantRecord>>)>,
 }
 
 impl TenantStatus {

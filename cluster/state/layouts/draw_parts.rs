@@ -2,12 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{PART_MAX, class, in_parts, tenant};
+use super::ledger::{class, tenant};
 use crate::draws::Constraint;
 use crate::ids::{ClusterTime, Key, LimitId};
 use crate::ledger::Ledger;
 use crate::ledger::bucket::Bucket;
 use crate::ledger::draw_permits::DrawPermits;
+use crate::snapshot::{PART_MAX, in_parts};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DrawPartV1 {
@@ -19,7 +20,7 @@ pub enum DrawPartV1 {
     DefaultBuckets(Vec<(LimitId, Option<u64>, ClusterTime)>),
 }
 
-pub(super) fn parts(ledger: &Ledger) -> impl Iterator<Item = DrawPartV1> {
+pub(crate) fn parts(ledger: &Ledger) -> impl Iterator<Item = DrawPartV1> {
     let permits =
         ledger.has_draws().then(|| DrawPartV1::Permits(ledger.permits.clone(), ledger.last_constraint));
 
@@ -37,7 +38,7 @@ pub(super) fn parts(ledger: &Ledger) -> impl Iterator<Item = DrawPartV1> {
 }
 
 /// The caller's digest check detects an item without a bucket.
-pub(super) fn restore(ledger: &mut Ledger, part: DrawPartV1) {
+pub(crate) fn restore(ledger: &mut Ledger, part: DrawPartV1) {
     match part {
         DrawPartV1::Permits(permits, last_constraint) => {
             ledger.permits = permits;

@@ -8,12 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{LimitV1, PART_MAX, amount, in_parts, limit};
+use super::ledger::{LimitV1, amount, limit};
 use crate::draws::DrawVersion;
 use crate::ids::{ClusterTime, LimitId, Revision};
 use crate::ledger::limit_change::ChangeRule;
 use crate::ledger::limits::{Table, Tables};
 use crate::ledger::removed_quotas::{RemovedQuota, RemovedQuotas};
+use crate::snapshot::{PART_MAX, in_parts};
 
 /// A change that applies from one table on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +34,7 @@ pub enum TablePartV1 {
 }
 
 /// The parts of all tables, each with the number of its table.
-pub(super) fn parts(tables: &Tables) -> impl Iterator<Item = (Revision, TablePartV1)> {
+pub(crate) fn parts(tables: &Tables) -> impl Iterator<Item = (Revision, TablePartV1)> {
     tables.0.iter().enumerate().flat_map(|(position, table)| {
         let before = position.checked_sub(1).map(|before| &tables.0[before]);
         let rule_before = before.map_or(ChangeRule::KeepLevel, |before| before.rule);
@@ -67,7 +68,7 @@ fn quota_parts(id: LimitId, table: &Table) -> impl Iterator<Item = TablePartV1> 
 
 /// Applies the parts to tables that were rebuilt without them. The caller's digest check detects a part that
 /// matches no table.
-pub(super) fn restore(tables: &mut Tables, parts: Vec<(Revision, TablePartV1)>) {
+pub(crate) fn restore(tables: &mut Tables, parts: Vec<(Revision, TablePartV1)>) {
     let mut parts = parts.into_iter().peekable();
     let mut rule = ChangeRule::KeepLevel;
     let mut removed = RemovedQuotas::default();

@@ -7,7 +7,7 @@ use config::ids::{PlanName, QuotaName, TenantId};
 use config::quota::Limit;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::TenantRecord;
+use crate::tenants::TenantRecord;
 
 #[derive(Serialize, Deserialize)]
 struct TenantRecordV1<'a> {

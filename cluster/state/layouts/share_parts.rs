@@ -2,10 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{LimitV1, PART_MAX, amount, in_parts, limit};
+use super::ledger::{LimitV1, amount, limit};
 use crate::ids::{ClusterTime, Key};
 use crate::ledger::Ledger;
 use crate::rate_shares::{RateShare, ShareGroup};
+use crate::snapshot::{PART_MAX, in_parts};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SharePartV1 {
@@ -18,7 +19,7 @@ pub enum SharePartV1 {
 /// Group, parts, rate and burst, expiry.
 type RateShareV1 = (ShareGroup, u8, LimitV1, ClusterTime);
 
-pub(super) fn parts(ledger: &Ledger) -> impl Iterator<Item = SharePartV1> {
+pub(crate) fn parts(ledger: &Ledger) -> impl Iterator<Item = SharePartV1> {
     let groups = ledger.share_groups.0.iter().map(|(group, exp)| (*group, *exp));
     let stored = |share: &RateShare| (share.group, share.parts, amount(&share.limit), share.exp);
     let shared = ledger.pages.iter().filter(|(_, bucket)| !bucket.shares.is_empty());
@@ -29,7 +30,7 @@ pub(super) fn parts(ledger: &Ledger) -> impl Iterator<Item = SharePartV1> {
 }
 
 /// The caller's digest check detects shares without a bucket.
-pub(super) fn restore(ledger: &mut Ledger, part: SharePartV1) {
+pub(crate) fn restore(ledger: &mut Ledger, part: SharePartV1) {
     match part {
         SharePartV1::Groups(groups) => ledger.share_groups.0.extend(groups),
         SharePartV1::Shares(buckets) => {

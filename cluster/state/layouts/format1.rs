@@ -8,7 +8,7 @@ use crate::digest::Digester;
 
 /// The digest that format 1 stores at the end of a snapshot. `None` if the state has data that this digest
 /// does not cover.
-pub(super) fn digest(state: &State) -> Option<u64> {
+pub(crate) fn digest(state: &State) -> Option<u64> {
     let ledger = &state.ledger;
     let is_covered = state.protocol.is_none()
         && state.keyring().changed_at() == 0
