@@ -180,6 +180,31 @@ impl Accounts {
         self.store.get(id).or_else(|| self.fixed_windows.store.get(id))
     }
 
+    /// The labels of the accounts in which `command` may record the terms that are effective now.
+    pub(crate) fn labels_in_open_periods<'a>(&'a self, command: &'a AccountCommand) -> Vec<&'a Label> {
+        let label_of = |id| self.stored(id).map(|account| &account.label);
+        let item_label = |item: &'a ReportItem| item.label.as_ref().or_else(|| label_of(item.account));
+
+        match command {
+            AccountCommand::Report(report) => report
+                .items
+                .iter()
+                .filter(|item| !self.has_ended(item.account))
+                .filter_map(item_label)
+                .collect(),
+            // The usage of a final period joins the current one.
+            AccountCommand::LocalReport(report) => report.items.iter().filter_map(item_label).collect(),
+            AccountCommand::Adjust(adjustment) => vec![&adjustment.label],
+            AccountCommand::Void(quota, id) => {
+                let receipt = self.receipts.get(AdjustmentId::of(*quota, id));
+                receipt.and_then(|receipt| label_of(receipt.account)).into_iter().collect()
+            }
+            AccountCommand::Register(_)
+            | AccountCommand::MarkNotified(_)
+            | AccountCommand::MarkDelivered(_) => Vec::new(),
+        }
+    }
+
     /// Returns an up-to-date copy of an account, or a new account. [`Accounts::save`] stores it.
     fn open(&self, quota: &AccountQuota, id: AccountId, label: Option<&Label>) -> Account {
         // A change of the billing anchor can give the period other bounds than those in the ID.
@@ -418,6 +443,10 @@ impl State {
             None => false,
         };
 
+        self.catch_up_before_commands(index, change.calendar, &change.commands);
+        let has_changes_to_undo = self.has_changes_to_undo();
+        let accounts = Arc::make_mut(&mut self.records.accounts);
+
         let mut outcomes = Vec::with_capacity(change.commands.len());
         for (command, is_accepted) in change.commands.iter().zip(accepted) {
             let outcome = if is_accepted { accounts.apply(command, entry) } else { AccountOutcome::None };
@@ -432,7 +461,10 @@ impl State {
         let may_have_final_bills = accounts.has_billing && accounts.settled_until() > settled_before;
         let base_budget = if is_new_minute || may_have_final_bills { SWEEP_LARGE } else { SWEEP_MIN };
         let items: usize = change.commands.iter().map(AccountCommand::items).sum();
-        accounts.sweep(2 * items + base_budget);
+        // It waits for an undo, because it would record the terms of a later period in the reopened accounts.
+        if !has_changes_to_undo {
+            accounts.sweep(2 * items + base_budget);
+        }
 
         if is_new_minute && !accounts.is_expiry_paused() {
             accounts.sweep_receipts(SWEEP_LARGE);

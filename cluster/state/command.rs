@@ -5,7 +5,7 @@ use std::sync::Arc;
 use config::ids::ContractName;
 use config::protocol::{FIRST_PROTOCOL, Feature, ProtocolVersion};
 
-use super::accounts::{AccountOutcome, AccountsChange};
+use super::accounts::{AccountOutcome, AccountsChange, CalendarChange};
 use super::draws::DrawsChange;
 use super::ids::{ClusterTime, Key, LeaseId, RaftId, Revision, SessionId, Tokens};
 use super::limits::InvalidLimit;
@@ -72,6 +72,29 @@ pub enum Command {
 }
 
 impl Command {
+    /// What it mainly changes, for log messages.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::Stamped(stamped) => stamped.kind(),
+            Self::Bootstrap { .. }
+            | Self::Admit(_)
+            | Self::BeginMemberChange(_)
+            | Self::FinishMemberChange { .. }
+            | Self::AdmitNonVoter(_)
+            | Self::RemoveNonVoters(_) => "membership",
+            Self::Keyring(KeyringChange::Used(_)) => "key-usage",
+            Self::Keyring(KeyringChange::Import(_)) => "key-import",
+            Self::Keyring(_) => "credentials",
+            Self::Idempotency(_) => "idempotency",
+            Self::SetProtocol(_) => "protocol",
+            Self::Confirm(_) => "confirmation",
+            Self::Audit(_) => "audit",
+            Self::Contract(_) => "contract",
+            Self::Certificates(_) => "certificates",
+            Self::EndpointSets(_) => "endpoint-sets",
+        }
+    }
+
     /// The protocol that introduced this command. Nodes that support only older ones cannot decode it.
     pub fn protocol(&self) -> u16 {
         match self {
@@ -112,12 +135,31 @@ pub struct Stamped {
 }
 
 impl Stamped {
+    fn kind(&self) -> &'static str {
+        if self.document.is_some() {
+            return "configuration";
+        }
+        if self.tenants.is_some() {
+            return "tenants";
+        }
+
+        match self.accounts.as_ref().map(|change| change.calendar) {
+            Some(Some(CalendarChange::CatchUp)) => "scheduled-changes",
+            Some(Some(CalendarChange::Advance(_) | CalendarChange::SetBack(_))) => "calendar",
+            Some(None) => "usage",
+            None => "rate-limits",
+        }
+    }
+
     /// The protocol of the newest feature that this entry uses. The checks must run from newest to oldest.
     fn protocol(&self) -> u16 {
         let config_change = self.document.as_ref();
         let note = config_change.and_then(|change| change.note.as_ref());
+        let calendar = self.accounts.as_ref().and_then(|change| change.calendar);
 
-        if !self.draws.is_empty() {
+        if calendar == Some(CalendarChange::CatchUp) {
+            Feature::ScheduledChangesInParts.since()
+        } else if !self.draws.is_empty() {
             Feature::Draws.since()
         } else if matches!(self.tenants, Some(TenantsChange::ClosePeriod(_))) {
             Feature::Subscriptions.since()

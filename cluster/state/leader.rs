@@ -269,10 +269,12 @@ impl Lender {
     /// [`Lender::next_close`].
     pub fn observe_clocks(&mut self, state: &State, reached: Option<Minute>) {
         // `state` does not have a calendar change that is in flight, so the same minute would be logged
-        // again.
-        let is_changing = self.pending.iter().any(|entry| entry.accounts.changes_calendar);
-        let reached = if is_changing { None } else { reached };
-        self.accounts.observe_clocks(state, reached);
+        // again. This also leaves time for other work between two parts of the due tenant changes.
+        if self.pending.iter().any(|entry| entry.accounts.changes_calendar) {
+            self.accounts.cancel_advance();
+        } else {
+            self.accounts.observe_clocks(state, reached);
+        }
     }
 
     /// Whether draw reports are queued.

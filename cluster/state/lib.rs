@@ -18,6 +18,7 @@
 //! | `layouts` | the released layouts of snapshots, and their conversions; how to add a field |
 //! | `digest` | a fingerprint for detecting divergence between replicas |
 //! | `paged` | the copy-on-write map that makes cloning the state cheap |
+//! | `sorted_set` | the same for a set that is read in order |
 //!
 //! The modules below build on it. They are synchronous too and take time as an argument, but run on one node.
 //!
@@ -59,6 +60,7 @@ pub mod revisions;
 mod scheduled_changes;
 pub mod secret;
 pub mod snapshot;
+mod sorted_set;
 pub mod stored_json;
 mod tenant_index;
 mod tenant_limits;
@@ -73,7 +75,6 @@ use config::gateway::GatewayConfiguration;
 use config::protocol::{FIRST_PROTOCOL, Feature, ProtocolVersion};
 use config::quota::Limit;
 
-use self::accounts::CalendarChange;
 use self::command::{
     Batch, Command, ConfigChange, ConfigChangeError, Member, Outcome, Stamped, StampedOutcome,
 };
@@ -142,6 +143,7 @@ impl State {
                     return Outcome::Bootstrapped(false);
                 }
                 self.identity = Some(ClusterIdentity { cluster_id: *cluster_id, secret: *secret });
+                self.records.tenants = Arc::new(Tenants::new(*secret));
                 self.members.insert(RaftId::BOOTSTRAP, founder.clone());
                 Outcome::Bootstrapped(true)
             }
@@ -262,11 +264,7 @@ impl State {
         };
 
         // Scheduled tenant changes become due when the calendar moves.
-        let calendar = stamped.accounts.as_ref().and_then(|change| change.calendar);
-        let scheduled_items = if calendar.is_some() { self.apply_scheduled_changes(index) } else { 0 };
-        if document.is_some() || matches!(calendar, Some(CalendarChange::SetBack(_))) {
-            self.follow_all_period_ends(index);
-        }
+        let scheduled_items = self.apply_scheduled_changes(index, stamped);
 
         let sessions = stamped.registers.iter().map(|register| self.ledger.register(register)).collect();
         self.count_nodes();
@@ -316,7 +314,10 @@ impl State {
 
         let document =
             revisions::read(&json).map_err(|error| ConfigChangeError::Unreadable(error.to_string()))?;
-        self.add_revision(index, change, document)
+        let period_sources = self.period_sources();
+        let revision = self.add_revision(index, change, document)?;
+        self.follow_configured_periods(index, &period_sources);
+        Ok(revision)
     }
 
     /// Updates the source and the trial of the active revision, for a change that has the same JSON.
@@ -528,6 +529,7 @@ impl State {
     pub fn check_all(&self) {
         self.ledger.check_all();
         self.accounts().check_all();
+        self.tenants().check_timetable(self.secret());
         if let Some((founded, document)) = self.identity.zip(self.configuration()) {
             assert_eq!(self.contracts().missing(document), None, "the active contracts are stored");
             let limits = EffectiveLimits::compile(document, &self.records.tenants, &founded.secret);

@@ -19,6 +19,7 @@ use super::layouts::table_parts::{self, TablePartV1};
 use super::layouts::{draw_parts, format1, share_parts};
 use super::ledger::BUCKETS_WITH_DRAWS_MAX;
 use super::ledger::limits::{EffectiveLimits, Table, Tables};
+use super::records::tenants::Tenants;
 use super::revisions::{RevisionHistory, StoredRevision, Trial};
 
 /// Maximum number of elements per part: about 60 KiB of buckets.
@@ -115,7 +116,10 @@ pub struct StateBuilder {
 
 impl StateBuilder {
     pub fn new(head: HeadV1) -> Result<Self, SnapshotError> {
-        let state = State::try_from(head)?;
+        let mut state = State::try_from(head)?;
+        if let Some(secret) = state.secret() {
+            state.records.tenants = Arc::new(Tenants::new(secret));
+        }
         Ok(Self { state, history: VecDeque::new(), trial: None, tables: Vec::new(), table_parts: Vec::new() })
     }
 

@@ -16,6 +16,7 @@ use crate::tenants::{PeriodClosure, Tenants, TenantsChange, TenantsError};
 
 impl State {
     pub(crate) fn change_tenants(&mut self, index: u64, change: &TenantsChange) -> Result<(), TenantsError> {
+        self.catch_up_tenants(index, change.ids());
         if let TenantsChange::ClosePeriod(closure) = change {
             return self.close_period(index, closure);
         }

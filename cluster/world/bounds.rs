@@ -33,6 +33,7 @@ pub enum SizeBound {
     EntryDraws,
     EntryLeaseItems,
     EntryAccountItems,
+    ScheduledChanges,
     MessagesInFlight,
     AppendBytes,
     SnapshotChunkBytes,

@@ -191,6 +191,8 @@ features! {
     KeyLifecycle: 11,
     /// Tenants refer to their plan instead of holding a copy of its limits, so editing a plan visits no tenant.
     PlanReferences: 11,
+    /// Scheduled tenant changes that are due together are applied by several log entries.
+    ScheduledChangesInParts: 11,
 }
 
 /// A version of the cluster protocol, which is stored and sent as a plain number.

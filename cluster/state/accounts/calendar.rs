@@ -62,7 +62,9 @@ impl Accounts {
         match change {
             CalendarChange::Advance(to) if to > from => self.advance_calendar(to),
             CalendarChange::SetBack(to) if (1..from).contains(&to) => self.set_calendar_back(to),
-            CalendarChange::Advance(_) | CalendarChange::SetBack(_) => return false,
+            CalendarChange::Advance(_) | CalendarChange::SetBack(_) | CalendarChange::CatchUp => {
+                return false;
+            }
         }
         true
     }

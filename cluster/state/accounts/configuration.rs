@@ -111,6 +111,7 @@ impl State {
         let has_several_parts = |quota: &Quota| quota.key.len() > 1 && quota.period.is_some();
         if self.accounts().has_billing
             && self.accounts().active_quotas().any(|(_, quota)| has_several_parts(quota))
+            && !self.has_changes_to_undo()
         {
             self.accounts_mut().sweep(SWEEP_LARGE);
         }

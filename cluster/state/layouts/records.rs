@@ -9,12 +9,13 @@ use config::period::BillingAnchor;
 use config::quota::Limit;
 use serde::{Deserialize, Serialize};
 
+use crate::accounts::Minute;
 use crate::certificates::{AcmeClient, AcmeHost, StoredCertificate};
 use crate::endpoint_sets::EndpointSet;
 use crate::idempotency::{IdempotencyRecord, StoredResponse};
 use crate::ids::ClusterTime;
 use crate::keyring::{KeyLimit, KeySettings, RevokedSecret};
-use crate::tenants::{ScheduledChange, Suspension, TenantRecord, TenantStatus};
+use crate::tenants::{PeriodEndPass, ScheduledChange, Slot, Suspension, TenantRecord, TenantStatus};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CertificatesPartV1 {
@@ -73,6 +74,21 @@ struct TenantStatusV1 {
 }
 
 #[derive(Serialize, Deserialize)]
+#[serde(remote = "Slot")]
+struct SlotV1 {
+    at: Minute,
+    page_order: u64,
+    tenant: TenantId,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "PeriodEndPass")]
+struct PeriodEndPassV1 {
+    since: Minute,
+    after: Option<Slot>,
+}
+
+#[derive(Serialize, Deserialize)]
 #[serde(remote = "KeySettings")]
 struct KeySettingsV1 {
     limits: BTreeMap<QuotaName, KeyLimit>,
@@ -89,6 +105,8 @@ struct RevokedSecretV1 {
 stored_as! {
     TenantRecord => TenantRecordV2,
     TenantStatus => TenantStatusV1,
+    Slot => SlotV1,
+    PeriodEndPass => PeriodEndPassV1,
     KeySettings => KeySettingsV1,
     RevokedSecret => RevokedSecretV1,
 }

@@ -29,7 +29,7 @@ use crate::records::Records;
 use crate::revisions::{RevisionHistory, RevisionNote, Trial};
 use crate::secret::SecretKey;
 use crate::snapshot::SnapshotError;
-use crate::tenants::{TenantRecord, TenantStatus};
+use crate::tenants::{PeriodEndPass, TenantRecord, TenantStatus};
 use crate::{ClusterIdentity, State};
 
 /// Everything except the large lists.
@@ -130,6 +130,8 @@ pub enum PartV1 {
     PausedKeys(Vec<KeyName>),
     /// From protocol 11: the hashes of at most `PART_MAX` revoked secrets.
     RevokedSecrets(Vec<(KeyHash, RevokedSecret)>),
+    /// From protocol 11: the position of an unfinished pass over the scheduled changes.
+    PeriodEndPass(PeriodEndPass),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -33,8 +33,8 @@ pub enum AccountRequest {
 pub(super) struct AccountQueue {
     commands: VecDeque<(Ticket, AccountCommand)>,
     set_back: Option<(Ticket, Minute)>,
-    /// The minute that a majority of the voters has reached, while the calendar is behind it.
-    advance: Option<Minute>,
+    /// Set while the calendar is behind a majority of the voters, or scheduled changes are behind the calendar.
+    advance: Option<CalendarChange>,
     /// A request with priority has arrived since the queue was last empty.
     has_priority: bool,
 }
@@ -104,16 +104,24 @@ impl AccountQueue {
         same_sender.count() < HOLDER_COMMANDS_MAX && queued_items + command.items() <= HOLDER_ITEMS_MAX
     }
 
-    /// Schedules an advance of the calendar if it is behind the voters' clocks.
+    /// Schedules an advance of the calendar if it is behind the voters' clocks, or else the next part of the
+    /// due tenant changes.
     ///
     /// - `reached`: the minute that a majority has reached, or `None` while their clocks are unknown.
     pub fn observe_clocks(&mut self, state: &State, reached: Option<Minute>) {
         let accounts = state.accounts();
         let calendar = accounts.calendar().unwrap_or(0);
         self.advance = match reached {
-            Some(minute) if accounts.needs_calendar() && minute > calendar => Some(minute),
+            Some(minute) if accounts.needs_calendar() && minute > calendar => {
+                Some(CalendarChange::Advance(minute))
+            }
+            _ if state.has_schedule_backlog() => Some(CalendarChange::CatchUp),
             _ => None,
         };
+    }
+
+    pub fn cancel_advance(&mut self) {
+        self.advance = None;
     }
 
     /// Records whether `request` is exempt from the regular pace of entries. Only reports of quotas with
@@ -147,7 +155,7 @@ impl AccountQueue {
         let (set_back, set_back_to) = self.set_back.take().unzip();
         let calendar = match set_back_to {
             Some(minute) => Some(CalendarChange::SetBack(minute)),
-            None => advance.map(CalendarChange::Advance),
+            None => advance,
         };
 
         let count = self.commands_in_next_entry();

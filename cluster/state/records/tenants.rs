@@ -7,6 +7,7 @@ mod closure;
 mod effective;
 mod rename;
 mod status;
+mod timetable;
 mod update;
 
 use std::sync::Arc;
@@ -20,6 +21,8 @@ use serde::{Deserialize, Serialize};
 pub use self::closure::PeriodClosure;
 pub use self::effective::EffectiveTenant;
 pub use self::status::{ScheduledChange, Suspension, TenantStatus};
+use self::timetable::Timetable;
+pub use self::timetable::{PeriodEndPass, Slot};
 pub use self::update::{TenantUpdate, TenantWrite};
 use super::{EntryContext, Parts, Record};
 use crate::accounts::CloseError;
@@ -218,6 +221,8 @@ pub struct Tenants {
     count: usize,
     statuses: Paged<TenantId, TenantStatus>,
     status_count: usize,
+    timetable: Timetable,
+    pub(crate) period_end_pass: Option<PeriodEndPass>,
     /// The records with a limit of `unlimited`.
     unlimited_count: usize,
     /// Wrapping sum of the digests of the records and statuses.
@@ -232,6 +237,8 @@ impl Default for Tenants {
             count: 0,
             statuses: Paged::new(PAGES),
             status_count: 0,
+            timetable: Timetable::default(),
+            period_end_pass: None,
             unlimited_count: 0,
             digest: 0,
             changed_at: 0,
@@ -347,6 +354,7 @@ impl Record for Tenants {
     fn digest(&self, into: &mut Digester) {
         if self.changed_at > 0 {
             into.number(self.changed_at).number(self.count as u64).number(self.digest);
+            into.unless_default(&self.period_end_pass);
         }
     }
 
@@ -362,10 +370,15 @@ impl Record for Tenants {
                 PartV1::TenantRecords(at, records)
             }
         });
-        Box::new(records.chain(in_parts(self.statuses().cloned(), PART_MAX).map(PartV1::TenantStatuses)))
+        let statuses = in_parts(self.statuses().cloned(), PART_MAX).map(PartV1::TenantStatuses);
+        Box::new(records.chain(statuses).chain(self.period_end_pass.clone().map(PartV1::PeriodEndPass)))
     }
 
     fn restore(&mut self, part: PartV1) -> Option<PartV1> {
+        if let PartV1::PeriodEndPass(pass) = part {
+            self.period_end_pass = Some(pass);
+            return None;
+        }
         if let PartV1::TenantStatuses(statuses) = part {
             statuses.into_iter().for_each(|(id, status)| self.edit_status(&id, |stored| *stored = status));
             return None;

@@ -46,3 +46,20 @@ fn key_edits_and_revoked_secrets_keep_their_bytes() {
         "20 01 0707070707070707070707070707070707070707070707070707070707070707 010174 09"
     );
 }
+
+#[test]
+fn scheduled_changes_in_parts_keep_their_bytes() {
+    use config::ids::TenantId;
+    use state::accounts::CalendarChange;
+    use state::snapshot::PartV1;
+    use state::tenants::{PeriodEndPass, Slot};
+
+    frozen!(CalendarChange::CatchUp, CalendarChange, "02");
+
+    let slot = Slot { at: 7, page_order: 9, tenant: TenantId::parse("t").expect("a valid ID") };
+    frozen!(
+        PartV1::PeriodEndPass(PeriodEndPass { since: 5, after: Some(slot) }),
+        PartV1,
+        "21 05 01 07 09 0174"
+    );
+}

@@ -41,6 +41,14 @@ pub struct TenantStatus {
 }
 
 impl TenantStatus {
+    pub(super) fn scheduled_at(&self) -> Option<Minute> {
+        self.scheduled.as_ref().map(|change| change.at)
+    }
+
+    pub(super) fn undoable_at(&self) -> Option<Minute> {
+        self.undo.as_ref().map(|(change, _)| change.at)
+    }
+
     fn digest(&self, id: &TenantId) -> u64 {
         Digester::new().bytes(id.as_str().as_bytes()).unless_default(self).finish()
     }
@@ -80,7 +88,9 @@ impl Tenants {
             self.status_count -= 1;
             status = old;
         }
+        let old = status.clone();
         edit(&mut status);
+        self.timetable.update(id, &old, &status);
         if status != TenantStatus::default() {
             self.digest = self.digest.wrapping_add(status.digest(id));
             self.status_count += 1;
@@ -94,13 +104,11 @@ impl Tenants {
         });
     }
 
-    /// The tenants that need [`Tenants::follow_calendar`].
-    pub(crate) fn due(&self, minute: Minute, may_be_set_back: bool) -> Vec<TenantId> {
-        let is_due = |status: &TenantStatus| {
-            status.scheduled.as_ref().is_some_and(|change| change.at <= minute)
-                || status.undo.as_ref().is_some_and(|(change, _)| change.at > minute || !may_be_set_back)
-        };
-        self.statuses().filter(|(_, status)| is_due(status)).map(|(id, _)| id.clone()).collect()
+    /// Whether the tenant needs [`Tenants::follow_calendar`].
+    pub(crate) fn is_due(&self, id: &TenantId, minute: Minute, may_be_set_back: bool) -> bool {
+        let Some(status) = self.status(id) else { return false };
+        status.scheduled_at().is_some_and(|at| at <= minute)
+            || status.undoable_at().is_some_and(|at| at > minute || !may_be_set_back)
     }
 
     /// Applies the tenant's scheduled change if it is due, or undoes one that no longer is.
