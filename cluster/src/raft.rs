@@ -10,6 +10,7 @@
 //! snapshot   the snapshot file
 //! incoming   receives snapshots
 //! machine    applies entries
+//! apply_times  how long that takes
 //! network    outgoing RPCs
 //! appends    pipelining of AppendEntries requests
 //! commit_notifications  merges them into the next request of a busy log
@@ -21,6 +22,7 @@
 
 mod acknowledged;
 mod appends;
+pub mod apply_times;
 pub mod backend;
 pub(crate) mod check;
 mod commit_notifications;

@@ -34,6 +34,7 @@ use world::histogram::FixedHistogram;
 use world::{HISTORY, MonoNs, World};
 
 use self::writer::{Done, Op};
+use super::apply_times::ApplyTimes;
 use super::backend::{Backend, Loaded, MetaKey, Write};
 use super::disk_health::DiskHealth;
 use super::types::{Entry, Local, LogId, TypeConfig, Vote};
@@ -60,6 +61,8 @@ pub type WriteDurations = FixedHistogram<{ WRITE_BOUNDS_US.len() }>;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WriteStats {
     pub completed: WriteDurations,
+    /// The writes to the state machine that follow a commit.
+    pub applies: ApplyTimes,
     /// When the write in progress began. A write that hangs appears only here.
     pub pending_since: Option<MonoNs>,
     /// The durations of the last two completed writes.
@@ -92,6 +95,7 @@ pub struct Log {
     image: Arc<Mutex<Image>>,
     queue: mpsc::Sender<Op>,
     health: Arc<DiskHealth>,
+    stats: Arc<Mutex<WriteStats>>,
 }
 
 #[derive(Debug, Default)]
@@ -192,8 +196,12 @@ impl Log {
         .await?;
         let image = Arc::new(Mutex::new(Image::read(loaded)?));
 
-        let queue = writer::spawn(world, backend, image.clone(), signal, stats, health.clone());
-        Ok(Self { world: world.clone(), image, queue, health })
+        let queue = writer::spawn(world, backend, image.clone(), signal, stats.clone(), health.clone());
+        Ok(Self { world: world.clone(), image, queue, health, stats })
+    }
+
+    pub(super) fn record_apply(&self, time: Duration, now: MonoNs) {
+        self.stats.lock().applies.record(time, now);
     }
 
     pub(crate) fn health(&self) -> &Arc<DiskHealth> {

@@ -7,6 +7,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
@@ -19,8 +20,10 @@ use state::{PROTOCOL_MAX, State};
 use tokio::sync::watch;
 use world::fatal::{Fatal, FatalSignal};
 use world::hooks::{self, panic_point};
-use world::{HISTORY, World};
+use world::warnings::WarningLimiter;
+use world::{HISTORY, MonoNs, World};
 
+use super::apply_times::SLOW_ENTRY;
 use super::disk_health::DiskHealth;
 use super::log::Log;
 use super::snapshot::{Content, Snapshot, SnapshotData, SnapshotStore};
@@ -67,6 +70,7 @@ pub struct Machine {
     world: World,
     signal: FatalSignal,
     protocol_max: u16,
+    slow_entries: Mutex<WarningLimiter>,
 }
 
 /// Access to a machine's state for other tasks.
@@ -110,7 +114,11 @@ impl Machine {
         let shared =
             Shared { replicated: replicated.clone(), applied: watched, snapshots: snapshots.clone() };
         let world = world.clone();
-        Ok((Self { shared: replicated, snapshots, applied, log, world, signal, protocol_max }, shared))
+        let slow_entries = Mutex::default();
+        Ok((
+            Self { shared: replicated, snapshots, applied, log, world, signal, protocol_max, slow_entries },
+            shared,
+        ))
     }
 
     fn check_protocol(&self, protocol: u16) -> io::Result<()> {
@@ -131,7 +139,10 @@ impl Machine {
                 (Outcome::None, None)
             }
             EntryPayload::Normal(Local(command)) => {
+                let began = self.world.clock.mono();
                 let outcome = apply_command(&mut replicated, id, &command);
+                self.record_time(id, &command, began);
+
                 let is_stamped = matches!(outcome, Outcome::Stamped(_));
                 let stamp = if is_stamped { Some(replicated.state.cluster_time()) } else { None };
                 (outcome, stamp)
@@ -153,6 +164,7 @@ impl Machine {
             digest = state.digest(),
             given = state.ledger().spent_or_leased(),
             calendar = state.accounts().calendar().map_or(0, u64::from),
+            backlog = u64::from(state.has_schedule_backlog()),
             "applied"
         );
 
@@ -160,6 +172,26 @@ impl Machine {
             replicated.state.check_after(id.index);
         }
         outcome
+    }
+
+    fn record_time(&self, id: LogId, command: &Command, began: MonoNs) {
+        let now = self.world.clock.mono();
+        let time = Duration::from_nanos(now.since(began));
+        self.log.record_apply(time, now);
+        if time < SLOW_ENTRY {
+            return;
+        }
+
+        let kind = command.kind();
+        if let Some(suppressed) = self.slow_entries.lock().line(kind, self.world.clock.boot()) {
+            tracing::warn!(
+                kind,
+                index = id.index,
+                duration_ms = time.as_millis(),
+                suppressed,
+                "a log entry was slow to apply, which delays heartbeats and requests"
+            );
+        }
     }
 }
 

@@ -263,6 +263,9 @@ catalog! {
         LOG_WRITE_PENDING: Gauge "quorumgate_log_write_pending_seconds" []
             "How long the Raft log write in progress has taken, or 0."
             "It keeps rising while an fsync hangs.";
+        LOG_APPLY_MAX: Gauge "quorumgate_log_apply_max_seconds" []
+            "The longest time that this node took to apply one Raft log entry in the last 5 minutes."
+            "Heartbeats and new leases wait meanwhile. From 100 ms, a warning names the kind of entry.";
         DISK_FREE: Gauge "quorumgate_disk_free_bytes" []
             "Free space on the file system of the data directory.";
         CLOCK_SKEW: Gauge "quorumgate_clock_skew_seconds" []

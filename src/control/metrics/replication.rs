@@ -21,6 +21,7 @@ pub(super) fn collect(scrape: &mut Scrape, sources: &Sources<'_>) {
         &catalog::LOG_WRITE_DURATION,
         Sample::from_histogram(&replica.log_writes().completed, &WRITE_BOUNDS_US, 1e6),
     );
+    scrape.set(&catalog::LOG_APPLY_MAX, replica.log_writes().applies.longest(world.clock.mono()));
     scrape.set_if_known(&catalog::VIEW_AGE, quorum.confirmed);
 
     scrape.set(&catalog::MEMBERS, view.members.len() as u64);
