@@ -13,6 +13,8 @@ use crate::setup::Setup;
 use crate::setup::billing::SUBSCRIBER;
 use crate::setup::client::ClientPlan;
 
+/// The tenants without traffic in a wave of scheduled plans.
+const IDLE_TENANTS: usize = 16;
 const ANCHORS: [&str; 4] = ["2025-01-15", "2025-01-29", "2025-01-30", "2025-01-31"];
 
 /// Generates faults of the kinds in `allowed` that end by `until_ms`, sorted by start time.
@@ -31,6 +33,11 @@ pub fn with_billing(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -
             generator.adjust(quota, &client.tenant);
         }
     }
+    generator.random = Random::new(seed, "downgrade wave");
+    if generator.random.one_in(3) {
+        generator.schedule_wave();
+    }
+
     let mut faults = generator.faults;
     faults.retain(|fault| allowed.contains(&fault.kind.name()) && fault.at_ms <= until_ms);
     faults.sort_by_key(|fault| fault.at_ms);
@@ -80,6 +87,35 @@ impl Generator<'_> {
                 self.change(at_ms + 2_000, tenant, TenantChange::Unschedule);
             }
             self.change(at_ms, tenant, change);
+        }
+    }
+
+    /// Schedules a plan for every client's tenant, and for idle tenants whose periods end with the next minute.
+    /// If `scheduled_changes` is shrunk, reports and faults then fall between the parts.
+    fn schedule_wave(&mut self) {
+        let setup = self.setup;
+        let plans = &setup.gateway[0].document.plans;
+        if plans.is_empty() {
+            return;
+        }
+
+        let next_minute = (setup.start + SignedDuration::from_mins(1)).to_string();
+        let anchor = BillingAnchor::parse(&next_minute).expect("a valid anchor");
+        let latest_ms = setup.next_minute_ms() / 2;
+
+        let clients = setup.clients.iter().filter(|client| client.tenants == 1);
+        let mut tenants: Vec<String> = clients.map(|client| client.tenant.clone()).collect();
+        for number in 0..IDLE_TENANTS {
+            let tenant = format!("idle-{number}");
+            let at_ms = self.random.within(0..=latest_ms);
+            self.change(at_ms, &tenant, TenantChange::Anchor(anchor));
+            tenants.push(tenant);
+        }
+
+        for tenant in tenants {
+            let at_ms = self.random.within(0..=latest_ms);
+            let plan = self.random.pick(plans).name.clone();
+            self.change(at_ms, &tenant, TenantChange::Schedule(plan));
         }
     }
 

@@ -262,6 +262,13 @@ pub enum Event {
         host: HostNumber,
         minute: i64,
     },
+    /// A node's replica has due tenant changes left, or no longer has. It precedes the
+    /// [`Event::CalendarApplied`] of the same entry.
+    ScheduleBacklog {
+        host: HostNumber,
+        minute: i64,
+        remains: bool,
+    },
     /// A node's account actor panicked, as a fault ordered.
     AccountActorPanicked {
         host: HostNumber,

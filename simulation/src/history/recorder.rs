@@ -54,6 +54,8 @@ struct Inner {
     with_state: BTreeSet<HostNumber>,
     /// The calendar that each node applied last.
     calendars: BTreeMap<HostNumber, u64>,
+    /// Nodes whose replica has due tenant changes left.
+    with_backlog: BTreeSet<HostNumber>,
     leader: Option<HostNumber>,
     holder: Option<HostNumber>,
 }
@@ -113,6 +115,16 @@ impl Recorder {
         let before = self.inner().calendars.insert(host, minute);
         if minute != 0 && before != Some(minute) {
             self.record(Event::CalendarApplied { host, minute: minute.cast_signed() });
+        }
+    }
+
+    fn record_backlog(&self, host: HostNumber, minute: u64, remains: bool) {
+        let has_changed = {
+            let hosts = &mut self.inner().with_backlog;
+            if remains { hosts.insert(host) } else { hosts.remove(&host) }
+        };
+        if has_changed {
+            self.record(Event::ScheduleBacklog { host, minute: minute.cast_signed(), remains });
         }
     }
 
@@ -253,6 +265,7 @@ impl<S: tracing::Subscriber> Layer<S> for HistoryLayer {
                     digest: number("digest"),
                     given: number("given"),
                 });
+                self.recorder.record_backlog(host, number("calendar"), number("backlog") > 0);
                 self.recorder.record_calendar(host, number("calendar"));
             }
             "protocol switched" => {

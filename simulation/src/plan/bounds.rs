@@ -29,7 +29,7 @@ pub struct ShrinkableBound {
     heavy: RangeInclusive<u64>,
 }
 
-pub static ALL: [ShrinkableBound; 14] = [
+pub static ALL: [ShrinkableBound; 15] = [
     ShrinkableBound {
         bound: SizeBound::DrawReportKeys,
         name: "draw_report_keys",
@@ -99,6 +99,13 @@ pub static ALL: [ShrinkableBound; 14] = [
         size_min: 1,
         light: 2..=8,
         heavy: 64..=128,
+    },
+    ShrinkableBound {
+        bound: SizeBound::ScheduledChanges,
+        name: "scheduled_changes",
+        size_min: 1,
+        light: 1..=1,
+        heavy: 1..=2,
     },
     ShrinkableBound {
         bound: SizeBound::MessagesInFlight,

@@ -347,6 +347,7 @@ pub const COVERAGE: &[&str] = &[
     "periods whose anchor changed",
     "closed periods checked",
     "periods that began with a scheduled plan",
+    "scheduled plans applied in parts",
     "periods that began after a cancelled schedule",
     "periods that ended at a daylight saving change",
     "periods that ended after a daylight saving change",

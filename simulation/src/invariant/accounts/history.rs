@@ -12,7 +12,7 @@ use super::abandoned::{self, HangBounds};
 use super::calendar::Calendar;
 use super::disruptions::{Disruptions, Interval, NEVER};
 use super::period;
-use super::tenants::ChangeTrace;
+use super::tenants::{Backlog, ChangeTrace};
 use crate::history::event::{Adjustment, Charge, Event, Request, RequestEnd};
 use crate::history::request::RequestNumber;
 use crate::history::script::{Candidate, ModelCall, Script};
@@ -121,6 +121,7 @@ pub struct History {
     pub pending_rows: Vec<(TrueNs, UsageRow)>,
     /// By tenant, in the order in which they were sent.
     pub tenant_changes: BTreeMap<String, Vec<ChangeTrace>>,
+    pub backlog: Backlog,
     /// By change and quota: the end of the closed period in each response.
     pub closed_ends: BTreeMap<(u64, String), Vec<i64>>,
     /// When the cluster switched to [`BILLING_PROTOCOL`], or [`NEVER`].
@@ -148,6 +149,7 @@ impl History {
             current_rows: Vec::new(),
             pending_rows: Vec::new(),
             tenant_changes: BTreeMap::new(),
+            backlog: Backlog::default(),
             closed_ends: BTreeMap::new(),
             billing_from: if plan.has_upgrades() { NEVER } else { 0 },
             audit_began: 0,

@@ -1,8 +1,10 @@
 //! The settings that a tenant may have had at a given time.
 //!
 //! The cluster applies a change between the operator's request and the response, so a setting can have
-//! several possible values. A scheduled plan becomes a change at the instant at which the calendar passes the
-//! end of the tenant's period.
+//! several possible values. A scheduled plan becomes a change that is sent when the calendar passes the end
+//! of the tenant's period, and is accepted when a replica has no due change left.
+
+use std::collections::BTreeSet;
 
 use config::amount::Amount;
 use config::ids::{PlanName, QuotaName};
@@ -14,6 +16,7 @@ use super::history::History;
 use super::period;
 use crate::faults::TenantChange;
 use crate::history::event::Event;
+use crate::machine::addresses::HostNumber;
 use crate::machine::clock::TrueNs;
 
 pub struct ChangeTrace {
@@ -24,7 +27,23 @@ pub struct ChangeTrace {
     /// It was applied by this time. [`NEVER`] if it may not have been.
     pub accepted: TrueNs,
     /// It is not applied after this time.
-    last_chance: TrueNs,
+    pub last_chance: TrueNs,
+}
+
+/// The scheduled plans that the cluster is applying in parts.
+#[derive(Default)]
+pub struct Backlog {
+    /// Nodes whose replica has due changes left.
+    hosts: BTreeSet<HostNumber>,
+    plans: Vec<DuePlan>,
+}
+
+struct DuePlan {
+    tenant: String,
+    /// Its position among the tenant's changes.
+    position: usize,
+    minute: i64,
+    is_certain: bool,
 }
 
 impl History {
@@ -48,12 +67,24 @@ impl History {
                     trace.last_chance = if *may_recur { NEVER } else { at };
                 }
             }
-            Event::CalendarApplied { minute, .. } => self.apply_due_changes(at, *minute),
+            Event::CalendarApplied { host, minute } => {
+                self.send_due_changes(at, *minute);
+                if !self.backlog.hosts.contains(host) {
+                    self.accept_due_plans(at, *minute);
+                }
+            }
+            Event::ScheduleBacklog { host, remains: true, .. } => {
+                self.backlog.hosts.insert(*host);
+            }
+            Event::ScheduleBacklog { host, minute, remains: false } => {
+                self.backlog.hosts.remove(host);
+                self.accept_due_plans(at, *minute);
+            }
             _ => {}
         }
     }
 
-    fn apply_due_changes(&mut self, at: TrueNs, minute: i64) {
+    fn send_due_changes(&mut self, at: TrueNs, minute: i64) {
         let Some(&(_, before)) = self.calendar.steps.last() else { return };
         if minute <= before {
             return;
@@ -61,7 +92,33 @@ impl History {
 
         for tenant in Vec::from_iter(self.tenant_changes.keys().cloned()) {
             let due = self.due_changes(&tenant, at, before, minute);
-            self.tenant_changes.entry(tenant).or_default().extend(due);
+            let changes = self.tenant_changes.entry(tenant.clone()).or_default();
+            for mut trace in due {
+                if matches!(trace.change, TenantChange::Plan(_)) {
+                    let is_certain = trace.accepted != NEVER;
+                    self.backlog.plans.push(DuePlan {
+                        tenant: tenant.clone(),
+                        position: changes.len(),
+                        minute,
+                        is_certain,
+                    });
+                    trace.accepted = NEVER;
+                    trace.last_chance = NEVER;
+                }
+                changes.push(trace);
+            }
+        }
+    }
+
+    /// A replica whose calendar is at `minute` has no due change left.
+    fn accept_due_plans(&mut self, at: TrueNs, minute: i64) {
+        for plan in self.backlog.plans.extract_if(.., |plan| plan.minute <= minute) {
+            let trace =
+                &mut self.tenant_changes.get_mut(&plan.tenant).expect("it has changes")[plan.position];
+            trace.last_chance = at;
+            if plan.is_certain {
+                trace.accepted = at;
+            }
         }
     }
 

@@ -1,7 +1,8 @@
 //! The plan and the limit on a bill, and its division into `used` and `overage`.
 //!
 //! * `terms`: a row has the plan and the limit that its tenant had at the end of the period. A scheduled plan
-//!   applies to the whole next period, and not before it.
+//!   applies to the whole next period, and not before it. That row lists no other plan, even if the
+//!   cluster has applied the due changes in parts.
 //! * `overage`: under a soft limit or in shadow mode, overage is what exceeds the included amount and the
 //!   grants. A downgrade turns no earlier usage into overage. A hard limit has none.
 
@@ -12,7 +13,8 @@ use config::quota::{KeyPart, LimitValue};
 
 use super::account::Account;
 use super::books::{Books, Key, UNLIMITED};
-use super::disruptions::Interval;
+use super::disruptions::{Interval, NEVER};
+use super::tenants::ChangeTrace;
 use super::{Coverage, Finding};
 use crate::faults::TenantChange;
 use crate::machine::clock::TrueNs;
@@ -108,18 +110,44 @@ pub(super) fn check_terms(books: &Books<'_>, coverage: &mut Coverage) -> Result<
         if !expected.contains(&found) {
             return Err((*at, format!("{account} has {found:?}, expected one of {expected:?}")));
         }
+
+        if let Some(plan) = only_plan(&account) {
+            let mut plans = row.earlier_terms.iter().map(|terms| &terms.plan).chain([&row.plan]);
+            if let Some(other) = plans.find(|other| other.as_deref() != Some(plan.as_str())) {
+                return Err((
+                    *at,
+                    format!("{account} began with the scheduled plan {plan}, but lists {other:?}"),
+                ));
+            }
+        }
         count_schedules(&account, coverage);
     }
     Ok(())
 }
 
+/// The scheduled plan with which an account began, unless another change may have given it a second plan.
+fn only_plan<'b>(account: &Account<'b>) -> Option<&'b PlanName> {
+    let began = account.began();
+    let may_affect_plans = |trace: &&ChangeTrace| match trace.change {
+        TenantChange::Plan(_) => trace.last_chance >= began && trace.sent < account.ended(),
+        // The account may be older than its period.
+        TenantChange::Anchor(_) | TenantChange::ClosePeriod(_) => true,
+        _ => false,
+    };
+
+    let changes = account.key.history.changes_of(account.key.tenant());
+    let [trace] = Vec::from_iter(changes.iter().filter(may_affect_plans))[..] else { return None };
+    let TenantChange::Plan(plan) = &trace.change else { return None };
+    let is_scheduled_for_start = trace.id.is_none() && trace.sent == began;
+    if is_scheduled_for_start && trace.accepted < account.ended() { Some(plan) } else { None }
+}
+
 fn count_schedules(account: &Account<'_>, coverage: &mut Coverage) {
     for trace in account.key.history.changes_of(account.key.tenant()) {
         let is_scheduled = trace.id.is_none() && matches!(trace.change, TenantChange::Plan(_));
-        coverage.count(
-            "periods that began with a scheduled plan",
-            is_scheduled && trace.accepted == account.began(),
-        );
+        let began_with_it = is_scheduled && trace.sent == account.began() && trace.accepted != NEVER;
+        coverage.count("periods that began with a scheduled plan", began_with_it);
+        coverage.count("scheduled plans applied in parts", began_with_it && trace.accepted > trace.sent);
 
         let is_cancelled = trace.id.is_some() && trace.change == TenantChange::Unschedule;
         coverage.count(

@@ -201,3 +201,18 @@ fn credit_that_comes_first_leaves_no_overage() {
     assert_eq!(verdict([0, 3, 3]), "ok");
     assert_eq!([[1, 2, 2], [0, 3, 2], [3, 3, 3]].map(verdict), ["credit-order"; 3]);
 }
+
+#[test]
+fn a_scheduled_plan_may_wait_for_its_part_but_the_bill_lists_no_other_plan() {
+    let backlog = |remains| Event::ScheduleBacklog { host: 1, minute: minute(SECOND_DAY), remains };
+    let run = soft()
+        .change(1_000, "schedule small")
+        .with(5_000, backlog(true))
+        .new_minute(5_000, minute(SECOND_DAY))
+        .with(7_000, backlog(false));
+    let next = on_small_plan(row("calls", Some(SECOND_DAY), 0));
+    let mixed = UsageRow { earlier_terms: vec![api::usage::ReplacedTerms::default()], ..next.clone() };
+
+    assert_eq!([next, mixed].map(|row| run.clone().audit([row]).verdict()), ["ok", "terms"]);
+    assert_eq!(run.serve(6_000, "calls", 3).verdict(), "ok");
+}
