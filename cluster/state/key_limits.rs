@@ -10,7 +10,7 @@ mod tests;
 use std::sync::Arc;
 
 use config::ids::TenantId;
-use config::quota::LimitValue;
+use config::quota::{LimitValue, Quota};
 
 use crate::ids::Key;
 use crate::key::{ClientOrigin, KeyValues, key};
@@ -36,8 +36,12 @@ impl State {
         if let Some(key) = affected {
             let settings = keyring.settings(&key.name).cloned().unwrap_or_default();
             let overrides = self.overrides_of(&key, &settings);
-            let limits = EffectiveLimits::clone(self.ledger.effective_limits());
-            self.ledger.set_limits(limits.with_key_overrides(&overrides));
+            let limits = if self.has_plan_references() {
+                self.referring_limits_with_key(&key, &settings)
+            } else {
+                EffectiveLimits::clone(self.ledger.effective_limits()).with_key_overrides(&overrides)
+            };
+            self.ledger.set_limits(limits);
             self.ledger.sweep(TENANT_CHANGE_SWEEP_ITEMS);
             self.configure_key_accounts(&overrides);
         }
@@ -54,20 +58,21 @@ impl State {
         let Some((secret, document)) = self.secret().zip(self.configuration()) else { return Vec::new() };
         let id = api_key.tenant.as_ref();
         let tenant = id.map(|id| self.tenants().effective(document, id)).unwrap_or_default();
-        let values = KeyValues {
-            tenant: id.map(TenantId::as_str),
-            client: Some(api_key.name.as_str()),
-            ..KeyValues::default()
-        };
         let quotas = document.quotas.iter().filter(|quota| quota.is_per_client());
-        let overrides = quotas.map(|quota| {
-            (
-                ClientOrigin::ApiKey.qualify(key(&secret, quota, &values), quota),
-                settings.limit_override(quota, tenant),
-            )
-        });
+        let overrides = quotas
+            .map(|quota| (quota_key_of(api_key, quota, &secret), settings.limit_override(quota, tenant)));
         overrides.collect()
     }
+}
+
+/// The key under which a quota per client counts the requests of an API key.
+pub(crate) fn quota_key_of(api_key: &ApiKey, quota: &Quota, secret: &[u8; 16]) -> Key {
+    let values = KeyValues {
+        tenant: api_key.tenant.as_ref().map(TenantId::as_str),
+        client: Some(api_key.name.as_str()),
+        ..KeyValues::default()
+    };
+    ClientOrigin::ApiKey.qualify(key(secret, quota, &values), quota)
 }
 
 impl EffectiveLimits {

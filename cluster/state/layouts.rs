@@ -43,6 +43,7 @@ pub(crate) mod ledger;
 pub(crate) mod quota;
 pub(crate) mod receipt;
 pub(crate) mod records;
+pub(crate) mod reference_parts;
 pub(crate) mod share_parts;
 pub(crate) mod snapshot;
 pub(crate) mod table_parts;

@@ -6,7 +6,7 @@
 //! | [`key`] | maps a request to its bucket |
 //! | [`bucket`] | refill, report and grant for one bucket |
 //! | `batches` | applies the lease requests of a log entry |
-//! | [`limits`], `tables` | effective limits, and their history |
+//! | [`limits`], `references`, `tables` | effective limits, how they find a tenant's plan, and their history |
 //! | [`draws`], [`draw_permits`] | tokens that a node spends first and reports afterwards, and the sessions that may do so |
 //! | [`allowance`] | what older protocols have in place of draws |
 //! | [`rate_shares`] | a larger part of one key's limit, for a node on which the key is busy |
@@ -29,7 +29,7 @@ mod batches;
 pub(crate) mod bucket;
 pub(super) mod bucket_counts;
 pub(super) mod client_keys;
-mod default_buckets;
+pub(super) mod default_buckets;
 pub mod draw_permits;
 pub mod draws;
 mod header_keys;
@@ -38,6 +38,7 @@ pub(super) mod limit_change;
 pub mod limits;
 pub(super) mod pages;
 pub mod rate_shares;
+pub(super) mod references;
 pub(super) mod removed_quotas;
 pub(super) mod rules;
 pub(crate) mod sessions;
@@ -56,7 +57,7 @@ use self::client_keys::ClientKeys;
 use self::default_buckets::DefaultBuckets;
 use self::draw_permits::DrawPermits;
 use self::limit_change::ChangeRule;
-use self::limits::EffectiveLimits;
+use self::limits::{Class, EffectiveLimits};
 use self::pages::{PAGES, Pages};
 use self::rate_shares::ShareGroups;
 use self::rules::{Rule, all_hold, holds};
@@ -189,12 +190,31 @@ impl Ledger {
             return;
         }
 
-        let changed_tenants = limits.changes(&newest.limits).tenants;
+        let changed_tenants = newest.reclassified_by(&limits);
+        let has_new_name = newest.limits.references.is_some()
+            && limits.names().any(|(id, name)| newest.limits.name_of(id) != Some(name));
         self.default_buckets.copy_for_tenants(&self.tables, self.cluster_time, &changed_tenants);
 
         let is_added = self.tables.push(self.cluster_time, limits, nodes);
-        if is_added {
-            self.default_buckets.create_missing(&self.tables, self.cluster_time, &changed_tenants);
+        if !is_added {
+            return;
+        }
+
+        self.default_buckets.create_missing(&self.tables, self.cluster_time, &changed_tenants);
+        if has_new_name {
+            self.default_buckets.start_backfill(self.tables.newest().revision);
+        }
+        if self.effective_limits().references.is_some() {
+            // Most tenants that join a plan can use its default bucket at once.
+            let changed = changed_tenants.into_iter().map(|(quota, tenant)| (quota, Class::Tenant(tenant)));
+            for class_key in changed {
+                self.default_buckets.remove_if_like_parent(
+                    &self.tables,
+                    class_key,
+                    self.cluster_time,
+                    &self.permits,
+                );
+            }
         }
     }
 
@@ -218,7 +238,7 @@ impl Ledger {
         if self.is_superseded(key) {
             return None;
         }
-        Some(*limit)
+        Some(limit)
     }
 
     /// As [`Ledger::limit`], but without the nodes' allowances under protocols 2 to 8.

@@ -12,6 +12,7 @@
 //! | `records` | API keys, revocations, operators, tenants, idempotency keys, audit trail, contracts, certificates, endpoint sets; how to add a record type |
 //! | `tenant_index` | the tenants' settings by hash |
 //! | `tenant_limits` | applies the tenants' settings to the ledger and the accounts |
+//! | `plan_references` | lets the ledger refer to plans and records instead of copying their limits |
 //! | `key_limits` | does the same for the limits of API keys |
 //! | `scheduled_changes` | applies the tenants' scheduled changes when they are due |
 //! | [`snapshot`] | the whole state as plain data, in parts of bounded size |
@@ -53,6 +54,7 @@ pub mod outage;
 mod paged;
 pub mod perfect_bucket;
 pub mod pipeline;
+mod plan_references;
 pub mod proposal;
 mod records;
 pub mod replica;
@@ -82,7 +84,7 @@ use self::digest::Digester;
 use self::ids::{ClusterTime, Key, LimitId, RaftId, Revision};
 use self::ledger::Ledger;
 use self::ledger::client_keys::ClientKeys;
-use self::ledger::limits::EffectiveLimits;
+use self::ledger::limits::validate_limits;
 use self::ledger::sessions::Sessions;
 pub(crate) use self::ledger::shadow;
 use self::ledger::shadow::BucketView;
@@ -221,6 +223,9 @@ impl State {
         if self.protocol().supports(Feature::LimitChangesKeepSpent) {
             self.ledger.keep_spent();
         }
+        if self.protocol().supports(Feature::PlanReferences) && !self.has_plan_references() {
+            self.start_plan_references();
+        }
         self.records.upgrade(self.protocol());
         if self.protocol().supports(Feature::Billing) && !self.accounts().has_billing() {
             // Records the tenants' plans.
@@ -338,21 +343,16 @@ impl State {
         change: &ConfigChange,
         document: GatewayConfiguration,
     ) -> Result<Revision, ConfigChangeError> {
-        let identity = self.identity.expect("nothing stamped is applied before Found");
         if let Some(name) = self.contracts().missing(&document) {
             return Err(ConfigChangeError::ContractMissing(name.clone()));
         }
+        validate_limits(&document).map_err(ConfigChangeError::InvalidLimit)?;
 
         // Tenant records refer to quotas by name, so they follow a rename before the limits are computed.
         let previous = self.configuration().cloned();
         let renamed = previous
             .as_ref()
             .and_then(|previous| self.tenants().with_renamed_quotas(previous, &document, self.accounts()));
-        let tenants = renamed.as_ref().map_or(&**self.tenants(), |(tenants, _)| tenants);
-        let changed_limits = self
-            .limits_under(&document, tenants, &identity.secret)
-            .map_err(ConfigChangeError::InvalidLimit)?;
-
         let mut rewritten = Vec::new();
         if let Some((mut tenants, ids)) = renamed {
             rewritten = ids;
@@ -366,11 +366,7 @@ impl State {
         self.index_entries(previous.as_deref());
         self.index_tenants(&rewritten);
 
-        let mut key_overrides = Vec::new();
-        if let Some(limits) = changed_limits {
-            key_overrides = self.key_overrides(|_| true);
-            self.ledger.set_limits(limits.with_key_overrides(&key_overrides));
-        }
+        let key_overrides = self.configure_ledger(previous.as_deref());
         self.configure_accounts(previous.as_deref(), &key_overrides);
         Ok(revision)
     }
@@ -530,14 +526,9 @@ impl State {
         self.ledger.check_all();
         self.accounts().check_all();
         self.tenants().check_timetable(self.secret());
-        if let Some((founded, document)) = self.identity.zip(self.configuration()) {
+        if let Some(document) = self.configuration() {
             assert_eq!(self.contracts().missing(document), None, "the active contracts are stored");
-            let limits = EffectiveLimits::compile(document, &self.records.tenants, &founded.secret);
-            let limits = limits.expect("the active configuration has valid limits");
-            assert!(
-                limits.with_key_overrides(&self.key_overrides(|_| true)) == **self.ledger.effective_limits(),
-                "the ledger's limits match the configuration and the tenant records"
-            );
         }
+        self.check_limits();
     }
 }

@@ -14,6 +14,7 @@ use world::bounds::SizeBound;
 use super::State;
 use super::ids::{ClusterTime, Key, Revision};
 use super::layouts::ledger::{amount, class, limit, tenant};
+use super::layouts::reference_parts::{self, ReferencePartV1};
 pub use super::layouts::snapshot::{HeadV1, PartV1};
 use super::layouts::table_parts::{self, TablePartV1};
 use super::layouts::{draw_parts, format1, share_parts};
@@ -45,6 +46,7 @@ pub fn parts(state: &State) -> impl Iterator<Item = PartV1> {
     revisions
         .chain(tables)
         .chain(table_parts::parts(&ledger.tables).map(|(table, part)| PartV1::TablePart(table, part)))
+        .chain(reference_parts::parts(ledger).map(|(table, part)| PartV1::References(table, part)))
         .chain(in_parts(default_buckets, PART_MAX).map(PartV1::DefaultBuckets))
         .chain(in_parts(buckets, PART_MAX).map(PartV1::Buckets))
         .chain(share_parts::parts(ledger).map(PartV1::RateShares))
@@ -82,7 +84,7 @@ fn limit_parts(state: &State, position: usize) -> impl Iterator<Item = PartV1> {
         && Arc::ptr_eq(&previous.limits.defaults, &limits.defaults)
     {
         head.push(PartV1::SameAsPrevious);
-        changed_tenants = limits.changes(&previous.limits).tenants;
+        changed_tenants = limits.tenants.differences(&previous.limits.tenants);
     } else {
         all_tenants = Some(limits.tenants.iter().map(|(id, limit)| (*id, amount(limit))));
     }
@@ -112,6 +114,7 @@ pub struct StateBuilder {
     trial: Option<Trial>,
     tables: Vec<(Revision, ClusterTime, EffectiveLimits, u64)>,
     table_parts: Vec<(Revision, TablePartV1)>,
+    reference_parts: Vec<(Revision, ReferencePartV1)>,
 }
 
 impl StateBuilder {
@@ -120,7 +123,14 @@ impl StateBuilder {
         if let Some(secret) = state.secret() {
             state.records.tenants = Arc::new(Tenants::new(secret));
         }
-        Ok(Self { state, history: VecDeque::new(), trial: None, tables: Vec::new(), table_parts: Vec::new() })
+        Ok(Self {
+            state,
+            history: VecDeque::new(),
+            trial: None,
+            tables: Vec::new(),
+            table_parts: Vec::new(),
+            reference_parts: Vec::new(),
+        })
     }
 
     /// Adds the next part. Returns the state after the last one. After an error, the builder must be
@@ -155,6 +165,7 @@ impl StateBuilder {
                 self.tables.push((revision, from, limits, 0));
             }
             PartV1::TablePart(table, part) => self.table_parts.push((table, part)),
+            PartV1::References(table, part) => self.reference_parts.push((table, part)),
             PartV1::SameAsPrevious => match self.tables.as_mut_slice() {
                 [.., (_, _, before, _), (_, _, limits, _)] => *limits = before.clone(),
                 _ => return Err(SnapshotError::NoTable),
@@ -211,6 +222,12 @@ impl StateBuilder {
         state.ledger.tables = Tables(tables.map(table).collect());
         table_parts::restore(&mut state.ledger.tables, std::mem::take(&mut self.table_parts));
         state.revisions = RevisionHistory::restored(std::mem::take(&mut self.history), self.trial)?;
+        state.index_all_tenants();
+        reference_parts::restore(
+            &mut state.ledger,
+            &state.tenant_index,
+            std::mem::take(&mut self.reference_parts),
+        );
 
         let found = (state.ledger.buckets(), state.digest());
         if found.0 != buckets || (found.1 != digest && format1::digest(&state) != Some(digest)) {
@@ -219,7 +236,6 @@ impl StateBuilder {
 
         state.ledger.add_missing_default_buckets();
         state.derive_client_keys();
-        state.index_all_tenants();
         Ok(state)
     }
 }

@@ -10,7 +10,8 @@ use config::quota::{Plan, Tenant};
 use crate::State;
 use crate::accounts::CloseError;
 use crate::key::limit_id;
-use crate::limits::{EffectiveLimits, InvalidLimit};
+use crate::key_limits::KeyOverride;
+use crate::limits::EffectiveLimits;
 use crate::records::Record;
 use crate::tenants::{PeriodClosure, Tenants, TenantsChange, TenantsError};
 
@@ -63,39 +64,76 @@ impl State {
         self.index_tenants(ids.iter().copied());
 
         let Some((secret, document)) = self.secret().zip(self.configuration()) else { return };
-        let mut limits = EffectiveLimits::clone(self.ledger.effective_limits());
-        for id in ids {
-            limits.set_tenant(document, &self.records.tenants, &secret, id);
-        }
         let changed: BTreeSet<&TenantId> = ids.iter().copied().collect();
         let of_keys = self.key_overrides(|key| key.tenant.as_ref().is_some_and(|id| changed.contains(id)));
-        self.ledger.set_limits(limits.with_key_overrides(&of_keys));
+
+        let limits = if self.has_plan_references() {
+            self.referring_limits_of_current_tenants()
+        } else {
+            let mut limits = EffectiveLimits::clone(self.ledger.effective_limits());
+            for id in ids {
+                limits.set_tenant(document, &self.records.tenants, &secret, id);
+            }
+            limits.with_key_overrides(&of_keys)
+        };
+        self.ledger.set_limits(limits);
+
         self.configure_key_accounts(&of_keys);
         self.configure_tenant_accounts(ids.iter().copied());
     }
 
-    /// The limits under `document`, or `None` if they are unchanged. There may be many tenants, so only the
-    /// affected ones are recomputed.
-    pub(crate) fn limits_under(
-        &self,
-        document: &GatewayConfiguration,
-        tenants: &Tenants,
-        secret: &[u8; 16],
-    ) -> Result<Option<EffectiveLimits>, InvalidLimit> {
-        let names = |it: &GatewayConfiguration| it.quotas.iter().map(limit_id).collect::<Vec<_>>();
-        let Some(active) = self.configuration().filter(|active| names(active) == names(document)) else {
-            return EffectiveLimits::compile(document, tenants, secret).map(Some);
+    /// Must follow every change of the configuration. `previous` was active before it. Returns the limits of
+    /// the API keys, if they may have changed.
+    pub(crate) fn configure_ledger(&mut self, previous: Option<&GatewayConfiguration>) -> Vec<KeyOverride> {
+        if self.has_plan_references() {
+            let none = GatewayConfiguration::default();
+            let limits =
+                self.referring_limits_after(self.ledger.effective_limits(), previous.unwrap_or(&none));
+            self.ledger.set_limits(limits);
+            return self.key_overrides(|_| true);
+        }
+
+        let Some(limits) = self.copied_limits_after(previous) else { return Vec::new() };
+        let key_overrides = self.key_overrides(|_| true);
+        self.ledger.set_limits(limits.with_key_overrides(&key_overrides));
+        key_overrides
+    }
+
+    /// The limits of the active configuration with a copy for each tenant, or `None` if they are unchanged.
+    /// Only the affected tenants are recomputed.
+    fn copied_limits_after(&self, previous: Option<&GatewayConfiguration>) -> Option<EffectiveLimits> {
+        let (secret, active) = self.secret().zip(self.configuration())?;
+        let ids = |it: &GatewayConfiguration| it.quotas.iter().map(limit_id).collect::<Vec<_>>();
+        let Some(previous) = previous.filter(|previous| ids(previous) == ids(active)) else {
+            return EffectiveLimits::compile(active, self.tenants(), &secret).ok();
         };
-        let is_same = (&active.quotas, &active.plans, &active.tenants)
-            == (&document.quotas, &document.plans, &document.tenants);
+
+        let is_same = (&previous.quotas, &previous.plans, &previous.tenants)
+            == (&active.quotas, &active.plans, &active.tenants);
         if is_same {
-            return Ok(None);
+            return None;
         }
-        let mut limits = self.ledger.effective_limits().with_limits_of(document)?;
-        for id in self.tenants_affected(active, document) {
-            limits.set_tenant(document, tenants, secret, &id);
+
+        let mut limits = self.ledger.effective_limits().with_defaults_of(active);
+        for id in self.tenants_affected(previous, active) {
+            limits.set_tenant(active, self.tenants(), &secret, &id);
         }
-        Ok(Some(limits))
+        Some(limits)
+    }
+
+    /// # Panics
+    /// If the ledger's limits do not match the configuration, the tenant records and the API keys.
+    pub(crate) fn check_limits(&self) {
+        let Some((secret, document)) = self.secret().zip(self.configuration()) else { return };
+        let copied = EffectiveLimits::compile(document, self.tenants(), &secret);
+        let copied = copied.expect("the active configuration has valid limits");
+        let copied = copied.with_key_overrides(&self.key_overrides(|_| true));
+
+        if self.has_plan_references() {
+            self.check_references(&copied);
+        } else {
+            assert!(copied == **self.ledger.effective_limits(), "each tenant has a copy of its limits");
+        }
     }
 
     /// The tenants whose entry or plan differs between two configurations.

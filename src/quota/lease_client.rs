@@ -326,7 +326,7 @@ impl LeaseClient {
         for keys in changes.keys() {
             for (key, state) in self.keys.range_mut(keys.clone()) {
                 // A rate share is a fraction of the limit under which it was granted.
-                if state.rate_share.limit().as_ref() != limits.limit(*key) {
+                if state.rate_share.limit() != limits.limit(*key) {
                     state.rate_share.close(&state.entry, now);
                 }
             }
@@ -407,7 +407,7 @@ impl LeaseClient {
             }
 
             let counts = self.counts.get(&charge.quota.name).cloned().unwrap_or_default();
-            let limit = self.limits.limit(charge.key).copied().unwrap_or(charge.quota.limit);
+            let limit = self.limits.limit(charge.key).unwrap_or(charge.quota.limit);
             let entry = Arc::new(Entry::new(limit, counts));
             self.outputs.push_back(Output::Publish(charge.key, Arc::clone(&entry)));
             self.keys.insert(charge.key, KeyState::new(entry, Arc::clone(&charge.quota), now));

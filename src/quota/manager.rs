@@ -397,7 +397,7 @@ impl QuotaManager {
 }
 
 fn limit_in(view: &View, charge: &Charge) -> Limit {
-    view.limits.limit(charge.key).copied().unwrap_or(charge.quota.limit)
+    view.limits.limit(charge.key).unwrap_or(charge.quota.limit)
 }
 
 fn exceeded(violated: Vec<Violation>) -> QuotaError {

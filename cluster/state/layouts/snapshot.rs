@@ -11,6 +11,7 @@ use super::accounts_parts::AccountsPartV1;
 use super::draw_parts::DrawPartV1;
 use super::ledger::{BucketV1, LimitV1, class, tenant};
 use super::records::{CertificatesPartV1, EndpointSetsPartV1, IdempotencyRecordV1};
+use super::reference_parts::ReferencePartV1;
 use super::share_parts::SharePartV1;
 use super::table_parts::TablePartV1;
 use crate::audit::AuditEntry;
@@ -132,6 +133,8 @@ pub enum PartV1 {
     RevokedSecrets(Vec<(KeyHash, RevokedSecret)>),
     /// From protocol 11: the position of an unfinished pass over the scheduled changes.
     PeriodEndPass(PeriodEndPass),
+    /// From protocol 11: how the limit table of this number refers to the tenants' records.
+    References(Revision, ReferencePartV1),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

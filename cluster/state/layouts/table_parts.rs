@@ -1,4 +1,4 @@
-//! Snapshot parts for what protocols 4 and 9 add to limit tables: their change rule, removed quotas and
+//! Snapshot parts for what protocols 4 to 11 add to limit tables: their change rule, removed quotas and
 //! expired permits.
 //!
 //! A state of an older protocol has none of these parts. Removed quotas are written as differences from the
@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use config::ids::QuotaName;
 use serde::{Deserialize, Serialize};
 
 use super::ledger::{LimitV1, amount, limit};
@@ -31,6 +32,8 @@ pub enum TablePartV1 {
     Draws,
     /// The permits to draw that expired at this table.
     ExpiredPermits(Vec<DrawVersion>),
+    /// From protocol 11: the name by which a removed quota finds own limits in the tenants' records.
+    RemovedName(LimitId, QuotaName),
 }
 
 /// The parts of all tables, each with the number of its table.
@@ -63,7 +66,10 @@ fn quota_parts(id: LimitId, table: &Table) -> impl Iterator<Item = TablePartV1> 
     };
     let tenants = quota.into_iter().flat_map(|quota| &quota.tenants);
     let tenants = in_parts(tenants.map(|(tenant, limit)| (*tenant, amount(limit))), PART_MAX);
-    std::iter::once(first).chain(tenants.map(move |tenants| TablePartV1::RemovedTenants(id, tenants)))
+    let name = quota.and_then(|quota| quota.name.clone()).map(|name| TablePartV1::RemovedName(id, name));
+    std::iter::once(first)
+        .chain(name)
+        .chain(tenants.map(move |tenants| TablePartV1::RemovedTenants(id, tenants)))
 }
 
 /// Applies the parts to tables that were rebuilt without them. The caller's digest check detects a part that
@@ -81,13 +87,19 @@ pub(crate) fn restore(tables: &mut Tables, parts: Vec<(Revision, TablePartV1)>) 
                 TablePartV1::Draws => rule = ChangeRule::Draws,
                 TablePartV1::ExpiredPermits(expired) => table.expired = expired,
                 TablePartV1::Removed(id, amount, until) => {
-                    let quota = RemovedQuota { limit: limit(amount), tenants: BTreeMap::new(), until };
+                    let quota =
+                        RemovedQuota { limit: limit(amount), tenants: BTreeMap::new(), name: None, until };
                     removed.set(id, Some(quota));
                 }
                 TablePartV1::RemovedTenants(id, tenants) => {
                     if let Some(quota) = removed.get_mut(id) {
                         let limits = tenants.into_iter().map(|(tenant, amount)| (tenant, limit(amount)));
                         quota.tenants.extend(limits);
+                    }
+                }
+                TablePartV1::RemovedName(id, name) => {
+                    if let Some(quota) = removed.get_mut(id) {
+                        quota.name = Some(name);
                     }
                 }
                 TablePartV1::Dropped(id) => removed.set(id, None),

@@ -4,11 +4,15 @@
 //! Without them, a dropped bucket would come back full although a crashed node may have drawn from it, or
 //! after a change that raises the cap without adding tokens, such as the switch from allowances to draws.
 //!
-//! A quota has one default bucket, and another for each tenant with its own limit. They are advanced lazily,
-//! so the cost of changing one tenant does not depend on the number of tenants.
+//! A quota has one default bucket, and another for each plan, tenant and API key with its own limit. A tenant
+//! without one uses its *parent's*: that of its plan, or else of the quota. They are advanced lazily, so the
+//! cost of changing one tenant or plan does not depend on the number of tenants.
+
+mod backfill;
 
 use std::collections::BTreeMap;
 
+pub(crate) use self::backfill::Backfill;
 use super::bucket::{Bucket, Tally};
 use super::bucket_counts::BucketCounts;
 use super::draw_permits::DrawPermits;
@@ -36,11 +40,12 @@ pub(crate) struct DefaultBuckets {
     revisions: BTreeMap<Revision, usize>,
     /// The last bucket that the sweep has visited, or `None` at the start of a pass.
     pub cursor: Option<ClassKey>,
+    pub backfill: Option<Backfill>,
 }
 
 impl Default for DefaultBuckets {
     fn default() -> Self {
-        Self { by_class: Paged::new(PAGES), revisions: BTreeMap::new(), cursor: None }
+        Self { by_class: Paged::new(PAGES), revisions: BTreeMap::new(), cursor: None, backfill: None }
     }
 }
 
@@ -78,18 +83,19 @@ impl DefaultBuckets {
 
     /// The oldest table that some bucket still needs. `None` if there is no bucket.
     pub fn oldest(&self) -> Option<Revision> {
-        self.revisions.keys().next().copied()
+        let stored = self.revisions.keys().next().copied();
+        stored.into_iter().chain(self.backfill.map(|backfill| backfill.table)).min()
     }
 
-    /// Call before the limits of `tenants` change. Each tenant without a default bucket gets a copy of the
-    /// quota's, which then goes through the change like the tenant's other buckets.
+    /// Call before the limits of `tenants` change. Each tenant without a default bucket gets a copy of its
+    /// parent's, which then goes through the change like the tenant's other buckets.
     pub fn copy_for_tenants(&mut self, tables: &Tables, now: ClusterTime, tenants: &[TenantLimitKey]) {
         for (limit, tenant) in tenants {
             let class_key = (*limit, Class::Tenant(*tenant));
             if self.by_class.get(&class_key).is_none()
-                && let Some(of_quota) = self.advance((*limit, Class::Default), tables, now)
+                && let Some(inherited) = self.advanced(tables, Class::Tenant(*tenant).key(*limit), now)
             {
-                self.put(class_key, of_quota);
+                self.put(class_key, inherited);
             }
         }
     }
@@ -128,14 +134,29 @@ impl DefaultBuckets {
         Some(bucket)
     }
 
-    fn class_of(&self, key: Key) -> Class {
+    /// The class whose default bucket a key uses.
+    fn class_of(&self, tables: &Tables, key: Key) -> Class {
         let class = Class::Tenant(key.tenant);
-        if self.by_class.get(&(key.limit, class)).is_some() { class } else { Class::Default }
+        if self.by_class.get(&(key.limit, class)).is_some() {
+            return class;
+        }
+        self.parent_of(tables, (key.limit, key.tenant))
+    }
+
+    fn parent_of(&self, tables: &Tables, (quota, tenant): TenantLimitKey) -> Class {
+        match tables.newest().settings((quota, tenant)).plan_hash().map(Class::Tenant) {
+            Some(plan) if self.by_class.get(&(quota, plan)).is_some() => plan,
+            _ => Class::Default,
+        }
     }
 
     /// The bucket of a new key at `now`. `None` if its quota has no default bucket.
     pub fn copy(&self, tables: &Tables, key: Key, now: ClusterTime) -> Option<Bucket> {
-        let class = self.class_of(key);
+        if let Some(pending) = self.pending(tables, (key.limit, key.tenant), now) {
+            return Some(pending);
+        }
+
+        let class = self.class_of(tables, key);
         let mut default = self.by_class.get(&(key.limit, class))?.clone();
         tables.advance(class.key(key.limit), &mut default, now, &mut Tally::default());
         Some(default)
@@ -143,7 +164,8 @@ impl DefaultBuckets {
 
     /// The default bucket of a key, advanced in place.
     pub fn advanced(&mut self, tables: &Tables, key: Key, now: ClusterTime) -> Option<Bucket> {
-        self.advance((key.limit, self.class_of(key)), tables, now)
+        self.store_pending(tables, (key.limit, key.tenant), now);
+        self.advance((key.limit, self.class_of(tables, key)), tables, now)
     }
 
     /// Visits a few default buckets and advances them to the newest table. Drops those that are obsolete.
@@ -178,7 +200,7 @@ impl DefaultBuckets {
         census: &BucketCounts,
         permits: &DrawPermits,
     ) -> bool {
-        let (quota, class) = class_key;
+        let (quota, _) = class_key;
         let newest = tables.newest();
 
         let is_kept_for_rollback = newest.removed.get(quota).is_some();
@@ -190,21 +212,47 @@ impl DefaultBuckets {
             return !census.has(quota);
         }
 
-        // A tenant needs its own default bucket until nothing distinguishes that from the quota's.
-        let Class::Tenant(tenant) = class else { return false };
-        newest.limits.tenant_limit(&(quota, tenant)).is_none()
-            && self.equals_quota_default(tables, class_key, now)
-            && !has_larger_draws(tables, class_key, permits)
+        self.is_like_parent(tables, class_key, now, permits)
     }
 
-    /// Whether a tenant's default bucket has the same limit and level as the quota's.
-    fn equals_quota_default(&self, tables: &Tables, (quota, class): ClassKey, now: ClusterTime) -> bool {
+    /// Drops the default bucket of a tenant that can use its parent's.
+    pub fn remove_if_like_parent(
+        &mut self,
+        tables: &Tables,
+        class_key: ClassKey,
+        now: ClusterTime,
+        permits: &DrawPermits,
+    ) {
+        let (quota, _) = class_key;
+        if tables.newest().limits.has(quota) && self.is_like_parent(tables, class_key, now, permits) {
+            self.remove(&class_key);
+        }
+    }
+
+    /// Whether nothing distinguishes a tenant's default bucket from its parent's any longer.
+    fn is_like_parent(
+        &self,
+        tables: &Tables,
+        (quota, class): ClassKey,
+        now: ClusterTime,
+        permits: &DrawPermits,
+    ) -> bool {
+        let Class::Tenant(tenant) = class else { return false };
+        let newest = tables.newest();
+        if newest.limits.tenant_limit(&(quota, tenant)).is_some()
+            || newest.settings((quota, tenant)).has_own_limit()
+        {
+            return false;
+        }
+
+        let parent = self.parent_of(tables, (quota, tenant));
         let limit_and_level = |class: Class| {
             let mut default = self.by_class.get(&(quota, class))?.clone();
             let limit = tables.advance(class.key(quota), &mut default, now, &mut Tally::default());
             Some((limit, default.central, default.rem))
         };
-        limit_and_level(class) == limit_and_level(Class::Default)
+        limit_and_level(class) == limit_and_level(parent)
+            && !has_larger_draws(tables, class.key(quota), parent.key(quota), permits)
     }
 
     pub fn digest(&self, into: &mut Digester) {
@@ -212,15 +260,17 @@ impl DefaultBuckets {
             into.number(limit.0).number(class.key(*limit).tenant);
             default.digest(into);
         }
+        if let Some(Backfill { table, after }) = self.backfill {
+            into.number(table.0).number(after.unwrap_or(0));
+        }
     }
 }
 
-/// Whether the expiry of some permit would cost a tenant more than other keys, because of a limit that the
+/// Whether the expiry of some permit would cost a tenant more than its parent, because of a limit that the
 /// tenant no longer has.
-fn has_larger_draws(tables: &Tables, (limit, class): ClassKey, permits: &DrawPermits) -> bool {
+fn has_larger_draws(tables: &Tables, tenant: Key, parent: Key, permits: &DrawPermits) -> bool {
     permits.synced().any(|synced| {
-        let draw =
-            |class: Class| tables.largest_draw(class.key(limit), synced.table..tables.newest().revision);
-        draw(class) > draw(Class::Default)
+        let draw = |key: Key| tables.largest_draw(key, synced.table..tables.newest().revision);
+        draw(tenant) > draw(parent)
     })
 }

@@ -6,6 +6,7 @@ use std::hash::Hasher;
 use std::net::{IpAddr, Ipv4Addr};
 
 use config::amount::Unit;
+use config::ids::PlanName;
 use config::protocol::{Feature, ProtocolVersion};
 use config::quota::{KeyPart, Quota, QuotaKind};
 use siphasher::sip::SipHasher24;
@@ -139,6 +140,15 @@ pub fn tenant_hash(secret: &[u8; 16], tenant: &str) -> u64 {
     let mut parts = PartHasher::with_key(secret);
     parts.0.write_u8(b'T');
     parts.text(Some(tenant));
+    parts.0.finish().max(1)
+}
+
+/// The hash under which a quota lists a plan's limit among those of tenants. It need not be secret, because
+/// the hashes of tenants are.
+pub(crate) fn plan_hash(plan: &PlanName) -> u64 {
+    let mut parts = PartHasher::with_key(LIMIT_ID_KEY);
+    parts.0.write_u8(b'N');
+    parts.text(Some(plan.as_str()));
     parts.0.finish().max(1)
 }
 

@@ -8,10 +8,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use config::ids::QuotaName;
 use config::quota::Limit;
 
 use super::bucket_counts::BUCKETS_MAX;
-use super::limits::EffectiveLimits;
+use super::limits::{Class, EffectiveLimits};
 use crate::digest::Digester;
 use crate::ids::{ClusterTime, Key, LimitId};
 
@@ -28,19 +29,26 @@ const LEASES_EXPIRE_NS: u64 = 60_000_000_000;
 pub(crate) struct RemovedQuota {
     /// For keys without a tenant limit.
     pub limit: Limit,
-    /// By tenant hash.
+    /// Its listed limits, by hash.
     pub tenants: BTreeMap<u64, Limit>,
-    /// When even an empty bucket is full again.
+    /// Set if it finds the other limits in the tenants' records, which hold them by this name.
+    pub name: Option<QuotaName>,
+    /// When even an empty bucket with a listed limit is full again.
     pub until: ClusterTime,
 }
 
 impl RemovedQuota {
     /// A quota that is removed at `now`. It is kept until its leases have expired and its slowest bucket has
     /// filled.
-    fn new(limit: Limit, tenants: BTreeMap<u64, Limit>, now: ClusterTime) -> Self {
+    fn new(limit: Limit, tenants: BTreeMap<u64, Limit>, name: Option<QuotaName>, now: ClusterTime) -> Self {
         let slowest_ns = tenants.values().map(fill_ns).fold(fill_ns(&limit), u64::max);
         let until = ClusterTime(now.0.saturating_add(LEASES_EXPIRE_NS).saturating_add(slowest_ns));
-        Self { limit, tenants, until }
+        Self { limit, tenants, name, until }
+    }
+
+    /// `until` does not cover the own limits in records, so such a quota also waits for its last bucket.
+    fn is_refilling(&self, now: ClusterTime, has_buckets: bool) -> bool {
+        now < self.until || (self.name.is_some() && has_buckets)
     }
 }
 
@@ -50,9 +58,15 @@ pub(crate) struct RemovedQuotas(Arc<BTreeMap<LimitId, Arc<RemovedQuota>>>);
 
 impl RemovedQuotas {
     /// The last limit of a key, if its quota is kept.
-    pub(crate) fn limit(&self, key: Key) -> Option<&Limit> {
+    pub(super) fn limit(&self, key: Key, active: &EffectiveLimits) -> Option<Limit> {
         let quota = self.0.get(&key.limit)?;
-        Some(quota.tenants.get(&key.tenant).unwrap_or(&quota.limit))
+        let listed = |hash| quota.tenants.get(&hash).copied();
+        Some(active.resolve(quota.name.as_ref(), key.tenant, listed).unwrap_or(quota.limit))
+    }
+
+    /// The quotas that have a [`RemovedQuota::name`].
+    pub(super) fn names(&self) -> impl Iterator<Item = (LimitId, &QuotaName)> {
+        self.0.iter().filter_map(|(id, quota)| Some((*id, quota.name.as_ref()?)))
     }
 
     pub(crate) fn get(&self, id: LimitId) -> Option<&Arc<RemovedQuota>> {
@@ -102,14 +116,17 @@ impl RemovedQuotas {
 
         // Tenant limits are paged by tenant, so one pass over all of them collects those of the removed
         // quotas.
-        for ((id, tenant), limit) in old.tenants.iter() {
-            if let Some(tenant_limits) = newly_removed.get_mut(id) {
-                tenant_limits.insert(*tenant, *limit);
+        for ((id, tenant), _) in old.tenants.iter() {
+            if let Some(tenant_limits) = newly_removed.get_mut(id)
+                && let Some(limit) = old.limit(Class::Tenant(*tenant).key(*id))
+            {
+                tenant_limits.insert(*tenant, limit);
             }
         }
 
         for (id, tenant_limits) in newly_removed {
-            updated.set(id, Some(RemovedQuota::new(old.defaults[&id], tenant_limits, now)));
+            let name = old.name_of(id).cloned();
+            updated.set(id, Some(RemovedQuota::new(old.defaults[&id], tenant_limits, name, now)));
         }
         updated
     }
@@ -127,7 +144,7 @@ impl RemovedQuotas {
         let is_crowded = buckets >= CROWDED_BUCKETS;
         let stays = |id: LimitId, quota: &RemovedQuota| {
             let must_make_room = is_crowded && has_buckets(id);
-            now < quota.until && !must_make_room
+            quota.is_refilling(now, has_buckets(id)) && !must_make_room
         };
 
         let tenant_limits: usize = self.0.values().map(|quota| quota.tenants.len()).sum();

@@ -60,6 +60,11 @@ impl Ledger {
         let visits_max = if is_behind { SWEEP_DEFAULTS_BEHIND + items } else { SWEEP_DEFAULTS };
 
         self.default_buckets.sweep(&self.tables, self.cluster_time, visits_max, &self.census, &self.permits);
+        self.default_buckets.continue_backfill(
+            &self.tables,
+            self.cluster_time,
+            SWEEP_DEFAULTS_BEHIND + items,
+        );
     }
 
     /// Continues the pass where the previous entry stopped. Returns the number of buckets visited.

@@ -16,13 +16,15 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use config::ids::QuotaName;
 use config::quota::Limit;
 
 use super::allowance::without_allowances;
 use super::bucket::{Bucket, Tally};
 use super::draws::{DrawVersion, draw_size};
 use super::limit_change::{self, ChangeRule};
-use super::limits::{EffectiveLimits, LimitChanges};
+use super::limits::{EffectiveLimits, LimitChanges, TenantLimitKey};
+use super::references::TenantSettings;
 use super::removed_quotas::RemovedQuotas;
 use super::rules::{Rule, holds};
 use crate::ids::{ClusterTime, Key, LimitId, Revision, Tokens};
@@ -72,7 +74,35 @@ impl Table {
 
     /// The whole limit of a key, or its last one if the quota is removed and kept.
     pub(crate) fn configured(&self, key: Key) -> Option<Limit> {
-        self.limits.limit(key).or_else(|| self.removed.limit(key)).copied()
+        self.limits.limit(key).or_else(|| self.removed.limit(key, &self.limits))
+    }
+
+    /// The active and the kept quotas that refer to the tenants' records, with their names.
+    pub(super) fn names(&self) -> impl Iterator<Item = (LimitId, &QuotaName)> {
+        self.limits.names().chain(self.removed.names())
+    }
+
+    /// What a tenant's record says about a quota. Empty if the quota does not refer to records.
+    pub(super) fn settings(&self, (quota, tenant): TenantLimitKey) -> TenantSettings<'_> {
+        let name = self.limits.name_of(quota).or_else(|| self.removed.get(quota)?.name.as_ref());
+        match self.limits.references.as_ref().zip(name) {
+            Some((references, name)) => references.settings(name, tenant),
+            None => TenantSettings::default(),
+        }
+    }
+
+    /// The tenants, plans and API keys that leave their class if `next` replaces these limits.
+    pub(super) fn reclassified_by(&self, next: &EffectiveLimits) -> Vec<TenantLimitKey> {
+        match (&self.limits.references, &next.references) {
+            // Each tenant with a copy already has its own default bucket.
+            (None, Some(_)) => next.tenants.iter().map(|(listed, _)| *listed).collect(),
+            (Some(before), Some(after)) => {
+                let mut changed = next.tenants.differences(&self.limits.tenants);
+                changed.extend(after.changed_tenants(before, self.names()));
+                changed
+            }
+            (_, None) => next.tenants.differences(&self.limits.tenants),
+        }
     }
 
     /// The limit under which the bucket of a key refills: [`Table::configured`] without the nodes'
@@ -83,7 +113,7 @@ impl Table {
 
     /// The ledger's part of a key's limit, without the nodes' allowances. `None` if the quota does not exist.
     pub fn limit(&self, key: Key) -> Option<Limit> {
-        Some(self.ledger_part(self.limits.limit(key)?))
+        Some(self.ledger_part(&self.limits.limit(key)?))
     }
 
     /// Before protocol 9, the nodes' allowances are deducted from a limit. With draws, the ledger has it all.
@@ -94,7 +124,7 @@ impl Table {
     /// The tokens of a key that one node may draw by this table.
     pub(crate) fn draw_size(&self, key: Key) -> Tokens {
         match self.limits.limit(key) {
-            Some(limit) if self.rule.has_draws() => draw_size(limit, self.nodes),
+            Some(limit) if self.rule.has_draws() => draw_size(&limit, self.nodes),
             _ => 0,
         }
     }
@@ -269,7 +299,7 @@ impl Tables {
     }
 
     /// The table with this revision and all later ones, or all tables if it was dropped. Never empty.
-    fn since(&self, revision: Revision) -> &[Table] {
+    pub(super) fn since(&self, revision: Revision) -> &[Table] {
         let first_later = self.0.partition_point(|table| table.revision <= revision);
         &self.0[first_later.saturating_sub(1)..]
     }

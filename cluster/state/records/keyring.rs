@@ -25,6 +25,7 @@ use self::cookie_key::CookieKey;
 pub use self::key_edits::KeyEdit;
 use self::key_edits::PausedKeys;
 use self::key_settings::SettingsTable;
+pub(crate) use self::key_settings::capped_rate;
 pub use self::key_settings::{KeyLimit, KeySettings, KeyUpdate};
 use self::operators::{Operator, OperatorChange, OperatorName, Operators};
 use self::revocations::Revocations;

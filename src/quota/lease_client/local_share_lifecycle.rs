@@ -142,7 +142,7 @@ impl LeaseClient {
 
         let mut tokens = BTreeMap::new();
         for &key in used.chain(local.saved.tokens.keys()) {
-            let Some(&limit) = self.limits.limit(key) else { continue };
+            let Some(limit) = self.limits.limit(key) else { continue };
             let share = self.keys.get(&key).and_then(|state| state.local_share);
             let share = share.unwrap_or_else(|| local.unused(key, limit, divisor));
             if !share.is_full(now, limit, divisor) {

@@ -72,7 +72,7 @@ impl LeaseClient {
         self.rate_shares.keys.insert(key);
 
         // The limit may have changed while the reply was on its way.
-        if self.limits.limit(key).copied() != state.rate_share.limit() {
+        if self.limits.limit(key) != state.rate_share.limit() {
             state.rate_share.close(&state.entry, now);
             return;
         }

@@ -63,9 +63,7 @@ impl KeySettings {
 
         match (self.limit(quota)?, ceiling) {
             (LimitValue::Rate(own), Some(LimitValue::Rate(ceiling))) => {
-                let scaled = |a: Limit, b: Limit| u128::from(a.tokens) * u128::from(b.per_ns);
-                let slower = if scaled(own, ceiling) <= scaled(ceiling, own) { own } else { ceiling };
-                Some(Limit { burst: own.burst.min(ceiling.burst), ..slower }.into())
+                Some(capped_rate(own, ceiling).into())
             }
             (LimitValue::Amount(own), ceiling) => {
                 let hard = |amount: Amount| amount.finite().map_or(Amount::Unlimited, Amount::Finite);
@@ -86,6 +84,13 @@ impl KeySettings {
     fn digest(&self, name: &KeyName) -> u64 {
         Digester::new().bytes(name.as_str().as_bytes()).unless_default(self).finish()
     }
+}
+
+/// The slower of two rates, with the smaller of their bursts.
+pub(crate) fn capped_rate(own: Limit, ceiling: Limit) -> Limit {
+    let scaled = |a: Limit, b: Limit| u128::from(a.tokens) * u128::from(b.per_ns);
+    let slower = if scaled(own, ceiling) <= scaled(ceiling, own) { own } else { ceiling };
+    Limit { burst: own.burst.min(ceiling.burst), ..slower }
 }
 
 /// Changes some settings and keeps the others, so that simultaneous changes do not overwrite each other.

@@ -1,0 +1,182 @@
+//! Builds the ledger's limits from `Feature::PlanReferences` on. They list the limits of plans and API keys,
+//! and refer to the tenants' records, so a change of the configuration visits no tenant.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use config::gateway::GatewayConfiguration;
+use config::quota::{Limit, LimitValue, Quota};
+
+use crate::State;
+use crate::key::{limit_id, plan_hash};
+use crate::key_limits::quota_key_of;
+use crate::keyring::{ApiKey, KeySettings};
+use crate::ledger::bucket::signed;
+use crate::ledger::references::References;
+use crate::limits::{Class, EffectiveLimits, TenantLimitKey, is_rate_by_tenant};
+
+impl State {
+    /// Whether the ledger's limits refer to the tenants' records, instead of holding copies.
+    pub(crate) fn has_plan_references(&self) -> bool {
+        self.ledger.effective_limits().references.is_some()
+    }
+
+    /// Replaces the copies by references. No key's limit changes.
+    pub(crate) fn start_plan_references(&mut self) {
+        let limits = self.referring_limits_from_scratch();
+        self.ledger.set_limits(limits);
+    }
+
+    fn referring_limits_from_scratch(&self) -> EffectiveLimits {
+        let references = Some(References::new(self.tenant_index.clone()));
+        let empty = EffectiveLimits { references, ..EffectiveLimits::default() };
+        self.referring_limits_after(&empty, &GatewayConfiguration::default())
+    }
+
+    /// The limits of the active configuration, given those of the `previous` one.
+    pub(crate) fn referring_limits_after(
+        &self,
+        before: &EffectiveLimits,
+        previous: &GatewayConfiguration,
+    ) -> EffectiveLimits {
+        let Some(active) = self.configuration() else { return before.clone() };
+        let mut limits = before.with_defaults_of(active);
+        self.refer_to_current_tenants(&mut limits);
+        limits.set_quota_names(active);
+        limits.replace_plans(previous, active);
+
+        let is_removed = |quota: &&Quota| !limits.has(limit_id(quota));
+        let removed: BTreeSet<_> = rates_per_client(previous).filter(is_removed).map(limit_id).collect();
+        if !removed.is_empty() {
+            let listed = before.tenants.iter().map(|(listed, _)| *listed);
+            for (id, key) in listed.filter(|(id, _)| removed.contains(id)) {
+                limits.set_key_limit((id, key), None, None);
+            }
+        }
+
+        // API keys keep their limits for a quota that does not exist, as before a rollback.
+        let is_added = |quota: &&Quota| !before.has(limit_id(quota));
+        let added: Vec<&Quota> = rates_per_client(active).filter(is_added).collect();
+        if !added.is_empty() {
+            for (api_key, settings) in self.keyring().keys_with_settings() {
+                let limited = added.iter().copied().filter(|quota| settings.limit(quota).is_some());
+                self.list_key_limits(&mut limits, limited, api_key, settings);
+            }
+        }
+        limits
+    }
+
+    /// The limits after a change of some tenants' records.
+    pub(crate) fn referring_limits_of_current_tenants(&self) -> EffectiveLimits {
+        let mut limits = EffectiveLimits::clone(self.ledger.effective_limits());
+        self.refer_to_current_tenants(&mut limits);
+        limits
+    }
+
+    /// The limits after a change of one API key's settings.
+    pub(crate) fn referring_limits_with_key(
+        &self,
+        api_key: &ApiKey,
+        settings: &KeySettings,
+    ) -> EffectiveLimits {
+        let mut limits = EffectiveLimits::clone(self.ledger.effective_limits());
+        if let Some(active) = self.configuration() {
+            self.list_key_limits(&mut limits, rates_per_client(active), api_key, settings);
+        }
+        limits
+    }
+
+    /// # Panics
+    /// If the references are stale, or give any key another limit than `copied` does.
+    pub(crate) fn check_references(&self, copied: &EffectiveLimits) {
+        let limits = self.ledger.effective_limits();
+        assert!(**limits == self.referring_limits_from_scratch(), "the references are up to date");
+
+        let tenants = self.tenant_index.after(None).map(|(tenant, _)| *tenant);
+        let of_tenants = tenants.flat_map(|tenant| copied.defaults.keys().map(move |quota| (*quota, tenant)));
+        for (quota, hash) in copied.tenants.iter().map(|(listed, _)| *listed).chain(of_tenants) {
+            let key = Class::Tenant(hash).key(quota);
+            assert_eq!(limits.limit(key), copied.limit(key), "a reference gives the limit that a copy would");
+            let level = self.ledger.default_buckets.copy(&self.ledger.tables, key, self.cluster_time());
+            assert!(
+                level
+                    .zip(limits.limit(key))
+                    .is_some_and(|(level, limit)| level.total() <= signed(limit.burst)),
+                "a new bucket starts within its limit"
+            );
+        }
+    }
+
+    fn refer_to_current_tenants(&self, limits: &mut EffectiveLimits) {
+        if let Some(references) = &mut limits.references {
+            references.tenants = self.tenant_index.clone();
+        }
+    }
+
+    fn list_key_limits<'a>(
+        &self,
+        limits: &mut EffectiveLimits,
+        quotas: impl Iterator<Item = &'a Quota>,
+        api_key: &ApiKey,
+        settings: &KeySettings,
+    ) {
+        let Some(secret) = self.secret() else { return };
+        for quota in quotas {
+            let key = quota_key_of(api_key, quota, &secret);
+            let limit = settings.limit(quota).and_then(LimitValue::rate);
+            let tenant = if limit.is_some() && key.tenant != 0 { Some(key.tenant) } else { None };
+            limits.set_key_limit((key.limit, key.value), limit, tenant);
+        }
+    }
+}
+
+/// The rate limits in which an API key can have its own limit.
+fn rates_per_client(document: &GatewayConfiguration) -> impl Iterator<Item = &Quota> {
+    document.quotas.iter().filter(|quota| quota.is_per_client() && quota.limit.rate().is_some())
+}
+
+impl EffectiveLimits {
+    fn set_quota_names(&mut self, document: &GatewayConfiguration) {
+        let Some(references) = &mut self.references else { return };
+        let quotas = document.quotas.iter().filter(|quota| is_rate_by_tenant(quota));
+        references.names = Arc::new(quotas.map(|quota| (limit_id(quota), quota.name.clone())).collect());
+    }
+
+    fn replace_plans(&mut self, previous: &GatewayConfiguration, active: &GatewayConfiguration) {
+        let mut changes = BTreeMap::new();
+        changes.extend(plan_limits(previous).into_iter().map(|(listed, _)| (listed, None)));
+        changes.extend(plan_limits(active).into_iter().map(|(listed, limit)| (listed, Some(limit))));
+
+        for (listed, limit) in changes {
+            self.set_tenant_limit(listed, limit);
+        }
+    }
+
+    /// Lists an API key's own limit. The limit of `tenant` caps it.
+    fn set_key_limit(&mut self, listed: TenantLimitKey, limit: Option<Limit>, tenant: Option<u64>) {
+        self.set_tenant_limit(listed, limit);
+        if let Some(references) = &mut self.references {
+            let (quota, key) = listed;
+            references.key_tenants.set(key, tenant.map(|tenant| (quota, tenant)));
+        }
+    }
+}
+
+/// The rate limits that the plans set.
+fn plan_limits(document: &GatewayConfiguration) -> Vec<(TenantLimitKey, Limit)> {
+    let quotas = document.quotas.iter().filter(|quota| is_rate_by_tenant(quota));
+    let ids: BTreeMap<_, _> = quotas.map(|quota| (&quota.name, limit_id(quota))).collect();
+
+    let mut limits = Vec::new();
+    for plan in &document.plans {
+        for (quota, limit) in &plan.limits {
+            if let Some((id, limit)) = ids.get(quota).zip(limit.rate()) {
+                limits.push(((*id, plan_hash(&plan.name)), limit));
+            }
+        }
+    }
+    limits
+}
