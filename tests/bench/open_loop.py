@@ -16,6 +16,7 @@ from cluster import PATIENCE_S
 IN_FLIGHT_MAX = 192
 CONTENT_LENGTH = re.compile(rb"(?i)\r\ncontent-length: (\d+)")
 REMAINING = re.compile(rb'(?i)\r\nratelimit: "[^"]*";r=(\d+)')
+POLICY = re.compile(rb"(?i)\r\nratelimit-policy: ([^\r]*)")
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -38,6 +39,8 @@ class Exchange:
     # None if the connection failed.
     status: int | None = None
     remaining: int | None = None
+    # The header `RateLimit-Policy`, if the client reads it.
+    policy: str | None = None
 
     @property
     def is_admitted(self) -> bool:
@@ -58,7 +61,8 @@ def random_times(per_s: float, seconds: float) -> Iterator[float]:
 class Client:
     """Keeps its connections open from one load to the next."""
 
-    def __init__(self) -> None:
+    def __init__(self, reads_policy: bool = False) -> None:
+        self.reads_policy = reads_policy
         self.idle: dict[int, list[socket.socket]] = collections.defaultdict(list)
         self.in_flight: dict[socket.socket, tuple[Exchange, bytearray]] = {}
         # epoll rounds timeouts up to milliseconds, which would send requests in batches.
@@ -139,5 +143,7 @@ class Client:
         exchange.status = int(head.split(maxsplit=2)[1])
         if remaining := REMAINING.search(head):
             exchange.remaining = int(remaining[1])
+        if self.reads_policy and (policy := POLICY.search(head)):
+            exchange.policy = policy[1].decode()
         del self.in_flight[connection]
         self.idle[exchange.request.port].append(connection)
