@@ -50,6 +50,7 @@ pub mod leader;
 pub mod lease;
 pub(crate) mod ledger;
 pub mod members;
+mod ordered;
 pub mod outage;
 mod paged;
 pub mod perfect_bucket;

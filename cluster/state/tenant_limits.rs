@@ -43,7 +43,7 @@ impl State {
             return Ok(());
         }
 
-        let mut next = closure.next_records(self.tenants(), &document)?;
+        let mut next = closure.next_records(self.tenants(), &document, self.protocol())?;
         self.close_accounts(&closure.keys(&secret), closure.fingerprint())?;
 
         next.changed_at = index;

@@ -193,6 +193,8 @@ features! {
     PlanReferences: 11,
     /// Scheduled tenant changes that are due together are applied by several log entries.
     ScheduledChangesInParts: 11,
+    /// Up to 1,000,000 tenant records and 2,000,000 API keys. The keys of a large tenant are revoked in parts.
+    MillionTenants: 11,
 }
 
 /// A version of the cluster protocol, which is stored and sent as a plain number.

@@ -1,6 +1,7 @@
 //! `/v1/revocations`: revokes tokens, API keys and client certificates before they expire.
 
 mod effects;
+mod large_tenant;
 mod secret;
 
 use std::sync::Arc;
@@ -76,10 +77,11 @@ pub async fn revoke(
 
     // Proposed even if it seems to change nothing, because an earlier request may not have reached every
     // node.
-    let applied = admin.replica.change_keyring(change).await;
+    let applied = admin.replica.change_keyring(change.clone()).await;
     let unconfirmed = applied
         .map_err(|error| AdminRejection::proposal(&error, "It is safe to repeat the revocation."))?
         .unconfirmed;
+    let unconfirmed = large_tenant::revoke_remaining_keys(&admin, change).await?.unwrap_or(unconfirmed);
     let (stale_nodes, still_accepted) = stale_nodes::find(&admin, &unconfirmed).await;
     Ok(Json(RevokeResponse { still_accepted, stale_nodes, unconfirmed, ..response }))
 }

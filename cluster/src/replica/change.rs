@@ -190,6 +190,11 @@ fn check_supported(change: &Change, protocol: u16) -> Result<(), ProposeError> {
     {
         return Err(too_old("pausing an API key, revoking its secret, or changing its scopes or expiry"));
     }
+    if !protocol.supports(Feature::MillionTenants)
+        && matches!(change, Change::Keyring(KeyringChange::RevokeKeys { .. }))
+    {
+        return Err(too_old("revoking a tenant's API keys in parts"));
+    }
     if !protocol.supports(Feature::ExtendedTenantIds) && change.has_extended_tenant_id() {
         return Err(too_old(TenantId::EXTENDED));
     }

@@ -5,9 +5,11 @@
 //! the change.
 
 mod api_keys;
+mod by_tenant;
 mod cookie_key;
 mod key_edits;
 mod key_settings;
+mod key_table;
 pub mod operators;
 mod revocations;
 mod revoked_secrets;
@@ -19,14 +21,14 @@ use config::protocol::{FIRST_PROTOCOL, Feature, ProtocolVersion};
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
 
-use self::api_keys::ApiKeys;
-pub use self::api_keys::{ApiKey, KeyHash};
+pub use self::api_keys::{ApiKey, KeyCapacity, KeyHash};
 use self::cookie_key::CookieKey;
 pub use self::key_edits::KeyEdit;
 use self::key_edits::PausedKeys;
 use self::key_settings::SettingsTable;
 pub(crate) use self::key_settings::capped_rate;
 pub use self::key_settings::{KeyLimit, KeySettings, KeyUpdate};
+use self::key_table::KeyTable;
 use self::operators::{Operator, OperatorChange, OperatorName, Operators};
 use self::revocations::Revocations;
 pub use self::revocations::{RevocationKind, RevocationScope, RevocationTarget, TokenFacts};
@@ -34,10 +36,10 @@ pub use self::revoked_secrets::RevokedSecret;
 use self::revoked_secrets::RevokedSecrets;
 use super::{EntryContext, Parts, Record};
 use crate::digest::Digester;
+use crate::paged::{PageKey, mixed};
 use crate::secret::SecretKey;
 use crate::snapshot::{PART_MAX, PartV1, in_parts};
 
-const PAGES: usize = 1 << 10;
 /// The settings of one key, and the scopes of one operator, can have several kilobytes.
 const SETTINGS_PER_PART: usize = 64;
 
@@ -89,14 +91,21 @@ pub enum KeyringChange {
     Edit(KeyName, KeyEdit, KeyUpdate),
     /// Revokes the API key that has this secret. A secret from before the last rotation is revoked alone.
     RevokeSecret(KeyHash),
+    /// Continues [`Self::Revoke`] for a tenant with more than [`Self::KEYS_MAX`] API keys. It skips a key that
+    /// has another tenant, or was created after `cutoff`.
+    RevokeKeys { tenant: TenantId, cutoff: UnixMs, names: Vec<KeyName> },
 }
 
 impl KeyringChange {
+    /// The most API keys that one log entry revokes or marks as used, which keeps it short to apply.
+    pub const KEYS_MAX: usize = 1_000;
+
     /// The tenant that this change names. `None` for an import, which can name many.
     pub fn tenant(&self) -> Option<&TenantId> {
         match self {
             Self::Create(key) => key.tenant.as_ref(),
             Self::CreateWith(key, _) => key.tenant.as_ref(),
+            Self::RevokeKeys { tenant, .. } => Some(tenant),
             Self::Revoke { revoked, .. } | Self::Restore(revoked) => match &revoked.scope {
                 RevocationScope::Tenant(tenant) => Some(tenant),
                 RevocationScope::All | RevocationScope::Subject(_) | RevocationScope::Token(_) => None,
@@ -129,6 +138,7 @@ impl KeyringChange {
             Self::AddProvisioner(..) => Feature::Provisioners.since(),
             Self::Import(_) => Feature::KeyImports.since(),
             Self::Edit(..) | Self::RevokeSecret(_) => Feature::KeyLifecycle.since(),
+            Self::RevokeKeys { .. } => Feature::MillionTenants.since(),
         }
     }
 }
@@ -158,15 +168,18 @@ pub enum KeyringError {
     #[error("There is no API key called {0}. List the keys with `quorumgate key list`.")]
     Unknown(KeyName),
     #[error(
-        "The limit of {} API keys is reached. Delete unused ones with `quorumgate key delete`.",
-        Keyring::KEYS_MAX
+        "The limit of {limit} API keys is reached. Delete unused ones with `quorumgate key delete`.{hint}",
+        limit = .capacity.0,
+        hint = .capacity.upgrade_hint()
     )]
-    KeysFull,
+    KeysFull { capacity: KeyCapacity },
     #[error(
-        "Tenant {0} has used up its share of the cluster's API keys. Delete unused ones with `quorumgate key \
-         delete`."
+        "Tenant {tenant} has used up its share of the cluster's API keys, which is {held} of {limit}. Delete \
+         unused ones with `quorumgate key delete`.{hint}",
+        limit = .capacity.0,
+        hint = .capacity.upgrade_hint()
     )]
-    KeyShareFull(TenantId),
+    KeyShareFull { tenant: TenantId, held: u64, capacity: KeyCapacity },
     #[error(
         "The limit of {} revocations is reached. Single tokens, subjects and tenants are counted separately, \
          so revoke more broadly, or remove a revocation with `quorumgate revoke --undo`.",
@@ -193,7 +206,7 @@ pub enum KeyringError {
 /// All replicated credentials. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keyring {
-    api_keys: ApiKeys,
+    api_keys: KeyTable,
     settings: SettingsTable,
     paused: PausedKeys,
     revoked_secrets: RevokedSecrets,
@@ -222,10 +235,17 @@ impl Keyring {
     /// Deletes the API key or the operator that has this key name.
     fn delete(&mut self, name: &KeyName) {
         self.paused.set(name, false);
+        self.set_settings(name, KeySettings::default());
         self.api_keys.remove(name);
-        self.settings.set(name, KeySettings::default());
         self.operators.remove(name);
     }
+}
+
+/// Keeps the bytes of a snapshot with few keys the same as those that older releases write. No reader depends
+/// on the order.
+fn in_released_order(mut part: Vec<ApiKey>) -> Vec<ApiKey> {
+    part.sort_by_cached_key(|key| mixed(key.name.number()));
+    part
 }
 
 impl Record for Keyring {
@@ -255,15 +275,18 @@ impl Record for Keyring {
             KeyringChange::Revoke { revoked, issued_until, kept_until, now } => {
                 self.revocations.add(revoked, (*issued_until, *kept_until), *now, entry.protocol)?;
                 if let RevocationTarget { issuer: None, scope: RevocationScope::Tenant(tenant) } = revoked {
-                    self.api_keys.revoke_tenant(tenant, *issued_until);
+                    self.revoke_tenant(tenant, *issued_until, entry.protocol);
                 }
+            }
+            KeyringChange::RevokeKeys { tenant, cutoff, names } => {
+                names.iter().for_each(|name| self.api_keys.revoke(name, tenant, *cutoff));
             }
             KeyringChange::Restore(revoked) => self.revocations.remove(revoked),
             KeyringChange::RotateCookieKey(key) => self.cookie_key = CookieKey(Some(*key)),
             KeyringChange::Operator(change) => self.change_operators(change)?,
             KeyringChange::CreateWith(key, settings) => {
                 self.create_key(key, entry.protocol)?;
-                self.settings.set(&key.name, settings.clone());
+                self.set_settings(&key.name, settings.clone());
             }
             KeyringChange::Update(name, update) => self.update_key(name, update)?,
             KeyringChange::Import(keys) => *self = self.with_imported(keys, entry.protocol)?,
@@ -306,7 +329,7 @@ impl Record for Keyring {
         let settings = self.keys_with_settings().map(|(key, it)| (key.name.clone(), it.clone()));
         let parts = changed
             .into_iter()
-            .chain(in_parts(keys, PART_MAX).map(move |keys| PartV1::ApiKeys(at, keys)))
+            .chain(in_parts(keys, PART_MAX).map(move |keys| PartV1::ApiKeys(at, in_released_order(keys))))
             .chain(in_parts(revocations, PART_MAX).map(move |part| PartV1::Revocations(at, part)))
             .chain(in_parts(operators, PART_MAX).map(PartV1::Operators))
             .chain(in_parts(self.operators.scopes(), SETTINGS_PER_PART).map(PartV1::OperatorScopes))
@@ -332,7 +355,7 @@ impl Record for Keyring {
                 all.into_iter().for_each(|(name, scopes)| self.operators.set_scopes(&name, scopes));
             }
             PartV1::CookieKey(key) => self.cookie_key = CookieKey(Some(key)),
-            PartV1::KeySettings(all) => all.into_iter().for_each(|(name, it)| self.settings.set(&name, it)),
+            PartV1::KeySettings(all) => all.into_iter().for_each(|(name, it)| self.set_settings(&name, it)),
             PartV1::PausedKeys(names) => names.iter().for_each(|name| self.paused.set(name, true)),
             PartV1::RevokedSecrets(all) => self.revoked_secrets.restore(all),
             other => return Some(other),

@@ -5,6 +5,7 @@
 
 mod closure;
 mod effective;
+mod index;
 mod rename;
 mod status;
 mod timetable;
@@ -15,11 +16,14 @@ use std::sync::Arc;
 use config::amount::Amount;
 use config::ids::{PlanName, QuotaName, TenantId};
 use config::period::BillingAnchor;
+use config::protocol::{Feature, ProtocolVersion};
 use config::quota::{Limit, LimitValue, Tenant};
 use serde::{Deserialize, Serialize};
 
 pub use self::closure::PeriodClosure;
 pub use self::effective::EffectiveTenant;
+use self::index::RecordIndex;
+pub use self::index::{TenantGroups, TenantReferences};
 pub use self::status::{ScheduledChange, Suspension, TenantStatus};
 use self::timetable::Timetable;
 pub use self::timetable::{PeriodEndPass, Slot};
@@ -30,8 +34,10 @@ use crate::digest::Digester;
 use crate::ledger::key::tenant_hash;
 use crate::paged::{PageKey, Paged, mixed};
 use crate::snapshot::{PART_MAX, PartV1, in_parts};
+use crate::view::UPGRADE_ALL;
 
-const PAGES: usize = 1 << 10;
+/// A page of a full table has about 30 tenants.
+const PAGES: usize = 1 << 15;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TenantRecord {
@@ -192,11 +198,12 @@ pub enum TenantsError {
     )]
     TooManyAtOnce { found: usize },
     #[error(
-        "The limit of {} tenant records is reached. Remove the records of tenants that use the default \
-         limits.",
-        Tenants::RECORDS_MAX
+        "The limit of {limit} tenant records is reached. Remove the records of tenants that use the default \
+         limits.{hint}",
+        limit = .capacity.0,
+        hint = .capacity.upgrade_hint()
     )]
-    Full,
+    Full { capacity: TenantCapacity },
     #[error("Tenant {0} has a limit whose rate or burst is out of range.")]
     BadLimit(TenantId),
     #[error(
@@ -214,6 +221,37 @@ pub enum TenantsError {
     Close(#[from] CloseError),
 }
 
+/// The most tenant records that a cluster can hold under its protocol. As many tenants can have a status.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TenantCapacity(pub usize);
+
+impl TenantCapacity {
+    /// Before [`Feature::MillionTenants`].
+    pub const LEGACY: Self = Self(250_000);
+    pub const MAX: Self = Self(1_000_000);
+
+    pub fn of(protocol: u16) -> Self {
+        if protocol.supports(Feature::MillionTenants) { Self::MAX } else { Self::LEGACY }
+    }
+
+    /// A sentence to append to an error. Empty if no upgrade raises the limit.
+    pub fn upgrade_hint(self) -> String {
+        if self.0 >= Self::MAX.0 {
+            return String::new();
+        }
+        format!(" To raise the cluster's limit to {} tenant records, {UPGRADE_ALL}.", Self::MAX.0)
+    }
+
+    /// Checks that `new` further records fit into a cluster that has `used`.
+    ///
+    /// # Errors
+    /// They do not.
+    pub fn check(self, used: usize, new: usize) -> Result<(), TenantsError> {
+        // Scheduled changes may have added records beyond the bound.
+        if new > 0 && used + new > self.0 { Err(TenantsError::Full { capacity: self }) } else { Ok(()) }
+    }
+}
+
 /// All records. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tenants {
@@ -223,6 +261,7 @@ pub struct Tenants {
     status_count: usize,
     timetable: Timetable,
     pub(crate) period_end_pass: Option<PeriodEndPass>,
+    index: RecordIndex,
     /// The records with a limit of `unlimited`.
     unlimited_count: usize,
     /// Wrapping sum of the digests of the records and statuses.
@@ -239,6 +278,7 @@ impl Default for Tenants {
             status_count: 0,
             timetable: Timetable::default(),
             period_end_pass: None,
+            index: RecordIndex::default(),
             unlimited_count: 0,
             digest: 0,
             changed_at: 0,
@@ -247,9 +287,6 @@ impl Default for Tenants {
 }
 
 impl Tenants {
-    /// Maximum number of records in a cluster.
-    pub const RECORDS_MAX: usize = 250_000;
-
     /// The log index of the last change, or 0 if there was none.
     pub fn changed_at(&self) -> u64 {
         self.changed_at
@@ -273,7 +310,7 @@ impl Tenants {
         self.records.iter().map(|(_, record)| record)
     }
 
-    fn check_records(&self, records: &[TenantRecord]) -> Result<(), TenantsError> {
+    fn check_records(&self, records: &[TenantRecord], protocol: u16) -> Result<(), TenantsError> {
         if records.len() > TenantsChange::TENANTS_MAX {
             return Err(TenantsError::TooManyAtOnce { found: records.len() });
         }
@@ -282,12 +319,11 @@ impl Tenants {
             return Err(TenantsError::BadLimit(bad.id.clone()));
         }
         let new = records.iter().filter(|record| self.records.get(&record.id).is_none()).count();
-        // Scheduled changes may have added records beyond the bound.
-        if new > 0 && self.count + new > Self::RECORDS_MAX { Err(TenantsError::Full) } else { Ok(()) }
+        TenantCapacity::of(protocol).check(self.count, new)
     }
 
-    fn put_all(&mut self, records: &[TenantRecord]) -> Result<(), TenantsError> {
-        self.check_records(records)?;
+    fn put_all(&mut self, records: &[TenantRecord], protocol: u16) -> Result<(), TenantsError> {
+        self.check_records(records, protocol)?;
         for record in records {
             self.put(record.clone());
             self.edit_status(&record.id, |status| status.undo = None);
@@ -295,20 +331,38 @@ impl Tenants {
         Ok(())
     }
 
-    fn put(&mut self, record: TenantRecord) {
-        self.take(&record.id);
+    fn put(&mut self, mut record: TenantRecord) {
+        if let Some(old) = self.records.get(&record.id) {
+            // The table and the index keep their copy of the ID.
+            record.id = old.id.clone();
+        }
+        self.index.share_names(&mut record);
+        record.limits.shrink_to_fit();
+        record.amounts.shrink_to_fit();
+
         self.digest = self.digest.wrapping_add(record.digest());
         self.count += 1;
         self.unlimited_count += usize::from(record.has_unlimited());
-        self.records.set(record.id.clone(), Arc::new(record));
+
+        let record = Arc::new(record);
+        let old = self.records.set(record.id.clone(), Arc::clone(&record));
+        self.index.update_record(&record.id, old.as_deref(), Some(&record));
+        if let Some(old) = old {
+            self.subtract_from_totals(&old);
+        }
     }
 
     fn take(&mut self, id: &TenantId) {
         if let Some(record) = self.records.remove(id) {
-            self.digest = self.digest.wrapping_sub(record.digest());
-            self.count -= 1;
-            self.unlimited_count -= usize::from(record.has_unlimited());
+            self.index.update_record(id, Some(&record), None);
+            self.subtract_from_totals(&record);
         }
+    }
+
+    fn subtract_from_totals(&mut self, record: &TenantRecord) {
+        self.digest = self.digest.wrapping_sub(record.digest());
+        self.count -= 1;
+        self.unlimited_count -= usize::from(record.has_unlimited());
     }
 }
 
@@ -318,7 +372,9 @@ impl Record for Tenants {
 
     fn apply(&mut self, change: &TenantsChange, entry: EntryContext) -> Result<(), TenantsError> {
         match change {
-            TenantsChange::Set(records) | TenantsChange::SetV2(records) => self.put_all(records)?,
+            TenantsChange::Set(records) | TenantsChange::SetV2(records) => {
+                self.put_all(records, entry.protocol)?
+            }
             TenantsChange::Remove(ids) => {
                 for id in ids {
                     self.take(id);
@@ -334,14 +390,14 @@ impl Record for Tenants {
                 if suspension.reason.as_ref().is_some_and(|it| it.len() > Suspension::REASON_BYTES_MAX) {
                     return Err(TenantsError::ReasonTooLong);
                 }
-                self.check_room_for_status(id)?;
+                self.check_room_for_status(id, entry.protocol)?;
                 self.edit_status(id, |status| status.suspension = Some(suspension.clone()));
             }
             TenantsChange::Resume(id) => self.edit_status(id, |status| status.suspension = None),
             TenantsChange::Schedule(change) => {
                 let record = &change.update.set;
-                self.check_records(std::slice::from_ref(record))?;
-                self.check_room_for_status(&record.id)?;
+                self.check_records(std::slice::from_ref(record), entry.protocol)?;
+                self.check_room_for_status(&record.id, entry.protocol)?;
                 self.edit_status(&record.id, |status| status.scheduled = Some(Arc::clone(change)));
             }
             TenantsChange::Unschedule(id) => self.edit_status(id, |status| status.scheduled = None),
@@ -443,6 +499,44 @@ tenants: {acme: {plan: gold, limits: {monthly: 30}, billing_anchor: 2026-01-31}}
             assert_eq!(restored, tenants);
         }
         assert!(serde_json::to_vec(&TenantsChange::Set(vec![extended()])).is_err(), "it would lose settings");
+    }
+
+    #[test]
+    fn the_limit_on_records_follows_the_protocol() {
+        let upgraded = Feature::MillionTenants.since();
+        let check =
+            |count, protocol| Tenants { count, ..Tenants::default() }.check_records(&[plain()], protocol);
+
+        assert_eq!([check(249_999, upgraded - 1), check(999_999, upgraded)], [Ok(()), Ok(())]);
+        let [old, new] = [check(250_000, upgraded - 1), check(1_000_000, upgraded)]
+            .map(|result| result.expect_err("it is full").to_string());
+        assert!(old.contains("limit of 250000") && old.contains("upgrade"), "{old}");
+        assert!(new.contains("limit of 1000000") && !new.contains("upgrade"), "{new}");
+    }
+
+    #[test]
+    fn the_index_follows_records_and_scheduled_changes() {
+        let counts = |it: &TenantReferences| {
+            let plans = it.by_plan.counts().map(|(plan, count)| format!("{plan}={count}"));
+            Vec::from_iter(plans.chain(it.by_quota.counts().map(|(quota, count)| format!("{quota}={count}"))))
+        };
+        let acme = plain().id;
+        let other = TenantId::parse("abc").expect("an ID");
+        let mut tenants = with_record(extended());
+
+        tenants.put(TenantRecord { id: other.clone(), ..plain() });
+        assert_eq!(counts(tenants.record_references()), ["gold=2", "monthly=1"]);
+        assert!(tenants.ids_from(std::ops::Bound::Unbounded).eq([&other, &acme]));
+
+        tenants.put(TenantRecord { plan: None, ..plain() });
+        let change = ScheduledChange { at: Default::default(), period_of: None, update: update(extended()) };
+        tenants.edit_status(&acme, |status| status.scheduled = Some(Arc::new(change)));
+        assert_eq!(counts(tenants.record_references()), ["gold=1"]);
+        assert_eq!(counts(tenants.scheduled_references()), ["gold=1", "monthly=1"]);
+
+        tenants.edit_status(&acme, |status| status.scheduled = None);
+        [acme, other].iter().for_each(|id| tenants.take(id));
+        assert_eq!(tenants.index, RecordIndex::default());
     }
 
     #[test]

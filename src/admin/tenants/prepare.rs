@@ -9,7 +9,9 @@ use config::protocol::{Feature, ProtocolVersion};
 use config::quota::{Quota, Tenant};
 use control::revisions;
 use state::key::limit_id;
-use state::tenants::{TenantRecord, TenantUpdate, TenantWrite, Tenants, TenantsChange, TenantsError};
+use state::tenants::{
+    TenantCapacity, TenantRecord, TenantUpdate, TenantWrite, Tenants, TenantsChange, TenantsError,
+};
 use world::UnixMs;
 
 use super::context::{TenantContext, can_override};
@@ -107,7 +109,7 @@ fn remaining_keys(context: &TenantContext, id: &TenantId, now: UnixMs) -> Option
         return None;
     }
 
-    let keys = context.view.keyring.keys().filter(|key| key.tenant.as_ref() == Some(id));
+    let keys = context.view.keyring.keys_of(id);
     let mut valid = keys.filter(|key| key.expires.is_none_or(|expires| expires > now));
     let first = &valid.next()?.name;
     let count = 1 + valid.count();
@@ -197,9 +199,7 @@ fn check_protocol(context: &TenantContext, tenant: &Tenant) -> Result<(), Tenant
 pub(super) fn check(context: &TenantContext, records: &[TenantRecord]) -> Result<(), TenantError> {
     let view = &context.view;
     let new = records.iter().filter(|record| view.tenants.get(&record.id).is_none()).count();
-    if new > 0 && view.tenants.count() + new > Tenants::RECORDS_MAX {
-        return Err(TenantsError::Full.into());
-    }
+    TenantCapacity::of(view.protocol).check(view.tenants.count(), new)?;
 
     check_rollback(context, records)
 }

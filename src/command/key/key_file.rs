@@ -9,7 +9,7 @@ use auth::api_key::{self, InvalidKeyHash};
 use config::diagnostic::Diagnostic;
 use config::ids::{BadName, KeyName};
 use config::table::{Cell, Table, is_null, simplified};
-use state::keyring::Keyring;
+use state::keyring::KeyCapacity;
 
 use super::scopes;
 
@@ -34,7 +34,7 @@ pub(super) enum KeyFileError {
     Hash { row: u64, source: InvalidKeyHash },
     #[error("row {row} has the same {column} as row {first}.")]
     Duplicate { row: u64, column: &'static str, first: u64 },
-    #[error("A cluster can have at most {} API keys.", Keyring::KEYS_MAX)]
+    #[error("A cluster can have at most {} API keys.", KeyCapacity::MAX.0)]
     TooMany,
 }
 
@@ -59,7 +59,7 @@ pub(super) fn parse(text: &str) -> Result<KeyFile, KeyFileError> {
     table.for_each_row(|cells| {
         if columns.is_empty() {
             columns = read_header(&cells)?;
-        } else if rows.len() == Keyring::KEYS_MAX {
+        } else if rows.len() == KeyCapacity::MAX.0 {
             return Err(KeyFileError::TooMany);
         } else {
             rows.push(read_key(&cells, &columns)?);

@@ -7,7 +7,7 @@ use api::monitoring::{Alert, AlertRule, ResourceUsage};
 use config::node::Severity;
 use state::endpoint_sets::{ENDPOINTS_MAX, SETS_MAX};
 use state::keyring::RevocationKind;
-use state::tenants::Tenants;
+use state::tenants::TenantCapacity;
 use state::view::View;
 use telemetry::upstreams::UpstreamResource;
 use world::capacity::Usage;
@@ -52,7 +52,7 @@ const RESOURCES: &[Resource] = &[
     Resource {
         name: "api_keys",
         remedy: Some("Delete unused keys with `quorumgate key delete`"),
-        usage: |_, view| view.keyring.key_usage(),
+        usage: |_, view| view.keyring.key_usage(view.protocol),
     },
     Resource {
         name: "token_revocations",
@@ -72,7 +72,9 @@ const RESOURCES: &[Resource] = &[
     Resource {
         name: "tenant_records",
         remedy: Some("Delete unused records with `quorumgate tenant remove`"),
-        usage: |_, view| Usage::undivided(view.tenants.count() as u64, Tenants::RECORDS_MAX as u64),
+        usage: |_, view| {
+            Usage::undivided(view.tenants.count() as u64, TenantCapacity::of(view.protocol).0 as u64)
+        },
     },
     Resource {
         name: "endpoint_sets",

@@ -37,6 +37,15 @@ fn key_edits_and_revoked_secrets_keep_their_bytes() {
         KeyringChange,
         "0d 0707070707070707070707070707070707070707070707070707070707070707"
     );
+    frozen!(
+        KeyringChange::RevokeKeys {
+            tenant: TenantId::parse("t").expect("an ID"),
+            cutoff: UnixMs(5),
+            names: vec![name()]
+        },
+        KeyringChange,
+        "0e 0174 05 01016b"
+    );
 
     let secret = RevokedSecret { tenant: TenantId::parse("t").ok(), index: 9 };
     frozen!(PartV1::PausedKeys(vec![name()]), PartV1, "1f 01 016b");

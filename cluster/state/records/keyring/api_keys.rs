@@ -1,16 +1,15 @@
 //! API keys: creation, rotation with a grace period, expiry and per-tenant shares. Only hashes are stored.
 
-use std::sync::Arc;
-
 use config::ids::{KeyName, TenantId};
 use config::protocol::{Feature, ProtocolVersion};
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
 use world::capacity::{Owner, Usage, is_within_share};
 
-use super::{Keyring, KeyringError, PAGES};
+use super::{Keyring, KeyringChange, KeyringError};
 use crate::digest::Digester;
-use crate::paged::{PageKey, Paged};
+use crate::paged::PageKey;
+use crate::view::UPGRADE_ALL;
 
 /// SHA-256 of a credential. The cluster never stores the credential itself.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -65,6 +64,11 @@ impl ApiKey {
         self.expires == Some(Self::REVOKED)
     }
 
+    /// Whether a revocation of its tenant up to `cutoff` would change it.
+    pub(super) fn is_newly_revoked_by(&self, cutoff: UnixMs) -> bool {
+        self.created <= cutoff && !self.is_revoked()
+    }
+
     /// The operator's name, if the key has the reserved prefix.
     pub fn operator(&self) -> Option<&str> {
         self.name.as_str().strip_prefix(Self::OPERATOR_PREFIX)
@@ -81,12 +85,12 @@ impl ApiKey {
     }
 
     /// When `hash` expires, if ever.
-    fn expiry_of(&self, hash: &KeyHash) -> Option<UnixMs> {
+    pub(super) fn expiry_of(&self, hash: &KeyHash) -> Option<UnixMs> {
         let replaced = self.replaced.filter(|(held, _)| held == hash).map(|(_, end)| end);
         [replaced, self.expires].into_iter().flatten().min()
     }
 
-    fn digest(&self) -> u64 {
+    pub(super) fn digest(&self) -> u64 {
         let mut digester = Digester::new();
         digester.bytes(self.name.as_str().as_bytes()).bytes(&self.hash.0).number(self.created.0);
         digester.bytes(self.tenant.as_ref().map_or("", TenantId::as_str).as_bytes());
@@ -100,114 +104,71 @@ impl ApiKey {
     }
 }
 
-/// All API keys, indexed by name and by hash.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ApiKeys {
-    by_name: Paged<KeyName, Arc<ApiKey>>,
-    names: Paged<KeyHash, KeyName>,
-    count: usize,
-    count_by_tenant: Paged<TenantId, u64>,
-    /// Wrapping sum of the keys' digests.
-    digest: u64,
-}
+/// The most API keys that a cluster can hold under its protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyCapacity(pub usize);
 
-impl Default for ApiKeys {
-    fn default() -> Self {
-        Self {
-            by_name: Paged::new(PAGES),
-            names: Paged::new(PAGES),
-            count: 0,
-            count_by_tenant: Paged::new(PAGES),
-            digest: 0,
-        }
-    }
-}
+impl KeyCapacity {
+    /// Before [`Feature::MillionTenants`].
+    pub const LEGACY: Self = Self(100_000);
+    pub const MAX: Self = Self(2_000_000);
 
-impl ApiKeys {
-    fn count_of(&self, tenant: &TenantId) -> u64 {
-        self.count_by_tenant.get(tenant).copied().unwrap_or(0)
+    pub fn of(protocol: u16) -> Self {
+        if protocol.supports(Feature::MillionTenants) { Self::MAX } else { Self::LEGACY }
     }
 
-    pub fn insert(&mut self, key: ApiKey) {
-        self.remove(&key.name);
-        self.digest = self.digest.wrapping_add(key.digest());
-        self.count += 1;
-        if let Some(tenant) = &key.tenant {
-            self.count_by_tenant.set(tenant.clone(), self.count_of(tenant) + 1);
+    /// A sentence to append to an error. Empty if no upgrade raises the limit.
+    pub fn upgrade_hint(self) -> String {
+        if self.0 >= Self::MAX.0 {
+            return String::new();
         }
-        for hash in key.hashes() {
-            self.names.set(hash, key.name.clone());
-        }
-        self.by_name.set(key.name.clone(), Arc::new(key));
+        format!(" To raise the cluster's limit to {} API keys, {UPGRADE_ALL}.", Self::MAX.0)
     }
 
-    pub fn remove(&mut self, name: &KeyName) {
-        let Some(key) = self.by_name.remove(name) else { return };
-        self.digest = self.digest.wrapping_sub(key.digest());
-        self.count -= 1;
-        if let Some(tenant) = &key.tenant {
-            match self.count_of(tenant) {
-                0 | 1 => self.count_by_tenant.remove(tenant),
-                count => self.count_by_tenant.set(tenant.clone(), count - 1),
-            };
+    /// Checks that one more key fits into a cluster that has `used` keys.
+    ///
+    /// - `share`: the key's tenant, and how many keys it has.
+    ///
+    /// # Errors
+    /// The cluster or the tenant's share is full.
+    pub fn check(self, used: usize, share: Option<(&TenantId, u64)>) -> Result<(), KeyringError> {
+        if used >= self.0 {
+            return Err(KeyringError::KeysFull { capacity: self });
         }
-        for hash in key.hashes() {
-            self.names.remove(&hash);
+        match share {
+            Some((tenant, held)) if !is_within_share(held, used as u64, self.0 as u64) => {
+                Err(KeyringError::KeyShareFull { tenant: tenant.clone(), held, capacity: self })
+            }
+            _ => Ok(()),
         }
-    }
-
-    pub fn record_use(&mut self, name: &KeyName, at: UnixMs) {
-        if let Some(key) = self.by_name.get(name).filter(|key| key.last_used < Some(at)) {
-            self.insert(ApiKey { last_used: Some(at), ..ApiKey::clone(key) });
-        }
-    }
-
-    /// Revokes the keys of `tenant` that were created at or before `cutoff`.
-    pub fn revoke_tenant(&mut self, tenant: &TenantId, cutoff: UnixMs) {
-        let keys = self.by_name.iter().map(|(_, key)| key);
-        let covered: Vec<_> = keys
-            .filter(|key| key.tenant.as_ref() == Some(tenant) && key.created <= cutoff)
-            .cloned()
-            .collect();
-        for key in covered {
-            self.insert(ApiKey { expires: Some(ApiKey::REVOKED), ..ApiKey::clone(&key) });
-        }
-    }
-
-    pub fn digest(&self, into: &mut Digester) {
-        into.number(self.digest);
     }
 }
 
 impl Keyring {
-    /// Maximum number of API keys in a cluster.
-    pub const KEYS_MAX: usize = 100_000;
-
     /// The number of API keys, and the tenant that has the most.
-    pub fn key_usage(&self) -> Usage {
-        let largest = self.api_keys.count_by_tenant.iter().max_by_key(|(_, count)| *count);
-        let largest = largest.map(|(tenant, count)| (Owner::Tenant(tenant.clone()), *count));
-        Usage::new(self.api_keys.count as u64, Self::KEYS_MAX as u64, largest)
+    pub fn key_usage(&self, protocol: u16) -> Usage {
+        let largest = self.tenant_with_most_keys();
+        let largest = largest.map(|(tenant, count)| (Owner::Tenant(tenant.clone()), count));
+        Usage::new(self.key_count() as u64, KeyCapacity::of(protocol).0 as u64, largest)
     }
 
-    /// All keys, in no particular order.
-    pub fn keys(&self) -> impl Iterator<Item = &Arc<ApiKey>> {
-        self.api_keys.by_name.iter().map(|(_, key)| key)
+    /// Revokes the keys of `tenant` that were created at or before `cutoff`. Of a large tenant it visits only
+    /// the first keys, and the proposer continues with [`KeyringChange::RevokeKeys`].
+    pub(super) fn revoke_tenant(&mut self, tenant: &TenantId, cutoff: UnixMs, protocol: u16) {
+        let keys_max =
+            if protocol.supports(Feature::MillionTenants) { KeyringChange::KEYS_MAX } else { usize::MAX };
+        let names: Vec<KeyName> = self.keys_of(tenant).take(keys_max).map(|key| key.name.clone()).collect();
+        names.iter().for_each(|name| self.api_keys.revoke(name, tenant, cutoff));
     }
 
-    /// Whether any key belongs to this tenant.
-    pub fn has_keys_of(&self, tenant: &TenantId) -> bool {
-        self.api_keys.count_of(tenant) > 0
-    }
-
-    pub fn key(&self, name: &KeyName) -> Option<&Arc<ApiKey>> {
-        self.api_keys.by_name.get(name)
-    }
-
-    /// The key with this hash, and when the hash expires, if ever.
-    pub fn find(&self, hash: &KeyHash) -> Option<(&Arc<ApiKey>, Option<UnixMs>)> {
-        let key = self.key(self.api_keys.names.get(hash)?)?;
-        Some((key, key.expiry_of(hash)))
+    /// The changes that revoke the remaining keys of `tenant` that were created at or before `cutoff`.
+    pub fn remaining_revocations(&self, tenant: &TenantId, cutoff: UnixMs) -> Vec<KeyringChange> {
+        let remaining = self.keys_of(tenant).filter(|key| key.is_newly_revoked_by(cutoff));
+        let names: Vec<KeyName> = remaining.map(|key| key.name.clone()).collect();
+        let parts = names.chunks(KeyringChange::KEYS_MAX);
+        parts
+            .map(|names| KeyringChange::RevokeKeys { tenant: tenant.clone(), cutoff, names: names.to_vec() })
+            .collect()
     }
 
     /// A copy that also has `keys`. One that exists with the same access and expiry stays as it is.
@@ -232,16 +193,14 @@ impl Keyring {
             Some(_) => return Err(KeyringError::NameTaken(key.name.clone())),
             None => self.check_hash_is_unused(&key.hash)?,
         }
-        let count = self.api_keys.count;
-        if count >= Self::KEYS_MAX {
-            return Err(KeyringError::KeysFull);
-        }
-        if protocol.supports(Feature::TenantBounds)
-            && let Some(tenant) = &key.tenant
-            && !is_within_share(self.api_keys.count_of(tenant), count as u64, Self::KEYS_MAX as u64)
-        {
-            return Err(KeyringError::KeyShareFull(tenant.clone()));
-        }
+        let share = match &key.tenant {
+            Some(tenant) if protocol.supports(Feature::TenantBounds) => {
+                Some((tenant, self.key_count_of(tenant)))
+            }
+            _ => None,
+        };
+        KeyCapacity::of(protocol).check(self.key_count(), share)?;
+
         self.revoked_secrets.remove(&key.hash);
         self.api_keys.insert(key.clone());
         Ok(())

@@ -4,8 +4,9 @@ use config::ids::KeyName;
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
 
-use super::{ApiKey, KeyUpdate, Keyring, KeyringError, PAGES};
-use crate::paged::{PageKey, Paged};
+use super::{ApiKey, KeyUpdate, Keyring, KeyringError};
+use crate::ordered::OrderedSet;
+use crate::paged::PageKey;
 
 /// A field that is `None` stays unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,37 +30,31 @@ impl KeyEdit {
 }
 
 /// A table of its own, because the layout of [`ApiKey`] is released.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct PausedKeys {
-    names: Paged<KeyName, ()>,
+    names: OrderedSet<KeyName>,
     /// Wrapping sum of the names' digests.
     pub digest: u64,
 }
 
-impl Default for PausedKeys {
-    fn default() -> Self {
-        Self { names: Paged::new(PAGES), digest: 0 }
-    }
-}
-
 impl PausedKeys {
     pub fn set(&mut self, name: &KeyName, is_paused: bool) {
-        if is_paused && self.names.set(name.clone(), ()).is_none() {
+        if is_paused && !self.names.insert_cow(name.clone()) {
             self.digest = self.digest.wrapping_add(name.number());
-        } else if !is_paused && self.names.remove(name).is_some() {
+        } else if !is_paused && self.names.remove_cow(name) {
             self.digest = self.digest.wrapping_sub(name.number());
         }
     }
 
     pub fn names(&self) -> impl Iterator<Item = KeyName> {
-        self.names.iter().map(|(name, ())| name.clone())
+        (&self.names).into_iter().cloned()
     }
 }
 
 impl Keyring {
     /// Whether the key's requests are rejected until it is resumed.
     pub fn is_paused(&self, name: &KeyName) -> bool {
-        self.paused.names.get(name).is_some()
+        self.paused.names.contains(name)
     }
 
     pub(super) fn edit_key(

@@ -1,16 +1,18 @@
 //! The limits and models of single API keys. They belong to the key's name, so a rotation keeps them.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use config::amount::{Amount, SoftLimit};
-use config::ids::{KeyName, ModelName, QuotaName};
+use config::ids::{KeyName, ModelName, QuotaName, TenantId};
 use config::quota::{Limit, LimitValue, Quota};
 use serde::{Deserialize, Serialize};
 
-use super::{ApiKey, Keyring, KeyringError, PAGES};
+use super::by_tenant::NamesByTenant;
+use super::{ApiKey, Keyring, KeyringError};
 use crate::digest::Digester;
-use crate::paged::Paged;
+use crate::ordered::OrderedMap;
 use crate::tenants::EffectiveTenant;
 
 /// A [`LimitValue`] for binary formats.
@@ -120,28 +122,31 @@ impl KeyUpdate {
 }
 
 /// The settings of the keys that have any.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct SettingsTable {
-    by_name: Paged<KeyName, Arc<KeySettings>>,
+    by_name: OrderedMap<KeyName, Arc<KeySettings>>,
+    by_tenant: NamesByTenant,
     /// Wrapping sum of the settings' digests.
     pub digest: u64,
 }
 
-impl Default for SettingsTable {
-    fn default() -> Self {
-        Self { by_name: Paged::new(PAGES), digest: 0 }
-    }
-}
-
 impl SettingsTable {
-    pub fn set(&mut self, name: &KeyName, new: KeySettings) {
-        let old = if new == KeySettings::default() {
-            self.by_name.remove(name)
+    fn set(&mut self, key: &ApiKey, new: KeySettings) {
+        let name = &key.name;
+        let is_empty = new == KeySettings::default();
+        let old = if is_empty {
+            self.by_name.remove_cow(name)
         } else {
             self.digest = self.digest.wrapping_add(new.digest(name));
-            self.by_name.set(name.clone(), Arc::new(new))
+            self.by_name.insert_cow(name.clone(), Arc::new(new))
         };
         self.digest = self.digest.wrapping_sub(old.map_or(0, |old| old.digest(name)));
+
+        match &key.tenant {
+            Some(tenant) if is_empty => self.by_tenant.remove(tenant, name),
+            Some(tenant) => self.by_tenant.insert(tenant, name),
+            None => {}
+        }
     }
 }
 
@@ -150,15 +155,32 @@ impl Keyring {
         self.settings.by_name.get(name)
     }
 
-    /// The keys that have settings, in no particular order.
+    /// The keys that have settings, by name.
     pub fn keys_with_settings(&self) -> impl Iterator<Item = (&ApiKey, &KeySettings)> {
-        self.settings.by_name.iter().filter_map(|(name, settings)| Some((&**self.key(name)?, &**settings)))
+        let all = (&self.settings.by_name).into_iter();
+        all.filter_map(|(name, settings)| Some((&**self.key(name)?, &**settings)))
+    }
+
+    /// A tenant's keys that have settings, by name. It visits no other key.
+    pub fn keys_with_settings_of<'a>(
+        &'a self,
+        tenant: &TenantId,
+    ) -> impl Iterator<Item = (&'a ApiKey, &'a KeySettings)> + use<'a> {
+        let names = self.settings.by_tenant.range(tenant, Bound::Unbounded);
+        names.filter_map(|name| Some((&**self.key(name)?, &**self.settings(name)?)))
+    }
+
+    /// Does nothing unless the key exists.
+    pub(super) fn set_settings(&mut self, name: &KeyName, settings: KeySettings) {
+        if let Some(key) = self.key(name).cloned() {
+            self.settings.set(&key, settings);
+        }
     }
 
     pub(super) fn update_key(&mut self, name: &KeyName, update: &KeyUpdate) -> Result<(), KeyringError> {
         self.key(name).ok_or_else(|| KeyringError::Unknown(name.clone()))?;
         let old = self.settings(name).map(|old| KeySettings::clone(old)).unwrap_or_default();
-        self.settings.set(name, update.applied_to(old)?);
+        self.set_settings(name, update.applied_to(old)?);
         Ok(())
     }
 }

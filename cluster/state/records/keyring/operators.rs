@@ -10,6 +10,7 @@ mod tests;
 
 use std::cmp::Ordering;
 use std::fmt;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use config::ids::{IssuerName, KeyName, TeamName};
@@ -17,9 +18,11 @@ use config::protocol::{Feature, ProtocolVersion};
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
 
-use super::{ApiKey, KeyHash, Keyring, KeyringChange, KeyringError, PAGES};
+use super::{ApiKey, KeyCapacity, KeyHash, Keyring, KeyringChange, KeyringError};
 use crate::digest::Digester;
 use crate::paged::Paged;
+
+const PAGES: usize = 1 << 10;
 
 /// What an operator may do. Each role has the operations of the lower ones, in the order of [`Role::ALL`].
 /// Variants are stored by position.
@@ -277,12 +280,19 @@ fn scopes_digest(key_name: &KeyName, scopes: &[String]) -> u64 {
 }
 
 impl Keyring {
-    /// Maximum number of operators. It is not below [`Self::KEYS_MAX`], so all operators of protocol 3 fit.
-    pub const OPERATORS_MAX: usize = Self::KEYS_MAX;
+    /// Maximum number of operators. All operators of protocol 3, which are API keys, fit.
+    pub const OPERATORS_MAX: usize = KeyCapacity::LEGACY.0;
 
-    /// All operators, including expired ones, sorted by name. Linear in the number of API keys.
+    /// The operators that are stored as API keys.
+    fn legacy_operators(&self) -> impl Iterator<Item = Operator> {
+        let first = KeyName::parse(ApiKey::OPERATOR_PREFIX).expect("the prefix is a valid name");
+        let keys = self.keys_from(Bound::Included(first)).take_while(|key| key.operator().is_some());
+        keys.filter_map(|key| legacy::decode(key))
+    }
+
+    /// All operators, including expired ones, sorted by name.
     pub fn operators(&self) -> Vec<Arc<Operator>> {
-        let legacy = self.keys().filter_map(|key| legacy::decode(key).map(Arc::new));
+        let legacy = self.legacy_operators().map(Arc::new);
         let mut all: Vec<_> = self.operators.iter().cloned().chain(legacy).collect();
         all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         all
@@ -336,7 +346,7 @@ impl Keyring {
 
     /// Converts the API keys that stand for operators into records.
     pub(super) fn migrate_operators(&mut self) {
-        let operators: Vec<Operator> = self.keys().filter_map(|key| legacy::decode(key)).collect();
+        let operators: Vec<Operator> = self.legacy_operators().collect();
         for operator in operators {
             self.api_keys.remove(&operator.name.0);
             self.operators.insert(operator);

@@ -227,16 +227,20 @@ fn numbered_key(number: usize, tenant: Option<&str>) -> ApiKey {
 fn one_tenant_cannot_take_all_api_keys_and_api_keys_cannot_block_a_new_operator() {
     let mut keyring = Keyring::default();
     let make = |number, tenant| KeyringChange::Create(numbered_key(number, tenant));
-    let half = Keyring::KEYS_MAX / 2;
+    let half = KeyCapacity::LEGACY.0 / 2;
     (0..half).for_each(|number| assert!(keyring.change(1, &make(number, Some("greedy"))).is_ok()));
     let one_more = make(half, Some("greedy"));
-    assert!(matches!(keyring.change(2, &one_more), Err(KeyringError::KeyShareFull(_))));
+    assert!(matches!(keyring.change(2, &one_more), Err(KeyringError::KeyShareFull { .. })));
     assert!(keyring.clone().apply(&one_more, entry(2, 3)).is_ok(), "old logs replay unchanged");
     assert!(keyring.change(2, &make(half, Some("acme"))).is_ok());
-    assert_eq!(keyring.key_usage().top.map(|top| top.owner).as_deref(), Some("tenant greedy"));
+    assert_eq!(keyring.key_usage(4).top.map(|top| top.owner).as_deref(), Some("tenant greedy"));
     // Keys without a tenant may use the rest.
-    (half + 1..Keyring::KEYS_MAX).for_each(|number| assert!(keyring.change(3, &make(number, None)).is_ok()));
-    assert_eq!(keyring.change(4, &make(Keyring::KEYS_MAX, None)), Err(KeyringError::KeysFull));
+    (half + 1..2 * half).for_each(|number| assert!(keyring.change(3, &make(number, None)).is_ok()));
+    let full = keyring.change(4, &make(2 * half, None)).expect_err("it is full").to_string();
+    assert!(full.contains("limit of 100000") && full.contains("to 2000000 API keys, upgrade"), "{full}");
+    let upgraded = Feature::MillionTenants.since();
+    assert!(keyring.clone().apply(&make(2 * half, Some("greedy")), entry(4, upgraded)).is_ok());
+    assert_eq!([upgraded - 1, upgraded].map(|it| keyring.key_usage(it).limit), [100_000, 2_000_000]);
     let operator = ApiKey { tenant: None, scopes: vec!["role owner".to_owned()], ..key("operator.ann", 255) };
     assert!(keyring.change(4, &KeyringChange::Create(operator)).is_ok());
 }
@@ -350,4 +354,58 @@ fn pauses_and_revoked_secrets_survive_a_snapshot() {
     }
     assert!(restored.is_paused(&name("app")) && restored.is_revoked(&KeyHash([1; 32])));
     assert_eq!(restored, keyring);
+}
+
+#[test]
+fn keys_are_listed_by_name_and_by_tenant() {
+    let tenants = [Some("a"), Some("b"), None];
+    let mut keyring = with(&Vec::from_iter((0..200).map(|number| numbered_key(number, tenants[number % 3]))));
+    let b = TenantId::parse("b").expect("a tenant");
+    let models = KeyUpdate { models: Some(Some(Vec::new())), ..KeyUpdate::default() };
+    for text in ["k0", "k1", "k4"] {
+        assert!(change_now(&mut keyring, &KeyringChange::Update(name(text), models.clone())).is_ok());
+    }
+
+    assert!(change_now(&mut keyring, &KeyringChange::Delete(name("k1"))).is_ok());
+
+    let after = || std::ops::Bound::Excluded(name("k91"));
+    let of_b: Vec<_> = keyring.keys_of_from(&b, after()).map(|key| key.name.as_str()).collect();
+    assert_eq!(of_b, ["k94", "k97"]);
+    assert_eq!(keyring.keys_from(after()).count(), 8);
+    assert!(keyring.keys().map(|key| &key.name).is_sorted());
+    assert_eq!((keyring.keys_of(&b).count(), keyring.key_count_of(&b)), (66, 66));
+    let with_settings: Vec<_> = keyring.keys_with_settings_of(&b).map(|(key, _)| key.name.as_str()).collect();
+    assert_eq!(with_settings, ["k4"]);
+    assert_eq!(keyring.key_usage(4).top.map(|top| (top.owner, top.used)), Some(("tenant a".to_owned(), 67)));
+
+    let mut restored = Keyring::default();
+    keyring.parts().for_each(|part| assert_eq!(restored.restore(part), None));
+    assert_eq!(restored, keyring);
+}
+
+#[test]
+fn the_keys_of_a_large_tenant_are_revoked_in_parts() {
+    let count = 2 * KeyringChange::KEYS_MAX + 1;
+    let mut keys = Vec::from_iter((0..count).map(|number| numbered_key(number, Some("acme"))));
+    keys.push(ApiKey { created: UnixMs(2 * DAY), ..key("newer", 255) });
+    let mut keyring = with(&keys);
+    let acme = TenantId::parse("acme").expect("a tenant");
+    let revocation = revoke(None, RevocationScope::Tenant(acme.clone()), DAY, 9 * DAY, DAY);
+    let revoked = |keyring: &Keyring| keyring.keys().filter(|key| key.is_revoked()).count();
+
+    let mut old = keyring.clone();
+    assert!(old.change(1, &revocation).is_ok());
+    assert_eq!(revoked(&old), count, "old logs replay unchanged");
+
+    assert!(change_now(&mut keyring, &revocation).is_ok());
+    assert_eq!(revoked(&keyring), KeyringChange::KEYS_MAX);
+    let parts = keyring.remaining_revocations(&acme, UnixMs(DAY));
+    assert_eq!(parts.len(), 2);
+    parts.iter().for_each(|part| assert!(change_now(&mut keyring, part).is_ok()));
+    assert!(keyring.keys().eq(old.keys()));
+
+    // The name may belong to another tenant's key by the time a part is applied.
+    let mut reused = with(&[numbered_key(999, Some("other"))]);
+    parts.iter().for_each(|part| assert!(change_now(&mut reused, part).is_ok()));
+    assert_eq!(revoked(&reused), 0);
 }

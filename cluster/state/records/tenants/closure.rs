@@ -62,16 +62,17 @@ impl PeriodClosure {
         &self,
         tenants: &Tenants,
         document: &GatewayConfiguration,
+        protocol: u16,
     ) -> Result<Tenants, TenantsError> {
         let mut next = tenants.clone();
         if let Some(change) = self.due_change(tenants) {
-            next.put_all(&[change.update.merge(tenants, document)])?;
+            next.put_all(&[change.update.merge(tenants, document)], protocol)?;
             next.edit_status(&self.tenant, |status| status.scheduled = None);
         }
         if let Some(update) = &self.update {
             tenants.check_update(update, document)?;
             let record = update.merge(&next, document);
-            next.put_all(&[record])?;
+            next.put_all(&[record], protocol)?;
         }
         Ok(next)
     }

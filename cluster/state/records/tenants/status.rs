@@ -7,7 +7,7 @@ use config::gateway::GatewayConfiguration;
 use config::ids::TenantId;
 use serde::{Deserialize, Serialize};
 
-use super::{TenantRecord, TenantUpdate, Tenants, TenantsError};
+use super::{TenantCapacity, TenantRecord, TenantUpdate, Tenants, TenantsError};
 use crate::accounts::Minute;
 use crate::digest::Digester;
 use crate::ids::LimitId;
@@ -73,12 +73,8 @@ impl Tenants {
         if self.status_count == 0 { None } else { self.statuses.get(id) }
     }
 
-    pub(super) fn check_room_for_status(&self, id: &TenantId) -> Result<(), TenantsError> {
-        if self.status_count < Self::RECORDS_MAX || self.status(id).is_some() {
-            Ok(())
-        } else {
-            Err(TenantsError::Full)
-        }
+    pub(super) fn check_room_for_status(&self, id: &TenantId, protocol: u16) -> Result<(), TenantsError> {
+        TenantCapacity::of(protocol).check(self.status_count, usize::from(self.status(id).is_none()))
     }
 
     pub(super) fn edit_status(&mut self, id: &TenantId, edit: impl FnOnce(&mut TenantStatus)) {
@@ -91,6 +87,7 @@ impl Tenants {
         let old = status.clone();
         edit(&mut status);
         self.timetable.update(id, &old, &status);
+        self.index.update_status(id, &old, &status);
         if status != TenantStatus::default() {
             self.digest = self.digest.wrapping_add(status.digest(id));
             self.status_count += 1;
