@@ -25,6 +25,13 @@ impl RecordFile {
     pub const LOCAL_SHARES: Self = Self { name: "local-shares", kind: Kind::LocalShares };
     /// What the node has admitted in its recent outages.
     pub const OUTAGES: Self = Self { name: "outages", kind: Kind::Outages };
+    /// The last uses of API keys that a stopping process could not report. Those of all keys exceed one record.
+    pub const KEY_USES: [Self; 4] = [
+        Self { name: "key-uses-1", kind: Kind::KeyUses },
+        Self { name: "key-uses-2", kind: Kind::KeyUses },
+        Self { name: "key-uses-3", kind: Kind::KeyUses },
+        Self { name: "key-uses-4", kind: Kind::KeyUses },
+    ];
     pub(crate) const VIEW_AGE: Self = Self { name: "view-age", kind: Kind::ViewAge };
 
     /// Durable on return.

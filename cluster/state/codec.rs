@@ -89,6 +89,8 @@ pub enum Kind {
     LocalShares = 12,
     /// What a node has admitted without a quorum.
     Outages = 13,
+    /// The last uses of API keys that a node has not reported.
+    KeyUses = 14,
 }
 
 /// Encodes a versioned struct.

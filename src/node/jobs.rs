@@ -183,9 +183,5 @@ pub fn housekeeping(services: &Services) -> Vec<Child> {
             monitor.activate_rotated_secrets()
         }));
     }
-    jobs.push(job("api-key-usage", services.clone(), |services| {
-        let Services { tokens, world, replica, .. } = &*services;
-        Box::pin(tokens.api_key_usage().report(world, |change| replica.change_keyring(change)))
-    }));
     jobs
 }

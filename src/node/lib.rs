@@ -18,6 +18,7 @@ mod bootstrap;
 mod descriptors;
 mod handover;
 mod jobs;
+mod key_usage;
 mod limited_net;
 mod listener_manager;
 mod replicated;
@@ -157,6 +158,7 @@ async fn run_as_member(
     let tls = SharedTls::new(&file, stored_keys, world.clock.clone());
     let services = Services::new(world, file, descriptors, replica, pushes, certificates.listeners());
     let journal_writer = handover::restore(&services).await?;
+    let key_usage_reporter = key_usage::restore(&services).await;
     let listeners = ListenerManager::new(&services, tls, &ports, &stopping);
 
     let mut children = jobs::actors(&services);
@@ -166,6 +168,7 @@ async fn run_as_member(
     children.extend(jobs::certificate_reload(&services, certificates, &reloads));
     children.extend(jobs::monitoring(&services, receivers, peer_queries));
     children.extend(jobs::housekeeping(&services));
+    children.push(key_usage_reporter);
     children.extend(bootstrap::job(&services));
     let supervisor = Supervisor::start(services.world.clock.clone(), children).await;
     let supervisor = supervisor.map_err(|error| Fatal::Internal(error.to_string()))?;

@@ -7,19 +7,14 @@ use std::time::Duration;
 use cluster::replica::LeaveState;
 use control::monitor::health::DataPlane;
 use gateway_io::stream::connection_limit::ConnectionLimit;
-use state::keyring::KeyringChange;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, info, warn};
 use world::fatal::Fatal;
 
-use super::{Node, handover, replica_failure, stop_signals};
+use super::{Node, handover, key_usage, replica_failure, stop_signals};
 
 /// Timeout of each step after the drain: returning leases, transferring leadership, and flushing traces.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
-/// The last use of API keys is only informational, so it delays a stop by no more than this.
-const KEY_USAGE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Keeps the Raft log entry as small as that of a periodic report.
-const KEY_USES_MAX: usize = 10_000;
 /// How long a leaving node that has drained waits for its removal.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the admin API of a removed node stays open, so that a client that follows the removal sees it
@@ -62,10 +57,15 @@ impl Node {
         // A failed replica cannot reach the leader, and the leader ignores a removed node. Their leases count
         // as spent.
         let may_report = self.fatal.borrow().is_none() && leave_state != LeaveState::Removed;
-        if may_report {
-            tokio::join!(biased; self.return_leases(), self.report_key_usage());
-        }
+        let return_leases = async {
+            if may_report {
+                self.return_leases().await;
+            }
+        };
+        let ((), key_uses) =
+            tokio::join!(biased; return_leases, key_usage::flush(&self.services, may_report));
         handover::save(&self.services, may_report).await;
+        key_usage::save(&self.services, &key_uses).await;
 
         let removed = match leave_state {
             LeaveState::No => Ok(()),
@@ -144,24 +144,6 @@ impl Node {
             () = async {}, if self.services.freshness.has_no_quorum() => {}
             () = sleep(STEP_TIMEOUT) => warn!("returning the leases timed out; leased tokens count as spent"),
         }
-    }
-
-    /// Reports the API keys that were used since the last periodic report.
-    async fn report_key_usage(&self) {
-        let replica = &self.services.replica;
-        let usage = self.services.tokens.api_key_usage();
-        let used: Vec<_> = replica
-            .view()
-            .keyring
-            .keys()
-            .filter_map(|key| usage.last_used(key.name.as_str()).map(|at| (key.name.clone(), at)))
-            .take(KEY_USES_MAX)
-            .collect();
-        if used.is_empty() || self.services.freshness.has_no_quorum() {
-            return;
-        }
-
-        let _ = timeout(KEY_USAGE_TIMEOUT, replica.change_keyring(KeyringChange::Used(used))).await;
     }
 
     /// Reports that this node has drained, and waits until it is removed, is stopped, or fails.
