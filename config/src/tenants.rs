@@ -16,6 +16,9 @@ use crate::reader::{ConfigValue, Diagnostics};
 use crate::section::Section;
 use crate::yaml::{self, Node, Value};
 
+/// The most tenants in one file, which is as many as a cluster holds.
+pub const FILE_TENANTS_MAX: usize = 1_000_000;
+
 /// The content of a YAML or CSV file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TenantFile {
@@ -52,7 +55,7 @@ pub fn parse_yaml_or_csv(text: &str, configuration: &GatewayConfiguration) -> Pa
     let content = match table::find(text) {
         Some(table) => table::read(&table, configuration, &mut diagnostics.list)
             .map(|(tree, columns)| (tree, Some(columns))),
-        None => yaml::read_all(text).map(|tree| (tree, None)),
+        None => yaml::read_list(text).map(|tree| (tree, None)),
     };
     let (mut tree, columns) = content.map_err(|diagnostic| vec![diagnostic])?;
     let Value::Map(sections) = &mut tree.value else {

@@ -2,6 +2,7 @@
 //! only once.
 
 mod import;
+mod listing;
 mod revoked_secrets;
 mod rotation;
 pub(crate) mod scopes;
@@ -230,23 +231,11 @@ async fn commit(admin: &AdminState, change: KeyringChange) -> Result<Vec<String>
 
 pub async fn list(State(admin): State<Arc<AdminState>>, Query(query): Query<KeyQuery>) -> Json<KeyList> {
     let view = admin.replica.view();
-    let prefix = query.prefix.as_deref().unwrap_or_default().to_ascii_lowercase();
-    let matches = |key: &&Arc<ApiKey>| {
-        // Below protocol 4, operators are stored as keys.
-        key.operator().is_none()
-            && query.tenant.as_ref().is_none_or(|tenant| key.tenant.as_ref() == Some(tenant))
-            && key.name.as_str().starts_with(&prefix)
-            && query.after.as_ref().is_none_or(|after| key.name > *after)
-    };
-    let mut keys: Vec<&Arc<ApiKey>> = view.keyring.keys().filter(matches).collect();
-    keys.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-    let page_size = query.limit.unwrap_or_default().get();
     let now = admin.world.clock.wall();
-    Json(KeyList {
-        is_more: keys.len() > page_size,
-        keys: keys.into_iter().take(page_size).map(|key| key_info(&admin, &view, key, now)).collect(),
-        ..KeyList::default()
-    })
+    let mut matching = listing::matching_keys(&view.keyring, &query);
+    let page = matching.by_ref().take(query.limit.unwrap_or_default().get());
+    let keys = page.map(|key| key_info(&admin, &view, key, now)).collect();
+    Json(KeyList { keys, is_more: matching.next().is_some(), ..KeyList::default() })
 }
 
 pub async fn find(

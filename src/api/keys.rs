@@ -1,6 +1,6 @@
 //! `/v1/keys`: API keys, and `/v1/cluster/cookie-key`: the key that encrypts login cookies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use config::ids::{KeyName, TenantId};
 use schemars::JsonSchema;
@@ -239,6 +239,25 @@ pub struct KeysImported {
     pub unconfirmed: Vec<String>,
     /// Scopes that no route names, tenants that may be misspelled, and secrets that were revoked.
     pub warnings: Vec<String>,
+    /// Set in a dry run, except by older versions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub room: Option<KeyRoom>,
+}
+
+/// What the cluster holds before an import. With it, a client can check that an import in several requests
+/// fits as a whole.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct KeyRoom {
+    /// The most API keys that the cluster can hold.
+    pub capacity: usize,
+    /// The number of API keys in the cluster.
+    pub used: usize,
+    /// For the tenants in the request that have API keys, how many. A tenant can add a key while it has fewer
+    /// than the cluster has room for.
+    pub used_by_tenant: BTreeMap<String, u64>,
+    /// The names in the request that already exist, and so need no room.
+    pub existing: BTreeSet<String>,
 }
 
 /// The settings to change.

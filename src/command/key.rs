@@ -4,6 +4,7 @@ mod edit;
 mod import;
 mod key_file;
 pub(super) mod older_node;
+mod room;
 pub(super) mod scopes;
 mod selector;
 
@@ -166,7 +167,7 @@ impl Key {
                 create(admin, &request, format).await
             }
             KeyCommand::Import { file, dry_run, admin } => {
-                import::run(admin, &Input::load(&file)?, dry_run, format).await
+                import::run(admin, &Input::load_list(&file)?, dry_run, format).await
             }
             KeyCommand::Set(args) => args.run(format).await,
             KeyCommand::Pause { key, admin } => edit::set_paused(admin, key, true, format).await,
@@ -242,7 +243,16 @@ async fn delete(admin: AdminArgs, name: &str, format: Format) -> Result<ExitCode
 
 async fn list(admin: AdminArgs, tenant: Option<&str>, format: Format) -> Result<ExitCode, CommandError> {
     let tenant = tenant.map(TenantId::parse).transpose().map_err(CommandError::other)?;
-    let mut query = KeyQuery { tenant, ..KeyQuery::default() };
+    let keys = fetch(admin, KeyQuery { tenant, ..KeyQuery::default() }).await?;
+    print_value(format, &AllKeys { keys }, |all| match all.keys.as_slice() {
+        [] => "No API keys. Create one with `quorumgate key create NAME`.\n".to_owned(),
+        keys => keys.iter().map(key_line).collect(),
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// All pages of a list.
+async fn fetch(admin: AdminArgs, mut query: KeyQuery) -> Result<Vec<KeyInfo>, CommandError> {
     let mut keys = Vec::new();
     loop {
         let page = client::send(admin.address, &LIST_KEYS.with_query(&query), CHANGE_TIMEOUT).await?.value;
@@ -251,14 +261,9 @@ async fn list(admin: AdminArgs, tenant: Option<&str>, format: Format) -> Result<
         print_warnings(&page.warnings);
         keys.extend(page.keys);
         if query.after.is_none() || !page.is_more {
-            break;
+            return Ok(keys);
         }
     }
-    print_value(format, &AllKeys { keys }, |all| match all.keys.as_slice() {
-        [] => "No API keys. Create one with `quorumgate key create NAME`.\n".to_owned(),
-        keys => keys.iter().map(key_line).collect(),
-    })?;
-    Ok(ExitCode::SUCCESS)
 }
 
 fn key_line(key: &KeyInfo) -> String {

@@ -107,7 +107,7 @@ impl Tenant {
             TenantCommand::Set(args) => args.run(format).await,
             TenantCommand::ClosePeriod(args) => args.run(format).await,
             TenantCommand::Import { file, dry_run, admin } => {
-                import::run(admin, &Input::load(&file)?, dry_run, format).await
+                import::run(admin, &Input::load_list(&file)?, dry_run, format).await
             }
             TenantCommand::List { plan, admin } => list::run(admin, plan.as_deref(), format).await,
             TenantCommand::Show { tenant, admin } => {

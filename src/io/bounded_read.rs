@@ -7,7 +7,9 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// The limit for every file that is read whole. It is that of a configuration file; secrets and PEM files are
+use config::yaml::LIST_BYTES_MAX;
+
+/// The limit for every file but a [`list`]. It is that of a configuration file; secrets and PEM files are
 /// far smaller.
 pub const BYTES_MAX: usize = config::yaml::FILE_BYTES_MAX;
 
@@ -16,11 +18,15 @@ pub const BYTES_MAX: usize = config::yaml::FILE_BYTES_MAX;
 /// # Errors
 /// Those of the file system, or `FileTooLarge`.
 pub fn bytes(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
+    read_file(path.as_ref(), BYTES_MAX)
+}
+
+fn read_file(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     let file = File::open(path)?;
-    if file.metadata()?.len() > BYTES_MAX as u64 {
-        return Err(too_large());
+    if file.metadata()?.len() > bytes_max as u64 {
+        return Err(exceeds(bytes_max));
     }
-    read_to_limit(file)
+    read_to_limit(file, bytes_max)
 }
 
 /// The contents of a text file, [decoded](config::encoding::decode) from any Unicode encoding.
@@ -36,20 +42,35 @@ pub fn string(path: impl AsRef<Path>) -> io::Result<String> {
 /// # Errors
 /// As [`string`].
 pub fn stdin() -> io::Result<String> {
-    read_to_limit(io::stdin().lock()).and_then(decode)
+    read_to_limit(io::stdin().lock(), BYTES_MAX).and_then(decode)
+}
+
+/// A list of tenants or API keys, which may have [`LIST_BYTES_MAX`] bytes. `None` reads standard input.
+///
+/// # Errors
+/// As [`string`].
+pub fn list(path: Option<&Path>) -> io::Result<String> {
+    match path {
+        Some(path) => decode(read_file(path, LIST_BYTES_MAX)?),
+        None => decode(read_to_limit(io::stdin().lock(), LIST_BYTES_MAX)?),
+    }
 }
 
 pub fn too_large() -> io::Error {
+    exceeds(BYTES_MAX)
+}
+
+fn exceeds(bytes_max: usize) -> io::Error {
     io::Error::new(
         io::ErrorKind::FileTooLarge,
-        format!("the input exceeds the size limit of {} MiB", BYTES_MAX >> 20),
+        format!("the input exceeds the size limit of {} MiB", bytes_max >> 20),
     )
 }
 
-fn read_to_limit(reader: impl Read) -> io::Result<Vec<u8>> {
+fn read_to_limit(reader: impl Read, bytes_max: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    reader.take(BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
-    if bytes.len() > BYTES_MAX { Err(too_large()) } else { Ok(bytes) }
+    reader.take(bytes_max as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > bytes_max { Err(exceeds(bytes_max)) } else { Ok(bytes) }
 }
 
 fn decode(bytes: Vec<u8>) -> io::Result<String> {
@@ -71,7 +92,10 @@ mod tests {
 
     #[test]
     fn an_endless_stream_is_rejected() {
-        assert_eq!(read_to_limit(io::repeat(b'#')).expect_err("endless").kind(), io::ErrorKind::FileTooLarge);
+        assert_eq!(
+            read_to_limit(io::repeat(b'#'), BYTES_MAX).expect_err("endless").kind(),
+            io::ErrorKind::FileTooLarge
+        );
     }
 
     #[test]

@@ -77,6 +77,20 @@ impl Input {
         Ok(Self { name, folder, text, warnings: String::new() })
     }
 
+    /// As [`Self::load`], for a list of tenants or API keys, which can be much larger than a configuration.
+    pub fn load_list(path: &Path) -> Result<Self, InputError> {
+        if path.is_dir() {
+            return Self::load(path);
+        }
+
+        let (name, file) = match path.display().to_string() {
+            name if name == "-" => ("standard-input".to_owned(), None),
+            name => (name, Some(path)),
+        };
+        let text = bounded_read::list(file).map_err(|error| io_error(path, error))?;
+        Ok(Self { name, folder: PathBuf::new(), text, warnings: String::new() })
+    }
+
     /// Joins the configuration files below `path` in the order of their paths, as one YAML document each.
     fn load_directory(name: String, path: &Path) -> Result<Self, InputError> {
         let mut listing = Listing::default();

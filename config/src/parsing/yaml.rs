@@ -19,6 +19,10 @@ use crate::diagnostic::{Diagnostic, Position};
 const DOCUMENTS_MAX: usize = 1_000;
 /// The longest file, in bytes.
 pub const FILE_BYTES_MAX: usize = 16 << 20;
+/// The limit for a list of tenants or API keys. Only the CLI reads one that large.
+pub const LIST_BYTES_MAX: usize = 512 << 20;
+/// Enough for a million tenants that each have a plan, a billing anchor and ten limits.
+const LIST_NODES_MAX: usize = 30_000_000;
 /// Maximum nesting of lists and maps.
 const DEPTH_MAX: usize = 32;
 /// Maximum values in a file, including those that aliases repeat.
@@ -133,13 +137,17 @@ fn read_one(text: &str) -> Result<Node, Diagnostic> {
         let found = format!("a file of {} bytes", text.len());
         return Err(fatal(Position::START, found, format!("at most {FILE_BYTES_MAX} bytes")));
     }
+    parse_document(text, NODES_MAX)
+}
+
+fn parse_document(text: &str, nodes_max: usize) -> Result<Node, Diagnostic> {
     // An empty source has no node, and therefore no position.
     if text.trim().is_empty() {
         return Err(fatal(Position::START, "an empty file", "a map"));
     }
-    match serde_saphyr::from_str_with_options::<Spanned<Value>>(text, options(1)) {
+    match serde_saphyr::from_str_with_options::<Spanned<Value>>(text, options(text.len(), 1, nodes_max)) {
         Ok(spanned) => Ok(document(spanned, text)),
-        Err(error) => Err(explain(error.without_snippet())),
+        Err(error) => Err(explain(error.without_snippet(), nodes_max)),
     }
 }
 
@@ -152,18 +160,34 @@ pub fn read_all(text: &str) -> Result<Node, Diagnostic> {
     read_with_extensions(text).map(without_extensions)
 }
 
+/// As [`read_all`], but a single document may be as large as a list of all tenants. The caller bounds `text`.
+pub(crate) fn read_list(text: &str) -> Result<Node, Diagnostic> {
+    let text = text.trim_start_matches('\u{feff}');
+    if has_document_marker(text) {
+        return read_all(text);
+    }
+    parse_document(text, LIST_NODES_MAX).map(without_extensions)
+}
+
+fn has_document_marker(text: &str) -> bool {
+    text.split(['\n', '\r']).any(|line| line.starts_with("---"))
+}
+
 /// As [`read_all`], but keeps `$schema` and `x-*`.
 pub fn read_with_extensions(text: &str) -> Result<Node, Diagnostic> {
     let text = text.trim_start_matches('\u{feff}');
-    if !text.split(['\n', '\r']).any(|line| line.starts_with("---")) {
+    if !has_document_marker(text) {
         return read_one(text);
     }
     if text.len() > FILE_BYTES_MAX {
         let found = format!("a file of {} bytes", text.len());
         return Err(fatal(Position::START, found, format!("at most {FILE_BYTES_MAX} bytes")));
     }
-    let documents = serde_saphyr::from_multiple_with_options::<Spanned<Value>>(text, options(DOCUMENTS_MAX));
-    let documents = documents.map_err(|error| explain(error.without_snippet()))?;
+    let documents = serde_saphyr::from_multiple_with_options::<Spanned<Value>>(
+        text,
+        options(text.len(), DOCUMENTS_MAX, NODES_MAX),
+    );
+    let documents = documents.map_err(|error| explain(error.without_snippet(), NODES_MAX))?;
     let mut documents = documents.into_iter().map(|spanned| document(spanned, text));
     let empty = || fatal(Position::START, "an empty file", "a map");
     let mut tree = concatenate(&mut documents)?.ok_or_else(empty)?;
@@ -228,7 +252,7 @@ fn fatal(position: Position, found: impl Into<String>, wanted: impl Into<String>
 }
 
 /// Converts a parser error into a diagnostic.
-fn explain(error: &serde_saphyr::Error) -> Diagnostic {
+fn explain(error: &serde_saphyr::Error, nodes_max: usize) -> Diagnostic {
     let position = error.location().map_or(Position::START, position);
     let beyond =
         |found: &str, limit: usize, what: &str| fatal(position, found, format!("at most {limit} {what}"));
@@ -243,7 +267,7 @@ fn explain(error: &serde_saphyr::Error) -> Diagnostic {
                 return beyond("excessive nesting", DEPTH_MAX, "levels of lists and maps");
             }
             BudgetBreach::Nodes { .. } | BudgetBreach::Events { .. } => {
-                return beyond("too many values", NODES_MAX, "values, counting those that aliases repeat");
+                return beyond("too many values", nodes_max, "values, counting those that aliases repeat");
             }
             BudgetBreach::Aliases { .. } => {
                 return beyond("too many aliases", ALIASES_MAX, "uses of `*alias`");
@@ -348,14 +372,15 @@ fn follow_index<'t, 'p>(node: &'t Node, path: &'p str) -> Option<(Position, &'t 
     Some((item.position, item, rest))
 }
 
-fn options(documents_max: usize) -> serde_saphyr::Options {
+fn options(text_bytes: usize, documents_max: usize, nodes_max: usize) -> serde_saphyr::Options {
     serde_saphyr::options! {
         budget: serde_saphyr::budget! {
             max_depth: DEPTH_MAX,
             flow_nesting_limit: DEPTH_MAX,
             max_documents: documents_max,
-            max_nodes: NODES_MAX,
-            max_events: 3 * NODES_MAX,
+            max_nodes: nodes_max,
+            max_events: 3 * nodes_max,
+            max_total_scalar_bytes: 4 * text_bytes.max(FILE_BYTES_MAX),
             max_aliases: ALIASES_MAX,
             max_anchors: ALIASES_MAX,
             // Heavy use of an anchor is harmless in itself; the expansion is bounded below.

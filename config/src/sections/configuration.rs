@@ -101,7 +101,7 @@ macro_rules! configuration {
                 let fields = file.fields(diagnostics, &["tenants"]);
                 let fields = fields.unwrap_or_else(|| Fields::none(file));
                 let tenants = fields.get_required(diagnostics, "tenants");
-                let tenants = read::<Tenant>(tenants, GatewayConfiguration::TENANTS_MAX, true, diagnostics);
+                let tenants = read::<Tenant>(tenants, crate::tenants::FILE_TENANTS_MAX, true, diagnostics);
                 Self { tenants, ..Self::from(configuration) }
             }
 

@@ -3,7 +3,7 @@
 //! The rows become the tree of the equivalent YAML file, with their positions, so both formats share one
 //! validation.
 
-use super::Columns;
+use super::{Columns, FILE_TENANTS_MAX};
 use crate::diagnostic::limits::push_bounded;
 use crate::diagnostic::{Diagnostic, Position};
 use crate::gateway::GatewayConfiguration;
@@ -43,8 +43,8 @@ pub(super) fn read(
     table.for_each_row(|row| {
         if columns.is_empty() {
             columns = read_header(&row, configuration, diagnostics)?;
-        } else if tenants.len() == GatewayConfiguration::TENANTS_MAX {
-            let expected = format!("at most {} in one file", GatewayConfiguration::TENANTS_MAX);
+        } else if tenants.len() == FILE_TENANTS_MAX {
+            let expected = format!("at most {FILE_TENANTS_MAX} in one file");
             return Err(Diagnostic::error(row[0].position, "", "too many tenants", expected));
         } else {
             match read_tenant(row, &columns, diagnostics) {

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api::keys::{HashedKey, KeyImport, KeysImported};
+use api::keys::{HashedKey, KeyImport, KeyRoom, KeysImported};
 use api::tenants::DryRunQuery;
 use auth::api_key;
 use axum::Json;
 use axum::extract::{Query, State};
 use config::protocol::{Feature, ProtocolVersion};
-use state::keyring::{ApiKey, KeyringChange};
+use state::keyring::{ApiKey, KeyCapacity, KeyringChange, KeyringError};
 use state::view::{UPGRADE_ALL, View};
 use world::UnixMs;
 
@@ -30,6 +30,8 @@ enum KeyImportError {
     OldProtocol,
     #[error("API key {name:?} is not valid: {cause}")]
     Key { name: String, cause: InvalidKey },
+    #[error("The import does not fit into the cluster, which has {used} API keys. {cause}")]
+    NoRoom { used: usize, cause: KeyringError },
 }
 
 pub async fn import(
@@ -46,6 +48,7 @@ pub async fn import(
     let (keys, mut response) = admin.offload.run(Lane::Configuration, validate).await?;
 
     if !query.dry_run {
+        response.room = None;
         response.unconfirmed = commit(&admin, KeyringChange::Import(keys)).await?;
     }
     Ok(Json(response))
@@ -73,16 +76,40 @@ fn prepare(
         keys.push(key);
     }
     // Finds the conflicts that the leader would find, so that a dry run reports them too.
-    view.keyring.with_imported(&keys, view.protocol).map_err(AdminRejection::conflict)?;
+    view.keyring.with_imported(&keys, view.protocol).map_err(|error| conflict(view, error))?;
 
     let mut warnings = Vec::from_iter(revoked_secrets::check(principal, view, &keys)?);
     warnings.extend(scopes::warnings(view, keys.iter().flat_map(|key| &key.scopes)));
 
     let new_names = keys.iter().map(|key| &key.name).filter(|name| view.keyring.key(name).is_none());
     let created = BTreeSet::from_iter(new_names).len();
-    let response =
-        KeysImported { created, unchanged: keys.len() - created, unconfirmed: Vec::new(), warnings };
+    let response = KeysImported {
+        created,
+        unchanged: keys.len() - created,
+        unconfirmed: Vec::new(),
+        warnings,
+        room: Some(room(view, &keys)),
+    };
     Ok((keys, response))
+}
+
+fn conflict(view: &View, cause: KeyringError) -> AdminRejection {
+    if matches!(cause, KeyringError::KeysFull { .. } | KeyringError::KeyShareFull { .. }) {
+        return AdminRejection::conflict(KeyImportError::NoRoom { used: view.keyring.key_count(), cause });
+    }
+    AdminRejection::conflict(cause)
+}
+
+fn room(view: &View, keys: &[ApiKey]) -> KeyRoom {
+    let keyring = &view.keyring;
+    let tenants = keys.iter().filter_map(|key| key.tenant.as_ref()).filter(|id| keyring.has_keys_of(id));
+    let existing = keys.iter().filter(|key| keyring.key(&key.name).is_some());
+    KeyRoom {
+        capacity: KeyCapacity::of(view.protocol).0,
+        used: keyring.key_count(),
+        used_by_tenant: tenants.map(|id| (id.to_string(), keyring.key_count_of(id))).collect(),
+        existing: existing.map(|key| key.name.to_string()).collect(),
+    }
 }
 
 fn parse(entry: HashedKey, now: UnixMs) -> Result<ApiKey, InvalidKey> {

@@ -1,13 +1,14 @@
 //! Lists tenants, and shows one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use api::tenants::{TenantDetails, TenantList, TenantQuery, TenantStatus, TenantSuspension};
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use config::ids::TenantId;
-use state::tenants::TenantRecord;
+use state::tenants::{TenantCapacity, TenantRecord};
 
 use super::context::TenantContext;
 use crate::AdminState;
@@ -43,19 +44,14 @@ pub async fn get(
 }
 
 pub(super) fn page(context: &TenantContext, query: &TenantQuery) -> TenantList {
-    let mut ids = matching_ids(context, query);
     let page_size = query.limit.unwrap_or_default().get();
+    let ids = matching_ids(context, query, page_size + 1);
     let is_more = ids.len() > page_size;
-    if is_more {
-        // This keeps the lowest IDs without sorting all of them.
-        ids.select_nth_unstable(page_size);
-        ids.truncate(page_size);
-    }
 
     let tenants = &context.view.tenants;
     let mut records = BTreeMap::new();
     let mut statuses = BTreeMap::new();
-    for id in ids {
+    for id in ids.into_iter().take(page_size) {
         if let Some(record) = tenants.get(id) {
             records.insert(id.to_string(), record.as_ref().into());
         }
@@ -67,24 +63,42 @@ pub(super) fn page(context: &TenantContext, query: &TenantQuery) -> TenantList {
         }
     }
 
-    TenantList { tenants: records, count: tenants.count(), is_more, statuses }
+    let capacity = Some(TenantCapacity::of(context.view.protocol).0);
+    TenantList { tenants: records, count: tenants.count(), capacity, is_more, statuses }
 }
 
-/// The tenants that match the query and follow its cursor, unsorted.
-fn matching_ids<'c>(context: &'c TenantContext, query: &TenantQuery) -> Vec<&'c TenantId> {
+/// The first `len_max` tenants that match the query and follow its cursor. It may return further ones.
+fn matching_ids<'c>(
+    context: &'c TenantContext,
+    query: &TenantQuery,
+    len_max: usize,
+) -> BTreeSet<&'c TenantId> {
     let tenants = &context.view.tenants;
-    let recorded = tenants.all().map(|record| (&record.id, record.plan.as_ref()));
+    let start = || query.after.clone().map_or(Bound::Unbounded, Bound::Excluded);
+    let mut ids: BTreeSet<&TenantId> = match &query.plan {
+        Some(plan) => tenants.record_references().by_plan.ids_from(plan, start()).take(len_max).collect(),
+        None => tenants.ids_from(start()).take(len_max).collect(),
+    };
+    if !query.statuses {
+        return ids;
+    }
 
     // A tenant can be suspended, or have a scheduled change, without having a record.
-    let unrecorded = tenants.statuses().filter(|(id, _)| query.statuses && tenants.get(id).is_none());
-    let unrecorded =
-        unrecorded.map(|(id, _)| (id, context.document.tenant(id).and_then(|entry| entry.plan.as_ref())));
+    let Some(plan) = &query.plan else {
+        ids.extend(tenants.status_ids_from(start()).take(len_max));
+        return ids;
+    };
 
-    let matching = recorded.chain(unrecorded).filter(|(id, plan)| {
-        query.plan.as_ref().is_none_or(|wanted| *plan == Some(wanted))
-            && query.after.as_ref().is_none_or(|after| *id > after)
-    });
-    matching.map(|(id, _)| id).collect()
+    // Such a tenant has a plan only by its entry in the configuration. Entries after a full page of records
+    // are left to the next page.
+    let last = if ids.len() == len_max { ids.last().copied() } else { None };
+    let entries = &context.document.tenants;
+    let first = entries.partition_point(|entry| Some(&entry.id) <= query.after.as_ref());
+    let in_page = entries[first..].iter().take_while(|entry| last.is_none_or(|last| entry.id < *last));
+    let on_plan = in_page.filter(|entry| entry.plan.as_ref() == Some(plan)).map(|entry| &entry.id);
+    let has_status = |id: &TenantId| tenants.suspension(id).is_some() || tenants.scheduled(id).is_some();
+    ids.extend(on_plan.filter(|id| has_status(id) && tenants.get(id).is_none()).take(len_max));
+    ids
 }
 
 pub(super) fn status(context: &TenantContext, id: &TenantId) -> TenantStatus {

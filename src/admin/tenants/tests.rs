@@ -360,3 +360,38 @@ fn a_suspended_tenant_without_a_record_takes_a_place_in_a_page_only_on_request()
     assert_eq!(page("statuses=true"), (0, 1, true));
     assert_eq!(page("statuses=true&after=acme"), (1, 0, false));
 }
+
+#[test]
+fn pages_of_a_plan_include_suspended_tenants_of_the_configuration() {
+    let sections = format!("{SELLING}tenants: {{b: {{plan: gold}}, d: {{plan: gold}}, f: {{plan: gold}}}}");
+    let mut fixture = Fixture::new(Feature::MillionTenants.since(), &sections);
+    let id = |text: &str| TenantId::parse(text).unwrap();
+    let record = |(tenant, plan): (&str, &str)| {
+        state::tenants::TenantRecord::new(id(tenant), config::ids::PlanName::parse(plan).ok(), Vec::new())
+    };
+    let records = [("e", "gold"), ("c", "free"), ("a", "gold"), ("g", "gold")].map(record);
+    fixture.stamp(|entry| entry.tenants = Some(TenantsChange::set(records.to_vec())));
+    for tenant in ["b", "c", "f"] {
+        let change = TenantsChange::Suspend(id(tenant), Suspension { reason: None });
+        fixture.stamp(|entry| entry.tenants = Some(change));
+    }
+
+    for (filter, expected) in
+        [("plan=gold", "ae g"), ("plan=gold&statuses=true", "ab ef g"), ("statuses=true", "ab ce fg")]
+    {
+        let uri = format!("/?limit=2&{filter}").parse().unwrap();
+        let Query(mut query) = Query::<TenantQuery>::try_from_uri(&uri).unwrap();
+        let mut pages = Vec::new();
+        loop {
+            let page = read::page(&fixture.context(), &query);
+            let ids: BTreeSet<&str> =
+                page.tenants.keys().chain(page.statuses.keys()).map(String::as_str).collect();
+            query.after = ids.last().map(|last| id(last));
+            pages.push(String::from_iter(ids));
+            if !page.is_more {
+                break;
+            }
+        }
+        assert_eq!(pages.join(" "), expected, "{filter}");
+    }
+}

@@ -3,9 +3,10 @@
 use std::process::ExitCode;
 
 use api::config::{GET_CONFIG, RevisionQuery};
-use api::keys::{HashedKey, IMPORT_KEYS, KeyImport, KeysImported};
+use api::keys::{HashedKey, IMPORT_KEYS, KeyImport, KeyQuery, KeyRoom, KeysImported};
 use api::tenants::DryRunQuery;
 use config::gateway::GatewayConfiguration;
+use gateway_io::note;
 use http::StatusCode;
 use loader::input::Input;
 use state::view::UPGRADE_ALL;
@@ -14,6 +15,7 @@ use time::format_description::well_known::Rfc3339;
 use world::UnixMs;
 
 use super::key_file::{self, KeyFile, KeyFileError};
+use super::room::{self, NoRoom};
 use crate::command::batches;
 use crate::command::client::{
     self, AdminArgs, CHANGE_TIMEOUT, READ_TIMEOUT, print_value, report_unconfirmed,
@@ -24,6 +26,8 @@ use crate::command::usage::print_warnings;
 
 /// Leaves room for the JSON around the keys.
 const BATCH_BYTES_MAX: usize = KeyImport::BYTES_MAX / 2;
+/// A line of progress is printed after this many batches.
+const PROGRESS_BATCHES: usize = 20;
 
 #[derive(Debug, thiserror::Error)]
 enum ImportFailure {
@@ -33,6 +37,8 @@ enum ImportFailure {
     OlderNode,
     #[error("No API keys were imported. {0}")]
     Rejected(CommandError),
+    #[error(transparent)]
+    NoRoom(NoRoom),
     #[error("The import failed after {stored} of {total} API keys, and is safe to repeat: {source}")]
     Interrupted { stored: usize, total: usize, source: CommandError },
 }
@@ -57,7 +63,8 @@ pub(super) async fn run(
     }
 
     let batches = batches(keys);
-    let validated = validate(admin, &batches).await?;
+    let mut validated = validate(admin, &batches).await?;
+    check_room(admin, &batches, validated.room.take()).await?;
     print_warnings(&validated.warnings);
     let result = if dry_run { validated } else { store(admin, &batches).await? };
 
@@ -124,7 +131,8 @@ fn batches(keys: Vec<HashedKey>) -> Vec<KeyImport> {
 
 async fn validate(admin: AdminArgs, batches: &[KeyImport]) -> Result<KeysImported, CommandError> {
     let mut result = KeysImported::default();
-    for batch in batches {
+    for (index, batch) in batches.iter().enumerate() {
+        print_progress("Validated", batches, index);
         let call = IMPORT_KEYS.with(&DryRunQuery { dry_run: true }, batch);
         match client::send(admin.address, &call, CHANGE_TIMEOUT).await {
             Ok(reply) => add(&mut result, reply.value),
@@ -137,10 +145,43 @@ async fn validate(admin: AdminArgs, batches: &[KeyImport]) -> Result<KeysImporte
     Ok(result)
 }
 
+/// - `room`: what the dry runs have reported. `None` from a node of an older version.
+async fn check_room(
+    admin: AdminArgs,
+    batches: &[KeyImport],
+    room: Option<KeyRoom>,
+) -> Result<(), ImportFailure> {
+    // The dry run of a single batch has checked it.
+    if batches.len() <= 1 {
+        return Ok(());
+    }
+
+    let room = match room {
+        Some(room) => room,
+        None => {
+            let keys = super::fetch(admin, KeyQuery::default()).await.map_err(ImportFailure::Rejected)?;
+            room::of_older_cluster(keys)
+        }
+    };
+    room::check(room, batches.iter().flat_map(|batch| &batch.keys)).map_err(ImportFailure::NoRoom)
+}
+
+/// - `done`: the number of finished batches.
+fn print_progress(verb: &str, batches: &[KeyImport], done: usize) {
+    if done > 0 && done.is_multiple_of(PROGRESS_BATCHES) {
+        note!("{verb} {} of {}", key_count(&batches[..done]), key_count(batches));
+    }
+}
+
+fn key_count(batches: &[KeyImport]) -> usize {
+    batches.iter().map(|batch| batch.keys.len()).sum()
+}
+
 async fn store(admin: AdminArgs, batches: &[KeyImport]) -> Result<KeysImported, CommandError> {
-    let total = batches.iter().map(|batch| batch.keys.len()).sum();
+    let total = key_count(batches);
     let mut result = KeysImported::default();
-    for batch in batches {
+    for (index, batch) in batches.iter().enumerate() {
+        print_progress("Imported", batches, index);
         let stored = result.created + result.unchanged;
         let reply = admin.change(&IMPORT_KEYS.with(&DryRunQuery::default(), batch)).await;
         let reply = reply.map_err(|source| ImportFailure::Interrupted { stored, total, source })?;
@@ -156,6 +197,9 @@ fn add(total: &mut KeysImported, batch: KeysImported) {
         if !total.warnings.contains(&warning) {
             total.warnings.push(warning);
         }
+    }
+    if let Some(room) = batch.room {
+        room::merge(total.room.get_or_insert_default(), room);
     }
     // A node that has confirmed this batch also has the earlier ones.
     total.unconfirmed = batch.unconfirmed;

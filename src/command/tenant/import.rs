@@ -5,14 +5,17 @@
 
 use std::process::ExitCode;
 
+use api::PageSize;
 use api::config::{GET_CONFIG, RevisionQuery};
-use api::tenants::{TenantPatch, TenantPatches, TenantQuery, TenantsSet, TenantsUpdateQuery, UPDATE_TENANTS};
+use api::tenants::{
+    LIST_TENANTS, TenantPatch, TenantPatches, TenantQuery, TenantsSet, TenantsUpdateQuery, UPDATE_TENANTS,
+};
 use config::gateway::GatewayConfiguration;
 use config::quota::Tenant;
 use config::tenants::{Columns, TenantFile};
 use gateway_io::note;
 use loader::input::Input;
-use state::tenants::{TenantRecord, TenantUpdate};
+use state::tenants::{TenantCapacity, TenantRecord, TenantUpdate};
 
 use super::older_node::{self, UnsupportedFlag};
 use super::{IF_UNCONFIRMED, list};
@@ -25,16 +28,21 @@ use crate::command::usage::print_warnings;
 const BATCH_TENANTS_MAX: usize = 10_000;
 /// A node accepts bodies of up to 4 MiB.
 const BATCH_BYTES_MAX: usize = 2 << 20;
-const FILE_BYTES_MAX: usize = 256 << 20;
 
 #[derive(Debug, thiserror::Error)]
 enum ImportError {
-    #[error("{name} has {len} bytes, which exceeds the limit of {FILE_BYTES_MAX}.")]
-    FileTooLarge { name: String, len: usize },
     #[error("No tenants were set: {0}")]
-    ConfigUnavailable(CommandError),
+    Unavailable(CommandError),
     #[error("No tenants were set: this version cannot parse the active gateway configuration.")]
     ConfigUnsupported,
+    #[error(
+        "No tenants were set, because they do not all fit. The cluster has {used} tenant records, the file has \
+         {new} new ones, and the limit is {limit}. Remove the records of tenants that use the default \
+         limits.{hint}",
+        limit = .capacity.0,
+        hint = .capacity.upgrade_hint()
+    )]
+    NoRoom { used: usize, new: usize, capacity: TenantCapacity },
     #[error("{diagnostics}")]
     Invalid { diagnostics: String },
     #[error("The import failed after {set} of {total} tenants, and is safe to repeat: {source}")]
@@ -49,13 +57,9 @@ pub(super) async fn run(
     dry_run: bool,
     format: Format,
 ) -> Result<ExitCode, CommandError> {
-    if input.text.len() > FILE_BYTES_MAX {
-        return Err(ImportError::FileTooLarge { name: input.name.clone(), len: input.text.len() }.into());
-    }
-
     let active =
         client::send(admin.address, &GET_CONFIG.with_query(&RevisionQuery::default()), CHANGE_TIMEOUT).await;
-    let active = active.map_err(ImportError::ConfigUnavailable)?.value;
+    let active = active.map_err(ImportError::Unavailable)?.value;
     let active = config::gateway::parse(&active.0).map_err(|_| ImportError::ConfigUnsupported)?.value;
     let file = parse_and_warn(input, &active)?;
 
@@ -65,9 +69,16 @@ pub(super) async fn run(
 
     let total = file.tenants.len();
     let batches = batches(file);
-    let shows_progress = batches.len() > 1 && !dry_run;
+    // A node checks each batch on its own.
+    let has_several_batches = batches.len() > 1;
+    if has_several_batches {
+        check_room(admin, &batches).await?;
+    }
+
     let mut result = TenantsSet::default();
+    let mut sent = 0;
     for batch in batches {
+        sent += batch.tenants.len();
         match send(admin, query, batch, &active).await {
             Ok(response) => add(&mut result, response),
             Err(source) if dry_run => return Err(source),
@@ -76,8 +87,8 @@ pub(super) async fn run(
                 return Err(ImportError::Interrupted { set: result.set, total, source }.into());
             }
         }
-        if shows_progress {
-            note!("{} of {total}", result.set);
+        if has_several_batches {
+            note!("{sent} of {total}");
         }
     }
 
@@ -90,6 +101,26 @@ pub(super) async fn run(
         note!("The tenants already had these settings.");
     }
     Ok(report_unconfirmed(&result.unconfirmed, IF_UNCONFIRMED))
+}
+
+/// Checks that the cluster has room for all tenants that have no record yet.
+async fn check_room(admin: AdminArgs, batches: &[TenantPatches]) -> Result<(), ImportError> {
+    let query = TenantQuery { limit: PageSize::try_from(1).ok(), ..TenantQuery::default() };
+    let first = client::send(admin.address, &LIST_TENANTS.with_query(&query), CHANGE_TIMEOUT).await;
+    let first = first.map_err(ImportError::Unavailable)?.value;
+    let capacity = first.capacity.map_or(TenantCapacity::LEGACY, TenantCapacity);
+
+    // Usually the file fits even if all its tenants are new, and the records need not be listed.
+    let ids = batches.iter().flat_map(|batch| batch.tenants.keys());
+    if capacity.check(first.count, ids.clone().count()).is_ok() {
+        return Ok(());
+    }
+
+    let existing =
+        list::fetch(admin, TenantQuery::default()).await.map_err(ImportError::Unavailable)?.tenants;
+    let used = existing.len();
+    let new = ids.filter(|id| !existing.contains_key(*id)).count();
+    capacity.check(used, new).map_err(|_| ImportError::NoRoom { used, new, capacity })
 }
 
 /// Validates the file against the active configuration, and prints its warnings.

@@ -51,7 +51,10 @@ const RESOURCES: &[Resource] = &[
     },
     Resource {
         name: "api_keys",
-        remedy: Some("Delete unused keys with `quorumgate key delete`"),
+        remedy: Some(
+            "Delete unused keys with `quorumgate key delete`. If the cluster's limit is below 2,000,000, upgrade \
+             all nodes to raise it",
+        ),
         usage: |_, view| view.keyring.key_usage(view.protocol),
     },
     Resource {
@@ -71,7 +74,10 @@ const RESOURCES: &[Resource] = &[
     },
     Resource {
         name: "tenant_records",
-        remedy: Some("Delete unused records with `quorumgate tenant remove`"),
+        remedy: Some(
+            "Delete unused records with `quorumgate tenant remove`. If the limit is below 1,000,000, upgrade all \
+             nodes to raise it",
+        ),
         usage: |_, view| {
             Usage::undivided(view.tenants.count() as u64, TenantCapacity::of(view.protocol).0 as u64)
         },
