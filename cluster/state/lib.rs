@@ -18,6 +18,7 @@
 //! | [`snapshot`] | the whole state as plain data, in parts of bounded size |
 //! | `layouts` | the released layouts of snapshots, and their conversions; how to add a field |
 //! | `digest` | a fingerprint for detecting divergence between replicas |
+//! | `ordered` | copy-on-write maps and sets in key order |
 //! | `paged` | the copy-on-write map that makes cloning the state cheap |
 //! | `sorted_set` | the same for a set that is read in order |
 //!

@@ -1,5 +1,6 @@
 //! The life of an API key, and what commands say when a name matches nothing or nothing changes.
 
+mod many;
 mod secrets;
 
 use crate::support::{Cluster, assert_fails, ok, retry_on_stall, until_decided};

@@ -1,0 +1,58 @@
+//! More API keys and tenants than one request or one log entry holds.
+
+use std::ops::Range;
+
+use super::{GATEWAY, run, status};
+use crate::support::{Cluster, assert_fails, retry_on_stall};
+
+fn write_keys(cluster: &Cluster, numbers: Range<usize>) {
+    let rows: String = numbers.map(|number| format!("k{number},acme,{number:064x},orders\n")).collect();
+    let file = cluster.folder.path().join("keys.csv");
+    std::fs::write(file, format!("name,tenant,sha256,scopes\n{rows}")).expect("it is written");
+}
+
+#[test]
+fn an_import_that_exceeds_the_share_of_its_tenant_changes_nothing() {
+    // given a protocol under which a tenant can have 50,000 keys
+    let cluster = Cluster::start_with(1, GATEWAY, "  protocol_max: 10\n");
+    write_keys(&cluster, 0..50_001);
+
+    // when each request would fit, but not the file
+    let output = cluster.run(&["key", "import", "keys.csv"]);
+
+    assert_fails(&output, "50001 new ones, of which only the first 50000 fit");
+    assert_fails(&output, "upgrade all nodes");
+    assert!(run(&cluster, "key list").0.starts_with("No API keys."));
+}
+
+#[test]
+fn all_keys_of_a_large_tenant_are_listed_and_revoked() {
+    let cluster = Cluster::start(1, GATEWAY);
+    write_keys(&cluster, 0..2_100);
+    run(&cluster, "key import keys.csv");
+
+    run(&cluster, "revoke --tenant acme");
+
+    let (list, _) = run(&cluster, "key list --tenant acme");
+    assert_eq!(list.lines().filter(|line| line.contains("  revoked")).count(), 2_100);
+}
+
+#[test]
+fn the_last_use_of_a_key_survives_a_stop_without_a_quorum() {
+    retry_on_stall(|| {
+        // given a key that only one node has seen
+        let mut cluster = Cluster::start(3, GATEWAY);
+        let (secret, _) = run(&cluster, "key create ci --scope orders");
+        assert_eq!(status(&cluster, 0, "/orders", &secret), 200);
+
+        // when that node is the last to stop
+        for node in [1, 2, 0] {
+            cluster.terminate(node);
+        }
+        (0..3).for_each(|node| cluster.start_node(node));
+
+        cluster.wait(0, "/v1/keys", "the last use", |list| {
+            list.status == 200 && list.json()["keys"][0]["used_ms"].is_u64()
+        });
+    });
+}
