@@ -17,8 +17,6 @@ use crate::{Bench, NOW, ROOM, configuration_text};
 
 /// The most keys in a request of `key import`.
 const IMPORTED_KEYS: usize = 500;
-/// The most keys in a report of their last use.
-const USED_KEYS: usize = 10_000;
 
 /// Ends with the initial configuration.
 pub fn change_pricing(bench: &mut Bench) {
@@ -132,7 +130,11 @@ pub fn change_keys(bench: &mut Bench) {
     let tenant = RevocationTarget { issuer: None, scope: RevocationScope::Tenant(tenant_id(2)) };
     let revocation =
         KeyringChange::Revoke { revoked: tenant.clone(), issued_until: now, kept_until: now, now };
-    let uses = (0..USED_KEYS).map(|number| (key_name(number), now)).collect();
+    // Keys that are far apart share no chunk of the keyring.
+    let spread = (0..count).step_by(count.div_ceil(KeyringChange::KEYS_MAX));
+    let uses = spread.map(|number| (key_name(number), now)).collect();
+    let names = bench.large.state.keyring().keys_of(&tenant_id(3)).map(|key| key.name.clone()).collect();
+    let further_keys = KeyringChange::RevokeKeys { tenant: tenant_id(3), cutoff: now, names };
 
     for (name, change) in [
         ("new key", KeyringChange::Create(bench.large.api_key(unused))),
@@ -144,7 +146,8 @@ pub fn change_keys(bench: &mut Bench) {
         ("removal of a key", KeyringChange::Delete(key_name(count))),
         ("revocation of a tenant", revocation),
         ("revocation of a tenant", KeyringChange::Restore(tenant)),
-        ("last use of 10,000 keys", KeyringChange::Used(uses)),
+        ("revocation of a tenant", further_keys),
+        ("last use of 1,000 keys", KeyringChange::Used(uses)),
     ] {
         bench.measure(name, &Command::Keyring(change));
     }

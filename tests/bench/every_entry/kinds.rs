@@ -33,7 +33,7 @@ variants! {
     ],
     KeyringChange: [
         Create, Rotate, Delete, Used, Revoke, Restore, RotateCookieKey, Operator, CreateWith, Update,
-        AddProvisioner, Import, Edit, RevokeSecret,
+        AddProvisioner, Import, Edit, RevokeSecret, RevokeKeys,
     ],
     TenantsChange: [Set, Remove, SetV2, Merge, Suspend, Resume, Schedule, Unschedule, ClosePeriod],
     AccountCommand: [Register, Report, Adjust, MarkNotified, MarkDelivered, Void, LocalReport],
