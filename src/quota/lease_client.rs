@@ -227,7 +227,7 @@ impl LeaseClient {
         } else {
             // An unresponsive leader may be replaced. Nodes that are busy or distant take long to notice that
             // it is gone.
-            now.plus(wait.max(default_wait)).max(silent_since.plus(self.local_shares.failover_wait()))
+            now.plus(wait.max(default_wait)).max(self.local_shares.failover_deadline(silent_since, now))
         };
 
         // A request that arrives before draws are permitted never draws: the switch to protocol 9, which

@@ -76,9 +76,16 @@ impl LocalShares {
         if self.outage.is_some_and(|outage| outage.is_leaderless) { SILENCE_IN_OUTAGE } else { FAILOVER_MAX }
     }
 
-    /// How long requests wait for a silent ledger while this node may still have a quorum.
-    pub fn failover_wait(&self) -> Duration {
-        if self.are_whole() { FAILOVER_MAX + DETECTION_LAG } else { FAILOVER_MAX }
+    /// Until when a request that arrives `now` waits for a silent ledger, while this node may still have a quorum.
+    pub fn failover_deadline(&self, silent_since: BootNs, now: BootNs) -> BootNs {
+        if !self.are_whole() {
+            return silent_since.plus(FAILOVER_MAX);
+        }
+
+        // If disks hang, the outage begins a second later still. With a common deadline, all waiting requests
+        // would time out together just before it.
+        let deadline = silent_since.plus(FAILOVER_MAX + DETECTION_LAG);
+        if self.is_cut_off { deadline } else { deadline.max(now.plus(FAILOVER_MAX)) }
     }
 
     /// A whole limit opens only in an outage, like the shares of accounts. A share of 1/N also pays while the

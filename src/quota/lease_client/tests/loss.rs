@@ -238,6 +238,29 @@ fn a_whole_limit_pays_only_in_an_outage() {
 }
 
 #[test]
+fn a_later_request_still_waits_when_the_outage_of_hung_disks_begins() {
+    // given a ledger that has been silent for 2 s
+    let mut bench = Bench::of_five(SLOW);
+    bench.lease_client.set_outage_rate_limits(RateLimits::Whole);
+    bench.admit(&[charge(1, 1, SLOW, SHARED)]);
+    bench.pass(2 * SECOND);
+
+    // when another request arrives, then only the first has timed out after 3.5 s
+    bench.admit(&[charge(1, 1, SLOW, SHARED)]);
+    bench.pass(1_500 * MS);
+    assert!(matches!(bench.seen()[..], [Verdict::Undecided { .. }]));
+
+    // and the local share pays for the second
+    let policy =
+        OutagePolicy { grace: Duration::from_secs(3600), has_setting: true, ..OutagePolicy::default() };
+    let outage =
+        Outage { age: Some(Duration::ZERO), is_leaderless: true, has_view_lease: true, nodes: 5, policy };
+    bench.lease_client.set_outage(bench.now, Some(outage));
+    bench.pass(SECOND);
+    assert!(is_ready(&bench.seen()));
+}
+
+#[test]
 fn with_quorum_loss_a_new_process_has_a_full_share_only_if_it_has_had_a_quorum() {
     for (has_had_quorum, has_setting, is_admitted) in
         [(true, true, true), (false, true, false), (true, false, false)]
