@@ -2,10 +2,14 @@
 
 use std::any::Any;
 use std::io;
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 
 use world::World;
+
+/// Longer than the readers of the published state need to notice a new one.
+const READERS_DONE_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Debug, thiserror::Error)]
 #[error("blocking work panicked")]
@@ -50,4 +54,14 @@ pub(crate) fn drop_in_background<T: Send + 'static>(world: &World, large: T) {
     if tokio::runtime::Handle::try_current().is_ok() {
         tokio::spawn(world.domains.blocking(Box::new(move || drop(large))));
     }
+}
+
+/// Like [`drop_in_background`], for a value whose parts are still published. The last owner of a part frees
+/// it, and that must not be the Raft thread or a worker.
+pub(crate) fn drop_after_readers<T: Send + 'static>(world: &World, large: T) {
+    let world = world.clone();
+    tokio::spawn(async move {
+        tokio::time::sleep(READERS_DONE_AFTER).await;
+        drop_in_background(&world, large);
+    });
 }

@@ -62,10 +62,11 @@ use crate::raft::check::TERM_MAX;
 use crate::raft::disk_health::DiskHealth;
 use crate::raft::log::{Log, WriteStats};
 use crate::raft::machine::{Machine, Raft, check_protocol};
-use crate::raft::network::{Addresses, LocalNode, Network, Transfers, target};
+use crate::raft::network::{Addresses, LocalNode, Network, target};
 use crate::raft::offline::STORE;
 use crate::raft::serve::Service;
 use crate::raft::store::Store;
+use crate::raft::transfers::Transfers;
 use crate::raft::types::{PeerNode, RaftFatal, TypeConfig, WatchReceiver};
 
 const PUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -235,12 +236,12 @@ impl Context {
             shared: Some(shared.clone()),
             log: Some(log.clone()),
             refusals: self.lifecycle.refusals.clone(),
+            snapshot_after_entries: self.file.snapshot_after_entries,
         };
         let network =
             Network::new(me, self.peers.clone(), addresses.clone(), transfers.clone(), self.world.clone());
 
-        let settings =
-            crate::raft::config(self.file.snapshot_after_entries, self.file.cluster.election_timeout);
+        let settings = crate::raft::config(self.file.cluster.election_timeout);
         let raft = Raft::new(identity.raft_id, settings, network, log.clone(), machine)
             .await
             .map_err(|error| error.into_fatal().expect("the settings are valid"))

@@ -9,6 +9,8 @@
 //! log        log and vote: an in-memory image and a single writer
 //! snapshot   the snapshot file
 //! incoming   receives snapshots
+//! transfers  the members that catch up through a snapshot
+//! retention  when a snapshot is due, and how much log is kept (pure)
 //! machine    applies entries
 //! apply_times  how long that takes
 //! network    outgoing RPCs
@@ -32,9 +34,11 @@ pub mod log;
 pub mod machine;
 pub(crate) mod network;
 pub mod offline;
+pub(crate) mod retention;
 pub(crate) mod serve;
 pub mod snapshot;
 pub(crate) mod store;
+pub(crate) mod transfers;
 pub mod types;
 pub(crate) mod wire;
 
@@ -51,12 +55,11 @@ pub const LOG_TARGET: &str = "openraft";
 
 /// The openraft settings (docs/internals/replication.md).
 ///
-/// A snapshot is taken every `snapshot_after` entries, and a quarter as many are kept in the log before it. A
-/// follower that needs older entries receives the snapshot. `replica::compaction` adds bounds in bytes.
+/// openraft neither takes snapshots nor purges the log by itself: `replica::compaction` does.
 ///
 /// `election_timeout` replaces [`ELECTION_MAX`], and the other times scale with it. Failover takes at most
 /// twice that and 0.5 s. With the default, leases outlast it. No bound depends on that.
-pub(crate) fn config(snapshot_after: u64, election_timeout: Duration) -> Arc<Config> {
+pub(crate) fn config(election_timeout: Duration) -> Arc<Config> {
     let ms =
         |time: Duration| (time.as_millis() * election_timeout.as_millis() / ELECTION_MAX.as_millis()) as u64;
     let config = Config {
@@ -70,8 +73,8 @@ pub(crate) fn config(snapshot_after: u64, election_timeout: Duration) -> Arc<Con
         enable_leader_restore: Some(false),
         install_snapshot_timeout: 30_000,
         max_payload_entries: 512,
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_after),
-        max_in_snapshot_log_to_keep: snapshot_after / 4,
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
         api_channel_size: Some(4096),
         notification_channel_size: Some(65_536),
         ..Config::default()

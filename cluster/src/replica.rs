@@ -428,6 +428,11 @@ impl Replica {
         self.disk_health.fault()
     }
 
+    /// When this process last found its snapshot file damaged.
+    pub fn snapshot_damaged_at(&self) -> Option<BootNs> {
+        self.disk_health.snapshot_damaged_at()
+    }
+
     /// Whether this node keeps serving when its disk does not work.
     pub fn tolerates_disk_faults(&self) -> bool {
         self.disk_health.tolerates_faults()

@@ -24,8 +24,9 @@ use crate::peer::Target;
 use crate::peer::message::raft::LeaderV1;
 use crate::raft::log::Log;
 use crate::raft::machine::{Raft, Shared};
-use crate::raft::network::{Transfers, target};
+use crate::raft::network::target;
 use crate::raft::serve::Service;
+use crate::raft::transfers::Transfers;
 use crate::raft::types::{Local, StoredMembership, WatchReceiver, WriteError};
 
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -295,7 +295,9 @@ impl Acceptor {
                 biased;
                 _ = tick.tick() => {
                     let now = Instant::now();
-                    wire.check(now, Some(wire.received_at()), IDLE_MAX).and_then(|()| Ok(trust.check(now)?))
+                    wire.check(now, Some(wire.received_at()), IDLE_MAX)
+                        .and_then(|()| Ok(trust.check(now)?))
+                        .and_then(|()| Ok(wire.report_progress(now)?))
                 }
                 Some(done) = requests.serving.next(), if may_respond => requests.respond(done, &mut wire),
                 frame = wire.next() => frame.and_then(|frame| requests.take(frame, &mut wire)),

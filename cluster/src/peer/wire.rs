@@ -27,6 +27,9 @@ const READ_BYTES_MIN: usize = 4096;
 /// Timeout for a write that makes no progress.
 pub(super) const WRITE_STALL_MAX: Duration = Duration::from_secs(5);
 
+/// A frame that has been arriving for this long is on a slow link.
+const FRAME_SLOW: Duration = Duration::from_millis(100);
+
 /// Timeout for completing a partially received frame.
 pub(super) const FRAME_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -66,6 +69,8 @@ pub(super) struct Wire {
     pinged_at: Option<Instant>,
     /// When the partially received frame started.
     inside_since: Option<Instant>,
+    /// Whether bytes have arrived since [`Wire::report_progress`].
+    has_read: bool,
 }
 
 impl Wire {
@@ -83,6 +88,7 @@ impl Wire {
             received_at: now,
             pinged_at: None,
             inside_since: None,
+            has_read: false,
         }
     }
 
@@ -136,6 +142,7 @@ impl Wire {
                         return Err(WireError::Closed);
                     }
                     self.inside_since.get_or_insert_with(Instant::now);
+                    self.has_read = true;
                 }
             }
         }
@@ -170,6 +177,16 @@ impl Wire {
     pub(super) fn ping(&mut self, now: Instant) -> Result<(), FrameError> {
         self.pinged_at.get_or_insert(now);
         self.push(&Frame::Ping)
+    }
+
+    /// Sends a pong while a frame arrives slowly. The sender's pings wait behind that frame, so it would
+    /// otherwise close the connection as silent. Must be called periodically.
+    pub(super) fn report_progress(&mut self, now: Instant) -> Result<(), FrameError> {
+        let has_read = std::mem::take(&mut self.has_read);
+        if has_read && self.inside_since.is_some_and(|since| now.duration_since(since) >= FRAME_SLOW) {
+            self.push(&Frame::Pong)?;
+        }
+        Ok(())
     }
 
     /// Checks the connection's timeouts. Must be called periodically.
@@ -247,6 +264,29 @@ mod tests {
         Frame::Ping.encode(&mut ping).expect("a ping is small");
         let inside_frame = end_after(&ping[..ping.len() - 1]).await;
         assert!(matches!(inside_frame, WireError::Frame(FrameError::Truncated { .. })), "{inside_frame}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_frame_is_acknowledged_with_pongs_only_while_it_progresses() {
+        // given the first byte of a frame
+        let (near, mut far) = tokio::io::duplex(64);
+        let mut wire = Wire::new(Box::new(near));
+        let mut ping = BytesMut::new();
+        Frame::Ping.encode(&mut ping).expect("a ping is small");
+        far.write_all(&ping[..1]).await.expect("written");
+
+        // when no more arrives during two checks
+        for _ in 0..2 {
+            tokio::time::timeout(FRAME_SLOW, wire.next()).await.expect_err("the frame is incomplete");
+            wire.report_progress(Instant::now()).expect("a pong is small");
+        }
+        wire.flush().await.expect("written");
+        drop(wire);
+
+        // then the sender has received one pong
+        let mut sender = Wire::new(Box::new(far));
+        assert!(matches!(sender.next().await, Ok(Frame::Pong)));
+        assert!(matches!(sender.next().await, Err(WireError::Closed)));
     }
 
     #[tokio::test]

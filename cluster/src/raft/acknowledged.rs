@@ -15,6 +15,10 @@ impl Acknowledged {
         self.0 = self.0.max(index.map(|index| (term, index)));
     }
 
+    pub fn index(&self) -> Option<u64> {
+        self.0.map(|(_, index)| index)
+    }
+
     /// Whether `reply` agrees with the member's earlier responses.
     pub fn accept(&mut self, request: &AppendV1, reply: &AppendReplyV1) -> bool {
         let term = request.vote.term;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use world::fatal::is_unknown_format;
-use world::{HISTORY, World};
+use world::{BootNs, HISTORY, World};
 
 use crate::blocking::Panicked;
 
@@ -40,6 +40,7 @@ pub struct DiskHealth {
     is_hung: AtomicBool,
     /// The last error of each operation that has not succeeded yet.
     failures: Mutex<BTreeMap<&'static str, String>>,
+    snapshot_damaged_at: Mutex<Option<BootNs>>,
 }
 
 impl DiskHealth {
@@ -61,6 +62,15 @@ impl DiskHealth {
 
     pub(crate) fn is_suspended(&self) -> bool {
         self.is_hung.load(Ordering::Relaxed) || !self.failures.lock().is_empty()
+    }
+
+    /// When this process last found its snapshot file damaged. That does not suspend Raft.
+    pub(crate) fn snapshot_damaged_at(&self) -> Option<BootNs> {
+        *self.snapshot_damaged_at.lock()
+    }
+
+    pub(super) fn record_snapshot_damage(&self, now: BootNs) {
+        *self.snapshot_damaged_at.lock() = Some(now);
     }
 
     /// Records whether the log's write in progress hangs.

@@ -12,8 +12,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
-use world::World;
 use world::fatal::{FatalSignal, is_unknown_format};
+use world::{HISTORY, World};
 
 use super::disk_health::{DiskHealth, check_space};
 use super::snapshot::{Received, SnapshotWriter};
@@ -22,8 +22,8 @@ use crate::blocking::{blocking, drop_in_background};
 use crate::peer::message::log::LogIdV1;
 use crate::peer::message::raft::SnapshotChunkV1;
 
-/// The largest accepted snapshot: several times the size of a full ledger.
-const BYTES_MAX: u64 = 4 << 30;
+/// The largest accepted snapshot: several times the size of a state at all its limits.
+const BYTES_MAX: u64 = 64 << 30;
 
 /// Why a chunk was rejected. The sender must restart the transfer.
 #[derive(Debug, thiserror::Error)]
@@ -36,7 +36,9 @@ pub enum TransferError {
     OutOfOrder { offset: u64 },
     #[error("the snapshot transfer was aborted; restart it")]
     Aborted,
-    /// The snapshot is damaged or has an unknown format, or the disk failed.
+    #[error("received a damaged snapshot; check the sender's disk: {0}")]
+    Damaged(io::Error),
+    /// The snapshot has an unknown format, or the disk failed.
     #[error(transparent)]
     Io(io::Error),
 }
@@ -91,18 +93,38 @@ impl SnapshotReceiver {
         let next = chunk.offset + chunk.bytes.0.len() as u64;
         let last = next == chunk.total;
 
+        if let Some(next) = self.offset_after_repeat(&chunk) {
+            return Ok(ChunkResult::Next(next));
+        }
+
+        // Waiting for the queue could be cancelled, which would leave a gap in the file.
         let (reply, result) = oneshot::channel();
-        self.place(&chunk, next)?
-            .send(Chunk { bytes: chunk.bytes.0, last, reply })
-            .await
-            .map_err(|_| TransferError::Aborted)?;
+        let pieces = self.place(&chunk, next)?;
+        if pieces.try_send(Chunk { bytes: chunk.bytes.0, last, reply }).is_err() {
+            *self.transfer.lock() = None;
+            return Err(TransferError::Aborted);
+        }
+        drop(pieces);
 
         match result.await {
             Ok(Ok(None)) => Ok(ChunkResult::Next(next)),
             Ok(Ok(Some(received))) => Ok(ChunkResult::Complete(vote, received)),
+            Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
+                tracing::debug!(target: HISTORY, "received a damaged snapshot");
+                Err(TransferError::Damaged(error))
+            }
             Ok(Err(error)) => Err(TransferError::Io(error)),
             Err(_) => Err(TransferError::Aborted),
         }
+    }
+
+    /// Where the sender must continue, if it repeats a chunk whose response was lost with its connection.
+    fn offset_after_repeat(&self, chunk: &SnapshotChunkV1) -> Option<u64> {
+        let slot = self.transfer.lock();
+        let running = slot.as_ref()?;
+        let is_same_transfer =
+            (running.vote, running.last, running.total) == (chunk.vote.into(), chunk.last, chunk.total);
+        if is_same_transfer && (1..running.next).contains(&chunk.offset) { Some(running.next) } else { None }
     }
 
     /// Finds or starts the transfer that the chunk belongs to.

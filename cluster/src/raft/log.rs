@@ -37,6 +37,7 @@ use self::writer::{Done, Op};
 use super::apply_times::ApplyTimes;
 use super::backend::{Backend, Loaded, MetaKey, Write};
 use super::disk_health::DiskHealth;
+use super::retention::LogSize;
 use super::types::{Entry, Local, LogId, TypeConfig, Vote};
 use super::wire;
 use crate::blocking::{blocking, drop_in_background};
@@ -171,8 +172,13 @@ impl StoredEntry {
         }
     }
 
-    fn start(&self) -> u64 {
-        self.end - self.bytes as u64
+    /// The size of the log from this entry up to and including `last`.
+    fn size_through(&self, last: &Self) -> LogSize {
+        let start = self.end - self.bytes as u64;
+        LogSize {
+            entries: (last.id.index + 1).saturating_sub(self.id.index),
+            bytes: last.end.saturating_sub(start),
+        }
     }
 }
 
@@ -243,12 +249,12 @@ impl Log {
         self.image.lock().entries.len() as u64
     }
 
-    /// The stored size of the entries after index `after`, up to and including `through`.
-    pub(crate) fn bytes_between(&self, after: u64, through: u64) -> u64 {
+    /// The size of the stored entries after index `after`, up to and including `through`.
+    pub(crate) fn size_between(&self, after: u64, through: u64) -> LogSize {
         let image = self.image.lock();
-        let start = image.entries.range(after + 1..).next().map(|(_, first)| first.start());
-        let end = image.entries.range(..=through).next_back().map(|(_, last)| last.end);
-        start.zip(end).map_or(0, |(start, end)| end.saturating_sub(start))
+        let first = image.entries.range(after + 1..).next();
+        let last = image.entries.range(..=through).next_back();
+        first.zip(last).map_or(LogSize::default(), |((_, first), (_, last))| first.size_through(last))
     }
 
     /// Whether the entries after `index` change nothing but the leases of token buckets.
@@ -256,14 +262,30 @@ impl Log {
         index >= self.image.lock().only_leases_after
     }
 
-    /// The last entry to purge so that at most `bytes_max` bytes remain up to index `through`. `None` if no
-    /// more remain now.
-    pub(crate) fn excess(&self, through: u64, bytes_max: u64) -> Option<u64> {
+    /// The last entry to purge next, so that only `retained` remains up to index `through`. Spares the entries
+    /// after `needed_after`, and stops once it has reached `step`. `None` if there is nothing to purge.
+    pub(crate) fn excess(
+        &self,
+        through: u64,
+        retained: LogSize,
+        needed_after: u64,
+        step: LogSize,
+    ) -> Option<u64> {
         let image = self.image.lock();
-        let end = image.entries.get(&through)?.end;
-        let entries = image.entries.range(..=through);
-        let too_old = entries.take_while(|(_, held)| end - held.start() > bytes_max);
-        too_old.last().map(|(index, _)| *index)
+        let (_, first) = image.entries.first_key_value()?;
+        let last = image.entries.get(&through)?;
+
+        let mut excess = None;
+        for (index, held) in image.entries.range(..=through.min(needed_after)) {
+            if !held.size_through(last).exceeds(retained) {
+                break;
+            }
+            excess = Some(*index);
+            if first.size_through(held).reaches(step) {
+                break;
+            }
+        }
+        excess
     }
 
     /// When this process received an entry. `None` if it was loaded from disk or has been overwritten.
@@ -497,6 +519,20 @@ mod tests {
         }
 
         assert_eq!(stalls_s, [2, 4, 2, 0]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_purge_spares_what_is_retained_or_needed_and_proceeds_in_steps() {
+        let mut log = log_of_two_entries(Arc::default()).await;
+        log.blocking_append((2..100).map(|index| Entry::new_blank(id(index)))).await.expect("it is written");
+        let entries = |entries| LogSize { entries, bytes: u64::MAX };
+        let five_by_bytes = LogSize { entries: u64::MAX, ..log.size_between(75, 80) };
+
+        assert_eq!(log.excess(80, entries(10), 80, entries(1_000)), Some(70));
+        assert_eq!(log.excess(80, five_by_bytes, 80, entries(1_000)), Some(75));
+        assert_eq!(log.excess(80, entries(10), 30, entries(1_000)), Some(30));
+        assert_eq!(log.excess(80, entries(10), 80, entries(20)), Some(19));
+        assert_eq!(log.excess(80, entries(81), 80, entries(1_000)), None);
     }
 
     #[tokio::test(start_paused = true)]

@@ -28,7 +28,7 @@ use super::disk_health::DiskHealth;
 use super::log::Log;
 use super::snapshot::{Content, Snapshot, SnapshotData, SnapshotStore};
 use super::types::{Local, LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig, term};
-use crate::blocking::drop_in_background;
+use crate::blocking::{drop_after_readers, drop_in_background};
 
 /// The Raft core.
 pub type Raft = openraft::Raft<TypeConfig, Machine>;
@@ -320,7 +320,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
             replaced
         };
 
-        drop_in_background(&self.world, replaced);
+        drop_after_readers(&self.world, replaced);
         tracing::info!(index, "installed a snapshot");
         self.applied.send_replace(index);
         tracing::debug!(target: HISTORY, index, "installed");

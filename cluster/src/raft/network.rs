@@ -3,6 +3,9 @@
 //! Entries, heartbeats and snapshots use separate connections, to avoid head-of-line blocking. Every failure
 //! is reported as `Unreachable`, so that openraft backs off instead of retrying at once.
 
+mod chunk_size;
+mod snapshots;
+
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
@@ -22,7 +25,6 @@ use openraft::{AnyError, OptionalSend};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use state::blob::Blob;
 use state::codec;
 use state::ids::RaftId;
 use world::{BoxFuture, HISTORY, World};
@@ -30,16 +32,16 @@ use world::{BoxFuture, HISTORY, World};
 use super::acknowledged::{Acknowledged, is_valid_for_non_voter};
 use super::log::Log;
 use super::machine::Shared;
+use super::retention::Retention;
 use super::snapshot::{Snapshot, SnapshotData};
+use super::transfers::Transfers;
 use super::types::{PeerNode, StoredMembership, TypeConfig, Vote};
 use super::{appends, check, commit_notifications, wire};
-use crate::blocking::blocking;
 use crate::pauses::Pauses;
 use crate::peer::message::kind;
 use crate::peer::message::log::{LogIdV1, VoteV1};
 use crate::peer::message::raft::{
-    AppendReplyV1, AppendV1, IntroductionV1, SnapshotChunkV1, SnapshotReplyV1, TransferReplyV1, TransferV1,
-    VoteReplyV1, VoteRequestV1,
+    AppendReplyV1, AppendV1, IntroductionV1, TransferReplyV1, TransferV1, VoteReplyV1, VoteRequestV1,
 };
 use crate::peer::proof::proof;
 use crate::peer::{CallError, Lane, Peers, Target};
@@ -47,14 +49,14 @@ use crate::refusals::Refusals;
 
 /// A busy follower's fsync may take longer than the heartbeat interval. Heartbeats use their own lane.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
+/// An append gets one more second for this many bytes, which is a little less than 1 Mbit/s.
+const SLOW_LINK_BYTES_PER_S: u64 = 100_000;
 /// No append follows while this much is unacknowledged, so that appends do not time out behind each other on
 /// a slow link.
 const PIPELINE_BYTES_MAX: u64 = 256 << 10;
 /// After a pause of all nodes, every election timer has expired. A pre-vote waits this long, so that the
 /// leader's heartbeats arrive first.
 const PRE_VOTE_DELAY: Duration = Duration::from_millis(300);
-/// Timeout for one snapshot chunk. For the last one, that includes the installation.
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The members' current addresses. openraft keeps its clients when an address changes, so each RPC looks it
 /// up here. Cheap to clone.
@@ -66,40 +68,6 @@ impl Addresses {
     pub(crate) fn update(&self, membership: &StoredMembership) {
         let nodes = membership.membership().nodes();
         *self.0.lock() = nodes.map(|(id, node)| (*id, node.clone())).collect();
-    }
-}
-
-/// Acknowledged bytes of each outgoing snapshot transfer, by member. openraft reports no progress until a
-/// snapshot is installed. Cheap to clone.
-#[derive(Clone, Debug, Default)]
-pub struct Transfers(Arc<Mutex<BTreeMap<u64, u64>>>);
-
-impl Transfers {
-    /// The bytes that member `id` has acknowledged, or 0 if no transfer is running.
-    pub fn bytes(&self, id: u64) -> u64 {
-        self.0.lock().get(&id).copied().unwrap_or(0)
-    }
-
-    fn begin(&self, id: u64) -> Transfer {
-        Transfer { all: self.clone(), id }
-    }
-}
-
-/// Removes the transfer's entry on drop.
-struct Transfer {
-    all: Transfers,
-    id: u64,
-}
-
-impl Transfer {
-    fn acknowledged(&self, bytes: u64) {
-        self.all.0.lock().insert(self.id, bytes);
-    }
-}
-
-impl Drop for Transfer {
-    fn drop(&mut self) {
-        self.all.0.lock().remove(&self.id);
     }
 }
 
@@ -115,6 +83,8 @@ pub struct LocalNode {
     /// Counts invalid responses.
     pub refusals: Refusals,
     pub pauses: Pauses,
+    /// See [`Retention::new`].
+    pub snapshot_after_entries: u64,
 }
 
 impl LocalNode {
@@ -123,7 +93,25 @@ impl LocalNode {
     fn may_pipeline(&self, after: u64, through: u64) -> bool {
         let Some((shared, log)) = self.shared.as_ref().zip(self.log.as_ref()) else { return false };
         let protocol = shared.replicated.lock().state.protocol();
-        protocol.supports(Feature::Pipelining) && log.bytes_between(after, through) < PIPELINE_BYTES_MAX
+        protocol.supports(Feature::Pipelining) && log.size_between(after, through).bytes < PIPELINE_BYTES_MAX
+    }
+
+    /// The timeout of an append of the entries after index `after`, up to and including `through`. Those after
+    /// `acknowledged` are ahead of it on the link.
+    fn append_timeout(&self, acknowledged: u64, after: u64, through: u64) -> Duration {
+        let Some(log) = &self.log else { return APPEND_TIMEOUT };
+        let bytes_ahead = log.size_between(acknowledged, after).bytes.min(PIPELINE_BYTES_MAX);
+        let bytes = bytes_ahead + log.size_between(after, through).bytes;
+        APPEND_TIMEOUT + Duration::from_millis(bytes * 1_000 / SLOW_LINK_BYTES_PER_S)
+    }
+
+    /// Whether a follower that needs the entries after `index` must get a snapshot instead. openraft purges no
+    /// entry that it is about to send, so a follower that falls ever further behind would fill the disk.
+    fn is_too_far_behind(&self, index: u64) -> bool {
+        let Some((shared, log)) = self.shared.as_ref().zip(self.log.as_ref()) else { return false };
+        let (snapshot_index, snapshot_bytes) = shared.snapshots.index_and_size();
+        let retention = Retention::new(snapshot_bytes, self.snapshot_after_entries);
+        log.size_between(index, snapshot_index).exceeds(retention.catch_up_max)
     }
 
     /// Proves to `other` that this node is a member.
@@ -219,9 +207,17 @@ impl Client {
         request: &Q,
         within: Duration,
     ) -> Result<A, Unreachable<TypeConfig>> {
-        let unreachable = |why: String| Unreachable::new(&AnyError::error(why));
+        self.try_call(kind, request, within).await.map_err(|error| Unreachable::new(&AnyError::error(error)))
+    }
+
+    async fn try_call<Q: Serialize, A: DeserializeOwned>(
+        &self,
+        kind: u16,
+        request: &Q,
+        within: Duration,
+    ) -> Result<A, CallError> {
         if let Some(fault) = self.me.log.as_ref().and_then(|log| log.health().fault()) {
-            return Err(unreachable(fault.to_string()));
+            return Err(CallError::Unreachable(fault.to_string()));
         }
 
         let target = match self.addresses.0.lock().get(&self.id) {
@@ -229,7 +225,7 @@ impl Client {
             None => target(self.id, &self.node),
         };
         let Some(target) = target else {
-            return Err(unreachable("the membership contains an invalid node name".to_owned()));
+            return Err(CallError::Unreachable("the membership contains an invalid node name".to_owned()));
         };
 
         let payload = Bytes::from(codec::encode(request));
@@ -242,8 +238,7 @@ impl Client {
             response = call(kind, payload).await;
         }
 
-        let response = response.map_err(|e| unreachable(e.to_string()))?;
-        codec::decode(&response).map_err(|e| unreachable(e.to_string()))
+        codec::decode(&response?).map_err(|error| CallError::Refused(error.to_string()))
     }
 
     async fn append(
@@ -251,7 +246,16 @@ impl Client {
         rpc: AppendEntriesRequest<TypeConfig>,
         within: Duration,
     ) -> Result<AppendResult<TypeConfig>, Failed> {
-        let within = if self.lane == Lane::Heartbeat { within } else { within.max(APPEND_TIMEOUT) };
+        let mut within = if self.lane == Lane::Heartbeat { within } else { within.max(APPEND_TIMEOUT) };
+        if let Some(last) = rpc.entries.last() {
+            let after = rpc.prev_log_id.map_or(0, |id| id.index);
+            if self.me.is_too_far_behind(after) {
+                return Err(Unreachable::new(&AnyError::error("the member is too far behind the log")).into());
+            }
+            let acknowledged = self.acknowledged.lock().index().unwrap_or(after);
+            within = within.max(self.me.append_timeout(acknowledged, after, last.log_id.index));
+        }
+
         let request = AppendV1::from(&rpc);
         let reply: AppendReplyV1 = self.call(kind::APPEND, &request, within).await?;
 
@@ -342,52 +346,25 @@ impl RaftNetworkV2<TypeConfig> for Client {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let mut cancel = std::pin::pin!(cancel);
-        let failed = |text: String| NetworkError::from_string(text);
         let SnapshotData::Stored(file) = snapshot.snapshot else {
-            return Err(failed("cannot send a snapshot that is not on disk yet".to_owned()).into());
+            return Err(NetworkError::from_string("cannot send a snapshot that is not on disk yet").into());
         };
 
         let last = snapshot.meta.last_log_id.map(LogIdV1::from);
-        let total = file.size();
-        tracing::debug!(target: HISTORY, "snapshots begun to be sent");
-        let transfer = self.transfers.begin(self.id);
-        let mut offset = 0;
+        let their_vote = tokio::select! {
+            biased;
+            closed = cancel => return Err(closed.into()),
+            sent = self.send_snapshot(vote.into(), last, file) => sent.map_err(Unreachable::<TypeConfig>::from)?,
+        };
 
-        loop {
-            let reader = file.clone();
-            let bytes = blocking(&self.world, move || reader.chunk(offset)).await;
-            let bytes = bytes.map_err(|error| failed(format!("reading the snapshot: {error}")))?;
-            let end = offset + bytes.len() as u64;
-            let chunk = SnapshotChunkV1 { vote: vote.into(), last, total, offset, bytes: Blob(bytes) };
-
-            let reply: SnapshotReplyV1 = tokio::select! {
-                biased;
-                closed = &mut cancel => return Err(closed.into()),
-                reply = self.call(kind::SNAPSHOT, &chunk, CHUNK_TIMEOUT) => reply?,
-            };
-            match reply {
-                SnapshotReplyV1::Done(their_vote) => {
-                    if their_vote == vote.into() {
-                        self.acknowledged.lock().advance(their_vote.term, last.map(|id| id.index));
-                    } else if RaftId(self.id).is_non_voter() {
-                        return Err(invalid_for_non_voter().into());
-                    }
-                    self.check(their_vote, vote)?;
-                    tracing::debug!(target: HISTORY, "snapshots sent");
-                    return Ok(SnapshotResponse::new(their_vote.into()));
-                }
-                SnapshotReplyV1::Continue(next) if next == end && end < total => {
-                    offset = end;
-                    transfer.acknowledged(offset);
-                }
-                SnapshotReplyV1::Continue(next) => {
-                    let text =
-                        format!("the receiver requested offset {next}, but {end} of {total} were sent");
-                    return Err(failed(text).into());
-                }
-            }
+        if their_vote == vote.into() {
+            self.acknowledged.lock().advance(their_vote.term, last.map(|id| id.index));
+        } else if RaftId(self.id).is_non_voter() {
+            return Err(invalid_for_non_voter().into());
         }
+        self.check(their_vote, vote)?;
+        tracing::debug!(target: HISTORY, "snapshots sent");
+        Ok(SnapshotResponse::new(their_vote.into()))
     }
 
     async fn transfer_leader(

@@ -55,6 +55,7 @@ impl RaftRpcError {
     pub(crate) fn reason(&self) -> Option<Reason> {
         match self {
             Self::Invalid(invalid) => Some(invalid.reason()),
+            Self::Transfer(TransferError::Damaged(_)) => Some(Reason::Message),
             _ => None,
         }
     }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use world::bounds::SizeBound;
 use world::{HISTORY, ReadFile, TempFile, World};
 
@@ -19,14 +20,16 @@ use super::types::{LogId, SnapshotMeta, TypeConfig};
 use crate::blocking::{blocking, blocking_cancellable, drop_in_background};
 
 mod file;
+mod reader;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use file::records;
 pub use file::{Content, Decoder, encode};
+pub(crate) use reader::SnapshotReader;
 
 pub(super) const FILE: &str = "raft.snapshot";
-/// The chunk size for reading and sending.
+/// The chunk size for reading, and the largest for sending.
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 
 /// openraft's snapshot type.
@@ -136,15 +139,23 @@ impl fmt::Debug for Received {
 pub struct SnapshotStore {
     world: World,
     /// The current snapshot, if there is one.
-    kept: Arc<Mutex<Option<(SnapshotMeta, File)>>>,
+    kept: Arc<Mutex<Option<Kept>>>,
+    damage_found: Arc<Notify>,
     /// Held while the file is replaced.
     replacing: Arc<Mutex<()>>,
+}
+
+#[derive(Clone, Debug)]
+struct Kept {
+    meta: SnapshotMeta,
+    file: File,
+    is_damaged: bool,
 }
 
 impl SnapshotStore {
     /// The store is empty until [`SnapshotStore::load`] is called.
     pub fn new(world: World) -> Self {
-        Self { world, kept: Arc::default(), replacing: Arc::default() }
+        Self { world, kept: Arc::default(), damage_found: Arc::default(), replacing: Arc::default() }
     }
 
     /// Reads the file.
@@ -158,7 +169,7 @@ impl SnapshotStore {
             let mut decoder = Decoder::default();
             file.each(|piece| decoder.push(piece))?;
             let content = decoder.finish()?;
-            *snapshots.kept.lock() = Some((content.meta.clone(), file));
+            *snapshots.kept.lock() = Some(Kept { meta: content.meta.clone(), file, is_damaged: false });
             Ok(Some(content))
         })
         .await
@@ -233,7 +244,12 @@ impl SnapshotStore {
         let file = self.world.disk.open(Path::new(FILE))?.map(File);
         let file =
             file.ok_or_else(|| io::Error::other("the snapshot file disappeared right after it was written"))?;
-        *self.kept.lock() = Some((meta.clone(), file.clone()));
+        let kept = Kept { meta: meta.clone(), file: file.clone(), is_damaged: false };
+        let replaced = self.kept.lock().replace(kept);
+        tracing::debug!(target: HISTORY, "stored a snapshot");
+
+        // Closing the old file frees its blocks on the disk, for which the Raft thread must not wait.
+        drop(replaced);
         Ok(Snapshot { meta, snapshot: SnapshotData::Stored(file) })
     }
 
@@ -242,12 +258,33 @@ impl SnapshotStore {
         let current = self.kept.lock();
         current
             .as_ref()
-            .map_or((0, 0), |(meta, file)| (meta.last_log_id.map_or(0, |id| id.index), file.size()))
+            .map_or((0, 0), |kept| (kept.meta.last_log_id.map_or(0, |id| id.index), kept.file.size()))
+    }
+
+    /// Requests a new snapshot, unless `file` has been replaced already.
+    pub(crate) fn mark_damaged(&self, file: &File) {
+        if let Some(kept) = self.kept.lock().as_mut()
+            && Arc::ptr_eq(&kept.file.0, &file.0)
+        {
+            tracing::debug!(target: HISTORY, "has a damaged snapshot");
+            kept.is_damaged = true;
+            self.damage_found.notify_one();
+        }
+    }
+
+    /// Whether the current snapshot is known to be damaged.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.kept.lock().as_ref().is_some_and(|kept| kept.is_damaged)
+    }
+
+    /// Completes after [`Self::mark_damaged`]. Only one task may wait for it.
+    pub(crate) async fn damage_found(&self) {
+        self.damage_found.notified().await;
     }
 
     /// `None` if there is no snapshot.
     pub fn current(&self) -> Option<Snapshot> {
-        let (meta, file) = self.kept.lock().clone()?;
+        let Kept { meta, file, .. } = self.kept.lock().clone()?;
         Some(Snapshot { meta, snapshot: SnapshotData::Stored(file) })
     }
 }

@@ -337,7 +337,10 @@ fn start_tasks(
     spawn("leader failure detection", Box::pin(leader_watch::run(context.clone(), raft_node.clone())));
     spawn("stalled disk detection", Box::pin(stalled_disk::run(context.clone(), raft_node.clone())));
     spawn("the measurement of pauses", Box::pin(raft_node.pauses.clone().measure()));
-    spawn("log compaction", Box::pin(compaction::run(raft_node.clone())));
+    spawn(
+        "log compaction",
+        Box::pin(compaction::run(raft_node.clone(), context.file.snapshot_after_entries)),
+    );
     spawn("view lease renewal", Box::pin(view_lease::run(context.clone(), raft_node.clone())));
 }
 

@@ -172,6 +172,50 @@ async fn a_snapshot_transfer_restarts_after_a_leader_change() {
     }
 }
 
+#[tokio::test]
+async fn a_leader_replaces_its_damaged_snapshot_so_that_a_follower_catches_up_and_it_can_restart() {
+    // given a node that needs a snapshot, and a flipped bit in the file of both others
+    let nodes = nodes_with(&["n1", "n2", "n3"], 16);
+    let (mut replicas, [leader, other, behind]) = one_far_behind(&nodes).await;
+    for node in [leader, other] {
+        wait_for_last_snapshot(&nodes[node], &replicas[node]).await;
+        let path = nodes[node].dir.path().join(FILE);
+        let mut bytes = std::fs::read(&path).expect("it is there");
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+        let file = std::fs::OpenOptions::new().write(true).open(&path).expect("it is there");
+        std::os::unix::fs::FileExt::write_all_at(&file, &bytes[middle..=middle], middle as u64)
+            .expect("written");
+    }
+
+    // when it restarts, then it catches up
+    replicas[behind] = nodes[behind].start().await.replica;
+    all_equal(&replicas).await;
+
+    // and the sender has reported the damage, and can restart
+    let sender = replicas.iter().position(|replica| replica.snapshot_damaged_at().is_some());
+    let sender = sender.expect("a node has found the damage");
+    replicas[sender].stop().await;
+    replicas[sender] = nodes[sender].start().await.replica;
+    all_equal(&replicas).await;
+    for replica in &replicas {
+        replica.stop().await;
+    }
+}
+
+/// Waits until an idle node has no snapshot pending.
+async fn wait_for_last_snapshot(node: &Node, replica: &Replica) {
+    let began = Instant::now();
+    loop {
+        let kept = SnapshotStore::new(loopback::world(node.dir.path())).load().await.expect("complete");
+        let last = kept.and_then(|content| content.meta.last_log_id).map_or(0, |id| id.index);
+        if replica.digest().await.expect("it has a state").0 < last + node.file.snapshot_after_entries {
+            return;
+        }
+        assert!(began.elapsed() < LONG, "no snapshot follows the one at {last}");
+    }
+}
+
 /// Runs a single node until it has spent at least `tokens`, stops it, and returns its last digest. If it took
 /// snapshots, its log continues after the last one.
 async fn alone(node: &Node, tokens: u64) -> (u64, u64) {
@@ -343,6 +387,13 @@ async fn a_stalled_transfer_is_aborted_and_a_restarted_one_replaces_it() {
         }
     }
     wait_for("the draft's end", || files(dir.path()) == 0).await;
+
+    // and a repeated chunk is acknowledged again, without harm to the transfer
+    for (sent, wanted) in [(0, 1), (1, 2), (1, 2)] {
+        let result = incoming.take(new[sent].clone()).await;
+        assert!(matches!(result, Ok(ChunkResult::Next(next)) if next == new[wanted].offset), "{result:?}");
+    }
+    assert!(matches!(incoming.take(new[2].clone()).await, Ok(ChunkResult::Complete(..))));
 
     // and a corrupt one is rejected without a fatal error
     let mut damaged = new[0].clone();

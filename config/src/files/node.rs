@@ -126,8 +126,8 @@ pub struct NodeFile {
     pub usage_webhook: Option<UsageWebhookFile>,
     /// Adds the admission time (CLOCK_BOOTTIME, ns) to upstream requests, as `quorumgate-admitted-ns`.
     pub stamp_admissions: bool,
-    /// Log entries between snapshots. After a snapshot, the log is purged except for a quarter of this
-    /// number.
+    /// Log entries between snapshots of up to 60 MB; larger ones are proportionally rarer. After a snapshot,
+    /// the log is purged except for a quarter of this number.
     pub snapshot_after_entries: u64,
 }
 
@@ -262,7 +262,7 @@ section! {
     struct DebugFile {
         /// Adds the admission time to each upstream request, as `quorumgate-admitted-ns`.
         stamp_admissions: bool = Boolean.or("false"),
-        /// Raft log entries between snapshots.
+        /// Raft log entries between snapshots. Beyond 60 MB, the number grows with the snapshot's size.
         snapshot_after_entries: u64 = Number(8..=1_000_000).or("20000"),
     }
 }

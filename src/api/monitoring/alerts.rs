@@ -116,6 +116,7 @@ pub enum AlertRule {
     ModelCooldown,
     StoredCertificate,
     Acme,
+    SnapshotDamaged,
 }
 
 impl fmt::Display for AlertRule {

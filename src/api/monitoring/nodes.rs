@@ -115,6 +115,8 @@ pub struct MachineStatus {
     pub log_write_pending_ms: u64,
     /// Free space for the data directory.
     pub disk_free_bytes: Option<u64>,
+    /// Seconds since this process last found its snapshot file damaged, if it has.
+    pub snapshot_damaged_ago_s: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -28,11 +28,20 @@ const SKEW_CRITICAL: Duration = Duration::from_secs(60);
 const WRITE_SLOW_MS: u64 = 250;
 const FREE_WARNING_BYTES: u64 = 512 << 20;
 const FREE_CRITICAL_BYTES: u64 = 128 << 20;
+/// The file is replaced within seconds, but the operator must still learn of it.
+const SNAPSHOT_DAMAGE_SHOWN_FOR: Duration = Duration::from_secs(3_600);
 
 impl Monitor {
     pub(super) fn machine_status(&self) -> MachineStatus {
         let pending = self.node.replica.log_writes().pending(self.node.world.clock.mono());
-        MachineStatus { log_write_pending_ms: pending.as_millis() as u64, ..*self.machine.lock() }
+        let now = self.node.world.clock.boot();
+        let damaged_ago =
+            self.node.replica.snapshot_damaged_at().map(|at| Duration::from_nanos(now.since(at)));
+        MachineStatus {
+            log_write_pending_ms: pending.as_millis() as u64,
+            snapshot_damaged_ago_s: damaged_ago.map(|ago| ago.as_secs()),
+            ..*self.machine.lock()
+        }
     }
 
     /// Runs until dropped. Free space has its own loop, because that call can hang with the disk.
@@ -108,7 +117,14 @@ impl WriteWindow {
 pub(super) fn alerts(node: &NodeOverview) -> impl Iterator<Item = Alert> {
     let status = &node.state.machine;
     let disk = failed_disk(node).or_else(|| slow_disk(&node.name, status));
-    [clock_skew(&node.name, status), disk, low_space(&node.name, status)].into_iter().flatten()
+    [
+        clock_skew(&node.name, status),
+        disk,
+        low_space(&node.name, status),
+        damaged_snapshot(&node.name, status),
+    ]
+    .into_iter()
+    .flatten()
 }
 
 fn failed_disk(node: &NodeOverview) -> Option<Alert> {
@@ -155,6 +171,17 @@ fn low_space(node: &str, status: &MachineStatus) -> Option<Alert> {
     Some(Alert::new(AlertRule::DiskSpace, node, severity, &summary).with_detail(remedy))
 }
 
+fn damaged_snapshot(node: &str, status: &MachineStatus) -> Option<Alert> {
+    if status.snapshot_damaged_ago_s? >= SNAPSHOT_DAMAGE_SHOWN_FOR.as_secs() {
+        return None;
+    }
+    let summary = format!("{node} has found its snapshot file damaged");
+    let alert = Alert::new(AlertRule::SnapshotDamaged, node, Severity::Warning, &summary)
+        .with_detail("The node replaces raft.snapshot from its state in memory, so no data is lost")
+        .with_detail("Check its disk. Its log has the position of the damage");
+    Some(alert)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -175,6 +202,8 @@ mod tests {
             ("disk_free_bytes", 512 << 20, ""),
             ("disk_free_bytes", 128 << 20, "Warning disk-space/a"),
             ("disk_free_bytes", 0, "Critical disk-space/a"),
+            ("snapshot_damaged_ago_s", 3_599, "Warning snapshot-damaged/a"),
+            ("snapshot_damaged_ago_s", 3_600, ""),
         ] {
             let nodes = serde_json::json!([{"name": "a", "machine": {field: value}}, {"name": "older"}]);
             let nodes = serde_json::from_value(nodes).expect("node reports");

@@ -127,9 +127,53 @@ impl Decoder {
     }
 
     fn damaged(&self, why: impl std::fmt::Display) -> io::Error {
-        let text = format!("the snapshot is damaged at byte {}, record {}: {why}", self.at, self.number);
-        io::Error::new(io::ErrorKind::InvalidData, text)
+        damaged(self.at, self.number, why)
     }
+}
+
+/// Verifies the frames and checksums of a file that this process has written or loaded, without decoding it.
+/// Takes chunks of any size, and buffers at most one record.
+#[derive(Debug, Default)]
+pub(super) struct Verifier {
+    /// A partial record.
+    rest: Vec<u8>,
+    /// Its offset in the file.
+    at: u64,
+    /// Records so far.
+    number: u64,
+}
+
+impl Verifier {
+    pub fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.rest.extend_from_slice(bytes);
+        let mut used = 0;
+        loop {
+            let next = &self.rest[used..];
+            let len = codec::record_len(next).map_err(|why| damaged(self.at, self.number, why))?;
+            let Some(record) = len.and_then(|len| next.get(..len)) else { break };
+            let kind = if self.number == 0 { Kind::Snapshot } else { Kind::SnapshotPart };
+            codec::open(kind, record).map_err(|why| damaged(self.at, self.number, why))?;
+
+            self.number += 1;
+            self.at += record.len() as u64;
+            used += record.len();
+        }
+        self.rest.drain(..used);
+        Ok(())
+    }
+
+    /// Fails unless the bytes so far end with a whole record.
+    pub fn finish(&self) -> io::Result<()> {
+        if self.rest.is_empty() {
+            return Ok(());
+        }
+        Err(damaged(self.at, self.number, "the record extends beyond the end of the file"))
+    }
+}
+
+fn damaged(at: u64, record: u64, why: impl std::fmt::Display) -> io::Error {
+    let text = format!("the snapshot is damaged at byte {at}, record {record}: {why}");
+    io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
 fn begin(head: SnapshotFileV1<HeadV1>) -> io::Result<(SnapshotMeta, StateBuilder)> {

@@ -24,7 +24,8 @@ use crate::peer::message::log::LogIdV1;
 use crate::peer::message::raft::{SnapshotChunkV1, SnapshotReplyV1};
 use crate::peer::tests::fixture;
 use crate::peer::{Caller, Lane, PeerListener, Peers, Serve, ServeError};
-use crate::raft::network::{Addresses, LocalNode, Network, Transfers};
+use crate::raft::network::{Addresses, LocalNode, Network};
+use crate::raft::transfers::Transfers;
 use crate::raft::types::{PeerNode, Vote};
 use crate::tls::Tls;
 
@@ -429,17 +430,34 @@ fn an_oversized_record_is_rejected_by_its_header() {
     assert!(refused(&[head[..8].to_vec()]).contains("at most"));
 }
 
-/// A file of this many zeros.
-struct Zeros(u64);
+struct InMemory(Vec<u8>);
 
-impl ReadFile for Zeros {
+impl ReadFile for InMemory {
     fn size(&self) -> u64 {
-        self.0
+        self.0.len() as u64
     }
 
-    fn read_at(&self, _: u64, into: &mut [u8]) -> io::Result<()> {
-        into.fill(0);
+    fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
+        into.copy_from_slice(&self.0[offset as usize..][..into.len()]);
         Ok(())
+    }
+}
+
+#[test]
+fn the_sender_notices_any_flipped_bit_without_decoding() {
+    let verify = |bytes: &[u8]| {
+        let mut verifier = super::file::Verifier::default();
+        bytes.chunks(7).try_for_each(|chunk| verifier.push(chunk))?;
+        verifier.finish()
+    };
+    let mut bytes = records(&Content::default()).concat();
+    verify(&bytes).expect("it is intact");
+
+    for bit in 0..bytes.len() * 8 {
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        let error = verify(&bytes).expect_err("it is damaged");
+        assert!(error.to_string().contains("damaged at byte"), "bit {bit}: {error}");
+        bytes[bit / 8] ^= 1 << (bit % 8);
     }
 }
 
@@ -472,7 +490,7 @@ impl Serve for Taking {
 
 #[tokio::test(start_paused = true)]
 async fn the_sender_reports_progress_during_a_transfer() {
-    // given a node that accepts a snapshot of three chunks
+    // given a node that accepts a snapshot of several chunks
     let transfers = Transfers::default();
     let seen = Arc::<Mutex<Vec<(u64, u64)>>>::default();
     let tls = || fixture::fixed(Tls::plaintext(([127, 0, 0, 1], 0).into(), "127.0.0.1:1").expect("loopback"));
@@ -489,16 +507,16 @@ async fn the_sender_reports_progress_during_a_transfer() {
     let mut network =
         Network::new(LocalNode::default(), peers, Addresses::default(), transfers.clone(), fixture::world());
     let mut client = network.new_snapshot_client(2, &node).await;
-    let piece = CHUNK_BYTES as u64;
+    let file = codec::seal(codec::Kind::Snapshot, &vec![0; CHUNK_BYTES]).expect("it fits");
     let snapshot = Snapshot {
         meta: SnapshotMeta::default(),
-        snapshot: SnapshotData::Stored(File(Arc::new(Zeros(2 * piece + 1)))),
+        snapshot: SnapshotData::Stored(File(Arc::new(InMemory(file)))),
     };
     let never = std::future::pending::<ReplicationClosed>();
     let option = RPCOption::new(std::time::Duration::from_secs(60));
     client.full_snapshot(Vote::new_committed(1, 1), snapshot, never, option).await.expect("it is taken");
 
-    // then the sender reported the acknowledged bytes during each chunk, and nothing after the last
-    assert_eq!(*seen.lock(), [(0, 0), (piece, piece), (2 * piece, 2 * piece)]);
-    assert_eq!(transfers.bytes(2), 0);
+    // then the sender reported the acknowledged bytes during each chunk
+    let seen = seen.lock();
+    assert!(seen.len() > 2 && seen.iter().all(|(offset, reported)| offset == reported), "{seen:?}");
 }
