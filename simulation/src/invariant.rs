@@ -45,6 +45,7 @@ pub mod request_completion;
 pub mod resource_bounds;
 pub mod revocation;
 pub mod single_cluster;
+mod snapshots;
 pub mod state_agreement;
 pub mod steady_state;
 mod sticky_split;
@@ -107,6 +108,7 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
         Box::new(peer_authorization::PeerAuthorization),
         Box::new(non_voters::NonVoters::default()),
         Box::new(state_agreement::StateAgreement::default()),
+        Box::new(snapshots::Snapshots::new(plan)),
         Box::new(config_durability::ConfigDurability::default()),
         Box::new(automatic_rollback::AutomaticRollback::new(plan)),
         Box::new(authorization::Authorization::new(plan)),

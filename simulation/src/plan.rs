@@ -119,6 +119,7 @@ impl Plan {
             Workload::NonVoters => faults::with_non_voters,
             Workload::HeldSlots => faults::with_held_slots,
             Workload::SlotQueues => faults::with_slot_queues,
+            Workload::Snapshots if flags.is_varied => faults::with_varied_snapshots,
             Workload::Snapshots => faults::with_snapshots,
             Workload::Certificates => faults::with_certificates,
             Workload::Rollouts => faults::with_rollouts,

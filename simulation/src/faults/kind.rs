@@ -176,6 +176,9 @@ pub enum FaultKind {
     /// Each snapshot that the node begins to write takes longer, as that of a large state does. Its log is
     /// not affected.
     SlowSnapshot { node: WhichNode, by_ms: u64 },
+    /// Flips a bit in the node's current snapshot file. If the node has not replaced that file when the fault
+    /// ends, the bit is restored.
+    DamageSnapshot { node: WhichNode },
     /// A node's clocks drift from now on, within the bound that quotas assume.
     ClockRate { node: WhichNode, ppm: i64 },
     /// A node's wall clock jumps, permanently.
@@ -306,6 +309,7 @@ impl FaultKind {
             | Self::DiskError { node, .. }
             | Self::SlowDisk { node, .. }
             | Self::SlowSnapshot { node, .. }
+            | Self::DamageSnapshot { node }
             | Self::ClockRate { node, .. }
             | Self::ClockRunaway { node, .. }
             | Self::CrashLoop { node, .. }
@@ -376,6 +380,7 @@ impl FaultKind {
             Self::DiskError { .. } => "disk-error",
             Self::SlowDisk { .. } => "slow-disk",
             Self::SlowSnapshot { .. } => "slow-snapshot",
+            Self::DamageSnapshot { .. } => "damage-snapshot",
             Self::ClockRate { .. } => "clock-rate",
             Self::WallJump { .. } => "wall-jump",
             Self::RollingRestart => "rolling-restart",
@@ -420,7 +425,7 @@ impl FaultKind {
 }
 
 /// The names of all kinds.
-pub const NAMES: [&str; 60] = [
+pub const NAMES: [&str; 61] = [
     "kill",
     "power-cut",
     "cut-commit",
@@ -481,10 +486,11 @@ pub const NAMES: [&str; 60] = [
     "ca",
     "certificate",
     "rollout",
+    "damage-snapshot",
 ];
 
 /// The kinds that are generated only for one workload, such as `non-voters` or `outages`.
-pub const OF_ONE_WORKLOAD: [&str; 13] = [
+pub const OF_ONE_WORKLOAD: [&str; 14] = [
     "disk-hang",
     "scale",
     "non-voters",
@@ -498,6 +504,7 @@ pub const OF_ONE_WORKLOAD: [&str; 13] = [
     "ca",
     "certificate",
     "rollout",
+    "damage-snapshot",
 ];
 
 /// The kinds that are generated only for plans with accounts.

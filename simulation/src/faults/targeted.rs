@@ -212,6 +212,40 @@ pub fn with_snapshots(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str])
     with_general(faults, seed, setup, until_ms, allowed)
 }
 
+/// Like [`with_snapshots`] in half of the plans. In the others, the last node returns after the leader has
+/// purged its log. Its transfer outlasts several snapshots, and the leader's file is damaged when it begins.
+pub fn with_varied_snapshots(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
+    let mut random = Random::new(seed, "snapshot transfer faults");
+    if random.one_in(2) {
+        return with_snapshots(seed, setup, until_ms, allowed);
+    }
+
+    let node = WhichNode::Node(setup.nodes);
+    let mut faults = Vec::new();
+    for round in 0..until_ms / SNAPSHOT_ROUND_MS {
+        let start_ms = round * SNAPSHOT_ROUND_MS + random.within(0..=1_000);
+        let fault = |after_ms, for_ms, kind| Fault { at_ms: start_ms + after_ms, for_ms, kind };
+        faults.push(fault(0, 3_000, FaultKind::Kill { node }));
+
+        // The leader keeps this file for a while, because its next snapshot is slow.
+        let leader = WhichNode::Leader;
+        faults.push(fault(1_500, 1_500, FaultKind::SlowSnapshot { node: leader, by_ms: 2_500 }));
+        faults.push(fault(2_900, 5_000, FaultKind::DamageSnapshot { node: leader }));
+
+        // The state is small, so the receiver's disk adds the time that a large one would take on the link.
+        faults.push(fault(
+            3_000,
+            4_000,
+            FaultKind::SlowSnapshot { node, by_ms: random.within(1_500..=3_000) },
+        ));
+        let bytes_per_s = *random.pick(&[32 << 10, 128 << 10]);
+        for other in 1..setup.nodes {
+            faults.push(fault(3_000, 6_000, FaultKind::Narrow { one: setup.nodes, other, bytes_per_s }));
+        }
+    }
+    with_general(faults, seed, setup, until_ms, allowed)
+}
+
 /// A node is cloned. Then a follower is reverted, all nodes get wrong addresses, all nodes stop, or the
 /// leader's disk is very slow.
 ///

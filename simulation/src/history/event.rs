@@ -197,6 +197,17 @@ pub enum Event {
         host: HostNumber,
         index: u64,
     },
+    /// A node replaced its snapshot file.
+    SnapshotStored {
+        host: HostNumber,
+    },
+    /// A node found its current snapshot file damaged.
+    SnapshotDamageFound {
+        host: HostNumber,
+    },
+    DamagedSnapshotReceived {
+        host: HostNumber,
+    },
     /// A client sent a request.
     RequestSent(Request),
     /// The script of the request that was just sent.

@@ -274,6 +274,9 @@ impl<S: tracing::Subscriber> Layer<S> for HistoryLayer {
             "creates a cluster" => self.recorder.record(Event::ClusterCreated { host }),
             "leads" => self.recorder.record(Event::Leads { host, term: number("term") }),
             "installed" => self.recorder.record(Event::SnapshotInstalled { host, index: number("index") }),
+            "stored a snapshot" => self.recorder.record(Event::SnapshotStored { host }),
+            "has a damaged snapshot" => self.recorder.record(Event::SnapshotDamageFound { host }),
+            "received a damaged snapshot" => self.recorder.record(Event::DamagedSnapshotReceived { host }),
             // Everything else is counted.
             other => self.recorder.count(other, fields.numbers.get("count").copied().unwrap_or(1)),
         }

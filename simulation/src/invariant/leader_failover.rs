@@ -51,7 +51,8 @@ const STOPS_NS: TrueNs = 15_000 * MS_NS;
 
 /// Faults that do not affect the voters or the network between them, or that stop processes, which have their
 /// own events. A reset connection is restored at once.
-pub(super) const ELSEWHERE: [&str; 33] = [
+pub(super) const ELSEWHERE: [&str; 34] = [
+    "damage-snapshot",
     "clone",
     "empty-clone",
     "wrong-address",

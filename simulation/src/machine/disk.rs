@@ -15,6 +15,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 pub use handle::DiskHandle;
+
+const SNAPSHOT_FILE: &str = "raft.snapshot";
 use store::Store;
 
 use crate::faults::Unsynced;
@@ -73,6 +75,10 @@ struct Inner {
     slower_ms: u64,
     /// The time that writing a temporary file takes. Only snapshots use them.
     temp_file_ms: u64,
+    /// How often the snapshot file has been written.
+    snapshot_version: u64,
+    /// The versions that are read with a flipped bit, also through files that are already open.
+    damaged_snapshots: BTreeSet<u64>,
     /// The latency accumulated since this was last read.
     owed_ns: u64,
     counts: DiskCounts,
@@ -98,6 +104,8 @@ impl SimDisk {
             sync_ms,
             slower_ms: 0,
             temp_file_ms: 0,
+            snapshot_version: 0,
+            damaged_snapshots: BTreeSet::new(),
             owed_ns: 0,
             counts: DiskCounts::default(),
         };
@@ -207,6 +215,20 @@ impl SimDisk {
     /// Makes each temporary file that is created from now on take this long to write.
     pub fn slow_down_temp_files(&self, by_ms: u64) {
         self.inner().temp_file_ms = by_ms;
+    }
+
+    /// Flips a bit in the snapshot file, and returns the version of that file. `None` if there is no such
+    /// file, or it is damaged already.
+    pub fn damage_snapshot(&self) -> Option<u64> {
+        let mut inner = self.inner();
+        let version = inner.snapshot_version;
+        let exists = inner.files.contains_key(&inner.at(Path::new(SNAPSHOT_FILE)));
+        if exists && inner.damaged_snapshots.insert(version) { Some(version) } else { None }
+    }
+
+    /// Undoes [`SimDisk::damage_snapshot`].
+    pub fn repair_snapshot(&self, version: u64) {
+        self.inner().damaged_snapshots.remove(&version);
     }
 
     /// Replaces the disk by an empty one; only files outside of the data directory stay.

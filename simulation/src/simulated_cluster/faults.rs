@@ -33,7 +33,7 @@ pub struct ActiveFaults {
     pub(super) crash_loops: BTreeMap<HostNumber, CrashLoop>,
     /// Nodes that the operator was asked to remove.
     leaving: BTreeSet<HostNumber>,
-    /// Nodes whose disk has been full or hung, has failed an operation, or was reverted.
+    /// Nodes whose disk has been full or hung, has failed an operation, was damaged, or was reverted.
     faulty_disks: BTreeSet<HostNumber>,
     /// Wiped nodes on which the operator runs `cluster init` when they start.
     pub(super) init_at_start: BTreeSet<HostNumber>,
@@ -83,6 +83,7 @@ enum Undo {
     EndDiskHang(HostNumber),
     SpeedUpDisk(HostNumber),
     SpeedUpSnapshots(HostNumber),
+    RepairSnapshot(HostNumber, u64),
     HealUpstream(usize, (Option<u16>, UpstreamFault)),
     HealProvider(ProviderFault),
     StopClients(Arc<AtomicBool>),
@@ -265,6 +266,12 @@ impl SimulatedCluster {
                 let number = self.node(node);
                 self.disks[&number].slow_down_temp_files(by_ms);
                 Undo::SpeedUpSnapshots(number)
+            }
+            FaultKind::DamageSnapshot { node } => {
+                let number = self.node(node);
+                let version = self.disks[&number].damage_snapshot()?;
+                self.faults.faulty_disks.insert(number);
+                Undo::RepairSnapshot(number, version)
             }
 
             // Clocks.
@@ -495,6 +502,7 @@ impl SimulatedCluster {
             Undo::EndDiskHang(number) => self.disks[&number].end_hang(),
             Undo::SpeedUpDisk(number) => self.disks[&number].slow_down(0),
             Undo::SpeedUpSnapshots(number) => self.disks[&number].slow_down_temp_files(0),
+            Undo::RepairSnapshot(number, version) => self.disks[&number].repair_snapshot(version),
 
             Undo::HealUpstream(index, fault) => {
                 let mut faults = self.upstream_faults(index);

@@ -189,6 +189,7 @@ impl<'a> Words<'a> {
             "clients-cut-off" => FaultKind::ClientsCutOff { node: self.which_node()? },
             "disk-full" => FaultKind::DiskFull { node: self.which_node()? },
             "disk-hang" => FaultKind::DiskHang { node: self.which_node()? },
+            "damage-snapshot" => FaultKind::DamageSnapshot { node: self.which_node()? },
             "disk-error" => FaultKind::DiskError { node: self.which_node()?, after_ops: self.operations()? },
             "slow-snapshot" => {
                 FaultKind::SlowSnapshot { node: self.which_node()?, by_ms: self.after("by", Self::time)? }

@@ -44,6 +44,7 @@ impl fmt::Display for Fault {
             | FaultKind::ClientsCutOff { node }
             | FaultKind::DiskFull { node }
             | FaultKind::DiskHang { node }
+            | FaultKind::DamageSnapshot { node }
             | FaultKind::NoSecret { node }
             | FaultKind::Leave { node }
             | FaultKind::Replace { node }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use redb::StorageBackend;
 use world::{Disk, ReadFile, TempFile};
 
-use crate::machine::disk::SimDisk;
 use crate::machine::disk::store::{Store, range};
+use crate::machine::disk::{SNAPSHOT_FILE, SimDisk};
 
 #[derive(Clone)]
 pub struct DiskHandle {
@@ -69,6 +69,9 @@ impl Disk for DiskHandle {
     fn write(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let mut inner = self.disk.inner();
         inner.changes(self.process, true)?;
+        if path == Path::new(SNAPSHOT_FILE) {
+            inner.snapshot_version += 1;
+        }
         let path = inner.at(path);
         inner.stores.remove(&path);
         inner.files.insert(path, bytes.to_owned());
@@ -77,9 +80,10 @@ impl Disk for DiskHandle {
     }
 
     fn open(&self, path: &Path) -> io::Result<Option<Arc<dyn ReadFile>>> {
-        Ok(self
-            .read(path)?
-            .map(|bytes| Arc::new(FileSnapshot { handle: self.clone(), bytes }) as Arc<dyn ReadFile>))
+        let Some(bytes) = self.read(path)? else { return Ok(None) };
+        let is_snapshot = path == Path::new(SNAPSHOT_FILE);
+        let snapshot_version = if is_snapshot { Some(self.disk.inner().snapshot_version) } else { None };
+        Ok(Some(Arc::new(FileSnapshot { handle: self.clone(), bytes, snapshot_version })))
     }
 
     fn temp_file(&self, path: &Path) -> io::Result<Box<dyn TempFile>> {
@@ -112,6 +116,8 @@ impl Disk for DiskHandle {
 struct FileSnapshot {
     handle: DiskHandle,
     bytes: Vec<u8>,
+    /// Set if this is the node's snapshot file.
+    snapshot_version: Option<u64>,
 }
 
 impl ReadFile for FileSnapshot {
@@ -120,8 +126,17 @@ impl ReadFile for FileSnapshot {
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        self.handle.disk.inner().reads(self.handle.process)?;
-        into.copy_from_slice(&self.bytes[range(offset, into.len(), self.bytes.len())?]);
+        let inner = self.handle.disk.inner();
+        inner.reads(self.handle.process)?;
+        let range = range(offset, into.len(), self.bytes.len())?;
+        into.copy_from_slice(&self.bytes[range.clone()]);
+
+        let middle = self.bytes.len() / 2;
+        let is_damaged =
+            self.snapshot_version.is_some_and(|version| inner.damaged_snapshots.contains(&version));
+        if is_damaged && range.contains(&middle) {
+            into[middle - range.start] ^= 1;
+        }
         Ok(())
     }
 }
