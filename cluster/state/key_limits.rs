@@ -7,6 +7,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use config::ids::TenantId;
@@ -51,6 +52,12 @@ impl State {
     /// The overrides of the API keys that `is_affected` selects.
     pub(crate) fn key_overrides(&self, is_affected: impl Fn(&ApiKey) -> bool) -> Vec<KeyOverride> {
         let keys = self.keyring().keys_with_settings().filter(|(key, _)| is_affected(key));
+        keys.flat_map(|(key, settings)| self.overrides_of(key, settings)).collect()
+    }
+
+    /// The overrides of these tenants' API keys.
+    pub(crate) fn key_overrides_of(&self, tenants: &BTreeSet<&TenantId>) -> Vec<KeyOverride> {
+        let keys = tenants.iter().flat_map(|tenant| self.keyring().keys_with_settings_of(tenant));
         keys.flat_map(|(key, settings)| self.overrides_of(key, settings)).collect()
     }
 

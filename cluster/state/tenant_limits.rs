@@ -65,7 +65,7 @@ impl State {
 
         let Some((secret, document)) = self.secret().zip(self.configuration()) else { return };
         let changed: BTreeSet<&TenantId> = ids.iter().copied().collect();
-        let of_keys = self.key_overrides(|key| key.tenant.as_ref().is_some_and(|id| changed.contains(id)));
+        let of_keys = self.key_overrides_of(&changed);
 
         let limits = if self.has_plan_references() {
             self.referring_limits_of_current_tenants()
