@@ -9,7 +9,9 @@
 //! | `change` | log commands |
 //! | `calendar`, `quotas`, `configuration` | the current minute; limits and periods; their source |
 //! | `overrides`, `anchors`, `closed_periods` | each tenant's limits; its periods; ending one early |
-//! | `account`, `label`, `models`, `store`, `shares` | what is stored, and its bounds |
+//! | `account`, `label`, `models`, `store` | what is stored |
+//! | `history`, `block` | final accounts; how they are packed |
+//! | `standing`, `room`, `shares` | which keys always get an account; the bounds of the others, and of grants |
 //! | `fixed_windows` | the separate table for keys with an address or a header |
 //! | `holders`, `absences` | the gateway processes that hold leases; those that have stopped reporting |
 //! | `balance`, `draws`, `slots` | what is free, and for which holder |
@@ -30,6 +32,7 @@ pub(crate) mod anchors;
 mod balance;
 mod billing_finality;
 mod billing_terms;
+pub(crate) mod block;
 pub(crate) mod calendar;
 mod change;
 pub(crate) mod closed_periods;
@@ -42,6 +45,7 @@ mod fixed_windows;
 pub(crate) mod fixture;
 mod gaps;
 mod grants;
+pub(crate) mod history;
 pub(crate) mod holders;
 mod ids;
 mod label;
@@ -56,15 +60,18 @@ pub(crate) mod pledges;
 pub(crate) mod quotas;
 pub(crate) mod receipts;
 mod reports;
+mod room;
 mod shares;
 mod slots;
 mod snapshot;
+pub(crate) mod standing;
 mod store;
 pub(crate) mod sweep;
 #[cfg(test)]
 mod tests;
 mod usage;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use config::protocol::{Feature, ProtocolVersion};
@@ -83,6 +90,7 @@ pub use self::closed_periods::{CloseError, ClosureFingerprint};
 use self::fixed_windows::FixedWindows;
 pub use self::gaps::Gap;
 pub use self::grants::GrantRow;
+use self::history::HistorySweep;
 pub(crate) use self::holders::HolderRecord;
 use self::holders::Holders;
 pub use self::ids::{AccountId, BadAccountId, HolderId, Minute, PeriodId};
@@ -96,6 +104,7 @@ use self::pledges::Pledges;
 use self::quotas::{AccountQuota, Quotas};
 pub use self::receipts::AdjustmentId;
 use self::receipts::Receipts;
+use self::standing::Directory;
 use self::store::Store;
 use self::sweep::{SWEEP_LARGE, SWEEP_MIN, Sweep};
 pub use self::usage::UsageRow;
@@ -139,6 +148,9 @@ pub struct Accounts {
     secret: Option<SecretKey>,
     pledges: Pledges,
     absences: Absences,
+    /// `None` before `Feature::AccountHistory`.
+    directory: Option<Directory>,
+    history_sweep: HistorySweep,
 }
 
 impl Accounts {
@@ -176,13 +188,17 @@ impl Accounts {
         self.holders.live_on(node)
     }
 
+    /// An open account. Every account in which a live holder has a lease is open.
     fn stored(&self, id: AccountId) -> Option<&Account> {
         self.store.get(id).or_else(|| self.fixed_windows.store.get(id))
     }
 
     /// The labels of the accounts in which `command` may record the terms that are effective now.
     pub(crate) fn labels_in_open_periods<'a>(&'a self, command: &'a AccountCommand) -> Vec<&'a Label> {
-        let label_of = |id| self.stored(id).map(|account| &account.label);
+        let label_of = |id| match self.stored(id) {
+            Some(account) => Some(&account.label),
+            None => self.store.history().block_for(id).map(|(_, block)| &block.label),
+        };
         let item_label = |item: &'a ReportItem| item.label.as_ref().or_else(|| label_of(item.account));
 
         match command {
@@ -205,6 +221,15 @@ impl Accounts {
         }
     }
 
+    /// An open account, or one from the history.
+    #[inline]
+    fn find(&self, id: AccountId) -> Option<Cow<'_, Account>> {
+        match self.stored(id) {
+            Some(account) => Some(Cow::Borrowed(account)),
+            None => self.store.history().get(id).map(Cow::Owned),
+        }
+    }
+
     /// Returns an up-to-date copy of an account, or a new account. [`Accounts::save`] stores it.
     fn open(&self, quota: &AccountQuota, id: AccountId, label: Option<&Label>) -> Account {
         // A change of the billing anchor can give the period other bounds than those in the ID.
@@ -212,14 +237,16 @@ impl Accounts {
         let period = tenant.bounds(id.period);
         let has_ended = period.has_ended_by(self.calendar.minute) || tenant.has_closed(id.period);
 
-        let mut account = match self.stored(id) {
-            Some(stored) => stored.clone(),
+        let mut account = match self.find(id) {
+            Some(stored) => stored.into_owned(),
             None => {
                 let terms = match period.end() {
                     Some(end) if has_ended => self.terms_at_end(quota, id.key, end),
                     _ => quota.terms(id.key, tenant),
                 };
-                Account::new(label.cloned().unwrap_or_default(), terms)
+                let mut account = Account::new(label.cloned().unwrap_or_default(), terms);
+                account.standing = self.standing(quota, id.key, &account.label);
+                account
             }
         };
 
@@ -283,7 +310,7 @@ impl Accounts {
     /// Brings an account up to date, if it exists.
     fn refresh(&mut self, id: AccountId) {
         if let Some(quota) = self.quotas.get(id.key.limit)
-            && self.stored(id).is_some()
+            && self.has_account(id)
         {
             let account = self.open(quota, id, None);
             self.save(id, account);
@@ -357,7 +384,7 @@ impl Record for Accounts {
         into.number(self.version).number(self.constrained_version).number(self.now.0);
         into.number(self.calendar.minute.into()).number(self.calendar.final_until.into());
         into.number(self.last_jump().map_or(0, |jump| jump.at.0)).number(self.sweep.final_until.into());
-        into.number(self.store.shares().total()).number(self.store.digest()).number(self.receipts.digest);
+        into.number(self.store.total()).number(self.store.digest()).number(self.receipts.digest);
         self.quotas.digest(into);
         self.holders.digest(into);
 
@@ -367,6 +394,7 @@ impl Record for Accounts {
         self.fixed_windows.digest(into);
         into.unless_default(&self.has_pledges()).unless_default(&self.absences);
         self.pledges.digest(into);
+        into.unless_default(&self.history_sweep);
     }
 
     fn parts(&self) -> Parts<'_> {
@@ -459,7 +487,9 @@ impl State {
 
         // The sweep is what finds newly final bills, so it visits more accounts when there may be some.
         let may_have_final_bills = accounts.has_billing && accounts.settled_until() > settled_before;
-        let base_budget = if is_new_minute || may_have_final_bills { SWEEP_LARGE } else { SWEEP_MIN };
+        let is_extra_sweep = accounts.has_history() && *change == AccountsChange::default();
+        let is_large = is_new_minute || may_have_final_bills || is_extra_sweep;
+        let base_budget = if is_large { SWEEP_LARGE } else { SWEEP_MIN };
         let items: usize = change.commands.iter().map(AccountCommand::items).sum();
         // It waits for an undo, because it would record the terms of a later period in the reopened accounts.
         if !has_changes_to_undo {

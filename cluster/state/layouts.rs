@@ -36,6 +36,7 @@ macro_rules! stored_as {
 
 pub(crate) mod account;
 pub(crate) mod accounts_parts;
+pub(crate) mod block;
 pub(crate) mod draw_parts;
 pub(crate) mod format1;
 pub(crate) mod header_key;

@@ -140,6 +140,12 @@ impl State {
     ///
     /// All commands before `Found` are ignored.
     pub fn apply(&mut self, index: u64, term: u64, command: &Command) -> Outcome {
+        let outcome = self.apply_command(index, term, command);
+        self.update_directory();
+        outcome
+    }
+
+    fn apply_command(&mut self, index: u64, term: u64, command: &Command) -> Outcome {
         let entry = self.entry_context(index);
         match command {
             Command::Bootstrap { cluster_id, secret, founder } => {
@@ -514,7 +520,8 @@ impl State {
     /// If an invariant is violated.
     pub fn check_after(&self, index: u64) {
         const FEW: u64 = 64;
-        let size = self.ledger.buckets() + self.accounts().account_capacity().used;
+        let size =
+            self.ledger.buckets() + self.accounts().open_row_count() + self.accounts().final_row_count();
         if size <= FEW || index.is_multiple_of(16) {
             self.check_all();
         }

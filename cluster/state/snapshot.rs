@@ -235,6 +235,7 @@ impl StateBuilder {
         }
 
         state.ledger.add_missing_default_buckets();
+        state.restore_directory();
         state.derive_client_keys();
         Ok(state)
     }

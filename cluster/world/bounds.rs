@@ -38,6 +38,7 @@ pub enum SizeBound {
     AppendBytes,
     SnapshotChunkBytes,
     SnapshotPartItems,
+    Accounts,
 }
 
 /// Shrinks bounds for the rest of the process. Call it before any node starts.

@@ -189,6 +189,8 @@ features! {
     /// An API key can change its scopes and expiry, be paused, and be revoked by its secret. The hash of a
     /// revoked secret outlasts its key.
     KeyLifecycle: 11,
+    /// Final accounts are packed, and the accounts of known tenants and API keys count against no bound.
+    AccountHistory: 11,
     /// Tenants refer to their plan instead of holding a copy of its limits, so editing a plan visits no tenant.
     PlanReferences: 11,
     /// Scheduled tenant changes that are due together are applied by several log entries.

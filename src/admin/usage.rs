@@ -196,7 +196,13 @@ impl Selection {
         after: Option<AccountId>,
     ) -> Box<dyn Iterator<Item = accounts::UsageRow> + 'a> {
         let is_selected = move |id| self.includes(accounts, id);
-        let Some(tenant) = &self.tenant else { return Box::new(accounts.usage_where(after, is_selected)) };
+        let Some(tenant) = &self.tenant else {
+            // A period that was current on the first page can be final by a later one.
+            if self.periods == Periods::Current && self.now >= accounts.settled_until() {
+                return accounts.open_usage_where(after, is_selected);
+            }
+            return Box::new(accounts.usage_where(after, is_selected));
+        };
         let hash = hash_of(view, tenant);
 
         // The tenant's current accounts come first, whether or not they exist yet.

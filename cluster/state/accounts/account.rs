@@ -11,6 +11,7 @@ use super::label::Label;
 use super::losses::SettledLosses;
 use super::models::ModelUsage;
 use super::notices::Events;
+use super::standing::Standing;
 use crate::ids::ClusterTime;
 
 /// The usage of one key in one period.
@@ -29,6 +30,7 @@ pub(crate) struct Account {
     /// The number of crashed holders whose draw the account has lost. Recorded once the period is final, so
     /// that those holders can be forgotten.
     pub crashes: u32,
+    pub standing: Standing,
     details: Option<Arc<Details>>,
 }
 
@@ -138,7 +140,7 @@ impl Details {
 impl Account {
     pub fn new(label: Label, terms: Terms) -> Self {
         let Terms { plan, limit, included } = terms;
-        Self { label, plan, limit, included, used: 0, crashes: 0, details: None }
+        Self { label, plan, limit, included, used: 0, crashes: 0, standing: Standing::Unknown, details: None }
     }
 
     pub fn details(&self) -> &Details {

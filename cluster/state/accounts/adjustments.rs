@@ -12,6 +12,7 @@ use super::change::{AdjustError, Adjusted, Adjustment, AdjustmentKind};
 use super::constraint::Demand;
 use super::grants::Leases;
 use super::ids::{AccountId, PeriodId};
+use super::label::Label;
 use super::quotas::AccountQuota;
 use super::receipts::{AdjustmentId, Receipt};
 use super::shares::owner;
@@ -35,7 +36,7 @@ impl Accounts {
         }
 
         // The account is a copy, so an error before `save` changes nothing.
-        let (quota, id) = self.account_to_adjust(key)?;
+        let (quota, id) = self.account_to_adjust(key, &adjustment.label)?;
         let mut account = self.open(quota, id, Some(&adjustment.label));
         let amount = match adjustment.kind {
             AdjustmentKind::Grant(amount) => amount,
@@ -80,7 +81,7 @@ impl Accounts {
     }
 
     /// The quota and the current account of `key`, if the quota accepts grants and the tables have room.
-    fn account_to_adjust(&self, key: Key) -> Result<(&AccountQuota, AccountId), AdjustError> {
+    fn account_to_adjust(&self, key: Key, label: &Label) -> Result<(&AccountQuota, AccountId), AdjustError> {
         let quota = self.quotas.get(key.limit).ok_or(AdjustError::UnknownQuota)?;
         if !quota.definition.records_usage() || quota.is_removed() {
             return Err(AdjustError::UnknownQuota);
@@ -92,7 +93,7 @@ impl Accounts {
         if !self.receipts.shares.has_room(Some(owner(key))) {
             return Err(AdjustError::TooManyIds);
         }
-        if self.store.get(id).is_none() && !self.store.has_room(key) {
+        if !self.has_account(id) && !self.has_room(key, || label.clone()) {
             return Err(AdjustError::TooManyAccounts);
         }
         Ok((quota, id))
@@ -151,7 +152,7 @@ impl Accounts {
         change: impl FnOnce(u64) -> u64,
     ) {
         let Some(quota) = self.quotas.get(id.key.limit) else { return };
-        let Some(labeled) = self.store.get(label_from) else { return };
+        let Some(labeled) = self.store.find(label_from) else { return };
 
         let mut account = self.open(quota, id, Some(&labeled.label));
         let details = account.details_mut();

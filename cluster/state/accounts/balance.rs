@@ -93,13 +93,13 @@ impl Accounts {
 
         let period = tenant.bounds(id.period);
         let draw_period = draw_period(quota, id, period);
-        let account = self.stored(id);
+        let account = self.find(id);
         Some(Position {
             id,
             period,
             draw_period,
             quota: &quota.definition,
-            balance: self.balance_in(quota, draw_period, limit, account),
+            balance: self.balance_in(quota, draw_period, limit, account.as_deref()),
             unpledged_credit: 0,
             included,
             is_slots: quota.is_concurrency(),
@@ -284,7 +284,7 @@ impl Accounts {
     }
 
     pub(crate) fn has_account(&self, id: AccountId) -> bool {
-        self.stored(id).is_some()
+        self.find(id).is_some()
     }
 
     pub(crate) fn is_shadow(&self, id: LimitId) -> bool {
@@ -293,12 +293,5 @@ impl Accounts {
 
     pub(crate) fn has_quota(&self, id: LimitId) -> bool {
         self.quotas.get(id).is_some()
-    }
-
-    /// Whether `key` may open another account.
-    pub(crate) fn has_room(&self, key: Key) -> bool {
-        let is_fixed_window =
-            self.quotas.get(key.limit).is_some_and(|quota| quota.definition.is_fixed_window());
-        if is_fixed_window { self.fixed_windows.store.has_room(key) } else { self.store.has_room(key) }
     }
 }

@@ -258,11 +258,11 @@ impl Accounts {
             }
 
             if new.cycle != old.cycle {
-                // `held` counts the tenant's accounts with keys of several parts, in all quotas.
-                let has_accounts = self.store.of_key(key).next().is_some()
-                    || self.store.shares().held(hash) > 0
+                // Keys with several parts are counted across all quotas.
+                let has_accounts = self.store.has_key(key)
+                    || self.store.room().has_composite_keys(hash)
                     || (quota.definition.is_fixed_window()
-                        && self.fixed_windows.store.shares().held(hash) > 0);
+                        && self.fixed_windows.store.room().has_composite_keys(hash));
                 let is_tenant_unused = is_previous_settled && !has_accounts && old.closed.is_empty();
 
                 // `change_cycle` finds the current period by the old cycle, and then sets the new one.

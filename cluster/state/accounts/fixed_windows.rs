@@ -46,16 +46,9 @@ impl FixedWindows {
 }
 
 impl Accounts {
-    /// How full the table of fixed windows is, and which quota has the most.
+    /// How full the table of fixed windows is, and which owner has the most.
     pub fn fixed_window_capacity(&self) -> Usage {
-        let shares = self.fixed_windows.store.shares();
-        let held = self.quotas().map(|(id, quota)| (&quota.name, shares.held(id.0)));
-        let largest = held.filter(|(_, count)| *count > 0).max_by_key(|(_, count)| *count);
-        Usage::new(
-            shares.total(),
-            shares.limit(),
-            largest.map(|(name, count)| (format!("quota {name}"), count)),
-        )
+        self.capacity_of(&self.fixed_windows.store)
     }
 
     /// Whether no node with a current replica admits requests to this fixed window.

@@ -70,7 +70,7 @@ impl Accounts {
             account,
             bounds: self.bounds(account),
             quota: Arc::clone(&self.quotas.get(account.key.limit)?.definition),
-            label: self.store.get(account)?.label.clone(),
+            label: self.store.find(account)?.label.clone(),
             is_reset: receipt.is_reset,
             applied_at: receipt.applied_at,
             amount: receipt.amount,
@@ -80,7 +80,7 @@ impl Accounts {
     }
 
     pub(super) fn topped_up(&self, id: AccountId) -> u64 {
-        details_of(self.store.get(id)).topped_up()
+        details_of(self.store.find(id).as_deref()).topped_up()
     }
 
     /// How much of a grant can still be spent. 0 for a reset, and once the grant's period has ended.

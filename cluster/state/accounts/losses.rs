@@ -108,7 +108,7 @@ impl Accounts {
 
     /// The accounts that have settled losses. Snapshots store these after the accounts.
     pub(super) fn settled_losses(&self) -> impl Iterator<Item = (AccountId, SettledLosses)> + Send {
-        let accounts = self.store.after(None).chain(self.fixed_windows.store.after(None));
+        let accounts = self.in_older_layouts().chain(self.fixed_windows.store.after(None));
         accounts
             .map(|(id, account)| (*id, account.details().settled_losses))
             .filter(|(_, losses)| *losses != SettledLosses::NONE)

@@ -78,7 +78,8 @@ impl Accounts {
         // A full table rejects a new account only if there is nothing to record. Admitted usage is always
         // booked, even beyond the table's capacity.
         let is_credit_charged = credit.as_ref().is_some_and(Credit::is_charged);
-        if account.is_blank() && !is_credit_charged && self.stored(id).is_none() && !self.has_room(id.key) {
+        let is_blank = account.is_blank() && !is_credit_charged;
+        if is_blank && !self.has_account(id) && !self.has_room(id.key, || account.label.clone()) {
             return;
         }
 

@@ -1,7 +1,11 @@
 //! Accounts in snapshots. Counts, indexes and checksums are rebuilt.
 
+use world::bounds::SizeBound;
+
 use super::Accounts;
 use super::account::Account;
+use super::block::Block;
+use super::history::HistorySweep;
 use super::ids::AccountId;
 use super::overrides::TenantOverride;
 use super::quotas::AccountQuota;
@@ -9,12 +13,31 @@ use super::receipts::{AdjustmentId, Receipt};
 use crate::ids::LimitId;
 use crate::layouts::account::{AccountV1, BillingV1};
 use crate::layouts::accounts_parts::{AccountsHeadV1, AccountsPartV1};
+use crate::layouts::block::BlockV1;
 use crate::layouts::quota::OverrideBillingV1;
 use crate::layouts::receipt::GrantEntryV1;
 use crate::snapshot::{PART_MAX, in_parts};
 
 /// An account can have several kilobytes of label and model names.
 const ACCOUNTS_PER_PART: usize = 128;
+
+/// A part takes no more blocks once it has this size. One block has at most about 300 kB.
+const BLOCK_BYTES_PER_PART: usize = 64 << 10;
+
+fn blocks_in_parts(mut blocks: impl Iterator<Item = BlockV1>) -> impl Iterator<Item = Vec<BlockV1>> {
+    std::iter::from_fn(move || {
+        let mut part = Vec::new();
+        let mut bytes = 0;
+        while bytes < BLOCK_BYTES_PER_PART
+            && SizeBound::SnapshotPartItems.fits(part.len() + 1, PART_MAX)
+            && let Some(block) = blocks.next()
+        {
+            bytes += block.size();
+            part.push(block);
+        }
+        if part.is_empty() { None } else { Some(part) }
+    })
+}
 
 fn with_billing((id, account): &(AccountId, Account)) -> (AccountId, AccountV1, Option<BillingV1>) {
     (*id, account.into(), BillingV1::of(account))
@@ -28,9 +51,9 @@ impl Accounts {
         let quotas = self.quotas.iter().flat_map(|(id, quota)| self.quota_parts(id, quota));
 
         let accounts =
-            in_parts(self.store.after(None), ACCOUNTS_PER_PART).map(|list| self.accounts_part(&list));
+            in_parts(self.in_older_layouts(), ACCOUNTS_PER_PART).map(|list| self.accounts_part(&list));
 
-        let paid = self.store.after(None).map(|(id, account)| (*id, account.details().paid_by_credit));
+        let paid = self.in_older_layouts().map(|(id, account)| (*id, account.details().paid_by_credit));
         let paid_by_credit =
             in_parts(paid.filter(|(_, paid)| *paid > 0), PART_MAX).map(AccountsPartV1::PaidByCredit);
 
@@ -52,6 +75,7 @@ impl Accounts {
             .chain(quotas)
             .chain(accounts)
             .chain(paid_by_credit)
+            .chain(self.block_parts())
             .chain(receipts)
             .chain(fixed_windows)
             .chain(fixed_window_cursor)
@@ -61,6 +85,32 @@ impl Accounts {
             .chain(self.secret.map(|secret| AccountsPartV1::CreditPledges(secret, self.absences.clone())))
             .chain(in_parts(self.pledges.after(None), PART_MAX).map(AccountsPartV1::Pledges))
             .chain(self.pledges.cursor.map(AccountsPartV1::PledgeCursor))
+    }
+
+    /// The accounts that a snapshot does not store in blocks: all before protocol 11, and then none.
+    pub(super) fn in_older_layouts(&self) -> impl Iterator<Item = &(AccountId, Account)> + Send {
+        let accounts = if self.has_history() { None } else { Some(self.store.after(None)) };
+        accounts.into_iter().flatten()
+    }
+
+    /// Empty before protocol 11.
+    fn block_parts(&self) -> impl Iterator<Item = AccountsPartV1> + Send {
+        let open = if self.has_history() { Some(self.store.after(None)) } else { None };
+        let open = open.into_iter().flatten();
+        let open = open.map(|(id, account)| BlockV1::new(*id, &Block::of(id.period, account)));
+
+        let history = self.store.history().blocks_after(None).map(|(id, block)| BlockV1::new(*id, block));
+        let sweep = if self.history_sweep == HistorySweep::default() {
+            None
+        } else {
+            Some(AccountsPartV1::HistorySweep(self.history_sweep))
+        };
+
+        // Open accounts come first, because storing one searches the history for it.
+        blocks_in_parts(open)
+            .map(AccountsPartV1::OpenAccounts)
+            .chain(blocks_in_parts(history).map(AccountsPartV1::History))
+            .chain(sweep)
     }
 
     /// `None` until a quota needs accounts.
@@ -225,6 +275,19 @@ impl Accounts {
                 }
             }
             AccountsPartV1::PledgeCursor(id) => self.pledges.cursor = Some(id),
+
+            // The parts of protocol 11.
+            AccountsPartV1::OpenAccounts(blocks) => {
+                for (id, account) in blocks.into_iter().filter_map(BlockV1::restore_account) {
+                    self.store.set(id, account);
+                }
+            }
+            AccountsPartV1::History(blocks) => {
+                for (first, block) in blocks.into_iter().map(BlockV1::restore) {
+                    self.store.insert_block(first, block);
+                }
+            }
+            AccountsPartV1::HistorySweep(sweep) => self.history_sweep = sweep,
         }
     }
 }

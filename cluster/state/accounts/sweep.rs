@@ -2,6 +2,9 @@
 //! visits some accounts: it drops expired ones, and brings the others up to date. So does a tenant change, if
 //! a calendar quota has a key with several parts. A complete pass allows crashed holders and removed quotas
 //! to be forgotten.
+//!
+//! Final accounts move to the history, which has a sweep of its own. So a pass, and with it the delay of a
+//! webhook for a final bill, does not grow with `keep_periods`.
 
 use config::period::PeriodKind;
 
@@ -9,11 +12,14 @@ use super::Accounts;
 use super::account::Account;
 use super::ids::{AccountId, Minute};
 use super::quotas::{AccountQuota, DAY};
+use crate::ids::LimitId;
 
 /// Accounts that an entry visits in addition to two per item, so that the sweep outruns new keys.
 pub(super) const SWEEP_MIN: usize = 4;
 /// Accounts that a change of the calendar or of the configuration visits.
 pub(super) const SWEEP_LARGE: usize = 2048;
+/// How long a pass takes at most, however few requests there are.
+const PASS_MINUTES: u64 = 10;
 /// How long the prepaid credit of a removed quota is kept.
 const REMOVED_CREDIT_RETENTION: Minute = 35 * DAY;
 /// How long an idle account of a concurrency limit is kept after its last overage. It has no period that
@@ -38,10 +44,21 @@ pub(crate) struct Sweep {
 }
 
 impl Accounts {
+    /// How many entries without commands the leader should write per minute, because each sweeps as much as a
+    /// change of the calendar does.
+    pub(crate) fn extra_sweeps(&self) -> u64 {
+        if !self.has_history() {
+            return 0;
+        }
+        self.open_row_count().max(self.store.history().totals().blocks) / (PASS_MINUTES * SWEEP_LARGE as u64)
+    }
+
     /// Visits the next `budget` accounts. After the last account, the next call starts a new pass.
     pub(super) fn sweep(&mut self, budget: usize) {
         self.sweep_fixed_windows(budget);
         self.sweep_pledges(budget);
+        // A visit to a block takes longer, and covers many accounts.
+        self.sweep_history(budget / 2);
 
         let visited: Vec<_> = self.store.after(self.sweep.after).take(budget).cloned().collect();
         let is_end_of_pass = visited.len() < budget;
@@ -56,11 +73,17 @@ impl Accounts {
     }
 
     /// Deletes an account if it has expired, and otherwise brings it up to date.
-    fn sweep_account(&mut self, id: AccountId, mut account: Account) {
+    pub(super) fn sweep_account(&mut self, id: AccountId, mut account: Account) {
         let Some(quota) = self.quotas.get(id.key.limit) else {
             self.store.remove(id);
             return;
         };
+
+        let standing = self.standing(quota, id.key, &account.label);
+        if standing != account.standing {
+            account.standing = standing;
+            self.store.set(id, account.clone());
+        }
 
         // This precedes the check for expiry, because a due webhook extends the retention.
         if self.is_final(id) {
@@ -72,7 +95,7 @@ impl Accounts {
         } else if self.is_settled(id) {
             // The account records how many draws it has lost, so that the crashed holders can be forgotten.
             account.crashes = self.balance(quota, id, &account).crashes;
-            self.store.set(id, account);
+            self.save_settled(id, account);
         } else {
             self.refresh(id);
         }
@@ -81,11 +104,17 @@ impl Accounts {
     fn delete(&mut self, id: AccountId) {
         if self.has_billing
             && let Some(end) = self.bounds(id).end()
-            && let Some(quota) = self.quotas.get_mut(id.key.limit)
         {
-            quota.schedule.deleted_until = quota.schedule.deleted_until.max(end);
+            self.record_deletion(id.key.limit, end);
         }
         self.store.remove(id);
+    }
+
+    /// Records that an account of a period with this end has expired.
+    pub(super) fn record_deletion(&mut self, quota: LimitId, end: Minute) {
+        if let Some(quota) = self.quotas.get_mut(quota) {
+            quota.schedule.deleted_until = quota.schedule.deleted_until.max(end);
+        }
     }
 
     fn has_expired(&self, quota: &AccountQuota, id: AccountId, account: &Account) -> bool {
@@ -97,7 +126,7 @@ impl Accounts {
             Some(end) => {
                 // An undelivered webhook for the final bill extends the retention, unless room is short.
                 let waits_for_webhook =
-                    account.details().events.is_final_due() && !self.store.shares().is_half_full();
+                    account.details().events.is_final_due() && !self.store.room().is_half_full();
                 let grace = if waits_for_webhook { UNANNOUNCED_RETENTION } else { 0 };
                 end.saturating_add(grace) <= quota.schedule.kept_after && self.is_final(id)
             }

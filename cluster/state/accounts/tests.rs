@@ -7,7 +7,9 @@ mod credit;
 mod events;
 mod fixed_windows;
 mod grants;
+mod history;
 mod local_usage;
+mod room;
 mod tenants;
 
 use config::ids::TenantId;

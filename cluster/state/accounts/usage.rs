@@ -13,6 +13,7 @@ use super::change::ReportItem;
 use super::ids::{AccountId, Minute, PeriodId};
 use super::label::Label;
 use super::models::ModelUsage;
+use super::store::Store;
 use crate::ids::{Key, LimitId};
 
 /// The usage of one key in one period. Amounts are in the ledger's unit of the quota.
@@ -79,14 +80,29 @@ impl Accounts {
         after: Option<AccountId>,
         mut is_wanted: impl FnMut(AccountId) -> bool,
     ) -> impl Iterator<Item = UsageRow> {
-        let wanted = self.store.after(after).filter(move |(id, _)| is_wanted(*id));
-        wanted.filter_map(|(id, _)| self.usage_of(*id))
+        let wanted = self.store.ids_after(after, |_| true).filter(move |id| is_wanted(*id));
+        wanted.filter_map(|id| self.usage_of(id))
     }
 
-    /// As [`Accounts::usage`], for the tenant with this hash. It visits all accounts if the tenant has keys
-    /// with several parts.
+    /// As [`Accounts::usage_where`], for an `is_wanted` that selects no final account. It skips the history,
+    /// so its cost does not grow with `keep_periods`.
+    pub fn open_usage_where<'a>(
+        &'a self,
+        after: Option<AccountId>,
+        mut is_wanted: impl FnMut(AccountId) -> bool + 'a,
+    ) -> Box<dyn Iterator<Item = UsageRow> + 'a> {
+        if self.may_history_reopen() {
+            return Box::new(self.usage_where(after, is_wanted));
+        }
+
+        let wanted = self.store.after(after).filter(move |(id, _)| is_wanted(*id));
+        Box::new(wanted.filter_map(|(id, _)| self.usage_of(*id)))
+    }
+
+    /// As [`Accounts::usage`], for the tenant with this hash. It visits all keys if the tenant has keys with
+    /// several parts.
     pub fn usage_of_tenant(&self, tenant: u64, after: Option<AccountId>) -> impl Iterator<Item = UsageRow> {
-        self.store.of_tenant(tenant, after).filter_map(|(id, _)| self.usage_of(*id))
+        self.store.of_tenant(tenant, after).filter_map(|id| self.usage_of(id))
     }
 
     /// The row of an account, even if it does not exist. `None` if its quota is unknown.
@@ -101,7 +117,7 @@ impl Accounts {
 
     /// The stored accounts of one key, oldest first.
     pub fn usage_of_key(&self, key: Key) -> impl Iterator<Item = UsageRow> {
-        self.store.of_key(key).filter_map(|(id, _)| self.usage_of(*id))
+        self.store.of_key(key).into_iter().filter_map(|id| self.usage_of(id))
     }
 
     /// The period in the ID of a key's current account, or of the one `periods_back` before it under the
@@ -137,9 +153,9 @@ impl Accounts {
         Some(tenant.bounds(quota.past_period(tenant, minute)))
     }
 
-    /// The labels of all accounts.
+    /// The labels of all keys, some of them repeated. Up to 32 final accounts share one.
     pub fn labels(&self) -> impl Iterator<Item = &Label> {
-        self.store.after(None).map(|(_, account)| &account.label)
+        self.store.labels().map(|(_, label)| label)
     }
 
     /// The definitions of all quotas that have accounts, including removed ones whose usage is still kept.
@@ -153,9 +169,46 @@ impl Accounts {
         active.map(|(id, quota)| (id, &quota.definition))
     }
 
-    /// How full the table of accounts is.
+    /// The number of accounts that are not packed into the history. Fixed windows are left out.
+    pub fn open_row_count(&self) -> u64 {
+        self.store.total() - self.final_row_count()
+    }
+
+    /// The number of accounts in the history.
+    pub fn final_row_count(&self) -> u64 {
+        self.store.history().totals().rows
+    }
+
+    /// The memory of the history, without the allocator's overhead and labels of more than 23 bytes.
+    pub fn final_row_bytes(&self) -> u64 {
+        self.store.history().totals().bytes
+    }
+
+    /// How full the table of accounts is, and which owner has the most. Accounts of known keys do not count.
     pub fn account_capacity(&self) -> Usage {
-        Usage::undivided(self.store.shares().total(), self.store.shares().limit())
+        self.capacity_of(&self.store)
+    }
+
+    pub(super) fn capacity_of(&self, store: &Store) -> Usage {
+        let room = store.room();
+        let largest = room.largest_owner().map(|(owner, held)| (self.name_of_owner(store, owner), held));
+        Usage::new(room.used(), room.limit(), largest)
+    }
+
+    /// The owner is a large one, so the search soon finds one of its accounts.
+    fn name_of_owner(&self, store: &Store, owner: u64) -> String {
+        let quota_name = |id| self.quotas.get(id).map(|quota| &quota.definition.name);
+        if let Some(name) = quota_name(LimitId(owner)) {
+            return format!("quota {name}");
+        }
+
+        // Fixed windows have no labels.
+        let found = store.labels().find(|(key, _)| key.tenant == owner);
+        match found.map(|(key, label)| (label.tenant(), quota_name(key.limit))) {
+            Some((Some(tenant), _)) => format!("tenant {tenant}"),
+            Some((None, Some(quota))) => format!("a tenant of quota {quota}"),
+            Some((None, None)) | None => "a tenant".to_owned(),
+        }
     }
 
     /// [`Accounts::usage_of`] an account, as if these items had been reported.

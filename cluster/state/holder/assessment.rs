@@ -110,11 +110,12 @@ impl<'a> Context<'a> {
         let cell = position.as_ref().and_then(|position| cells.get(position.id));
         let can_track_account =
             position.is_some() && (cell.is_some() || cells.has_room(request.tenant, charge.key));
+        let has_room = || self.accounts.has_room(charge.key, || request.label_of(charge));
 
         let mut check = match &position {
             Some(position) if position.is_slots && position.balance.limit == UNLIMITED => Check::Uncounted,
             Some(_) if !can_track_account => Check::Rejected(RejectionReason::Overloaded),
-            Some(position) if !position.exists && cell.is_none() && !self.accounts.has_room(charge.key) => {
+            Some(position) if !position.exists && cell.is_none() && !has_room() => {
                 Check::Rejected(RejectionReason::KeysFull)
             }
             Some(position) if self.is_ready => {
@@ -187,8 +188,12 @@ impl<'a> Context<'a> {
             return Check::Fits { draw: shortfall };
         }
 
-        // The charge needs a lease, and a lease needs an account in the ledger.
-        if !position.exists && !self.accounts.has_room(charge.key) {
+        // The charge needs a lease, and a lease needs an account in the ledger. Without a cell, the caller
+        // has checked that.
+        if !position.exists
+            && let Some(cell) = cell
+            && !self.accounts.has_room(charge.key, || cell.label.clone().unwrap_or_default())
+        {
             return Check::Rejected(RejectionReason::KeysFull);
         }
         match long_wait_recheck_at {

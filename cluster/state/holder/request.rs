@@ -41,6 +41,12 @@ pub struct Request<'a> {
     pub label: &'a dyn Fn(usize) -> Label,
 }
 
+impl Request<'_> {
+    pub(super) fn label_of(&self, charge: &Charge) -> Label {
+        self.charges.iter().position(|own| own.key == charge.key).map(self.label).unwrap_or_default()
+    }
+}
+
 /// The owner of a share of the [`Bounds`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Owner {

@@ -6,6 +6,7 @@
 //! | [`BillingV1`], beside it | 6 | plan, soft limit, overage and events |
 //! | parts of their own | 9 | `settled_losses` and `paid_by_credit` |
 //! | none | 10 | `pledged`, which is derived from the pledges |
+//! | [`BlockV1`](super::block::BlockV1) | 11 | all of the above and `standing`; fixed windows keep the older layouts |
 
 use config::ids::PlanName;
 use serde::{Deserialize, Serialize};
@@ -175,7 +176,7 @@ impl Account {
         if DetailsV1::is_present(details) {
             digest_details(details, &mut digester);
         }
-        digester.unless_default(&details.paid_by_credit);
+        digester.unless_default(&self.standing).unless_default(&details.paid_by_credit);
         digester.unless_default(&BillingV1::of(self)).finish()
     }
 }

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::account::{AccountV1, BillingV1};
+use super::block::BlockV1;
 use super::quota::{OverrideBillingV1, OverrideV1, QuotaHistoryV1, ScheduleV1};
 use super::receipt::{GrantEntryV1, ReceiptV1};
 use crate::accounts::absences::Absences;
 use crate::accounts::calendar::Calendar;
 use crate::accounts::closed_periods::ClosedPeriod;
+use crate::accounts::history::HistorySweep;
 use crate::accounts::holders::Holders;
 use crate::accounts::pledges::Pledge;
 use crate::accounts::sweep::Sweep;
@@ -49,11 +51,16 @@ pub enum AccountsPartV1 {
     ClosedPeriods(LimitId, u64, Vec<ClosedPeriod>),
     /// What credit has paid for preceding accounts.
     PaidByCredit(Vec<(AccountId, u64)>),
-    /// The accounts follow the rules of protocol 10, which introduced this variant and those below.
+    /// The accounts follow the rules of protocol 10, which introduced this variant and the next two.
     CreditPledges(SecretKey, Absences),
     /// To and from preceding accounts.
     Pledges(Vec<(AccountId, Pledge)>),
     PledgeCursor(AccountId),
+    /// From protocol 11, instead of `AccountsV2`: a block for each open account.
+    OpenAccounts(Vec<BlockV1>),
+    /// From protocol 11: packed final accounts.
+    History(Vec<BlockV1>),
+    HistorySweep(HistorySweep),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -35,6 +35,8 @@ pub(super) struct AccountQueue {
     set_back: Option<(Ticket, Minute)>,
     /// Set while the calendar is behind a majority of the voters, or scheduled changes are behind the calendar.
     advance: Option<CalendarChange>,
+    /// The entries that are still to be written in this minute, only to advance the sweep.
+    extra_sweeps: u64,
     /// A request with priority has arrived since the queue was last empty.
     has_priority: bool,
 }
@@ -118,6 +120,9 @@ impl AccountQueue {
             _ if state.has_schedule_backlog() => Some(CalendarChange::CatchUp),
             _ => None,
         };
+        if matches!(self.advance, Some(CalendarChange::Advance(_))) {
+            self.extra_sweeps = accounts.extra_sweeps();
+        }
     }
 
     pub fn cancel_advance(&mut self) {
@@ -141,7 +146,10 @@ impl AccountQueue {
 
     /// Whether there is a reason to write an entry.
     pub fn is_due(&self) -> bool {
-        self.advance.is_some() || self.set_back.is_some() || !self.commands.is_empty()
+        self.advance.is_some()
+            || self.set_back.is_some()
+            || !self.commands.is_empty()
+            || self.extra_sweeps > 0
     }
 
     /// Takes the change of the calendar, and the oldest commands that fit into one entry.
@@ -159,6 +167,9 @@ impl AccountQueue {
         };
 
         let count = self.commands_in_next_entry();
+        if count == 0 && calendar.is_none() {
+            self.extra_sweeps -= 1;
+        }
         let (tickets, commands) = self.commands.drain(..count).unzip();
         self.has_priority &= !self.commands.is_empty();
         let pending = PendingAccounts { commands: tickets, set_back, changes_calendar: calendar.is_some() };
@@ -266,6 +277,15 @@ mod tests {
         assert_eq!(queue.push(Ticket(2002), AccountRequest::SetBack(5)), None);
         // and every queued ticket gets a reply when leadership is lost
         assert_eq!(queue.end().count(), marks + reports + 2);
+    }
+
+    #[test]
+    fn extra_sweeps_use_the_entries_that_no_command_needs() {
+        let mut queue = AccountQueue { extra_sweeps: 2, ..AccountQueue::default() };
+        assert_eq!(queue.push(Ticket(1), report(1, 1, 1)), None);
+
+        let entries = std::iter::from_fn(|| queue.take().0);
+        assert_eq!(Vec::from_iter(entries.map(|change| change.commands.len())), [1, 0, 0]);
     }
 
     #[test]

@@ -25,6 +25,7 @@ mod finality;
 mod forgiveness;
 mod history;
 mod key_periods;
+mod known_tenants;
 mod late_costs;
 mod local_shares;
 mod overflow;
@@ -51,21 +52,23 @@ use crate::plan::Plan;
 const EXHAUSTED: &str = "quota-exhausted";
 const RESERVED: &str = "quota-reserved";
 const CONCURRENCY_EXCEEDED: &str = "concurrency-exceeded";
+const TOO_MANY_KEYS: &str = "too-many-keys";
 pub const SUSPENDED: &str = "tenant-suspended";
 /// The problem types with which accounts reject a request.
-pub const ACCOUNT_REJECTIONS: [&str; 3] = [EXHAUSTED, RESERVED, CONCURRENCY_EXCEEDED];
+pub const ACCOUNT_REJECTIONS: [&str; 4] = [EXHAUSTED, RESERVED, CONCURRENCY_EXCEEDED, TOO_MANY_KEYS];
 
 /// The time and the description of a violation.
 type Finding = (TrueNs, String);
 type Check = fn(&Books<'_>, &mut Coverage) -> Result<(), Finding>;
 
 /// Causes come before their effects, because only the first violation is reported.
-const CHECKS: [(&str, Check); 29] = [
+const CHECKS: [(&str, Check); 30] = [
     ("calendar", calendar::check),
     ("periods", key_periods::check),
     ("closed-periods", closed_periods::check),
     ("credit-order", credit_order::check),
     ("suspended", suspension::check),
+    ("known-tenants", known_tenants::check),
     ("terms", terms::check_terms),
     ("shadow", rejections::check_shadow),
     ("concurrency", concurrency::check_limit),

@@ -9,8 +9,10 @@ use config::reader::{ConfigValue, Diagnostics};
 use world::bounds::{ShrunkSizes, SizeBound};
 
 use crate::faults::{Fault, FaultKind};
+use crate::history::request::Token;
 use crate::machine::random::Random;
 use crate::setup::Setup;
+use crate::setup::client::ClientPlan;
 
 /// The largest real size of any bound.
 pub const SIZE_MAX: usize = 1 << 20;
@@ -29,7 +31,7 @@ pub struct ShrinkableBound {
     heavy: RangeInclusive<u64>,
 }
 
-pub static ALL: [ShrinkableBound; 15] = [
+pub static ALL: [ShrinkableBound; 16] = [
     ShrinkableBound {
         bound: SizeBound::DrawReportKeys,
         name: "draw_report_keys",
@@ -135,6 +137,13 @@ pub static ALL: [ShrinkableBound; 15] = [
         light: 1..=4,
         heavy: 8..=64,
     },
+    ShrinkableBound {
+        bound: SizeBound::Accounts,
+        name: "accounts",
+        size_min: 1,
+        light: 4..=16,
+        heavy: 4..=32,
+    },
 ];
 
 impl ShrinkableBound {
@@ -160,13 +169,27 @@ pub fn draw(seed: u64, setup: &Setup, faults: &[Fault]) -> ShrunkSizes {
     for shrinkable in &ALL {
         // With a stream for each bound, adding a bound does not change the others.
         let mut random = Random::new(seed, shrinkable.name);
-        if random.one_in(2) {
+        if random.one_in(2) && (shrinkable.bound != SizeBound::Accounts || can_spare_accounts(setup)) {
             let range = if is_heavy { &shrinkable.heavy } else { &shrinkable.light };
             let size = usize::try_from(random.within(range.clone())).expect("a small size");
             sizes.insert(shrinkable.bound, size);
         }
     }
     sizes
+}
+
+/// Whether a full table of accounts rejects only a crowd of unknown tenants. The other clients are there to
+/// test something else, so the configuration must list their tenants.
+fn can_spare_accounts(setup: &Setup) -> bool {
+    let mut revisions = setup.gateway.iter().filter(|revision| revision.has_accounts());
+    revisions.all(|revision| {
+        let is_spared = |client: &ClientPlan| {
+            client.tenants > LIGHT_TENANTS_MAX
+                || client.token != Token::Good
+                || revision.tenant(&client.tenant).is_some()
+        };
+        setup.clients.iter().all(is_spared)
+    })
 }
 
 fn has_heavy_load(setup: &Setup, faults: &[Fault]) -> bool {

@@ -38,7 +38,8 @@ pub(super) async fn warnings(admin: &AdminState, name: String, tenant: Option<Te
                 && label.origin() == Some(API_KEY)
                 && label.tenant().is_none_or(|id| Some(id) == tenant.as_ref().map(TenantId::as_str))
         };
-        let rows = accounts.usage_where(None, |id| quotas.contains(&id.key.limit) && !accounts.has_ended(id));
+        let rows =
+            accounts.open_usage_where(None, |id| quotas.contains(&id.key.limit) && !accounts.has_ended(id));
         let mut all = rows.filter(is_of_key).filter_map(|row| warning(&accounts, &name, &row));
 
         let mut warnings: Vec<_> = all.by_ref().take(DESCRIBED_MAX).collect();

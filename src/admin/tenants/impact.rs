@@ -277,7 +277,7 @@ impl<'a> Analysis<'a> {
         }
 
         let owner = |id: AccountId| (id.key.limit, id.key.tenant);
-        for row in self.context.accounts.usage_where(None, |id| limits.contains_key(&owner(id))) {
+        for row in self.context.accounts.open_usage_where(None, |id| limits.contains_key(&owner(id))) {
             let (id, limit) = limits[&owner(row.id)];
             self.check_account(id, &row, limit);
         }

@@ -157,8 +157,7 @@ catalog! {
         QUOTA_SLOTS: Gauge "quorumgate_quota_slots_in_use" ["quota"]
             "Requests in progress on this node that hold a slot of a concurrency limit.";
         ACCOUNT_REPORTS: Counter "quorumgate_account_reports_total" []
-            "Usage reports sent to the leader."
-            "The number of accounts is `quorumgate_capacity_used` with the resource `accounts`.";
+            "Usage reports sent to the leader.";
         QUOTA_PERIOD_AMOUNT: Gauge "quorumgate_quota_period_amount" ["quota", "unit", "part"]
             "Sum over all keys of a calendar quota in their current periods, in the whole cluster."
             "`part` is `used`, `overage`, `lost` or `granted`. Every node exports the same sums, and updates \

@@ -109,7 +109,7 @@ impl BillingBacklog {
         // open requests.
         let mut unsettled_ends = BTreeSet::new();
         let mut oldest = BTreeMap::new();
-        for row in accounts.usage_where(None, |id| accounts.has_ended(id) && !accounts.is_final(id)) {
+        for row in accounts.open_usage_where(None, |id| accounts.has_ended(id) && !accounts.is_final(id)) {
             let Some(end) = row.bounds.end() else { continue };
             if end > accounts.settled_until() {
                 unsettled_ends.insert(end);

@@ -19,6 +19,11 @@ const ALERT_PERCENT: u64 = 80;
 /// Usage, in percent, below which a firing alert is resolved.
 const RESOLVE_PERCENT: u64 = 75;
 
+/// The tables that reject paying customers with `too-many-keys`, so that a full share is critical too.
+const ACCOUNT_TABLES: [&str; 2] = ["accounts", "fixed_windows"];
+/// Usage, in percent, from which such a table may reject an owner that is too small to be reported.
+const ACCOUNT_TABLE_FULL_PERCENT: u64 = 99;
+
 const REVOCATION_REMEDY: &str =
     "Remove revocations with `quorumgate revoke --undo`, and give new ones a shorter `--keep`";
 const INTROSPECTION_REMEDY: &str =
@@ -99,7 +104,10 @@ const RESOURCES: &[Resource] = &[
     },
     Resource {
         name: "accounts",
-        remedy: Some("Lower `keep_periods` of the calendar quotas, or count by fewer key parts"),
+        remedy: Some(
+            "Give the tenants a record with `quorumgate tenant set`, lower `keep_periods` of the calendar \
+             quotas, or count by fewer key parts",
+        ),
         usage: |node, _| node.accounts().account_capacity(),
     },
     Resource {
@@ -232,25 +240,34 @@ pub(super) fn alerts<'a>(nodes: impl Iterator<Item = &'a BTreeMap<String, Resour
     for (name, usage) in nodes.flatten() {
         let resource = RESOURCES.iter().find(|resource| resource.name == name);
         let Some(remedy) = resource.and_then(|resource| resource.remedy) else { continue };
+        let (full_percent, full_share) = if ACCOUNT_TABLES.contains(&name.as_str()) {
+            (ACCOUNT_TABLE_FULL_PERCENT, Severity::Critical)
+        } else {
+            (100, Severity::Warning)
+        };
 
-        let mut check = |subject: String, description: String, used: u64, limit: u64, when_full: Severity| {
+        let mut check = |subject: String, description: String, used: u64, limit: u64, is_share: bool| {
             let percent = (used.saturating_mul(100) / limit.max(1)).min(100);
             let is_fullest = fullest.get(&subject).is_none_or(|(highest, _)| percent > *highest);
             if percent < RESOLVE_PERCENT || !is_fullest {
                 return;
             }
 
-            let severity = if percent == 100 { when_full } else { Severity::Warning };
+            let severity = match percent {
+                100 if is_share => full_share,
+                _ if !is_share && percent >= full_percent => Severity::Critical,
+                _ => Severity::Warning,
+            };
             let summary = format!("{description} is {percent}% full ({used} of {limit})");
             let alert = Alert::new(AlertRule::Capacity, &subject, severity, &summary).with_detail(remedy);
             fullest.insert(subject, (percent, Alert { is_fading: percent < ALERT_PERCENT, ..alert }));
         };
 
         let description = format!("The shared resource {name}");
-        check(name.clone(), description, usage.used, usage.limit, Severity::Critical);
+        check(name.clone(), description, usage.used, usage.limit, false);
         if let Some(top) = &usage.top {
             let description = format!("The share of {} in {name}", top.owner);
-            check(format!("{name}/share"), description, top.used, top.limit, Severity::Warning);
+            check(format!("{name}/share"), description, top.used, top.limit, true);
         }
     }
 
@@ -282,6 +299,16 @@ mod tests {
         let total = "The shared resource api_keys is 80% full (80 of 100)";
         assert_eq!(firing("api_keys", &[(80, 1)]), [(Severity::Warning, total.to_owned())]);
         assert_eq!(firing("api_keys", &[(100, 1)])[0].0, Severity::Critical);
+    }
+
+    #[test]
+    fn a_table_of_accounts_that_rejects_new_keys_is_critical() {
+        let severity = |resource, usage| firing(resource, &[usage])[0].0;
+        for table in ACCOUNT_TABLES {
+            let severities = [(49, 49), (50, 50), (98, 0), (99, 0)].map(|usage| severity(table, usage));
+            assert_eq!(severities, [Severity::Warning, Severity::Critical].repeat(2)[..]);
+        }
+        assert_eq!(severity("quota_keys", (50, 50)), Severity::Warning);
     }
 
     #[test]

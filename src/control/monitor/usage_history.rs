@@ -74,7 +74,7 @@ impl UsageSamples {
             quotas.map(|(id, quota)| (id, (PeriodTotals::new(quota), BinaryHeap::new()))).collect();
 
         let mut fullest = FullestAccounts::default();
-        for row in accounts.usage_where(None, |id| !accounts.has_ended(id)) {
+        for row in accounts.open_usage_where(None, |id| !accounts.has_ended(id)) {
             let Some((totals, highest)) = quotas.get_mut(&row.id.key.limit) else { continue };
             totals.add(&row);
             fullest.add(&row);
@@ -119,7 +119,7 @@ impl Monitor {
     pub async fn sample_usage_periodically(self: &Arc<Self>) {
         let world = &self.node.world;
         loop {
-            let has_many = self.accounts().account_capacity().used > MANY_ACCOUNTS;
+            let has_many = self.accounts().open_row_count() > MANY_ACCOUNTS;
             world.clock.sleep(if has_many { LONG_SAMPLE_INTERVAL } else { SAMPLE_INTERVAL }).await;
 
             let accounts = self.accounts();

@@ -40,8 +40,8 @@ fn a_flood_of_addresses_stops_at_its_share_and_takes_no_room_from_billed_account
 
     let top = ledger.accounts().fixed_window_capacity().top.expect("a quota has accounts");
     assert_eq!((top.owner.as_str(), top.used), ("quota w", 4));
-    assert!(!ledger.accounts().has_room(ledger.window(100).key));
-    assert!(ledger.accounts().has_room(ledger.key("q", "acme")));
+    assert!(!ledger.accounts().has_room(ledger.window(100).key, Label::default));
+    assert!(ledger.accounts().has_room(ledger.key("q", "acme"), Label::default));
     assert_eq!(ledger.accounts().account_capacity().used, 0);
 }
 

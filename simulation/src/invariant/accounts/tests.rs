@@ -355,6 +355,13 @@ fn a_budget_can_be_used_to_the_last_unit() {
 }
 
 #[test]
+fn a_full_table_rejects_only_unknown_tenants() {
+    let known = format!("{GATEWAY}tenants: {{acme: {{limits: {{calls: 3}}}}}}");
+    let verdict = |gateway| Run::of(gateway).reject(1_000, "calls", TOO_MANY_KEYS).verdict();
+    assert_eq!([GATEWAY, &known].map(verdict), ["ok", "known-tenants"]);
+}
+
+#[test]
 fn shadow_mode_rejects_nothing_and_books_overage() {
     let run = Run::new().serve(1_000, "soft", 3);
     assert_eq!(

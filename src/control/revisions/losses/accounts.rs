@@ -62,7 +62,7 @@ impl Balances {
         }
         let Some(minute) = change.accounts.calendar() else { return all };
 
-        let rows = change.accounts.usage_where(None, |id| quotas.contains(&id.key.limit));
+        let rows = change.accounts.open_usage_where(None, |id| quotas.contains(&id.key.limit));
         for row in rows.filter(|row| !row.bounds.has_ended_by(minute) && is_affected(row)) {
             // The limit is spent before the grants.
             let spent = row.included.or(row.limit).map_or(0, |limit| row.used.saturating_sub(limit));

@@ -25,7 +25,7 @@ pub(super) fn check(change: &Comparison<'_>, losses: &mut Losses) {
     let grants = GrantCheck::new(change.accounts);
     let mut consumed = BTreeMap::<LimitId, Total>::new();
     let mut impacts = BTreeMap::<(LimitId, Kind), Impact>::new();
-    let current_rows = change.accounts.usage_where(None, |id| {
+    let current_rows = change.accounts.open_usage_where(None, |id| {
         quotas.contains_key(&id.key.limit)
             && !change.accounts.bounds(id).has_ended_by(minute)
             && !change.accounts.is_closed(id)
