@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use world::World;
 use world::fatal::Fatal;
 
-pub use self::file::{BackupInfo, InvalidBackup, Verifier};
+pub use self::file::{BackupInfo, InvalidBackup, Verifier, chunks};
 use crate::raft::machine::check_protocol;
 use crate::raft::offline::{self, DiskContents};
 use crate::raft::snapshot::{CHUNK_BYTES, Content, Decoder};
@@ -83,12 +83,12 @@ pub(crate) fn stream(
     permit: OwnedSemaphorePermit,
 ) -> mpsc::Receiver<Bytes> {
     let info = BackupInfo::new(node, world.clock.wall(), &content);
-    let (sender, chunks) = mpsc::channel(QUEUE_MAX);
+    let (sender, receiver) = mpsc::channel(QUEUE_MAX);
 
     let encode = async move {
         let content = Content { meta: content.meta, state: content.state.for_backup() };
         let send_all = async {
-            for chunk in file::chunks(&info, &content) {
+            for chunk in chunks(&info, &content) {
                 sender.send(Bytes::from(chunk?)).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
             }
             io::Result::Ok(())
@@ -111,7 +111,7 @@ pub(crate) fn stream(
         }
     });
 
-    chunks
+    receiver
 }
 
 /// A verified backup that this version can restore.

@@ -30,7 +30,7 @@ def row(what, figure):
 class Node:
     """One node of the cluster."""
 
-    def __init__(self, binary, folder, number, ports, group, settings="", workers=None, http_keys=""):
+    def __init__(self, binary, folder, number, ports, group, settings="", workers=None, http_keys="", starts=True):
         """`ports`: three of each node. `group`: the id of its process's group, by which a packet filter knows it; or None."""
         self.group = group
         self.name, (self.peer, self.http, self.admin) = f"node-{number}", ports[number]
@@ -49,7 +49,8 @@ limits: {{drain_delay: 0s}}
 {settings}
 """)
         self.log = open(folder / f"{self.name}.log", "a")
-        self.start()
+        if starts:
+            self.start()
 
     def start(self):
         self.process = subprocess.Popen(self.command, stdout=self.log, stderr=self.log, group=self.group)

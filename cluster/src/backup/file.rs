@@ -37,7 +37,7 @@ pub struct BackupInfo {
 }
 
 impl BackupInfo {
-    pub(super) fn new(node: String, created: UnixMs, content: &Content) -> Self {
+    pub fn new(node: String, created: UnixMs, content: &Content) -> Self {
         Self {
             protocol: content.state.protocol(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -70,7 +70,7 @@ pub enum InvalidBackup {
 }
 
 /// Encodes a backup lazily, one record at a time.
-pub(super) fn chunks<'a>(
+pub fn chunks<'a>(
     info: &BackupInfo,
     content: &'a Content,
 ) -> impl Iterator<Item = io::Result<Vec<u8>>> + Send + use<'a> {
