@@ -4,13 +4,14 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
 use config::quota::{Limit, LimitValue, Quota};
 
 use crate::State;
+use crate::ids::LimitId;
 use crate::key::{limit_id, plan_hash};
 use crate::key_limits::quota_key_of;
 use crate::keyring::{ApiKey, KeySettings};
@@ -47,26 +48,30 @@ impl State {
         self.refer_to_current_tenants(&mut limits);
         limits.set_quota_names(active);
         limits.replace_plans(previous, active);
-
-        let is_removed = |quota: &&Quota| !limits.has(limit_id(quota));
-        let removed: BTreeSet<_> = rates_per_client(previous).filter(is_removed).map(limit_id).collect();
-        if !removed.is_empty() {
-            let listed = before.tenants.iter().map(|(listed, _)| *listed);
-            for (id, key) in listed.filter(|(id, _)| removed.contains(id)) {
-                limits.set_key_limit((id, key), None, None);
-            }
-        }
-
-        // API keys keep their limits for a quota that does not exist, as before a rollback.
-        let is_added = |quota: &&Quota| !before.has(limit_id(quota));
-        let added: Vec<&Quota> = rates_per_client(active).filter(is_added).collect();
-        if !added.is_empty() {
-            for (api_key, settings) in self.keyring().keys_with_settings() {
-                let limited = added.iter().copied().filter(|quota| settings.limit(quota).is_some());
-                self.list_key_limits(&mut limits, limited, api_key, settings);
-            }
-        }
+        self.replace_key_quotas(&mut limits, active);
         limits
+    }
+
+    /// Only a quota with a new ID makes this visit API keys, and only if some key has a limit of that name.
+    fn replace_key_quotas(&self, limits: &mut EffectiveLimits, active: &GatewayConfiguration) {
+        let keyring = self.keyring();
+        let before = limits.key_quotas();
+
+        let mut quotas = BTreeMap::clone(&before);
+        quotas.retain(|_, quota| keyring.has_limits_for(quota));
+        quotas.extend(rates_per_client(active).map(|quota| (limit_id(quota), quota.clone())));
+
+        let added =
+            quotas.iter().filter(|(id, quota)| !before.contains_key(id) && keyring.has_limits_for(quota));
+        for (_, quota) in added {
+            for (api_key, settings) in keyring.keys_with_settings() {
+                self.list_key_limit(limits, quota, api_key, settings);
+            }
+        }
+
+        if let Some(references) = &mut limits.references {
+            references.key_quotas = Arc::new(quotas);
+        }
     }
 
     /// The limits after a change of some tenants' records.
@@ -83,8 +88,8 @@ impl State {
         settings: &KeySettings,
     ) -> EffectiveLimits {
         let mut limits = EffectiveLimits::clone(self.ledger.effective_limits());
-        if let Some(active) = self.configuration() {
-            self.list_key_limits(&mut limits, rates_per_client(active), api_key, settings);
+        for quota in limits.key_quotas().values() {
+            self.list_key_limit(&mut limits, quota, api_key, settings);
         }
         limits
     }
@@ -93,7 +98,16 @@ impl State {
     /// If the references are stale, or give any key another limit than `copied` does.
     pub(crate) fn check_references(&self, copied: &EffectiveLimits) {
         let limits = self.ledger.effective_limits();
-        assert!(**limits == self.referring_limits_from_scratch(), "the references are up to date");
+        let mut expected = self.referring_limits_from_scratch();
+        for quota in limits.key_quotas().values() {
+            for (api_key, settings) in self.keyring().keys_with_settings() {
+                self.list_key_limit(&mut expected, quota, api_key, settings);
+            }
+        }
+        if let Some(references) = &mut expected.references {
+            references.key_quotas = limits.key_quotas();
+        }
+        assert!(**limits == expected, "the references are up to date");
 
         let tenants = self.tenant_index.after(None).map(|(tenant, _)| *tenant);
         let of_tenants = tenants.flat_map(|tenant| copied.defaults.keys().map(move |quota| (*quota, tenant)));
@@ -116,19 +130,22 @@ impl State {
         }
     }
 
-    fn list_key_limits<'a>(
+    fn list_key_limit(
         &self,
         limits: &mut EffectiveLimits,
-        quotas: impl Iterator<Item = &'a Quota>,
+        quota: &Quota,
         api_key: &ApiKey,
         settings: &KeySettings,
     ) {
         let Some(secret) = self.secret() else { return };
-        for quota in quotas {
-            let key = quota_key_of(api_key, quota, &secret);
-            let limit = settings.limit(quota).and_then(LimitValue::rate);
-            let tenant = if limit.is_some() && key.tenant != 0 { Some(key.tenant) } else { None };
-            limits.set_key_limit((key.limit, key.value), limit, tenant);
+        let key = quota_key_of(api_key, quota, &secret);
+        let limit = settings.limit(quota).and_then(LimitValue::rate);
+        limits.set_tenant_limit((key.limit, key.value), limit);
+
+        let is_capped = limit.is_some() && key.tenant != 0;
+        let tenant = if is_capped { Some((key.limit, key.tenant)) } else { None };
+        if let Some(references) = &mut limits.references {
+            references.key_tenants.set(key.value, tenant);
         }
     }
 }
@@ -155,13 +172,8 @@ impl EffectiveLimits {
         }
     }
 
-    /// Lists an API key's own limit. The limit of `tenant` caps it.
-    fn set_key_limit(&mut self, listed: TenantLimitKey, limit: Option<Limit>, tenant: Option<u64>) {
-        self.set_tenant_limit(listed, limit);
-        if let Some(references) = &mut self.references {
-            let (quota, key) = listed;
-            references.key_tenants.set(key, tenant.map(|tenant| (quota, tenant)));
-        }
+    fn key_quotas(&self) -> Arc<BTreeMap<LimitId, Quota>> {
+        self.references.as_ref().map(|references| Arc::clone(&references.key_quotas)).unwrap_or_default()
     }
 }
 

@@ -227,7 +227,7 @@ impl StateBuilder {
             &mut state.ledger,
             &state.tenant_index,
             std::mem::take(&mut self.reference_parts),
-        );
+        )?;
 
         let found = (state.ledger.buckets(), state.digest());
         if found.0 != buckets || (found.1 != digest && format1::digest(&state) != Some(digest)) {

@@ -23,6 +23,8 @@ use crate::tenants::{TenantRecord, TenantsChange};
 pub enum ReferencePartV1 {
     /// The table has references, and its quotas have these names. It precedes the table's other parts.
     Names(Vec<(LimitId, QuotaName)>),
+    /// The quotas that list the limits of API keys, as canonical JSON, if they differ in the next table.
+    KeyQuotas(Vec<(LimitId, String)>),
     /// The settings of a few tenants, by hash, that differ in the next table.
     Tenants(Vec<(u64, Option<TenantRecord>)>),
     /// The quota and tenant of at most `PART_MAX` API keys that differ in the next table.
@@ -50,6 +52,12 @@ fn table_parts<'a>(table: &'a Table, next: Option<&'a Table>) -> impl Iterator<I
         };
 
         let names = references.names.iter().map(|(id, name)| (*id, name.clone())).collect();
+        let key_quotas = if references.key_quotas == next.key_quotas {
+            None
+        } else {
+            let json = |quota| serde_json::to_string(quota).expect("a quota is plain data");
+            Some(references.key_quotas.iter().map(|(id, quota)| (*id, json(quota))).collect())
+        };
         let tenants = references.tenants.differences(&next.tenants).into_iter();
         let tenants =
             tenants.map(|hash| (hash, references.tenants.get(hash).map(|it| TenantRecord::clone(it))));
@@ -57,6 +65,7 @@ fn table_parts<'a>(table: &'a Table, next: Option<&'a Table>) -> impl Iterator<I
         let keys = keys.map(|key| (key, references.key_tenants.get(key)));
 
         std::iter::once(ReferencePartV1::Names(names))
+            .chain(key_quotas.map(ReferencePartV1::KeyQuotas))
             .chain(in_parts(tenants, TenantsChange::TENANTS_MAX).map(ReferencePartV1::Tenants))
             .chain(in_parts(keys, PART_MAX).map(ReferencePartV1::KeyTenants))
     })
@@ -65,13 +74,21 @@ fn table_parts<'a>(table: &'a Table, next: Option<&'a Table>) -> impl Iterator<I
 /// Adds the references to tables that were rebuilt without them.
 ///
 /// - `current`: the index of the restored records.
-pub(crate) fn restore(ledger: &mut Ledger, current: &TenantIndex, parts: Vec<(Revision, ReferencePartV1)>) {
+pub(crate) fn restore(
+    ledger: &mut Ledger,
+    current: &TenantIndex,
+    parts: Vec<(Revision, ReferencePartV1)>,
+) -> serde_json::Result<()> {
     let mut by_table = BTreeMap::new();
     let mut references = References::new(current.clone());
 
     for (table, part) in parts {
         match part {
             ReferencePartV1::Names(names) => references.names = Arc::new(names.into_iter().collect()),
+            ReferencePartV1::KeyQuotas(quotas) => {
+                let parsed = quotas.into_iter().map(|(id, json)| Ok((id, serde_json::from_str(&json)?)));
+                references.key_quotas = Arc::new(parsed.collect::<serde_json::Result<_>>()?);
+            }
             ReferencePartV1::Tenants(tenants) => {
                 for (hash, record) in tenants {
                     references.tenants.set(hash, record.map(Arc::new));
@@ -95,4 +112,5 @@ pub(crate) fn restore(ledger: &mut Ledger, current: &TenantIndex, parts: Vec<(Re
             Arc::make_mut(&mut table.limits).references = Some(references);
         }
     }
+    Ok(())
 }

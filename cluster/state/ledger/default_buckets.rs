@@ -113,8 +113,11 @@ impl DefaultBuckets {
             }
 
             let (quota, class) = class_key;
-            // A tenant limit may belong to a quota that no longer exists.
-            if let Some(limit) = newest.limit(class.key(quota)) {
+            // The quota may no longer exist. An API key's limit is then listed for a rollback.
+            let key = class.key(quota);
+            if let Some(limit) =
+                newest.limit(key).or(newest.limits.tenant_limit(&(quota, key.tenant)).copied())
+            {
                 self.put(class_key, Bucket::full(&limit, now, newest.revision));
             }
         }
@@ -200,10 +203,13 @@ impl DefaultBuckets {
         census: &BucketCounts,
         permits: &DrawPermits,
     ) -> bool {
-        let (quota, _) = class_key;
+        let (quota, class) = class_key;
         let newest = tables.newest();
 
-        let is_kept_for_rollback = newest.removed.get(quota).is_some();
+        // The limits of API keys stay listed after their quota is dropped.
+        let is_listed =
+            matches!(class, Class::Tenant(hash) if newest.limits.tenant_limit(&(quota, hash)).is_some());
+        let is_kept_for_rollback = is_listed || newest.removed.get(quota).is_some();
         if is_kept_for_rollback {
             return false;
         }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use config::amount::Amount;
 use config::ids::{PlanName, QuotaName};
-use config::quota::{Limit, LimitValue};
+use config::quota::{Limit, LimitValue, Quota};
 
 use super::key::plan_hash;
 use super::limits::TenantLimitKey;
@@ -30,6 +30,9 @@ pub(crate) struct References {
     pub tenants: TenantIndex,
     /// The rate limits whose key includes the tenant. Records hold their own limits by these names.
     pub names: Arc<BTreeMap<LimitId, QuotaName>>,
+    /// The rate limits that list the own limits of API keys. A removed one stays while a key has a limit for
+    /// it, so that neither its removal nor a rollback visits the keys.
+    pub key_quotas: Arc<BTreeMap<LimitId, Quota>>,
     pub key_tenants: KeyTenants,
 }
 
@@ -62,7 +65,12 @@ impl TenantSettings<'_> {
 
 impl References {
     pub fn new(tenants: TenantIndex) -> Self {
-        Self { tenants, names: Arc::default(), key_tenants: KeyTenants::default() }
+        Self {
+            tenants,
+            names: Arc::default(),
+            key_quotas: Arc::default(),
+            key_tenants: KeyTenants::default(),
+        }
     }
 
     pub fn settings(&self, quota: &QuotaName, tenant: u64) -> TenantSettings<'_> {

@@ -12,7 +12,7 @@ use config::ids::QuotaName;
 use config::quota::Limit;
 
 use super::bucket_counts::BUCKETS_MAX;
-use super::limits::{Class, EffectiveLimits};
+use super::limits::EffectiveLimits;
 use crate::digest::Digester;
 use crate::ids::{ClusterTime, Key, LimitId};
 
@@ -29,11 +29,11 @@ const LEASES_EXPIRE_NS: u64 = 60_000_000_000;
 pub(crate) struct RemovedQuota {
     /// For keys without a tenant limit.
     pub limit: Limit,
-    /// Its listed limits, by hash.
+    /// The limits of its plans, by hash. Before protocol 11, those of its tenants and API keys.
     pub tenants: BTreeMap<u64, Limit>,
     /// Set if it finds the other limits in the tenants' records, which hold them by this name.
     pub name: Option<QuotaName>,
-    /// When even an empty bucket with a listed limit is full again.
+    /// When even an empty bucket with one of these limits is full again.
     pub until: ClusterTime,
 }
 
@@ -45,11 +45,6 @@ impl RemovedQuota {
         let until = ClusterTime(now.0.saturating_add(LEASES_EXPIRE_NS).saturating_add(slowest_ns));
         Self { limit, tenants, name, until }
     }
-
-    /// `until` does not cover the own limits in records, so such a quota also waits for its last bucket.
-    fn is_refilling(&self, now: ClusterTime, has_buckets: bool) -> bool {
-        now < self.until || (self.name.is_some() && has_buckets)
-    }
 }
 
 /// Cheap to clone.
@@ -60,7 +55,8 @@ impl RemovedQuotas {
     /// The last limit of a key, if its quota is kept.
     pub(super) fn limit(&self, key: Key, active: &EffectiveLimits) -> Option<Limit> {
         let quota = self.0.get(&key.limit)?;
-        let listed = |hash| quota.tenants.get(&hash).copied();
+        let listed =
+            |hash| quota.tenants.get(&hash).or_else(|| active.tenant_limit(&(key.limit, hash))).copied();
         Some(active.resolve(quota.name.as_ref(), key.tenant, listed).unwrap_or(quota.limit))
     }
 
@@ -114,13 +110,12 @@ impl RemovedQuotas {
             return updated;
         }
 
-        // Tenant limits are paged by tenant, so one pass over all of them collects those of the removed
-        // quotas.
-        for ((id, tenant), _) in old.tenants.iter() {
-            if let Some(tenant_limits) = newly_removed.get_mut(id)
-                && let Some(limit) = old.limit(Class::Tenant(*tenant).key(*id))
+        // From protocol 11, the limits of API keys stay listed, and need no copy.
+        for (id, tenant) in new.tenants.differences(&old.tenants) {
+            if let Some(tenant_limits) = newly_removed.get_mut(&id)
+                && let Some(limit) = old.tenant_limit(&(id, tenant))
             {
-                tenant_limits.insert(*tenant, limit);
+                tenant_limits.insert(tenant, *limit);
             }
         }
 
@@ -133,18 +128,22 @@ impl RemovedQuotas {
 
     /// A copy without the quotas that have refilled by `now` or exceed a bound. `None` if all of them stay.
     ///
+    /// - `has_references`: the rules of `Feature::PlanReferences` apply.
     /// - `buckets`: in the whole ledger.
     /// - `has_buckets`: whether the ledger has any bucket of a quota.
     pub(super) fn pruned(
         &self,
         now: ClusterTime,
+        has_references: bool,
         buckets: u64,
         has_buckets: impl Fn(LimitId) -> bool,
     ) -> Option<Self> {
         let is_crowded = buckets >= CROWDED_BUCKETS;
         let stays = |id: LimitId, quota: &RemovedQuota| {
             let must_make_room = is_crowded && has_buckets(id);
-            quota.is_refilling(now, has_buckets(id)) && !must_make_room
+            // `until` does not cover the own limits of tenants and API keys, unless it has copies of them.
+            let is_refilling = now < quota.until || (has_references && has_buckets(id));
+            is_refilling && !must_make_room
         };
 
         let tenant_limits: usize = self.0.values().map(|quota| quota.tenants.len()).sum();
@@ -205,22 +204,25 @@ mod tests {
         old.set_tenant_limit((LimitId(1), 7), Some(Limit { tokens: 1, per_ns: S, burst: 500 }));
         let quotas = RemovedQuotas::default().updated(&old, &EffectiveLimits::default(), ClusterTime(0));
         let full = LEASES_EXPIRE_NS + 500 * S;
-        assert_eq!(ids(quotas.pruned(ClusterTime(full - 1), 0, |_| true)), None);
-        assert_eq!(ids(quotas.pruned(ClusterTime(full), 0, |_| true)), Some(Vec::new()));
+        assert_eq!(ids(quotas.pruned(ClusterTime(full - 1), false, 0, |_| true)), None);
+        assert_eq!(ids(quotas.pruned(ClusterTime(full), false, 0, |_| true)), Some(Vec::new()));
     }
 
     #[test]
     fn beyond_the_bound_the_quota_with_the_least_to_lose_is_dropped() {
         let last = QUOTAS_MAX as u64 + 1;
         let quotas = removed(1..=last);
-        assert_eq!(ids(quotas.pruned(ClusterTime(0), 0, |_| true)), Some((2..=last).collect()));
-        assert_eq!(ids(quotas.pruned(ClusterTime(0), 0, |id| id.0 != last)), Some((1..last).collect()));
+        assert_eq!(ids(quotas.pruned(ClusterTime(0), false, 0, |_| true)), Some((2..=last).collect()));
+        assert_eq!(
+            ids(quotas.pruned(ClusterTime(0), false, 0, |id| id.0 != last)),
+            Some((1..last).collect())
+        );
     }
 
     #[test]
     fn a_crowded_ledger_drops_the_removed_quotas_that_have_buckets() {
         let quotas = removed(1..=2);
-        assert_eq!(ids(quotas.pruned(ClusterTime(0), CROWDED_BUCKETS - 1, |id| id.0 == 1)), None);
-        assert_eq!(ids(quotas.pruned(ClusterTime(0), CROWDED_BUCKETS, |id| id.0 == 1)), Some(vec![2]));
+        assert_eq!(ids(quotas.pruned(ClusterTime(0), false, CROWDED_BUCKETS - 1, |id| id.0 == 1)), None);
+        assert_eq!(ids(quotas.pruned(ClusterTime(0), false, CROWDED_BUCKETS, |id| id.0 == 1)), Some(vec![2]));
     }
 }

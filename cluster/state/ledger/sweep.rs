@@ -47,7 +47,10 @@ impl Ledger {
     fn prune_removed_quotas(&mut self) {
         let newest = self.tables.newest();
         let has_buckets = |quota| self.census.has(quota);
-        if let Some(kept) = newest.removed.pruned(self.cluster_time, self.census.all(), has_buckets) {
+        let has_references = newest.limits.references.is_some();
+        if let Some(kept) =
+            newest.removed.pruned(self.cluster_time, has_references, self.census.all(), has_buckets)
+        {
             self.tables.amend(self.cluster_time, newest.rule, kept);
         }
     }

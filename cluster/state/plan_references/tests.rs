@@ -216,6 +216,28 @@ fn a_change_of_a_tenant_or_its_plan_changes_the_limit_of_its_api_key() {
     assert!(changes.keys().any(|keys| keys.contains(&bucket)), "nodes drop cached rejections");
 }
 
+#[test]
+fn the_limits_of_api_keys_follow_their_changes_while_the_quota_is_removed_or_forgotten() {
+    for seconds in [1, 200] {
+        let mut rig = on_a_plan(11, 3, 600);
+        limit_key(&mut rig, 0, Some(120));
+        limit_key(&mut rig, 1, Some(120));
+        let listed = rig.cluster.state.ledger().effective_limits().clone();
+
+        rig.configure(&Settings::NO_QUOTAS.document());
+        let removal = rig.cluster.state.ledger().effective_limits().tenants.differences(&listed.tenants);
+        rig.run_until(seconds * S, &ALL_NODES);
+        limit_key(&mut rig, 1, None);
+        limit_key(&mut rig, 2, Some(180));
+        rig.sweep();
+        rig.cluster.state = through_snapshot(&rig.cluster.state);
+        rig.configure(&Settings::with_plan(600).document());
+
+        assert_eq!(removal.len(), 2, "only the plan's limits are removed");
+        assert_eq!([0, 1, 2].map(|number| rig.level(buckets(&rig, number)[1])), [120, 600, 180]);
+    }
+}
+
 const TENANTS: usize = 3;
 
 #[derive(Clone, Debug)]

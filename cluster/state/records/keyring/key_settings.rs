@@ -126,6 +126,8 @@ impl KeyUpdate {
 pub(super) struct SettingsTable {
     by_name: OrderedMap<KeyName, Arc<KeySettings>>,
     by_tenant: NamesByTenant,
+    /// The number of keys with a limit for each quota.
+    limit_counts: OrderedMap<QuotaName, u64>,
     /// Wrapping sum of the settings' digests.
     pub digest: u64,
 }
@@ -134,13 +136,20 @@ impl SettingsTable {
     fn set(&mut self, key: &ApiKey, new: KeySettings) {
         let name = &key.name;
         let is_empty = new == KeySettings::default();
+        for quota in new.limits.keys() {
+            *self.limit_counts.get_or_default_cow(quota.clone()) += 1;
+        }
+
         let old = if is_empty {
             self.by_name.remove_cow(name)
         } else {
             self.digest = self.digest.wrapping_add(new.digest(name));
             self.by_name.insert_cow(name.clone(), Arc::new(new))
         };
-        self.digest = self.digest.wrapping_sub(old.map_or(0, |old| old.digest(name)));
+        if let Some(old) = old {
+            self.digest = self.digest.wrapping_sub(old.digest(name));
+            old.limits.keys().for_each(|quota| self.uncount_limit(quota));
+        }
 
         match &key.tenant {
             Some(tenant) if is_empty => self.by_tenant.remove(tenant, name),
@@ -148,11 +157,24 @@ impl SettingsTable {
             None => {}
         }
     }
+
+    fn uncount_limit(&mut self, quota: &QuotaName) {
+        let count = self.limit_counts.get_mut_cow(quota).expect("every stored limit is counted");
+        *count -= 1;
+        if *count == 0 {
+            self.limit_counts.remove_cow(quota);
+        }
+    }
 }
 
 impl Keyring {
     pub fn settings(&self, name: &KeyName) -> Option<&Arc<KeySettings>> {
         self.settings.by_name.get(name)
+    }
+
+    /// Whether any key has a limit under this quota's name.
+    pub(crate) fn has_limits_for(&self, quota: &Quota) -> bool {
+        self.settings.limit_counts.get(quota.original_name()).is_some()
     }
 
     /// The keys that have settings, by name.
