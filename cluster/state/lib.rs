@@ -13,6 +13,7 @@
 //! | `tenant_index` | the tenants' settings by hash |
 //! | `tenant_limits` | applies the tenants' settings to the ledger and the accounts |
 //! | `plan_references` | lets the ledger refer to plans and records instead of copying their limits |
+//! | `quota_renames` | rewrites the records that have a limit for a renamed quota |
 //! | `key_limits` | does the same for the limits of API keys |
 //! | `scheduled_changes` | applies the tenants' scheduled changes when they are due |
 //! | [`snapshot`] | the whole state as plain data, in parts of bounded size |
@@ -58,6 +59,7 @@ pub mod perfect_bucket;
 pub mod pipeline;
 mod plan_references;
 pub mod proposal;
+mod quota_renames;
 mod records;
 pub mod replica;
 pub mod revisions;
@@ -278,6 +280,8 @@ impl State {
 
         // Scheduled tenant changes become due when the calendar moves.
         let scheduled_items = self.apply_scheduled_changes(index, stamped);
+        let changes_calendar = stamped.accounts.as_ref().is_some_and(|change| change.calendar.is_some());
+        let renamed_items = if changes_calendar { self.continue_renames(index) } else { 0 };
 
         let sessions = stamped.registers.iter().map(|register| self.ledger.register(register)).collect();
         self.count_nodes();
@@ -290,7 +294,7 @@ impl State {
             stamped.tenants.as_ref().map_or(0, |change| TENANT_CHANGE_SWEEP_ITEMS + change.ids().len());
         let key_items =
             stamped.draws.item_count() + stamped.batches.iter().map(Batch::item_count).sum::<usize>();
-        self.ledger.sweep(tenant_items + scheduled_items + key_items);
+        self.ledger.sweep(tenant_items + scheduled_items + renamed_items + key_items);
 
         StampedOutcome { document, tenants, accounts, sessions, batches }
     }
@@ -358,15 +362,7 @@ impl State {
 
         // Tenant records refer to quotas by name, so they follow a rename before the limits are computed.
         let previous = self.configuration().cloned();
-        let renamed = previous
-            .as_ref()
-            .and_then(|previous| self.tenants().with_renamed_quotas(previous, &document, self.accounts()));
-        let mut rewritten = Vec::new();
-        if let Some((mut tenants, ids)) = renamed {
-            rewritten = ids;
-            tenants.changed_at = index;
-            self.records.tenants = Arc::new(tenants);
-        }
+        let rewritten = self.follow_renamed_quotas(index, &document);
         let protocol = self.protocol();
         let revision = self.revisions.push(change, document, self.ledger.cluster_time(), protocol);
         Arc::make_mut(&mut self.records.contracts).retain(&self.revisions);

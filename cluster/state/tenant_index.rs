@@ -12,30 +12,33 @@ use config::ids::TenantId;
 use crate::State;
 use crate::key::tenant_hash;
 use crate::paged::Paged;
-use crate::tenants::{TenantRecord, Tenants};
+use crate::tenants::{PendingRenames, TenantRecord, Tenants};
 
 /// A million tenants give about 60 per page.
 const PAGES: usize = 1 << 14;
 
 /// Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct TenantIndex(Arc<Paged<u64, Arc<TenantRecord>>>);
+pub(crate) struct TenantIndex {
+    by_hash: Arc<Paged<u64, Arc<TenantRecord>>>,
+    pub pending_renames: PendingRenames,
+}
 
 impl Default for TenantIndex {
     fn default() -> Self {
-        Self(Arc::new(Paged::new(PAGES)))
+        Self { by_hash: Arc::new(Paged::new(PAGES)), pending_renames: PendingRenames::default() }
     }
 }
 
 impl TenantIndex {
     /// The tenant's record, or else its entry of the configuration in the form of a record.
     pub fn get(&self, hash: u64) -> Option<&Arc<TenantRecord>> {
-        self.0.get(&hash)
+        self.by_hash.get(&hash)
     }
 
     /// The tenants that follow the hash `after`, in an order that never changes.
     pub fn after(&self, after: Option<u64>) -> impl Iterator<Item = &(u64, Arc<TenantRecord>)> {
-        self.0.iter_after(after)
+        self.by_hash.iter_after(after)
     }
 
     pub fn set(&mut self, hash: u64, record: Option<Arc<TenantRecord>>) {
@@ -44,7 +47,7 @@ impl TenantIndex {
             return;
         }
 
-        let by_hash = Arc::make_mut(&mut self.0);
+        let by_hash = Arc::make_mut(&mut self.by_hash);
         match record {
             Some(record) => by_hash.set(hash, record),
             None => by_hash.remove(&hash),
@@ -54,12 +57,12 @@ impl TenantIndex {
     /// The hashes of the tenants whose settings differ in `other`. If one index was derived from the other,
     /// the cost is proportional to their number.
     pub fn differences(&self, other: &Self) -> Vec<u64> {
-        self.0.differences(&other.0)
+        self.by_hash.differences(&other.by_hash)
     }
 
     /// A fast check that no version between the two has changed this tenant. It may return false negatives.
     pub fn shares_tenant_with(&self, other: &Self, hash: u64) -> bool {
-        self.0.shares_page(&other.0, &hash)
+        self.by_hash.shares_page(&other.by_hash, &hash)
     }
 }
 
@@ -81,6 +84,7 @@ impl State {
         let Some(secret) = self.secret() else { return };
         let document = self.configuration().cloned();
 
+        self.tenant_index.pending_renames = self.tenants().pending_renames.clone();
         for id in ids {
             let settings = settings(&self.records.tenants, document.as_deref(), id);
             self.tenant_index.set(tenant_hash(&secret, id.as_str()), settings);

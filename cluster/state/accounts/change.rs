@@ -27,7 +27,8 @@ pub enum CalendarChange {
     Advance(Minute),
     /// An operator repairs a calendar that ran ahead. Ignored unless it is earlier than the calendar.
     SetBack(Minute),
-    /// From protocol 11: the calendar stays, and the next part of the due tenant changes is applied.
+    /// From protocol 11: the calendar stays, and the next part of the due tenant changes and of the renames
+    /// is applied.
     CatchUp,
 }
 

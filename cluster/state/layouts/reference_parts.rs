@@ -21,8 +21,9 @@ use crate::tenants::{TenantRecord, TenantsChange};
 /// A part of one table. The parts of the newest table come first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReferencePartV1 {
-    /// The table has references, and its quotas have these names. It precedes the table's other parts.
-    Names(Vec<(LimitId, QuotaName)>),
+    /// The table has references: the names of its quotas, and the pending renames. It precedes the table's
+    /// other parts.
+    Names(Vec<(LimitId, QuotaName)>, Vec<(QuotaName, QuotaName)>),
     /// The quotas that list the limits of API keys, as canonical JSON, if they differ in the next table.
     KeyQuotas(Vec<(LimitId, String)>),
     /// The settings of a few tenants, by hash, that differ in the next table.
@@ -64,7 +65,7 @@ fn table_parts<'a>(table: &'a Table, next: Option<&'a Table>) -> impl Iterator<I
         let keys = references.key_tenants.differences(&next.key_tenants).into_iter();
         let keys = keys.map(|key| (key, references.key_tenants.get(key)));
 
-        std::iter::once(ReferencePartV1::Names(names))
+        std::iter::once(ReferencePartV1::Names(names, references.tenants.pending_renames.to_vec()))
             .chain(key_quotas.map(ReferencePartV1::KeyQuotas))
             .chain(in_parts(tenants, TenantsChange::TENANTS_MAX).map(ReferencePartV1::Tenants))
             .chain(in_parts(keys, PART_MAX).map(ReferencePartV1::KeyTenants))
@@ -84,7 +85,10 @@ pub(crate) fn restore(
 
     for (table, part) in parts {
         match part {
-            ReferencePartV1::Names(names) => references.names = Arc::new(names.into_iter().collect()),
+            ReferencePartV1::Names(names, renames) => {
+                references.names = Arc::new(names.into_iter().collect());
+                references.tenants.pending_renames = renames.into_iter().collect();
+            }
             ReferencePartV1::KeyQuotas(quotas) => {
                 let parsed = quotas.into_iter().map(|(id, json)| Ok((id, serde_json::from_str(&json)?)));
                 references.key_quotas = Arc::new(parsed.collect::<serde_json::Result<_>>()?);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use config::ids::{KeyName, NodeName, TenantId};
+use config::ids::{KeyName, NodeName, QuotaName, TenantId};
 use serde::{Deserialize, Serialize};
 use world::UnixMs;
 
@@ -135,6 +135,8 @@ pub enum PartV1 {
     PeriodEndPass(PeriodEndPass),
     /// From protocol 11: how the limit table of this number refers to the tenants' records.
     References(Revision, ReferencePartV1),
+    /// From protocol 11: old names of quotas that some tenant records still have, with the new ones.
+    PendingRenames(Vec<(QuotaName, QuotaName)>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -117,7 +117,7 @@ impl AccountQueue {
             Some(minute) if accounts.needs_calendar() && minute > calendar => {
                 Some(CalendarChange::Advance(minute))
             }
-            _ if state.has_schedule_backlog() => Some(CalendarChange::CatchUp),
+            _ if state.has_schedule_backlog() || state.has_rename_backlog() => Some(CalendarChange::CatchUp),
             _ => None,
         };
         if matches!(self.advance, Some(CalendarChange::Advance(_))) {

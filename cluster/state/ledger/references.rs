@@ -75,7 +75,10 @@ impl References {
 
     pub fn settings(&self, quota: &QuotaName, tenant: u64) -> TenantSettings<'_> {
         match self.tenants.get(tenant) {
-            Some(record) => TenantSettings { own: record.limit(quota), plan: record.plan.as_ref() },
+            Some(record) => {
+                let own = self.tenants.pending_renames.limit(record, quota);
+                TenantSettings { own, plan: record.plan.as_ref() }
+            }
             None => TenantSettings::default(),
         }
     }

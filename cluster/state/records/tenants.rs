@@ -6,6 +6,7 @@
 mod closure;
 mod effective;
 mod index;
+mod pending_renames;
 mod rename;
 mod status;
 mod timetable;
@@ -24,6 +25,7 @@ pub use self::closure::PeriodClosure;
 pub use self::effective::EffectiveTenant;
 use self::index::RecordIndex;
 pub use self::index::{TenantGroups, TenantReferences};
+pub(crate) use self::pending_renames::PendingRenames;
 pub use self::status::{ScheduledChange, Suspension, TenantStatus};
 use self::timetable::Timetable;
 pub use self::timetable::{PeriodEndPass, Slot};
@@ -261,6 +263,7 @@ pub struct Tenants {
     status_count: usize,
     timetable: Timetable,
     pub(crate) period_end_pass: Option<PeriodEndPass>,
+    pub(crate) pending_renames: PendingRenames,
     index: RecordIndex,
     /// The records with a limit of `unlimited`.
     unlimited_count: usize,
@@ -278,6 +281,7 @@ impl Default for Tenants {
             status_count: 0,
             timetable: Timetable::default(),
             period_end_pass: None,
+            pending_renames: PendingRenames::default(),
             index: RecordIndex::default(),
             unlimited_count: 0,
             digest: 0,
@@ -410,7 +414,7 @@ impl Record for Tenants {
     fn digest(&self, into: &mut Digester) {
         if self.changed_at > 0 {
             into.number(self.changed_at).number(self.count as u64).number(self.digest);
-            into.unless_default(&self.period_end_pass);
+            into.unless_default(&self.period_end_pass).unless_default(&self.pending_renames.to_vec());
         }
     }
 
@@ -427,12 +431,19 @@ impl Record for Tenants {
             }
         });
         let statuses = in_parts(self.statuses().cloned(), PART_MAX).map(PartV1::TenantStatuses);
-        Box::new(records.chain(statuses).chain(self.period_end_pass.clone().map(PartV1::PeriodEndPass)))
+        let period_end_pass = self.period_end_pass.clone().map(PartV1::PeriodEndPass);
+        let renames =
+            in_parts(self.pending_renames.to_vec().into_iter(), PART_MAX).map(PartV1::PendingRenames);
+        Box::new(records.chain(statuses).chain(period_end_pass).chain(renames))
     }
 
     fn restore(&mut self, part: PartV1) -> Option<PartV1> {
         if let PartV1::PeriodEndPass(pass) = part {
             self.period_end_pass = Some(pass);
+            return None;
+        }
+        if let PartV1::PendingRenames(renames) = part {
+            self.pending_renames = self.pending_renames.to_vec().into_iter().chain(renames).collect();
             return None;
         }
         if let PartV1::TenantStatuses(statuses) = part {

@@ -34,7 +34,7 @@ pub async fn get(
     Ok(Json(TenantDetails {
         tenant,
         version: context.view.tenants.version(&context.document, &id),
-        record: context.view.tenants.get(&id).map(|record| record.as_ref().into()),
+        record: context.view.tenants.renamed(&id).map(|record| record.as_ref().into()),
         configured: context.document.tenant(&id).map(|entry| (&TenantRecord::from(entry.clone())).into()),
         effective: effective.collect(),
         status: status(&context, &id),
@@ -52,7 +52,7 @@ pub(super) fn page(context: &TenantContext, query: &TenantQuery) -> TenantList {
     let mut records = BTreeMap::new();
     let mut statuses = BTreeMap::new();
     for id in ids.into_iter().take(page_size) {
-        if let Some(record) = tenants.get(id) {
+        if let Some(record) = tenants.renamed(id) {
             records.insert(id.to_string(), record.as_ref().into());
         }
         if query.statuses {
@@ -103,7 +103,8 @@ fn matching_ids<'c>(
 
 pub(super) fn status(context: &TenantContext, id: &TenantId) -> TenantStatus {
     let tenants = &context.view.tenants;
-    let limits = tenants.get(id).into_iter().flat_map(|record| record.all_limits());
+    let record = tenants.renamed(id);
+    let limits = record.iter().flat_map(|record| record.all_limits());
     let ignored = limits.filter(|(quota, limit)| context.is_ignored(quota, *limit));
     TenantStatus {
         suspended: tenants

@@ -182,9 +182,9 @@ impl Bench {
         self.measure(name, &self.large.accounts_entry(Some(change), Vec::new()));
     }
 
-    /// Applies the entries that the leader writes until no scheduled change is due.
+    /// Applies the entries that the leader writes until no scheduled change is due, and all records follow a rename.
     fn measure_backlog(&mut self, name: &'static str) {
-        while self.large.state.has_schedule_backlog() {
+        while self.large.state.has_schedule_backlog() || self.large.state.has_rename_backlog() {
             self.measure_calendar(name, CalendarChange::CatchUp);
         }
     }

@@ -5,13 +5,13 @@ use config::ids::{ModelName, TenantId};
 use config::period::BillingAnchor;
 use config::quota::{KeyPart, LimitValue, Plan, Quota, Tenant};
 
-use super::{TenantRecord, Tenants};
+use super::{PendingRenames, TenantRecord, Tenants};
 use crate::keyring::KeySettings;
 
 /// The settings that apply to one tenant. The default is a tenant without a record or an entry.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EffectiveTenant<'a> {
-    record: Option<&'a TenantRecord>,
+    record: Option<(&'a TenantRecord, &'a PendingRenames)>,
     /// `None` if there is a record, which replaces the whole entry.
     entry: Option<&'a Tenant>,
     plan: Option<&'a Plan>,
@@ -24,6 +24,7 @@ impl Tenants {
         let record = self.get(id).map(AsRef::as_ref);
         let entry = if record.is_some() { None } else { document.tenant(id) };
         let plan = record.map_or_else(|| entry?.plan.as_ref(), |record: &TenantRecord| record.plan.as_ref());
+        let record = record.map(|record| (record, &self.pending_renames));
         EffectiveTenant { record, entry, plan: plan.and_then(|name| document.plan(name)), key: None }
     }
 }
@@ -55,7 +56,7 @@ impl<'a> EffectiveTenant<'a> {
     /// The tenant's own limit and its plan's, in this order.
     fn limits(&self, quota: &Quota) -> impl Iterator<Item = LimitValue> {
         let own = match self.record {
-            Some(record) => record.limit(&quota.name),
+            Some((record, renames)) => renames.limit(record, &quota.name),
             None => self.entry.and_then(|entry| entry.limits.get(&quota.name).copied()),
         };
         let of_plan = self.plan.and_then(|plan| plan.limits.get(&quota.name).copied());
@@ -71,7 +72,7 @@ impl<'a> EffectiveTenant<'a> {
 
     /// It applies only to quotas whose key includes the tenant.
     pub fn billing_anchor(&self) -> Option<BillingAnchor> {
-        self.record.map_or_else(|| self.entry?.billing_anchor, |record| record.billing_anchor)
+        self.record.map_or_else(|| self.entry?.billing_anchor, |(record, _)| record.billing_anchor)
     }
 
     /// The `models` that lack `model`, and their plan. Without a plan, they are those of the API key.

@@ -123,7 +123,7 @@ impl Tenants {
             status.scheduled.get_or_insert(change);
         }
         if let Some(change) = status.scheduled.take_if(|change| change.at <= minute) {
-            let before = self.get(id).cloned();
+            let before = self.renamed(id);
             self.put(change.update.merge(self, document));
             status.undo = may_be_set_back.then_some((change, before));
         }

@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
 use config::ids::{QuotaName, TenantId};
@@ -123,8 +124,8 @@ impl Tenants {
 
     /// The tenant's record, or else its entry in `document`, or else an empty record.
     pub fn settings(&self, document: &GatewayConfiguration, id: &TenantId) -> TenantRecord {
-        match (self.get(id), document.tenant(id)) {
-            (Some(record), _) => TenantRecord::clone(record),
+        match (self.renamed(id), document.tenant(id)) {
+            (Some(record), _) => Arc::unwrap_or_clone(record),
             (None, Some(entry)) => entry.clone().into(),
             (None, None) => TenantRecord::new(id.clone(), None, Vec::new()),
         }
