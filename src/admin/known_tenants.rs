@@ -1,15 +1,20 @@
 //! Detects misspelled tenants and clients. They need no record, so an unknown one is a warning and not an
 //! error.
 //!
-//! The search for a similar name visits all API keys and accounts, so it belongs on a blocking thread.
+//! The search for a similar name takes milliseconds, and a look-up by usage can visit all accounts, so both
+//! belong on a blocking thread.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use config::ids::{KeyName, TenantId};
-use config::reader::nearest;
+use config::quota::KeyPart;
 use state::accounts::{Accounts, Label, UsageRow};
+use state::ids::Key;
 use state::key::tenant_hash;
+use state::keyring::ApiKey;
 use state::view::View;
+
+use crate::similar_names::{COMPARED_MAX, case_spellings, similar, spellings};
 
 /// Every place that names tenants and clients.
 #[derive(Clone, Copy)]
@@ -27,18 +32,73 @@ impl<'a> KnownTenants<'a> {
             || self.accounts.usage_of_tenant(hash_of(self.view, tenant), None).any(|row| has_requests(&row))
     }
 
-    /// With repetitions.
-    fn ids(self) -> impl Iterator<Item = &'a str> {
-        let recorded = self.view.tenants.all().map(|record| &record.id);
+    /// Up to [`COMPARED_MAX`] from each table, with repetitions.
+    fn first_ids(self) -> impl Iterator<Item = &'a str> {
+        let recorded = self.view.tenants.all().take(COMPARED_MAX).map(|record| &record.id);
         let configured = self.view.configuration.iter().flat_map(|it| &it.tenants).map(|it| &it.id);
-        let with_keys = self.view.keyring.keys().filter_map(|key| key.tenant.as_ref());
+        let with_keys = self.first_keys().filter_map(|key| key.tenant.as_ref());
         let named = recorded.chain(configured).chain(with_keys).chain(self.recent);
-        named.map(TenantId::as_str).chain(self.accounts.labels().filter_map(Label::tenant))
+        named.map(TenantId::as_str).chain(self.first_labels().filter_map(Label::tenant))
+    }
+
+    fn first_keys(self) -> impl Iterator<Item = &'a ApiKey> {
+        self.view.keyring.keys().take(COMPARED_MAX).map(|key| &**key)
+    }
+
+    fn first_labels(self) -> impl Iterator<Item = &'a Label> {
+        self.accounts.labels().take(COMPARED_MAX)
+    }
+
+    /// Whether a table has more names than are compared.
+    fn is_large(self) -> bool {
+        self.view.tenants.count() > COMPARED_MAX
+            || self.view.keyring.keys().nth(COMPARED_MAX).is_some()
+            || self.accounts.labels().nth(COMPARED_MAX).is_some()
+    }
+
+    /// Whether a look-up without a search finds the tenant.
+    fn is_indexed(self, id: &str) -> bool {
+        let Ok(tenant) = TenantId::parse(id) else { return false };
+        if is_declared(self.view, &tenant) {
+            return true;
+        }
+
+        let hash = hash_of(self.view, &tenant);
+        let by_tenant = self.accounts.quotas().filter(|(_, quota)| quota.key == [KeyPart::Tenant]);
+        let mut keys = by_tenant.map(|(limit, _)| Key { limit, tenant: hash, value: hash });
+        keys.any(|key| self.accounts.usage_of_key(key).next().is_some())
+    }
+
+    /// The spellings of `name` that exist, if comparing the first names could miss them.
+    fn existing_spellings(self, name: &str, exists: impl Fn(&str) -> bool) -> Vec<String> {
+        let mut found = if self.is_large() { spellings(name) } else { Vec::new() };
+        found.retain(|spelling| exists(spelling));
+        found
+    }
+
+    /// The nearest of the tenants that `is_candidate` selects.
+    fn nearest_tenant(self, tenant: &TenantId, is_candidate: impl Fn(&str) -> bool) -> Option<String> {
+        let spellings = self.existing_spellings(tenant.as_str(), |id| self.is_indexed(id));
+        let mut ids: Vec<&str> = self.first_ids().collect();
+        ids.extend(spellings.iter().map(String::as_str));
+        similar(tenant.as_str(), ids.into_iter().filter(|id| is_candidate(id)))
     }
 
     /// Such as ``did you mean `acme`?``.
     pub fn similar_to(self, tenant: &TenantId) -> Option<String> {
-        similar(tenant.as_str(), self.ids())
+        self.nearest_tenant(tenant, |_| true)
+    }
+
+    /// Like [`Self::similar_to`], for the name of an API key.
+    pub fn similar_key(self, name: &KeyName) -> Option<String> {
+        let spellings = self.existing_spellings(name.as_str(), |name| self.key(name).is_some());
+        let mut names: Vec<&str> = self.first_keys().map(|key| key.name.as_str()).collect();
+        names.extend(spellings.iter().map(String::as_str));
+        similar(name.as_str(), names.into_iter())
+    }
+
+    fn key(self, name: &str) -> Option<&'a ApiKey> {
+        Some(self.view.keyring.key(&KeyName::parse(name).ok()?)?)
     }
 
     /// The warning for a tenant that should exist, and does not.
@@ -55,22 +115,35 @@ impl<'a> KnownTenants<'a> {
         fn without_digits(id: &str) -> impl Iterator<Item = u8> {
             id.bytes().filter(|byte| !byte.is_ascii_digit())
         }
-        let others = self.ids().filter(|id| without_digits(id).ne(without_digits(tenant.as_str())));
-        let hint = similar(tenant.as_str(), others)?;
+        let hint =
+            self.nearest_tenant(tenant, |id| without_digits(id).ne(without_digits(tenant.as_str())))?;
         Some(format!("Tenant {tenant} is new: it had no API key, record or usage; {hint}"))
     }
 
     /// A warning if new tenants differ from known ones only in case. An import has too many for a search by
     /// edit distance.
     pub fn case_mismatches(self, imported: &[String]) -> Option<String> {
-        let new = imported.iter().filter(|id| TenantId::parse(id).is_ok_and(|id| !self.contains(&id)));
-        let new: BTreeMap<String, &String> = new.map(|id| (id.to_lowercase(), id)).collect();
-        if new.is_empty() {
-            return None;
+        let mut by_lower_case = BTreeMap::<String, BTreeSet<&str>>::new();
+        for id in imported {
+            by_lower_case.entry(id.to_lowercase()).or_default().insert(id);
         }
 
-        let pairs = self.ids().filter_map(|known| Some((new.get(&known.to_lowercase())?.as_str(), known)));
-        let pairs: BTreeSet<_> = pairs.filter(|(new, known)| new != known).collect();
+        let mut spellings = Vec::new();
+        if self.is_large() {
+            spellings
+                .extend(imported.iter().flat_map(|id| case_spellings(id)).filter(|id| self.is_indexed(id)));
+        }
+        let mut known_ids: Vec<&str> = self.first_ids().collect();
+        known_ids.extend(spellings.iter().map(String::as_str));
+
+        let mut pairs = BTreeSet::new();
+        for known in known_ids {
+            let alike = by_lower_case.get(&known.to_lowercase()).into_iter().flatten();
+            pairs.extend(alike.filter(|id| **id != known).map(|id| (*id, known)));
+        }
+        // This comes last, because it can search the accounts.
+        pairs.retain(|(id, _)| TenantId::parse(id).is_ok_and(|id| !self.contains(&id)));
+
         let (new, known) = pairs.first()?;
         Some(format!(
             "{} new tenant(s) differ from a known one only in case, such as {new} from {known}. Tenant IDs \
@@ -82,22 +155,33 @@ impl<'a> KnownTenants<'a> {
     /// A warning, if the client has neither an API key nor usage, under `tenant` if that is given.
     pub fn unknown_client(self, tenant: Option<&TenantId>, client: &str) -> Option<String> {
         let is_of_tenant = |other: Option<&str>| tenant.is_none_or(|tenant| Some(tenant.as_str()) == other);
-        let key = KeyName::parse(client).ok().and_then(|name| self.view.keyring.key(&name));
-        let is_its_usage = |row: UsageRow| row.label.client() == Some(client) && has_requests(&row);
-        let has_usage = || match tenant {
-            Some(tenant) => self.accounts.usage_of_tenant(hash_of(self.view, tenant), None).any(is_its_usage),
-            None => self.accounts.usage(None).any(is_its_usage),
-        };
-        if key.is_some_and(|key| is_of_tenant(key.tenant.as_ref().map(TenantId::as_str))) || has_usage() {
+        let is_own_key = |key: &ApiKey| is_of_tenant(key.tenant.as_ref().map(TenantId::as_str));
+        let has_key = |name: &str| self.key(name).is_some_and(is_own_key);
+        if has_key(client) || self.has_client_usage(tenant, client) {
             return None;
         }
 
-        let keys =
-            self.view.keyring.keys().filter(|key| is_of_tenant(key.tenant.as_ref().map(TenantId::as_str)));
-        let labels = self.accounts.labels().filter(|label| is_of_tenant(label.tenant()));
-        let hint = similar(client, keys.map(|key| key.name.as_str()).chain(labels.filter_map(Label::client)));
+        let spellings = self.existing_spellings(client, has_key);
+        let mut names: Vec<&str> = spellings.iter().map(String::as_str).collect();
+        names.extend(self.first_keys().filter(|key| is_own_key(key)).map(|key| key.name.as_str()));
+        names.extend(
+            self.first_labels().filter(|label| is_of_tenant(label.tenant())).filter_map(Label::client),
+        );
+        let hint = similar(client, names.into_iter());
         let owner = tenant.map(|tenant| format!(" of tenant {tenant}")).unwrap_or_default();
         Some(format!("Client {client}{owner} is unknown: it has no API key or usage{}", end(hint)))
+    }
+
+    fn has_client_usage(self, tenant: Option<&TenantId>, client: &str) -> bool {
+        let is_its_usage = |row: UsageRow| row.label.client() == Some(client) && has_requests(&row);
+        match tenant {
+            Some(tenant) => self.accounts.usage_of_tenant(hash_of(self.view, tenant), None).any(is_its_usage),
+            // Labels are much cheaper to read than rows.
+            None => {
+                self.accounts.labels().any(|label| label.client() == Some(client))
+                    && self.accounts.usage(None).any(is_its_usage)
+            }
+        }
     }
 }
 
@@ -116,22 +200,6 @@ pub fn hash_of(view: &View, tenant: &TenantId) -> u64 {
 /// A grant to a misspelled name opens an account too, so only requests prove that a key exists.
 fn has_requests(row: &UsageRow) -> bool {
     [row.used, row.overage, row.lost, row.reserved] != [0; 4]
-}
-
-/// Like [`nearest`], for hundreds of thousands of names. Counting characters is much cheaper than an edit
-/// distance, and rules out nearly all of them.
-pub fn similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<String> {
-    /// `nearest` allows three edits, and each changes two counts at most.
-    const DIFFERENCE_MAX: u32 = 6;
-    let counts = |text: &str| {
-        let mut counts = [0_u32; 64];
-        text.chars().for_each(|char| counts[char.to_ascii_lowercase() as usize % 64] += 1);
-        counts
-    };
-
-    let own = counts(name);
-    let difference = |other: &str| own.iter().zip(counts(other)).map(|(a, b)| a.abs_diff(b)).sum::<u32>();
-    nearest(name, known.filter(|other| *other != name && difference(other) <= DIFFERENCE_MAX))
 }
 
 /// The end of a warning's sentence.
@@ -167,5 +235,20 @@ mod tests {
 
         let warning = known.case_mismatches(&["acme", "ACME", "umbrella"].map(str::to_owned));
         assert!(warning.expect("a warning").starts_with("1 new tenant(s)"));
+    }
+
+    #[test]
+    fn a_near_match_is_named_even_if_it_is_not_among_the_compared_tenants() {
+        let mut cluster = TestCluster::new("");
+        cluster.add_tenants((0..COMPARED_MAX + 10).map(|number| format!("shop-{number}")));
+        let known = KnownTenants { view: &cluster.view, accounts: cluster.accounts(), recent: &[] };
+        let last = cluster.view.tenants.all().last().expect("a record").id.as_str();
+        assert!(known.first_ids().all(|id| id != last));
+
+        let warning = known.unknown(&id(&last.replace("shop", "shpo")));
+        assert!(warning.ends_with(&format!("did you mean `{last}`?")), "{warning}");
+
+        let warning = known.case_mismatches(&[last.to_uppercase(), last.to_owned()]).expect("a warning");
+        assert!(warning.starts_with("1 new tenant(s)") && warning.contains(last), "{warning}");
     }
 }

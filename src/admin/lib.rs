@@ -36,6 +36,7 @@ mod revocations;
 mod route;
 mod routes;
 mod server;
+mod similar_names;
 mod stale_nodes;
 mod status;
 mod tenants;

@@ -21,9 +21,10 @@ use config::yaml;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::known_tenants::{KnownTenants, end, is_declared, similar};
+use super::known_tenants::{KnownTenants, end, is_declared};
 use super::offload::Lane;
 use super::rejection::AdminRejection;
+use super::similar_names::similar;
 use super::{AdminState, routes};
 
 /// The names in one request. An invalid one is left out, because the handler rejects it.
@@ -189,7 +190,7 @@ impl Requested {
     /// `None` if the name in the path is known, so that it does not explain an error.
     fn nearest_name(&self, known: KnownTenants<'_>) -> Option<String> {
         if let Some(key) = self.key.as_ref().filter(|key| known.view.keyring.key(key).is_none()) {
-            return similar(key.as_str(), known.view.keyring.keys().map(|key| key.name.as_str()));
+            return known.similar_key(key);
         }
         known.similar_to(self.tenant.as_ref().filter(|tenant| !known.contains(tenant))?)
     }

@@ -1,6 +1,6 @@
 //! The replicated state of a cluster with one node, for tests of the code that reads accounts.
 
-use config::ids::NodeName;
+use config::ids::{NodeName, TenantId};
 use config::protocol::Feature;
 use state::State;
 use state::accounts::{
@@ -11,6 +11,7 @@ use state::command::{Command, ConfigChange, Member, Stamped};
 use state::ids::{ClusterTime, Key, RaftId};
 use state::key::tenant_hash;
 use state::secret::SecretKey;
+use state::tenants::{TenantRecord, TenantsChange};
 use state::view::{View, ViewMember};
 
 const SECRET: [u8; 16] = [7; 16];
@@ -27,6 +28,19 @@ pub struct TestCluster {
 fn noon(date: &str) -> Minute {
     let time: jiff::Timestamp = format!("{date}T12:00Z").parse().expect("a date");
     Minute::try_from(time.as_second() / 60).expect("after 1970")
+}
+
+fn empty_entry() -> Stamped {
+    Stamped {
+        term: 1,
+        stamp: ClusterTime(0),
+        document: None,
+        tenants: None,
+        accounts: None,
+        registers: Vec::new(),
+        batches: Vec::new(),
+        draws: Default::default(),
+    }
 }
 
 impl TestCluster {
@@ -58,6 +72,15 @@ impl TestCluster {
             None,
         );
         self.view.configuration = Some(parsed.value.into());
+    }
+
+    /// Creates records without settings.
+    pub fn add_tenants(&mut self, ids: impl Iterator<Item = String>) {
+        let record = |id: String| TenantRecord::new(TenantId::parse(&id).expect("an ID"), None, Vec::new());
+        for change in TenantsChange::in_parts(ids.map(record).collect(), &SECRET) {
+            self.apply(&Command::Stamped(Stamped { tenants: Some(change), ..empty_entry() }));
+        }
+        self.view.tenants = self.state.tenants().clone();
     }
 
     /// Moves the calendar to noon on `date`, without a report of the node.
@@ -101,16 +124,7 @@ impl TestCluster {
     }
 
     fn stamp(&mut self, document: Option<ConfigChange>, accounts: Option<AccountsChange>) {
-        self.apply(&Command::Stamped(Stamped {
-            term: 1,
-            stamp: ClusterTime(0),
-            document,
-            tenants: None,
-            accounts,
-            registers: Vec::new(),
-            batches: Vec::new(),
-            draws: Default::default(),
-        }));
+        self.apply(&Command::Stamped(Stamped { document, accounts, ..empty_entry() }));
     }
 
     fn apply(&mut self, command: &Command) {
