@@ -57,13 +57,17 @@ pub fn run(replica: Replica, http: HttpClient) -> BoxFuture<'static, ()> {
                 _ = views.wait_for(|next| !next.is_leader || next.term != view.term) => Duration::ZERO,
                 idle = round(&replica, &http, &view) => idle,
             };
+
+            // A view that is held keeps its version of all tenants and keys in memory.
+            let inputs = |view: &View| (view.term, view.revision, view.certificates.changed_at());
+            let last_inputs = inputs(&view);
+            drop(view);
             http.world.clock.sleep(ROUND_INTERVAL).await;
 
             // Wait until more work is due, or until the inputs of the schedule change.
-            let inputs = |view: &View| (view.term, view.revision, view.certificates.changed_at());
             tokio::select! {
                 biased;
-                _ = views.wait_for(|next| inputs(next) != inputs(&view)) => {}
+                _ = views.wait_for(|next| inputs(next) != last_inputs) => {}
                 () = http.world.clock.sleep(idle.min(IDLE_MAX)) => {}
             }
         }

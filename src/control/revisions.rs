@@ -135,10 +135,13 @@ pub async fn supervise_trials(
             }
         }
 
+        // A view that is held keeps its version of all tenants and keys in memory.
+        let has_trial = view.trial.is_some();
+        drop(view);
         tokio::select! {
             // If the replica has stopped, its supervisor reports the cause.
             changed = views.changed() => if changed.is_err() { std::future::pending::<()>().await },
-            () = world.clock.sleep(CHECK_INTERVAL), if view.trial.is_some() => {}
+            () = world.clock.sleep(CHECK_INTERVAL), if has_trial => {}
         }
     }
 }

@@ -27,7 +27,7 @@ use router::charging::tenant_cache::TenantCache;
 use telemetry::Recorder;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{error, warn};
 use world::{BoxFuture, ThreadError};
 
@@ -35,6 +35,9 @@ use super::listener_manager::WorkerSockets;
 use super::replicated::ReplicatedStore;
 use super::services::Services;
 use super::worker_count;
+
+/// Well within the time for which the replica keeps a state that a snapshot has replaced.
+const TENANT_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {
@@ -101,6 +104,7 @@ async fn run(
         draining: JoinSet::new(),
         report: Some(report),
     };
+    let tenants = Arc::clone(&worker.gateway.services.tenants);
     let (supervisor, running) = Actor::spawn(None, WorkerActor, worker).await?;
     let drain_timeout = loop {
         tokio::select! {
@@ -117,6 +121,7 @@ async fn run(
             Ok(()) = configured.changed() => {
                 drop(supervisor.cast(Msg::Configure(configured.borrow_and_update().clone())));
             }
+            () = sleep(TENANT_REFRESH_INTERVAL) => tenants.refresh(),
         }
     };
     // From now on, the node opens no listener.

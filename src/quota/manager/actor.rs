@@ -413,6 +413,9 @@ async fn feed_views(myself: ActorRef<Msg>, mut views: watch::Receiver<Arc<View>>
             if myself.cast(Msg::ViewChanged(view)).is_err() {
                 return;
             }
+        } else {
+            // A view that is held keeps its version of all tenants and keys in memory.
+            drop(view);
         }
 
         if views.changed().await.is_err() {

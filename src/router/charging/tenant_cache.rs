@@ -49,6 +49,12 @@ impl TenantCache {
         Self(Mutex::new(cached))
     }
 
+    /// Releases outdated versions of the tenants and keys. Without it, an idle worker would keep them in
+    /// memory, and its next request would have to free them.
+    pub fn refresh(&self) {
+        self.0.lock().reload();
+    }
+
     pub fn suspension(&self, tenant: &TenantId) -> Option<Suspension> {
         self.current().records.suspension(tenant).cloned()
     }
