@@ -8,6 +8,7 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::meta::GET_METRICS;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::Next;
@@ -26,19 +27,20 @@ const WAIT_MAX: Duration = Duration::from_secs(20);
 
 type AnyResult = Box<dyn Any + Send>;
 
-/// Each lane has its own slots, so that a metrics scrape never waits for a large plan.
+/// Each lane has its own slots, so that a metrics scrape never waits for a large plan or a search.
 #[derive(Clone, Copy, Debug)]
 pub enum Lane {
     /// Parsing, checking and comparing configurations.
     Configuration,
-    /// Metrics and lists.
+    /// Lists and searches, which may visit all tenants, keys or accounts.
     Reports,
+    Metrics,
 }
 
 /// The slots of all lanes.
 pub struct Offload {
     domains: Arc<dyn Domains>,
-    lanes: [Arc<Semaphore>; 2],
+    lanes: [Arc<Semaphore>; 3],
 }
 
 /// The right to occupy one blocking thread.
@@ -49,7 +51,7 @@ pub struct Slot {
 
 impl Offload {
     pub fn new(domains: Arc<dyn Domains>) -> Self {
-        Self { domains, lanes: [(); 2].map(|()| Arc::new(Semaphore::new(SLOTS_PER_LANE))) }
+        Self { domains, lanes: [(); 3].map(|()| Arc::new(Semaphore::new(SLOTS_PER_LANE))) }
     }
 
     /// Waits for a free slot. Fails with 503 after [`WAIT_MAX`].
@@ -115,10 +117,13 @@ pub async fn reports(
     request: Request,
     next: Next,
 ) -> Result<Response, AdminRejection> {
-    if !routes::matched(&request).is_offloaded {
+    let operation = routes::matched(&request);
+    if !operation.is_offloaded {
         return Ok(next.run(request).await);
     }
-    Ok(admin.offload.slot(Lane::Reports).await?.start(next.run(request)).await)
+
+    let lane = if operation.id == GET_METRICS.description().id { Lane::Metrics } else { Lane::Reports };
+    Ok(admin.offload.slot(lane).await?.start(next.run(request)).await)
 }
 
 #[cfg(test)]

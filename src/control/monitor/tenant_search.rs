@@ -1,5 +1,6 @@
 //! Search for tenants. A tenant needs no record, so every place that names one is searched.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use api::monitoring::{TenantMatch, TenantMatches, TenantSearchQuery};
@@ -85,7 +86,9 @@ impl Matches {
             return Some(Rank::Start);
         }
 
-        let id = id.to_lowercase();
+        // Most IDs are in lower case already, and need no copy.
+        let is_lower_case = id.bytes().all(|byte| byte.is_ascii() && !byte.is_ascii_uppercase());
+        let id = if is_lower_case { Cow::Borrowed(id) } else { Cow::Owned(id.to_lowercase()) };
         Some(match id.find(&self.part)? {
             0 if id.len() == self.part.len() => Rank::Equal,
             0 => Rank::Start,

@@ -1,8 +1,8 @@
 //! What a change of the configuration takes from tenants: credit, usage, overage, past periods and their own
 //! settings.
 //!
-//! The figures come from this node's copy of the accounts and records. Only a change that affects accounts
-//! reads them.
+//! The figures come from this node's copy of the accounts and records. There can be millions, so each check
+//! first compares the configurations, and reads only what the change can affect.
 
 mod accounts;
 mod api_keys;
@@ -14,6 +14,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use config::gateway::GatewayConfiguration;
 use config::quota::Quota;
@@ -93,6 +94,11 @@ struct Comparison<'a> {
     accounts: &'a Accounts,
 }
 
+/// Whether the limits that tenants and API keys have for `old` mean the same in `new`.
+fn keeps_limits(old: &Quota, new: &Quota) -> bool {
+    old.kind() == new.kind() && old.key == new.key && old.unit == new.unit
+}
+
 fn by_id(configuration: &GatewayConfiguration) -> BTreeMap<LimitId, &Quota> {
     configuration.quotas.iter().map(|quota| (limit_id(quota), quota)).collect()
 }
@@ -104,7 +110,10 @@ fn counted(count: usize, noun: &str) -> String {
 /// Distinct tenants, and keys without a tenant. Displayed as `5 tenants (acme, globex, initech, …)`.
 #[derive(Default)]
 struct Affected {
-    tenants: BTreeSet<String>,
+    /// Hashes, which take less memory than a million names.
+    tenants: BTreeSet<u64>,
+    /// The lowest names.
+    named: BTreeSet<String>,
     other_keys: BTreeSet<u64>,
 }
 
@@ -112,7 +121,15 @@ impl Affected {
     const NAMED_MAX: usize = 3;
 
     fn add_tenant(&mut self, tenant: &str) {
-        self.tenants.insert(tenant.to_owned());
+        self.tenants.insert(BuildHasherDefault::<DefaultHasher>::default().hash_one(tenant));
+
+        if self.named.len() < Self::NAMED_MAX || self.named.last().is_some_and(|last| tenant < last.as_str())
+        {
+            self.named.insert(tenant.to_owned());
+        }
+        if self.named.len() > Self::NAMED_MAX {
+            self.named.pop_last();
+        }
     }
 
     fn add_row(&mut self, row: &UsageRow) {
@@ -129,9 +146,11 @@ impl Affected {
 
 impl fmt::Display for Affected {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let more = (self.tenants.len() > Self::NAMED_MAX).then_some("…");
-        let named: Vec<&str> =
-            self.tenants.iter().take(Self::NAMED_MAX).map(String::as_str).chain(more).collect();
+        let mut named: Vec<&str> = self.named.iter().map(String::as_str).collect();
+        if self.tenants.len() > named.len() {
+            named.push("…");
+        }
+
         let tenants = format!("{} ({})", counted(self.tenants.len(), "tenant"), named.join(", "));
         match self.other_keys.len() {
             0 => f.write_str(&tenants),

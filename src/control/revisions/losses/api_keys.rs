@@ -4,21 +4,31 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use config::gateway::GatewayConfiguration;
 use config::ids::{KeyName, ModelName};
+use config::quota::Quota;
 
-use super::{Affected, Comparison, counted};
+use super::{Affected, Comparison, counted, keeps_limits};
 
 pub(super) fn check(change: &Comparison<'_>, warnings: &mut Vec<String>) {
     let model_names = |config: &GatewayConfiguration| {
         config.models.iter().map(|model| model.name.clone()).collect::<BTreeSet<ModelName>>()
     };
     let removed_models = &model_names(change.before) - &model_names(change.after);
-    if change.before.quotas == change.after.quotas && removed_models.is_empty() {
+    let is_kept = |old: &Quota| {
+        change
+            .after
+            .quotas
+            .iter()
+            .any(|new| new.original_name() == old.original_name() && keeps_limits(old, new))
+    };
+    let changed_quotas: Vec<&Quota> =
+        change.before.quotas.iter().filter(|old| old.is_per_client() && !is_kept(old)).collect();
+    if changed_quotas.is_empty() && removed_models.is_empty() {
         return;
     }
 
     let mut effects = BTreeMap::<String, BTreeSet<&KeyName>>::new();
     for (key, settings) in change.keyring.keys_with_settings() {
-        for old in change.before.quotas.iter().filter(|old| settings.limit(old).is_some()) {
+        for old in changed_quotas.iter().filter(|old| settings.limit(old).is_some()) {
             let mut quotas = change.after.quotas.iter();
             let successor = quotas
                 .find(|new| new.original_name() == old.original_name() && settings.limit(new).is_some());

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use api::tenants::TenantImpactKind as Kind;
 use config::amount::Amount;
-use config::ids::{KeyName, TenantId};
+use config::gateway::GatewayConfiguration;
+use config::ids::{KeyName, PlanName, TenantId};
 use config::period::PeriodKind;
-use config::quota::{KeyPart, Quota};
+use config::quota::{KeyPart, LimitValue, Quota};
 use quota::named_key::API_KEY;
 use state::accounts::UsageRow;
 use state::ids::LimitId;
@@ -58,14 +59,22 @@ pub(super) fn check(change: &Comparison<'_>, losses: &mut Losses) {
 /// The calendar quotas in which an effective limit may change. A quota that returns to the configuration
 /// still has its accounts.
 fn candidates<'a>(change: &Comparison<'a>) -> BTreeMap<LimitId, &'a Quota> {
-    let changes_overrides =
-        change.before.plans != change.after.plans || change.before.tenants != change.after.tenants;
+    let changes_tenants = change.before.tenants != change.after.tenants;
     let mut quotas = change.new_quotas.clone();
-    quotas.retain(|id, quota| {
-        let changes_default = change.old_quotas.get(id).is_none_or(|old| old.limit != quota.limit);
-        quota.records_usage() && (changes_default || changes_overrides)
+    quotas.retain(|id, new| {
+        let Some(old) = change.old_quotas.get(id) else { return new.records_usage() };
+        let changes_plans = plan_limits(change.before, old).ne(plan_limits(change.after, new));
+        new.records_usage() && (old.limit != new.limit || changes_plans || changes_tenants)
     });
     quotas
+}
+
+/// The plans that set a limit in the quota.
+fn plan_limits<'a>(
+    configuration: &'a GatewayConfiguration,
+    quota: &'a Quota,
+) -> impl Iterator<Item = (&'a PlanName, &'a LimitValue)> {
+    configuration.plans.iter().filter_map(|plan| Some((&plan.name, plan.limits.get(&quota.name)?)))
 }
 
 /// The new limit of an API key that has its own.

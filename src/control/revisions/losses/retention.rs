@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use config::gateway::GatewayConfiguration;
 use config::period::PeriodKind;
 use config::quota::Quota;
-use state::accounts::{Accounts, Minute};
+use state::accounts::{AccountId, Accounts, Minute};
 use state::ids::LimitId;
 use state::key::limit_id;
 
@@ -41,16 +41,18 @@ fn reductions(quotas: &BTreeMap<LimitId, &Quota>, accounts: &Accounts) -> BTreeM
         }
     }
 
-    let ids: Vec<LimitId> = by_quota.keys().copied().collect();
-    if ids.is_empty() {
+    let ends: BTreeMap<_, _> = by_quota.iter().map(|(id, reduction)| (*id, reduction.ends.clone())).collect();
+    if ends.is_empty() {
         return by_quota;
     }
 
     // Count the rows whose periods are kept now, but would no longer be.
-    for row in accounts.usage_where(None, |id| ids.binary_search(&id.key.limit).is_ok()) {
-        if let Some(reduction) = by_quota.get_mut(&row.id.key.limit)
-            && row.bounds.end().is_some_and(|end| reduction.ends.contains(&end))
-        {
+    let expires = |id: AccountId| {
+        let Some(ends) = ends.get(&id.key.limit) else { return false };
+        accounts.bounds(id).end().is_some_and(|end| ends.contains(&end))
+    };
+    for row in accounts.usage_where(None, expires) {
+        if let Some(reduction) = by_quota.get_mut(&row.id.key.limit) {
             reduction.rows += 1;
             reduction.of.add_row(&row);
         }

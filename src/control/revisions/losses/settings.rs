@@ -6,7 +6,7 @@ use config::ids::QuotaName;
 use config::quota::{KeyPart, LimitValue, Quota, Tenant};
 use state::key::limit_id;
 
-use super::{Affected, Comparison};
+use super::{Affected, Comparison, keeps_limits};
 
 /// Each active quota by name, with the quota that takes over the limits that tenants have for it.
 type Successors<'a> = BTreeMap<&'a QuotaName, (&'a Quota, Option<&'a Quota>)>;
@@ -22,7 +22,10 @@ pub(super) fn check(change: &Comparison<'_>, warnings: &mut Vec<String>) {
         };
         successors.insert(&old.name, (*old, change.new_quotas.get(id).copied().or_else(namesake)));
     }
-    if change.before.quotas != change.after.quotas || change.before.plans != change.after.plans {
+
+    let changes_quota = successors.values().any(|(old, new)| new.is_none_or(|new| !keeps_limits(old, new)));
+    let removes_plan = change.before.plans.iter().any(|plan| change.after.plan(&plan.name).is_none());
+    if changes_quota || removes_plan {
         check_records(change, &successors, warnings);
     }
     if change.before.tenants != change.after.tenants {
