@@ -303,4 +303,16 @@ pub trait Domains: Send + Sync {
 
     /// The recommended number of data-plane threads, at least 1.
     fn parallelism(&self) -> u16;
+
+    /// The memory of the process that runs the threads, if that is known. This call blocks.
+    fn memory(&self) -> Option<ProcessMemory> {
+        None
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct ProcessMemory {
+    pub resident_bytes: u64,
+    /// The limit of the process's container, or the machine's memory if that is less.
+    pub limit_bytes: u64,
 }

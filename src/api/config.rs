@@ -347,6 +347,25 @@ pub struct ConfigPlan {
     pub warnings: Vec<String>,
     /// Up to 20 tenants whose changed limits would have no effect, because a tenant record overrides them.
     pub tenants_with_records: Vec<String>,
+    /// The memory that the change leads to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory: Option<MemoryPlan>,
+}
+
+/// The estimated memory of the replicated state, and the smallest memory limit of the nodes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct MemoryPlan {
+    /// The size of the state now.
+    pub state_bytes: u64,
+    /// Its size after the change, once all kept periods have filled for today's tenants and keys.
+    pub projected_state_bytes: u64,
+    /// The node with the smallest memory limit. Null if no node knows its limit.
+    pub node: Option<String>,
+    /// The memory that this node then needs while it receives a snapshot.
+    pub needed_bytes: Option<u64>,
+    /// The limit of this node's container, or else its machine's memory.
+    pub limit_bytes: Option<u64>,
 }
 
 /// A value that is added, removed or modified.

@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use api::config::{ChangeOptions, ConfigApplied, ConfigChange, ConfigPlan, ConfigSource};
+use api::config::{ChangeOptions, ConfigApplied, ConfigChange, ConfigPlan, ConfigSource, MemoryPlan};
 use api::contracts::OperationChange;
+use api::monitoring::show_mebibytes;
 use api::{Call, Reply};
 use gateway_io::os::signals;
 use http::StatusCode;
@@ -335,10 +336,11 @@ async fn plan(node: AdminAddress, args: &SourceArgs, format: Format) -> Result<E
 
 pub fn print_plan(format: Format, reply: &Reply<ConfigPlan>) -> Result<ExitCode, CommandError> {
     print_warnings(&reply.value.warnings);
+    let memory = reply.value.memory.as_ref().map(memory_lines).unwrap_or_default();
     print_reply(format, reply, |plan| match plan.changes.as_slice() {
-        [] => format!("No changes: the configuration matches revision {}.\n", plan.revision),
+        [] => format!("No changes: the configuration matches revision {}.\n{memory}", plan.revision),
         changes => format!(
-            "{}{}\n{}{}Dry run against revision {}: nothing was changed.\n",
+            "{}{}\n{}{}{memory}Dry run against revision {}: nothing was changed.\n",
             change_lines(changes),
             overridden_lines(&plan.tenants_with_records),
             operation_lines(&plan.operations),
@@ -351,6 +353,23 @@ pub fn print_plan(format: Format, reply: &Reply<ConfigPlan>) -> Result<ExitCode,
         ),
     })?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn memory_lines(memory: &MemoryPlan) -> String {
+    let mut text = format!(
+        "Memory: the replicated state takes about {} now, and {} once all kept periods have filled.\n",
+        show_mebibytes(memory.state_bytes),
+        show_mebibytes(memory.projected_state_bytes)
+    );
+    if let MemoryPlan { node: Some(node), needed_bytes: Some(needed), limit_bytes: Some(limit), .. } = memory
+    {
+        text += &format!(
+            "A node then needs {} to receive a snapshot. The smallest limit is {}, on {node}.\n",
+            show_mebibytes(*needed),
+            show_mebibytes(*limit)
+        );
+    }
+    text
 }
 
 fn deny_warnings(source: &ConfigSource, plan: &ConfigPlan) -> Result<(), ApplyError> {

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! acme       orders and renews certificates
+//! memory     estimates the memory of the replicated state
 //! provider   calls identity providers: discovery, JWKS, introspection
 //! revisions  rolls back trials and canaries; resolves renamed quotas, and finds what a change would lose
 //! metrics    the Prometheus exposition
@@ -12,6 +13,7 @@ pub mod acme;
 mod certificate_report;
 pub mod clocks;
 pub mod limit_change;
+pub mod memory;
 pub mod metrics;
 pub mod monitor;
 pub mod provider;

@@ -18,6 +18,7 @@ mod health_watch;
 mod isolation;
 mod legacy;
 mod machine;
+mod memory;
 mod node_report;
 pub mod notify;
 mod operation_callers;
@@ -62,6 +63,7 @@ use self::drift::DriftTracker;
 pub use self::evaluator::Evaluator;
 pub use self::fan_out::MonitorQuery;
 use self::health::Probe;
+use self::memory::MemorySamples;
 pub use self::node_report::raft_role;
 use self::outages::OutageLog;
 use self::quota_usage::BucketUsageCache;
@@ -111,8 +113,9 @@ pub struct Monitor {
     usage_samples: UsageSamples,
     /// Attempts to deliver a usage webhook: accepted, rejected and failed ones.
     usage_webhooks: Mutex<[u64; 3]>,
-    /// The last sample of the clock and the disk.
+    /// The last sample of the clock, the disk and the memory.
     machine: Mutex<MachineStatus>,
+    memory: MemorySamples,
 }
 
 impl Monitor {
@@ -132,6 +135,7 @@ impl Monitor {
             usage_samples: UsageSamples::default(),
             usage_webhooks: Mutex::default(),
             machine: Mutex::default(),
+            memory: MemorySamples::default(),
         }
     }
 

@@ -5,6 +5,7 @@ mod configuration_warnings;
 mod endpoint_sets;
 mod import;
 mod large_configurations;
+mod memory_forecast;
 mod rejected_changes;
 mod rollback;
 mod unusable_configuration;

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::config::{ChangeOptions, ConfigApplied, ConfigPlan};
+use api::config::{ChangeOptions, ConfigApplied, ConfigPlan, MemoryPlan};
 use api::contracts::OperationChange;
 use api::operators::Role;
 use cluster::replica::Applied;
@@ -16,6 +16,7 @@ use config::gateway::GatewayConfiguration;
 use config::identity::Issuer;
 use config::protocol::{Feature, ProtocolVersion};
 use config::units::{BadUnit, Percentage};
+use control::monitor::Monitor;
 use control::revisions::losses::{Losses, keep_history};
 use control::revisions::{self, MESSAGE_CHARS_MAX, renames};
 use openapi::contract::store::ContractSet;
@@ -318,7 +319,9 @@ impl<'a> Attempts<'a> {
         let change = Arc::clone(&self.change);
         let accounts = Arc::clone(&self.admin.replica.accounts().borrow());
         let now = self.admin.world.clock.wall();
-        slot.run(move || Checked::new(&change, view, &accounts, draft, contracts, now)).await.map(Some)
+        let monitor = Arc::clone(&self.admin.monitor);
+        let check = move || Checked::new(&change, view, &accounts, &monitor, draft, contracts, now);
+        slot.run(check).await.map(Some)
     }
 }
 
@@ -336,6 +339,7 @@ struct Checked {
     /// The changes of contracts that can break clients.
     operations: Vec<OperationChange>,
     losses: Losses,
+    memory: MemoryPlan,
     /// The YAML to store, with key names that every node of the cluster can parse.
     text: Option<String>,
     warnings: Vec<String>,
@@ -347,6 +351,7 @@ impl Checked {
         change: &Change,
         view: Arc<View>,
         accounts: &Accounts,
+        monitor: &Monitor,
         Draft { document, keeps_text, mut warnings }: Draft,
         contracts: ContractSet,
         now: world::UnixMs,
@@ -363,6 +368,9 @@ impl Checked {
         let losses = Losses::of(&active, &document, &view.tenants, &view.keyring, accounts);
         warnings.extend(losses.warnings());
         warnings.extend(plan::warnings(&active, &document));
+        let forecast = monitor.memory_forecast(&view, accounts, &document);
+        warnings.extend(forecast.warning);
+        let memory = forecast.plan;
 
         let mut text = None;
         if keeps_text && let Some(source) = change.source.text() {
@@ -380,7 +388,17 @@ impl Checked {
         let tenants_with_records = tenants::overridden_by_records(&view, &document);
         contracts::check_protocol(&view, &document, &contracts)?;
         let operations = contracts::changes(&view, &document, &contracts, now);
-        Ok(Self { view, document, contracts, operations, losses, text, warnings, tenants_with_records })
+        Ok(Self {
+            view,
+            document,
+            contracts,
+            operations,
+            losses,
+            memory,
+            text,
+            warnings,
+            tenants_with_records,
+        })
     }
 
     fn into_plan(self) -> Result<ConfigPlan, stored_json::TooLarge> {
@@ -400,6 +418,7 @@ impl Checked {
             loses_data: self.losses.is_destructive(),
             warnings: self.warnings,
             tenants_with_records: self.tenants_with_records,
+            memory: Some(self.memory),
         })
     }
 }

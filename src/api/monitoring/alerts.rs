@@ -117,6 +117,7 @@ pub enum AlertRule {
     StoredCertificate,
     Acme,
     SnapshotDamaged,
+    Memory,
 }
 
 impl fmt::Display for AlertRule {

@@ -101,7 +101,7 @@ pub struct ModelCooldown {
     pub duration_s: u64,
 }
 
-/// A node's clock and disk. A value is null while it is unknown.
+/// A node's clock, disk and memory. A value is null while it is unknown.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct MachineStatus {
@@ -117,6 +117,35 @@ pub struct MachineStatus {
     pub disk_free_bytes: Option<u64>,
     /// Seconds since this process last found its snapshot file damaged, if it has.
     pub snapshot_damaged_ago_s: Option<u64>,
+    /// The node's memory limit, and what it needs.
+    pub memory: Option<NodeMemory>,
+}
+
+/// A node's memory limit, and what it needs.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct NodeMemory {
+    /// The limit of the node's container, or else the machine's memory.
+    pub limit_bytes: u64,
+    /// The memory that the node uses besides the replicated state.
+    pub other_bytes: u64,
+    /// The estimated size of the replicated state.
+    pub state_bytes: u64,
+    /// Its size once all kept periods have filled for today's tenants and keys.
+    pub projected_state_bytes: u64,
+}
+
+impl NodeMemory {
+    /// The memory that the node needs with a state of this size. It holds two states while it receives a
+    /// snapshot.
+    pub fn needed_for(self, state_bytes: u64) -> u64 {
+        self.other_bytes.saturating_add(state_bytes.saturating_mul(2))
+    }
+}
+
+/// Rounds up, as in `131 MiB`. Memory limits are usually written in this unit.
+pub fn show_mebibytes(bytes: u64) -> String {
+    format!("{} MiB", bytes.div_ceil(1 << 20))
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

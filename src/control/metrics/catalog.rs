@@ -267,6 +267,11 @@ catalog! {
             "Heartbeats and new leases wait meanwhile. From 100 ms, a warning names the kind of entry.";
         DISK_FREE: Gauge "quorumgate_disk_free_bytes" []
             "Free space on the file system of the data directory.";
+        MEMORY_LIMIT: Gauge "quorumgate_memory_limit_bytes" []
+            "The memory limit of this node's container, or else the machine's memory.";
+        MEMORY_NEEDED: Gauge "quorumgate_memory_needed_bytes" ["state"]
+            "Estimated memory that this node needs while it receives a snapshot."
+            "`state` is `current`, or `projected` for the time when all kept periods have filled.";
         CLOCK_SKEW: Gauge "quorumgate_clock_skew_seconds" []
             "How far this node's clock is ahead of a majority of the voters; negative if it is behind."
             "Accurate to about 2 s. Absent without a quorum.";

@@ -19,7 +19,7 @@ pub struct PeriodTotals {
     pub(crate) waived: u64,
     /// Scaled, in the order of [`PARTS`].
     amounts: [u128; PARTS.len()],
-    keys: u64,
+    pub(crate) keys: u64,
     exhausted_keys: u64,
 }
 

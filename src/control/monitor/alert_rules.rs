@@ -17,7 +17,7 @@ use config::node::Severity;
 use config::units::show_duration;
 
 use super::billing_backlog::BillingBacklog;
-use super::{calendar, capacity, certificates, health, machine, quota_usage};
+use super::{calendar, capacity, certificates, health, machine, memory, quota_usage};
 use crate::certificate_report::CertificateReport;
 
 /// The error-rate alert fires above this percentage of 5xx responses.
@@ -100,6 +100,7 @@ pub fn evaluate(snapshot: &ClusterSnapshot) -> Vec<Alert> {
     alerts.extend_from_slice(&snapshot.waived_costs);
     alerts.extend(snapshot.certificates.alerts());
     alerts.extend(nodes.iter().flat_map(machine::alerts));
+    alerts.extend(nodes.iter().filter_map(memory::alert));
 
     alerts.sort_by_key(|alert| Reverse(alert.severity));
     alerts

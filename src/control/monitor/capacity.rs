@@ -15,9 +15,9 @@ use world::capacity::Usage;
 use super::{Monitor, Sources};
 
 /// Usage, in percent, at which an alert fires.
-const ALERT_PERCENT: u64 = 80;
+pub(super) const ALERT_PERCENT: u64 = 80;
 /// Usage, in percent, below which a firing alert is resolved.
-const RESOLVE_PERCENT: u64 = 75;
+pub(super) const RESOLVE_PERCENT: u64 = 75;
 
 /// The tables that reject paying customers with `too-many-keys`, so that a full share is critical too.
 const ACCOUNT_TABLES: [&str; 2] = ["accounts", "fixed_windows"];

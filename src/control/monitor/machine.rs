@@ -44,14 +44,19 @@ impl Monitor {
         }
     }
 
-    /// Runs until dropped. Free space has its own loop, because that call can hang with the disk.
+    /// Runs until dropped. Memory and free space have their own loop, because those calls block, and can
+    /// hang with the disk.
     pub fn sample_machine_periodically(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let world = &self.node.world;
             let space = async {
                 loop {
                     let monitor = Arc::clone(&self);
-                    world.domains.blocking(Box::new(move || monitor.sample_free_space())).await;
+                    let sample = move || {
+                        monitor.sample_memory();
+                        monitor.sample_free_space();
+                    };
+                    world.domains.blocking(Box::new(sample)).await;
                     world.clock.sleep(SAMPLE_INTERVAL).await;
                 }
             };

@@ -142,6 +142,7 @@ impl Monitor {
             nodes.push(node);
         }
 
+        self.memory.observe_members(&nodes);
         self.assemble_snapshot(&view, nodes, sum_by_tenant(rate_limited), usage, &slo_counts)
     }
 

@@ -21,12 +21,15 @@ use super::billing_backlog::BillingBacklog;
 use super::fan_out::MonitorQuery;
 use super::quota_usage::FullestAccounts;
 use super::waived_costs::WaivedCosts;
+use crate::memory::ActiveKeys;
 use crate::metrics::PeriodTotals;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
-/// A sample visits all accounts, so it is taken less often beyond [`MANY_ACCOUNTS`].
-const LONG_SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
-const MANY_ACCOUNTS: u64 = 50_000;
+/// A sample visits all accounts that are not final. A pause of this many times its duration keeps it at 1 % of
+/// a core.
+const PAUSE_FACTOR: u32 = 100;
+/// Alerts about billing fire after ten minutes.
+const SAMPLE_INTERVAL_MAX: Duration = Duration::from_secs(120);
 /// Keys with a curve, divided evenly among the calendar quotas.
 const CURVES_MAX: usize = 10_000;
 const POINTS_MAX: usize = 64;
@@ -41,6 +44,7 @@ pub(super) struct UsageSamples {
     near_limits: Mutex<Vec<TenantQuotaUsage>>,
     backlog: Mutex<Arc<BillingBacklog>>,
     waived_costs: Mutex<WaivedCosts>,
+    pub(super) active_keys: Mutex<ActiveKeys>,
 }
 
 impl UsageSamples {
@@ -84,6 +88,9 @@ impl UsageSamples {
             }
         }
 
+        let counts = accounts.quotas().filter_map(|(id, quota)| Some((&**quota, quotas.get(&id)?.0.keys)));
+        self.active_keys.lock().sample(counts, accounts.calendar().unwrap_or(0));
+
         let (totals, highest): (Vec<_>, Vec<_>) = quotas.into_values().unzip();
         *self.totals.lock() = totals;
         *self.near_limits.lock() = fullest.finish();
@@ -118,9 +125,9 @@ impl Monitor {
     /// Never returns.
     pub async fn sample_usage_periodically(self: &Arc<Self>) {
         let world = &self.node.world;
+        let mut interval = SAMPLE_INTERVAL;
         loop {
-            let has_many = self.accounts().open_row_count() > MANY_ACCOUNTS;
-            world.clock.sleep(if has_many { LONG_SAMPLE_INTERVAL } else { SAMPLE_INTERVAL }).await;
+            world.clock.sleep(interval).await;
 
             let accounts = self.accounts();
             if accounts.calendar().is_none() {
@@ -148,6 +155,9 @@ impl Monitor {
                 *samples.backlog.lock() = Arc::new(backlog);
             };
             world.domains.blocking(Box::new(sample)).await;
+
+            let duration = Duration::from_nanos(world.clock.boot().since(boot));
+            interval = (duration * PAUSE_FACTOR).clamp(SAMPLE_INTERVAL, SAMPLE_INTERVAL_MAX);
         }
     }
 

@@ -4,7 +4,7 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use world::{BoxFuture, Domains, ThreadError};
+use world::{BoxFuture, Domains, ProcessMemory, ThreadError};
 
 /// How long blocking work may continue after its domain has exited.
 const BLOCKING_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,6 +42,10 @@ impl Domains for Threads {
 
     fn parallelism(&self) -> u16 {
         std::thread::available_parallelism().map_or(1, |n| u16::try_from(n.get()).unwrap_or(u16::MAX))
+    }
+
+    fn memory(&self) -> Option<ProcessMemory> {
+        super::process::memory()
     }
 }
 

@@ -4,7 +4,9 @@ use std::fs;
 
 use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use world::ProcessMemory;
 
+use super::cgroup;
 use super::platform::SOFT_DESCRIPTORS_MAX;
 
 /// The soft limit on open files. `None` means unlimited.
@@ -56,9 +58,32 @@ pub fn usage() -> ProcessUsage {
     }
 }
 
+/// `None` without `/proc`. The limit is read anew, because a container can be resized while it runs.
+pub(super) fn memory() -> Option<ProcessMemory> {
+    let machine_bytes = size_in("/proc/meminfo", "MemTotal:")?;
+    Some(ProcessMemory {
+        resident_bytes: size_in("/proc/self/status", "VmRSS:")?,
+        limit_bytes: cgroup::memory_limit().bytes.unwrap_or(u64::MAX).min(machine_bytes),
+    })
+}
+
+/// The bytes in a line such as `MemTotal:  16384 kB`.
+fn size_in(path: &str, field: &str) -> Option<u64> {
+    let text = fs::read_to_string(path).ok()?;
+    let kibibytes = text.lines().find_map(|line| line.strip_prefix(field)?.strip_suffix(" kB"))?;
+    kibibytes.trim().parse::<u64>().ok()?.checked_mul(1 << 10)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+    fn a_process_has_a_memory_limit_even_outside_a_container() {
+        let memory = memory().expect("Linux reports it");
+        assert!((1 << 20..memory.limit_bytes).contains(&memory.resident_bytes), "{memory:?}");
+    }
 
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]

@@ -79,11 +79,16 @@ fn a_node_exports_exactly_the_documented_metrics() {
     };
     let documented: BTreeSet<String> = page.lines().filter_map(row).collect();
     let cluster = Cluster::start(1, GATEWAY);
-    cluster.wait(0, "/metrics", "having a confirmed view and a clock sample", |response| {
-        ["quorumgate_view_age_seconds", "quorumgate_clock_skew_seconds"]
-            .iter()
-            .all(|name| response.body.contains(name))
-    });
+    cluster.wait(
+        0,
+        "/metrics",
+        "having a confirmed view, and samples of the clock and the memory",
+        |response| {
+            ["quorumgate_view_age_seconds", "quorumgate_clock_skew_seconds", "quorumgate_memory_limit_bytes"]
+                .iter()
+                .all(|name| response.body.contains(name))
+        },
+    );
     let text = cluster.admin(0, "/metrics").body;
     let exported = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")).map(str::to_owned);
     assert_eq!(exported.collect::<BTreeSet<_>>(), documented);

@@ -119,6 +119,23 @@ groups:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B free"
           description: When a write fails, the node exits or suspends Raft. Free space, or grow the volume of the data directory.
 
+      - alert: QuorumgateMemoryLow
+        expr: >-
+          max without (state) (quorumgate_memory_needed_bytes) / quorumgate_memory_limit_bytes >= 0.8
+          unless ignoring (state) quorumgate_memory_needed_bytes{state="current"} > ignoring (state) quorumgate_memory_limit_bytes
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} needs {{ $value | humanizePercentage }} of its memory limit, now or once all kept periods have filled"
+          description: Raise the memory limit of every node, lower keep_periods, or delete unused tenants and API keys. `quorumgate plan` shows the estimate.
+
+      - alert: QuorumgateSnapshotDoesNotFit
+        expr: quorumgate_memory_needed_bytes{state="current"} / ignoring (state) quorumgate_memory_limit_bytes > 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} needs {{ $value | humanizePercentage }} of its memory limit to receive a snapshot"
+          description: The node would run out of memory if it fell behind. Raise the memory limit of every node, or lower keep_periods.
+
       - alert: QuorumgateErrors
         # A burn rate that exhausts a 30-day error budget for 99.9 % in two days, over the last hour and the last 5 minutes.
         expr: >
