@@ -52,7 +52,7 @@ impl<'a> KnownTenants<'a> {
     /// Whether a table has more names than are compared.
     fn is_large(self) -> bool {
         self.view.tenants.count() > COMPARED_MAX
-            || self.view.keyring.keys().nth(COMPARED_MAX).is_some()
+            || self.view.keyring.key_count() > COMPARED_MAX
             || self.accounts.labels().nth(COMPARED_MAX).is_some()
     }
 
@@ -155,15 +155,23 @@ impl<'a> KnownTenants<'a> {
     /// A warning, if the client has neither an API key nor usage, under `tenant` if that is given.
     pub fn unknown_client(self, tenant: Option<&TenantId>, client: &str) -> Option<String> {
         let is_of_tenant = |other: Option<&str>| tenant.is_none_or(|tenant| Some(tenant.as_str()) == other);
-        let is_own_key = |key: &ApiKey| is_of_tenant(key.tenant.as_ref().map(TenantId::as_str));
-        let has_key = |name: &str| self.key(name).is_some_and(is_own_key);
+        let has_key = |name: &str| {
+            self.key(name).is_some_and(|key| is_of_tenant(key.tenant.as_ref().map(TenantId::as_str)))
+        };
         if has_key(client) || self.has_client_usage(tenant, client) {
             return None;
         }
 
         let spellings = self.existing_spellings(client, has_key);
         let mut names: Vec<&str> = spellings.iter().map(String::as_str).collect();
-        names.extend(self.first_keys().filter(|key| is_own_key(key)).map(|key| key.name.as_str()));
+        match tenant {
+            Some(tenant) => {
+                names.extend(
+                    self.view.keyring.keys_of(tenant).take(COMPARED_MAX).map(|key| key.name.as_str()),
+                );
+            }
+            None => names.extend(self.first_keys().map(|key| key.name.as_str())),
+        }
         names.extend(
             self.first_labels().filter(|label| is_of_tenant(label.tenant())).filter_map(Label::client),
         );

@@ -55,7 +55,7 @@ impl StateSize {
         active_keys: &ActiveKeys,
     ) -> Self {
         let tenants = (view.tenants.count() + configuration.tenants.len()) as u64;
-        let api_keys = view.keyring.key_usage().used;
+        let api_keys = view.keyring.key_count() as u64;
         let without_usage = configuration.routes.len() as u64 * ROUTE_BYTES
             + tenants * TENANT_BYTES
             + api_keys * API_KEY_BYTES
@@ -66,7 +66,8 @@ impl StateSize {
 
         let stored_usage = accounts.account_capacity().used * OPEN_ROW_BYTES;
 
-        let customers = Customers { tenants, api_keys };
+        // A tenant of API keys needs no record.
+        let customers = Customers { tenants: tenants.max(view.keyring.tenant_count() as u64), api_keys };
         let mut projected_usage = 0;
         for quota in configuration.quotas.iter().filter(|quota| quota.records_usage()) {
             let keys = customers.keys_in(quota).max(active_keys.with_parts(&quota.key));

@@ -32,8 +32,7 @@ fn of_revocation(
     issued_until: UnixMs,
 ) -> RevokeResponse {
     let covered = keys_of(keyring, revoked).filter(|key| !key.is_revoked() && key.created <= issued_until);
-    let mut names: Vec<&KeyName> = covered.map(|key| &key.name).collect();
-    names.sort_unstable();
+    let names: Vec<&KeyName> = covered.map(|key| &key.name).collect();
 
     let mut warnings = Vec::new();
     if let RevocationScope::Subject(id) | RevocationScope::Token(id) = &revoked.scope
@@ -98,8 +97,6 @@ fn keys_of<'k>(keyring: &'k Keyring, revoked: &'k RevocationTarget) -> impl Iter
         RevocationTarget { issuer: None, scope: RevocationScope::Tenant(tenant) } => Some(tenant),
         _ => None,
     };
-    let keys = tenant
-        .into_iter()
-        .flat_map(move |tenant| keyring.keys().filter(move |key| key.tenant.as_ref() == Some(tenant)));
+    let keys = tenant.into_iter().flat_map(move |tenant| keyring.keys_of(tenant));
     keys.map(|key| &**key)
 }

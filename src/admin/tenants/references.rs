@@ -1,11 +1,9 @@
 //! Checks a new gateway configuration against the tenant records and scheduled changes.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use config::gateway::GatewayConfiguration;
 use config::ids::PlanName;
 use config::quota::Tenant;
-use state::tenants::TenantRecord;
+use state::tenants::TenantReferences;
 use state::view::View;
 
 /// The most tenants that [`overridden_by_records`] returns.
@@ -39,27 +37,17 @@ pub fn overridden_by_records(view: &View, document: &GatewayConfiguration) -> Ve
 
 /// Checks that `document` has every plan that a tenant record or a scheduled change refers to.
 pub fn check_plans(view: &View, document: &GatewayConfiguration) -> Result<(), PlanInUse> {
-    if let Some((plan, tenants)) = missing_plan(view.tenants.all().map(AsRef::as_ref), document) {
+    if let Some((plan, tenants)) = missing_plan(view.tenants.record_references(), document) {
         return Err(PlanInUse::Records { plan, tenants });
     }
-
-    let scheduled =
-        view.tenants.statuses().filter_map(|(_, status)| Some(&status.scheduled.as_ref()?.update.set));
-    if let Some((plan, tenants)) = missing_plan(scheduled, document) {
+    if let Some((plan, tenants)) = missing_plan(view.tenants.scheduled_references(), document) {
         return Err(PlanInUse::Scheduled { plan, tenants });
     }
     Ok(())
 }
 
-/// The first plan that `document` lacks, and the number of records with that plan.
-fn missing_plan<'a>(
-    records: impl Iterator<Item = &'a TenantRecord>,
-    document: &GatewayConfiguration,
-) -> Option<(PlanName, usize)> {
-    let plans: BTreeSet<&PlanName> = document.plans.iter().map(|plan| &plan.name).collect();
-    let mut missing: BTreeMap<&PlanName, usize> = BTreeMap::new();
-    for plan in records.filter_map(|record| record.plan.as_ref()).filter(|plan| !plans.contains(plan)) {
-        *missing.entry(plan).or_default() += 1;
-    }
-    missing.pop_first().map(|(plan, count)| (plan.clone(), count))
+/// The first plan that `document` lacks, and the number of tenants with that plan.
+fn missing_plan(references: &TenantReferences, document: &GatewayConfiguration) -> Option<(PlanName, usize)> {
+    let (plan, count) = references.by_plan.counts().find(|(plan, _)| document.plan(plan).is_none())?;
+    Some((plan.clone(), count))
 }

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::ops::Bound::Unbounded;
 
 use api::monitoring::{TenantMatch, TenantMatches, TenantSearchQuery};
 use config::ids::TenantId;
@@ -16,10 +17,10 @@ impl Monitor {
         let mut matches = Matches::new(query, limit + 1);
         let view = self.node.replica.view();
         let configuration = view.configuration.clone().unwrap_or_default();
-        view.tenants.all().for_each(|record| matches.offer(record.id.as_str()));
+        view.tenants.ids_from(Unbounded).for_each(|id| matches.offer(id.as_str()));
         view.tenants.statuses().for_each(|(id, _)| matches.offer(id.as_str()));
         configuration.tenants.iter().for_each(|tenant| matches.offer(tenant.id.as_str()));
-        view.keyring.keys().filter_map(|key| key.tenant.as_ref()).for_each(|id| matches.offer(id.as_str()));
+        view.keyring.tenants_from(Unbounded).for_each(|id| matches.offer(id.as_str()));
         self.accounts().labels().filter_map(|label| label.tenant()).for_each(|id| matches.offer(id));
 
         let (window, _) = self.cluster_window().await;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use config::ids::QuotaName;
 use config::quota::{KeyPart, LimitValue, Quota, Tenant};
 use state::key::limit_id;
+use state::tenants::{TenantRecord, Tenants};
 
 use super::{Affected, Comparison, keeps_limits};
 
@@ -23,10 +24,9 @@ pub(super) fn check(change: &Comparison<'_>, warnings: &mut Vec<String>) {
         successors.insert(&old.name, (*old, change.new_quotas.get(id).copied().or_else(namesake)));
     }
 
-    let changes_quota = successors.values().any(|(old, new)| new.is_none_or(|new| !keeps_limits(old, new)));
-    let removes_plan = change.before.plans.iter().any(|plan| change.after.plan(&plan.name).is_none());
-    if changes_quota || removes_plan {
-        check_records(change, &successors, warnings);
+    check_own_limits(change, &successors, warnings);
+    if change.before.plans != change.after.plans {
+        check_removed_plans(change, warnings);
     }
     if change.before.tenants != change.after.tenants {
         check_entries(change, &successors, warnings);
@@ -38,18 +38,22 @@ fn applies(limit: LimitValue, quota: &Quota) -> bool {
     quota.key.contains(&KeyPart::Tenant) && (quota.accepts(limit) || quota.is_lifted_by(limit))
 }
 
-fn check_records(change: &Comparison<'_>, successors: &Successors<'_>, warnings: &mut Vec<String>) {
-    let plans: BTreeSet<_> = change.after.plans.iter().map(|plan| &plan.name).collect();
-    let scheduled =
-        change.tenants.statuses().filter_map(|(_, status)| Some(&status.scheduled.as_ref()?.update.set));
+/// The records and scheduled changes that have their own limit for a quota.
+fn with_own_limit<'a>(tenants: &'a Tenants, quota: &QuotaName) -> Vec<&'a TenantRecord> {
+    let recorded = tenants.record_references().by_quota.ids(quota).filter_map(|id| tenants.get(id));
+    let scheduled = tenants.scheduled_references().by_quota.ids(quota).filter_map(|id| tenants.scheduled(id));
+    recorded.map(AsRef::as_ref).chain(scheduled.map(|change| &change.update.set)).collect()
+}
 
+fn check_own_limits(change: &Comparison<'_>, successors: &Successors<'_>, warnings: &mut Vec<String>) {
     let mut limits = BTreeMap::<_, Affected>::new();
-    let mut removed_plans = BTreeMap::<_, Affected>::new();
-    for record in change.tenants.all().map(AsRef::as_ref).chain(scheduled) {
-        for (name, limit) in record.all_limits() {
-            let Some((old, new)) = successors.get(name).filter(|(old, _)| applies(limit, old)) else {
-                continue;
-            };
+    for (&name, &(old, new)) in successors {
+        if new.is_some_and(|new| keeps_limits(old, new)) {
+            continue;
+        }
+
+        for record in with_own_limit(change.tenants, name) {
+            let Some(limit) = record.limit(name).filter(|limit| applies(*limit, old)) else { continue };
             let effect = match new.filter(|new| applies(limit, new)) {
                 None => "stop applying",
                 Some(new) if new.unit != old.unit || new.period != old.period => {
@@ -58,11 +62,6 @@ fn check_records(change: &Comparison<'_>, successors: &Successors<'_>, warnings:
                 Some(_) => continue,
             };
             limits.entry((name, effect)).or_default().add_tenant(record.id.as_str());
-        }
-
-        // Only an automatic rollback can remove a plan that is in use.
-        if let Some(plan) = record.plan.as_ref().filter(|plan| !plans.contains(plan)) {
-            removed_plans.entry(plan).or_default().add_tenant(record.id.as_str());
         }
     }
 
@@ -76,6 +75,18 @@ fn check_records(change: &Comparison<'_>, successors: &Successors<'_>, warnings:
              them again with `quorumgate tenant set`{rename}."
         )
     }));
+}
+
+/// Only an automatic rollback can remove a plan that is in use.
+fn check_removed_plans(change: &Comparison<'_>, warnings: &mut Vec<String>) {
+    let mut removed_plans = BTreeMap::<_, Affected>::new();
+    for references in [change.tenants.record_references(), change.tenants.scheduled_references()] {
+        for (plan, _) in references.by_plan.counts().filter(|(plan, _)| change.after.plan(plan).is_none()) {
+            let affected = removed_plans.entry(plan).or_default();
+            references.by_plan.ids(plan).for_each(|id| affected.add_tenant(id.as_str()));
+        }
+    }
+
     warnings.extend(removed_plans.iter().map(|(plan, tenants)| {
         format!(
             "Plan \"{plan}\" is removed, so the default limits apply to {tenants}. Add the plan again, or \
