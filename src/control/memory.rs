@@ -26,7 +26,7 @@ const API_KEY_BYTES: u64 = 600;
 /// A usage row that can still change, or a fixed window.
 const OPEN_ROW_BYTES: u64 = 300;
 /// A usage row of a final period.
-const FINAL_ROW_BYTES: u64 = 300;
+const FINAL_ROW_BYTES: u64 = 30;
 const BUCKET_BYTES: u64 = 150;
 const GRANT_BYTES: u64 = 200;
 
@@ -64,7 +64,8 @@ impl StateSize {
             + accounts.adjustment_capacity().used * GRANT_BYTES
             + accounts.fixed_window_capacity().used * OPEN_ROW_BYTES;
 
-        let stored_usage = accounts.account_capacity().used * OPEN_ROW_BYTES;
+        let stored_usage =
+            accounts.open_row_count() * OPEN_ROW_BYTES + accounts.final_row_count() * FINAL_ROW_BYTES;
 
         // A tenant of API keys needs no record.
         let customers = Customers { tenants: tenants.max(view.keyring.tenant_count() as u64), api_keys };
