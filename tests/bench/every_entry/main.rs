@@ -20,6 +20,7 @@ mod kinds;
 #[path = "../large_state.rs"]
 mod large_state;
 mod records;
+mod scans;
 mod traffic;
 
 use std::collections::BTreeSet;
@@ -81,6 +82,7 @@ fn every_kind(title: &str, size: Size) -> (Duration, &'static str) {
     let mut bench = Bench::start(title, size, PROTOCOL_MAX);
     let mut gateways = traffic::start_gateways(&mut bench);
     traffic::serve(&mut bench, &mut gateways);
+    scans::measure_all(&bench);
     customers::change_tenants(&mut bench);
     customers::change_keys(&mut bench);
     customers::adjust_usage(&mut bench);
