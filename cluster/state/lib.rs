@@ -21,7 +21,6 @@
 //! | `digest` | a fingerprint for detecting divergence between replicas |
 //! | `ordered` | copy-on-write maps and sets in key order |
 //! | `paged` | the copy-on-write map that makes cloning the state cheap |
-//! | `sorted_set` | the same for a set that is read in order |
 //!
 //! The modules below build on it. They are synchronous too and take time as an argument, but run on one node.
 //!
@@ -66,7 +65,6 @@ pub mod revisions;
 mod scheduled_changes;
 pub mod secret;
 pub mod snapshot;
-mod sorted_set;
 pub mod stored_json;
 mod tenant_index;
 mod tenant_limits;

@@ -1,13 +1,15 @@
 //! An index of the tenants' statuses by minute, so that finding the due changes visits no other tenant.
 
+use std::ops::Bound;
+
 use config::ids::TenantId;
 
 use super::{TenantStatus, Tenants};
 use crate::accounts::Minute;
 use crate::key::tenant_hash;
+use crate::ordered::OrderedSet;
 use crate::paged::mixed;
 use crate::secret::SecretKey;
-use crate::sorted_set::SortedSet;
 
 /// The position of a change in the timetable.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,9 +34,9 @@ pub struct PeriodEndPass {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Timetable {
     secret: Option<SecretKey>,
-    scheduled: SortedSet<Slot>,
+    scheduled: OrderedSet<Slot>,
     /// The changes that setting the calendar back would undo.
-    undoable: SortedSet<Slot>,
+    undoable: OrderedSet<Slot>,
 }
 
 impl Timetable {
@@ -54,10 +56,10 @@ impl Timetable {
                 continue;
             }
             if let Some(minute) = old_minute {
-                slots.remove(&slot(minute));
+                slots.remove_cow(&slot(minute));
             }
             if let Some(minute) = new_minute {
-                slots.insert(slot(minute));
+                slots.insert_cow(slot(minute));
             }
         }
     }
@@ -71,20 +73,21 @@ impl Tenants {
 
     /// The tenants for which [`Tenants::is_due`] holds, most urgent first. A tenant can occur twice.
     pub(crate) fn due(&self, minute: Minute, may_be_set_back: bool) -> impl Iterator<Item = &TenantId> {
-        let scheduled = self.timetable.scheduled.iter().take_while(move |slot| slot.at <= minute);
+        let scheduled = self.timetable.scheduled.into_iter().take_while(move |slot| slot.at <= minute);
         let permanent =
-            self.timetable.undoable.iter().take_while(move |slot| !may_be_set_back && slot.at <= minute);
+            self.timetable.undoable.into_iter().take_while(move |slot| !may_be_set_back && slot.at <= minute);
         self.applied_early(minute).chain(scheduled).chain(permanent).map(|slot| &slot.tenant)
     }
 
     /// The changes that were applied, and that are ahead of the calendar since it was set back to `minute`.
     pub(crate) fn applied_early(&self, minute: Minute) -> impl Iterator<Item = &Slot> {
-        self.timetable.undoable.iter_skipping(move |slot| slot.at <= minute)
+        self.timetable.undoable.into_iter().rev().take_while(move |slot| slot.at > minute)
     }
 
     /// The scheduled changes that follow `after`, earliest first.
     pub(crate) fn scheduled_after<'a>(&'a self, after: Option<&'a Slot>) -> impl Iterator<Item = &'a Slot> {
-        self.timetable.scheduled.iter_skipping(move |slot| Some(slot) <= after)
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.timetable.scheduled.range::<Slot, _>((start, Bound::Unbounded))
     }
 
     /// # Panics
