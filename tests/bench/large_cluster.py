@@ -3,8 +3,9 @@
     python3 tests/bench/large_cluster.py --binary target/release/quorumgate [--scale 0.1]
 
 The nodes serve 1,000 requests per second, each with a random API key. Meanwhile a plan is edited, a month ends with 50,000 scheduled
-downgrades, all keys and tenants are listed, the nodes write a snapshot, and a fourth node joins. It prints one row per step, and fails
-after an election, a response other than 200, or a node above its memory bound. Latency counts from the time at which a request was due.
+downgrades, all keys and tenants are listed, a quota is added, the nodes write a snapshot, and a fourth node joins. It prints one row per
+step, and fails after an election, a response other than 200, or a node above its memory bound. Latency counts from the time at which a
+request was due.
 
 `large_backup.rs` builds the state, and the first node restores it. Needs Linux on x86-64, and a C compiler for the wall clock.
 """
@@ -27,13 +28,12 @@ import sys
 import tempfile
 import threading
 import time
-import urllib.request
 from collections.abc import Callable, Iterator
 from typing import Any
 
 from open_loop import Client, Request
 
-from cluster import NODES, Node, free_ports, run, until
+from cluster import NODES, Connection, Node, free_ports, run, until
 
 # isort: split
 from wall_clock import WallClock, seconds, wall_clock
@@ -46,9 +46,11 @@ TENANTS, KEYS, DOWNGRADES, MONTHS = 200_000, 500_000, 50_000, 24
 MEMORY_BYTES_MAX = 1_500_000_000
 STEP_TIMEOUT_S = 600
 PAGE_SIZE = 1000
-WRITERS = 4
 # From `PRICING` in `large_state.rs`. A third of the tenants is on this plan.
 PLAN_EDIT = ("pro: {limits: {rate: 200/s, monthly: 2000000}}", "pro: {limits: {rate: 250/s, monthly: 2500000}}")
+# The first request of a tenant under a concurrency limit waits for a log entry, so this route fills the log.
+NEW_QUOTA = "parallel: {key: tenant, concurrent: 10}"
+NEW_ROUTE = "- {name: export, match: {path: /export}, respond: {status: 200, body: ok}, access: {api_keys: true}, quotas: [parallel]}"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -85,6 +87,10 @@ def tenant_id(number: int) -> str:
     return f"tenant-{number:07}"
 
 
+def random_secret(keys: int) -> str:
+    return f"benchmark-secret-{random.randrange(keys):016}"
+
+
 def get(node: Node, path: str) -> Any:
     return json.loads(node.ask(path))
 
@@ -114,7 +120,7 @@ def send_requests(ports: list[int], keys: int, per_s: int, parent: multiprocessi
         for number in itertools.count():
             if number % 100 == 0 and parent.poll():
                 return
-            yield Request(number / per_s, ports[number % len(ports)], "/", f"x-api-key: benchmark-secret-{random.randrange(keys):016}")
+            yield Request(number / per_s, ports[number % len(ports)], "/", f"x-api-key: {random_secret(keys)}")
 
     start_s = time.monotonic()
     exchanges = Client().run(requests())
@@ -212,8 +218,11 @@ class Benchmark:
         aftermath_s = self.options.seconds
         with self.step("steady load"):
             time.sleep(aftermath_s)
+        assert PLAN_EDIT[0] in configuration, "the plans in large_state.rs have changed"
+        configuration = configuration.replace(*PLAN_EDIT)
         with self.step("plan edit", aftermath_s):
-            self.edit_plan(configuration)
+            self.apply(configuration)
+            self.wait_for_edited_plan()
 
         self.clock.set(MONTH_END)
         with self.step(f"month's end with {self.size.downgrades:,} downgrades", aftermath_s):
@@ -224,16 +233,19 @@ class Benchmark:
             assert self.count_keys() == self.size.keys, "the backup has another number of keys"
         with self.step("list all tenants"):
             assert self.count_tenants() == self.size.tenants, "the backup has another number of tenants"
+
+        with self.step("new quota"):
+            self.apply(configuration.replace("\nquotas:", f"\nquotas:\n  {NEW_QUOTA}").replace("\nroutes:", f"\nroutes:\n  {NEW_ROUTE}"))
         self.cause_snapshot()
         with self.step("join", aftermath_s):
             self.start(self.newcomer)
 
-    def edit_plan(self, configuration: str) -> None:
-        assert PLAN_EDIT[0] in configuration, "the plans in large_state.rs have changed"
+    def apply(self, configuration: str) -> None:
         file = self.folder / "edited.yaml"
-        file.write_text(configuration.replace(*PLAN_EDIT))
+        file.write_text(configuration)
         self.command("apply", file, "--admin", f"127.0.0.1:{self.nodes[0].admin}")
 
+    def wait_for_edited_plan(self) -> None:
         # The last tenants have neither own limits nor a downgrade, and one of three is on the plan.
         tenants = [tenant_id(self.size.tenants - back) for back in (1, 2, 3)]
         for node in self.nodes:
@@ -268,7 +280,7 @@ class Benchmark:
             after = f"&after={max(names)}"
 
     def cause_snapshot(self) -> None:
-        """No command starts a snapshot, so a billing system changes tenants until the log is long enough."""
+        """No command starts a snapshot, so further requests fill the log until one is due."""
         self.wait("the end of an earlier snapshot", lambda: not any(map(is_writing_snapshot, self.nodes)))
         versions = {node: snapshot_version(node) for node in self.nodes}
 
@@ -279,27 +291,28 @@ class Benchmark:
             return is_writing_snapshot(node) or has_finished(node)
 
         stop = threading.Event()
-        with concurrent.futures.ThreadPoolExecutor(WRITERS) as pool:
-            writers = [pool.submit(self.change_tenants, stop) for _ in range(WRITERS)]
+        with concurrent.futures.ThreadPoolExecutor(NODES) as pool:
+            fillers = [pool.submit(self.fill_log, node, stop) for node in self.nodes]
             try:
-                with self.step("tenant changes until a snapshot is due"):
-                    self.wait("a snapshot", lambda: any(map(has_begun, self.nodes)) or any(it.done() for it in writers), 0.02)
+                with self.step("more requests until a snapshot is due"):
+                    self.wait("a snapshot", lambda: any(map(has_begun, self.nodes)) or any(it.done() for it in fillers), 0.02)
                 with self.step("snapshot"):
-                    self.wait("all snapshots", lambda: all(map(has_begun, self.nodes)) or any(it.done() for it in writers), 0.02)
+                    self.wait("all snapshots", lambda: all(map(has_begun, self.nodes)) or any(it.done() for it in fillers), 0.02)
                     stop.set()
-                    print(f"{sum(writer.result() for writer in writers)} tenants were changed")
+                    statuses = sum((filler.result() for filler in fillers), collections.Counter())
+                    print(f"the responses that filled the log, by status: {dict(statuses)}")
                     self.wait("the end of all snapshots", lambda: all(map(has_finished, self.nodes)), 0.02)
             finally:
                 stop.set()
 
-    def change_tenants(self, stop: threading.Event) -> int:
-        count = 0
-        while not stop.is_set():
-            url = f"http://127.0.0.1:{self.nodes[0].admin}/v1/tenants/{tenant_id(random.randrange(self.size.tenants))}"
-            body = json.dumps({"limits": {"monthly": random.randrange(4_000_000, 5_000_000)}}).encode()
-            urllib.request.urlopen(urllib.request.Request(url, body, method="PATCH"), timeout=STEP_TIMEOUT_S).close()
-            count += 1
-        return count
+    def fill_log(self, node: Node, stop: threading.Event) -> collections.Counter[int]:
+        statuses: collections.Counter[int] = collections.Counter()
+        connection = Connection(node.http)
+        with connection.socket:
+            while not stop.is_set():
+                connection.send(None, random_secret(self.size.keys).encode(), b"/export", b"x-api-key: ")
+                statuses[int(connection.wait().split()[1])] += 1
+        return statuses
 
     def stop(self) -> None:
         for node in self.running:
@@ -309,7 +322,7 @@ class Benchmark:
     def print_warnings(self) -> None:
         for node in self.running:
             lines = (self.folder / f"{node.name}.log").read_text().splitlines()
-            for line in [line for line in lines if re.search(r"\b(WARN|ERROR|panicked)\b", line, re.IGNORECASE)][-10:]:
+            for line in [line for line in lines if re.search(r"\b(WARN|ERROR|panicked)\b", line)][-10:]:
                 print(f"{node.name}: {line[:300]}", file=sys.stderr)
 
 

@@ -8,6 +8,7 @@ Some tenants have own limits, a billing anchor, a scheduled downgrade, or an API
 
 import argparse
 import collections
+import concurrent.futures
 import contextlib
 import dataclasses
 import http.client
@@ -52,6 +53,8 @@ routes:
 POLICY_ITEM = re.compile(r'"([a-z-]+)";q=(\d+);w=\d+(?:;quorumgate-included=(\d+))?')
 IMPORT_SIZE = 10_000
 PAGE_SIZE = 1000
+# A write waits until every node has confirmed it, so several run at once.
+WRITERS = 8
 # The last tenants send requests during the upgrade.
 BUSY_TENANTS = 30
 BUSY_PER_S = 50
@@ -215,13 +218,18 @@ class PlanUpgrade:
 
         for first in range(0, len(self.tenants), IMPORT_SIZE):
             self.retry("POST", "/v1/tenants", {"tenants": {it.id: it.record() for it in self.tenants[first : first + IMPORT_SIZE]}})
-        for tenant in self.tenants:
-            if tenant.has_downgrade:
-                self.retry("PATCH", f"/v1/tenants/{tenant.id}?at=period-end&period_of=monthly", {"plan": "free"})
-            if tenant.has_key:
-                own = tenant.key_limits()
-                limits = {"key-rate": f"{own['key-rate'][0]}/s", "key-monthly": own["key-monthly"][0]}
-                self.keys[tenant] = self.retry("POST", "/v1/keys", {"name": tenant.id, "tenant": tenant.id, "limits": limits})["key"]
+        with concurrent.futures.ThreadPoolExecutor(WRITERS) as pool:
+            list(pool.map(self.schedule_downgrade, [it for it in self.tenants if it.has_downgrade]))
+            with_key = [it for it in self.tenants if it.has_key]
+            self.keys = dict(zip(with_key, pool.map(self.create_key, with_key), strict=True))
+
+    def schedule_downgrade(self, tenant: Tenant) -> None:
+        self.retry("PATCH", f"/v1/tenants/{tenant.id}?at=period-end&period_of=monthly", {"plan": "free"})
+
+    def create_key(self, tenant: Tenant) -> str:
+        own = tenant.key_limits()
+        limits = {"key-rate": f"{own['key-rate'][0]}/s", "key-monthly": own["key-monthly"][0]}
+        return self.retry("POST", "/v1/keys", {"name": tenant.id, "tenant": tenant.id, "limits": limits})["key"]
 
     def apply(self, plans: dict[str, Plan]) -> None:
         configuration = CONFIGURATION.replace("@PLANS@", json.dumps({name: plan.to_json() for name, plan in plans.items()}))
