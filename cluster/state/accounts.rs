@@ -8,7 +8,9 @@
 //! | --- | --- |
 //! | `change` | log commands |
 //! | `calendar`, `quotas`, `configuration` | the current minute; limits and periods; their source |
-//! | `overrides`, `anchors`, `closed_periods` | each tenant's limits; its periods; ending one early |
+//! | `references`, `api_key_limits` | looking up the terms of a tenant; those of an API key |
+//! | `term_changes`, `timeline`, `replay` | changing terms; their earlier values; how an account follows them |
+//! | `overrides`, `anchors`, `closed_periods` | what is stored per tenant; its periods; ending one early |
 //! | `account`, `label`, `models`, `store` | what is stored |
 //! | `history`, `block` | final accounts; how they are packed |
 //! | `standing`, `room`, `shares` | which keys always get an account; the bounds of the others, and of grants |
@@ -29,6 +31,7 @@ pub(crate) mod absences;
 pub(crate) mod account;
 mod adjustments;
 pub(crate) mod anchors;
+mod api_key_limits;
 mod balance;
 mod billing_finality;
 mod billing_terms;
@@ -39,6 +42,7 @@ pub(crate) mod closed_periods;
 mod configuration;
 mod constraint;
 mod credit;
+mod digested_table;
 mod draws;
 mod fixed_windows;
 #[cfg(test)]
@@ -59,6 +63,8 @@ pub(crate) mod overrides;
 pub(crate) mod pledges;
 pub(crate) mod quotas;
 pub(crate) mod receipts;
+pub(crate) mod references;
+mod replay;
 mod reports;
 mod room;
 mod shares;
@@ -67,8 +73,10 @@ mod snapshot;
 pub(crate) mod standing;
 mod store;
 pub(crate) mod sweep;
+mod term_changes;
 #[cfg(test)]
 mod tests;
+pub(crate) mod timeline;
 mod usage;
 
 use std::borrow::Cow;
@@ -104,6 +112,7 @@ use self::pledges::Pledges;
 use self::quotas::{AccountQuota, Quotas};
 pub use self::receipts::AdjustmentId;
 use self::receipts::Receipts;
+use self::replay::Replay;
 use self::standing::Directory;
 use self::store::Store;
 use self::sweep::{SWEEP_LARGE, SWEEP_MIN, Sweep};
@@ -114,6 +123,7 @@ use super::ids::{ClusterTime, Key, LimitId, RaftId};
 use super::records::{EntryContext, Parts, Record};
 use super::secret::SecretKey;
 use super::snapshot::PartV1;
+use super::tenant_index::TenantIndex;
 
 /// The limit of a key that is counted, but never rejected.
 pub(crate) const UNLIMITED: u64 = u64::MAX;
@@ -151,6 +161,9 @@ pub struct Accounts {
     /// `None` before `Feature::AccountHistory`.
     directory: Option<Directory>,
     history_sweep: HistorySweep,
+    /// A clone of the state's index, while there are quotas. Empty before `Feature::PlanReferences`.
+    tenants: TenantIndex,
+    replay: Replay,
 }
 
 impl Accounts {
@@ -233,25 +246,29 @@ impl Accounts {
     /// Returns an up-to-date copy of an account, or a new account. [`Accounts::save`] stores it.
     fn open(&self, quota: &AccountQuota, id: AccountId, label: Option<&Label>) -> Account {
         // A change of the billing anchor can give the period other bounds than those in the ID.
-        let tenant = quota.overrides.of(id.key.tenant);
+        let tenant = self.tenant(quota, id.key.tenant);
         let period = tenant.bounds(id.period);
-        let has_ended = period.has_ended_by(self.calendar.minute) || tenant.has_closed(id.period);
+        let has_ended = period.has_ended_by(self.calendar.minute) || tenant.stored.has_closed(id.period);
+        // A change of its tenant would otherwise alter the bills of a removed quota.
+        let is_frozen = has_ended || (quota.is_removed() && quota.references.is_some());
 
-        let mut account = match self.find(id) {
-            Some(stored) => stored.into_owned(),
-            None => {
-                let terms = match period.end() {
-                    Some(end) if has_ended => self.terms_at_end(quota, id.key, end),
-                    _ => quota.terms(id.key, tenant),
-                };
-                let mut account = Account::new(label.cloned().unwrap_or_default(), terms);
-                account.standing = self.standing(quota, id.key, &account.label);
-                account
-            }
+        let mut account = if let Some(stored) = self.find(id) {
+            let mut account = stored.into_owned();
+            self.follow_missed_changes(quota, id, &mut account);
+            account
+        } else {
+            let terms = match (&quota.references, period.end()) {
+                (Some(references), _) if is_frozen => self.last_terms(quota, references, id),
+                (None, Some(end)) if has_ended => self.terms_at_end(quota, id.key, end),
+                _ => quota.terms(id.key, tenant),
+            };
+            let mut account = Account::new(label.cloned().unwrap_or_default(), terms);
+            account.standing = self.standing(quota, id.key, &account.label);
+            account
         };
 
         // An account follows the effective terms during its period, and keeps the recorded ones afterwards.
-        if !has_ended {
+        if !is_frozen {
             let terms = quota.terms(id.key, tenant);
             if self.has_billing && !quota.is_concurrency() {
                 account.archive_terms_if_changed(&terms, self.calendar.minute);
@@ -303,6 +320,7 @@ impl Accounts {
             self.fixed_windows.store_mut().set(id, account);
         } else {
             self.update_events(quota, id, &mut account);
+            self.mark_followed(id);
             self.store.set(id, account);
         }
     }
@@ -395,6 +413,7 @@ impl Record for Accounts {
         into.unless_default(&self.has_pledges()).unless_default(&self.absences);
         self.pledges.digest(into);
         into.unless_default(&self.history_sweep);
+        self.replay.digest(into);
     }
 
     fn parts(&self) -> Parts<'_> {
@@ -472,8 +491,12 @@ impl State {
         };
 
         self.catch_up_before_commands(index, change.calendar, &change.commands);
+        self.backfill_key_limits(&change.commands);
         let has_changes_to_undo = self.has_changes_to_undo();
         let accounts = Arc::make_mut(&mut self.records.accounts);
+        if !has_changes_to_undo {
+            accounts.record_pending_set_back();
+        }
 
         let mut outcomes = Vec::with_capacity(change.commands.len());
         for (command, is_accepted) in change.commands.iter().zip(accepted) {
@@ -499,6 +522,7 @@ impl State {
         if is_new_minute && !accounts.is_expiry_paused() {
             accounts.sweep_receipts(SWEEP_LARGE);
             accounts.sweep_overrides();
+            accounts.prune_timelines();
         }
         outcomes
     }

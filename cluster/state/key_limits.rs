@@ -45,6 +45,7 @@ impl State {
             self.ledger.set_limits(limits);
             self.ledger.sweep(TENANT_CHANGE_SWEEP_ITEMS);
             self.configure_key_accounts(&overrides);
+            self.configure_api_key_accounts(&key);
         }
         Ok(index)
     }

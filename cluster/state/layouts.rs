@@ -49,3 +49,4 @@ pub(crate) mod share_parts;
 pub(crate) mod snapshot;
 pub(crate) mod table_parts;
 pub(crate) mod tenant_records_v1;
+pub(crate) mod terms_parts;

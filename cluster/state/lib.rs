@@ -224,6 +224,7 @@ impl State {
 
     fn set_protocol(&mut self, protocol: u16) {
         let had_allowances = self.protocol().supports(Feature::Allowances);
+        let had_references = self.protocol().supports(Feature::PlanReferences);
         self.protocol = self.protocol.max(Some(protocol));
         if !had_allowances {
             self.count_nodes();
@@ -241,6 +242,10 @@ impl State {
         }
         if self.protocol().supports(Feature::CreditPledges) && !self.accounts().has_pledges() {
             // Applies the default of `on_crash` to prepaid credit.
+            self.configure_accounts(self.configuration().cloned().as_deref(), &[]);
+        }
+        if self.protocol().supports(Feature::PlanReferences) && !had_references {
+            // Gives the quotas their tables of plans.
             self.configure_accounts(self.configuration().cloned().as_deref(), &[]);
         }
         self.derive_client_keys();
@@ -529,6 +534,7 @@ impl State {
         self.ledger.check_all();
         self.accounts().check_all();
         self.tenants().check_timetable(self.secret());
+        self.check_account_tenants();
         if let Some(document) = self.configuration() {
             assert_eq!(self.contracts().missing(document), None, "the active contracts are stored");
         }

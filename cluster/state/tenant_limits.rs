@@ -64,33 +64,30 @@ impl State {
         self.index_tenants(ids.iter().copied());
 
         let Some((secret, document)) = self.secret().zip(self.configuration()) else { return };
-        let changed: BTreeSet<&TenantId> = ids.iter().copied().collect();
-        let of_keys = self.key_overrides_of(&changed);
-
-        let limits = if self.has_plan_references() {
-            self.referring_limits_of_current_tenants()
+        if self.has_plan_references() {
+            self.ledger.set_limits(self.referring_limits_of_current_tenants());
         } else {
+            let changed: BTreeSet<&TenantId> = ids.iter().copied().collect();
+            let of_keys = self.key_overrides_of(&changed);
             let mut limits = EffectiveLimits::clone(self.ledger.effective_limits());
             for id in ids {
                 limits.set_tenant(document, &self.records.tenants, &secret, id);
             }
-            limits.with_key_overrides(&of_keys)
-        };
-        self.ledger.set_limits(limits);
-
-        self.configure_key_accounts(&of_keys);
+            self.ledger.set_limits(limits.with_key_overrides(&of_keys));
+            self.configure_key_accounts(&of_keys);
+        }
         self.configure_tenant_accounts(ids.iter().copied());
     }
 
     /// Must follow every change of the configuration. `previous` was active before it. Returns the limits of
-    /// the API keys, if they may have changed.
+    /// the API keys, if the accounts hold copies that may have changed.
     pub(crate) fn configure_ledger(&mut self, previous: Option<&GatewayConfiguration>) -> Vec<KeyOverride> {
         if self.has_plan_references() {
             let none = GatewayConfiguration::default();
             let limits =
                 self.referring_limits_after(self.ledger.effective_limits(), previous.unwrap_or(&none));
             self.ledger.set_limits(limits);
-            return self.key_overrides(|_| true);
+            return Vec::new();
         }
 
         let Some(limits) = self.copied_limits_after(previous) else { return Vec::new() };

@@ -10,6 +10,7 @@ use config::period::Cycle;
 use super::ids::{AccountId, Minute, PeriodId};
 use super::overrides::TenantOverride;
 use super::quotas::AccountQuota;
+use super::references::TenantView;
 
 /// A tenant has at most one move for each period, and a quota keeps up to 400 periods.
 const MOVES_MAX: usize = 512;
@@ -53,16 +54,16 @@ impl AccountQuota {
     }
 
     /// The period in the IDs of a tenant's current accounts. `None` if the calendar is unknown.
-    pub fn current_period(&self, tenant: &TenantOverride, minute: Minute) -> Option<PeriodId> {
-        match tenant.moves.last() {
+    pub fn current_period(&self, tenant: TenantView<'_>, minute: Minute) -> Option<PeriodId> {
+        match tenant.stored.moves.last() {
             Some(moved) if !moved.bounds.has_ended_by(minute) => Some(moved.id),
             _ => self.current_of_cycle(tenant.cycle, minute),
         }
     }
 
     /// The period in the IDs of a tenant's accounts at a past minute, under the current time zone.
-    pub fn past_period(&self, tenant: &TenantOverride, minute: Minute) -> PeriodId {
-        match tenant.moves.iter().find(|moved| !moved.bounds.has_ended_by(minute)) {
+    pub fn past_period(&self, tenant: TenantView<'_>, minute: Minute) -> PeriodId {
+        match tenant.stored.moves.iter().find(|moved| !moved.bounds.has_ended_by(minute)) {
             Some(moved) if moved.bounds.start() <= minute => moved.id,
             // The minute precedes this change of the anchor.
             Some(moved) => self.period_at(minute, moved.cycle_before).into(),
@@ -80,7 +81,7 @@ impl AccountQuota {
         minute: Minute,
         is_unused: bool,
     ) {
-        let current = self.current_period(tenant, minute);
+        let current = self.current_period(tenant.view(), minute);
         let cycle_before = std::mem::replace(&mut tenant.cycle, cycle);
 
         let Some(id) = current else { return };

@@ -82,7 +82,7 @@ impl Accounts {
     /// The account of `key` at a minute that the calendar has reached, or would have reached with a quorum.
     pub(crate) fn position_at(&self, key: Key, minute: Minute) -> Option<Position<'_>> {
         let quota = self.quotas.get(key.limit)?;
-        let tenant = quota.overrides.of(key.tenant);
+        let tenant = self.tenant(quota, key.tenant);
         let (limit, included) = quota.limits(key, tenant);
 
         // Without a quorum the calendar stands still, so its current period may have ended by `minute`.

@@ -4,7 +4,7 @@ use config::ids::PlanName;
 use config::quota::{LimitValue, Quota};
 
 use super::account::Account;
-use super::ids::Minute;
+use super::ids::{Minute, PeriodId};
 use super::overrides::TenantOverride;
 use super::quotas::AccountQuota;
 use super::{Accounts, UNLIMITED};
@@ -54,8 +54,18 @@ pub struct EarlierTerms {
 
 impl TenantOverride {
     /// The terms of the period that ended at `end`, if they were recorded before a change.
-    fn recorded_terms(&self, end: Minute) -> Option<&Terms> {
-        let closed = self.closed.iter().map(|closed| (closed.end, &closed.terms));
+    ///
+    /// - `includes_closed`: selects the closed periods whose terms count.
+    pub(super) fn recorded_terms(
+        &self,
+        end: Minute,
+        includes_closed: impl Fn(PeriodId) -> bool,
+    ) -> Option<&Terms> {
+        let closed = self
+            .closed
+            .iter()
+            .filter(|closed| includes_closed(closed.id))
+            .map(|closed| (closed.end, &closed.terms));
         let previous = self.previous.as_deref().map(|(until, terms)| (*until, terms));
 
         let later = closed.chain(previous).filter(|(until, _)| *until >= end);
@@ -65,16 +75,18 @@ impl TenantOverride {
 
 impl Accounts {
     /// The terms with which a key's period ended, for an account whose first report arrives after that.
+    /// For a quota whose overrides hold copies.
     pub(super) fn terms_at_end(&self, quota: &AccountQuota, key: Key, end: Minute) -> Terms {
         let tenant = quota.overrides.of(key.tenant);
-        let terms = tenant.recorded_terms(end).cloned().unwrap_or_else(|| quota.terms(key, tenant));
+        let terms =
+            tenant.recorded_terms(end, |_| true).cloned().unwrap_or_else(|| quota.terms(key, tenant.view()));
         if !self.has_subscriptions() || !quota.definition.is_per_client() {
             return terms;
         }
 
         // An API key's own limit has precedence over that of its tenant.
         let api_key = quota.overrides.of(key.value);
-        match (api_key.recorded_terms(end), api_key.limit) {
+        match (api_key.recorded_terms(end, |_| true), api_key.limit) {
             (Some(recorded), _) => Terms { plan: terms.plan, ..*recorded },
             (None, Some(limit)) => Terms { plan: terms.plan, limit, included: api_key.included },
             (None, None) => terms,

@@ -174,15 +174,17 @@ impl Accounts {
 
         let minute = self.calendar.minute;
         let Some(quota) = self.quotas.get_mut(key.limit) else { return };
-        let mut tenant = quota.overrides.of(key.tenant).clone();
-        let Some(id) = quota.current_period(&tenant, minute) else { return };
+        let view = quota.tenant(&self.tenants, key.tenant);
+        let terms = quota.terms(key, view);
+        let Some(id) = quota.current_period(view, minute) else { return };
+        let mut tenant = view.to_override();
         let Some(next) = quota.rest_of_cycle(&tenant, minute, end) else { return };
 
-        let terms = quota.terms(key, &tenant);
         tenant.closed.push(ClosedPeriod { id, end, terms, request });
         tenant.move_end(id, end, tenant.cycle);
         tenant.moves.push(MovedPeriod { id: next, bounds: next, cycle_before: tenant.cycle });
         quota.overrides.set(key.tenant, tenant);
+        self.record_closure(key, id);
     }
 }
 

@@ -8,18 +8,19 @@ use config::gateway::GatewayConfiguration;
 use config::ids::TenantId;
 use config::period::Cycle;
 use config::protocol::{Feature, ProtocolVersion};
-use config::quota::{KeyPart, LimitValue, OnCrash, Quota, QuotaKind};
+use config::quota::{KeyPart, LimitValue, OnCrash, Plan, Quota, QuotaKind};
 
 use super::Accounts;
 use super::billing_terms::Terms;
-use super::ids::PeriodId;
+use super::ids::{Minute, PeriodId};
 use super::overrides::{Overrides, TenantOverride};
-use super::quotas::{AccountQuota, Schedule};
+use super::quotas::{AccountQuota, Quotas, Schedule};
 use super::sweep::SWEEP_LARGE;
 use crate::State;
 use crate::ids::{Key, LimitId};
 use crate::key::{limit_id, tenant_hash};
 use crate::key_limits::KeyOverride;
+use crate::tenant_index::TenantIndex;
 use crate::tenants::EffectiveTenant;
 
 fn quotas_with_accounts(configuration: &GatewayConfiguration) -> BTreeMap<LimitId, &Quota> {
@@ -48,7 +49,12 @@ impl State {
         let forgives = |quota: &Quota| {
             quota.forgives_crashes(protocol) && !deducting.iter().any(|name| name == quota.name.as_str())
         };
+        let before = self.accounts().quotas.clone();
         let has_new_quota = self.accounts_mut().set_quotas(&quotas, forgives);
+        if protocol.supports(Feature::PlanReferences) {
+            self.configure_references(&before, &active.plans);
+            return;
+        }
 
         // A new or restored quota needs the overrides of all tenants, and not only of those that changed.
         let tenants = match previous {
@@ -78,6 +84,38 @@ impl State {
         self.accounts_mut().sweep(SWEEP_LARGE);
     }
 
+    /// Visits only the tenants whose settings have changed. `before` has the quotas before the change.
+    fn configure_references(&mut self, before: &Quotas, plans: &[Plan]) {
+        let tenants = self.tenant_index.clone();
+        let accounts = self.accounts_mut();
+        let moment = accounts.next_moment();
+        accounts.set_plans(before, plans, moment);
+        accounts.set_tenants(before, tenants, moment);
+
+        self.backfill_key_limits(&[]);
+        self.accounts_mut().sweep(SWEEP_LARGE);
+    }
+
+    /// The index that the accounts must have. It stays empty while they do not read it.
+    fn tenants_for_accounts(&self) -> TenantIndex {
+        if self.protocol().supports(Feature::PlanReferences) && self.accounts().version > 0 {
+            self.tenant_index.clone()
+        } else {
+            TenantIndex::default()
+        }
+    }
+
+    /// Must follow the restoration of the tenant index from a snapshot.
+    pub(crate) fn restore_account_tenants(&mut self) {
+        Arc::make_mut(&mut self.records.accounts).tenants = self.tenants_for_accounts();
+    }
+
+    /// # Panics
+    /// If the accounts have missed a change of a tenant.
+    pub(crate) fn check_account_tenants(&self) {
+        assert!(self.accounts().tenants == self.tenants_for_accounts(), "the accounts know all tenants");
+    }
+
     /// Releases up to 0.4.0 store a written `on_crash: deduct` only in the YAML of a revision, because it is
     /// their default for prepaid credit too.
     pub(crate) fn quotas_that_deduct_by_source(&self) -> Vec<String> {
@@ -95,7 +133,12 @@ impl State {
         }
     }
 
+    /// Copies the capped limits of API keys. From `Feature::PlanReferences`, they are capped on lookup instead.
     pub(crate) fn configure_key_accounts(&mut self, overrides: &[KeyOverride]) {
+        if self.protocol().supports(Feature::PlanReferences) {
+            return;
+        }
+
         for &(key, limit) in overrides {
             if self.accounts().has_quota(key.limit) {
                 self.accounts_mut().set_key_override(key, limit);
@@ -105,6 +148,10 @@ impl State {
 
     /// Must follow every change of these tenants' records.
     pub(crate) fn configure_tenant_accounts<'a>(&mut self, ids: impl IntoIterator<Item = &'a TenantId>) {
+        if self.protocol().supports(Feature::PlanReferences) {
+            self.follow_tenant_index();
+            return;
+        }
         self.set_overrides(ids, &[]);
 
         // Only the sweep finds the accounts of keys such as `[tenant, client]`, and records their new terms.
@@ -117,7 +164,19 @@ impl State {
         }
     }
 
-    /// Applies the settings of these tenants to every quota whose key includes the tenant.
+    fn follow_tenant_index(&mut self) {
+        if self.accounts().version == 0 {
+            return;
+        }
+
+        let tenants = self.tenant_index.clone();
+        let accounts = self.accounts_mut();
+        let moment = accounts.next_moment();
+        accounts.set_tenants(&accounts.quotas.clone(), tenants, moment);
+        accounts.sweep_if_recorded(moment);
+    }
+
+    /// Copies the settings of these tenants to every quota whose key includes the tenant.
     ///
     /// - `unused`: quotas by which no node has admitted a request yet.
     fn set_overrides<'a>(&mut self, ids: impl IntoIterator<Item = &'a TenantId>, unused: &[LimitId]) {
@@ -228,12 +287,28 @@ impl Accounts {
         self.refresh_current(key);
     }
 
+    /// Whether the key's tenant has no usage in the quota, and none is on its way for the period that ended at
+    /// `previous_end`.
+    pub(super) fn is_tenant_unused(&self, key: Key, previous_end: Minute) -> bool {
+        let Some(quota) = self.quotas.get(key.limit) else { return false };
+        let hash = key.tenant;
+
+        // Keys with several parts are counted across all quotas.
+        let has_accounts = self.store.has_key(key)
+            || self.store.room().has_composite_keys(hash)
+            || (quota.definition.is_fixed_window()
+                && self.fixed_windows.store.room().has_composite_keys(hash));
+        previous_end <= self.settled_until() && !has_accounts && quota.overrides.of(hash).closed.is_empty()
+    }
+
     /// Applies the plan, the limit and the billing anchor of the tenant with this hash to one quota.
     fn set_override(&mut self, id: LimitId, hash: u64, tenant: EffectiveTenant<'_>, is_quota_unused: bool) {
         let minute = self.calendar.minute;
         // The tenant's key in a quota that is keyed by tenant alone.
         let key = Key { limit: id, tenant: hash, value: hash };
         let current_period = self.current_bounds(key);
+        let is_tenant_unused =
+            current_period.is_some_and(|period| self.is_tenant_unused(key, period.start()));
         let Some(quota) = self.quotas.get_mut(id) else { return };
 
         let old = quota.overrides.of(hash);
@@ -254,17 +329,10 @@ impl Accounts {
             let has_previous_terms = old.previous.as_deref().is_some_and(|(end, _)| *end == previous_end)
                 || old.closed.last().is_some_and(|closed| closed.end == previous_end);
             if !is_previous_settled && !has_previous_terms {
-                new.previous = Some(Box::new((previous_end, quota.terms(key, old))));
+                new.previous = Some(Box::new((previous_end, quota.terms(key, old.view()))));
             }
 
             if new.cycle != old.cycle {
-                // Keys with several parts are counted across all quotas.
-                let has_accounts = self.store.has_key(key)
-                    || self.store.room().has_composite_keys(hash)
-                    || (quota.definition.is_fixed_window()
-                        && self.fixed_windows.store.room().has_composite_keys(hash));
-                let is_tenant_unused = is_previous_settled && !has_accounts && old.closed.is_empty();
-
                 // `change_cycle` finds the current period by the old cycle, and then sets the new one.
                 let new_cycle = std::mem::replace(&mut new.cycle, old.cycle);
                 quota.change_cycle(&mut new, new_cycle, minute, is_tenant_unused);

@@ -84,7 +84,7 @@ impl Accounts {
 
     /// The account in which to book usage that a node has `reported`. `None` if the usage no longer counts.
     fn account_for_local_usage(&self, quota: &AccountQuota, reported: AccountId) -> Option<AccountId> {
-        let tenant = quota.overrides.of(reported.key.tenant);
+        let tenant = self.tenant(quota, reported.key.tenant);
         let current = AccountId { period: quota.current_period(tenant, self.calendar.minute)?, ..reported };
 
         // The node chose the period by its own clock and its last state. That period may not have begun, or a

@@ -1,4 +1,5 @@
-//! What plans and tenant records change about a quota.
+//! What a quota stores per tenant: its moved and closed periods. Before `Feature::PlanReferences`, also a copy of
+//! its plan and its limit; see `references`.
 
 use config::ids::PlanName;
 use config::period::Cycle;

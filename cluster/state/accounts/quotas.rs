@@ -11,9 +11,10 @@ use config::quota::{Quota, QuotaKind};
 
 use super::billing_terms::Terms;
 use super::ids::{Minute, PeriodId};
-use super::overrides::{Overrides, TenantOverride};
+use super::overrides::Overrides;
+use super::references::{Amounts, References};
 use crate::digest::Digester;
-use crate::ids::{Key, LimitId};
+use crate::ids::LimitId;
 use crate::layouts::quota::QuotaHistoryV1;
 
 pub(super) const DAY: Minute = 24 * 60;
@@ -40,27 +41,33 @@ pub(super) struct AccountQuota {
     pub definition: Arc<Quota>,
     pub schedule: Schedule,
     pub overrides: Overrides,
-    default_terms: Terms,
+    /// `None` while the overrides hold copies of the terms.
+    pub references: Option<References>,
+    pub default_amounts: Amounts,
 }
 
-fn default_terms(quota: &Quota) -> Terms {
-    Terms::of(quota, quota.limit).unwrap_or(Terms { plan: None, limit: 0, included: None })
+fn default_amounts(quota: &Quota) -> Amounts {
+    match Terms::of(quota, quota.limit) {
+        Some(Terms { limit, included, .. }) => Amounts { limit, included },
+        None => Amounts { limit: 0, included: None },
+    }
 }
 
 impl AccountQuota {
     pub fn new(definition: Quota, schedule: Schedule) -> Self {
         Self {
-            default_terms: default_terms(&definition),
+            default_amounts: default_amounts(&definition),
             definition: Arc::new(definition),
             schedule,
             overrides: Overrides::default(),
+            references: None,
         }
     }
 
     /// Applies a new definition with the same ID. Keeps the current periods.
     pub fn redefine(&mut self, definition: &Quota, minute: Minute) {
         self.schedule.removed_at = None;
-        self.default_terms = default_terms(definition);
+        self.default_amounts = default_amounts(definition);
         self.definition = Arc::new(definition.clone());
         self.advance(minute);
     }
@@ -86,25 +93,14 @@ impl AccountQuota {
         self.definition.period.unwrap_or(PeriodKind::Never)
     }
 
-    /// The effective limit of a tenant's key, and its included amount if that is a soft limit.
-    pub fn limits(&self, key: Key, tenant: &TenantOverride) -> (u64, Option<u64>) {
-        // An API key's own limit has precedence over that of its tenant.
-        if self.definition.is_per_client() {
-            let api_key = self.overrides.of(key.value);
-            if let Some(limit) = api_key.limit {
-                return (limit, api_key.included);
-            }
-        }
-
-        match tenant.limit {
-            Some(limit) => (limit, tenant.included),
-            None => (self.default_terms.limit, self.default_terms.included),
-        }
+    /// `None` if the quota is removed.
+    pub fn active_default(&self) -> Option<Amounts> {
+        if self.is_removed() { None } else { Some(self.default_amounts) }
     }
 
-    pub fn terms(&self, key: Key, tenant: &TenantOverride) -> Terms {
-        let (limit, included) = self.limits(key, tenant);
-        Terms { plan: tenant.plan.clone(), limit, included }
+    /// Whether it records the earlier values of its terms. Only bills depend on them.
+    pub fn has_timelines(&self) -> bool {
+        self.references.is_some() && self.definition.records_usage()
     }
 
     /// The current period of a billing cycle. `None` if the calendar is unknown.
@@ -210,6 +206,10 @@ impl Quotas {
         Arc::make_mut(&mut self.0).get_mut(&id).map(Arc::make_mut)
     }
 
+    pub fn references_mut(&mut self, id: LimitId) -> Option<&mut References> {
+        self.get_mut(id)?.references.as_mut()
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (LimitId, &AccountQuota)> {
         self.0.iter().map(|(id, quota)| (*id, &**quota))
     }
@@ -237,10 +237,13 @@ impl Quotas {
     pub fn digest(&self, into: &mut Digester) {
         for (id, quota) in self.iter() {
             let Schedule { current, kept_after, removed_at, .. } = &quota.schedule;
-            into.number(id.0).number(quota.default_terms.limit).number(quota.overrides.digest);
+            into.number(id.0).number(quota.default_amounts.limit).number(quota.overrides.digest);
             into.unless_default(&QuotaHistoryV1::from(&quota.schedule));
             into.number((*kept_after).into()).number(removed_at.map_or(u64::MAX, u64::from));
             into.number(current.iter().fold(0, |sum: u64, period| sum.wrapping_add(period.to_bits())));
+            if let Some(references) = &quota.references {
+                references.digest(into);
+            }
         }
     }
 }

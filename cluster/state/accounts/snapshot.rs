@@ -1,5 +1,7 @@
 //! Accounts in snapshots. Counts, indexes and checksums are rebuilt.
 
+mod terms;
+
 use world::bounds::SizeBound;
 
 use super::Accounts;
@@ -85,6 +87,7 @@ impl Accounts {
             .chain(self.secret.map(|secret| AccountsPartV1::CreditPledges(secret, self.absences.clone())))
             .chain(in_parts(self.pledges.after(None), PART_MAX).map(AccountsPartV1::Pledges))
             .chain(self.pledges.cursor.map(AccountsPartV1::PledgeCursor))
+            .chain(self.terms_parts().map(AccountsPartV1::Terms))
     }
 
     /// The accounts that a snapshot does not store in blocks: all before protocol 11, and then none.
@@ -288,6 +291,7 @@ impl Accounts {
                 }
             }
             AccountsPartV1::HistorySweep(sweep) => self.history_sweep = sweep,
+            AccountsPartV1::Terms(part) => self.restore_terms(part),
         }
     }
 }

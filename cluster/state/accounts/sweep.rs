@@ -55,6 +55,9 @@ impl Accounts {
 
     /// Visits the next `budget` accounts. After the last account, the next call starts a new pass.
     pub(super) fn sweep(&mut self, budget: usize) {
+        #[cfg(test)]
+        let budget = budget.min(super::tests::SWEEP_MAX.get());
+
         self.sweep_fixed_windows(budget);
         self.sweep_pledges(budget);
         // A visit to a block takes longer, and covers many accounts.
@@ -64,7 +67,11 @@ impl Accounts {
         let is_end_of_pass = visited.len() < budget;
         self.sweep.after = if is_end_of_pass { None } else { visited.last().map(|(id, _)| *id) };
 
-        for (id, account) in visited {
+        for (id, mut account) in visited {
+            if self.has_missed_changes(id) {
+                self.refresh(id);
+                account = self.store.get(id).cloned().unwrap_or(account);
+            }
             self.sweep_account(id, account);
         }
         if self.sweep.after.is_none() {
@@ -150,7 +157,7 @@ impl Accounts {
     }
 
     /// Visits one page of each quota's overrides. Drops the terms of a previous period once it is settled,
-    /// and the record of a moved period once its accounts have expired.
+    /// the record of a moved period once its accounts have expired, and copies that are no longer read.
     pub(super) fn sweep_overrides(&mut self) {
         let mut changes = Vec::new();
         for (id, quota) in self.quotas.iter() {
@@ -165,6 +172,9 @@ impl Accounts {
                 }
                 new.moves.retain(|moved| !moved.bounds.has_ended_by(expired_until));
                 new.closed.retain(|closed| closed.end > expired_until);
+                if let Some(references) = &quota.references {
+                    new.remove_copies(references);
+                }
                 if new != *old {
                     changes.push((id, *hash, new));
                 }
@@ -183,6 +193,7 @@ impl Accounts {
         let recorded_until = self.sweep.final_until;
         self.sweep.final_until = self.settled_until();
 
+        self.replay.finish_pass(self.settled_until());
         self.forget_crashed_holders(recorded_until);
         self.forget_removed_quotas();
     }

@@ -9,13 +9,16 @@ mod fixed_windows;
 mod grants;
 mod history;
 mod local_usage;
+mod references;
 mod room;
+mod same_bills;
 mod tenants;
 
 use config::ids::TenantId;
 use config::period::BillingAnchor;
 use config::protocol::Feature;
 
+pub(super) use self::references::SWEEP_MAX;
 use super::fixture::{Ledger, START};
 use super::quotas::DAY;
 use super::*;

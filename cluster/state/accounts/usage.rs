@@ -124,7 +124,7 @@ impl Accounts {
     /// current time zone. `None` if there is no such period, or the quota or the calendar is unknown.
     pub fn period_of(&self, key: Key, periods_back: u32) -> Option<PeriodId> {
         let quota = self.quotas.get(key.limit)?;
-        let tenant = quota.overrides.of(key.tenant);
+        let tenant = self.tenant(quota, key.tenant);
 
         let mut period = quota.current_period(tenant, self.calendar.minute)?;
         for _ in 0..periods_back {
@@ -144,7 +144,7 @@ impl Accounts {
     /// matter.
     pub fn bounds_at(&self, key: Key, minute: Minute) -> Option<PeriodId> {
         let quota = self.quotas.get(key.limit)?;
-        let tenant = quota.overrides.of(key.tenant);
+        let tenant = self.tenant(quota, key.tenant);
 
         let current = tenant.bounds(self.period_of(key, 0)?);
         if current.start() <= minute {

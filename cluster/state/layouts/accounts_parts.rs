@@ -9,6 +9,7 @@ use super::account::{AccountV1, BillingV1};
 use super::block::BlockV1;
 use super::quota::{OverrideBillingV1, OverrideV1, QuotaHistoryV1, ScheduleV1};
 use super::receipt::{GrantEntryV1, ReceiptV1};
+use super::terms_parts::TermsPartV1;
 use crate::accounts::absences::Absences;
 use crate::accounts::calendar::Calendar;
 use crate::accounts::closed_periods::ClosedPeriod;
@@ -61,6 +62,8 @@ pub enum AccountsPartV1 {
     /// From protocol 11: packed final accounts.
     History(Vec<BlockV1>),
     HistorySweep(HistorySweep),
+    /// From protocol 11: what the preceding quotas need in order to look up terms.
+    Terms(TermsPartV1),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

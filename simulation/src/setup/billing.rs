@@ -8,8 +8,8 @@
 //! umbrella  has metered streams that outlast its period
 //! wayne     subscribes, changes its plan and cancels, each of which closes its period
 //! ```
-//! The second revision renames two quotas, the third renames one again and changes a billing anchor, and the
-//! last is a rollback.
+//! The second revision renames two quotas and edits two plans. The third renames one again, edits other plans
+//! and changes a billing anchor. The last is a rollback.
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -56,11 +56,16 @@ pub fn draw(seed: u64, machines: Setup) -> Setup {
     };
     let mut anchors = [anchor, OTHER_ANCHOR];
     random.shuffle(&mut anchors);
-    let first = pricing.revision(("calls", None), ("credit", None), anchors[0]);
+    let first = pricing.revision(("calls", None), ("credit", None), anchors[0], PlanEdit::None);
     setup.gateway = vec![
         first.clone(),
-        pricing.revision(("api-calls", Some("calls")), ("wallet", Some("credit")), anchors[0]),
-        pricing.revision(("api-usage", Some("api-calls")), ("wallet", None), anchors[1]),
+        pricing.revision(
+            ("api-calls", Some("calls")),
+            ("wallet", Some("credit")),
+            anchors[0],
+            PlanEdit::LowerStandard,
+        ),
+        pricing.revision(("api-usage", Some("api-calls")), ("wallet", None), anchors[1], PlanEdit::LowerGold),
         first,
     ];
     renames::follow(&mut setup.gateway);
@@ -107,6 +112,16 @@ struct Pricing {
     has_late_costs: bool,
 }
 
+/// How a revision's plans differ from those of the first.
+#[derive(Clone, Copy)]
+enum PlanEdit {
+    None,
+    /// It also raises `free`.
+    LowerStandard,
+    /// It also raises `starter`.
+    LowerGold,
+}
+
 /// A quota's name and its `renamed_from`.
 type Name = (&'static str, Option<&'static str>);
 
@@ -124,6 +139,7 @@ impl Pricing {
         (calls, old_calls): Name,
         (credit, old_credit): Name,
         initech_anchor: &str,
+        edit: PlanEdit,
     ) -> Revision {
         let Self { period_yaml, anchor, has_late_costs } = self;
         let calls_renamed = renamed_from_yaml(old_calls);
@@ -135,6 +151,24 @@ impl Pricing {
         let small = 10 * typical_cost;
         let medium = 25 * typical_cost;
         let large = 50 * typical_cost;
+
+        let both = |limit: &str| format!("{calls}: {limit}, bundle: {limit}");
+        let soft = |included: u32, up_to: u32| format!("{{included: {included}, up_to: {up_to}}}");
+        let mut free = both(&small.to_string());
+        let mut starter = both(&soft(small, medium));
+        let mut standard = String::new();
+        let mut gold = format!("{calls}: {{included: {large}, up_to: unlimited}}, bundle: {large}");
+        match edit {
+            PlanEdit::None => {}
+            PlanEdit::LowerStandard => {
+                standard = format!("{calls}: {}, bundle: {small}", soft(small, large));
+                free = both(&medium.to_string());
+            }
+            PlanEdit::LowerGold => {
+                gold = both(&medium.to_string());
+                starter = both(&soft(medium, large));
+            }
+        }
 
         let route = "upstream: api, access: {issuers: [dev]}";
         let text = format!(
@@ -150,11 +184,10 @@ quotas:
   {credit}: {{key: tenant, limit: {small}, period: never{credit_renamed}}}
   output: {{key: tenant, unit: tokens, limit: {{included: 100, up_to: 5000}}, {period_yaml}}}
 plans:
-  free: {{limits: {{{calls}: {small}, bundle: {small}}}}}
-  starter: {{limits: {{{calls}: {{included: {small}, up_to: {medium}}}, \
-      bundle: {{included: {small}, up_to: {medium}}}}}}}
-  standard: {{limits: {{}}}}
-  gold: {{limits: {{{calls}: {{included: {large}, up_to: unlimited}}, bundle: {large}}}}}
+  free: {{limits: {{{free}}}}}
+  starter: {{limits: {{{starter}}}}}
+  standard: {{limits: {{{standard}}}}}
+  gold: {{limits: {{{gold}}}}}
 tenants:
   acme: {{plan: standard, billing_anchor: \"{anchor}\"}}
   globex: {{plan: standard, billing_anchor: \"{anchor}\"}}

@@ -199,6 +199,16 @@ impl Keyring {
         }
     }
 
+    /// The keys that have settings and follow `after`, by name.
+    pub fn keys_with_settings_after(
+        &self,
+        after: Option<KeyName>,
+    ) -> impl Iterator<Item = (&ApiKey, &KeySettings)> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let following = self.settings.by_name.range::<KeyName, _>((start, Bound::Unbounded));
+        following.filter_map(|(name, settings)| Some((&**self.key(name)?, &**settings)))
+    }
+
     pub(super) fn update_key(&mut self, name: &KeyName, update: &KeyUpdate) -> Result<(), KeyringError> {
         self.key(name).ok_or_else(|| KeyringError::Unknown(name.clone()))?;
         let old = self.settings(name).map(|old| KeySettings::clone(old)).unwrap_or_default();
