@@ -86,7 +86,7 @@ use config::protocol::{Feature, ProtocolVersion};
 
 use self::absences::Absences;
 use self::account::{Account, Lease};
-pub(crate) use self::balance::Position;
+pub(crate) use self::balance::{Balance, Position};
 pub use self::billing_terms::{EarlierTerms, Terms};
 use self::calendar::Calendar;
 pub use self::calendar::CalendarJump;
@@ -228,6 +228,7 @@ impl Accounts {
                 let receipt = self.receipts.get(AdjustmentId::of(*quota, id));
                 receipt.and_then(|receipt| label_of(receipt.account)).into_iter().collect()
             }
+            AccountCommand::Recall(id) => label_of(*id).into_iter().collect(),
             AccountCommand::Register(_)
             | AccountCommand::MarkNotified(_)
             | AccountCommand::MarkDelivered(_) => Vec::new(),
@@ -390,6 +391,7 @@ impl Record for Accounts {
             }
             AccountCommand::MarkDelivered(marks) => marks.iter().for_each(|mark| self.mark_delivered(mark)),
             AccountCommand::Void(quota, id) => return AccountOutcome::Adjusted(self.void(*quota, id)),
+            AccountCommand::Recall(id) => self.recall(*id),
         }
         AccountOutcome::None
     }

@@ -22,6 +22,7 @@
 //! | `waiters` | requests that wait for a lease |
 //! | `queue` | the order of requests that wait for open reservations |
 //! | `remaining` | computes what an account has left |
+//! | `prefetch` | measures the demand of a key, and decides how much to lease ahead of it |
 //! | `review` | decides when a cell must be reported or dropped |
 //! | `reporting` | registers, builds reports, and applies their results |
 //! | `outbox` | the pending reports, and when they are resent |
@@ -40,6 +41,7 @@ mod last_reports;
 mod local_share;
 mod outbox;
 mod overflow;
+mod prefetch;
 mod queue;
 mod remaining;
 mod reporting;
@@ -111,6 +113,8 @@ pub struct Holder {
     may_pipeline: bool,
     /// Whether reports include the queues.
     shares_queues: bool,
+    /// The cluster has [`Feature::CreditPrefetch`].
+    prefetches_credit: bool,
     /// Whether the ledger can book usage from local shares.
     has_local_shares: bool,
     is_draining: bool,
@@ -142,6 +146,7 @@ impl Holder {
             slot_epoch: 0,
             may_pipeline: false,
             shares_queues: false,
+            prefetches_credit: false,
             has_local_shares: false,
             is_draining: false,
             needs_poll: false,
@@ -194,6 +199,7 @@ impl Holder {
     pub fn set_protocol(&mut self, protocol: u16) {
         self.may_pipeline = protocol.supports(Feature::Pipelining);
         self.shares_queues = protocol.supports(Feature::SharedQueues);
+        self.prefetches_credit = protocol.supports(Feature::CreditPrefetch);
         self.has_local_shares = protocol.supports(Feature::AccountLocalShares);
     }
 
@@ -241,6 +247,7 @@ impl Holder {
             id: self.id?,
             generation: self.generation,
             slot_epoch: self.slot_epoch,
+            prefetches_credit: self.prefetches_credit,
         })
     }
 

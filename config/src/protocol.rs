@@ -191,6 +191,8 @@ features! {
     KeyLifecycle: 11,
     /// Final accounts are packed, and the accounts of known tenants and API keys count against no bound.
     AccountHistory: 11,
+    /// Nodes prefetch from grants, and the ledger recalls that prefetch for a pledge or a void.
+    CreditPrefetch: 11,
     /// Tenants refer to their plan instead of holding a copy of its limits, so editing a plan visits no tenant.
     PlanReferences: 11,
     /// Scheduled tenant changes that are due together are applied by several log entries.

@@ -19,7 +19,7 @@ use config::ids::QuotaName;
 use config::protocol::{Feature, ProtocolVersion};
 use config::quota::{Quota, QuotaKind};
 use quota::named_key::KeyError;
-use state::accounts::{self, Accounts, AdjustError, Adjustment, AdjustmentKind};
+use state::accounts::{self, AccountId, Accounts, AdjustError, Adjustment, AdjustmentKind};
 use state::ids::LimitId;
 use state::key::limit_id;
 use state::view::{UPGRADE_ALL, View};
@@ -123,7 +123,8 @@ pub async fn void(
         provisioner::check_account(&principal, &admin.replica.view().keyring, &grant.label)?;
     }
 
-    wait_for_leases(&admin, quota, &id).await;
+    // The timeout leaves the reservations of open requests. The response then says what the key keeps.
+    let _ = tokio::time::timeout(LEASE_WAIT, recall_leases(&admin, quota, &id)).await;
     let response = admin.replica.void_grant(quota, id.as_str().into()).await;
     let response = response.map_err(|error| AdminRejection::proposal(&error, IF_UNKNOWN))?;
     let voided = response.result.map_err(QuotaError::from)?;
@@ -154,18 +155,25 @@ pub async fn void(
     }))
 }
 
-/// Waits briefly until no node has a lease on the grant's account. A void cannot revoke leased amounts, and
-/// nodes return the leases of finished requests only with their next report.
-async fn wait_for_leases(admin: &AdminState, quota: LimitId, id: &str) {
-    let is_leased = |accounts: &Accounts| {
-        let Some(grant) = accounts.grant(quota, id) else { return false };
-        let is_voidable = grant.voided.is_none() && grant.left > 0;
-        is_voidable && accounts.usage_of(grant.account).is_some_and(|row| row.reserved > 0)
-    };
-
+/// Recalls the prefetch of the grant's account, and waits until no node has a lease on it. A void cannot revoke
+/// leased amounts, and nodes return the leases of finished requests only with their next report.
+async fn recall_leases(admin: &AdminState, quota: LimitId, id: &str) {
     let mut accounts = admin.replica.accounts();
-    // A busy key always has leases. The response then says what it keeps.
-    let _ = tokio::time::timeout(LEASE_WAIT, accounts.wait_for(|accounts| !is_leased(accounts))).await;
+    let Some(account) = leased_account(&accounts.borrow(), quota, id) else { return };
+
+    if admin.replica.view().protocol.supports(Feature::CreditPrefetch) {
+        // If the cluster cannot commit, the void fails too, and reports why.
+        let _ = admin.replica.recall_prefetch(account).await;
+    }
+    let _ = accounts.wait_for(|accounts| leased_account(accounts, quota, id).is_none()).await;
+}
+
+/// The account of a grant, if the grant can be voided and nodes have leases on the account.
+fn leased_account(accounts: &Accounts, quota: LimitId, id: &str) -> Option<AccountId> {
+    let grant = accounts.grant(quota, id)?;
+    let is_voidable = grant.voided.is_none() && grant.left > 0;
+    let is_leased = accounts.usage_of(grant.account)?.reserved > 0;
+    if is_voidable && is_leased { Some(grant.account) } else { None }
 }
 
 /// The quota with this name, or else the one that was renamed from it.

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use state::accounts::{
-    AccountCommand, AccountOutcome, Accounts, AdjustError, Adjusted, Adjustment, Delivered,
+    AccountCommand, AccountId, AccountOutcome, Accounts, AdjustError, Adjusted, Adjustment, Delivered,
 };
 use state::calendar::VoterClocks;
 use state::ids::LimitId;
@@ -65,6 +65,14 @@ impl Replica {
     /// See [`ProposeError`]. It is safe to repeat.
     pub async fn void_grant(&self, quota: LimitId, id: Arc<str>) -> Result<AdjustResponse, ProposeError> {
         self.adjust(AccountCommand::Void(quota, id)).await
+    }
+
+    /// Makes all nodes return their prefetch of an account. Returns after the commit, and before they have.
+    ///
+    /// # Errors
+    /// See [`ProposeError`]. It is safe to repeat.
+    pub async fn recall_prefetch(&self, account: AccountId) -> Result<(), ProposeError> {
+        self.propose_accounts(Proposal::Command(AccountCommand::Recall(account))).await.map(drop)
     }
 
     async fn adjust(&self, command: AccountCommand) -> Result<AdjustResponse, ProposeError> {

@@ -19,6 +19,8 @@ pub(crate) struct Balance {
     /// [`UNLIMITED`](super::UNLIMITED), or the limit without grants.
     pub limit: u64,
     pub granted: u64,
+    /// `granted` without resets.
+    pub topped_up: u64,
     pub used: u64,
     /// What can be leased now. Negative after an overrun or an overdraft, or if the limit was lowered.
     pub free: i128,
@@ -47,10 +49,19 @@ pub(crate) struct Position<'a> {
     pub balance: Balance,
     /// The part of `balance.free` that is credit without a pledge; see [`Accounts::with_credit`].
     pub unpledged_credit: u64,
+    /// See [`Credit::is_recallable`](super::credit::Credit::is_recallable).
+    pub has_recallable_credit: bool,
     /// The included amount of a soft limit, without grants.
     pub included: Option<u64>,
     pub is_slots: bool,
     pub exists: bool,
+}
+
+impl Position<'_> {
+    /// Whether the ledger lets holders draw from the account now.
+    pub(crate) fn has_draws(&self) -> bool {
+        self.balance.draw > 0 && self.draw_period != PeriodId::ENDLESS
+    }
 }
 
 /// The numbers of holders that may have drawn from an account without reporting it.
@@ -101,6 +112,7 @@ impl Accounts {
             quota: &quota.definition,
             balance: self.balance_in(quota, draw_period, limit, account.as_deref()),
             unpledged_credit: 0,
+            has_recallable_credit: false,
             included,
             is_slots: quota.is_concurrency(),
             exists: account.is_some(),
@@ -159,6 +171,7 @@ impl Accounts {
         Balance {
             limit,
             granted: details.granted,
+            topped_up: details.topped_up(),
             used,
             free,
             remaining,

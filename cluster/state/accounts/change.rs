@@ -45,6 +45,8 @@ pub enum AccountCommand {
     /// Takes back what is left of the quota's grant with this ID.
     Void(LimitId, Arc<str>),
     LocalReport(LocalReport),
+    /// Makes the holders return their prefetch of the account, so that a void can remove it.
+    Recall(AccountId),
 }
 
 impl AccountCommand {
@@ -57,7 +59,11 @@ impl AccountCommand {
             Self::Register(registration) => Some(registration.node),
             Self::Report(report) => Some(report.node),
             Self::LocalReport(report) => Some(report.node),
-            Self::Adjust(_) | Self::MarkNotified(_) | Self::MarkDelivered(_) | Self::Void(..) => None,
+            Self::Adjust(_)
+            | Self::MarkNotified(_)
+            | Self::MarkDelivered(_)
+            | Self::Void(..)
+            | Self::Recall(_) => None,
         }
     }
 
@@ -69,6 +75,7 @@ impl AccountCommand {
             }
             Self::MarkDelivered(_) | Self::Void(..) => Feature::Billing.since(),
             Self::LocalReport(_) => Feature::AccountLocalShares.since(),
+            Self::Recall(_) => Feature::CreditPrefetch.since(),
         }
     }
 
@@ -83,7 +90,7 @@ impl AccountCommand {
             Self::Register(_) => 0,
             Self::Report(report) => report.items.len(),
             Self::LocalReport(report) => report.items.len(),
-            Self::Adjust(_) | Self::Void(..) => 1,
+            Self::Adjust(_) | Self::Void(..) | Self::Recall(_) => 1,
             Self::MarkDelivered(marks) => marks.len(),
             Self::MarkNotified(marks) => marks.len(),
         }
@@ -96,7 +103,7 @@ impl AccountCommand {
         }
 
         match self {
-            Self::Register(_) | Self::MarkNotified(_) | Self::MarkDelivered(_) => true,
+            Self::Register(_) | Self::MarkNotified(_) | Self::MarkDelivered(_) | Self::Recall(_) => true,
             Self::Void(_, id) => id.len() <= Adjustment::ID_BYTES_MAX,
             Self::Report(Report { items, .. }) | Self::LocalReport(LocalReport { items, .. }) => {
                 items.iter().all(ReportItem::is_within_limits)

@@ -46,6 +46,19 @@ impl Accounts {
         }
     }
 
+    /// Constrains an account on behalf of a pledge or a void, so that the holders return their prefetch.
+    pub(super) fn recall(&mut self, id: AccountId) {
+        let Some(quota) = self.quotas.get(id.key.limit) else { return };
+        // An ended period has no prefetch, and its row may be final.
+        if self.stored(id).is_none() || self.has_ended(id) {
+            return;
+        }
+
+        let mut account = self.open(quota, id, None);
+        self.update_constraint(quota, id, &mut account, Demand::Unmet);
+        self.save(id, account);
+    }
+
     fn has_budget_queue(&self, quota: &AccountQuota, account: &Account) -> bool {
         !quota.is_concurrency() && self.waiting(account.details(), self.now).next().is_some()
     }

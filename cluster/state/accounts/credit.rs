@@ -11,8 +11,8 @@ use config::period::PeriodKind;
 use config::quota::{Mode, Quota};
 
 use super::Accounts;
-use super::account::Account;
-use super::balance::clamp_to_u64;
+use super::account::{Account, details_of};
+use super::balance::{Position, clamp_to_u64};
 use super::change::ReportItem;
 use super::constraint::Demand;
 use super::ids::{AccountId, PeriodId};
@@ -30,6 +30,8 @@ pub(super) struct Credit {
     pub free: u64,
     /// What could pay if all other requests returned their reservations.
     pub remaining: u64,
+    /// Nodes have leases of the credit, and have not been asked to return their prefetch.
+    pub is_recallable: bool,
     /// What to book in the credit's own account.
     booking: ReportItem,
 }
@@ -38,7 +40,7 @@ impl Credit {
     /// Credit of which only the pledge can pay.
     pub fn of_pledge(pledge: Pledge) -> Self {
         let booking = ReportItem::empty(AccountId { key: pledge.credit, period: PeriodId::ENDLESS });
-        Self { pledged: pledge.amount, free: 0, remaining: pledge.amount, booking }
+        Self { pledged: pledge.amount, free: 0, remaining: pledge.amount, is_recallable: false, booking }
     }
 
     pub fn key(&self) -> Key {
@@ -204,9 +206,12 @@ impl Accounts {
 
         // After a change of `overflow`, the previous credit still pays what it has pledged, but no more.
         if configured == Some(pledge.credit) {
-            let balance = self.position(pledge.credit)?.balance;
+            let Position { id: credit_id, balance, .. } = self.position(pledge.credit)?;
             credit.free = clamp_to_u64(balance.free);
             credit.remaining = clamp_to_u64(balance.remaining).max(pledge.amount);
+
+            let has_leases = balance.leased > details_of(self.stored(credit_id)).pledged;
+            credit.is_recallable = has_leases && !balance.is_constrained;
         }
         Some(credit)
     }

@@ -95,7 +95,18 @@ impl Accounts {
         backed.balance.free += i128::from(credit.available());
         backed.balance.remaining += i128::from(credit.remaining);
         backed.unpledged_credit = credit.free;
+        backed.has_recallable_credit = credit.is_recallable;
         Some(backed)
+    }
+
+    /// After a request of the account `id` was left waiting: recalls the leases of its `credit`, so that what
+    /// nodes have only prefetched can be pledged.
+    pub(super) fn recall_credit(&mut self, id: AccountId, credit: Key) {
+        let Some(position) = self.position(id.key) else { return };
+        let Some(backed) = self.with_credit(&position, Label::default) else { return };
+        if backed.has_recallable_credit {
+            self.recall(AccountId { key: credit, period: PeriodId::ENDLESS });
+        }
     }
 
     /// Whether `credit` backs further leases of an account. It does while the account may pay a part of their

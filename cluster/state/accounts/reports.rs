@@ -11,7 +11,6 @@ use super::credit::Credit;
 use super::ids::HolderId;
 use super::quotas::AccountQuota;
 use crate::records::EntryContext;
-use crate::secret::SecretKey;
 
 impl Accounts {
     /// Applies the next report of a live holder. Ignores a duplicate, and a report from another node.
@@ -41,7 +40,7 @@ impl Accounts {
         }
 
         for item in &report.items {
-            self.apply_item(report.holder, item, entry.secret);
+            self.apply_item(report.holder, item, entry);
         }
 
         if report.is_last {
@@ -50,7 +49,7 @@ impl Accounts {
     }
 
     /// Books the usage of one account, and replaces the holder's lease in it.
-    fn apply_item(&mut self, holder: HolderId, item: &ReportItem, secret: Option<SecretKey>) {
+    fn apply_item(&mut self, holder: HolderId, item: &ReportItem, entry: EntryContext) {
         let id = item.account;
         let Some(quota) = self.quotas.get(id.key.limit) else { return };
         if !self.accepts_reports_from(id, holder) {
@@ -61,7 +60,7 @@ impl Accounts {
         }
 
         let mut account = self.open(quota, id, item.label.as_ref());
-        let mut credit = self.book_with_credit(quota, &mut account, item, secret);
+        let mut credit = self.book_with_credit(quota, &mut account, item, entry.secret);
         if let Some(credit) = &mut credit {
             self.divide_loss(quota, &mut account, item, credit);
         }
@@ -84,6 +83,7 @@ impl Accounts {
         }
 
         // An ended period admits no more requests, so nothing more is leased from it.
+        let mut has_waiting_requests = false;
         if !self.has_ended(id) {
             let demand = if quota.is_concurrency() {
                 self.lease_slots(&mut account, holder, item)
@@ -96,10 +96,19 @@ impl Accounts {
                 self.lease_budget(quota, &mut account, credit.as_mut(), holder, item)
             };
             self.update_constraint(quota, id, &mut account, demand);
+            has_waiting_requests = demand == Demand::Unmet || item.queued_since().is_some();
         }
 
+        let credit_key = credit.as_ref().map(Credit::key);
         self.save(id, account);
         self.save_credit(id, credit);
+
+        if let Some(credit_key) = credit_key
+            && has_waiting_requests
+            && entry.protocol.supports(Feature::CreditPrefetch)
+        {
+            self.recall_credit(id, credit_key);
+        }
     }
 
     /// Adds the item's usage, overage and losses to the account.

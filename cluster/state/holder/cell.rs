@@ -1,22 +1,15 @@
 //! This node's figures for one account.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use config::quota::Quota;
 use world::BootNs;
 
+use super::prefetch::Demand;
 use super::request::{Owner, Settlement};
 use super::waiters::WaiterId;
-use crate::accounts::{AccountId, Label, Minute, ModelUsage, ReportItem, SettledLosses, UNLIMITED};
-use crate::times::ns;
+use crate::accounts::{AccountId, Label, Minute, ModelUsage, ReportItem, SettledLosses};
 
-/// A key prefetches as much as it has reserved in a window of this length, if the window had at least
-/// `PREFETCH_REQUESTS_MIN` requests.
-pub(super) const DEMAND_WINDOW: Duration = Duration::from_secs(2);
-const PREFETCH_REQUESTS_MIN: u64 = 4;
-/// A node prefetches at most the limit divided by this, which bounds the loss in a crash.
-pub(super) const PREFETCH_DIVISOR: u64 = 256;
 /// How many waiting requests of one account are examined at once.
 pub(super) const WAITERS_EXAMINED_MAX: usize = 32;
 
@@ -57,73 +50,6 @@ impl Unbooked {
 
     pub fn is_empty(&self) -> bool {
         [self.used, self.overage, self.lost, self.drawn] == [0; 4]
-    }
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-struct Window {
-    requests: u64,
-    amount: u64,
-}
-
-impl Window {
-    fn prefetch(self) -> u64 {
-        if self.requests >= PREFETCH_REQUESTS_MIN { self.amount } else { 0 }
-    }
-}
-
-/// Recent reservations, in two consecutive windows.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Demand {
-    started_at: BootNs,
-    current: Window,
-    previous: Window,
-}
-
-impl Demand {
-    pub fn record(&mut self, now: BootNs, amount: u64) {
-        *self = self.advanced_to(now);
-        self.current.requests += 1;
-        self.current.amount = self.current.amount.saturating_add(amount);
-    }
-
-    /// Shifts the windows so that the current one contains `now`.
-    fn advanced_to(self, now: BootNs) -> Self {
-        let elapsed = now.since(self.started_at);
-        if elapsed < ns(DEMAND_WINDOW) {
-            self
-        } else if elapsed < 2 * ns(DEMAND_WINDOW) {
-            Self {
-                started_at: self.started_at.plus(DEMAND_WINDOW),
-                current: Window::default(),
-                previous: self.current,
-            }
-        } else {
-            Self { started_at: now, ..Self::default() }
-        }
-    }
-
-    /// How much the node should have available for future requests.
-    pub fn prefetch(self, now: BootNs, limit: u64) -> u64 {
-        if limit == UNLIMITED {
-            return 0;
-        }
-
-        let Self { current, previous, .. } = self.advanced_to(now);
-        let demand = current.prefetch().max(previous.prefetch());
-        demand.min(limit / PREFETCH_DIVISOR)
-    }
-
-    /// What the key may need before a report that is sent now brings a lease: half a second of a steady
-    /// demand. `None` while the demand is rising.
-    pub fn reserve_min(self) -> Option<u64> {
-        let Self { current, previous, .. } = self;
-        let is_steady = current.amount <= previous.amount.saturating_mul(2);
-        is_steady.then(|| current.amount.max(previous.amount).div_ceil(4))
-    }
-
-    fn is_busy(self) -> bool {
-        self.current.requests.max(self.previous.requests) >= PREFETCH_REQUESTS_MIN
     }
 }
 

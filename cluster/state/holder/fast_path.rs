@@ -19,6 +19,7 @@ use super::assessment::Check;
 use super::cell::Cell;
 use super::cells::ReportQueue;
 use super::exhaustion;
+use super::overflow::paying_credit;
 use super::remaining::{remaining, status};
 use super::request::{Charge, Decision, Funding, QuotaCounters, Settlement, Status, Ticket, Tickets};
 use super::review::Context;
@@ -36,6 +37,7 @@ pub(super) struct Lender {
     pub id: HolderId,
     pub generation: u64,
     pub slot_epoch: u64,
+    pub prefetches_credit: bool,
 }
 
 impl Lender {
@@ -52,6 +54,7 @@ impl Lender {
             has_no_quorum: false,
             local_terms: None,
             shares_queues: false,
+            prefetches_credit: self.prefetches_credit,
             is_ready: true,
             is_draining: false,
             is_ledger_silent: false,
@@ -222,12 +225,15 @@ impl FastPath {
     /// lease *before* `accounts`.
     pub fn try_reserve(&self, now: BootNs, accounts: &Accounts, charges: &[Charge]) -> Option<FastDecision> {
         let [charge] = charges else { return self.try_decide(now, accounts, charges) };
-        let position = accounts.position(charge.key)?;
+        let mut position = accounts.position(charge.key)?;
         if position.balance.remaining < charge.amount.into() {
-            return self.try_decide(now, accounts, charges);
+            match paying_credit(accounts, charge, &position) {
+                Some(credit) if credit.balance.remaining >= charge.amount.into() => position = credit,
+                _ => return self.try_decide(now, accounts, charges),
+            }
         }
 
-        let mut shard = self.shards.lock(self.shard_of(charge.key));
+        let mut shard = self.shards.lock(self.shard_of(position.id.key));
         if self.is_outdated(accounts) || self.lacks_slots(now, &position) {
             return None;
         }
@@ -254,10 +260,21 @@ impl FastPath {
             return Some(FastDecision { decision: Err(rejection), needs_poll: false });
         }
 
+        for (index, charge) in charges.iter().enumerate() {
+            let Some(credit) = paying_credit(accounts, charge, &positions[index]) else { continue };
+            // Two charges of one account would each be checked against its whole lease.
+            if positions.iter().any(|position| position.id == credit.id) {
+                return None;
+            }
+            positions[index] = credit;
+        }
+
         self.try_reserve_several(now, accounts, charges, &positions)
     }
 
     /// Holds the shards of all charges from the first check to the last reservation.
+    ///
+    /// - `positions`: the account that pays for each charge.
     fn try_reserve_several(
         &self,
         now: BootNs,

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use world::capacity::{Holdings, is_within_share};
 
 use self::booking::Booking;
-use super::cell::PREFETCH_DIVISOR;
 use super::last_reports::LastReports;
+use super::prefetch::PREFETCH_DIVISOR;
 use super::request::{Owner, Settlement};
 use crate::accounts::{AccountId, Label, Minute, Position, ReportItem, UNLIMITED};
 

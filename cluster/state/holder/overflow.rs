@@ -12,7 +12,25 @@ use super::queue::Arrival;
 use super::remaining::remaining;
 use super::request::{Charge, RejectionReason, Request};
 use super::review::Context;
-use crate::accounts::{Label, Position};
+use crate::accounts::{Accounts, Balance, Label, Position, UNLIMITED};
+
+/// The account of the credit that pays for a charge, if the replica alone shows that the charge's own quota has
+/// nothing left. What a node has not reported can only lower that.
+pub(super) fn paying_credit<'a>(
+    accounts: &'a Accounts,
+    charge: &Charge,
+    own: &Position<'_>,
+) -> Option<Position<'a>> {
+    let credit = charge.overflow?;
+    let Balance { limit, remaining, .. } = own.balance;
+
+    // A charge of 0 still fits a quota that has exactly nothing left.
+    let is_used_up = limit != UNLIMITED && remaining <= 0 && remaining < own.required(charge.amount);
+    if !is_used_up || charge.is_shadow {
+        return None;
+    }
+    accounts.position(credit)
+}
 
 impl<'a> Context<'a> {
     /// The position of a charge's account together with the credit that backs it. `None` if the account alone
@@ -46,6 +64,11 @@ impl<'a> Context<'a> {
         }
         // A constrained account exists, so it has its label.
         self.accounts.with_credit(&position, Label::default).unwrap_or(position)
+    }
+
+    /// Whether the report of a waiting request would make nodes return their prefetch of the account's credit.
+    pub(super) fn can_recall_credit(&self, position: &Position<'_>) -> bool {
+        self.prefetches_credit && position.has_recallable_credit
     }
 
     /// Lets prepaid credit pay for the charge that was assessed last, if the charge's own quota cannot. The

@@ -1,6 +1,7 @@
 //! What an account has left, as far as this node knows.
 
-use super::cell::{Cell, PREFETCH_DIVISOR};
+use super::cell::Cell;
+use super::prefetch::PREFETCH_DIVISOR;
 use super::request::{Included, Status};
 use crate::accounts::{Position, UNLIMITED};
 

@@ -9,9 +9,10 @@ use std::time::Duration;
 use world::BootNs;
 
 use super::Holder;
-use super::cell::{Cell, DEMAND_WINDOW, Urgency};
+use super::cell::{Cell, Urgency};
 use super::cells::{Cells, ReportQueue};
 use super::local_share::LocalTerms;
+use super::prefetch::DEMAND_WINDOW;
 use super::waiters::Waiters;
 use crate::accounts::{AccountId, Accounts, HolderId, Minute, Position};
 use crate::times::ns;
@@ -38,6 +39,8 @@ pub(super) struct Context<'a> {
     pub has_no_quorum: bool,
     pub local_terms: Option<&'a LocalTerms>,
     pub shares_queues: bool,
+    /// The cluster has `Feature::CreditPrefetch`.
+    pub prefetches_credit: bool,
     /// Whether requests may be admitted.
     pub is_ready: bool,
     pub is_draining: bool,
@@ -58,10 +61,10 @@ impl<'a> Context<'a> {
     }
 
     /// Whether a report would make progress for a request of `amount`: it gets a lease, or makes the account
-    /// constrained.
+    /// or its credit constrained.
     pub fn is_obtainable(&self, position: &Position<'_>, available: u64, amount: u64) -> bool {
         let balance = &position.balance;
-        if !balance.is_constrained {
+        if !balance.is_constrained || self.can_recall_credit(position) {
             return true;
         }
 
@@ -71,15 +74,6 @@ impl<'a> Context<'a> {
             return self.accounts.has_slot_for(position.id, balance.limit, holder, self.age_ns);
         }
         balance.free + i128::from(available) >= position.required(amount)
-    }
-
-    /// How much the cell should have available for future requests.
-    pub fn prefetch(&self, position: &Position<'_>, cell: &Cell) -> u64 {
-        if position.balance.is_constrained {
-            0
-        } else {
-            cell.demand.prefetch(self.now, position.balance.limit)
-        }
     }
 
     /// The most that the cell should have available. Its next report returns the rest.
@@ -149,8 +143,14 @@ impl<'a> Context<'a> {
     ) {
         // Blocked requests use this time to give the other nodes a moment to return their leases.
         let is_constrained = position.is_some_and(|position| position.balance.is_constrained);
-        cell.constrained_since =
-            if is_constrained { Some(cell.constrained_since.unwrap_or(self.now)) } else { None };
+        if !is_constrained {
+            cell.constrained_since = None;
+        } else if position.is_some_and(|position| self.can_recall_credit(position)) {
+            // The nodes have not been asked for their leases of the credit yet.
+            cell.constrained_since = Some(self.now);
+        } else {
+            cell.constrained_since.get_or_insert(self.now);
+        }
 
         // A cell in a pending report is reviewed again when that report has been applied.
         if cell.in_flight.is_none() {
@@ -187,6 +187,11 @@ impl<'a> Context<'a> {
     /// Whether a report would help a blocked request, or correct the ledger's record of what this node waits
     /// for.
     fn waiters_need_report(&self, id: AccountId, position: Option<&Position<'_>>, cell: &Cell) -> bool {
+        if cell.reported_queue.is_some() && position.is_some_and(|position| self.can_recall_credit(position))
+        {
+            return true;
+        }
+
         let mut waits_for_slots = false;
         if let Some(position) = position
             && let Some(amount) = cell.smallest_blocked()
@@ -263,6 +268,7 @@ impl Holder {
             has_no_quorum: self.outage.is_some_and(|outage| outage.is_certain()),
             local_terms: self.local_terms.as_ref(),
             shares_queues: self.shares_queues,
+            prefetches_credit: self.prefetches_credit,
             is_ready: self.ready_id(now).is_some(),
             is_draining: self.is_draining,
             is_ledger_silent: self.reporter.outbox.is_overdue(now),

@@ -9,6 +9,7 @@ mod faults;
 mod outages;
 mod overdraft;
 mod overdraft_model;
+mod prefetch;
 mod queue;
 mod rig;
 mod scenarios;

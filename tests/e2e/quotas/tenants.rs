@@ -339,3 +339,19 @@ fn credit_pays_before_overage_or_its_grant_gets_a_warning() {
         });
     }
 }
+
+#[test]
+fn a_void_removes_the_credit_that_a_node_has_prefetched() {
+    let quotas = "quotas:\n  credit: {key: tenant, limit: 0, period: never}\n";
+    let cluster = Cluster::start(1, &GATEWAY.replace("quotas:\n", quotas).replace("[plenty]", "[credit]"));
+    ok(&cluster.run(&["quota", "grant", "credit", "--tenant", "acme", "100000", "--id", "order"]));
+    cluster.spend(40, "/many", &cluster.token("acme", &[]));
+    cluster.wait(0, "/v1/usage?quota=credit", "the node has a prefetch", |it| {
+        let row = &it.json()["usage"][0];
+        row["used"] == "40" && row["reserved"].as_str().is_some_and(|reserved| reserved != "0")
+    });
+
+    let output = ok(&cluster.run(&["quota", "void", "credit", "--id", "order"]));
+
+    assert!(output.contains("removed 99960 of 100000"), "{output}");
+}

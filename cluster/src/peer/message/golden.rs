@@ -72,3 +72,16 @@ fn scheduled_changes_in_parts_keep_their_bytes() {
         "21 05 01 07 09 0174"
     );
 }
+
+#[test]
+fn a_recall_keeps_its_bytes() {
+    use state::accounts::{AccountCommand, AccountId, PeriodId};
+    use state::ids::{Key, LimitId};
+
+    let key = Key { limit: LimitId(1), tenant: 2, value: 3 };
+    frozen!(
+        AccountCommand::Recall(AccountId { key, period: PeriodId::ENDLESS }),
+        AccountCommand,
+        "07 010203 000000"
+    );
+}

@@ -1,5 +1,5 @@
 //! An exhaustive model check of the leases that exceed a limit, by an overdraft, by credit or after a
-//! failure. It runs the real ledger and two real holders.
+//! failure, and of prefetched credit. It runs the real ledger and two real holders.
 //!
 //! It explores every order in which requests arrive, are cancelled and settle, reports are built and
 //! committed, replicas catch up, and a holder fails. Time stands still, so no request times out. The
@@ -12,25 +12,30 @@ use config::protocol::Feature;
 use world::BootNs;
 
 use crate::accounts::fixture::{Ledger, START};
-use crate::accounts::{AccountCommand, Accounts, Label};
+use crate::accounts::{AccountCommand, Accounts, AdjustmentKind, Label};
 use crate::digest::Digester;
 use crate::holder::{Bounds, Charge, Holder, RejectionReason, Request, Settlement, Ticket, WaiterId};
 use crate::ids::Key;
 use crate::tests::fixture::S;
 use crate::tests::model_check::{OverAdmission, explore};
 
-const LIMIT: u64 = 20;
 const CREDIT: u64 = 10;
-const NOW: BootNs = BootNs(1);
+/// With [`Scenario::has_prefetch`]: the grant, what holder 0 has spent of it, and what it has prefetched.
+const GRANT: u64 = 516;
+const SPENT: u64 = 4;
+const PREFETCH: u64 = GRANT / 256;
 
 #[derive(Clone, Copy)]
 struct Scenario {
+    limit: u64,
     /// With `minute`, each holder can draw 1.
     period: &'static str,
     has_overdraft: bool,
     on_crash: &'static str,
     /// The `on_crash` of the quota's credit, if it has one.
     credit: Option<&'static str>,
+    /// The credit is a grant, and holder 0 has prefetched a part of it.
+    has_prefetch: bool,
     wait: Option<Duration>,
     /// The node and the reservation of each request, in order of arrival. The first one may be cancelled or
     /// refunded, and the others cost what they reserve.
@@ -41,22 +46,28 @@ struct Scenario {
 
 impl Scenario {
     fn quotas(self) -> String {
-        let Self { period, on_crash, .. } = self;
+        let Self { limit, period, on_crash, .. } = self;
+        let credit_limit = if self.has_prefetch { 0 } else { CREDIT };
         let overdraft = if self.has_overdraft { "one-request" } else { "none" };
         let own = format!(
-            "key: tenant, limit: {LIMIT}, period: {period}, overdraft: {overdraft}, on_crash: {on_crash}"
+            "key: tenant, limit: {limit}, period: {period}, overdraft: {overdraft}, on_crash: {on_crash}"
         );
         match self.credit {
             Some(on_crash) => format!(
                 "q: {{{own}, overflow: credit}},
-                 credit: {{key: tenant, limit: {CREDIT}, period: never, on_crash: {on_crash}}}"
+                 credit: {{key: tenant, limit: {credit_limit}, period: never, on_crash: {on_crash}}}"
             ),
             None => format!("q: {{{own}}}"),
         }
     }
 
+    /// What the requests can spend together.
     fn capacity(self) -> u64 {
-        if self.credit.is_some() { LIMIT + CREDIT } else { LIMIT }
+        match self.credit {
+            Some(_) if self.has_prefetch => self.limit + GRANT - SPENT,
+            Some(_) => self.limit + CREDIT,
+            None => self.limit,
+        }
     }
 }
 
@@ -97,6 +108,8 @@ enum Event {
 #[derive(Clone)]
 struct Model {
     scenario: Scenario,
+    /// It advances only in [`Model::check_progress`].
+    now: BootNs,
     key: Key,
     credit: Option<Key>,
     ledger: Arc<Ledger>,
@@ -111,7 +124,8 @@ struct Model {
 
 impl Model {
     fn new(scenario: Scenario) -> Self {
-        let protocol = Feature::CreditPledges.since();
+        let feature = if scenario.has_prefetch { Feature::CreditPrefetch } else { Feature::CreditPledges };
+        let protocol = feature.since();
         let ledger = Ledger::with_protocol(protocol, 2, &scenario.quotas());
         let holders = [10, 20].map(|nonce| {
             let mut holder = Holder::new(nonce, Bounds { keys_max: 100, waiters_max: 100 });
@@ -123,6 +137,7 @@ impl Model {
         let key = ledger.key("q", "acme");
         let mut model = Self {
             scenario,
+            now: BootNs(1),
             key,
             credit: scenario.credit.is_some().then(|| ledger.key("credit", "acme")),
             ledger: Arc::new(ledger),
@@ -137,7 +152,39 @@ impl Model {
             model.apply(step(1));
         }
         assert!(model.holders.iter().all(|holder| holder.id.is_some()), "both have registered");
+
+        if scenario.has_prefetch {
+            model.prefetch_credit();
+        }
         model
+    }
+
+    /// Grants the credit, and lets holder 0 spend from it until it prefetches.
+    fn prefetch_credit(&mut self) {
+        let grant = AdjustmentKind::Grant(GRANT);
+        Arc::make_mut(&mut self.ledger).adjust("order", "credit", "acme", grant).expect("a new ID");
+        self.apply(Event::Replicate(0));
+
+        let key = self.credit.expect("the scenario has credit");
+        let charges = [Charge { key, overflow: None, amount: 1, is_shadow: false, wait: None }];
+        let request = Request { tenant: None, charges: &charges, label: &|_| Label::of_tenant("acme") };
+        for _ in 0..SPENT {
+            let holder = &mut self.holders[0];
+            holder.enqueue(self.now, &request);
+            Arc::make_mut(&mut self.ledger).commit(None, holder.poll(self.now).commands);
+            holder.observe(self.now, None, Arc::clone(self.ledger.accounts()));
+            holder.serve(self.now);
+
+            let (_, decision) = holder.take_verdicts().pop().expect("it has its lease");
+            let settlement = Settlement { used: 1, ..Settlement::default() };
+            holder.settle(decision.expect("it fits").remove(0), Some(settlement));
+        }
+
+        for event in [Event::Poll(0), Event::Commit(0), Event::Replicate(0), Event::Replicate(1)] {
+            self.apply(event);
+        }
+        let row = self.ledger.row("credit", "acme");
+        assert_eq!((row.used, row.reserved), (SPENT, PREFETCH));
     }
 
     fn events(&self) -> Vec<Event> {
@@ -186,7 +233,7 @@ impl Model {
                 }];
                 let request =
                     Request { tenant: None, charges: &charges, label: &|_| Label::of_tenant("acme") };
-                self.calls.push(Call::Waiting(self.holders[node].enqueue(NOW, &request)));
+                self.calls.push(Call::Waiting(self.holders[node].enqueue(self.now, &request)));
             }
             Event::Cancel(call, id) => {
                 self.holders[requests[call].0].cancel(id);
@@ -199,13 +246,20 @@ impl Model {
                         .settle(ticket, Some(Settlement { used, ..Settlement::default() }));
                 }
             }
-            Event::Poll(node) => self.sent[node] = self.holders[node].poll(NOW).commands,
+            Event::Poll(node) => {
+                let holder = &mut self.holders[node];
+                // The scan returns a prefetch, but is never due while time stands still.
+                if self.scenario.has_prefetch {
+                    holder.review_all(self.now, holder.cells.ids_after(None, usize::MAX));
+                }
+                self.sent[node] = holder.poll(self.now).commands;
+            }
             Event::Commit(node) => {
                 Arc::make_mut(&mut self.ledger).commit(None, std::mem::take(&mut self.sent[node]));
             }
             Event::Replicate(node) => {
                 self.holders[node].observe(
-                    NOW,
+                    self.now,
                     Some(self.ledger.nodes[node]),
                     Arc::clone(self.ledger.accounts()),
                 );
@@ -217,6 +271,9 @@ impl Model {
             Event::Absence => {
                 self.has_failed = true;
                 self.released = self.ledger.row("q", "acme").reserved;
+                if self.scenario.has_prefetch {
+                    self.released += self.ledger.row("credit", "acme").reserved;
+                }
                 let ledger = Arc::make_mut(&mut self.ledger);
                 ledger.advance(START + 1);
                 ledger.now_ns += 60 * S;
@@ -228,7 +285,7 @@ impl Model {
     }
 
     fn take_decisions(&mut self, node: usize) {
-        self.holders[node].serve(NOW);
+        self.holders[node].serve(self.now);
         for (id, decision) in self.holders[node].take_verdicts() {
             let finished = self.calls.iter().filter(|call| matches!(call, Call::Finished(_)));
             let spent: u64 = finished.map(Call::cost_max).sum();
@@ -283,9 +340,40 @@ impl Model {
             [self.key, key].map(|key| self.ledger.accounts().current_usage(key).expect("the quota exists"));
 
         assert!(own.paid_by_credit == 0 || own.remaining == Some(0), "the credit pays last: {own:?}");
-        assert!(own.used <= LIMIT || self.scenario.has_overdraft, "the credit pays the rest: {own:?}");
-        assert!(credit.used + credit.reserved <= CREDIT, "the credit is pledged once: {credit:?}");
+        let Scenario { limit, has_overdraft, has_prefetch, requests, .. } = self.scenario;
+        assert!(own.used <= limit || has_overdraft, "the credit pays the rest: {own:?}");
+        let total = if has_prefetch { GRANT } else { CREDIT };
+        assert!(
+            credit.used + credit.reserved <= total + self.released,
+            "the credit is pledged once: {credit:?}"
+        );
+
+        let reserved: u64 = requests.iter().filter(|(node, _)| *node == 0).map(|(_, amount)| amount).sum();
+        assert!(credit.lost <= total / 256 + reserved, "a crash loses only the node's lease: {credit:?}");
         assert!(credit.lost == credit.waived || self.scenario.credit == Some("deduct"), "{credit:?}");
+    }
+
+    /// Checks that no request waits for a prefetch until it times out: once the running requests have settled
+    /// and all messages have arrived, each request is admitted or the credit is exhausted.
+    fn check_progress(&self) {
+        let mut model = self.clone();
+        for _ in 0..20 {
+            if !model.calls.iter().any(|call| matches!(call, Call::Waiting(_))) {
+                return;
+            }
+
+            model.now = model.now.plus(Duration::from_millis(20));
+            for call in 0..model.calls.len() {
+                if let Call::Running(ticket) = &model.calls[call] {
+                    model.apply(Event::Settle { call, used: ticket.amount() });
+                }
+            }
+            for step in [Event::Commit, Event::Replicate, Event::Poll] {
+                model.apply(step(0));
+                model.apply(step(1));
+            }
+        }
+        panic!("a request still waits: {:?}", model.ledger.row("credit", "acme"));
     }
 
     /// Versions and sequence numbers count only by their order, so that equivalent histories meet.
@@ -335,7 +423,12 @@ impl Model {
 }
 
 fn check(scenario: Scenario) {
-    let successors = |model: &Model| model.events().into_iter().map(|event| model.after(event)).collect();
+    let successors = |model: &Model| {
+        if scenario.has_prefetch {
+            model.check_progress();
+        }
+        model.events().into_iter().map(|event| model.after(event)).collect()
+    };
     let states =
         explore(Model::new(scenario), successors, Model::fingerprint, false).expect("the bound holds");
     println!("{states} states");
@@ -343,10 +436,12 @@ fn check(scenario: Scenario) {
 }
 
 const TWO_NODES: Scenario = Scenario {
+    limit: 20,
     period: "year",
     has_overdraft: true,
     on_crash: "deduct",
     credit: None,
+    has_prefetch: false,
     wait: None,
     requests: &[(0, 19), (1, 30), (0, 20)],
     fault: None,
@@ -358,6 +453,9 @@ const WITH_CREDIT: Scenario = Scenario {
     requests: &[(0, 20), (1, 10), (1, 10)],
     ..TWO_NODES
 };
+/// The credit has 512 left and pays for everything. Holder 1 needs a unit of the other holder's prefetch.
+const PREFETCHED: Scenario =
+    Scenario { limit: 0, has_prefetch: true, requests: &[(1, 511), (0, 1), (0, 1)], ..WITH_CREDIT };
 
 #[test]
 fn only_one_request_overdraws_an_account() {
@@ -411,4 +509,25 @@ fn a_crash_returns_a_pledge_only_if_the_credit_forgives() {
 fn an_absence_releases_only_what_was_leased() {
     let forgiving = Scenario { has_overdraft: false, on_crash: "forgive", ..TWO_NODES };
     check(Scenario { requests: &[(0, 15), (1, 20)], fault: Some(Event::Absence), ..forgiving });
+}
+
+#[test]
+fn prefetched_credit_is_spent_once_and_at_any_node() {
+    check(PREFETCHED);
+}
+
+#[test]
+fn prefetched_credit_is_recalled_for_a_pledge() {
+    for wait in [None, Some(Duration::from_secs(600))] {
+        check(Scenario { limit: 20, wait, requests: &[(1, 531), (0, 2)], ..PREFETCHED });
+    }
+}
+
+#[test]
+fn a_failed_node_costs_at_most_its_prefetch_and_its_reservations() {
+    let requests = &[(0, 1), (1, 511)];
+    for (credit, fault) in [("deduct", Event::Crash), ("forgive", Event::Crash), ("forgive", Event::Absence)]
+    {
+        check(Scenario { credit: Some(credit), requests, fault: Some(fault), ..PREFETCHED });
+    }
 }

@@ -166,6 +166,10 @@ impl Rig {
         Self::start(seed, Ledger::with_protocol(Feature::CreditPledges.since(), 3, quotas))
     }
 
+    pub fn with_credit_prefetch(quotas: &str) -> Self {
+        Self::start(0, Ledger::with_protocol(Feature::CreditPrefetch.since(), 3, quotas))
+    }
+
     fn start(seed: u64, ledger: Ledger) -> Self {
         let nodes = ledger.nodes.len();
         let mut rig = Self {
