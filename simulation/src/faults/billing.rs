@@ -10,7 +10,7 @@ use crate::faults::kind::{Fault, FaultKind, TenantChange};
 use crate::machine::random::Random;
 use crate::revision;
 use crate::setup::Setup;
-use crate::setup::billing::SUBSCRIBER;
+use crate::setup::billing::{PREPAYER, SUBSCRIBER};
 use crate::setup::client::ClientPlan;
 
 /// The tenants without traffic in a wave of scheduled plans.
@@ -22,6 +22,11 @@ pub fn with_billing(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -
     let faults = with_accounts(seed, setup, until_ms, allowed);
     let mut generator = Generator { setup, random: Random::new(seed, "billing faults"), faults };
     for client in setup.clients.iter().filter(|client| client.tenants == 1) {
+        if client.tenant == PREPAYER {
+            generator.buy_credit(client);
+            continue;
+        }
+
         if client.tenant == SUBSCRIBER {
             generator.close_periods(&client.tenant);
         } else {
@@ -156,6 +161,24 @@ impl Generator<'_> {
             self.change(at_ms, tenant, TenantChange::Suspend);
             self.change(at_ms + for_ms, tenant, TenantChange::Resume);
         }
+    }
+
+    /// Grants enough credit for a prefetch. The smallest grants run out during the plan.
+    fn buy_credit(&mut self, client: &ClientPlan) {
+        let budgets = budgets(self.setup, client);
+        let Some(credit) = budgets.iter().find(|quota| quota.period == Some(PeriodKind::Never)) else {
+            return;
+        };
+        let quota = credit.name.to_string();
+        let tenant = client.tenant.clone();
+
+        let at_ms = self.random.within(0..=2_000);
+        if self.random.one_in(4) {
+            let void = FaultKind::QuotaVoid { quota: quota.clone(), tenant: tenant.clone() };
+            self.faults.push(momentary(at_ms + self.random.within(3_000..=15_000), void));
+        }
+        let amount = *self.random.pick(&[260, 260, 1_500, 50_000]);
+        self.faults.push(momentary(at_ms, FaultKind::QuotaGrant { quota, tenant, amount }));
     }
 
     fn adjust(&mut self, quota: &Quota, tenant: &str) {

@@ -5,6 +5,7 @@
 //! globex    uses up a hard limit, and then its credit
 //! hooli     has only credit
 //! initech   has a limit that is large enough for draws
+//! stark     is busy enough to prefetch a large grant of credit, in half of the plans
 //! umbrella  has metered streams that outlast its period
 //! wayne     subscribes, changes its plan and cancels, each of which closes its period
 //! ```
@@ -42,6 +43,8 @@ const CALENDARS: [[&str; 4]; 14] = [
 ];
 /// The tenant whose periods are closed.
 pub const SUBSCRIBER: &str = "wayne";
+/// The tenant that buys enough credit for a prefetch.
+pub const PREPAYER: &str = "stark";
 const OTHER_ANCHOR: &str = "2025-01-15";
 
 pub fn draw(seed: u64, machines: Setup) -> Setup {
@@ -102,7 +105,27 @@ pub fn draw(seed: u64, machines: Setup) -> Setup {
         route: "calls".to_owned(),
         ..targeted::client(200, Spread::Turns, time_ms, &mut random)
     });
+
+    let mut random = Random::new(seed, "busy credit");
+    if random.one_in(2) {
+        setup.clients.extend(prepayer_clients(&mut random));
+    }
     setup
+}
+
+/// One client names the credit, and the other reaches it through a quota. Either may stop early, and leave a
+/// prefetch that the other needs.
+fn prepayer_clients(random: &mut Random) -> [ClientPlan; 2] {
+    ["prepaid", "bundle"].map(|route| {
+        let spread = *random.pick(&[Spread::Turns, Spread::Skewed, Spread::HopsEachMs(700)]);
+        let time_ms = *random.pick(&[(0, 0), (0, 300)]);
+        ClientPlan {
+            tenant: PREPAYER.to_owned(),
+            route: route.to_owned(),
+            during_ms: *random.pick(&[None, None, Some((0, 9_000))]),
+            ..targeted::client(*random.pick(&[50, 120]), spread, time_ms, random)
+        }
+    })
 }
 
 /// What all revisions have in common.

@@ -9,6 +9,8 @@
 //! * `grants`: each grant and each reset is applied once, although it is sent again. A void removes what
 //!   it reports.
 
+use config::period::PeriodKind;
+
 use super::account::Account;
 use super::books::{Books, Entry};
 use super::disruptions::NEVER;
@@ -147,6 +149,12 @@ pub(super) fn check_loss(books: &Books<'_>, coverage: &mut Coverage) -> Result<(
         let has_loss = account.is_single() && reading.lost > 0;
         coverage.count("accounts with a loss after a crash", has_loss && has_crashes);
         coverage.count("accounts with a loss without a crash", has_loss && !has_crashes);
+
+        let unreported = account.possible().filter(|entry| !entry.is_reported);
+        let in_crashes: u128 = unreported.map(|entry| entry.booking.reserved).sum();
+        let has_lost_prefetch = reading.lost > in_requests + unbilled + in_crashes;
+        let is_credit = account.key.quota.period == Some(PeriodKind::Never);
+        coverage.count("credit that lost a prefetch in a crash", is_credit && has_lost_prefetch);
     }
 
     count_scripted_responses(books, coverage);

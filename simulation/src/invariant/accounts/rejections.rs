@@ -2,8 +2,9 @@
 //!
 //! * `full-use`: `quota-exhausted` only if what was used and lost leaves no room for the reservation, within
 //!   the current limit and grants. In a healthy cluster, `quota-reserved` only if requests in progress and
-//!   spare leases can hold the rest. If the quota overflows into credit, both must lack room. In a minute or
-//!   an hour, what unreachable nodes may hold counts as lost.
+//!   spare leases can hold the rest. Prefetched credit is no reason while all nodes run. If the quota
+//!   overflows into credit, both must lack room. In a minute or an hour, what unreachable nodes may hold counts
+//!   as lost.
 //! * `shadow`: a quota in shadow mode rejects nothing, and books what exceeds its limit as overage.
 
 use std::collections::BTreeMap;
@@ -125,7 +126,13 @@ fn may_reject(account: &Account<'_>, entry: &Entry<'_>, why: &str, spent: &mut S
     }
     let others = account.possible().filter(|other| other.trace.request.number != entry.trace.request.number);
     let in_progress = others.filter(|other| other.trace.sent <= ended && other.finished >= recently);
-    account.spare_max() + in_progress.map(|other| other.booking.reserved).sum::<u128>() > room
+
+    // Credit has no draws, and running nodes return its prefetch for a request that needs it.
+    let is_spare_returned = account.key.quota.period == Some(PeriodKind::Never)
+        && history.has_newest_protocol()
+        && history.disruptions.is_complete(recently, ended);
+    let spare = if is_spare_returned { 0 } else { account.spare_max() };
+    spare + in_progress.map(|other| other.booking.reserved).sum::<u128>() > room
 }
 
 pub(super) fn check_shadow(books: &Books<'_>, _: &mut Coverage) -> Result<(), Finding> {

@@ -87,6 +87,15 @@ fn credit_backs_open_requests_and_pays_only_once_the_quota_is_spent() {
 }
 
 #[test]
+fn a_prefetch_of_credit_justifies_no_rejection() {
+    let run = Run::replacing("limit: 250,", "limit: 1000,");
+    let run = (0..9).fold(run, |run, _| run.settle(1_000, "credits", 100));
+
+    assert_eq!(run.clone().verdict(), "ok");
+    assert_eq!(run.reject(9_000, "credits", RESERVED).verdict(), "full-use");
+}
+
+#[test]
 fn a_failed_node_neither_consumes_nor_locks_credit() {
     let run = Run::replacing("250, period: never, on_crash: deduct", "250, period: never")
         .settle(1_000, "credits", 1)
