@@ -166,6 +166,7 @@ pub fn adjust_usage(bench: &mut Bench) {
 
     for (name, command) in [
         ("grant, void or reset", adjustment("grant", AdjustmentKind::Grant(5))),
+        ("grant, void or reset", AccountCommand::Recall(accounts[0])),
         ("grant, void or reset", AccountCommand::Void(key.limit, "grant".into())),
         ("grant, void or reset", adjustment("reset", AdjustmentKind::Reset)),
         (

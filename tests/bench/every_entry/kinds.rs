@@ -36,7 +36,7 @@ variants! {
         AddProvisioner, Import, Edit, RevokeSecret, RevokeKeys,
     ],
     TenantsChange: [Set, Remove, SetV2, Merge, Suspend, Resume, Schedule, Unschedule, ClosePeriod],
-    AccountCommand: [Register, Report, Adjust, MarkNotified, MarkDelivered, Void, LocalReport],
+    AccountCommand: [Register, Report, Adjust, MarkNotified, MarkDelivered, Void, LocalReport, Recall],
     CalendarChange: [Advance, SetBack, CatchUp],
     IdempotencyChange: [Begin, Complete, Release, BeginOwned, Purge, BeginLegacy],
     CertificateChange: [Put, Remove, AcmeClient, AcmeHost, ForgetAcmeHost],
