@@ -130,7 +130,10 @@ impl Accounts {
         while budget > 0 {
             let next = self.store.history().blocks_after(self.history_sweep.after).next().cloned();
             self.history_sweep.after = next.as_ref().map(|(first, _)| *first);
-            let Some((first, block)) = next else { return };
+            let Some((first, block)) = next else {
+                self.replay.horizon.awaits_history = false;
+                return;
+            };
 
             let reopened = self.sweep_block(first, &block);
             budget = budget.saturating_sub(1 + reopened.len());
@@ -155,9 +158,11 @@ impl Accounts {
         let mut reopened = Vec::new();
         let mut deleted_until = None;
         for row in block.rows() {
-            let bounds = quota.bounds(AccountId { period: row.period, ..first });
+            let id = AccountId { period: row.period, ..first };
+            let bounds = quota.bounds(id);
+            let lacks_terms = self.replay.horizon.awaits_history && self.has_missed_changes(id);
             let lacks_webhook = quota.definition.notify_final && !row.is_announced;
-            if lacks_webhook || !bounds.has_ended_by(self.settled_until()) {
+            if lacks_webhook || lacks_terms || !bounds.has_ended_by(self.settled_until()) {
                 reopened.push(row);
             } else if bounds.has_ended_by(quota.schedule.kept_after) && !self.is_expiry_paused() {
                 deleted_until = deleted_until.max(bounds.end());

@@ -50,6 +50,9 @@ impl Replay {
     /// Must follow every complete pass of the sweep.
     pub fn finish_pass(&mut self, settled_until: Minute) {
         let horizon = &mut self.horizon;
+        if horizon.awaits_history {
+            return;
+        }
         if horizon.obsolete == horizon.latest.serial && self.followed.iter().all(|pass| pass.digest() == 0) {
             return;
         }

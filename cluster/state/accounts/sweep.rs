@@ -67,11 +67,7 @@ impl Accounts {
         let is_end_of_pass = visited.len() < budget;
         self.sweep.after = if is_end_of_pass { None } else { visited.last().map(|(id, _)| *id) };
 
-        for (id, mut account) in visited {
-            if self.has_missed_changes(id) {
-                self.refresh(id);
-                account = self.store.get(id).cloned().unwrap_or(account);
-            }
+        for (id, account) in visited {
             self.sweep_account(id, account);
         }
         if self.sweep.after.is_none() {
@@ -81,6 +77,11 @@ impl Accounts {
 
     /// Deletes an account if it has expired, and otherwise brings it up to date.
     pub(super) fn sweep_account(&mut self, id: AccountId, mut account: Account) {
+        if self.has_missed_changes(id) {
+            self.refresh(id);
+            account = self.store.get(id).cloned().unwrap_or(account);
+        }
+
         let Some(quota) = self.quotas.get(id.key.limit) else {
             self.store.remove(id);
             return;

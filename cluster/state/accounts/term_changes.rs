@@ -93,6 +93,11 @@ impl Accounts {
 
     pub(super) fn note_set_back(&mut self) {
         self.replay.horizon.has_pending_set_back = self.quotas.iter().any(|(_, quota)| quota.has_timelines());
+
+        if self.replay.horizon.has_pending_set_back && self.may_history_reopen() {
+            self.replay.horizon.awaits_history = true;
+            self.history_sweep.after = None;
+        }
     }
 
     /// Lets the periods that a set-back has reopened adopt the terms that have changed since their end. Must

@@ -25,6 +25,9 @@ pub struct Horizon {
     pub obsolete: u64,
     /// The calendar was set back, and the scheduled changes that came early are still being undone.
     pub has_pending_set_back: bool,
+    /// A set-back may have reopened packed accounts, which the sweep of open accounts does not visit. Nothing
+    /// counts as swept until the sweep of the history has completed a pass.
+    pub awaits_history: bool,
 }
 
 /// Each value with the moment at which it was replaced, oldest first. The current value is not included.

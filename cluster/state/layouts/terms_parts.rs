@@ -72,6 +72,7 @@ struct HorizonV1 {
     swept: u64,
     obsolete: u64,
     has_pending_set_back: bool,
+    awaits_history: bool,
 }
 
 #[derive(Serialize, Deserialize)]

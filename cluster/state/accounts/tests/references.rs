@@ -156,6 +156,29 @@ fn own_limits_apply_while_a_rename_is_rewriting_the_records() {
 }
 
 #[test]
+fn a_packed_account_that_a_set_back_has_reopened_follows_the_edits() {
+    let (mut ledger, accounts) = with_customers(MONTHLY, 3);
+    SWEEP_MAX.set(usize::MAX);
+    ledger.skip_to(FEBRUARY + 5);
+    assert_eq!(ledger.accounts().final_row_count(), 3);
+
+    // With this budget, the open accounts are swept and the history is not.
+    SWEEP_MAX.set(1);
+    ledger.commit(Some(CalendarChange::SetBack(FEBRUARY - 5)), Vec::new());
+    ledger.configure(MONTHLY, &pro(700));
+
+    for sweep_max in [1, usize::MAX] {
+        SWEEP_MAX.set(sweep_max);
+        ledger.advance(FEBRUARY);
+        (0..5).for_each(|_| ledger.report(0, Vec::new()));
+        for id in &accounts {
+            assert_eq!(ledger.stored(*id).map(|row| (row.limit, row.is_final)), Some((Some(700), true)));
+        }
+    }
+    assert_eq!(ledger.accounts().replay.horizon.obsolete, ledger.accounts().replay.horizon.latest.serial);
+}
+
+#[test]
 fn the_sweep_removes_the_copies_from_before_the_switch() {
     let mut ledger = subscribing(MONTHLY);
     ledger.set("plan: pro");
