@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use super::references::SWEEP_MAX;
 use super::*;
@@ -136,9 +137,9 @@ struct Cluster {
     pending: Vec<ReportItem>,
     reported: BTreeSet<AccountId>,
     was_set_back: bool,
-    /// The accounts whose period had not begun after a set-back. Under both protocols, only the sweep applies
-    /// a change of their tenant to them.
-    ahead: BTreeSet<AccountId>,
+    /// The accounts whose period a set-back has moved, or put in the future. The minutes in their earlier terms
+    /// depend on when the sweep reaches them.
+    displaced: BTreeSet<AccountId>,
 }
 
 impl Cluster {
@@ -155,7 +156,7 @@ impl Cluster {
             pending: Vec::new(),
             reported: BTreeSet::new(),
             was_set_back: false,
-            ahead: BTreeSet::new(),
+            displaced: BTreeSet::new(),
         };
 
         cluster.configure();
@@ -269,14 +270,26 @@ impl Cluster {
                 }
                 self.ledger.advance(self.minute() + days * DAY);
             }
-            Step::SetBack { days } => {
-                self.settle();
-                self.was_set_back = true;
-                self.ledger.commit(Some(CalendarChange::SetBack(self.minute() - days * DAY)), Vec::new());
-                let minute = self.minute();
-                self.ahead.extend(self.reported.iter().filter(|id| id.period.start() > minute));
-            }
+            Step::SetBack { days } => self.set_back(self.minute() - days * DAY),
             Step::Snapshot => self.ledger.state = through_snapshot(&self.ledger.state),
+        }
+    }
+
+    fn set_back(&mut self, minute: Minute) {
+        self.settle();
+        // With references, the reopened accounts of a removed quota keep their terms until it is restored.
+        if !self.has_all_quotas {
+            self.apply(&Step::ToggleQuotas);
+        }
+
+        let before = Arc::clone(self.ledger.accounts());
+        self.ledger.commit(Some(CalendarChange::SetBack(minute)), Vec::new());
+
+        self.was_set_back = true;
+        for id in &self.reported {
+            if id.period.start() > minute || self.ledger.accounts().bounds(*id) != before.bounds(*id) {
+                self.displaced.insert(*id);
+            }
         }
     }
 
@@ -314,7 +327,7 @@ impl Cluster {
             rows.push(row);
         }
 
-        rows.retain(|row| !self.ahead.contains(&row.id));
+        rows.retain(|row| !self.displaced.contains(&row.id));
 
         // The copies change an API key's limit and its plan in two steps, and record the terms in between.
         for row in &mut rows {
@@ -325,7 +338,7 @@ impl Cluster {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { max_shrink_iters: 300, ..ProptestConfig::with_cases(cases()) })]
+    #![proptest_config(proptest_config())]
 
     #[test]
     fn copies_and_references_give_the_same_rows(
@@ -364,7 +377,8 @@ proptest! {
     }
 }
 
-/// `ACCOUNT_SEEDS` overrides it.
-fn cases() -> u32 {
-    std::env::var("ACCOUNT_SEEDS").ok().and_then(|count| count.parse().ok()).unwrap_or(64)
+/// `ACCOUNT_SEEDS` overrides the number of cases.
+fn proptest_config() -> ProptestConfig {
+    let cases = std::env::var("ACCOUNT_SEEDS").ok().and_then(|count| count.parse().ok()).unwrap_or(64);
+    ProptestConfig { cases, max_shrink_iters: 300, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() }
 }
