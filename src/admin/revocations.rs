@@ -21,6 +21,7 @@ use state::keyring::{KeyringChange, RevocationScope, RevocationTarget};
 use world::UnixMs;
 
 use super::extract::{JsonBody, later, optional_duration};
+use super::offload::Lane;
 use super::rejection::AdminRejection;
 use super::{AdminState, stale_nodes, time};
 
@@ -70,20 +71,43 @@ pub async fn revoke(
                 let document = view.configuration.clone().unwrap_or_default();
                 let now = time::now(&admin).await?;
                 let change = to_change(&document, now, &request).map_err(AdminRejection::invalid)?;
-                let response = effects::of(&admin.replica.view().keyring, &document, &change);
+                let response = find_effects(&admin, document, change.clone()).await?;
                 (change, RevokeResponse { at_ms: Some(now.latest.0), ..response })
             }
         };
 
+    // This future is dropped if the client disconnects, which must not leave a tenant partly revoked.
+    let unconfirmed = match tokio::spawn(commit(Arc::clone(&admin), change)).await {
+        Ok(committed) => committed?,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is shutting down.
+        Err(_) => std::future::pending().await,
+    };
+    let (stale_nodes, still_accepted) = stale_nodes::find(&admin, &unconfirmed).await;
+    Ok(Json(RevokeResponse { still_accepted, stale_nodes, unconfirmed, ..response }))
+}
+
+/// Only a large tenant needs a blocking thread, so no other revocation waits for a slot.
+async fn find_effects(
+    admin: &AdminState,
+    document: Arc<GatewayConfiguration>,
+    change: KeyringChange,
+) -> Result<RevokeResponse, AdminRejection> {
+    let view = admin.replica.view();
+    if !change.tenant().is_some_and(|tenant| large_tenant::is_large(&view.keyring, tenant)) {
+        return Ok(effects::of(&view.keyring, &document, &change));
+    }
+    admin.offload.run(Lane::Configuration, move || Ok(effects::of(&view.keyring, &document, &change))).await
+}
+
+/// Returns the nodes that have not confirmed the change.
+async fn commit(admin: Arc<AdminState>, change: KeyringChange) -> Result<Vec<String>, AdminRejection> {
     // Proposed even if it seems to change nothing, because an earlier request may not have reached every
     // node.
     let applied = admin.replica.change_keyring(change.clone()).await;
-    let unconfirmed = applied
-        .map_err(|error| AdminRejection::proposal(&error, "It is safe to repeat the revocation."))?
-        .unconfirmed;
-    let unconfirmed = large_tenant::revoke_remaining_keys(&admin, change).await?.unwrap_or(unconfirmed);
-    let (stale_nodes, still_accepted) = stale_nodes::find(&admin, &unconfirmed).await;
-    Ok(Json(RevokeResponse { still_accepted, stale_nodes, unconfirmed, ..response }))
+    let applied =
+        applied.map_err(|error| AdminRejection::proposal(&error, "It is safe to repeat the revocation."))?;
+    Ok(large_tenant::revoke_remaining_keys(&admin, change).await?.unwrap_or(applied.unconfirmed))
 }
 
 /// If the time is uncertain, the revocation covers more tokens rather than fewer.

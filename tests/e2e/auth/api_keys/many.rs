@@ -1,5 +1,7 @@
 //! More API keys and tenants than one request or one log entry holds.
 
+use std::io::Write;
+use std::net::TcpStream;
 use std::ops::Range;
 
 use super::{GATEWAY, run, status};
@@ -55,4 +57,28 @@ fn the_last_use_of_a_key_survives_a_stop_without_a_quorum() {
             list.status == 200 && list.json()["keys"][0]["used_ms"].is_u64()
         });
     });
+}
+
+#[test]
+fn the_revocation_of_a_large_tenant_continues_when_its_client_disconnects() {
+    let cluster = Cluster::start(1, GATEWAY);
+    write_keys(&cluster, 0..10_000);
+    run(&cluster, "key import keys.csv");
+    let wait_until_revoked = |name: &str| {
+        cluster.wait(0, &format!("/v1/keys?prefix={name}&limit=1"), "revoked", |list| {
+            list.json()["keys"][0]["ends_ms"] == 0
+        })
+    };
+
+    // when the client disconnects after the first part
+    let address = cluster.nodes[0].admin;
+    let body = r#"{"tenant": "acme"}"#;
+    let mut client = TcpStream::connect(address).expect("the node listens");
+    let head = format!("host: {address}\r\ncontent-type: application/json\r\ncontent-length: {}", body.len());
+    write!(client, "POST /v1/revocations HTTP/1.1\r\n{head}\r\n\r\n{body}").expect("it is sent");
+    wait_until_revoked("k0");
+    drop(client);
+
+    // then the last key is revoked too
+    wait_until_revoked("k9999");
 }
