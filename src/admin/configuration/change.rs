@@ -385,7 +385,7 @@ impl Checked {
             }
         }
 
-        let tenants_with_records = tenants::overridden_by_records(&view, &document);
+        let tenants_with_records = tenants::overridden_by_records(&view, &document, &mut warnings);
         contracts::check_protocol(&view, &document, &contracts)?;
         let operations = contracts::changes(&view, &document, &contracts, now);
         Ok(Self {

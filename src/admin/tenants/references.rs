@@ -24,15 +24,31 @@ pub enum PlanInUse {
     Scheduled { plan: PlanName, tenants: usize },
 }
 
-/// Tenants whose entry `document` changes without effect, because they have a record.
-pub fn overridden_by_records(view: &View, document: &GatewayConfiguration) -> Vec<String> {
+/// Tenants whose entry `document` changes without effect, because they have a record. A warning counts those
+/// that are not returned.
+pub fn overridden_by_records(
+    view: &View,
+    document: &GatewayConfiguration,
+    warnings: &mut Vec<String>,
+) -> Vec<String> {
     let active = view.configuration.clone().unwrap_or_default();
     let has_changed = |tenant: &&Tenant| {
         let index = active.tenants.binary_search_by(|known| known.id.cmp(&tenant.id));
         index.map(|index| &active.tenants[index]) != Ok(*tenant)
     };
     let recorded = document.tenants.iter().filter(|tenant| view.tenants.get(&tenant.id).is_some());
-    recorded.filter(has_changed).map(|tenant| tenant.id.to_string()).take(OVERRIDDEN_MAX).collect()
+    let mut overridden = recorded.filter(has_changed);
+    let named = overridden.by_ref().take(OVERRIDDEN_MAX).map(|tenant| tenant.id.to_string()).collect();
+
+    let unnamed = overridden.count();
+    if unnamed > 0 {
+        warnings.push(format!(
+            "This has no effect on {} tenants, whose records override it. Only the first {OVERRIDDEN_MAX} are \
+             listed.",
+            OVERRIDDEN_MAX + unnamed
+        ));
+    }
+    named
 }
 
 /// Checks that `document` has every plan that a tenant record or a scheduled change refers to.
@@ -50,4 +66,29 @@ pub fn check_plans(view: &View, document: &GatewayConfiguration) -> Result<(), P
 fn missing_plan(references: &TenantReferences, document: &GatewayConfiguration) -> Option<(PlanName, usize)> {
     let (plan, count) = references.by_plan.counts().find(|(plan, _)| document.plan(plan).is_none())?;
     Some((plan.clone(), count))
+}
+
+#[cfg(test)]
+mod tests {
+    use control::testing::TestCluster;
+
+    use super::*;
+
+    #[test]
+    fn a_warning_counts_the_overridden_tenants_if_not_all_are_named() {
+        let mut cluster = TestCluster::new("");
+        cluster.add_tenants((0..30).map(|number| format!("t{number}")));
+
+        for (count, expected) in [(20, None), (23, Some("This has no effect on 23 tenants"))] {
+            let entries: Vec<String> = (0..count).map(|number| format!("t{number}: {{}}")).collect();
+            let text = format!("routes: []\ntenants: {{{}}}", entries.join(", "));
+            let document = config::gateway::parse(&text).expect("a valid configuration").value;
+            let mut warnings = Vec::new();
+
+            let named = overridden_by_records(&cluster.view, &document, &mut warnings);
+
+            assert_eq!(named.len(), OVERRIDDEN_MAX);
+            assert_eq!(warnings.first().and_then(|warning| warning.split(',').next()), expected);
+        }
+    }
 }
