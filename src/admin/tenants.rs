@@ -186,7 +186,7 @@ pub async fn unschedule(
         return Err(TenantError::NotScheduled(id).into());
     }
     let mut warnings = Vec::new();
-    if admin.replica.view().tenants.get(&id) != before.get(&id) {
+    if admin.replica.view().tenants.renamed(&id) != before.renamed(&id) {
         warnings.push(format!(
             "The settings of tenant \"{id}\" have just changed, so the cancellation may have been too late. \
              Check them with `quorumgate tenant show`."

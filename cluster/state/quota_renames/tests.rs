@@ -162,3 +162,14 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn own_limits_are_found_by_the_new_name_before_their_records_are_rewritten() {
+    let mut cluster = with_own_limits(crate::PROTOCOL_MAX);
+
+    cluster.document(0, &document(["x", "b", "c"])).expect("a valid configuration");
+
+    assert!(cluster.state.has_rename_backlog());
+    let limits = Vec::from_iter(cluster.state.tenants().own_limits(&name("x")).map(|(_, limit)| limit));
+    assert_eq!(limits, vec![limit(10, 10).into(); TENANTS]);
+}

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
 use config::ids::{QuotaName, TenantId};
+use config::quota::LimitValue;
 
 use super::{PendingRenames, ScheduledChange, TenantRecord, TenantStatus, Tenants};
 use crate::accounts::Accounts;
@@ -164,6 +165,16 @@ impl Tenants {
     /// The tenant's record, with the current names of its quotas.
     pub fn renamed(&self, id: &TenantId) -> Option<Arc<TenantRecord>> {
         self.get(id).map(|record| self.pending_renames.apply(record))
+    }
+
+    /// The limits that records have for a quota, under its current or an old name.
+    pub fn own_limits<'a>(
+        &'a self,
+        quota: &'a QuotaName,
+    ) -> impl Iterator<Item = (&'a TenantId, LimitValue)> {
+        let old_names = self.pending_renames.iter().filter(move |(_, new)| *new == quota).map(|(old, _)| old);
+        let ids = old_names.chain([quota]).flat_map(|name| self.record_references().by_quota.ids(name));
+        ids.filter_map(|id| Some((id, self.pending_renames.limit(self.get(id)?, quota)?)))
     }
 
     /// Up to `len_max` tenants whose record has a limit under one of these names.

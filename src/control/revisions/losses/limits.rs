@@ -96,7 +96,7 @@ fn new_limit(change: &Comparison<'_>, quota: &Quota, row: &UsageRow) -> Option<A
     };
 
     // Until a rename is applied, records have the quota's previous name.
-    let own = change.tenants.get(&tenant).and_then(|record| record.limit(&row.quota.name));
+    let own = change.tenants.renamed(&tenant).and_then(|record| record.limit(&row.quota.name));
     let own = own.filter(|limit| quota.accepts(*limit));
     own.unwrap_or_else(|| change.tenants.effective(change.after, &tenant).limit(quota)).amount()
 }

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::ids::QuotaName;
+use config::ids::{QuotaName, TenantId};
 use config::quota::{KeyPart, LimitValue, Quota, Tenant};
 use state::key::limit_id;
-use state::tenants::{TenantRecord, Tenants};
+use state::tenants::Tenants;
 
 use super::{Affected, Comparison, keeps_limits};
 
@@ -38,11 +38,14 @@ fn applies(limit: LimitValue, quota: &Quota) -> bool {
     quota.key.contains(&KeyPart::Tenant) && (quota.accepts(limit) || quota.is_lifted_by(limit))
 }
 
-/// The records and scheduled changes that have their own limit for a quota.
-fn with_own_limit<'a>(tenants: &'a Tenants, quota: &QuotaName) -> Vec<&'a TenantRecord> {
-    let recorded = tenants.record_references().by_quota.ids(quota).filter_map(|id| tenants.get(id));
-    let scheduled = tenants.scheduled_references().by_quota.ids(quota).filter_map(|id| tenants.scheduled(id));
-    recorded.map(AsRef::as_ref).chain(scheduled.map(|change| &change.update.set)).collect()
+/// The limits for a quota in records and in scheduled changes.
+fn own_limits<'a>(
+    tenants: &'a Tenants,
+    quota: &'a QuotaName,
+) -> impl Iterator<Item = (&'a TenantId, LimitValue)> {
+    let scheduled = tenants.scheduled_references().by_quota.ids(quota);
+    let scheduled = scheduled.filter_map(|id| Some((id, tenants.scheduled(id)?.update.set.limit(quota)?)));
+    tenants.own_limits(quota).chain(scheduled)
 }
 
 fn check_own_limits(change: &Comparison<'_>, successors: &Successors<'_>, warnings: &mut Vec<String>) {
@@ -52,8 +55,7 @@ fn check_own_limits(change: &Comparison<'_>, successors: &Successors<'_>, warnin
             continue;
         }
 
-        for record in with_own_limit(change.tenants, name) {
-            let Some(limit) = record.limit(name).filter(|limit| applies(*limit, old)) else { continue };
+        for (tenant, limit) in own_limits(change.tenants, name).filter(|(_, limit)| applies(*limit, old)) {
             let effect = match new.filter(|new| applies(limit, new)) {
                 None => "stop applying",
                 Some(new) if new.unit != old.unit || new.period != old.period => {
@@ -61,7 +63,7 @@ fn check_own_limits(change: &Comparison<'_>, successors: &Successors<'_>, warnin
                 }
                 Some(_) => continue,
             };
-            limits.entry((name, effect)).or_default().add_tenant(record.id.as_str());
+            limits.entry((name, effect)).or_default().add_tenant(tenant.as_str());
         }
     }
 
