@@ -132,12 +132,17 @@ pub fn read(text: &str) -> Result<Node, Diagnostic> {
 }
 
 fn read_one(text: &str) -> Result<Node, Diagnostic> {
+    parse_document(within_limit(text, FILE_BYTES_MAX)?, NODES_MAX)
+}
+
+/// `text` without its byte order mark, unless it is too long.
+fn within_limit(text: &str, bytes_max: usize) -> Result<&str, Diagnostic> {
     let text = text.trim_start_matches('\u{feff}');
-    if text.len() > FILE_BYTES_MAX {
+    if text.len() > bytes_max {
         let found = format!("a file of {} bytes", text.len());
-        return Err(fatal(Position::START, found, format!("at most {FILE_BYTES_MAX} bytes")));
+        return Err(fatal(Position::START, found, format!("at most {bytes_max} bytes")));
     }
-    parse_document(text, NODES_MAX)
+    Ok(text)
 }
 
 fn parse_document(text: &str, nodes_max: usize) -> Result<Node, Diagnostic> {
@@ -160,34 +165,24 @@ pub fn read_all(text: &str) -> Result<Node, Diagnostic> {
     read_with_extensions(text).map(without_extensions)
 }
 
-/// As [`read_all`], but a single document may be as large as a list of all tenants. The caller bounds `text`.
+/// As [`read_all`], but the file may be as large as a list of all tenants.
 pub(crate) fn read_list(text: &str) -> Result<Node, Diagnostic> {
-    let text = text.trim_start_matches('\u{feff}');
-    if has_document_marker(text) {
-        return read_all(text);
-    }
-    parse_document(text, LIST_NODES_MAX).map(without_extensions)
-}
-
-fn has_document_marker(text: &str) -> bool {
-    text.split(['\n', '\r']).any(|line| line.starts_with("---"))
+    parse_documents(within_limit(text, LIST_BYTES_MAX)?, LIST_NODES_MAX).map(without_extensions)
 }
 
 /// As [`read_all`], but keeps `$schema` and `x-*`.
 pub fn read_with_extensions(text: &str) -> Result<Node, Diagnostic> {
-    let text = text.trim_start_matches('\u{feff}');
-    if !has_document_marker(text) {
-        return read_one(text);
+    parse_documents(within_limit(text, FILE_BYTES_MAX)?, NODES_MAX)
+}
+
+fn parse_documents(text: &str, nodes_max: usize) -> Result<Node, Diagnostic> {
+    if !text.split(['\n', '\r']).any(|line| line.starts_with("---")) {
+        return parse_document(text, nodes_max);
     }
-    if text.len() > FILE_BYTES_MAX {
-        let found = format!("a file of {} bytes", text.len());
-        return Err(fatal(Position::START, found, format!("at most {FILE_BYTES_MAX} bytes")));
-    }
-    let documents = serde_saphyr::from_multiple_with_options::<Spanned<Value>>(
-        text,
-        options(text.len(), DOCUMENTS_MAX, NODES_MAX),
-    );
-    let documents = documents.map_err(|error| explain(error.without_snippet(), NODES_MAX))?;
+
+    let options = options(text.len(), DOCUMENTS_MAX, nodes_max);
+    let documents = serde_saphyr::from_multiple_with_options::<Spanned<Value>>(text, options);
+    let documents = documents.map_err(|error| explain(error.without_snippet(), nodes_max))?;
     let mut documents = documents.into_iter().map(|spanned| document(spanned, text));
     let empty = || fatal(Position::START, "an empty file", "a map");
     let mut tree = concatenate(&mut documents)?.ok_or_else(empty)?;
@@ -558,6 +553,14 @@ mod tests {
         assert_eq!((list[0].position, inner[0].position, inner[1].position), (at(3, 5), at(3, 6), at(3, 9)));
         let Value::Map(flow) = &inner[1].value else { panic!("a map") };
         assert_eq!((flow[0].0.position, flow[0].1.position), (at(3, 10), at(3, 13)));
+    }
+
+    #[test]
+    fn a_list_may_be_larger_than_a_configuration_with_or_without_a_document_marker() {
+        for marker in ["", "---\n"] {
+            let text = format!("{marker}a: 1\n{}\n", " ".repeat(FILE_BYTES_MAX));
+            assert!(read_all(&text).is_err() && read_list(&text).is_ok(), "{marker}");
+        }
     }
 
     #[test]
