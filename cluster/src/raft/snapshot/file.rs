@@ -134,7 +134,7 @@ impl Decoder {
 /// Verifies the frames and checksums of a file that this process has written or loaded, without decoding it.
 /// Takes chunks of any size, and buffers at most one record.
 #[derive(Debug, Default)]
-pub(super) struct Verifier {
+pub(super) struct ChecksumVerifier {
     /// A partial record.
     rest: Vec<u8>,
     /// Its offset in the file.
@@ -143,7 +143,7 @@ pub(super) struct Verifier {
     number: u64,
 }
 
-impl Verifier {
+impl ChecksumVerifier {
     pub fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.rest.extend_from_slice(bytes);
         let mut used = 0;

@@ -5,14 +5,14 @@ use std::io;
 use world::World;
 
 use super::File;
-use super::file::Verifier;
+use super::file::ChecksumVerifier;
 use crate::blocking::{blocking, drop_in_background};
 
 /// Holds one block of the file and at most one record. No record is returned to its end before it is verified.
 pub(crate) struct SnapshotReader {
     world: World,
     file: File,
-    verifier: Verifier,
+    verifier: ChecksumVerifier,
     block: Vec<u8>,
     /// The offset of `block` in the file.
     block_start: u64,
@@ -20,7 +20,7 @@ pub(crate) struct SnapshotReader {
 
 impl SnapshotReader {
     pub fn new(world: World, file: File) -> Self {
-        Self { world, file, verifier: Verifier::default(), block: Vec::new(), block_start: 0 }
+        Self { world, file, verifier: ChecksumVerifier::default(), block: Vec::new(), block_start: 0 }
     }
 
     pub fn file(&self) -> &File {
@@ -61,7 +61,11 @@ impl Drop for SnapshotReader {
     }
 }
 
-fn read_block(file: &File, offset: u64, mut verifier: Verifier) -> io::Result<(Vec<u8>, Verifier)> {
+fn read_block(
+    file: &File,
+    offset: u64,
+    mut verifier: ChecksumVerifier,
+) -> io::Result<(Vec<u8>, ChecksumVerifier)> {
     let block = file.chunk(offset)?;
     verifier.push(&block)?;
     if offset + block.len() as u64 == file.size() {

@@ -446,7 +446,7 @@ impl ReadFile for InMemory {
 #[test]
 fn the_sender_notices_any_flipped_bit_without_decoding() {
     let verify = |bytes: &[u8]| {
-        let mut verifier = super::file::Verifier::default();
+        let mut verifier = super::file::ChecksumVerifier::default();
         bytes.chunks(7).try_for_each(|chunk| verifier.push(chunk))?;
         verifier.finish()
     };
