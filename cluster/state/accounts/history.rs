@@ -8,8 +8,13 @@ use super::Accounts;
 use super::account::Account;
 use super::block::{Block, Row};
 use super::ids::{AccountId, Minute, PeriodId};
+use super::sweep::UNANNOUNCED_RETENTION;
 use crate::ids::Key;
 use crate::paged::Paged;
+
+/// No account is unpacked for its webhook while this many have one due. An open account takes about 20 times the
+/// memory, so `notify_final` must not unpack the whole history faster than the webhooks are delivered.
+const PENDING_NOTICES_MAX: u64 = 1 << 14;
 
 /// Blocks by the ID of their first account. The blocks of a key do not overlap.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -131,7 +136,7 @@ impl Accounts {
             let next = self.store.history().blocks_after(self.history_sweep.after).next().cloned();
             self.history_sweep.after = next.as_ref().map(|(first, _)| *first);
             let Some((first, block)) = next else {
-                self.replay.horizon.awaits_history = false;
+                self.finish_history_pass();
                 return;
             };
 
@@ -144,6 +149,13 @@ impl Accounts {
                 self.store.set(id, account.clone());
                 self.sweep_account(id, account);
             }
+        }
+    }
+
+    fn finish_history_pass(&mut self) {
+        // The pass that a set-back has started has unpacked all accounts of the reopened periods.
+        if std::mem::take(&mut self.replay.horizon.awaits_history) {
+            self.history_sweep.packed_until = self.history_sweep.packed_until.min(self.settled_until());
         }
     }
 
@@ -162,9 +174,13 @@ impl Accounts {
             let bounds = quota.bounds(id);
             let lacks_terms = self.replay.horizon.awaits_history && self.has_missed_changes(id);
             let lacks_webhook = quota.definition.notify_final && !row.is_announced;
-            if lacks_webhook || lacks_terms || !bounds.has_ended_by(self.settled_until()) {
+            let can_announce = lacks_webhook && self.store.pending_notice_count() < PENDING_NOTICES_MAX;
+            let grace = if lacks_webhook { UNANNOUNCED_RETENTION } else { 0 };
+            let expired_until = quota.schedule.kept_after.saturating_sub(grace);
+
+            if can_announce || lacks_terms || !bounds.has_ended_by(self.settled_until()) {
                 reopened.push(row);
-            } else if bounds.has_ended_by(quota.schedule.kept_after) && !self.is_expiry_paused() {
+            } else if bounds.has_ended_by(expired_until) && !self.is_expiry_paused() {
                 deleted_until = deleted_until.max(bounds.end());
             } else {
                 kept.push(row);

@@ -32,6 +32,7 @@ pub(super) struct Store {
     by_quota: BTreeMap<LimitId, u64>,
     /// The accounts for which a webhook is due. They are all open.
     pending_notices: Paged<AccountId, ()>,
+    pending_notice_count: u64,
     /// Wrapping sum of the open accounts' digests.
     digest: u64,
 }
@@ -50,6 +51,7 @@ impl Store {
             room: Room::new(accounts_max),
             by_quota: BTreeMap::new(),
             pending_notices: Paged::new(NOTICE_PAGES),
+            pending_notice_count: 0,
             digest: 0,
         }
     }
@@ -163,6 +165,10 @@ impl Store {
         self.pending_notices.iter_after(after).map(|(id, ())| *id)
     }
 
+    pub fn pending_notice_count(&self) -> u64 {
+        self.pending_notice_count
+    }
+
     /// Stores an open account. It replaces a packed one with this ID.
     pub fn set(&mut self, id: AccountId, mut account: Account) {
         account.compact();
@@ -189,10 +195,13 @@ impl Store {
             }
         }
 
-        if is_pending {
+        let was_pending = before.is_some_and(|before| before.is_notice_pending());
+        if is_pending && !was_pending {
             self.pending_notices.set(id, ());
-        } else if before.is_some_and(|before| before.is_notice_pending()) {
+            self.pending_notice_count += 1;
+        } else if was_pending && !is_pending {
             self.pending_notices.remove(&id);
+            self.pending_notice_count -= 1;
         }
     }
 
@@ -201,7 +210,9 @@ impl Store {
         let Some(account) = self.open.remove(&id) else { return };
         self.digest = self.digest.wrapping_sub(account.digest(id));
         self.count(id.key, account.standing, -1);
-        self.pending_notices.remove(&id);
+        if self.pending_notices.remove(&id).is_some() {
+            self.pending_notice_count -= 1;
+        }
     }
 
     /// Replaces an open account with a packed `account`. The block that receives it takes its standing.
@@ -278,6 +289,7 @@ impl Store {
         assert_eq!(recounted.by_quota, self.by_quota, "accounts are counted by quota");
         assert_eq!(recounted.room, self.room, "accounts are counted by owner");
         assert_eq!(pending, self.pending_notices.iter().count(), "pending notices are indexed");
+        assert_eq!(pending as u64, self.pending_notice_count, "pending notices are counted");
 
         let positions: Vec<_> = self.ids_after(None, |_| true).map(|id| self.position(id)).collect();
         assert!(positions.is_sorted_by(|a, b| a < b), "an account is stored once");

@@ -1,6 +1,6 @@
 //! Incremental cleanup. An entry that has account commands, or changes the calendar or the configuration,
-//! visits some accounts: it drops expired ones, and brings the others up to date. So does a tenant change, if
-//! a calendar quota has a key with several parts. A complete pass allows crashed holders and removed quotas
+//! visits some accounts: it drops expired ones, and brings the others up to date. So does a tenant change that
+//! some accounts follow only later. A complete pass allows crashed holders and removed quotas
 //! to be forgotten.
 //!
 //! Final accounts move to the history, which has a sweep of its own. So a pass, and with it the delay of a
@@ -27,7 +27,7 @@ const REMOVED_CREDIT_RETENTION: Minute = 35 * DAY;
 const SLOT_OVERAGE_RETENTION: Minute = 7 * DAY;
 /// How much longer a final account is kept while its webhook is undelivered, unless half of the ledger is
 /// full.
-const UNANNOUNCED_RETENTION: Minute = 35 * DAY;
+pub(super) const UNANNOUNCED_RETENTION: Minute = 35 * DAY;
 /// How much longer than its accounts a moved period is remembered, so that the sweep reaches those first.
 const MOVE_RETENTION: Minute = UNANNOUNCED_RETENTION + 366 * DAY;
 /// Nodes stop using a removed quota within seconds.

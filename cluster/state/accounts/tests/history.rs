@@ -35,7 +35,7 @@ impl Ledger {
         (self.accounts().open_row_count(), self.accounts().final_row_count())
     }
 
-    fn deliver_all(&mut self) -> usize {
+    pub(super) fn deliver_all(&mut self) -> usize {
         let notices = self.accounts().pending_notices(None);
         let marks: Vec<_> = notices.filter_map(|notice| notice.delivered(notice.events.len())).collect();
         let count = marks.len();
@@ -157,6 +157,46 @@ fn setting_the_calendar_back_reopens_a_packed_row_with_its_usage() {
 
     ledger.spend("acme", 1);
     assert_eq!((ledger.counts(), ledger.bill()), ((1, 0), (8, 0)));
+}
+
+#[test]
+fn queries_skip_the_history_again_one_pass_after_a_set_back() {
+    let mut ledger = on_protocol(11, "keep_periods: 9");
+    for hour in 1..=5 {
+        ledger.spend("acme", 1);
+        ledger.begin_hour(hour);
+    }
+
+    ledger.commit(Some(CalendarChange::SetBack(START + 2 * HOUR)), Vec::new());
+
+    assert_eq!(ledger.counts(), (3, 2));
+    assert_eq!(ledger.accounts().open_usage_where(None, |_| true).count(), 3);
+}
+
+#[test]
+fn notify_final_unpacks_rows_only_as_fast_as_their_webhooks_are_delivered() {
+    const ROWS: u64 = 17_000;
+    let mut ledger = on_protocol(11, "keep_periods: 3");
+    let first = ledger.spend("acme", 1);
+    ledger.begin_hour(1);
+    let accounts = ledger.state.accounts_mut();
+    let account = accounts.store.find(first).expect("it has usage").into_owned();
+    for tenant in 1..ROWS {
+        let key = Key { tenant, value: tenant, ..first.key };
+        accounts.store.pack(AccountId { key, ..first }, &account);
+    }
+    let sweep = |ledger: &mut Ledger| ledger.state.accounts_mut().sweep_history(3 * ROWS as usize);
+
+    // The rows are beyond `keep_periods` too, but wait for their webhooks.
+    ledger.configure(&hourly("keep_periods: 3, notify_final: true"), PLANS);
+    ledger.begin_hour(2);
+    (3..=5).for_each(|hour| ledger.advance(START + hour * HOUR));
+    sweep(&mut ledger);
+    assert_eq!(ledger.counts(), (16_384, ROWS - 16_384));
+
+    assert_eq!(ledger.deliver_all(), 16_384);
+    sweep(&mut ledger);
+    assert_eq!(ledger.deliver_all() as u64, ROWS - 16_384);
 }
 
 #[test]
