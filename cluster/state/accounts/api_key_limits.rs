@@ -39,12 +39,14 @@ impl State {
         let quotas = self.accounts().quotas.clone();
         let settings = self.keyring().settings(&api_key.name).cloned().unwrap_or_default();
         let moment = self.accounts().next_moment();
+        let mut changed = Vec::new();
         for (_, quota) in quotas.iter().filter(|(_, quota)| quota.definition.is_per_client()) {
             let key = quota_key_of(api_key, &quota.definition, &secret);
             self.accounts_mut().set_key_limit(key, own_limit(&quota.definition, &settings));
+            changed.push(key.value);
         }
 
-        Arc::make_mut(&mut self.records.accounts).sweep_if_recorded(moment);
+        Arc::make_mut(&mut self.records.accounts).sweep_if_recorded(moment, &changed);
     }
 
     fn copy_key_limit(&mut self, quota: &Quota, api_key: &ApiKey, settings: &KeySettings) {

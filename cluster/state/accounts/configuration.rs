@@ -93,7 +93,7 @@ impl State {
         accounts.set_tenants(before, tenants, moment);
 
         self.backfill_key_limits(&[]);
-        self.accounts_mut().sweep(SWEEP_LARGE);
+        self.accounts_mut().sweep_after_change(SWEEP_LARGE);
     }
 
     /// The index that the accounts must have. It stays empty while they do not read it.
@@ -158,7 +158,6 @@ impl State {
         let has_several_parts = |quota: &Quota| quota.key.len() > 1 && quota.period.is_some();
         if self.accounts().has_billing
             && self.accounts().active_quotas().any(|(_, quota)| has_several_parts(quota))
-            && !self.has_changes_to_undo()
         {
             self.accounts_mut().sweep(SWEEP_LARGE);
         }
@@ -172,8 +171,8 @@ impl State {
         let tenants = self.tenant_index.clone();
         let accounts = self.accounts_mut();
         let moment = accounts.next_moment();
-        accounts.set_tenants(&accounts.quotas.clone(), tenants, moment);
-        accounts.sweep_if_recorded(moment);
+        let changed = accounts.set_tenants(&accounts.quotas.clone(), tenants, moment);
+        accounts.sweep_if_recorded(moment, &changed);
     }
 
     /// Copies the settings of these tenants to every quota whose key includes the tenant.

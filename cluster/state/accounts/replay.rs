@@ -18,8 +18,8 @@ use crate::digest::Digester;
 use crate::ids::{Key, LimitId};
 
 const PROGRESS_PAGES: usize = 1 << 14;
-/// With this many pages per minute, all pages of a quota's earlier settings have their turn within a day.
-const PRUNED_PAGES_PER_MINUTE: usize = 16;
+/// With this many pages per minute, all pages of a quota's earlier settings have their turn within 5 hours.
+const PRUNED_PAGES_PER_MINUTE: usize = 64;
 
 /// How far the accounts have followed the changes. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,7 +75,7 @@ impl Replay {
 }
 
 impl References {
-    fn settings_since(&self, hash: u64, serial: u64) -> &[(Moment, OwnSettings)] {
+    pub fn settings_since(&self, hash: u64, serial: u64) -> &[(Moment, OwnSettings)] {
         self.earlier_settings.get(&hash).map_or(&[], |timeline| timeline.since(serial))
     }
 
@@ -106,10 +106,16 @@ impl Accounts {
         }
         if references.last_edit > serial {
             let current = quota.record(&self.tenants, id.key.tenant).and_then(|record| record.plan.as_ref());
-            for plan in of_tenant.iter().filter_map(|(_, settings)| settings.plan.as_ref()).chain(current) {
-                if let Some(timeline) = references.earlier_plans.get(&plan_hash(plan)) {
-                    changes.extend(moments(timeline.since(serial)));
+            let earlier = of_tenant.iter().map(|(moment, settings)| (settings.plan.as_ref(), moment.serial));
+
+            // An edit counts only while the tenant was on that plan. Otherwise a later move to an edited plan
+            // would make the sweep save a final account again, and repeat its webhook.
+            let mut joined = serial;
+            for (plan, left) in earlier.chain([(current, u64::MAX)]) {
+                if let Some(timeline) = plan.and_then(|plan| references.earlier_plans.get(&plan_hash(plan))) {
+                    changes.extend(moments(timeline.since(joined)).take_while(|edit| edit.serial <= left));
                 }
+                joined = left;
             }
         }
 

@@ -9,10 +9,16 @@ use super::Accounts;
 use super::ids::{Minute, PeriodId};
 use super::quotas::{AccountQuota, Quotas};
 use super::references::{Amounts, Backfill, OwnSettings, PlanTable, References, is_by_tenant, plan_hash};
-use super::sweep::SWEEP_LARGE;
+use super::sweep::{REMOVAL_GRACE, SWEEP_LARGE};
 use super::timeline::{Horizon, Moment};
 use crate::ids::{Key, LimitId};
 use crate::tenant_index::TenantIndex;
+
+/// Accounts that a change of tenants or of an API key visits. It is small, because an import or a month's end
+/// has thousands of such changes, and each adds only one value to a timeline.
+const SWEEP_SMALL: usize = 256;
+/// A change that leaves more unswept values than this in a timeline visits [`SWEEP_LARGE`] accounts instead.
+const UNSWEPT_VALUES_MAX: usize = 4;
 
 impl Accounts {
     /// The moment of the next change. Its serial is used up only if something is recorded.
@@ -21,10 +27,28 @@ impl Accounts {
     }
 
     /// Must follow a change that began with [`Accounts::next_moment`]. It bounds the length of the timelines.
-    pub(super) fn sweep_if_recorded(&mut self, moment: Moment) {
+    ///
+    /// - `changed`: the hashes of tenants, or the values of an API key's quota keys.
+    pub(super) fn sweep_if_recorded(&mut self, moment: Moment, changed: &[u64]) {
         let horizon = self.replay.horizon;
-        if horizon.latest.serial >= moment.serial && !horizon.has_pending_set_back {
-            self.sweep(SWEEP_LARGE);
+        if horizon.latest.serial < moment.serial {
+            return;
+        }
+
+        let has_long_timeline = |references: &References| {
+            changed
+                .iter()
+                .any(|hash| references.settings_since(*hash, horizon.swept).len() > UNSWEPT_VALUES_MAX)
+        };
+        let is_behind =
+            self.quotas.iter().filter_map(|(_, quota)| quota.references.as_ref()).any(has_long_timeline);
+        self.sweep_after_change(if is_behind { SWEEP_LARGE } else { SWEEP_SMALL });
+    }
+
+    /// The sweep waits for an undo, because it would record the terms of a later period in reopened accounts.
+    pub(super) fn sweep_after_change(&mut self, budget: usize) {
+        if !self.replay.horizon.has_pending_set_back {
+            self.sweep(budget);
         }
     }
 
@@ -115,7 +139,8 @@ impl Accounts {
     }
 
     /// Adopts the tenants' current settings. `before` has the quotas under which the old settings applied.
-    pub(super) fn set_tenants(&mut self, before: &Quotas, tenants: TenantIndex, moment: Moment) {
+    /// Returns the hashes of the changed tenants.
+    pub(super) fn set_tenants(&mut self, before: &Quotas, tenants: TenantIndex, moment: Moment) -> Vec<u64> {
         let old_tenants = std::mem::replace(&mut self.tenants, tenants);
 
         // At the protocol switch and for the first quota, there is none, and all tenants would differ.
@@ -123,14 +148,16 @@ impl Accounts {
             |quota: &AccountQuota| quota.references.is_some() && is_by_tenant(&quota.definition);
         let affected: Vec<_> = before.iter().filter(|(_, quota)| is_affected(quota)).collect();
         if affected.is_empty() {
-            return;
+            return Vec::new();
         }
 
-        for hash in self.tenants.differences(&old_tenants) {
+        let changed = self.tenants.differences(&old_tenants);
+        for &hash in &changed {
             for &(limit, old_quota) in &affected {
                 self.change_tenant(Key { limit, tenant: hash, value: hash }, old_quota, &old_tenants, moment);
             }
         }
+        changed
     }
 
     /// - `key`: the tenant's key in a quota that is keyed by tenant alone.
@@ -155,8 +182,9 @@ impl Accounts {
         let previous_end = old_tenant.bounds(period).start();
 
         // The accounts of keys with several parts cannot be found, so they follow the change later.
-        let has_several_parts = quota.definition.key != [KeyPart::Tenant];
-        if has_new_settings && (has_several_parts || self.needs_old_settings(key, previous_end)) {
+        let has_composite_keys =
+            quota.definition.key != [KeyPart::Tenant] && self.store.room().has_composite_keys(key.tenant);
+        if has_new_settings && (has_composite_keys || self.needs_old_settings(key, previous_end)) {
             self.record_settings(key.limit, key.tenant, old_settings, moment);
         }
 
@@ -174,9 +202,8 @@ impl Accounts {
     ///
     /// - `previous_end`: the start of the key's current period.
     pub(super) fn needs_old_settings(&self, key: Key, previous_end: Minute) -> bool {
-        let Some(references) = self.quotas.get(key.limit).and_then(|quota| quota.references.as_ref()) else {
-            return false;
-        };
+        let Some(quota) = self.quotas.get(key.limit) else { return false };
+        let Some(references) = &quota.references else { return false };
         let last_change = |hash| references.earlier_settings.get(&hash)?.last_change();
 
         // An account of an earlier period may yet have to replay an edit under the old settings.
@@ -184,7 +211,13 @@ impl Accounts {
         let is_api_key = key.value != key.tenant;
         let has_tenant_changed =
             is_api_key && last_change(key.tenant).is_some_and(|last| last.serial > swept);
-        if references.last_edit > swept || has_tenant_changed {
+        if (references.last_edit > swept || has_tenant_changed) && self.store.has_key(key) {
+            return true;
+        }
+
+        // A first report for a quota that was just removed needs the settings at the removal.
+        if quota.schedule.removed_at.is_some_and(|at| at.saturating_add(REMOVAL_GRACE) > self.settled_until())
+        {
             return true;
         }
 

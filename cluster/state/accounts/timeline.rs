@@ -60,11 +60,14 @@ impl<T> Timeline<T> {
     }
 
     /// Records that the latest change has replaced `value`. A value on which a stored account may depend is
-    /// never dropped. Each change advances the sweep, which bounds their number.
+    /// never dropped. Repeated changes speed up the sweep, which bounds their number.
     pub(super) fn push(&mut self, value: T, horizon: Horizon) {
         self.prune(horizon);
         let swept = self.0.len() - self.since(horizon.swept).len();
         self.0.drain(..swept.saturating_sub(SWEPT_VALUES_MAX));
+
+        // Most timelines have one value, and there can be one timeline per tenant.
+        self.0.reserve_exact(1);
         self.0.push((horizon.latest, value));
     }
 

@@ -124,6 +124,67 @@ fn a_lowered_plan_sends_the_webhooks_of_idle_accounts() {
 }
 
 #[test]
+fn a_final_bill_is_not_announced_again_when_its_tenant_moves_to_a_plan_that_was_edited() {
+    let quotas = MONTHLY.replace('}', ", notify_final: true}");
+    let (mut ledger, accounts) = with_customers(&quotas, 10);
+    ledger.configure(&quotas, &PLANS.replace("{q: 10}", "{q: 20}"));
+    ledger.advance(FEBRUARY);
+    ledger.report(0, Vec::new());
+    let notice = ledger.accounts().pending_notices(None).next().expect("the sweep has found a final bill");
+    let id = TenantId::parse(notice.row.label.tenant().expect("it has a label")).expect("an ID");
+    let mut announced = ledger.deliver_all();
+
+    ledger.change(TenantsChange::set(vec![TenantRecord { id, ..update("plan: free").set }]));
+    for _ in 0..3 * accounts.len() {
+        announced += ledger.deliver_all();
+    }
+
+    assert_eq!(announced, accounts.len());
+}
+
+#[test]
+fn an_import_records_earlier_settings_only_for_tenants_with_accounts() {
+    let quotas = format!("{MONTHLY}, keys: {{key: [tenant, client], limit: 99, period: month}}");
+    let (mut ledger, _) = with_customers(&quotas, 10);
+    let key = ledger.client_key("keys", "tenant-0", "client");
+    let account = ledger.accounts().current_usage(key).expect("a row").id;
+    ledger.report(0, vec![ReportItem { used: 1, ..ReportItem::empty(account) }]);
+    ledger.configure(&quotas, &PLANS.replace("{q: 10}", "{q: 20}"));
+
+    let free = update("plan: free").set;
+    let id = |number| TenantId::parse(&format!("tenant-{number}")).expect("an ID");
+    let records = (0..200).map(|number| TenantRecord { id: id(number), ..free.clone() });
+    ledger.change(TenantsChange::set(records.collect()));
+
+    let timelines = |name| {
+        let quota = ledger.accounts().quotas.get(ledger.key(name, "acme").limit).expect("it is active");
+        quota.references.as_ref().map(|references| references.earlier_settings.iter().count())
+    };
+    assert_eq!([timelines("q"), timelines("keys")], [Some(10), Some(1)]);
+}
+
+#[test]
+fn repeated_changes_of_a_tenant_keep_its_timeline_short() {
+    let mut ledger = subscribing(PER_CLIENT);
+    ledger.switch_to_references();
+    let item = |client: usize| {
+        let key = ledger.client_key("q", "acme", &client.to_string());
+        ReportItem { used: 1, ..ReportItem::empty(ledger.accounts().current_usage(key).expect("a row").id) }
+    };
+    let items: Vec<_> = (0..SWEEP_LARGE - 1).map(item).collect();
+    let key = items[0].account.key;
+    ledger.report(0, items);
+
+    for plan in ["plan: free", "plan: pro"].repeat(8) {
+        ledger.stamp(Stamped { tenants: Some(TenantsChange::Merge(vec![update(plan)])), ..stamped(0) });
+
+        let references = ledger.accounts().quotas.get(key.limit).and_then(|quota| quota.references.as_ref());
+        let timeline = references.and_then(|references| references.earlier_settings.get(&key.tenant));
+        assert!(timeline.is_some_and(|timeline| timeline.0.len() <= 7), "{timeline:?}");
+    }
+}
+
+#[test]
 fn a_late_first_report_is_billed_under_the_default_of_its_period() {
     let (mut ledger, _) = with_customers(MONTHLY, 1);
     let late = ledger.item("acme", 1);
