@@ -275,6 +275,12 @@ impl DefaultBuckets {
 /// Whether the expiry of some permit would cost a tenant more than its parent, because of a limit that the
 /// tenant no longer has.
 fn has_larger_draws(tables: &Tables, tenant: Key, parent: Key, permits: &DrawPermits) -> bool {
+    if tables.newest().limits.references.is_some() {
+        // A report on its way can move a permit to any later table, so each table counts by itself.
+        let oldest = permits.synced().map(|synced| synced.table).min();
+        return oldest.is_some_and(|oldest| tables.has_larger_draw_since(oldest, tenant, parent));
+    }
+
     permits.synced().any(|synced| {
         let draw = |key: Key| tables.largest_draw(key, synced.table..tables.newest().revision);
         draw(tenant) > draw(parent)

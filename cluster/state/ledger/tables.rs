@@ -224,6 +224,18 @@ impl Tables {
         tables.iter().map(|table| table.draw_size(key)).max().unwrap_or(0)
     }
 
+    /// Whether `key` has a larger draw than `other` in the table with this revision, or in a later one.
+    pub(super) fn has_larger_draw_since(&self, revision: Revision, key: Key, other: Key) -> bool {
+        let is_larger = |table: &Table| table.draw_size(key) > table.draw_size(other);
+        let newest = self.newest();
+        let history = self.since(revision);
+
+        if newest.is_unchanged_since(&history[0], key) && newest.is_unchanged_since(&history[0], other) {
+            return is_larger(newest);
+        }
+        history.iter().rev().any(is_larger)
+    }
+
     /// Charges a bucket one draw for each permit that expired at `table`, unless the node had released its
     /// draw. The node has not reported what it spent, so the ledger assumes the most.
     fn charge_expired_permits(&self, key: Key, bucket: &mut Bucket, table: &Table, tally: &mut Tally) {

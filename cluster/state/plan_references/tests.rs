@@ -159,6 +159,31 @@ fn an_expired_permit_costs_a_tenant_the_draw_of_the_plan_that_it_has_left() {
 }
 
 #[test]
+fn a_larger_earlier_limit_of_the_new_plan_does_not_hide_the_draw_of_the_old_plan() {
+    let settings = |first| Settings { default: Some(60), plans: [Some(first), Some(300)], entry: None };
+
+    let levels = [10, 11].map(|protocol| {
+        // given a plan that was lowered from 600 to 60, and a report that confirms this on its way
+        let mut rig = Rig::configured(Cluster::with_protocol(protocol), &settings(600).document());
+        put(&mut rig, vec![record(0, Some(1), None), record(1, Some(0), None)]);
+        rig.renew(&ALL_NODES);
+        rig.configure(&settings(60).document());
+        let delayed = rig.next_report(2, &[]);
+
+        // when a tenant with 300 joins that plan before the report arrives, and the node crashes
+        put(&mut rig, vec![record(0, Some(0), None)]);
+        rig.commit(vec![delayed]);
+        rig.run_until(EXPIRY, &[0, 1]);
+        ["t0", "t1"].map(|tenant| rig.level(key_of(tenant)))
+    });
+
+    // then the tenant loses the draw of its old plan
+    assert_eq!(levels[0], levels[1]);
+    let [joined, stayed] = levels[1];
+    assert!(joined < stayed, "{levels:?}");
+}
+
+#[test]
 fn an_added_quota_charges_an_expired_permit_to_own_limits_that_the_backfill_has_not_reached() {
     // given more tenants with their own limit than the entries before the expiry visit
     let [copying, mut rig] = [10, 11].map(|protocol| {
