@@ -12,9 +12,9 @@
 //! | `records` | API keys, revocations, operators, tenants, idempotency keys, audit trail, contracts, certificates, endpoint sets; how to add a record type |
 //! | `tenant_index` | the tenants' settings by hash |
 //! | `tenant_limits` | applies the tenants' settings to the ledger and the accounts |
+//! | `key_limits` | does the same for the limits of API keys |
 //! | `plan_references` | lets the ledger refer to plans and records instead of copying their limits |
 //! | `quota_renames` | rewrites the records that have a limit for a renamed quota |
-//! | `key_limits` | does the same for the limits of API keys |
 //! | `scheduled_changes` | applies the tenants' scheduled changes when they are due |
 //! | [`snapshot`] | the whole state as plain data, in parts of bounded size |
 //! | `layouts` | the released layouts of snapshots, and their conversions; how to add a field |

@@ -75,15 +75,12 @@ fn limit_parts(state: &State, position: usize) -> impl Iterator<Item = PartV1> {
         head.push(PartV1::Nodes(table.nodes));
     }
 
-    // Differences are written only once tenant records exist, because releases without them cannot read these
-    // parts.
     let mut changed_tenants = Vec::new();
     let mut all_tenants = None;
     if let Some(previous) = tables[..position].last()
-        && state.tenants().changed_at() > 0
-        && Arc::ptr_eq(&previous.limits.defaults, &limits.defaults)
+        && let Some(reference) = reference_to_previous(state, &previous.limits, limits)
     {
-        head.push(PartV1::SameAsPrevious);
+        head.push(reference);
         changed_tenants = limits.tenants.differences(&previous.limits.tenants);
     } else {
         all_tenants = Some(limits.tenants.iter().map(|(id, limit)| (*id, amount(limit))));
@@ -93,6 +90,22 @@ fn limit_parts(state: &State, position: usize) -> impl Iterator<Item = PartV1> {
     head.into_iter()
         .chain(in_parts(all_tenants.into_iter().flatten(), PART_MAX).map(PartV1::Tenants))
         .chain(in_parts(changes, PART_MAX).map(PartV1::Changes))
+}
+
+/// The part after which `limits` are written as differences from `previous`. `None` if they are written whole.
+fn reference_to_previous(
+    state: &State,
+    previous: &EffectiveLimits,
+    limits: &EffectiveLimits,
+) -> Option<PartV1> {
+    let has_same_defaults = Arc::ptr_eq(&previous.defaults, &limits.defaults);
+    if previous.references.is_some() {
+        return Some(if has_same_defaults { PartV1::SameAsPrevious } else { PartV1::ListedAsPrevious });
+    }
+
+    // Releases without tenant records cannot read differences.
+    let has_records = state.tenants().changed_at() > 0;
+    if has_same_defaults && has_records { Some(PartV1::SameAsPrevious) } else { None }
 }
 
 pub(super) fn in_parts<T>(mut all: impl Iterator<Item = T>, max_len: usize) -> impl Iterator<Item = Vec<T>> {
@@ -168,6 +181,10 @@ impl StateBuilder {
             PartV1::References(table, part) => self.reference_parts.push((table, part)),
             PartV1::SameAsPrevious => match self.tables.as_mut_slice() {
                 [.., (_, _, before, _), (_, _, limits, _)] => *limits = before.clone(),
+                _ => return Err(SnapshotError::NoTable),
+            },
+            PartV1::ListedAsPrevious => match self.tables.as_mut_slice() {
+                [.., (_, _, before, _), (_, _, limits, _)] => limits.tenants = before.tenants.clone(),
                 _ => return Err(SnapshotError::NoTable),
             },
             PartV1::Changes(changes) => {

@@ -137,6 +137,8 @@ pub enum PartV1 {
     References(Revision, ReferencePartV1),
     /// From protocol 11: old names of quotas that some tenant records still have, with the new ones.
     PendingRenames(Vec<(QuotaName, QuotaName)>),
+    /// From protocol 11: like `SameAsPrevious`, but the preceding table keeps its own default limits.
+    ListedAsPrevious,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,6 +8,7 @@ use crate::command::Command;
 use crate::ids::Key;
 use crate::key_limits::quota_key_of;
 use crate::keyring::{ApiKey, KeyHash, KeyLimit, KeyUpdate, KeyringChange};
+use crate::snapshot::{self, PartV1};
 use crate::tenants::{TenantRecord, TenantsChange};
 use crate::tests::draws::rig::{EXPIRY, Rig};
 use crate::tests::fixture::{Cluster, S, SECRET, key_of, limit, set, through_snapshot};
@@ -261,6 +262,26 @@ fn the_limits_of_api_keys_follow_their_changes_while_the_quota_is_removed_or_for
         assert_eq!(removal.len(), 2, "only the plan's limits are removed");
         assert_eq!([0, 1, 2].map(|number| rig.level(buckets(&rig, number)[1])), [120, 600, 180]);
     }
+}
+
+#[test]
+fn a_snapshot_has_the_limit_of_each_api_key_only_once() {
+    let mut rig = Rig::configured(Cluster::with_protocol(11), &Settings::with_plan(120).document());
+    for number in 0..20 {
+        limit_key(&mut rig, number, Some(60));
+    }
+    rig.configure(&Settings::with_plan(180).document());
+
+    let limits_in = |part| match part {
+        PartV1::Tenants(limits) => limits.len(),
+        PartV1::Changes(limits) => limits.len(),
+        _ => 0,
+    };
+    let written: usize = snapshot::parts(&rig.cluster.state).map(limits_in).sum();
+
+    assert!(rig.cluster.state.ledger().tables.0.len() > 20, "the permits keep every table");
+    assert_eq!(written, 20 + 2 * 2, "each version of the plan has one limit per quota");
+    through_snapshot(&rig.cluster.state);
 }
 
 const TENANTS: usize = 3;
