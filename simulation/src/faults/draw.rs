@@ -1,5 +1,6 @@
 //! Generates the faults of a run from its seed: a few kinds, each several times.
 
+use crate::faults::accounts::momentary;
 use crate::faults::isolations::alone;
 use crate::faults::kind::{
     Fault, FaultKind, OF_ACCOUNTS, OF_ONE_WORKLOAD, ProviderFault, Unsynced, UpstreamFault, WhichNode,
@@ -33,7 +34,8 @@ pub fn with_rate_limits(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str
     faults
 }
 
-/// Like [`with_rate_limits`], and adds each [`RARE`] kind to a quarter of the plans.
+/// Like [`with_rate_limits`], and adds each [`RARE`] kind to a quarter of the plans. Some plans
+/// begin with [`Setup::subscription_by_record`].
 pub fn with_varied_rate_limits(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
     if until_ms == 0 {
         return Vec::new();
@@ -45,6 +47,11 @@ pub fn with_varied_rate_limits(seed: u64, setup: &Setup, until_ms: u64, allowed:
         if random.one_in(4) && allowed.contains(&name) {
             faults.push(draw_fault(name, setup.nodes, until_ms, &setup.upstreams(), &mut random));
         }
+    }
+    if allowed.contains(&"tenant")
+        && let Some(kind) = setup.subscription_by_record()
+    {
+        faults.push(momentary(0, kind));
     }
 
     faults.sort_by_key(|fault| fault.at_ms);

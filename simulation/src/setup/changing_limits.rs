@@ -7,7 +7,11 @@
 //! Every other revision makes one change, and the next one mostly rolls it back. Nothing refills within a
 //! run, so every token that a change adds or takes shows.
 
+use config::ids::PlanName;
+
+use crate::faults::{FaultKind, TenantChange};
 use crate::machine::random::Random;
+use crate::setup::Setup;
 use crate::setup::client::{ClientPlan, every};
 
 const DEFAULTS: [u64; 4] = [3, 20, 50, 90];
@@ -93,12 +97,37 @@ pub fn clients() -> [ClientPlan; 2] {
         .map(|tenant| ClientPlan { tenant: tenant.to_owned(), ..ClientPlan::new("metered", every(250)) })
 }
 
+impl Setup {
+    /// Gives `subscriber` a record on the paid plan, so that revisions edit the plan of a record. `None` if some
+    /// revision has the tenant on no plan, because the invariants of rate limits follow only revisions.
+    pub fn subscription_by_record(&self) -> Option<FaultKind> {
+        let tenant = "subscriber".to_owned();
+        let change = TenantChange::Plan(PlanName::parse("paid").expect("a valid name"));
+        self.check_change(&tenant, &change).ok()?;
+        Some(FaultKind::Tenant { tenant, change })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::cmp::Ordering;
     use std::collections::BTreeSet;
 
-    use crate::setup::Setup;
+    use crate::faults::FaultKind;
+    use crate::plan::Plan;
+    use crate::setup::{Setup, Workload};
+
+    #[test]
+    fn a_revision_edits_the_rate_limit_of_a_plan_that_a_record_refers_to() {
+        let edits_plan_of_record = |seed: u64| {
+            let plan = Plan::generate(seed, Workload::RateLimits);
+            let limit = |revision: usize| plan.setup.gateway[revision].limit("monthly", "subscriber");
+            let has_revision = plan.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Revision));
+            let is_edited = limit(1).is_some() && limit(1) != limit(0);
+            plan.changed_tenants().contains("subscriber") && has_revision && is_edited
+        };
+        assert!((0..60).any(edits_plan_of_record));
+    }
 
     #[test]
     fn drawn_revisions_raise_lower_and_remove_limits_and_roll_each_back() {
