@@ -236,6 +236,7 @@ fn setting_the_calendar_back_undoes_all_parts_and_leaves_no_trace_on_bills() {
         }
 
         cluster.0.commit(Some(CalendarChange::SetBack(START)), Vec::new());
+        cluster.0.configure(&MONTHLY.replace('}', ", keep_periods: 20}"), PLANS);
         if let Some(waiting) = cluster.on_plan("free").first() {
             cluster.report(waiting, &cluster.row(waiting));
         }

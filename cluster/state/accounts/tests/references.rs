@@ -197,6 +197,20 @@ fn a_late_first_report_is_billed_under_the_default_of_its_period() {
 }
 
 #[test]
+fn a_first_report_for_a_removed_quota_is_billed_under_the_plan_at_the_removal() {
+    let (mut ledger, _) = with_customers(MONTHLY, 1);
+    ledger.set("plan: pro");
+    let late = ledger.item("acme", 1);
+    ledger.advance(START + 1);
+    ledger.configure("", "plans: {free: {}, pro: {}}");
+
+    ledger.set("plan: free");
+    ledger.report(0, vec![late.clone()]);
+
+    assert_eq!(ledger.stored(late.account).map(|row| row.limit), Some(Some(5000)));
+}
+
+#[test]
 fn own_limits_apply_while_a_rename_is_rewriting_the_records() {
     let (mut ledger, accounts) = with_customers(MONTHLY, 200);
     let own = update("limits: {q: 777}").set;
