@@ -226,14 +226,7 @@ impl Tables {
 
     /// Whether `key` has a larger draw than `other` in the table with this revision, or in a later one.
     pub(super) fn has_larger_draw_since(&self, revision: Revision, key: Key, other: Key) -> bool {
-        let is_larger = |table: &Table| table.draw_size(key) > table.draw_size(other);
-        let newest = self.newest();
-        let history = self.since(revision);
-
-        if newest.is_unchanged_since(&history[0], key) && newest.is_unchanged_since(&history[0], other) {
-            return is_larger(newest);
-        }
-        history.iter().rev().any(is_larger)
+        has_larger_draw(self.since(revision), key, other)
     }
 
     /// Charges a bucket one draw for each permit that expired at `table`, unless the node had released its
@@ -297,12 +290,7 @@ impl Tables {
         tally: &mut Tally,
     ) -> Option<Limit> {
         let newest = self.newest();
-        let history = self.since(bucket.revision);
-        if !newest.is_unchanged_since(&history[0], key) {
-            for pair in history.windows(2) {
-                self.replay(key, bucket, &pair[0], &pair[1], tally);
-            }
-        }
+        self.replay_all(key, bucket, self.since(bucket.revision), tally);
 
         let limit = newest.refill_limit(key);
         bucket.revision = newest.revision;
@@ -316,6 +304,22 @@ impl Tables {
         &self.0[first_later.saturating_sub(1)..]
     }
 
+    /// Takes a bucket from the first of these tables to the last. An import adds thousands of tables that do
+    /// not concern its key, so it skips them by halves.
+    fn replay_all(&self, key: Key, bucket: &mut Bucket, history: &[Table], tally: &mut Tally) {
+        let [first, .., last] = history else { return };
+        if last.is_unchanged_since(first, key) {
+            return;
+        }
+        if history.len() == 2 {
+            return self.replay(key, bucket, first, last, tally);
+        }
+
+        let middle = history.len() / 2;
+        self.replay_all(key, bucket, &history[..=middle], tally);
+        self.replay_all(key, bucket, &history[middle..], tally);
+    }
+
     /// Applies to a bucket what happened when `table` replaced `previous`.
     fn replay(&self, key: Key, bucket: &mut Bucket, previous: &Table, table: &Table, tally: &mut Tally) {
         if !table.has_same_limit_as(previous, key) {
@@ -325,4 +329,16 @@ impl Tables {
             self.charge_expired_permits(key, bucket, table, tally);
         }
     }
+}
+
+/// Whether `key` has a larger draw than `other` in any of these tables. Skips by halves the tables that concern
+/// neither.
+fn has_larger_draw(history: &[Table], key: Key, other: Key) -> bool {
+    let Some((first, last)) = history.first().zip(history.last()) else { return false };
+    if history.len() == 1 || (last.is_unchanged_since(first, key) && last.is_unchanged_since(first, other)) {
+        return last.draw_size(key) > last.draw_size(other);
+    }
+
+    let (earlier, later) = history.split_at(history.len() / 2);
+    has_larger_draw(earlier, key, other) || has_larger_draw(later, key, other)
 }
