@@ -107,6 +107,10 @@ use crate::secret::SecretKey;
 /// The newest protocol version that this build supports. [`Feature`] lists what each version enables.
 pub const PROTOCOL_MAX: u16 = 11;
 
+/// Advice for a feature that the cluster's protocol does not support yet.
+pub const UPGRADE_ALL: &str = "upgrade all nodes, start those that are down, and remove \
+    `cluster.protocol_max` from their node configuration";
+
 /// Extra items that a tenant change adds to the sweep's budget, on top of one per tenant.
 const TENANT_CHANGE_SWEEP_ITEMS: usize = 256;
 

@@ -19,10 +19,6 @@ use crate::revisions::{StoredRevision, Trial};
 use crate::secret::SecretKey;
 use crate::tenants::Tenants;
 
-/// Advice for a feature that the cluster's protocol does not support yet.
-pub const UPGRADE_ALL: &str = "upgrade all nodes, start those that are down, and remove \
-    `cluster.protocol_max` from their node configuration";
-
 /// Why a node that belongs to no cluster rejects a change.
 pub const NO_CLUSTER: &str = "The cluster is not initialized, or this node has not joined it yet. Run \
     `quorumgate cluster init` to create a new cluster, or let the node join an existing one.";

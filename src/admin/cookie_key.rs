@@ -6,10 +6,10 @@ use api::keys::CookieKeyRotated;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
+use state::UPGRADE_ALL;
 use state::command::Command;
 use state::keyring::KeyringChange;
 use state::secret::SecretKey;
-use state::view::UPGRADE_ALL;
 
 use super::AdminState;
 use super::access::dry_run;

@@ -10,9 +10,10 @@ use axum::Json;
 use axum::extract::{Path, State};
 use config::ids::{BadName, IssuerName, TeamName};
 use config::protocol::{Feature, ProtocolVersion};
+use state::UPGRADE_ALL;
 use state::keyring::KeyringChange;
 use state::keyring::operators::{ExternalCredential, Operator, OperatorChange, OperatorName};
-use state::view::{UPGRADE_ALL, View};
+use state::view::View;
 
 use super::access::{Principal, authentication, credentials};
 use super::extract::{JsonBody, later, optional_duration};

@@ -19,10 +19,11 @@ use config::ids::QuotaName;
 use config::protocol::{Feature, ProtocolVersion};
 use config::quota::{Quota, QuotaKind};
 use quota::named_key::KeyError;
+use state::UPGRADE_ALL;
 use state::accounts::{self, AccountId, Accounts, AdjustError, Adjustment, AdjustmentKind};
 use state::ids::LimitId;
 use state::key::limit_id;
-use state::view::{UPGRADE_ALL, View};
+use state::view::View;
 
 pub use self::list::list;
 use super::AdminState;

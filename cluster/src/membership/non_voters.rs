@@ -19,10 +19,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use config::protocol::{Feature, ProtocolVersion};
 use futures_util::future::join_all;
+use state::UPGRADE_ALL;
 use state::command::{Command, Member, Outcome};
 use state::ids::RaftId;
 use state::members::{Members, NonVoterRefusal};
-use state::view::UPGRADE_ALL;
 use tokio::time::{sleep, timeout};
 use world::{BootNs, HISTORY};
 

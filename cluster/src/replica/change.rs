@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use config::ids::TenantId;
 use config::protocol::{Feature, ProtocolVersion};
+use state::UPGRADE_ALL;
 use state::audit::AuditEntry;
 use state::certificates::CertificateChange;
 use state::codec;
@@ -18,7 +19,7 @@ use state::keyring::KeyringChange;
 use state::leader::ChangeError;
 use state::proposal::ProposeError;
 use state::tenants::{TenantUpdate, TenantWrite, TenantsChange};
-use state::view::{NO_CLUSTER, UPGRADE_ALL};
+use state::view::NO_CLUSTER;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use world::BootNs;

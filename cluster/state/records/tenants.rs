@@ -31,12 +31,12 @@ use self::timetable::Timetable;
 pub use self::timetable::{PeriodEndPass, Slot};
 pub use self::update::{TenantUpdate, TenantWrite};
 use super::{EntryContext, Parts, Record};
+use crate::UPGRADE_ALL;
 use crate::accounts::CloseError;
 use crate::digest::Digester;
 use crate::ledger::key::tenant_hash;
 use crate::paged::{PageKey, Paged, mixed};
 use crate::snapshot::{PART_MAX, PartV1, in_parts};
-use crate::view::UPGRADE_ALL;
 
 /// A page of a full table has about 30 tenants.
 const PAGES: usize = 1 << 15;

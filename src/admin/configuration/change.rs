@@ -20,13 +20,14 @@ use control::monitor::Monitor;
 use control::revisions::losses::{Losses, keep_history};
 use control::revisions::{self, MESSAGE_CHARS_MAX, renames};
 use openapi::contract::store::ContractSet;
+use state::UPGRADE_ALL;
 use state::accounts::Accounts;
 use state::command::ConfigChangeError;
 use state::ids::Revision;
 use state::proposal::ProposeError;
 use state::revisions::{ChangeKind, RevisionNote};
 use state::stored_json;
-use state::view::{UPGRADE_ALL, View};
+use state::view::View;
 use tokio::time::timeout;
 
 use super::source::VerifiedSource;

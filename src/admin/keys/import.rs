@@ -9,8 +9,9 @@ use auth::api_key;
 use axum::Json;
 use axum::extract::{Query, State};
 use config::protocol::{Feature, ProtocolVersion};
+use state::UPGRADE_ALL;
 use state::keyring::{ApiKey, KeyCapacity, KeyringChange, KeyringError};
-use state::view::{UPGRADE_ALL, View};
+use state::view::View;
 use world::UnixMs;
 
 use super::{

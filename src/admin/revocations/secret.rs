@@ -4,8 +4,9 @@ use api::revocations::{RevokeRequest, RevokeResponse};
 use api::{Matched, MatchedKind};
 use auth::secret_scan;
 use config::protocol::{Feature, ProtocolVersion};
+use state::UPGRADE_ALL;
 use state::keyring::{Keyring, KeyringChange};
-use state::view::{UPGRADE_ALL, View};
+use state::view::View;
 use world::UnixMs;
 
 use super::InvalidRevocation;

@@ -4,8 +4,8 @@ use api::tenants::BadChangeTime;
 use axum::http::StatusCode;
 use config::ids::{BadName, QuotaName, TenantId};
 use config::protocol::Feature;
+use state::UPGRADE_ALL;
 use state::tenants::{PeriodClosure, Suspension, TenantsError};
-use state::view::UPGRADE_ALL;
 
 use crate::rejection::AdminRejection;
 

@@ -9,7 +9,7 @@ use config::gateway::GatewayConfiguration;
 use gateway_io::note;
 use http::StatusCode;
 use loader::input::Input;
-use state::view::UPGRADE_ALL;
+use state::UPGRADE_ALL;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use world::UnixMs;

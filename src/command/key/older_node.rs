@@ -4,7 +4,7 @@
 use api::config::ROLLOUT;
 use config::protocol::{Feature, ProtocolVersion};
 use http::StatusCode;
-use state::view::UPGRADE_ALL;
+use state::UPGRADE_ALL;
 
 use crate::command::client::{self, AdminArgs, READ_TIMEOUT};
 use crate::command::error::{CommandError, CommandFailure};

@@ -5,7 +5,7 @@ use config::ids::QuotaName;
 use config::protocol::Feature;
 use http::HeaderName;
 use quota::named_key::KeyError;
-use state::view::UPGRADE_ALL;
+use state::UPGRADE_ALL;
 
 use super::{ProblemType, Rejection};
 

@@ -7,9 +7,9 @@ use world::UnixMs;
 use world::capacity::{Owner, Usage, is_within_share};
 
 use super::{Keyring, KeyringChange, KeyringError};
+use crate::UPGRADE_ALL;
 use crate::digest::Digester;
 use crate::paged::PageKey;
-use crate::view::UPGRADE_ALL;
 
 /// SHA-256 of a credential. The cluster never stores the credential itself.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
