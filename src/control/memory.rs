@@ -21,8 +21,8 @@ use state::view::View;
 const PROCESS_BYTES: u32 = 130_000_000;
 /// A route with a quota and its own upstream, while the configuration changes often.
 const ROUTE_BYTES: u64 = 35_000;
-const TENANT_BYTES: u64 = 1_000;
-const API_KEY_BYTES: u64 = 600;
+const TENANT_BYTES: u64 = 500;
+const API_KEY_BYTES: u64 = 500;
 /// A usage row that can still change, or a fixed window.
 const OPEN_ROW_BYTES: u64 = 300;
 /// A usage row of a final period.

@@ -117,7 +117,7 @@ voters:
     size: 2Gi
     # Default: the cluster's default class.
     className: ""
-  # 1Gi suits about 100,000 tenants with one API key each and 24 months of one quota. `quorumgate plan` shows what your cluster needs.
+  # 1Gi suits about 150,000 tenants with one API key each and 24 months of one quota. `quorumgate plan` shows what your cluster needs.
   resources:
     requests: {cpu: 500m, memory: 256Mi}
     limits: {memory: 1Gi}
