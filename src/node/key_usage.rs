@@ -21,6 +21,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 const RESTORED_DELAY: Duration = Duration::from_secs(10);
 /// The pause between two log entries of a periodic report. A node reports up to 4,000 keys per second.
 const PART_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause after a log entry that found no leader.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of the report at shutdown, and of the writes after it.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// This many uses fit into a record, even with the longest names.
@@ -39,14 +41,26 @@ async fn run(services: &Services, mut has_files: bool) {
     clock.sleep(if has_files { RESTORED_DELAY } else { REPORT_INTERVAL }).await;
 
     loop {
-        let mut pending = unreported(services).await;
-        match report(services, &mut pending, PART_INTERVAL).await {
+        match report_all(services).await {
             Ok(()) if has_files => has_files = remove_files(services).await.is_err(),
             Ok(()) => {}
             Err(error) => debug!(%error, "reporting API key usage failed; will retry"),
         }
-        drop(pending);
         clock.sleep(REPORT_INTERVAL).await;
+    }
+}
+
+/// Resumes after a failover or an outage. A new report would begin with the same keys, and so might never
+/// reach the others.
+async fn report_all(services: &Services) -> Result<(), ProposeError> {
+    let mut pending = unreported(services).await;
+    loop {
+        match report(services, &mut pending, PART_INTERVAL).await {
+            Err(ProposeError::NoLeader | ProposeError::Unknown) => {
+                services.world.clock.sleep(RETRY_INTERVAL).await;
+            }
+            result => return result,
+        }
     }
 }
 

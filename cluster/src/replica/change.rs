@@ -277,6 +277,9 @@ fn encode_request(change: &Change) -> (u16, Vec<u8>) {
 pub(crate) async fn attempt_on_leader(context: &Context, raft_node: &RaftNode, change: Change) -> Attempt {
     match change {
         Change::Document(change) => attempt_document(context, raft_node, change).await,
+        Change::Keyring(used @ KeyringChange::Used(_)) => {
+            attempt_commit(context, raft_node, Command::Keyring(used)).await
+        }
         Change::Keyring(change) => match raft_node.propose(Command::Keyring(change)).await {
             Ok(Outcome::Keyring(Ok(index))) => Attempt::Done(
                 await_activation(context, raft_node, |received| received.applied >= index).await,
