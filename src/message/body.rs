@@ -24,7 +24,7 @@ use super::grpc_web::{Encoding, RequestDecoder};
 use super::head;
 use super::http2_body::Http2Body;
 use super::replay::Tee;
-use super::upload::UploadTracker;
+use super::upload::Upload;
 use crate::rejection::Rejection;
 
 /// Why a body failed.
@@ -140,7 +140,7 @@ pub struct ClientBody {
     /// `None`: there is no body, or it has ended.
     streamed: Option<Box<Streamed>>,
     /// Set if the request is sent over a shared (HTTP/2) connection.
-    upload_tracker: Option<Box<UploadTracker>>,
+    upload: Option<Arc<Upload>>,
 }
 
 /// A body that has not ended.
@@ -218,7 +218,7 @@ impl ClientBody {
             limits_each_message: false,
             edits: None,
         };
-        Self { streamed: Some(Box::new(streamed)), upload_tracker: None }
+        Self { streamed: Some(Box::new(streamed)), upload: None }
     }
 
     pub fn empty() -> Self {
@@ -282,8 +282,8 @@ impl ClientBody {
     }
 
     /// Sends the request over a shared connection.
-    pub fn set_upload_tracker(&mut self, upload_tracker: UploadTracker) {
-        self.upload_tracker = Some(Box::new(upload_tracker));
+    pub fn set_upload(&mut self, upload: Arc<Upload>) {
+        self.upload = Some(upload);
     }
 
     /// Copies all data from now on.
@@ -449,20 +449,13 @@ impl Body for ClientBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let Self { streamed, upload_tracker } = &mut *self;
-        if let Some(upload_tracker) = upload_tracker {
-            upload_tracker.on_poll();
-        }
+        let Self { streamed, upload } = &mut *self;
         let Some(streamed) = streamed else { return Poll::Ready(None) };
 
-        let is_answered =
-            || upload_tracker.as_ref().is_some_and(|upload_tracker| upload_tracker.is_answered());
+        let is_answered = || upload.as_ref().is_some_and(|upload| upload.is_answered());
         let next = ready!(streamed.poll_frame(cx, is_answered));
         match &next {
             Some(Ok(frame)) => {
-                if let Some(upload_tracker) = upload_tracker {
-                    upload_tracker.on_data();
-                }
                 streamed.record_forwarded(frame);
                 if streamed.is_end_stream() {
                     self.end(Ok(()));

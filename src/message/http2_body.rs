@@ -7,17 +7,46 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use h2::RecvStream;
+use gateway_io::stream::client_address::ClientAddress;
 use http::header::{CONTENT_LENGTH, EXPECT, HeaderMap};
 use http_body::{Frame, SizeHint};
-use tokio::sync::oneshot;
+use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::body::BodyError;
+use super::flow_control::StreamReader;
 use super::interim::Interim;
 use super::received::plain_length;
 
-/// Receives the stream of a body that was dropped before its end. Fails if the body was read to its end.
-pub type UnreadBody = oneshot::Receiver<RecvStream>;
+/// The receiving half of a client's stream.
+pub type RequestStream = StreamReader<ClientAddress>;
+
+/// The part of a body that its reader leaves.
+#[derive(Debug)]
+pub struct UnreadBody {
+    receiver: oneshot::Receiver<RequestStream>,
+    /// Set once it was taken from `receiver`.
+    stream: Option<RequestStream>,
+}
+
+impl UnreadBody {
+    /// Whether the body has been read to its end.
+    pub fn is_complete(&mut self) -> bool {
+        match self.receiver.try_recv() {
+            Ok(stream) => self.stream = Some(stream),
+            Err(TryRecvError::Closed) => return self.stream.is_none(),
+            Err(TryRecvError::Empty) => {}
+        }
+        false
+    }
+
+    /// Waits until the body is dropped. `None`: it was read to its end.
+    pub async fn stream(self) -> Option<RequestStream> {
+        match self.stream {
+            Some(stream) => Some(stream),
+            None => self.receiver.await.ok(),
+        }
+    }
+}
 
 /// Reads the DATA frames and trailers of one stream.
 #[derive(Debug)]
@@ -32,21 +61,21 @@ pub struct Http2Body {
 
 #[derive(Debug)]
 struct OpenStream {
-    stream: RecvStream,
-    to_connection: oneshot::Sender<RecvStream>,
+    stream: RequestStream,
+    to_connection: oneshot::Sender<RequestStream>,
 }
 
 impl Http2Body {
     /// The body of a request with these headers.
-    pub fn new(stream: RecvStream, headers: &HeaderMap, interim: &Arc<Interim>) -> (Self, UnreadBody) {
+    pub fn new(stream: RequestStream, headers: &HeaderMap, interim: &Arc<Interim>) -> (Self, UnreadBody) {
         // h2 checks that the body has this length.
         let left_bytes = headers.get(CONTENT_LENGTH).and_then(|length| plain_length(length.as_bytes()));
         // Other expectations were rejected.
         let pending_continue = headers.contains_key(EXPECT).then(|| interim.share_with_body());
 
-        let (to_connection, unread) = oneshot::channel();
+        let (to_connection, receiver) = oneshot::channel();
         let open = Some(OpenStream { stream, to_connection });
-        (Self { open, left_bytes, pending_continue }, unread)
+        (Self { open, left_bytes, pending_continue }, UnreadBody { receiver, stream: None })
     }
 
     pub(crate) fn poll_frame(
@@ -63,8 +92,6 @@ impl Http2Body {
         let frame = match ready!(stream.poll_data(cx)) {
             Some(Ok(data)) => {
                 self.left_bytes = self.left_bytes.map(|left| left.saturating_sub(data.len() as u64));
-                // Reopens the client's flow-control window. Fails only if the stream has ended.
-                let _ = stream.flow_control().release_capacity(data.len());
                 Ok(Frame::data(data))
             }
             Some(Err(_)) => Err(BodyError::Broken),

@@ -12,6 +12,7 @@ pub mod deadline;
 pub mod edits;
 pub mod ext_authz;
 pub mod failure_cause;
+pub mod flow_control;
 pub mod forwarded;
 pub mod grpc;
 pub mod grpc_framing;

@@ -143,6 +143,7 @@ fn gateway(services: Services, recorder: Arc<Recorder>, pacer: Arc<Pacer>) -> Ga
     let workers = worker_count(world, file);
     let large_buffers_max = large_buffers::permits_per_worker(file.memory, workers);
     pool.allow_large_reads(large_buffers_max);
+    pool.share_window_budget(services.capacity.response_windows.clone());
 
     let records_max = file.limits.records_max as usize / usize::from(workers);
     let recent = services.telemetry.recent(world, records_max, telemetry::settings::NodeSettings::of(file));
@@ -186,6 +187,7 @@ fn gateway(services: Services, recorder: Arc<Recorder>, pacer: Arc<Pacer>) -> Ga
         pacer,
         compressors: Default::default(),
         large_buffers: LargeBuffers::new(large_buffers_max),
+        upload_windows: services.capacity.upload_windows.clone(),
         metered_bodies: services.capacity.metered_bodies.clone(),
         detached,
         pool,

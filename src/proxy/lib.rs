@@ -11,6 +11,7 @@
 
 pub mod client;
 pub mod detached;
+mod http2_ping;
 pub mod large_buffers;
 pub mod pacing;
 pub mod pipeline;

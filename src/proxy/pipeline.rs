@@ -30,8 +30,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use config::node::Limits;
+use gateway_io::stream::client_address::ClientAddress;
 use http::Response;
 use message::body_buffer::BufferBudget;
+use message::flow_control::WindowBudget;
 use message::interim::Interim;
 use message::received::Received;
 use message::rejection::Rejection;
@@ -67,6 +69,8 @@ pub struct Gateway {
     pub mirrors: Mirrors,
     pub compressors: Compressors,
     pub large_buffers: LargeBuffers,
+    /// The memory by which the windows of HTTP/2 uploads may grow, shared by all worker threads.
+    pub upload_windows: WindowBudget<ClientAddress>,
     pub pacer: Arc<Pacer>,
     /// The memory for the bodies that meters, contracts and `request_buffering` hold, shared by all worker
     /// threads.

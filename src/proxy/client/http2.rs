@@ -11,21 +11,20 @@ mod streams;
 #[cfg(test)]
 mod tests;
 
-use std::future::{Future, poll_fn};
-use std::pin::Pin;
+use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
-use config::node::{Http2Limits, Limits};
+use config::node::Limits;
 use futures_util::FutureExt;
 use gateway_io::lazy_timer::LazyTimer;
 use gateway_io::stream::read_ahead::ReadAhead;
+use h2::Reason;
 use h2::server::Builder;
-use h2::{Ping, PingPong, Reason};
 use message::caller::Caller;
-use tokio::time::{Instant, Sleep};
+use message::flow_control::{FlowControlled, Role, StreamReader, WINDOW_BYTES_MAX, WindowSizes, Windows};
+use tokio::time::Instant;
 use world::Stream;
 
 use self::backlog::{Backlog, NewStream};
@@ -34,6 +33,7 @@ use self::linger::Lingering;
 use self::streams::Running;
 use super::connection::{CloseReason, Drain};
 use super::timeouts::TimeoutKind;
+use crate::http2_ping::Pings;
 use crate::pipeline::Gateway;
 use crate::pipeline::quota_service::{envoy, health};
 
@@ -45,7 +45,17 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
     drain: Arc<Drain>,
 ) -> CloseReason {
     let limits = &gateway.limits;
-    let frames = Frames::new(stream, limits.http2.frame_bytes_max);
+    let http2 = &limits.http2;
+    let sizes = WindowSizes {
+        stream_bytes: http2.stream_window_bytes,
+        connection_bytes: http2.connection_window_bytes,
+        streams_max: http2.streams_max,
+    };
+    let windows = Windows::new(sizes, gateway.upload_windows.clone());
+    let address = caller.peer.ip().into();
+
+    let stream = FlowControlled::new(stream, windows.clone(), Role::Server);
+    let frames = Frames::new(stream, http2.frame_bytes_max);
     let is_active = frames.is_active();
     let mut connection = match builder(limits).handshake(frames).await {
         Ok(connection) => connection,
@@ -64,7 +74,8 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
         }
     };
 
-    let mut pings = connection.ping_pong().map(|pings| Pings::new(pings, is_active, &limits.http2));
+    let mut pings =
+        connection.ping_pong().map(|pings| Pings::new(pings, http2.ping_interval, http2.ping_timeout));
     let mut running = Running::default();
     let mut lingering = Lingering::default();
     let mut backlog = Backlog::default();
@@ -77,7 +88,11 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
         loop {
             while let Poll::Ready(next) = connection.poll_accept(cx) {
                 let stream = match next {
-                    Some(Ok((request, respond))) => NewStream { request, respond },
+                    Some(Ok((request, respond))) => {
+                        let request =
+                            request.map(|body| StreamReader::new(body, windows.clone(), Some(address)));
+                        NewStream { request, respond }
+                    }
                     Some(Err(error)) => return Poll::Ready(CloseReason::Http2Error(error)),
                     None => return Poll::Ready(CloseReason::Closed),
                 };
@@ -91,7 +106,7 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
                 // A call of the quota service usually ends in the turn in which it starts, so a wait would
                 // save nothing.
                 if !IS_QUOTA_SERVICE && (gateway.pacer.is_pacing() || !backlog.is_empty()) {
-                    backlog.push(stream, limits.http2.streams_max, cx);
+                    backlog.push(stream, http2.streams_max, cx);
                 } else {
                     start(&mut running, stream);
                 }
@@ -100,7 +115,14 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
                 start(&mut running, stream);
             }
 
-            running.poll(cx, |unread| lingering.add(unread, limits));
+            running.poll(cx, |discard| lingering.add(discard, limits));
+            if let Poll::Ready(resized) = windows.poll_resize(cx) {
+                match resized {
+                    Ok(bytes) => connection.set_target_window_size(bytes),
+                    Err(reason) => connection.abrupt_shutdown(reason),
+                }
+                continue;
+            }
             if lingering.poll_retire(limits, cx).is_ready() && idle.begin_closing() {
                 connection.graceful_shutdown();
                 continue;
@@ -112,7 +134,8 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
             }
 
             // The client does not respond to pings. The next `poll_accept` carries out the shutdown.
-            if pings.as_mut().is_some_and(|pings| pings.poll_unresponsive(cx).is_ready()) {
+            let is_active = is_active.swap(false, Ordering::Relaxed);
+            if pings.as_mut().is_some_and(|pings| pings.poll_unresponsive(is_active, cx).is_ready()) {
                 pings = None;
                 connection.abrupt_shutdown(Reason::NO_ERROR);
                 continue;
@@ -135,7 +158,8 @@ fn builder(limits: &Limits) -> Builder {
     let mut builder = Builder::new();
     builder
         .max_concurrent_streams(http2.streams_max)
-        .initial_window_size(http2.stream_window_bytes)
+        // `FlowControlled` keeps the real windows of the streams.
+        .initial_window_size(WINDOW_BYTES_MAX)
         .initial_connection_window_size(http2.connection_window_bytes)
         .max_frame_size(http2.frame_bytes_max)
         .max_send_buffer_size(http2.send_buffer_bytes_max as usize)
@@ -144,52 +168,6 @@ fn builder(limits: &Limits) -> Builder {
         .max_local_error_reset_streams(Some(http2.resets_local_max as usize))
         .enable_connect_protocol();
     builder
-}
-
-/// Pings a client that has been silent for a while.
-struct Pings {
-    pings: PingPong,
-    is_active: Arc<AtomicBool>,
-    last_active: Instant,
-    awaits_pong: bool,
-    timer: Pin<Box<Sleep>>,
-    interval: Duration,
-    timeout: Duration,
-}
-
-impl Pings {
-    fn new(pings: PingPong, is_active: Arc<AtomicBool>, limits: &Http2Limits) -> Self {
-        let interval = limits.ping_interval;
-        let timeout = limits.ping_timeout;
-        let timer = Box::pin(tokio::time::sleep(interval));
-        Self { pings, is_active, last_active: Instant::now(), awaits_pong: false, timer, interval, timeout }
-    }
-
-    /// Ready if the client is silent for too long. Any activity counts, because a ping or its pong may be
-    /// queued behind other data.
-    fn poll_unresponsive(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.awaits_pong && self.pings.poll_pong(cx).is_ready() {
-            self.awaits_pong = false;
-        }
-        if self.is_active.swap(false, Ordering::Relaxed) {
-            self.last_active = Instant::now();
-        }
-
-        loop {
-            ready!(self.timer.as_mut().poll(cx));
-            let now = Instant::now();
-            let ping_at = self.last_active + self.interval;
-            if now < ping_at {
-                self.timer.as_mut().reset(ping_at);
-            } else if now < ping_at + self.timeout {
-                // Fails if a ping is already in flight, which is enough.
-                self.awaits_pong |= self.pings.send_ping(Ping::opaque()).is_ok();
-                self.timer.as_mut().reset(ping_at + self.timeout);
-            } else {
-                return Poll::Ready(());
-            }
-        }
-    }
 }
 
 /// Closes a connection without streams: first with GOAWAY, then by force.

@@ -322,6 +322,7 @@ fn gateway(net: Arc<dyn Net>, rule: Arc<RouteRule>, telemetry: &Telemetry) -> Ar
         detached: Arc::default(),
         pacer: Arc::default(),
         large_buffers: Default::default(),
+        upload_windows: Default::default(),
         metered_bodies: Default::default(),
         stale_cache: StaleCache::new(limits.last_good_bytes_max),
         observers: telemetry::observers(&world, &recorder, None, &tokens, tenants, None),

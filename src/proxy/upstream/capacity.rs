@@ -10,7 +10,9 @@ use std::time::Duration;
 use config::node::MemoryLimit;
 use gateway_io::cpu_pool::CpuPool;
 use gateway_io::fair_semaphore::{FairSemaphore, Permit};
+use gateway_io::stream::client_address::ClientAddress;
 use message::body_buffer::BufferBudget;
+use message::flow_control::WindowBudget;
 use parking_lot::Mutex;
 use state::proposal::ProposeError;
 use tokio::time::timeout;
@@ -33,6 +35,9 @@ pub struct SharedCapacity {
     workers: Arc<Mutex<Vec<Worker>>>,
     /// The memory for the request bodies of metered routes.
     pub metered_bodies: BufferBudget,
+    /// The memory by which the HTTP/2 windows of uploads, and those of upstream responses, may grow.
+    pub upload_windows: WindowBudget<ClientAddress>,
+    pub response_windows: WindowBudget<Owner>,
     pub cpu: CpuPool,
 }
 
@@ -49,6 +54,8 @@ impl SharedCapacity {
             proposals: FairSemaphore::new(PROPOSALS_MAX, PROPOSALS_WAITING_MAX),
             workers: Arc::default(),
             metered_bodies: BufferBudget::new(memory),
+            upload_windows: WindowBudget::new(memory),
+            response_windows: WindowBudget::new(memory),
             cpu: CpuPool::default(),
         }
     }

@@ -25,6 +25,7 @@ use config::upstream::{Protocol, Upstream};
 use gateway_io::fair_semaphore::FairSemaphore;
 use gateway_io::stream::tls_client::{CertificateStore, TlsClient};
 use http::HeaderMap;
+use message::flow_control::WindowBudget;
 use message::rejection::Rejection;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -54,6 +55,8 @@ pub struct Pool {
     long_lived: WorkerLimit,
     /// Permits for large response buffers. Unset: all buffers are small.
     large_reads: OnceLock<FairSemaphore<Owner>>,
+    /// For the windows of HTTP/2 responses. Unset: the pool gets a budget of its own.
+    window_budget: OnceLock<WindowBudget<Owner>>,
 }
 
 /// One group per upstream definition in use, the newest last. There are several during a canary rollout.
@@ -261,6 +264,7 @@ impl Pool {
             folder,
             certificates: OnceLock::new(),
             large_reads: OnceLock::new(),
+            window_budget: OnceLock::new(),
             endpoints,
             requests: Groups::default(),
             transparent: Groups::default(),
@@ -278,6 +282,11 @@ impl Pool {
     /// Lets so many responses at a time use a large buffer. Call it before the first request.
     pub fn allow_large_reads(&self, responses_max: usize) {
         self.large_reads.get_or_init(|| FairSemaphore::new(responses_max, 0));
+    }
+
+    /// Lets the windows of HTTP/2 responses grow within the node's budget. Call it before the first request.
+    pub fn share_window_budget(&self, budget: WindowBudget<Owner>) {
+        self.window_budget.get_or_init(|| budget);
     }
 
     /// An idle connection to the next endpoint, if there is one. Never waits.

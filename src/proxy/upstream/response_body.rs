@@ -96,8 +96,8 @@ impl UpstreamBody {
         }
     }
 
-    /// Whether an HTTP/2 body that has no more frames was cut off by a reset. hyper reports a reset with
-    /// NO_ERROR or CANCEL as a normal end. An upstream may also send one after a complete response, to stop a
+    /// Whether an HTTP/2 body that has no more frames was cut off by a reset. A reset with
+    /// NO_ERROR looks like a normal end. An upstream may also send one after a complete response, to stop a
     /// request body that it no longer needs (RFC 9113 section 8.1). In that case the announced length has
     /// arrived or, if there is none, the request body was still being sent.
     fn is_reset(&self) -> bool {

@@ -9,9 +9,9 @@ use std::task::Context;
 use std::time::Duration;
 
 use bytes::Bytes;
-use h2::RecvStream;
 use h2::server::SendResponse;
 use http::Request;
+use message::http2_body::RequestStream;
 use tokio::time::Instant;
 
 use crate::pacing::{Pacer, StreamCredit};
@@ -22,7 +22,7 @@ use crate::pacing::{Pacer, StreamCredit};
 const NEWEST_FIRST: Range<Duration> = Duration::from_secs(1)..Duration::from_secs(5);
 
 pub(super) struct NewStream {
-    pub request: Request<RecvStream>,
+    pub request: Request<RequestStream>,
     pub respond: SendResponse<Bytes>,
 }
 

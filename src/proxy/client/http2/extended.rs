@@ -7,7 +7,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
-use h2::{RecvStream, SendStream};
+use h2::SendStream;
+use message::http2_body::RequestStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The most that one write accepts.
@@ -15,13 +16,13 @@ const PIECE_BYTES: usize = 16 << 10;
 
 pub(crate) struct Extended {
     to_client: SendStream<Bytes>,
-    from_client: RecvStream,
+    from_client: RequestStream,
     /// Received but not read yet.
     rest: Bytes,
 }
 
 impl Extended {
-    pub(crate) fn new(to_client: SendStream<Bytes>, from_client: RecvStream) -> Self {
+    pub(crate) fn new(to_client: SendStream<Bytes>, from_client: RequestStream) -> Self {
         Self { to_client, from_client, rest: Bytes::new() }
     }
 }
@@ -47,8 +48,6 @@ impl AsyncRead for Extended {
         let count = self.rest.len().min(buf.remaining());
         buf.put_slice(&self.rest[..count]);
         self.rest.advance(count);
-        // Fails only if the stream has ended.
-        let _ = self.from_client.flow_control().release_capacity(count);
         Poll::Ready(Ok(()))
     }
 }

@@ -1,27 +1,101 @@
-//! Reads and discards the rest of a rejected upload, before its stream is reset.
+//! Reads and discards the rest of an upload after an early response.
 //!
-//! RFC 9113 section 8.1 lets a server reset such a stream at once, but curl 7.88 then reports the reset
-//! instead of the response, and so do clients that send the whole body before they read.
+//! RFC 9113 section 8.1 lets a server reset such a stream at once. But curl 7.88 and httpx then report the
+//! reset instead of the response, and Java's HttpClient waits forever for its window to open.
 
+use std::future::poll_fn;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use config::node::Limits;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use http::StatusCode;
+use http::{HeaderMap, StatusCode, header};
+use message::grpc;
 use message::http2_body::UnreadBody;
 use tokio::time::timeout;
 use world::BoxFuture;
 
-/// Shorter than over HTTP/1.1, because a browser shows the response only when its upload is complete or
-/// reset.
-const LINGER_MAX: Duration = Duration::from_secs(1);
+/// A browser shows the response only when its upload is complete or reset, and gRPC clients handle a reset too.
+const BRIEF_LINGER: Duration = Duration::from_secs(1);
+/// After this long without data, the client has stopped its upload, and may be waiting for the reset.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
 
-/// Whether a stream lingers after this response. curl 7.88 continues to send after a 2xx response, and
-/// hangs unless the reset follows at once.
-pub(super) fn follows(status: StatusCode) -> bool {
-    !status.is_success()
+/// What the sender of a request body needs after an early response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Uploader {
+    /// A browser or a gRPC client.
+    HandlesReset,
+    /// Its body ends without anything from the gateway.
+    Independent,
+    /// It may wait for the response before it sends more.
+    Interactive,
+}
+
+impl Uploader {
+    pub(super) fn of(headers: &HeaderMap) -> Self {
+        let agent = headers.get(header::USER_AGENT).map_or(&[][..], |agent| agent.as_bytes());
+        if agent.starts_with(b"Mozilla/") || grpc::content_type(headers).is_some() {
+            return Self::HandlesReset;
+        }
+
+        let is_finite = headers.contains_key(header::CONTENT_LENGTH) || agent.starts_with(b"curl/");
+        if is_finite && !headers.contains_key(header::EXPECT) { Self::Independent } else { Self::Interactive }
+    }
+}
+
+/// A request body that the pipeline may leave unread, and how much of it is then discarded.
+pub(crate) struct Discard {
+    body: UnreadBody,
+    time_max: Duration,
+    bytes_max: u64,
+    /// curl 7.88 stops reading after a complete 2xx response, so it would never see its window open again.
+    precedes_response_end: bool,
+}
+
+impl Discard {
+    /// `None`: the body was read, or the stream is reset as soon as its response is complete.
+    pub(super) fn new(
+        mut body: UnreadBody,
+        uploader: Uploader,
+        status: StatusCode,
+        limits: &Limits,
+    ) -> Option<Self> {
+        if body.is_complete() {
+            return None;
+        }
+
+        let time_max = match uploader {
+            Uploader::HandlesReset if status.is_success() => return None,
+            Uploader::HandlesReset => limits.linger_timeout.min(BRIEF_LINGER),
+            Uploader::Independent | Uploader::Interactive => limits.linger_timeout,
+        };
+        let precedes_response_end = uploader == Uploader::Independent && status.is_success();
+        Some(Self { body, time_max, bytes_max: limits.linger_bytes_max, precedes_response_end })
+    }
+
+    /// Runs `discard` now, if the end of the response must wait for it.
+    pub(super) async fn before_response_end(discard: &mut Option<Self>) {
+        if let Some(discard) = discard.take_if(|discard| discard.precedes_response_end) {
+            // After an error, the response cannot be sent either. Boxed, because few streams get here.
+            let _ = Box::pin(discard.run()).await;
+        }
+    }
+
+    /// Reads until the client completes or resets the request, or a limit is reached.
+    async fn run(self) -> Result<(), h2::Error> {
+        let Self { body, time_max, bytes_max: mut left_bytes, .. } = self;
+        let discarding = async {
+            let Ok(Some(mut stream)) = timeout(SILENCE_MAX, body.stream()).await else { return Ok(()) };
+            while left_bytes > 0
+                && let Ok(Some(data)) = timeout(SILENCE_MAX, poll_fn(|cx| stream.poll_data(cx))).await
+            {
+                left_bytes = left_bytes.saturating_sub(data?.len() as u64);
+            }
+            Ok(())
+        };
+        timeout(time_max, discarding).await.unwrap_or(Ok(()))
+    }
 }
 
 /// The streams of one connection whose responses are complete and whose requests are not.
@@ -34,14 +108,10 @@ pub(super) struct Lingering {
 
 impl Lingering {
     /// Resets the stream at once if half of the connection's streams linger, so that others find room.
-    pub(super) fn add(&mut self, body: UnreadBody, limits: &Limits) {
-        if self.streams.len() >= limits.http2.streams_max.div_ceil(2) as usize {
-            return;
+    pub(super) fn add(&mut self, discard: Discard, limits: &Limits) {
+        if self.streams.len() < limits.http2.streams_max.div_ceil(2) as usize {
+            self.streams.push(Box::pin(discard.run()));
         }
-
-        let discarding =
-            timeout(limits.linger_timeout.min(LINGER_MAX), discard(body, limits.linger_bytes_max));
-        self.streams.push(Box::pin(async { discarding.await.unwrap_or(Ok(())) }));
     }
 
     /// Ready if the client should move to a new connection. curl 7.88 stops an upload by ending it short of
@@ -55,18 +125,4 @@ impl Lingering {
 
         if self.malformed > limits.http2.resets_local_max / 2 { Poll::Ready(()) } else { Poll::Pending }
     }
-}
-
-/// Reads until the client completes or resets the request, or has sent `bytes_max`.
-async fn discard(body: UnreadBody, bytes_max: u64) -> Result<(), h2::Error> {
-    let Ok(mut stream) = body.await else { return Ok(()) };
-
-    let mut left_bytes = bytes_max;
-    while left_bytes > 0
-        && let Some(data) = stream.data().await.transpose()?
-    {
-        left_bytes = left_bytes.saturating_sub(data.len() as u64);
-        stream.flow_control().release_capacity(data.len())?;
-    }
-    Ok(())
 }

@@ -15,7 +15,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use gateway_io::stream::stall::WriteTimeout;
 use h2::server::SendResponse;
-use h2::{Reason, RecvStream, SendStream};
+use h2::{Reason, SendStream};
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, Request, Response};
 use http_body::Body;
@@ -23,7 +23,7 @@ use message::body::Incoming;
 use message::caller::Caller;
 use message::head;
 use message::header_set::HeaderSet;
-use message::http2_body::{Http2Body, UnreadBody};
+use message::http2_body::{Http2Body, RequestStream};
 use message::interim::Interim;
 use telemetry::settings::Stall;
 use tokio::time::timeout;
@@ -33,17 +33,17 @@ use world::fatal::panic_message;
 use world::hooks::panic_point;
 
 use super::extended::Extended;
-use super::linger;
+use super::linger::{Discard, Uploader};
 use crate::pipeline::{self, Gateway, quota_service};
 use crate::response::ResponseBody;
 
 /// The active streams. Each returns its request body if that should be discarded.
 #[derive(Default)]
-pub(crate) struct Running(FuturesUnordered<BoxFuture<'static, Option<UnreadBody>>>);
+pub(crate) struct Running(FuturesUnordered<BoxFuture<'static, Option<Discard>>>);
 
 impl Running {
     /// h2 resets a stream that is dropped before it has ended.
-    pub(crate) fn add(&mut self, stream: impl Future<Output = Option<UnreadBody>> + Send + 'static) {
+    pub(crate) fn add(&mut self, stream: impl Future<Output = Option<Discard>> + Send + 'static) {
         let stream = AssertUnwindSafe(stream).catch_unwind().map(|ended| {
             ended.unwrap_or_else(|panic| {
                 error!(panic = panic_message(&*panic), "stream panicked and was reset");
@@ -54,7 +54,7 @@ impl Running {
     }
 
     /// Polls all streams that are ready.
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>, mut discard: impl FnMut(UnreadBody)) {
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>, mut discard: impl FnMut(Discard)) {
         while let Poll::Ready(Some(unread)) = self.0.poll_next_unpin(cx) {
             if let Some(unread) = unread {
                 discard(unread);
@@ -67,14 +67,14 @@ impl Running {
     }
 }
 
-/// Handles one stream, up to the end of its response or tunnel. Returns the request body if the stream should
-/// [linger].
+/// Handles one stream, up to the end of its response or tunnel. Returns the rest of the request body if the
+/// stream should [linger](super::linger).
 pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
     gateway: Arc<Gateway>,
     caller: Arc<Caller>,
-    request: Request<RecvStream>,
+    request: Request<RequestStream>,
     mut respond: SendResponse<Bytes>,
-) -> Option<UnreadBody> {
+) -> Option<Discard> {
     panic_point("stream");
 
     // Convert the request to the form that the pipeline also gets from hyper.
@@ -93,7 +93,7 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
     } else if !stream.is_end_stream() {
         let (http2_body, rest) = Http2Body::new(stream, &parts.headers, &interim);
         body = Some(Incoming::Http2(http2_body));
-        unread = Some(rest);
+        unread = Some((rest, Uploader::of(&parts.headers)));
     }
     let request = Request::from_parts(parts, body);
 
@@ -106,7 +106,9 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
         poll_fn(|cx| poll_response(responding.as_mut(), &interim, &mut respond, cx)).await
     };
     let mut response = response?;
-    let unread = unread.filter(|_| linger::follows(response.status()));
+    let limits = &gateway.limits;
+    let mut discard =
+        unread.and_then(|(rest, uploader)| Discard::new(rest, uploader, response.status(), limits));
 
     // Send the response head.
     let tunnel = response.body_mut().take_tunnel();
@@ -119,6 +121,9 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
     {
         parts.headers.entry(header::CONTENT_LENGTH).or_insert_with(|| HeaderValue::from(length));
     }
+    if has_ended {
+        Discard::before_response_end(&mut discard).await;
+    }
     let to_client = match respond.send_response(Response::from_parts(parts, ()), has_ended) {
         Ok(to_client) => to_client,
         Err(error) => {
@@ -129,16 +134,18 @@ pub(crate) async fn serve<const IS_QUOTA_SERVICE: bool>(
     };
 
     // Run the tunnel, or send the body.
-    let limits = &gateway.limits;
     match (tunnel, from_client) {
         (Some(tunnel), Some(from_client)) => {
             let client = WriteTimeout::new(Extended::new(to_client, from_client), limits.body_idle_timeout);
             tunnel.run(&gateway.recorder, client.with_min_rate(limits.body_rate_min), Bytes::new()).await;
         }
         _ if has_ended => {}
-        _ => ResponseSender { to_client, write_timeout: limits.body_idle_timeout }.send(body).await,
+        _ => {
+            let write_timeout = limits.body_idle_timeout;
+            ResponseSender { to_client, write_timeout, discard: &mut discard }.send(body).await;
+        }
     }
-    unread
+    discard
 }
 
 /// Polls for the final response, and sends the interim responses that precede it. `None`: the client has
@@ -191,10 +198,11 @@ fn join_cookies(headers: &mut HeaderMap) {
 const PIECE_BYTES: usize = 16 << 10;
 
 /// A response whose head was sent.
-struct ResponseSender {
+struct ResponseSender<'d> {
     to_client: SendStream<Bytes>,
     /// The time limit for each [`PIECE_BYTES`].
     write_timeout: Duration,
+    discard: &'d mut Option<Discard>,
 }
 
 /// The stream was reset by either side.
@@ -206,7 +214,7 @@ impl From<h2::Error> for Reset {
     }
 }
 
-impl ResponseSender {
+impl ResponseSender<'_> {
     async fn send(mut self, body: ResponseBody) {
         // On an error the stream is already reset.
         let _ = self.send_all(body).await;
@@ -220,7 +228,18 @@ impl ResponseSender {
                 }
                 Pin::new(&mut body).poll_frame(cx).map(Ok)
             });
-            let frame = match next.await? {
+            let next = next.await?;
+
+            let is_last = match &next {
+                Some(Ok(frame)) => frame.is_trailers() || body.is_end_stream(),
+                Some(Err(_)) => false,
+                None => true,
+            };
+            if is_last {
+                Discard::before_response_end(self.discard).await;
+            }
+
+            let frame = match next {
                 Some(Ok(frame)) => frame,
                 Some(Err(_)) => {
                     self.to_client.send_reset(Reason::INTERNAL_ERROR);
@@ -231,7 +250,6 @@ impl ResponseSender {
 
             match frame.into_data() {
                 Ok(data) => {
-                    let is_last = body.is_end_stream();
                     self.send_data(data, is_last, &mut body).await?;
                     if is_last {
                         return Ok(());

@@ -293,8 +293,37 @@ async fn an_upload_that_completes_soon_after_its_response_is_not_reset() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upload_is_reset_one_second_after_its_response() {
-    let mut client = with_rejected_upload().await;
+async fn a_rejected_upload_is_reset_when_it_pauses_or_at_the_linger_timeout() {
+    for (pieces, reset_after_s) in [(3, 5), (19, 20)] {
+        let mut client = with_rejected_upload().await;
+        let responded_at = Instant::now();
+
+        for _ in 0..pieces {
+            sleep(Duration::from_secs(1)).await;
+            client.send(&frame(DATA, 0, 1, b"more")).await;
+        }
+
+        assert_eq!(client.next(RST_STREAM).await, Some((1, NO_ERROR.to_vec())));
+        assert_eq!(responded_at.elapsed(), Duration::from_secs(reset_after_s));
+    }
+}
+
+/// The HEADERS frame of a POST with one more header, whose name has this index in the static table.
+fn post_with(stream: u32, name: u8, value: &str) -> Vec<u8> {
+    let length = u8::try_from(value.len()).expect("short");
+    let fields = [&head(stream, METHOD_POST, 0)[9..], &[0x0f, name - 15, length], value.as_bytes()].concat();
+    frame(HEADERS, END_HEADERS, stream, &fields)
+}
+
+const CONTENT_LENGTH: u8 = 28;
+const CONTENT_TYPE: u8 = 31;
+const USER_AGENT: u8 = 58;
+
+#[tokio::test(start_paused = true)]
+async fn a_browsers_upload_is_reset_one_second_after_its_rejection() {
+    let mut client = Raw::connect(|_, _| UpstreamAction::RespondAfter(Duration::from_secs(9), OK), &[]).await;
+    client.send(&[post_with(1, USER_AGENT, "Mozilla/5.0"), frame(DATA, 0, 1, b"hello world")].concat()).await;
+    client.next(DATA).await.expect("413");
     let responded_at = Instant::now();
 
     sleep(Duration::from_millis(500)).await;
@@ -322,28 +351,61 @@ async fn a_rejected_upload_is_discarded_up_to_the_linger_limit() {
         sent += room;
     }
 
-    // then the stream is reset after 1 MiB, without a wait
-    assert!((1 << 20..2 << 20).contains(&sent), "{sent}");
+    // then the stream is reset after 1 MiB and at most one window, without a wait
+    assert!((1 << 20..6 << 20).contains(&sent), "{sent}");
     assert_eq!(begin.elapsed(), Duration::ZERO);
     assert_eq!(response.await.expect("a response").status(), 413);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upload_is_reset_at_once_after_an_early_success() {
+async fn a_browsers_or_grpc_upload_is_reset_at_once_after_an_early_success() {
+    for request in [post_with(1, USER_AGENT, "Mozilla/5.0"), post_with(1, CONTENT_TYPE, "application/grpc")] {
+        let mut client = Raw::connect(|_, _| UpstreamAction::Respond(OK), &[]).await;
+        let begin = Instant::now();
+
+        client.send(&[request, frame(DATA, 0, 1, &[0, 0])].concat()).await;
+
+        assert_eq!(client.next(RST_STREAM).await, Some((1, NO_ERROR.to_vec())));
+        assert!(begin.elapsed() < Duration::from_secs(1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_early_success_ends_only_after_an_upload_of_known_length() {
+    const EMPTY: &str = "HTTP/1.1 202 Accepted\r\ncontent-length: 0\r\n\r\n";
+    let cases: [(Script, u8); 2] =
+        [(|_, _| UpstreamAction::Respond(OK), DATA), (|_, _| UpstreamAction::Respond(EMPTY), HEADERS)];
+    for (script, last_frame) in cases {
+        let mut client = Raw::connect(script, &[]).await;
+        client.send(&[post_with(1, CONTENT_LENGTH, "4"), frame(DATA, 0, 1, b"hi")].concat()).await;
+        assert!(timeout(Duration::from_secs(1), client.next(last_frame)).await.is_err());
+        let begin = Instant::now();
+
+        client.send(&frame(DATA, END_STREAM, 1, b"hi")).await;
+
+        client.next(last_frame).await.expect("the end of the response");
+        assert_eq!(begin.elapsed(), Duration::ZERO);
+        assert_eq!(client.next(RST_STREAM).await, None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_of_unknown_length_gets_an_early_success_at_once_and_can_finish() {
     let mut client = Raw::connect(|_, _| UpstreamAction::Respond(OK), &[]).await;
     let begin = Instant::now();
-
     client.send(&[head(1, METHOD_POST, 0), frame(DATA, 0, 1, b"hi")].concat()).await;
-
     assert_eq!(client.next(DATA).await, Some((1, b"hi".to_vec())));
-    assert_eq!(client.next(RST_STREAM).await, Some((1, NO_ERROR.to_vec())));
     assert!(begin.elapsed() < Duration::from_secs(1));
+
+    sleep(Duration::from_secs(1)).await;
+    client.send(&frame(DATA, END_STREAM, 1, b"hi")).await;
+
+    assert_eq!(client.next(RST_STREAM).await, None);
 }
 
 /// The HEADERS frame of a POST that announces 99 bytes, which is above the limit.
 fn large_post(stream: u32) -> Vec<u8> {
-    let content_length = [0x0f, 0x0d, 2, b'9', b'9'];
-    frame(HEADERS, END_HEADERS, stream, &[&head(stream, METHOD_POST, 0)[9..], &content_length].concat())
+    post_with(stream, CONTENT_LENGTH, "99")
 }
 
 #[tokio::test(start_paused = true)]
@@ -357,7 +419,7 @@ async fn rejected_uploads_hold_at_most_half_of_the_streams() {
     while client.next(RST_STREAM).await.is_some() {
         reset_after_s.push(begin.elapsed().as_secs());
     }
-    assert_eq!(reset_after_s, [[0; 50], [1; 50]].concat());
+    assert_eq!(reset_after_s, [[0; 50], [2; 50]].concat());
 }
 
 #[tokio::test(start_paused = true)]

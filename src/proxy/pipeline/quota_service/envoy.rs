@@ -15,11 +15,11 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use config::response::RateLimitHeaders;
-use h2::RecvStream;
 use h2::server::SendResponse;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use message::caller::Caller;
 use message::head;
+use message::http2_body::RequestStream;
 use message::received::Received;
 use message::rejection::Rejection;
 use quota::QuotaStatuses;
@@ -49,7 +49,7 @@ pub fn is_call<B>(request: &Request<B>) -> bool {
 pub async fn serve(
     gateway: Arc<Gateway>,
     caller: Arc<Caller>,
-    request: Request<RecvStream>,
+    request: Request<RequestStream>,
     mut stream: SendResponse<Bytes>,
 ) {
     let (parts, mut body) = request.into_parts();
@@ -91,7 +91,7 @@ pub async fn serve(
 async fn decide(
     gateway: &Gateway,
     received: Result<Received, Rejection>,
-    body: &mut RecvStream,
+    body: &mut RequestStream,
     exchange: &mut Exchange,
 ) -> Result<RateLimitResponse, Rejection> {
     // This comes first, so that a rejected call is attributed to the quota service too.

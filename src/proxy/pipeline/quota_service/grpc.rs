@@ -7,12 +7,12 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use h2::RecvStream;
 use h2::server::SendResponse;
 use http::Response;
 use http::header::{self, HeaderMap, HeaderValue};
 use message::grpc;
 use message::grpc_framing::{self, PREFIX_BYTES};
+use message::http2_body::RequestStream;
 use message::rejection::{CallError, Rejection};
 use prost::Message;
 use tokio::time::timeout;
@@ -29,7 +29,7 @@ static TRAILERS: LazyLock<HeaderMap> =
     LazyLock::new(|| HeaderMap::from_iter([(grpc::GRPC_STATUS, HeaderValue::from_static("0"))]));
 
 /// Reads the request body, which has usually arrived with its head.
-pub(super) async fn read(stream: &mut RecvStream, wait_max: Duration) -> Result<Bytes, Rejection> {
+pub(super) async fn read(stream: &mut RequestStream, wait_max: Duration) -> Result<Bytes, Rejection> {
     let mut body = Bytes::new();
 
     // Poll once without a timer.
@@ -44,11 +44,13 @@ pub(super) async fn read(stream: &mut RecvStream, wait_max: Duration) -> Result<
     }
 }
 
-fn poll_read(stream: &mut RecvStream, body: &mut Bytes, cx: &mut Context<'_>) -> Poll<Result<(), Rejection>> {
+fn poll_read(
+    stream: &mut RequestStream,
+    body: &mut Bytes,
+    cx: &mut Context<'_>,
+) -> Poll<Result<(), Rejection>> {
     while let Some(data) = ready!(stream.poll_data(cx)) {
         let data = data.map_err(|_| Rejection::ClientGone)?;
-        // Fails only if the stream has ended.
-        let _ = stream.flow_control().release_capacity(data.len());
         if body.len() + data.len() > PREFIX_BYTES + MESSAGE_BYTES_MAX {
             return Poll::Ready(Err(Rejection::BodyTooLarge { bytes_max: MESSAGE_BYTES_MAX as u64 }));
         }

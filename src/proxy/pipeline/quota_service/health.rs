@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use h2::RecvStream;
 use h2::server::SendResponse;
 use http::Request;
+use message::http2_body::RequestStream;
 use message::rejection::GrpcCode;
 use prost::Message;
 
@@ -41,7 +41,7 @@ pub fn is_call<B>(request: &Request<B>) -> bool {
 pub async fn serve(
     gateway: Arc<Gateway>,
     is_stopping: bool,
-    request: Request<RecvStream>,
+    request: Request<RequestStream>,
     mut stream: SendResponse<Bytes>,
 ) {
     // Sending fails only if the caller is gone.
@@ -55,7 +55,7 @@ pub async fn serve(
 async fn check(
     gateway: &Gateway,
     is_stopping: bool,
-    mut request: Request<RecvStream>,
+    mut request: Request<RequestStream>,
 ) -> Result<HealthCheckResponse, u16> {
     let message = grpc::read(request.body_mut(), gateway.limits.body_idle_timeout).await;
     if request.uri().path().strip_prefix(PREFIX) != Some("Check") {

@@ -31,7 +31,7 @@ pub(super) enum ConnectError {
     #[error("{}", Server::Upstream.explain_tls(.0))]
     Tls(TlsClientError),
     #[error("{}", explain_http2(.0))]
-    Handshake(#[from] hyper::Error),
+    Handshake(#[from] h2::Error),
     #[error("a new HTTP/2 connection has no free stream")]
     NoStream,
 }
@@ -111,7 +111,8 @@ impl Pool {
         }
 
         let stream = self.connect(group, address).await?;
-        let connection = http2::handshake(&group.upstream, group.profile, stream).await?;
+        let budget = self.window_budget.get_or_init(Default::default).clone();
+        let connection = http2::handshake(&group.upstream, group.profile, stream, budget).await?;
         connections.add(connection).ok_or(ConnectError::NoStream)
     }
 

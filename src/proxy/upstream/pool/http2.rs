@@ -4,8 +4,11 @@
 //! rare to detect a dead connection in time. Instead, a connection that leaves a request unanswered is
 //! retired: its open streams continue, and new requests go to a new connection.
 
+mod driver;
+mod request;
+mod response;
+
 use std::convert::Infallible;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
@@ -14,23 +17,30 @@ use std::time::Duration;
 use config::profile::Profile;
 use config::upstream::Upstream;
 use futures_util::FutureExt;
+use futures_util::future::join;
 use gateway_io::lazy_timer::LazyTimer;
 use gateway_io::stream::stall::WriteTimeout;
+use h2::Reason;
+use h2::client::{Builder, ResponseFuture};
+use http::Request;
 use http::response::Parts;
-use http::{Request, Response};
-use hyper::body::Incoming;
-use hyper::client::conn::TrySendError;
-use hyper::client::conn::http2::{Builder, SendRequest};
-use hyper_util::rt::{TokioIo, TokioTimer};
 use message::body::ClientBody;
-use message::upload::{Upload, UploadExecutor, UploadTracker};
+use message::flow_control::{
+    FlowControlled, Role, StreamReader, WINDOW_BYTES_MAX, WindowBudget, WindowSizes, Windows,
+};
+use message::upload::Upload;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use world::Stream;
+use world::capacity::Owner;
 
-/// How much of a response is buffered for a client that reads slowly.
+use self::driver::{Driver, QueuedRequest, Status};
+pub(super) use self::response::Http2Response;
+use crate::http2_ping::Pings;
+
+/// How much of a response is buffered for a client that reads slowly, unless its window has grown.
 const STREAM_WINDOW_BYTES: u32 = 64 << 10;
 /// A request that is given up after this long retires its connection, unless another got a response
 /// meanwhile.
@@ -41,14 +51,14 @@ const HEAD_BYTES_MAX: u32 = 64 << 10;
 /// Dropping it closes the connection.
 #[derive(Debug)]
 struct Connection {
-    sender: SendRequest<ClientBody>,
+    /// Bounded by `streams`, because a request holds its permit.
+    queue: mpsc::UnboundedSender<QueuedRequest>,
     task: AbortHandle,
-    tasks: UploadExecutor,
+    status: Arc<Status>,
+    windows: Windows<Owner>,
     /// One permit per stream.
     streams: Arc<Semaphore>,
     streams_max: usize,
-    /// The endpoint's SETTINGS_MAX_CONCURRENT_STREAMS, as far as it is known.
-    peer_streams_max: Arc<AtomicUsize>,
     used: AtomicBool,
     /// The number of response heads received.
     responses: AtomicU64,
@@ -62,48 +72,87 @@ struct Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         self.task.abort();
-        // The upload tasks might otherwise wait forever.
-        self.tasks.abort();
     }
 }
 
-type SendResult<T> = Result<T, TrySendError<Request<ClientBody>>>;
-type ResponseFuture = Pin<Box<dyn Future<Output = SendResult<Response<Incoming>>> + Send + Sync>>;
+/// Why a request has no response head.
+#[derive(Debug)]
+pub(crate) enum Http2Error {
+    /// The connection closed before the request was sent. With its body.
+    Unsent(h2::Error, ClientBody),
+    Broken(h2::Error),
+    /// The endpoint did not respond to a ping.
+    Unresponsive,
+}
+
+/// How far a request has come.
+enum Stage {
+    New,
+    Queued(oneshot::Receiver<Result<ResponseFuture, Http2Error>>),
+    Sent(ResponseFuture),
+}
 
 /// One request's stream on a connection.
 pub(crate) struct Http2Stream {
-    response: Option<ResponseFuture>,
-    pub(crate) body: Option<Incoming>,
+    stage: Stage,
+    pub(crate) body: Option<Http2Response>,
     pub(crate) timer: LazyTimer,
-    sender: SendRequest<ClientBody>,
     /// Whether the connection served another request before.
     pub(crate) reused: bool,
     pub(crate) upload: Arc<Upload>,
     connection: Arc<Connection>,
-    upload_tracker: Option<UploadTracker>,
     /// When the request was sent, and the connection's number of responses at that time.
     sent: Option<(Instant, u64)>,
     /// Dropping it cancels the upload of the request body.
-    _cancel_upload: oneshot::Sender<Infallible>,
+    cancel_upload: Option<oneshot::Sender<Infallible>>,
 }
 
 impl Http2Stream {
     /// Sends the stream's only request.
     pub(crate) fn start(&mut self, mut request: Request<ClientBody>) {
-        if let Some(upload_tracker) = self.upload_tracker.take() {
-            request.body_mut().set_upload_tracker(upload_tracker);
-        }
+        let (cancel_upload, cancelled) = oneshot::channel();
+        let (reply, opened) = oneshot::channel();
+        self.cancel_upload = Some(cancel_upload);
+        self.stage = Stage::Queued(opened);
         self.sent = Some((Instant::now(), self.connection.responses.load(Ordering::Relaxed)));
-        self.response = Some(Box::pin(self.sender.try_send_request(request)));
+
+        request.body_mut().set_upload(self.upload.clone());
+        // Fails only if the connection's task has panicked, which `poll_head` reports.
+        let _ = self.connection.queue.send(QueuedRequest {
+            request,
+            upload: self.upload.clone(),
+            cancelled,
+            reply,
+        });
     }
 
     /// Polls for the response head, and sets `body`.
-    pub(crate) fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<SendResult<Parts>> {
-        let response = self.response.as_mut().expect("a request was started");
-        let (parts, body) = ready!(response.as_mut().poll(cx))?.into_parts();
-        self.connection.responses.fetch_add(1, Ordering::Relaxed);
-        self.body = Some(body);
+    pub(crate) fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<Result<Parts, Http2Error>> {
+        if let Stage::Queued(opened) = &mut self.stage {
+            let opened = ready!(opened.poll_unpin(cx));
+            self.stage = Stage::Sent(opened.map_err(|_| Http2Error::Broken(Reason::INTERNAL_ERROR.into()))??);
+        }
+        let Stage::Sent(response) = &mut self.stage else { unreachable!("a request was started") };
+
+        let connection = &self.connection;
+        let (parts, stream) = match ready!(response.poll_unpin(cx)) {
+            Ok(response) => response.into_parts(),
+            Err(_) if connection.status.is_unresponsive.load(Ordering::Relaxed) => {
+                return Poll::Ready(Err(Http2Error::Unresponsive));
+            }
+            Err(error) => return Poll::Ready(Err(Http2Error::Broken(error))),
+        };
+        connection.responses.fetch_add(1, Ordering::Relaxed);
+        let reader = StreamReader::new(stream, connection.windows.clone(), None);
+        self.body = Some(Http2Response::new(reader, &parts.headers));
         Poll::Ready(Ok(parts))
+    }
+
+    /// Lets the window of the response grow within `owner`'s share of the budget.
+    pub(crate) fn allow_window_growth(&mut self, owner: &Owner) {
+        if let Some(body) = &mut self.body {
+            body.allow_growth(owner);
+        }
     }
 }
 
@@ -142,7 +191,7 @@ impl Http2Connections {
     /// A stream on an existing connection that has not reached its maximum age.
     pub(crate) fn stream(&self) -> Option<Http2Stream> {
         let mut connections = self.connections.lock();
-        connections.retain(|connection| !connection.sender.is_closed());
+        connections.retain(|connection| !connection.is_closed());
         connections.iter().filter(|connection| !connection.is_old()).find_map(Connection::stream)
     }
 
@@ -161,14 +210,14 @@ impl Http2Connections {
     /// The number of open connections.
     pub(crate) fn count(&self) -> usize {
         let mut connections = self.connections.lock();
-        connections.retain(|connection| !connection.sender.is_closed());
+        connections.retain(|connection| !connection.is_closed());
         connections.len()
     }
 
     /// Drops the connections that are closed, or idle and either too old or unused for too long.
     pub(crate) fn sweep(&self, idle_timeout: Duration) {
         self.connections.lock().retain(|connection| {
-            if connection.sender.is_closed() {
+            if connection.is_closed() {
                 return false;
             }
             let is_busy = connection.streams.available_permits() < connection.streams_max;
@@ -181,15 +230,19 @@ impl Http2Connections {
 pub(crate) struct NewConnection(Arc<Connection>);
 
 impl Connection {
+    fn is_closed(&self) -> bool {
+        self.status.is_closed.load(Ordering::Relaxed) || self.queue.is_closed()
+    }
+
     fn is_old(&self) -> bool {
         self.is_retired.load(Ordering::Relaxed) || Instant::now() >= self.old_at
     }
 
     /// Reserves a stream. `None`: the connection is at our limit or at the endpoint's.
     fn stream(self: &Arc<Self>) -> Option<Http2Stream> {
-        // Until the endpoint's SETTINGS arrive, hyper assumes one stream and queues the others. A limit of
+        // Until the endpoint's SETTINGS arrive, one stream is opened and the others are queued. A limit of
         // one is thus indistinguishable from a new connection, and does not count as full.
-        let peer_streams_max = self.peer_streams_max.load(Ordering::Relaxed);
+        let peer_streams_max = self.status.peer_streams_max.load(Ordering::Relaxed);
         let in_use = self.streams_max - self.streams.available_permits();
         if peer_streams_max > 1 && in_use >= peer_streams_max {
             return None;
@@ -197,20 +250,15 @@ impl Connection {
         let permit = self.streams.clone().try_acquire_owned().ok()?;
 
         let reused = self.used.swap(true, Ordering::Relaxed);
-        let upload = Upload::new(permit);
-        let (cancel_upload, upload_cancelled) = oneshot::channel();
-        let upload_tracker = Some(UploadTracker::new(upload.clone(), self.tasks.clone(), upload_cancelled));
         Some(Http2Stream {
-            response: None,
+            stage: Stage::New,
             body: None,
             timer: LazyTimer::default(),
-            sender: self.sender.clone(),
             reused,
-            upload,
+            upload: Upload::new(permit),
             connection: self.clone(),
-            upload_tracker,
             sent: None,
-            _cancel_upload: cancel_upload,
+            cancel_upload: None,
         })
     }
 }
@@ -220,40 +268,57 @@ pub(crate) async fn handshake(
     upstream: &Upstream,
     profile: Profile,
     stream: Box<dyn Stream>,
-) -> hyper::Result<NewConnection> {
-    let streams_max = upstream.streams_max as usize;
-    let stream = TokioIo::new(WriteTimeout::new(stream, profile.body_idle_timeout(upstream)));
-    let tasks = UploadExecutor::new(profile.body_idle_timeout(upstream));
-    let (sender, mut connection) = Builder::new(tasks.clone())
-        .timer(TokioTimer::new())
-        .keep_alive_interval(upstream.ping_interval)
-        .keep_alive_timeout(upstream.ping_timeout)
+    budget: WindowBudget<Owner>,
+) -> Result<NewConnection, h2::Error> {
+    let sizes = WindowSizes {
+        stream_bytes: STREAM_WINDOW_BYTES,
+        // Unread responses fill their stream windows, and must not block other streams.
+        connection_bytes: STREAM_WINDOW_BYTES.saturating_mul(upstream.streams_max),
+        streams_max: upstream.streams_max,
+    };
+    let windows = Windows::new(sizes, budget);
+    let idle_timeout = profile.body_idle_timeout(upstream);
+    let stream: Box<dyn Stream> = Box::new(WriteTimeout::new(stream, idle_timeout));
+    let (sender, mut connection) = Builder::new()
         // Streams beyond the endpoint's limit would be refused, so wait for its SETTINGS.
         .initial_max_send_streams(1)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        // Unread responses fill their stream windows, and must not block other streams.
-        .initial_connection_window_size(STREAM_WINDOW_BYTES.saturating_mul(upstream.streams_max))
+        // `FlowControlled` keeps the real windows of the streams.
+        .initial_window_size(WINDOW_BYTES_MAX)
+        .initial_connection_window_size(sizes.connection_bytes)
         .max_header_list_size(HEAD_BYTES_MAX)
-        .handshake(stream)
+        .enable_push(false)
+        .handshake(FlowControlled::new(stream, windows.clone(), Role::Client))
         .await?;
 
-    // Requests see a connection error through the sender. The close of an idle connection needs no handling.
-    let peer_streams_max = Arc::new(AtomicUsize::new(1));
-    let published = peer_streams_max.clone();
-    let driver = std::future::poll_fn(move |cx| {
-        let polled = connection.poll_unpin(cx);
-        published.store(connection.current_max_send_streams(), Ordering::Relaxed);
-        polled
+    let streams_max = upstream.streams_max as usize;
+    let streams = Arc::new(Semaphore::new(streams_max));
+    let status = Arc::new(Status {
+        is_closed: AtomicBool::new(false),
+        is_unresponsive: AtomicBool::new(false),
+        peer_streams_max: AtomicUsize::new(1),
     });
-    let task = tokio::spawn(async move { drop(driver.await) }).abort_handle();
+    let pings = connection.ping_pong().expect("a new connection has its pings");
+    let driver = Driver {
+        connection,
+        sender: sender.clone(),
+        windows: windows.clone(),
+        pings: Pings::new(pings, upstream.ping_interval, upstream.ping_timeout),
+        streams: streams.clone(),
+        streams_max,
+        status: status.clone(),
+    };
+
+    // In this order, so that a new request is written in the same poll.
+    let (queue, queued) = mpsc::unbounded_channel();
+    let task = tokio::spawn(join(driver::open_streams(sender, queued, idle_timeout), driver.run()));
 
     Ok(NewConnection(Arc::new(Connection {
-        sender,
-        task,
-        tasks,
-        streams: Arc::new(Semaphore::new(streams_max)),
+        queue,
+        task: task.abort_handle(),
+        status,
+        windows,
+        streams,
         streams_max,
-        peer_streams_max,
         used: AtomicBool::new(false),
         responses: AtomicU64::new(0),
         is_retired: AtomicBool::new(false),

@@ -146,14 +146,15 @@ impl PooledConnection {
         Some(connection.client.into_upgraded())
     }
 
-    /// Lets an HTTP/1.1 response use a large buffer from `owner`'s share. The stream window bounds an HTTP/2
-    /// response.
+    /// Lets the response use a large buffer, or over HTTP/2 a large window, from `owner`'s share.
     #[inline]
     pub(crate) fn allow_large_reads(&mut self, owner: &Owner) {
-        if let Transport::Http1(connection) = &mut self.transport
-            && let Some(permits) = &self.group.large_reads
-        {
-            connection.client.allow_large_reads(permits, owner);
+        match (&mut self.transport, &self.group.large_reads) {
+            (Transport::Http1(connection), Some(permits)) => {
+                connection.client.allow_large_reads(permits, owner)
+            }
+            (Transport::Http2(stream), _) => stream.allow_window_growth(owner),
+            _ => {}
         }
     }
 

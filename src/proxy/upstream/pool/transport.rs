@@ -8,17 +8,15 @@ use bytes::Bytes;
 use gateway_io::lazy_timer::LazyTimer;
 use gateway_io::stream::advice::Server;
 use gateway_io::stream::stall::is_write_timeout;
-use http::Request;
 use http::response::Parts;
 use http_body::{Body, Frame, SizeHint};
-use hyper::client::conn::TrySendError;
 use message::body::{BodyError, ClientBody};
 use message::head::to_http2;
 use message::rejection::UpstreamLimit;
 use message::upload::Upload;
 use tokio::time::Instant;
 
-use super::http2::Http2Stream;
+use super::http2::{Http2Error, Http2Response, Http2Stream};
 use crate::upstream::http1::{Http1Client, Http1Error, RequestHead};
 use crate::upstream::response_head::ResponseHead;
 
@@ -121,7 +119,7 @@ impl Body for Transport {
                 connection.client.poll_frame(cx).map_err(|_| BodyError::Broken).map(Result::transpose)
             }
             Self::Http2(stream) => match &mut stream.body {
-                Some(body) => Pin::new(body).poll_frame(cx).map_err(|_| BodyError::Broken),
+                Some(body) => body.poll_frame(cx),
                 None => Poll::Ready(None),
             },
             Self::Upgraded => Poll::Ready(None),
@@ -131,7 +129,7 @@ impl Body for Transport {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Http1(connection) => connection.client.is_end_stream(),
-            Self::Http2(stream) => stream.body.as_ref().is_none_or(Body::is_end_stream),
+            Self::Http2(stream) => stream.body.as_ref().is_none_or(Http2Response::is_end_stream),
             Self::Upgraded => true,
         }
     }
@@ -139,7 +137,7 @@ impl Body for Transport {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Http1(connection) => connection.client.size_hint(),
-            Self::Http2(stream) => stream.body.as_ref().map(Body::size_hint).unwrap_or_default(),
+            Self::Http2(stream) => stream.body.as_ref().map(Http2Response::size_hint).unwrap_or_default(),
             Self::Upgraded => SizeHint::default(),
         }
     }
@@ -160,12 +158,18 @@ impl From<Http1Error> for SendError {
     }
 }
 
-impl From<TrySendError<Request<ClientBody>>> for SendError {
-    fn from(mut failed: TrySendError<Request<ClientBody>>) -> Self {
-        let unsent = failed.take_message().map(Request::into_body);
-        let error = failed.into_error();
-        let is_closed = unsent.is_some() || error.is_canceled() || error.is_closed() || is_reset(&error);
-        Self { why: explain_http2(&error), unsent, is_closed, limit: None }
+impl From<Http2Error> for SendError {
+    fn from(error: Http2Error) -> Self {
+        let failed = |why, is_closed| Self { why, unsent: None, is_closed, limit: None };
+        match error {
+            Http2Error::Unsent(error, body) => {
+                Self { unsent: Some(body), ..failed(explain_http2(&error), true) }
+            }
+            Http2Error::Broken(error) => failed(explain_http2(&error), is_reset(&error)),
+            Http2Error::Unresponsive => {
+                failed("no response to an HTTP/2 ping within `ping_timeout`".to_owned(), false)
+            }
+        }
     }
 }
 
@@ -186,29 +190,18 @@ fn explain_http1(error: &Http1Error) -> String {
 }
 
 /// The error with its advice. The HTTP/2 library does not pass on the cause of a failed connection.
-pub(super) fn explain_http2(error: &hyper::Error) -> String {
-    let cause = std::error::Error::source(error).map(|cause| format!(": {cause}")).unwrap_or_default();
+pub(super) fn explain_http2(error: &h2::Error) -> String {
     format!(
-        "{error}{cause}. Read the server's log. If every request fails, check that the port serves HTTP/2, \
+        "http2 error: {error}. Read the server's log. If every request fails, check that the port serves HTTP/2, \
          and whether it requires https:// or a client certificate"
     )
 }
 
 /// Whether the endpoint had closed the connection, or reports that it did not process the request.
-fn is_reset(error: &hyper::Error) -> bool {
-    let mut source = std::error::Error::source(error);
-    while let Some(error) = source {
-        if let Some(stream) = error.downcast_ref::<h2::Error>() {
-            // GOAWAY names the last stream that was processed. Later streams fail with it as their error.
-            let is_unprocessed = stream.reason() == Some(h2::Reason::REFUSED_STREAM) || stream.is_go_away();
-            return (is_unprocessed && stream.is_remote()) || stream.get_io().is_some_and(is_disconnect);
-        }
-        if let Some(io) = error.downcast_ref::<io::Error>() {
-            return is_disconnect(io);
-        }
-        source = error.source();
-    }
-    false
+fn is_reset(error: &h2::Error) -> bool {
+    // GOAWAY names the last stream that was processed. Later streams fail with it as their error.
+    let is_unprocessed = error.reason() == Some(h2::Reason::REFUSED_STREAM) || error.is_go_away();
+    (is_unprocessed && error.is_remote()) || error.get_io().is_some_and(is_disconnect)
 }
 
 fn is_disconnect(error: &io::Error) -> bool {
