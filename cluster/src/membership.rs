@@ -23,6 +23,7 @@
 //! identity      the identity file
 //! bootstrap     probes peers before a new cluster
 //! create        creates a cluster or a member
+//! latency       detects a round trip that is too long for the timeouts
 //! join          join requests and responses
 //! address       tries a new address
 //! duplicate     two machines with one node name
@@ -46,6 +47,7 @@ pub(crate) mod duplicate;
 pub(crate) mod identity;
 pub(crate) mod introduction;
 pub(crate) mod join;
+mod latency;
 pub(crate) mod non_voters;
 pub(crate) mod operations;
 mod plan;

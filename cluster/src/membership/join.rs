@@ -17,7 +17,7 @@ use state::times::FAILOVER_MAX;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::create::become_member;
-use super::{address, duplicate, non_voters, removal};
+use super::{address, duplicate, latency, non_voters, removal};
 use crate::context::Context;
 use crate::context::lifecycle::LeaveState;
 use crate::context::raft_node::RaftNode;
@@ -194,6 +194,7 @@ async fn send_round(context: &Arc<Context>, targets: Vec<Target>, logged: &mut V
             },
             JoinResponseV1::Retry => format!("{} has no leader", target.name),
         };
+        let status = with_latency_warning(context, &target, status, logged);
         report(context, logged, status);
 
         // Many non-voters join at once, and each further target costs both sides a TLS handshake.
@@ -210,6 +211,18 @@ async fn send_round(context: &Arc<Context>, targets: Vec<Target>, logged: &mut V
         return RoundOutcome::Removed(raft_node);
     }
     if has_response { RoundOutcome::Responded } else { RoundOutcome::NoResponse }
+}
+
+/// If `target` is too far away, adds what to configure to `status`, and logs that once.
+fn with_latency_warning(context: &Context, target: &Target, status: String, logged: &[String]) -> String {
+    let Some(round_trip) = context.peers.round_trip(target) else { return status };
+    let Err(error) = latency::check(round_trip, context.file.cluster.election_timeout) else { return status };
+
+    let warning = format!("{} is too far away: {error}", target.name);
+    if !logged.iter().any(|status| status.ends_with(&warning)) {
+        tracing::warn!("{warning}");
+    }
+    format!("{status}; {warning}")
 }
 
 async fn send_own_join(context: &Context, target: &Target) -> Result<JoinResponseV1, JoinError> {

@@ -115,6 +115,13 @@ impl Peers {
         self.call_directly(to, lane, kind, payload, deadline.saturating_sub(begun.elapsed())).await
     }
 
+    /// The shortest round trip of the handshakes with `to` on any lane. `None` if there was none recently.
+    pub(crate) fn round_trip(&self, to: &Target) -> Option<Duration> {
+        let links = self.0.links.lock();
+        let direct = links.iter().filter(|(key, _)| key.to.address == to.address && key.via.is_none());
+        direct.filter_map(|(_, link)| *link.state.round_trip.lock()).min()
+    }
+
     /// Finds out which cluster `to` belongs to, over a new connection.
     pub(crate) async fn probe(&self, to: &Target) -> PeerState {
         let tls = self.0.tls.borrow().clone();

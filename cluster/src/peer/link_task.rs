@@ -34,8 +34,8 @@ const SILENCE_MAX: Duration = Duration::from_millis(1450);
 const REPLACE_LANE_EVERY: Duration = Duration::from_secs(2);
 /// Retry delay after a failed reconnect.
 const REPLACE_AGAIN: Duration = Duration::from_secs(5);
-/// How long new RPCs are held while the old connection drains. Short, because a response may depend on a held
-/// RPC. On timeout, the old connection stays in use and is replaced later.
+/// How long new RPCs are held while the old connection drains, beyond one round trip. Short, because a
+/// response may depend on a held RPC. On timeout, the old connection stays in use and is replaced later.
 const HOLD_MAX: Duration = Duration::from_millis(50);
 /// A relayed connection that is idle for this long is closed.
 const RELAY_UNUSED_MAX: Duration = Duration::from_secs(10);
@@ -59,6 +59,8 @@ pub(super) struct LinkState {
     pub is_open: AtomicBool,
     /// Requests a connection attempt without queueing an RPC.
     pub wanted: Notify,
+    /// How long the peer took to respond to the hello of the last connection.
+    pub round_trip: Mutex<Option<Duration>>,
 }
 
 /// When a node last sent anything, on any lane over the same path.
@@ -247,7 +249,10 @@ impl LinkTask {
         let me = (self.me)();
         let hello = HelloV1::of(&me, lane).encode();
         wire.push(&Frame::Hello(hello)).map_err(|e| unreachable(&e))?;
-        match wire.next().await.map_err(|e| unreachable(&e))? {
+        let sent_at = Instant::now();
+        let response = wire.next().await.map_err(|e| unreachable(&e))?;
+        *self.state.round_trip.lock() = Some(sent_at.elapsed());
+        match response {
             Frame::Hello(bytes) => {
                 let hello = HelloV1::decode(bytes).map_err(|e| unreachable(&e))?;
                 hello
@@ -313,7 +318,10 @@ impl LinkTask {
                     successor.again_at = Some(Instant::now() + CHECK_INTERVAL);
                 }
                 opened = successor.opened() => match opened {
-                    Ok(next) => successor.open = Some((next, Instant::now() + HOLD_MAX)),
+                    Ok(next) => {
+                        let round_trip = self.state.round_trip.lock().unwrap_or_default();
+                        successor.open = Some((next, Instant::now() + round_trip + HOLD_MAX));
+                    }
                     Err(error) => {
                         successor.again_at = Some(Instant::now() + REPLACE_AGAIN);
                         tracing::warn!(

@@ -6,9 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
-use world::{BootNs, BoxFuture, Clock, MonoNs, UnixMs};
+use futures_util::future::join_all;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use world::{BootNs, BoxFuture, Clock, MonoNs, Share, UnixMs};
 
 use super::fixture::*;
 use super::unauthorized::meet;
@@ -95,6 +97,63 @@ async fn lanes_reconnect_in_turn_without_a_failed_rpc() {
     assert!(raft.1 < quota.1, "one lane after another");
     // and the old connection is not used again
     assert_ne!(port(&peers, &to, Lane::Quota, 0).await, before.1);
+}
+
+/// `to` behind a link with this round trip.
+fn at_a_distance(to: &Target, round_trip: Duration) -> Target {
+    let port = to.address.parse::<std::net::SocketAddr>().expect("an address").port();
+    let mut listener = world().net.bind(([127, 0, 0, 1], 0).into(), Share::Exclusive).expect("a free port");
+    let distant = target("n2", listener.local_addr());
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let (from_client, to_client) = tokio::io::split(client);
+            let (from_server, to_server) = tokio::io::split(connect(port).expect("it listens"));
+            tokio::spawn(forward(from_client, to_server, round_trip / 2));
+            tokio::spawn(forward(from_server, to_client, round_trip / 2));
+        }
+    });
+    distant
+}
+
+async fn forward(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, delay: Duration) {
+    let (send, mut in_flight) = mpsc::unbounded_channel();
+    let reading = async move {
+        let mut bytes = Vec::new();
+        while from.read_buf(&mut bytes).await.is_ok_and(|count| count > 0) {
+            let _ = send.send((Instant::now() + delay, std::mem::take(&mut bytes)));
+        }
+    };
+    let writing = async {
+        while let Some((due, bytes)) = in_flight.recv().await {
+            sleep_until(due).await;
+            let _ = to.write_all(&bytes).await;
+        }
+    };
+    tokio::join!(reading, writing);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_lane_to_a_distant_node_reconnects() {
+    // given a link of 200 ms
+    let round_trip = Duration::from_millis(200);
+    let ca = Authority::new();
+    let (of_n1, tls) = watch::channel(ca.tls("n1"));
+    let peers = Peers::new(world(), tls, me("n1", Some(1), Some(1)));
+    let (_listener, to) = listen(fixed(ca.tls("n2")));
+    let to = at_a_distance(&to, round_trip);
+    port(&peers, &to, Lane::Quota, 0).await;
+    assert_eq!(peers.round_trip(&to), Some(round_trip));
+
+    // when n1 gets a new certificate while it sends an RPC every 10 ms
+    of_n1.send_replace(ca.tls("n1"));
+    let call = async |number: u32| {
+        sleep(number * Duration::from_millis(10)).await;
+        port(&peers, &to, Lane::Quota, 0).await
+    };
+    let ports = timeout(SOON, join_all((0..1_200).map(call))).await.expect("all RPCs complete");
+
+    // then the lane moves to a new connection without a pause in its traffic
+    assert_ne!(ports.first(), ports.last());
 }
 
 #[tokio::test(start_paused = true)]
