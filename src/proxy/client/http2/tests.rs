@@ -308,6 +308,20 @@ async fn a_rejected_upload_is_reset_when_it_pauses_or_at_the_linger_timeout() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_window_of_an_upload_starts_as_configured_and_grows_when_it_is_read() {
+    let mut client = Raw::connect(|_, _| UpstreamAction::Respond(OK), &[]).await;
+    let (_, settings) = client.next(SETTINGS).await.expect("the gateway's settings");
+    assert!(settings.chunks(6).any(|setting| setting == [0, 4, 0, 1, 0, 0]), "{settings:?}");
+    client.send(&[frame(SETTINGS, 1, 0, &[]), post_with(1, CONTENT_LENGTH, "999999")].concat()).await;
+    client.next(DATA).await.expect("413");
+
+    client.send(&frame(DATA, 0, 1, &[0; 16 << 10]).repeat(2)).await;
+
+    let increment = (32_u32 << 10) + (512 << 10);
+    assert_eq!(client.next(WINDOW_UPDATE).await, Some((1, increment.to_be_bytes().to_vec())));
+}
+
 /// The HEADERS frame of a POST with one more header, whose name has this index in the static table.
 fn post_with(stream: u32, name: u8, value: &str) -> Vec<u8> {
     let length = u8::try_from(value.len()).expect("short");

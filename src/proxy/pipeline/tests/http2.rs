@@ -1,10 +1,12 @@
 //! HTTP/2 upstreams.
 
 use bytes::Bytes;
+use config::node::MemoryLimit;
 use config::upstream::Protocol;
 use h2::Reason;
 use h2::server::SendResponse;
 use http::{Request, Response};
+use message::flow_control::WindowBudget;
 
 use super::*;
 
@@ -12,6 +14,7 @@ mod grpc_web;
 
 /// Of a request body that the upstream does not read.
 const WINDOW_BYTES: u32 = 4;
+const DOWNLOAD_BYTES: usize = 4 << 20;
 
 /// What the upstream does with a request, given the index of its connection and of the request on it.
 type Script = fn(connection: usize, request: usize) -> Act;
@@ -35,6 +38,10 @@ enum Act {
     EchoGrpc(Option<u16>),
     /// Neither reads nor responds.
     Ignore,
+    /// Sends [`DOWNLOAD_BYTES`] as fast as its window allows.
+    Download,
+    /// Keeps the connection open, but responds to nothing, not even to pings.
+    Freeze,
     HangUp,
 }
 
@@ -44,6 +51,8 @@ const SAY: Act = Act::SayAfter(Duration::ZERO, "hi");
 #[derive(Default)]
 struct Seen {
     connections: AtomicUsize,
+    /// The most that the window of a download has allowed at once.
+    window_bytes_max: AtomicUsize,
     /// Requests, and how their bodies ended.
     requests: Mutex<Vec<String>>,
     bodies: Mutex<Vec<Result<String, Option<Reason>>>>,
@@ -109,6 +118,10 @@ async fn serve(stream: DuplexStream, script: Script, streams_max: u32, connectio
                 tokio::spawn(grpc_web::echo(request, respond, status));
             }
             Act::Ignore => ignored.push((request, respond)),
+            Act::Download => {
+                tokio::spawn(download(respond, seen.clone()));
+            }
+            Act::Freeze => std::future::pending().await,
             Act::Refuse => respond.send_reset(Reason::REFUSED_STREAM),
             Act::Goodbye => {
                 tokio::spawn(say(request, respond, Duration::ZERO, "hi", seen.clone()));
@@ -146,6 +159,21 @@ async fn say(
     // The gateway may have disconnected.
     if let Ok(mut body) = respond.send_response(head, false) {
         let _ = body.send_data(text.into(), true);
+    }
+}
+
+async fn download(mut respond: SendResponse<Bytes>, seen: Arc<Seen>) {
+    let head = Response::builder().header("content-length", DOWNLOAD_BYTES).body(()).expect("a head");
+    let mut body = respond.send_response(head, false).expect("it is open");
+
+    let mut left_bytes = DOWNLOAD_BYTES;
+    body.reserve_capacity(left_bytes);
+    while left_bytes > 0 {
+        std::future::poll_fn(|cx| body.poll_capacity(cx)).await.expect("it is open").expect("no error");
+        let room = body.capacity();
+        seen.window_bytes_max.fetch_max(room, Ordering::Relaxed);
+        left_bytes -= room;
+        body.send_data(vec![b'x'; room].into(), left_bytes == 0).expect("it is open");
     }
 }
 
@@ -572,4 +600,39 @@ async fn a_stream_that_the_body_limit_cuts_is_not_blamed_on_the_upstream() {
     assert!(
         client.telemetry.tally().responses.keys().any(|labels| labels.rejection == Some("body-too-large"))
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_window_of_a_large_response_grows_unless_the_budget_is_empty() {
+    for (memory_bytes, grows) in [(None, true), (Some(0), false)] {
+        let (mut client, seen) = Client::of_http2(|_, _| Act::Download, 100, 1).await;
+        client.gateway.pool.share_window_budget(WindowBudget::new(MemoryLimit { bytes: memory_bytes }));
+
+        let (_, body) = client.request(GET).await;
+
+        assert_eq!(body.len(), DOWNLOAD_BYTES);
+        assert_eq!(seen.window_bytes_max.load(Ordering::Relaxed) > 64 << 10, grows);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_fails_at_the_ping_timeout_only_if_its_upstream_ignores_pings() {
+    let cases: [(Script, &str, u64); 2] =
+        [(|_, _| Act::Freeze, "502", 3), (|_, _| Act::SayAfter(Duration::from_secs(9), "hi"), "200", 9)];
+    for (script, status, after_s) in cases {
+        let rule = Arc::into_inner(rule(80)).expect("the only reference");
+        let upstream = Upstream {
+            ping_interval: Duration::from_secs(2),
+            ping_timeout: Duration::from_secs(1),
+            ..rule.upstreams[0].as_ref().clone()
+        };
+        let rule = RouteRule { upstreams: Box::new([Arc::new(upstream)]), ..rule };
+        let (mut client, _) = Client::of_http2_route(script, 100, 1, rule).await;
+        let begin = Instant::now();
+
+        let (head, _) = client.request(POST).await;
+
+        assert!(head.starts_with(&format!("http/1.1 {status}")), "{head}");
+        assert_eq!(begin.elapsed().as_secs(), after_s);
+    }
 }
