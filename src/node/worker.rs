@@ -139,6 +139,7 @@ fn gateway(services: Services, recorder: Arc<Recorder>, pacer: Arc<Pacer>) -> Ga
 
     let pool =
         Pool::new(services.descriptors.for_upstreams(world), file.folder.clone(), services.endpoints.clone());
+    pool.pace_with(pacer.clone());
     pool.present_stored(StoredKeys::new(services.replica.views()));
     let workers = worker_count(world, file);
     let large_buffers_max = large_buffers::permits_per_worker(file.memory, workers);

@@ -12,9 +12,12 @@
 //! A container's CPU limit pauses the process. The timer expires meanwhile, so the timed turn is the first of
 //! a time slice, and no pause falls into it. A late timer therefore begins pacing too. It is not reported as
 //! lag, because an idle process can be paused. After a long pause, the pacer holds new connections back for
-//! a moment, and sleeps if nothing else waits.
+//! a moment, except in turns in which the worker has nothing else to do.
+//!
+//! An upstream pool caps the length of a turn, so the pacer also watches the requests that wait for a pool.
 
 mod policy;
+mod pool_waits;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -31,6 +34,8 @@ use tracing::{info, warn};
 use world::BoxFuture;
 
 use self::policy::{Allowance, PacingPolicy, Turn};
+pub(crate) use self::pool_waits::TurnClock;
+use self::pool_waits::{PoolWaits, TICK_MAX};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// Work that has waited this long proceeds without an allowance.
@@ -47,16 +52,18 @@ pub(crate) enum PacedWork {
 }
 
 /// One per worker. It paces nothing unless [`Pacer::run`] is running.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Pacer {
     is_pacing: AtomicBool,
     /// By [`PacedWork`].
     queues: [WorkQueue; 3],
     streams: Mutex<StreamTurn>,
+    pool_waits: Mutex<PoolWaits>,
     /// Wakes the pacer's task when work begins to wait.
     demand: Notify,
 }
 
+#[derive(Debug)]
 struct WorkQueue {
     allowance: Semaphore,
     waiting: AtomicUsize,
@@ -85,9 +92,25 @@ impl Drop for Waiting<'_> {
     }
 }
 
+/// A request's wait for an upstream pool. It lasts until this is dropped.
+pub(crate) struct PoolWait<'p>(&'p Mutex<PoolWaits>);
+
+impl PoolWait<'_> {
+    /// Records that the worker, and not the upstream, has made the request wait for so long.
+    pub(crate) fn count_as_lag(&self, waited: Duration) {
+        self.0.lock().record_lag(waited);
+    }
+}
+
+impl Drop for PoolWait<'_> {
+    fn drop(&mut self) {
+        self.0.lock().end();
+    }
+}
+
 /// The current turn, for HTTP/2 connections. Each has its own queue and allowance, so a quiet one does not
 /// wait behind others.
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct StreamTurn {
     number: u64,
     allowance: usize,
@@ -155,6 +178,23 @@ impl Pacer {
         Poll::Pending
     }
 
+    /// Makes the pacer time the following turns, which may each be too short to begin pacing.
+    pub(crate) fn begin_pool_wait(&self) -> PoolWait<'_> {
+        self.pool_waits.lock().begin();
+        self.demand.notify_waiters();
+        PoolWait(&self.pool_waits)
+    }
+
+    /// Whether the worker lags, and has hardly been idle since requests began to wait for its pools.
+    pub(crate) fn is_saturated(&self) -> bool {
+        self.is_pacing() && !self.pool_waits.lock().has_spare_time()
+    }
+
+    /// Accurate while requests wait for a pool.
+    pub(crate) fn turn_clock(&self) -> TurnClock {
+        self.pool_waits.lock().clock()
+    }
+
     /// Measures turns, and hands out their allowances. Never returns. Spawn it, so that it queues behind the
     /// worker's other tasks.
     ///
@@ -171,23 +211,19 @@ impl Pacer {
             loop {
                 let turn = self.take_turn(busy_since, &recorder).await;
                 let now = Instant::now();
-                let has_backlog = self.has_backlog();
-                let has_accepted_backlog = self.has_accepted_backlog();
-                self.grant(policy.allowance(&turn, now));
+                let has_backlog = self.has_backlog() || self.has_pool_backlog(&turn);
+                let allowance = policy.allowance(&turn, now);
+                let may_start_work = self.has_accepted_backlog()
+                    || (self.is_waiting(PacedWork::Connection) && allowance.connections > 0);
+                self.grant(allowance);
                 self.is_pacing.store(policy.is_pacing(now), Ordering::Relaxed);
                 report(worker, &recorder, &turn, now);
 
-                let due = match policy.hold_until(now) {
-                    _ if !has_backlog => now + PROBE_INTERVAL,
-                    // Empty turns would use up the CPU limit, and cause the next stall.
-                    Some(hold_until) if !has_accepted_backlog => hold_until,
-                    _ => continue,
-                };
-                // Both outcomes start the next turn.
-                let _ = timeout_at(due, self.demand.notified()).await;
-
-                let woken_at = Instant::now();
-                policy.record_wake(now, due, woken_at);
+                // Further empty turns would use up the CPU limit, and cause the next stall.
+                if may_start_work || (has_backlog && !turn.is_empty()) {
+                    continue;
+                }
+                let woken_at = self.sleep(&mut policy, now).await;
                 if !has_backlog {
                     busy_since = woken_at;
                 }
@@ -202,9 +238,12 @@ impl Pacer {
         yield_now().await;
         let now = Instant::now();
 
+        let mut pool_waits = self.pool_waits.lock();
+        pool_waits.record_busy(now - begun);
         let streams = self.streams.lock();
         Turn {
-            lag: (now - begun).max(streams.longest_wait),
+            duration: now - begun,
+            longest_wait: streams.longest_wait.max(pool_waits.lag()),
             busy_for: now - busy_since,
             requests: (recorder.received_total() - received) as usize,
             waiting_rejections: self.queue(PacedWork::Rejection).waiting.load(Ordering::Relaxed),
@@ -212,8 +251,34 @@ impl Pacer {
         }
     }
 
+    /// Sleeps until work begins to wait, or the next turn is due. Returns the time of waking.
+    async fn sleep(&self, policy: &mut PacingPolicy, begun: Instant) -> Instant {
+        let has_pool_waits = !self.pool_waits.lock().is_empty();
+        // A pause before the timer is due cannot be told from idle time.
+        let is_watching = self.is_pacing() && (has_pool_waits || self.has_backlog());
+        let due = begun + if is_watching { TICK_MAX } else { PROBE_INTERVAL };
+
+        // Both outcomes start the next turn.
+        let _ = timeout_at(due, self.demand.notified()).await;
+        let now = Instant::now();
+
+        policy.record_wake(begun, due, now);
+        if has_pool_waits {
+            let mut pool_waits = self.pool_waits.lock();
+            pool_waits.record_idle(now.min(due) - begun);
+            pool_waits.record_busy(now.saturating_duration_since(due));
+        }
+        now
+    }
+
+    /// Whether work waits for an allowance.
     fn has_backlog(&self) -> bool {
         self.is_waiting(PacedWork::Connection) || self.has_accepted_backlog()
+    }
+
+    /// Whether requests wait for a pool, and the worker may be the reason.
+    fn has_pool_backlog(&self, turn: &Turn) -> bool {
+        !self.pool_waits.lock().is_empty() && !turn.is_idle()
     }
 
     /// Whether work of open connections waits.
@@ -257,10 +322,10 @@ impl Pacer {
 }
 
 fn report(worker: usize, recorder: &Recorder, turn: &Turn, now: Instant) {
-    match recorder.record_turn(turn.lag, turn.busy_for, now) {
+    match recorder.record_turn(turn.lag(), turn.busy_for, now) {
         Some(LoadChange::Overloaded) => warn!(
             worker,
-            lag_ms = turn.lag.as_millis() as u64,
+            lag_ms = turn.lag().as_millis() as u64,
             "worker is overloaded, so new connections wait or time out; add CPU or nodes"
         ),
         Some(LoadChange::Recovered) => info!(worker, "worker is no longer overloaded"),
@@ -323,10 +388,9 @@ mod tests {
         assert_eq!(accept_time_after(Duration::from_millis(150)).await, Duration::ZERO);
     }
 
-    /// Paused time advances only while all tasks sleep, so the pacer cannot be taking empty turns.
     #[tokio::test(start_paused = true)]
-    async fn a_stall_holds_connections_back_briefly_while_the_pacer_sleeps() {
-        assert_eq!(accept_time_after(Duration::from_millis(400)).await, Duration::from_millis(49));
+    async fn a_stall_delays_no_connection_of_a_worker_that_has_nothing_else_to_do() {
+        assert_eq!(accept_time_after(Duration::from_millis(400)).await, Duration::ZERO);
     }
 
     #[tokio::test(start_paused = true)]

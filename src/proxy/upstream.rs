@@ -120,6 +120,7 @@ async fn send(
     let constraints = EndpointConstraints {
         key,
         is_unrepeatable: retry_copy.body.is_none(),
+        is_from_http1: outgoing.is_from_http1,
         ..EndpointConstraints::default()
     };
 

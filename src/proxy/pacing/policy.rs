@@ -14,8 +14,11 @@ const PACE_FOR: Duration = Duration::from_secs(1);
 /// such interval.
 const SEVERE_LAG: Duration = Duration::from_millis(250);
 /// A CPU limit lets a worker run in slices, within which turns are short however much work waits. So after a
-/// stall of [`SEVERE_LAG`], only this much time without another one shows that there is CPU time to spare.
+/// stall of [`SEVERE_LAG`], only an idle turn, or this much time without another stall, shows that there is CPU
+/// time to spare.
 const HOLD_AFTER_STALL: Duration = Duration::from_millis(50);
+/// A shorter turn has had hardly any work besides its system call.
+const EMPTY_TURN_MAX: Duration = Duration::from_micros(100);
 /// The oldest stream of one HTTP/2 connection can wait for seconds, which must not lock out all new clients.
 const ACCEPT_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
@@ -31,13 +34,29 @@ const STREAMS_PER_CONNECTION_MAX: usize = 16;
 /// The measurements of one turn.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Turn {
-    /// Its duration, or the wait of the oldest HTTP/2 stream if that is longer.
-    pub lag: Duration,
+    pub duration: Duration,
+    /// Of an HTTP/2 stream for its allowance, or of a request for a pool that the worker's lag keeps full.
+    pub longest_wait: Duration,
     /// The duration of this turn, and of the consecutive earlier turns that left work waiting.
     pub busy_for: Duration,
     pub requests: usize,
     pub waiting_rejections: usize,
     pub waiting_http2_connections: usize,
+}
+
+impl Turn {
+    pub fn lag(&self) -> Duration {
+        self.duration.max(self.longest_wait)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.duration < EMPTY_TURN_MAX
+    }
+
+    /// Whether it is empty, and no request or stream waits for the worker.
+    pub fn is_idle(&self) -> bool {
+        self.lag() < EMPTY_TURN_MAX
+    }
 }
 
 /// The work that may start in one turn.
@@ -65,11 +84,6 @@ impl PacingPolicy {
         now < self.pace_until
     }
 
-    /// Until when new connections are held back after a stall, however short the turns are.
-    pub fn hold_until(&self, now: Instant) -> Option<Instant> {
-        (now < self.hold_until).then_some(self.hold_until)
-    }
-
     /// Records that the pacer's task slept from `begun` to `now`, with a timer that was set for `due`.
     pub fn record_wake(&mut self, begun: Instant, due: Instant, now: Instant) {
         if now < due + PAUSE_MIN {
@@ -87,16 +101,18 @@ impl PacingPolicy {
         if turn.busy_for >= PACE_AFTER {
             self.pace_until = now + PACE_FOR;
         }
-        if turn.lag >= SEVERE_LAG {
+        if turn.lag() >= SEVERE_LAG {
             self.hold_until = now + HOLD_AFTER_STALL;
         }
 
         // A flood that reached the connection limit would evict the idle connections of other clients.
         let is_flooded = turn.waiting_rejections > self.connections_max / 2;
+        // An idle turn does not end the hold for later turns, which the new connection may fill.
+        let is_held = now < self.hold_until && !turn.is_idle();
         let handshakes = 1 + turn.requests / REQUESTS_PER_CONNECTION;
-        let connections = if now < self.hold_until || is_flooded {
+        let connections = if is_held || is_flooded {
             // The effect of one more connection shows only after the lag, and it may bring 100 streams.
-            usize::from(now >= self.connection_allowed_at + turn.lag.clamp(SEVERE_LAG, ACCEPT_INTERVAL_MAX))
+            usize::from(now >= self.connection_allowed_at + turn.lag().clamp(SEVERE_LAG, ACCEPT_INTERVAL_MAX))
         } else {
             handshakes
         };
@@ -133,32 +149,40 @@ mod tests {
         assert_eq!(connections(Turn { requests: 640, ..Turn::default() }), 1_100);
     }
 
-    #[test]
-    fn short_turns_between_stalls_allow_one_connection_per_slice() {
+    /// The connections that each slice of a CPU limit allows. A slice is a number of turns of this duration,
+    /// one per millisecond, after a pause of 300 ms.
+    fn connections_by_slice<const N: usize>(duration: Duration, slices: [usize; N]) -> [usize; N] {
         let mut now = Instant::now();
         let mut policy = PacingPolicy::new(1_000, now);
-        let mut slice = |policy: &mut PacingPolicy, turns: u64| -> usize {
+        slices.map(|turns| {
             let begun = now;
             now += Duration::from_millis(300);
             policy.record_wake(begun, begun + HOLD_AFTER_STALL, now);
 
             let turn = |_| {
                 now += Duration::from_millis(1);
-                policy.allowance(&Turn::default(), now).connections
+                policy.allowance(&Turn { duration, ..Turn::default() }, now).connections
             };
             (0..turns).map(turn).sum()
-        };
+        })
+    }
 
-        assert_eq!([slice(&mut policy, 10), slice(&mut policy, 10)], [1, 1]);
+    #[test]
+    fn short_turns_between_stalls_allow_one_connection_per_slice() {
         // A worker that runs for longer has CPU time to spare.
-        assert_eq!(slice(&mut policy, 59), 1 + 10);
+        assert_eq!(connections_by_slice(Duration::from_millis(1), [10, 10, 59]), [1, 1, 1 + 10]);
+    }
+
+    #[test]
+    fn each_idle_turn_between_stalls_allows_a_connection() {
+        assert_eq!(connections_by_slice(Duration::from_micros(10), [10, 10]), [10, 10]);
     }
 
     #[test]
     fn severe_lag_or_a_flood_slows_new_connections_without_stopping_them() {
-        assert_eq!(connections(Turn { lag: SEVERE_LAG, requests: 640, ..Turn::default() }), 4);
-        assert_eq!(connections(Turn { lag: 2 * SEVERE_LAG, ..Turn::default() }), 2);
-        assert_eq!(connections(Turn { lag: 20 * SEVERE_LAG, ..Turn::default() }), 1);
+        assert_eq!(connections(Turn { duration: SEVERE_LAG, requests: 640, ..Turn::default() }), 4);
+        assert_eq!(connections(Turn { longest_wait: 2 * SEVERE_LAG, ..Turn::default() }), 2);
+        assert_eq!(connections(Turn { longest_wait: 20 * SEVERE_LAG, ..Turn::default() }), 1);
         assert_eq!(connections(Turn { waiting_rejections: 501, ..Turn::default() }), 4);
     }
 }

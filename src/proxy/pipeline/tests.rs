@@ -41,6 +41,7 @@ use world::{BootNs, BoxFuture, Listener, Net, Share, Stream, World};
 use super::Gateway;
 use crate::client::connection::{Accepted, PortSettings};
 use crate::client::handler::Handlers;
+use crate::pacing::Pacer;
 use crate::steps::StepServices;
 use crate::upstream::endpoints::AllEndpoints;
 use crate::upstream::forward_auth::CachingForwardAuth;
@@ -291,6 +292,8 @@ fn gateway(net: Arc<dyn Net>, rule: Arc<RouteRule>, telemetry: &Telemetry) -> Ar
     let tokens = Authenticator::without_keyring(10);
     let tenants = Arc::new(TenantCache::new(views.clone()));
     let pool = Pool::new(world.clone(), "/keys".into(), AllEndpoints::default());
+    let pacer = Arc::<Pacer>::default();
+    pool.pace_with(pacer.clone());
     let recorder = telemetry.recorder();
 
     Arc::new(Gateway {
@@ -320,7 +323,7 @@ fn gateway(net: Arc<dyn Net>, rule: Arc<RouteRule>, telemetry: &Telemetry) -> Ar
         pool,
         compressors: Default::default(),
         detached: Arc::default(),
-        pacer: Arc::default(),
+        pacer,
         large_buffers: Default::default(),
         upload_windows: Default::default(),
         metered_bodies: Default::default(),

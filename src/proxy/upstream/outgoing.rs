@@ -12,7 +12,7 @@ use config::meter::Api;
 use config::upstream::{Balance, HashBy, Protocol, Upstream};
 use http::header::{self, HeaderMap, HeaderValue};
 use http::request::Parts;
-use http::{Method, Request};
+use http::{Method, Request, Version};
 use http_body::Body;
 use message::body::ClientBody;
 use message::deadline::{self, Deadline};
@@ -57,6 +57,8 @@ pub struct Outgoing {
     pub(super) arrival: Arrival,
     /// The scheme of the client's request, as in `X-Forwarded-Proto`.
     pub(super) client_scheme: Scheme,
+    /// Whether it is a client's own request, and arrived over HTTP/1.
+    pub(super) is_from_http1: bool,
     pub(super) upgrade: Option<Box<Upgrade>>,
     /// Whether the client sent `TE: trailers`.
     pub(super) takes_trailers: bool,
@@ -97,6 +99,7 @@ impl Outgoing {
         let identity = admitted.identity().cloned();
         let owner = admitted.owner();
         let client_scheme = admitted.received().scheme();
+        let is_from_http1 = admitted.received().version() != Version::HTTP_2;
         let approved_edits = admitted.approved_edits().cloned().map(Box::new);
         let session_token = admitted.session_token().map(str::to_owned);
         let forwards_credential =
@@ -208,6 +211,7 @@ impl Outgoing {
             client,
             arrival,
             client_scheme,
+            is_from_http1,
             upgrade,
             takes_trailers,
             interim,
@@ -351,6 +355,7 @@ impl Outgoing {
             timeout: None,
             client: ClientTerms::default(),
             client_scheme: arrival.caller.scheme,
+            is_from_http1: false,
             arrival,
             upgrade: None,
             takes_trailers: false,

@@ -8,6 +8,7 @@ mod idle;
 mod limits;
 mod long_lived;
 mod maintenance;
+mod permit_queue;
 mod pooled;
 mod transport;
 
@@ -35,11 +36,13 @@ use world::{BootNs, World};
 use self::http2::Http2Connections;
 use self::idle::Idle;
 use self::long_lived::{LongLivedLimit, WorkerLimit};
+use self::permit_queue::PermitQueue;
 pub(super) use self::pooled::PooledConnection;
 pub(super) use self::transport::SendError;
 use self::transport::{Acquired, Http1Connection, Transport};
 use super::credential::CredentialCache;
 use super::endpoints::{Address, AllEndpoints, EndpointConstraints, Endpoints};
+use crate::pacing::Pacer;
 
 /// The connections of one worker thread, by upstream. It is created and used on that thread.
 #[derive(Debug)]
@@ -57,6 +60,8 @@ pub struct Pool {
     large_reads: OnceLock<FairSemaphore<Owner>>,
     /// For the windows of HTTP/2 responses. Unset: the pool gets a budget of its own.
     window_budget: OnceLock<WindowBudget<Owner>>,
+    /// Unset: the worker never lags.
+    pacer: OnceLock<Arc<Pacer>>,
 }
 
 /// One group per upstream definition in use, the newest last. There are several during a canary rollout.
@@ -116,6 +121,7 @@ struct Group {
     is_used: AtomicBool,
     /// One permit per request in flight, except those that count against `long_lived`.
     permits: FairSemaphore<Owner>,
+    queue: Arc<PermitQueue>,
     long_lived: LongLivedLimit,
     /// Shared by all groups of the worker.
     large_reads: Option<FairSemaphore<Owner>>,
@@ -137,8 +143,8 @@ impl Group {
         let profile = if strict.is_some() { Profile::Transparent } else { Profile::Strict };
         let own_limit = profile.connections_max(&upstream);
         let connections_max = own_limit.map_or_else(|| pool.connections_max(), |limit| limit as usize);
-        let permits = match &strict {
-            Some(strict) if own_limit.is_some() => strict.permits.clone(),
+        let (permits, queue) = match &strict {
+            Some(strict) if own_limit.is_some() => (strict.permits.clone(), strict.queue.clone()),
             _ => limits::permits(&upstream, connections_max),
         };
         let long_lived = match &strict {
@@ -173,6 +179,7 @@ impl Group {
             last_used: Mutex::new(Instant::now()),
             is_used: AtomicBool::new(true),
             permits,
+            queue,
             idle: Mutex::default(),
             survives_streams: AtomicBool::new(false),
         }
@@ -265,6 +272,7 @@ impl Pool {
             certificates: OnceLock::new(),
             large_reads: OnceLock::new(),
             window_budget: OnceLock::new(),
+            pacer: OnceLock::new(),
             endpoints,
             requests: Groups::default(),
             transparent: Groups::default(),
@@ -287,6 +295,16 @@ impl Pool {
     /// Lets the windows of HTTP/2 responses grow within the node's budget. Call it before the first request.
     pub fn share_window_budget(&self, budget: WindowBudget<Owner>) {
         self.window_budget.get_or_init(|| budget);
+    }
+
+    /// Lets requests wait longer while the lag of this pacer's worker keeps the pool full. Call it before the
+    /// first request.
+    pub fn pace_with(&self, pacer: Arc<Pacer>) {
+        self.pacer.get_or_init(|| pacer);
+    }
+
+    fn pacer(&self) -> &Pacer {
+        self.pacer.get_or_init(Arc::default)
     }
 
     /// An idle connection to the next endpoint, if there is one. Never waits.
@@ -322,7 +340,7 @@ impl Pool {
     ) -> Result<Box<PooledConnection>, Rejection> {
         let group = self.group(upstream, traffic);
         group.endpoints.require_any()?;
-        let permit = group.permit(owner).await?;
+        let permit = group.permit(owner, constraints, self.pacer()).await?;
 
         let mut constraints = constraints.clone();
         let mut why = "no endpoint available".to_owned();

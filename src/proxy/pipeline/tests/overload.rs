@@ -35,6 +35,28 @@ async fn a_repeated_rejection_waits_for_its_turn_while_other_requests_are_served
 }
 
 #[tokio::test(start_paused = true)]
+async fn requests_that_a_lagging_worker_has_no_upstream_connection_for_wait_and_can_be_abandoned() {
+    // given a lagging worker, and three times the requests that its pool and the pool's queue hold
+    let first = Client::connect(|_, _| UpstreamAction::RespondAfter(Duration::from_millis(200), OK)).await;
+    first.gateway.pacer.grant_each(0);
+    let mut clients = Vec::new();
+    for _ in 0..30 {
+        let mut client = first.another().await;
+        client.send(GET).await;
+        clients.push(client);
+    }
+    sleep(Duration::from_millis(1)).await;
+
+    // when ten clients give up, then the others are served, and the upstream receives only their requests
+    clients.truncate(20);
+    for client in &mut clients {
+        assert!(client.read_response().await.0.starts_with("http/1.1 200"));
+    }
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(first.seen().len(), 20);
+}
+
+#[tokio::test(start_paused = true)]
 async fn rejections_do_not_block_the_connection_of_a_load_balancer() {
     let mut balancer =
         Client::connect_at(|_, _| UpstreamAction::Respond(OK), rule(80), behind_a_proxy()).await;

@@ -28,6 +28,8 @@ pub struct EndpointConstraints {
     /// The request cannot be retried if its connection turns out to be closed, so it needs a new or very
     /// recently used one.
     pub is_unrepeatable: bool,
+    /// The request is the only one of an HTTP/1 client connection, so it may wait for a lagging worker.
+    pub is_from_http1: bool,
 }
 
 impl EndpointConstraints {

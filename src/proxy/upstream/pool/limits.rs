@@ -3,28 +3,36 @@
 //! Transparent routes have their own limit, so that their long polls leave the connections of strict routes
 //! free. If the upstream sets `connections_max` itself, both profiles share that.
 
+use std::sync::Arc;
+
 use config::profile::Profile;
 use config::upstream::{Protocol, Upstream};
-use gateway_io::fair_semaphore::{FairSemaphore, Permit, QueueFull};
+use gateway_io::fair_semaphore::{FairSemaphore, Permit};
 use message::rejection::{Rejection, UpstreamLimit};
-use tokio::time::timeout;
 use world::capacity::Owner;
 use world::client_address::ClientAddress;
 
+use super::permit_queue::{PermitQueue, WaitError, WaitTerms};
 use super::{Group, Pool};
+use crate::pacing::Pacer;
+use crate::upstream::endpoints::EndpointConstraints;
 
 /// The length of the wait queue, per unit of `connections_max`.
 pub(super) const WAITERS_PER_CONNECTION: usize = 4;
 /// For a worker without a limit on open files.
 const WORKER_SOCKETS_MAX: u64 = 1 << 20;
 
-/// One permit for each request that so many connections can carry.
-pub(super) fn permits(upstream: &Upstream, connections_max: usize) -> FairSemaphore<Owner> {
+/// One permit for each request that so many connections can carry, and the queue for them.
+pub(super) fn permits(
+    upstream: &Upstream,
+    connections_max: usize,
+) -> (FairSemaphore<Owner>, Arc<PermitQueue>) {
     let in_flight_max = match upstream.protocol {
         Protocol::Http1 => connections_max,
         Protocol::Http2 => connections_max * upstream.streams_max as usize,
     };
-    FairSemaphore::new(in_flight_max, WAITERS_PER_CONNECTION * upstream.connections_max as usize)
+    let waiters_max = WAITERS_PER_CONNECTION * upstream.connections_max as usize;
+    (FairSemaphore::new(in_flight_max, waiters_max), Arc::new(PermitQueue::new(in_flight_max)))
 }
 
 impl Pool {
@@ -88,8 +96,13 @@ impl Group {
         }
     }
 
-    /// Waits at most `connect_timeout` for a permit.
-    pub(super) async fn permit(&self, owner: &Owner) -> Result<Permit<Owner>, Rejection> {
+    /// Waits at most `connect_timeout` for a permit, unless the worker's lag is the reason for the wait.
+    pub(super) async fn permit(
+        &self,
+        owner: &Owner,
+        constraints: &EndpointConstraints,
+        pacer: &Pacer,
+    ) -> Result<Permit<Owner>, Rejection> {
         if let Some(permit) = self.try_permit(owner) {
             return Ok(permit);
         }
@@ -98,10 +111,12 @@ impl Group {
             return Err(full("the caller holds too many upstream connections"));
         }
 
-        match timeout(self.profile.connect_timeout(&self.upstream), self.permits.acquire(owner)).await {
-            Ok(Ok(permit)) => Ok(permit),
-            Ok(Err(QueueFull)) => Err(full("too many requests waiting for an upstream connection")),
-            Err(_) => Err(full("no upstream connection became free in time")),
-        }
+        let timeout = self.profile.connect_timeout(&self.upstream);
+        let terms = WaitTerms { owner, timeout, may_use_backlog: constraints.is_from_http1 };
+        self.queue.wait(&self.permits, pacer, terms).await.map_err(|error| match error {
+            WaitError::QueueFull => full("too many requests waiting for an upstream connection"),
+            WaitError::TimedOut => full("no upstream connection became free in time"),
+            WaitError::WorkerOverloaded => full("the worker is overloaded; add CPU or nodes"),
+        })
     }
 }

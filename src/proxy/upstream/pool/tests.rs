@@ -1,6 +1,7 @@
 //! The pool with endpoints that respond, hang and recover, under paused time.
 
 mod endpoint_sets;
+mod lagging_worker;
 mod profiles;
 
 use std::collections::BTreeSet;

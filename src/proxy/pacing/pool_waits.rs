@@ -1,0 +1,121 @@
+//! Whether the worker is the reason that requests wait for its upstream pools, and how long they wait. Pure.
+//!
+//! A pool caps the requests in progress, and with them the length of a turn. On a worker with thousands of busy
+//! connections, the lag therefore shows in the pool's queue. A slow upstream fills that queue too, but
+//! leaves the worker idle, or lets many turns pass without a response.
+
+use std::time::Duration;
+
+/// The most that one turn or pause adds to the [`TurnClock`].
+pub(super) const TICK_MAX: Duration = Duration::from_millis(10);
+/// The balance of idle time from which the worker has CPU time to spare, and the highest balance.
+const SPARE_FROM: Duration = Duration::from_millis(80);
+const SPARE_MAX: Duration = Duration::from_millis(100);
+/// Busy time is divided by this, so the balance grows while the worker is idle for over a fifth of the time.
+const BUSY_PER_IDLE: u32 = 4;
+/// How long the longest wait counts as lag, on the [`TurnClock`]. Not every turn ends a wait.
+const PEAK_KEPT_FOR: Duration = Duration::from_millis(40);
+
+/// Measures the time in which the worker could have read a response. An idle second adds a second, but a
+/// turn or a pause of a second adds only 10 ms.
+pub(crate) type TurnClock = Duration;
+
+#[derive(Debug, Default)]
+pub(super) struct PoolWaits {
+    waiting: usize,
+    clock: TurnClock,
+    /// Idle time minus a part of the busy time, since requests began to wait.
+    spare: Duration,
+    peak: Duration,
+    peak_at: TurnClock,
+}
+
+impl PoolWaits {
+    pub fn begin(&mut self) {
+        self.waiting += 1;
+    }
+
+    pub fn end(&mut self) {
+        self.waiting -= 1;
+        if self.waiting == 0 {
+            *self = Self { clock: self.clock, ..Self::default() };
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.waiting == 0
+    }
+
+    pub fn clock(&self) -> TurnClock {
+        self.clock
+    }
+
+    pub fn has_spare_time(&self) -> bool {
+        self.spare >= SPARE_FROM
+    }
+
+    pub fn record_idle(&mut self, duration: Duration) {
+        if self.is_empty() {
+            return;
+        }
+        self.clock += duration;
+        self.spare = (self.spare + duration).min(SPARE_MAX);
+    }
+
+    /// Records a turn, or a pause of the process.
+    pub fn record_busy(&mut self, duration: Duration) {
+        self.clock += duration.min(TICK_MAX);
+        self.spare = self.spare.saturating_sub(duration / BUSY_PER_IDLE);
+    }
+
+    /// Records a completed wait that the worker has caused.
+    pub fn record_lag(&mut self, waited: Duration) {
+        if waited >= self.lag() {
+            self.peak = waited;
+            self.peak_at = self.clock;
+        }
+    }
+
+    /// The longest recent wait that the worker has caused.
+    pub fn lag(&self) -> Duration {
+        if self.clock < self.peak_at + PEAK_KEPT_FOR { self.peak } else { Duration::ZERO }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn has_spare_time(busy_ms: u64, idle_ms: u64) -> bool {
+        let mut waits = PoolWaits::default();
+        waits.begin();
+        for _ in 0..100 {
+            waits.record_busy(Duration::from_millis(busy_ms));
+            waits.record_idle(Duration::from_millis(idle_ms));
+        }
+        waits.has_spare_time()
+    }
+
+    #[test]
+    fn long_turns_with_idle_time_between_them_are_no_shortage_of_cpu_time() {
+        assert!(has_spare_time(15, 35));
+        assert!(has_spare_time(70, 30));
+        assert!(!has_spare_time(90, 10));
+    }
+
+    #[test]
+    fn a_wait_counts_as_lag_for_a_few_turns_however_long_they_are() {
+        let second = Duration::from_secs(1);
+        let mut waits = PoolWaits::default();
+        waits.begin();
+        waits.record_lag(second);
+        waits.record_lag(second / 2);
+
+        let lags = [(); 4].map(|()| {
+            waits.record_busy(second);
+            waits.lag()
+        });
+
+        assert_eq!(lags, [second, second, second, Duration::ZERO]);
+    }
+}
