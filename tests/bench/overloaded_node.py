@@ -1,9 +1,11 @@
-"""What one worker with a tenth of a core still serves under overload, beside nginx with the same.
+"""What one worker with a fraction of a core still serves under overload, beside nginx with the same.
 
     python3 tests/bench/overloaded_node.py --binary target/release/quorumgate
+    python3 tests/bench/overloaded_node.py --binary target/release/quorumgate --rows http1 --cores 0.1 0.5 --runs 5 --without-nginx
 
-Each cell has a new process, whose capacity is measured first. It takes about four minutes, and needs nginx and 16,000 open files.
-The exit code is 1 if quorumgate serves less than 70 % of its capacity, or less than 90 % of a quiet tenant's requests.
+Each cell has a new process, whose capacity is measured first. Each command takes about four minutes, and needs nginx, cc and 16,000 open files.
+The exit code is 1 if in any run quorumgate serves less than 80 % of its capacity, or less than 90 % of a quiet tenant's requests.
+It is also 1 if the clients could not offer twice the capacity.
 """
 
 import argparse
@@ -12,6 +14,8 @@ import collections
 import concurrent.futures
 import contextlib
 import dataclasses
+import itertools
+import math
 import multiprocessing
 import os
 import pathlib
@@ -27,14 +31,17 @@ from collections.abc import Iterator
 sys.path.insert(0, str(pathlib.Path(__file__).parent.parent / "third_party"))
 import workloads
 from gateway import Gateway
-from impatient_clients import HTTP2_REQUEST, Http1, Http2, Pool, Request
+from impatient_clients import HTTP2_REQUEST, IN_FLIGHT_MAX, TIMEOUT_S, Http1, Http2, Pool, Request
 
 from cluster import free_ports, token, until
 
 CAPACITY_S = 4
+CAPACITY_IN_FLIGHT = 32
 LOAD_S = 14
 # Queues fill during the first seconds, and empty during the last ones.
 COUNTED_FROM_S, COUNTED_UNTIL_S = 5, 12
+# A run counts only if the clients have offered this multiple of the capacity.
+OFFERED_MIN = 1.9
 QUIET_RATE = 4
 QUIET_CONNECTIONS = 8
 # A rejection is cheaper than a proxied request, so twice the capacity might be no overload.
@@ -61,6 +68,17 @@ class Proxy:
     pid: int
     http: int
     https: int
+
+
+@dataclasses.dataclass
+class Cell:
+    # What was served, and of what.
+    fraction: float
+    details: str
+    is_valid: bool = True
+
+    def __str__(self) -> str:
+        return f"{100 * self.fraction:.0f} % {self.details}{'' if self.is_valid else ', which is too little'}"
 
 
 def get(path: bytes, authorization: bytes = b"") -> bytes:
@@ -152,21 +170,52 @@ def served(requests: list[Request]) -> int:
 
 
 def capacity_of(pool: Pool) -> float:
-    """Requests per second, with 32 in flight."""
-    pool.offer(1e6, 1, in_flight_max=32)
-    return served(pool.offer(1e6, CAPACITY_S, in_flight_max=32)) / CAPACITY_S
+    """Requests per second."""
+    pool.offer(1e6, 1, in_flight_max=CAPACITY_IN_FLIGHT)
+    return served(pool.offer(1e6, CAPACITY_S, in_flight_max=CAPACITY_IN_FLIGHT)) / CAPACITY_S
 
 
-def goodput(pool: Pool) -> tuple[float, str]:
-    with contextlib.closing(pool):
+def goodput(capacity: float, sent_count: int, served_count: int) -> Cell:
+    possible = capacity * (COUNTED_UNTIL_S - COUNTED_FROM_S)
+    offered = sent_count / possible
+    return Cell(served_count / possible, f"of {capacity:.0f}/s, offered {offered:.1f} times that", offered >= OFFERED_MIN)
+
+
+def http2_goodput(proxy: Proxy) -> Cell:
+    with contextlib.closing(Pool(proxy.https, Http2, HTTP2_REQUEST)) as pool:
         capacity = capacity_of(pool)
         requests = pool.offer(2 * capacity, LOAD_S)
     counted = [request for request in requests if COUNTED_FROM_S <= request.sent_s < COUNTED_UNTIL_S]
-    possible = capacity * (COUNTED_UNTIL_S - COUNTED_FROM_S)
-    return served(counted) / possible, f"of {capacity:.0f}/s, offered {len(counted) / possible:.1f} times that"
+    return goodput(capacity, len(counted), served(counted))
 
 
-def quiet_tenant(proxy: Proxy, head: bytes, rejection: int) -> tuple[float, str]:
+def build_clients(folder: pathlib.Path) -> pathlib.Path:
+    program = folder / "impatient_clients"
+    subprocess.run(["cc", "-O2", "-Wall", "-o", program, pathlib.Path(__file__).with_name("impatient_clients.c")], check=True)
+    return program
+
+
+def run_clients(program: pathlib.Path, arguments: list[float], processes: int = 1) -> tuple[int, int]:
+    """The requests that all processes have sent in the counted interval, and those that were served."""
+    command = [program, *map(str, arguments)]
+    with concurrent.futures.ThreadPoolExecutor(processes) as threads:
+        counts = [output.split() for output in threads.map(subprocess.check_output, [command] * processes)]
+    return sum(int(count[0]) for count in counts), sum(int(count[1]) for count in counts)
+
+
+def http1_goodput(proxy: Proxy, clients: pathlib.Path) -> Cell:
+    # The first second is a warm-up, and the last responses arrive within two periods of the CPU limit.
+    end_s = 1 + CAPACITY_S
+    _, served_count = run_clients(clients, [proxy.http, 1e6, end_s + 2 * PERIOD_S, CAPACITY_IN_FLIGHT, 1, end_s])
+    capacity = served_count / CAPACITY_S
+
+    # Each request may hold a socket until it times out, and one process can open only so many.
+    processes = math.ceil(2 * capacity * TIMEOUT_S / IN_FLIGHT_MAX)
+    arguments = [proxy.http, 2 * capacity / processes, LOAD_S, IN_FLIGHT_MAX, COUNTED_FROM_S, COUNTED_UNTIL_S]
+    return goodput(capacity, *run_clients(clients, arguments, processes))
+
+
+def quiet_tenant(proxy: Proxy, head: bytes, rejection: int) -> Cell:
     with contextlib.closing(Pool(proxy.http, Http1, get(b"/"))) as plain:
         capacity = capacity_of(plain)
 
@@ -186,23 +235,23 @@ def quiet_tenant(proxy: Proxy, head: bytes, rejection: int) -> tuple[float, str]
     if not statuses[rejection]:
         raise RuntimeError(f"the flood got no {rejection}: {statuses}")
     flood_text = f"{statuses.total() / LOAD_S:.0f}/s, of which {100 * statuses[0] / statuses.total():.0f} % got no response"
-    return served(requests) / len(requests), f"of {len(requests)} requests, beside {flood_text}"
+    return Cell(served(requests) / len(requests), f"of {len(requests)} requests, beside {flood_text}")
 
 
-def measure(row: str, server: contextlib.AbstractContextManager[Proxy], cores: float) -> tuple[float, str]:
-    """The fraction that was served, and of what."""
+def measure(row: str, server: contextlib.AbstractContextManager[Proxy], cores: float, clients: pathlib.Path) -> Cell:
     with server as proxy, cpu_limit(proxy.pid, cores):
         if row == "http1":
-            return goodput(Pool(proxy.http, Http1, get(b"/")))
+            return http1_goodput(proxy, clients)
         if row == "http2-tls":
-            return goodput(Pool(proxy.https, Http2, HTTP2_REQUEST))
+            return http2_goodput(proxy)
         return quiet_tenant(proxy, *FLOODS[row])
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--binary", type=pathlib.Path, required=True)
-    parser.add_argument("--cores", type=float, default=0.1, help="the CPU limit of each proxy")
+    parser.add_argument("--cores", type=float, nargs="+", default=[0.1], help="the CPU limits of each proxy")
+    parser.add_argument("--runs", type=int, default=1, help="how often each row is measured")
     parser.add_argument("--rows", nargs="+", choices=ROWS, default=ROWS)
     parser.add_argument("--without-nginx", action="store_true")
     options = parser.parse_args()
@@ -215,20 +264,20 @@ def main() -> int:
     with tempfile.TemporaryDirectory() as root, workloads.nginx(pathlib.Path(root, "upstream"), f"listen 127.0.0.1:{upstream} backlog=4096;"):
         subprocess.run([binary, "pki", "localhost"], cwd=root, check=True, capture_output=True)
         certificate = "".join(pathlib.Path(root, "pki", name).read_text() for name in ("localhost.pem", "localhost.key"))
-        print("| load | quorumgate | nginx |\n|---|---|---|")
-        for row in options.rows:
-            folder = pathlib.Path(root, row)
+        clients = build_clients(pathlib.Path(root))
+        print("| load | cores | quorumgate | nginx |\n|---|---|---|---|")
+        for row, cores, run in itertools.product(options.rows, options.cores, range(options.runs)):
+            folder = pathlib.Path(root, f"{row}-{cores}-{run}")
             folder.mkdir()
             (folder / "both.pem").write_text(certificate)
 
-            fraction, details = measure(row, quorumgate(binary, folder, upstream), options.cores)
-            has_failed |= fraction < (0.9 if row in FLOODS else 0.7)
-            cells = [f"{100 * fraction:.0f} % {details}", "-"]
+            ours = measure(row, quorumgate(binary, folder, upstream), cores, clients)
+            has_failed |= not ours.is_valid or ours.fraction < (0.9 if row in FLOODS else 0.8)
+            theirs = None
             # Open-source nginx does not verify JWTs.
             if not options.without_nginx and row != "bad-jwts":
-                fraction, details = measure(row, nginx(folder, upstream), options.cores)
-                cells[1] = f"{100 * fraction:.0f} % {details}"
-            print(f"| {row} | {' | '.join(cells)} |", flush=True)
+                theirs = measure(row, nginx(folder, upstream), cores, clients)
+            print(f"| {row} | {cores} | {ours} | {theirs or '-'} |", flush=True)
     return int(has_failed)
 
 
