@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use gateway_io::fair_semaphore::{FairSemaphore, Permit, QueueFull};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use world::capacity::Owner;
 
 use crate::pacing::{Pacer, TurnClock};
@@ -19,8 +20,6 @@ use crate::pacing::{Pacer, TurnClock};
 /// The upstream is slow if its permits take longer than this to change hands once. That is eight long turns,
 /// of which a request to an idle upstream needs two or three.
 const ROUND_MAX: TurnClock = Duration::from_millis(80);
-/// How often a request that is past its timeout checks whether the worker is still the bottleneck.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest wait for a lagging worker.
 pub(super) const BACKLOG_WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long the front of the backlog waits if the queue is full.
@@ -33,10 +32,16 @@ pub(super) enum WaitError {
     WorkerOverloaded,
 }
 
+impl From<QueueFull> for WaitError {
+    fn from(_: QueueFull) -> Self {
+        Self::QueueFull
+    }
+}
+
 /// How one request may wait.
 pub(super) struct WaitTerms<'a> {
     pub owner: &'a Owner,
-    /// Applies unless the request waits for a lagging worker.
+    /// With `may_use_backlog`, it restarts whenever the worker is found to be the bottleneck.
     pub timeout: Duration,
     pub may_use_backlog: bool,
 }
@@ -48,6 +53,9 @@ pub(super) struct PermitQueue {
     /// The places that requests from the backlog may have in the semaphore's queue. Waiting for one of them is
     /// the backlog.
     places: FairSemaphore<Owner>,
+    /// Rejects the whole backlog. Its requests have no timer for their common timeout, because waking each of
+    /// them to restart it would cost as much as serving them.
+    backlog_timeout: Notify,
     turnover: Mutex<Turnover>,
 }
 
@@ -58,6 +66,8 @@ struct Turnover {
     round_begun: TurnClock,
     handovers: usize,
     was_last_round_slow: bool,
+    /// When the worker was last found to be the bottleneck.
+    worker_bottleneck_at: Option<Instant>,
 }
 
 impl Turnover {
@@ -99,7 +109,7 @@ impl PermitQueue {
     pub fn new(permits_max: usize) -> Self {
         // The limit on client connections bounds the backlog.
         let places = FairSemaphore::new(permits_max, usize::MAX);
-        Self { permits_max, places, turnover: Mutex::default() }
+        Self { permits_max, places, backlog_timeout: Notify::new(), turnover: Mutex::default() }
     }
 
     /// Waits for one of `permits`. If the worker is the bottleneck, the wait counts as its lag.
@@ -112,37 +122,76 @@ impl PermitQueue {
         let begun = Instant::now();
         let pool_wait = pacer.begin_pool_wait();
         let _waiting = Waiting::new(&self.turnover, pacer.turn_clock());
-        let waits_for_worker = || terms.may_use_backlog && self.is_worker_bottleneck(pacer);
 
-        let mut acquire = pin!(async {
-            let _place =
-                if waits_for_worker() { Some(self.places.acquire(terms.owner).await?) } else { None };
-            loop {
-                match permits.acquire(terms.owner).await {
-                    Err(QueueFull) if waits_for_worker() => sleep(QUEUE_FULL_DELAY).await,
-                    result => return result,
-                }
-            }
-        });
-        let mut interval = terms.timeout;
-        let permit = loop {
-            match timeout(interval, acquire.as_mut()).await {
-                Ok(Ok(permit)) => break permit,
-                Ok(Err(QueueFull)) => return Err(WaitError::QueueFull),
-                Err(_) if !waits_for_worker() => return Err(WaitError::TimedOut),
-                Err(_) if begun.elapsed() >= BACKLOG_WAIT_MAX => return Err(WaitError::WorkerOverloaded),
-                Err(_) => interval = RECHECK_INTERVAL,
-            }
+        let permit = if terms.may_use_backlog {
+            self.wait_for_worker(permits, pacer, &terms, begun).await?
+        } else {
+            let acquire = timeout_at(begun + terms.timeout, permits.acquire(terms.owner));
+            acquire.await.map_err(|_| WaitError::TimedOut)??
         };
 
-        if self.is_worker_bottleneck(pacer) {
+        if self.check_worker_bottleneck(pacer) {
             pool_wait.count_as_lag(begun.elapsed());
         }
         self.turnover.lock().record_handover(self.permits_max, pacer.turn_clock());
         Ok(permit)
     }
 
-    fn is_worker_bottleneck(&self, pacer: &Pacer) -> bool {
-        pacer.is_saturated() && !self.turnover.lock().is_slow(pacer.turn_clock())
+    /// Waits in the backlog if the worker is the bottleneck, and then in the queue.
+    async fn wait_for_worker(
+        &self,
+        permits: &FairSemaphore<Owner>,
+        pacer: &Pacer,
+        terms: &WaitTerms<'_>,
+        begun: Instant,
+    ) -> Result<Permit<Owner>, WaitError> {
+        let overloaded_at = begun + BACKLOG_WAIT_MAX.max(terms.timeout);
+        let mut place = None;
+        if self.check_worker_bottleneck(pacer) {
+            place = tokio::select! {
+                biased;
+                place = self.places.acquire(terms.owner) => Some(place?),
+                () = self.backlog_timeout.notified() => return Err(WaitError::TimedOut),
+                () = sleep_until(overloaded_at) => return Err(WaitError::WorkerOverloaded),
+            };
+        }
+
+        let mut acquire = pin!(async {
+            loop {
+                match permits.acquire(terms.owner).await {
+                    Err(QueueFull) if self.check_worker_bottleneck(pacer) => sleep(QUEUE_FULL_DELAY).await,
+                    result => return result,
+                }
+            }
+        });
+        let deadline =
+            || self.turnover.lock().worker_bottleneck_at.map_or(begun, |at| at.max(begun)) + terms.timeout;
+        loop {
+            if let Ok(result) = timeout_at(deadline().min(overloaded_at), acquire.as_mut()).await {
+                return Ok(result?);
+            }
+
+            self.check_worker_bottleneck(pacer);
+            let now = Instant::now();
+            if now >= deadline() {
+                if place.is_some() {
+                    self.backlog_timeout.notify_waiters();
+                }
+                return Err(WaitError::TimedOut);
+            }
+            if now >= overloaded_at {
+                return Err(WaitError::WorkerOverloaded);
+            }
+        }
+    }
+
+    /// Returns whether the worker is the bottleneck. If so, it restarts the timeout of HTTP/1.1 requests.
+    fn check_worker_bottleneck(&self, pacer: &Pacer) -> bool {
+        let mut turnover = self.turnover.lock();
+        let is_bottleneck = pacer.is_saturated() && !turnover.is_slow(pacer.turn_clock());
+        if is_bottleneck {
+            turnover.worker_bottleneck_at = Some(Instant::now());
+        }
+        is_bottleneck
     }
 }
