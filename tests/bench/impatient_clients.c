@@ -22,7 +22,7 @@
 // The most requests that start between two polls.
 #define BATCH_MAX 200
 // The kernel's search for a free port is slow once an address has used half of them.
-#define SOURCE_ADDRESSES 8
+#define SOURCE_ADDRESSES 32
 
 static const char REQUEST[] = "GET / HTTP/1.1\r\nhost: localhost\r\n\r\n";
 static const char LENGTH_HEADER[] = "\r\ncontent-length:";
