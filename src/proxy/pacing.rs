@@ -14,11 +14,13 @@
 //! lag, because an idle process can be paused. After a long pause, the pacer holds new connections back for
 //! a moment, except in turns in which the worker has nothing else to do.
 //!
-//! An upstream pool caps the length of a turn, so the pacer also watches the requests that wait for a pool.
+//! Allowances and upstream pools cap the length of a turn, so the time that requests wait for them counts as
+//! lag too.
 
 mod policy;
-mod pool_waits;
+mod request_waits;
 
+use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
@@ -34,18 +36,23 @@ use tracing::{info, warn};
 use world::BoxFuture;
 
 use self::policy::{Allowance, PacingPolicy, Turn};
-pub(crate) use self::pool_waits::TurnClock;
-use self::pool_waits::{PoolWaits, TICK_MAX};
+pub(crate) use self::request_waits::TurnClock;
+use self::request_waits::{RequestWaits, TICK_MAX};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// Work that has waited this long proceeds without an allowance.
 const WAIT_MAX: Duration = Duration::from_secs(5);
+/// The same for an HTTP/1.1 request. With thousands of busy connections, every request waits for seconds.
+const REQUEST_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The kinds of work that wait in a queue of the worker. A connection has at most one place in them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum PacedWork {
     Connection,
     Handshake,
+    /// An HTTP/1.1 request, before its first step. A few requests at a time fit into the upstream pool, and
+    /// find their memory and their upstream connections in the CPU's cache.
+    Request,
     /// An HTTP/1.1 client sends its next request only after the response, so pacing rejections slows a flood
     /// at its source.
     Rejection,
@@ -56,9 +63,9 @@ pub(crate) enum PacedWork {
 pub struct Pacer {
     is_pacing: AtomicBool,
     /// By [`PacedWork`].
-    queues: [WorkQueue; 3],
+    queues: [WorkQueue; 4],
     streams: Mutex<StreamTurn>,
-    pool_waits: Mutex<PoolWaits>,
+    request_waits: Mutex<RequestWaits>,
     /// Wakes the pacer's task when work begins to wait.
     demand: Notify,
 }
@@ -92,17 +99,17 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// A request's wait for an upstream pool. It lasts until this is dropped.
-pub(crate) struct PoolWait<'p>(&'p Mutex<PoolWaits>);
+/// A request's wait for its allowance or for an upstream pool. It lasts until this is dropped.
+pub(crate) struct RequestWait<'p>(&'p Mutex<RequestWaits>);
 
-impl PoolWait<'_> {
+impl RequestWait<'_> {
     /// Records that the worker, and not the upstream, has made the request wait for so long.
     pub(crate) fn count_as_lag(&self, waited: Duration) {
         self.0.lock().record_lag(waited);
     }
 }
 
-impl Drop for PoolWait<'_> {
+impl Drop for RequestWait<'_> {
     fn drop(&mut self) {
         self.0.lock().end();
     }
@@ -136,18 +143,37 @@ impl Pacer {
     /// What to await before doing `work`. `None`: the worker does not lag.
     #[inline]
     pub(crate) fn delay(&self, work: PacedWork) -> Option<BoxFuture<'_, ()>> {
-        if self.is_pacing() { Some(Box::pin(self.wait(self.queue(work)))) } else { None }
+        if self.is_pacing() { Some(self.wait(work)) } else { None }
     }
 
-    async fn wait(&self, queue: &WorkQueue) {
+    fn wait(&self, work: PacedWork) -> BoxFuture<'_, ()> {
+        let queue = self.queue(work);
         if let Ok(permit) = queue.allowance.try_acquire() {
-            return permit.forget();
+            permit.forget();
+            return Box::pin(ready(()));
         }
 
+        match work {
+            PacedWork::Request => Box::pin(self.wait_as_request(queue)),
+            _ => Box::pin(self.wait_in(queue, WAIT_MAX)),
+        }
+    }
+
+    async fn wait_as_request(&self, queue: &WorkQueue) {
+        let begun = Instant::now();
+        let wait = self.begin_request_wait();
+        self.wait_in(queue, REQUEST_WAIT_MAX).await;
+
+        let now = Instant::now();
+        wait.count_as_lag(now - begun);
+        self.request_waits.lock().record_start(now);
+    }
+
+    async fn wait_in(&self, queue: &WorkQueue, wait_max: Duration) {
         queue.waiting.fetch_add(1, Ordering::Relaxed);
         let _waiting = Waiting(queue);
         self.demand.notify_waiters();
-        if let Ok(Ok(permit)) = timeout(WAIT_MAX, queue.allowance.acquire()).await {
+        if let Ok(Ok(permit)) = timeout(wait_max, queue.allowance.acquire()).await {
             permit.forget();
         }
     }
@@ -179,20 +205,20 @@ impl Pacer {
     }
 
     /// Makes the pacer time the following turns, which may each be too short to begin pacing.
-    pub(crate) fn begin_pool_wait(&self) -> PoolWait<'_> {
-        self.pool_waits.lock().begin();
+    pub(crate) fn begin_request_wait(&self) -> RequestWait<'_> {
+        self.request_waits.lock().begin();
         self.demand.notify_waiters();
-        PoolWait(&self.pool_waits)
+        RequestWait(&self.request_waits)
     }
 
-    /// Whether the worker lags, and has hardly been idle since requests began to wait for its pools.
+    /// Whether the worker lags, and has hardly been idle since requests began to wait.
     pub(crate) fn is_saturated(&self) -> bool {
-        self.is_pacing() && !self.pool_waits.lock().has_spare_time()
+        self.is_pacing() && !self.request_waits.lock().has_spare_time()
     }
 
-    /// Accurate while requests wait for a pool.
+    /// Accurate while requests wait.
     pub(crate) fn turn_clock(&self) -> TurnClock {
-        self.pool_waits.lock().clock()
+        self.request_waits.lock().clock()
     }
 
     /// Measures turns, and hands out their allowances. Never returns. Spawn it, so that it queues behind the
@@ -211,7 +237,7 @@ impl Pacer {
             loop {
                 let turn = self.take_turn(busy_since, &recorder).await;
                 let now = Instant::now();
-                let has_backlog = self.has_backlog() || self.has_pool_backlog(&turn);
+                let has_backlog = self.has_backlog() || self.has_request_backlog(&turn);
                 let allowance = policy.allowance(&turn, now);
                 let may_start_work = self.has_accepted_backlog()
                     || (self.is_waiting(PacedWork::Connection) && allowance.connections > 0);
@@ -238,14 +264,16 @@ impl Pacer {
         yield_now().await;
         let now = Instant::now();
 
-        let mut pool_waits = self.pool_waits.lock();
-        pool_waits.record_busy(now - begun);
+        let mut request_waits = self.request_waits.lock();
+        request_waits.record_busy(now - begun);
         let streams = self.streams.lock();
         Turn {
             duration: now - begun,
-            longest_wait: streams.longest_wait.max(pool_waits.lag()),
+            longest_wait: streams.longest_wait.max(request_waits.lag()),
             busy_for: now - busy_since,
             requests: (recorder.received_total() - received) as usize,
+            starting_time: request_waits.take_starting_time(),
+            has_waiting_requests: self.is_waiting(PacedWork::Request),
             waiting_rejections: self.queue(PacedWork::Rejection).waiting.load(Ordering::Relaxed),
             waiting_http2_connections: streams.waiting.len(),
         }
@@ -253,9 +281,9 @@ impl Pacer {
 
     /// Sleeps until work begins to wait, or the next turn is due. Returns the time of waking.
     async fn sleep(&self, policy: &mut PacingPolicy, begun: Instant) -> Instant {
-        let has_pool_waits = !self.pool_waits.lock().is_empty();
+        let has_request_waits = !self.request_waits.lock().is_empty();
         // A pause before the timer is due cannot be told from idle time.
-        let is_watching = self.is_pacing() && (has_pool_waits || self.has_backlog());
+        let is_watching = self.is_pacing() && (has_request_waits || self.has_backlog());
         let due = begun + if is_watching { TICK_MAX } else { PROBE_INTERVAL };
 
         // Both outcomes start the next turn.
@@ -263,10 +291,10 @@ impl Pacer {
         let now = Instant::now();
 
         policy.record_wake(begun, due, now);
-        if has_pool_waits {
-            let mut pool_waits = self.pool_waits.lock();
-            pool_waits.record_idle(now.min(due) - begun);
-            pool_waits.record_busy(now.saturating_duration_since(due));
+        if has_request_waits {
+            let mut request_waits = self.request_waits.lock();
+            request_waits.record_idle(now.min(due) - begun);
+            request_waits.record_busy(now.saturating_duration_since(due));
         }
         now
     }
@@ -276,14 +304,15 @@ impl Pacer {
         self.is_waiting(PacedWork::Connection) || self.has_accepted_backlog()
     }
 
-    /// Whether requests wait for a pool, and the worker may be the reason.
-    fn has_pool_backlog(&self, turn: &Turn) -> bool {
-        !self.pool_waits.lock().is_empty() && !turn.is_idle()
+    /// Whether requests wait, and the worker may be the reason.
+    fn has_request_backlog(&self, turn: &Turn) -> bool {
+        !self.request_waits.lock().is_empty() && !turn.is_idle()
     }
 
     /// Whether work of open connections waits.
     fn has_accepted_backlog(&self) -> bool {
         self.is_waiting(PacedWork::Handshake)
+            || self.is_waiting(PacedWork::Request)
             || self.is_waiting(PacedWork::Rejection)
             || !self.streams.lock().waiting.is_empty()
     }
@@ -295,6 +324,7 @@ impl Pacer {
     fn grant(&self, allowance: Allowance) {
         self.queue(PacedWork::Connection).refill(allowance.connections);
         self.queue(PacedWork::Handshake).refill(allowance.handshakes);
+        self.queue(PacedWork::Request).refill(allowance.requests);
         self.queue(PacedWork::Rejection).refill(allowance.rejections);
 
         let mut streams = self.streams.lock();
@@ -308,16 +338,24 @@ impl Pacer {
         &self.queues[work as usize]
     }
 
-    /// Begins a turn of a lagging worker, with this allowance for each kind of work.
+    /// Begins a turn of a lagging worker, with this allowance for each kind of work but HTTP/1.1 requests,
+    /// which all start.
     #[cfg(test)]
     pub(crate) fn grant_each(&self, count: usize) {
         self.is_pacing.store(true, Ordering::Relaxed);
         self.grant(Allowance {
             connections: count,
             handshakes: count,
+            requests: Semaphore::MAX_PERMITS / 2,
             rejections: count,
             streams_per_connection: count,
         });
+    }
+
+    /// Replaces the turn's allowance for HTTP/1.1 requests.
+    #[cfg(test)]
+    pub(crate) fn grant_requests(&self, count: usize) {
+        self.queue(PacedWork::Request).refill(count);
     }
 }
 
@@ -365,6 +403,29 @@ mod tests {
         assert_eq!(begun.elapsed(), Duration::ZERO);
         sleep(Duration::from_secs(2)).await;
         assert!(!pacer.is_pacing());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_of_requests_for_their_allowance_counts_as_lag() {
+        // given a lagging worker, whose turns take 20 ms
+        let telemetry = Telemetry::new();
+        let pacer = Arc::<Pacer>::default();
+        tokio::spawn(pacer.clone().run(0, 100, telemetry.recorder()));
+        tokio::spawn(async {
+            loop {
+                advance(Duration::from_millis(20)).await;
+            }
+        });
+        sleep(PROBE_INTERVAL * 3).await;
+
+        // when 3,000 requests arrive at once
+        let crowd = join_all((0..3_000).map(|_| pacer.delay(PacedWork::Request).expect("the worker lags")));
+        let begun = Instant::now();
+        tokio::task::unconstrained(crowd).await;
+
+        // then they start in several turns, and the lag is longer than any turn
+        assert!(begun.elapsed() >= Duration::from_millis(100), "{:?}", begun.elapsed());
+        assert!(telemetry.worker_loads()[0].lag >= Duration::from_millis(60));
     }
 
     /// Pauses an idle worker. Returns how long 50 connections then take.

@@ -70,8 +70,8 @@ catalog! {
     "Connections" {
         WORKER_LAG: Gauge "quorumgate_worker_lag_seconds" ["worker"]
             "How long work that is ready waits for a worker thread."
-            "The duration of a turn of its event loop, or the wait of its oldest HTTP/2 stream. A peak is \
-             kept for one second.";
+            "The duration of a turn of its event loop, or the time that a request has waited for the worker. \
+             A peak is kept for one second.";
         WORKER_OVERLOADED: Gauge "quorumgate_worker_overloaded" ["worker"]
             "1 if a worker thread has been behind its work for 10 s, otherwise 0.";
         CONNECTIONS: Gauge "quorumgate_connections" []

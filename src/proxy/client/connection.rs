@@ -344,6 +344,11 @@ async fn http1<const IS_QUOTA_SERVICE: bool>(
 
             async move {
                 panic_point("connection");
+                // A call of the quota service usually ends in the turn in which it starts.
+                if !IS_QUOTA_SERVICE && let Some(delay) = gateway.pacer.delay(PacedWork::Request) {
+                    delay.await;
+                }
+
                 // Not before the first poll: until then, hyper reads the part of a rejected body that has
                 // arrived.
                 let request = request.map(|body| Some(Incoming::Http1(body)));

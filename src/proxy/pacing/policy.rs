@@ -26,6 +26,10 @@ const ACCEPT_INTERVAL_MAX: Duration = Duration::from_secs(1);
 const REQUESTS_PER_CONNECTION: usize = 64;
 const REQUESTS_PER_REJECTION: usize = 16;
 const REJECTIONS_MIN: usize = 4;
+/// The HTTP/1.1 requests that start per turn. The allowance doubles while starting them takes less than a quarter
+/// of a turn, so that long turns of other work, such as downloads, cannot starve them.
+const REQUESTS_MIN: usize = 32;
+const STARTING_SHARE_DIVISOR: u32 = 4;
 /// Divided among the HTTP/2 connections with a backlog. Streams that start together also share their writes.
 const STREAMS_PER_TURN: usize = 128;
 const STREAMS_PER_CONNECTION_MIN: usize = 2;
@@ -35,11 +39,14 @@ const STREAMS_PER_CONNECTION_MAX: usize = 16;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Turn {
     pub duration: Duration,
-    /// Of an HTTP/2 stream for its allowance, or of a request for a pool that the worker's lag keeps full.
+    /// Of a request or stream for its allowance, or for a pool that the worker's lag keeps full.
     pub longest_wait: Duration,
     /// The duration of this turn, and of the consecutive earlier turns that left work waiting.
     pub busy_for: Duration,
     pub requests: usize,
+    /// The part of `duration` in which HTTP/1.1 requests started that had waited for their allowance.
+    pub starting_time: Duration,
+    pub has_waiting_requests: bool,
     pub waiting_rejections: usize,
     pub waiting_http2_connections: usize,
 }
@@ -64,6 +71,7 @@ impl Turn {
 pub(super) struct Allowance {
     pub connections: usize,
     pub handshakes: usize,
+    pub requests: usize,
     pub rejections: usize,
     pub streams_per_connection: usize,
 }
@@ -73,11 +81,18 @@ pub(super) struct PacingPolicy {
     pace_until: Instant,
     hold_until: Instant,
     connection_allowed_at: Instant,
+    requests_allowed: usize,
 }
 
 impl PacingPolicy {
     pub fn new(connections_max: usize, now: Instant) -> Self {
-        Self { connections_max, pace_until: now, hold_until: now, connection_allowed_at: now }
+        Self {
+            connections_max,
+            pace_until: now,
+            hold_until: now,
+            connection_allowed_at: now,
+            requests_allowed: REQUESTS_MIN,
+        }
     }
 
     pub fn is_pacing(&self, now: Instant) -> bool {
@@ -120,10 +135,16 @@ impl PacingPolicy {
             self.connection_allowed_at = now;
         }
 
+        let is_starved =
+            turn.has_waiting_requests && turn.starting_time < turn.duration / STARTING_SHARE_DIVISOR;
+        let requests = if is_starved { self.requests_allowed * 2 } else { self.requests_allowed / 2 };
+        self.requests_allowed = requests.min(self.connections_max).max(REQUESTS_MIN);
+
         let streams = STREAMS_PER_TURN / turn.waiting_http2_connections.max(1);
         Allowance {
             connections,
             handshakes,
+            requests: self.requests_allowed,
             rejections: REJECTIONS_MIN + turn.requests / REQUESTS_PER_REJECTION,
             streams_per_connection: streams.clamp(STREAMS_PER_CONNECTION_MIN, STREAMS_PER_CONNECTION_MAX),
         }
@@ -147,6 +168,27 @@ mod tests {
     fn new_connections_keep_a_share_beside_busy_ones() {
         assert_eq!(connections(Turn::default()), 100);
         assert_eq!(connections(Turn { requests: 640, ..Turn::default() }), 1_100);
+    }
+
+    /// The allowances of eight turns with a backlog of requests, each of which takes 20 µs to start and as long to
+    /// finish.
+    fn request_allowances(other_work: Duration) -> [usize; 8] {
+        let now = Instant::now();
+        let mut policy = PacingPolicy::new(10_000, now);
+        let mut requests = REQUESTS_MIN;
+        [(); 8].map(|()| {
+            let starting_time = Duration::from_micros(20) * requests as u32;
+            let duration = 2 * starting_time + other_work;
+            let turn = Turn { duration, starting_time, has_waiting_requests: true, ..Turn::default() };
+            requests = policy.allowance(&turn, now).requests;
+            requests
+        })
+    }
+
+    #[test]
+    fn few_requests_start_per_turn_unless_other_work_would_starve_them() {
+        assert_eq!(request_allowances(Duration::ZERO), [32; 8]);
+        assert_eq!(request_allowances(Duration::from_millis(40)), [64, 128, 256, 512, 1024, 512, 1024, 512]);
     }
 
     /// The connections that each slice of a CPU limit allows. A slice is a number of turns of this duration,

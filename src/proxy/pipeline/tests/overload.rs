@@ -35,6 +35,29 @@ async fn a_repeated_rejection_waits_for_its_turn_while_other_requests_are_served
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_request_enters_the_pipeline_with_its_allowance_unless_its_client_has_left() {
+    // given two requests that a lagging worker has no allowance for
+    let mut impatient = Client::connect(|_, _| UpstreamAction::Respond(OK)).await;
+    let mut patient = impatient.another().await;
+    let gateway = patient.gateway.clone();
+    gateway.pacer.grant_each(0);
+    gateway.pacer.grant_requests(0);
+    impatient.send(GET).await;
+    patient.send(POST).await;
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(gateway.recorder.received_total(), 0);
+
+    // when the first client gives up, and one request may start
+    impatient.stream.shutdown().await.expect("closed");
+    assert!(impatient.is_closed().await);
+    gateway.pacer.grant_requests(1);
+
+    // then that is the other one
+    assert!(patient.read_response().await.0.starts_with("http/1.1 200"));
+    assert_eq!(gateway.recorder.received_total(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn requests_that_a_lagging_worker_has_no_upstream_connection_for_wait_and_can_be_abandoned() {
     // given a lagging worker, and three times the requests that its pool and the pool's queue hold
     let first = Client::connect(|_, _| UpstreamAction::RespondAfter(Duration::from_millis(200), OK)).await;

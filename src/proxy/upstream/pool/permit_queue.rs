@@ -120,7 +120,7 @@ impl PermitQueue {
         terms: WaitTerms<'_>,
     ) -> Result<Permit<Owner>, WaitError> {
         let begun = Instant::now();
-        let pool_wait = pacer.begin_pool_wait();
+        let request_wait = pacer.begin_request_wait();
         let _waiting = Waiting::new(&self.turnover, pacer.turn_clock());
 
         let permit = if terms.may_use_backlog {
@@ -131,7 +131,7 @@ impl PermitQueue {
         };
 
         if self.check_worker_bottleneck(pacer) {
-            pool_wait.count_as_lag(begun.elapsed());
+            request_wait.count_as_lag(begun.elapsed());
         }
         self.turnover.lock().record_handover(self.permits_max, pacer.turn_clock());
         Ok(permit)

@@ -1,10 +1,12 @@
-//! Whether the worker is the reason that requests wait for its upstream pools, and how long they wait. Pure.
+//! The requests that wait for their allowance or for an upstream pool: how long they wait, and whether the worker
+//! can be the reason. Pure.
 //!
-//! A pool caps the requests in progress, and with them the length of a turn. On a worker with thousands of busy
-//! connections, the lag therefore shows in the pool's queue. A slow upstream fills that queue too, but
-//! leaves the worker idle, or lets many turns pass without a response.
+//! A lagging worker keeps a pool full, because it reads the responses late. A slow upstream fills the pool too,
+//! but leaves the worker idle, or lets many turns pass without a response.
 
 use std::time::Duration;
+
+use tokio::time::Instant;
 
 /// The most that one turn or pause adds to the [`TurnClock`].
 pub(super) const TICK_MAX: Duration = Duration::from_millis(10);
@@ -21,16 +23,18 @@ const PEAK_KEPT_FOR: Duration = Duration::from_millis(40);
 pub(crate) type TurnClock = Duration;
 
 #[derive(Debug, Default)]
-pub(super) struct PoolWaits {
+pub(super) struct RequestWaits {
     waiting: usize,
     clock: TurnClock,
     /// Idle time minus a part of the busy time, since requests began to wait.
     spare: Duration,
     peak: Duration,
     peak_at: TurnClock,
+    /// When the first and the last request of this turn started after waiting for its allowance.
+    starts: Option<(Instant, Instant)>,
 }
 
-impl PoolWaits {
+impl RequestWaits {
     pub fn begin(&mut self) {
         self.waiting += 1;
     }
@@ -76,6 +80,15 @@ impl PoolWaits {
         }
     }
 
+    pub fn record_start(&mut self, now: Instant) {
+        self.starts.get_or_insert((now, now)).1 = now;
+    }
+
+    /// The part of the turn that went to starting requests. They are woken together, so they run back to back.
+    pub fn take_starting_time(&mut self) -> Duration {
+        self.starts.take().map_or(Duration::ZERO, |(first, last)| last - first)
+    }
+
     /// The longest recent wait that the worker has caused.
     pub fn lag(&self) -> Duration {
         if self.clock < self.peak_at + PEAK_KEPT_FOR { self.peak } else { Duration::ZERO }
@@ -87,7 +100,7 @@ mod tests {
     use super::*;
 
     fn has_spare_time(busy_ms: u64, idle_ms: u64) -> bool {
-        let mut waits = PoolWaits::default();
+        let mut waits = RequestWaits::default();
         waits.begin();
         for _ in 0..100 {
             waits.record_busy(Duration::from_millis(busy_ms));
@@ -106,7 +119,7 @@ mod tests {
     #[test]
     fn a_wait_counts_as_lag_for_a_few_turns_however_long_they_are() {
         let second = Duration::from_secs(1);
-        let mut waits = PoolWaits::default();
+        let mut waits = RequestWaits::default();
         waits.begin();
         waits.record_lag(second);
         waits.record_lag(second / 2);
