@@ -322,7 +322,8 @@ impl Lender {
         if self.has_priority() || self.accounts.is_due() {
             return Some(now);
         }
-        self.batches.due().into_iter().chain(self.reports.due()).min()
+        let due = self.batches.due().into_iter().chain(self.reports.due()).min()?;
+        Some(self.pace.collects_until(due))
     }
 
     /// Whether a queued request is exempt from the regular pace of entries.

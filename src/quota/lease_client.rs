@@ -118,7 +118,7 @@ pub struct LeaseClient {
     waiters: Waiters,
     /// Keys to check when the next batch closes.
     dirty: BTreeSet<Key>,
-    /// Keys that have got their first waiting request since the last batch.
+    /// Keys for whose next item a request has begun to wait since the last batch.
     express: BTreeSet<Key>,
     /// When each key is checked next.
     timers: BTreeSet<(BootNs, Key)>,
@@ -303,6 +303,7 @@ impl LeaseClient {
                     state.recalled = true;
                     self.dirty.insert(key);
                 }
+                self.expedite(key);
             }
             Push::Changed(limit) => {
                 let first = Key { limit, tenant: 0, value: 0 };

@@ -4,6 +4,8 @@
 
 Both check an API key, a rate limit and a monthly quota; with `100/s`, that is the README's configuration. Tenants send at random times, to the
 nodes in turn. The CPU time of all three nodes counts, and so does that of Redis. "served" is a share of what an ideal bucket admits.
+"p99 within the limit" is the latency of the requests that this bucket admits. A request that arrives just before its token is refilled waits for
+it here, and gets 429 from Redis. Such requests are reported apart, as a share of all requests.
 See redis_peer.py for the packages that it needs.
 """
 
@@ -52,6 +54,11 @@ def served(exchanges: list[Exchange], comparisons: list[Comparison]) -> str:
     return f"{100 * sum(it.is_admitted for it in exchanges) / sum(it.ideal_admits for it in comparisons):.1f} %"
 
 
+def p99(exchanges: Iterable[Exchange]) -> str:
+    latencies_ms = [1000 * (it.received_s - it.sent_s) for it in exchanges]
+    return f"{percentile(latencies_ms, 0.99):.1f} ms" if latencies_ms else "n/a"
+
+
 def measure(binary: pathlib.Path, count: int, limit: Limit, load: float, seconds: float) -> Row:
     with contextlib.ExitStack() as stack:
         folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory()))
@@ -81,14 +88,19 @@ def measure(binary: pathlib.Path, count: int, limit: Limit, load: float, seconds
         measurement = cluster.measure(requests, seconds)
         written = max(written_bytes(pid) - before for pid, before in before_bytes.items())
 
+    pairs = list(zip(measurement.exchanges, measurement.comparisons, strict=True))
+    after_refill = [exchange for exchange, comparison in pairs if comparison.waited_for_refill]
     return {
         "tenants": f"{count} at {load} × `{limit}`",
         "served": served(measurement.exchanges, measurement.comparisons),
         "served with Redis": served(peer_exchanges, compare(limit, peer_history + peer_exchanges)[len(peer_history) :]),
         **columns(measurement, "CPU per request"),
         "CPU ratio": f"{measurement.cpu_ns / peer_cpu_ns:.2f}",
-        **columns(measurement, "waited", "latency, p99"),
-        "p99 with Redis": f"{percentile([1000 * (it.received_s - it.sent_s) for it in peer_exchanges], 0.99):.1f} ms",
+        **columns(measurement, "waited"),
+        "p99 within the limit": p99(exchange for exchange, comparison in pairs if comparison.ideal_admits),
+        "p99 with Redis": p99(peer_exchanges),
+        "waited for a refill": f"{100 * len(after_refill) / len(pairs):.1f} %",
+        "their p99": p99(after_refill),
         **columns(measurement, "log entries/s"),
         "disk writes per node": f"{written / measurement.seconds / 1e6:.1f} MB/s",
     }
@@ -99,9 +111,11 @@ def main() -> None:
     parser.add_argument("binary", type=lambda path: pathlib.Path(path).resolve())
     parser.add_argument("--seconds", type=float, default=6, help="the measured time of each row (default: %(default)s)")
     parser.add_argument("--limit", choices=sorted({limit for _, limit, _ in CASES}), help="only the rows with this rate limit")
+    parser.add_argument("--tenants", type=int, nargs="+", help="only the rows with these numbers of tenants")
     options = parser.parse_args()
 
-    rows = (measure(options.binary, count, Limit(limit), load, options.seconds) for count, limit, load in CASES if options.limit in (None, limit))
+    cases = [(count, limit, load) for count, limit, load in CASES if options.limit in (None, limit) and count in (options.tenants or [count])]
+    rows = (measure(options.binary, count, Limit(limit), load, options.seconds) for count, limit, load in cases)
     print_table("Tenants below and over their limit", rows)
 
 

@@ -46,6 +46,8 @@ class Comparison:
     ideal_admits: bool
     # The reported remaining count, less the whole tokens in a bucket that is charged with the cluster's admissions.
     remaining_error: int | None
+    # Whether the cluster admitted it with a token that was refilled after it was sent. Redis would have rejected it.
+    waited_for_refill: bool
 
 
 def compare(limit: Limit, exchanges: list[Exchange]) -> list[Comparison]:
@@ -60,10 +62,11 @@ def compare(limit: Limit, exchanges: list[Exchange]) -> list[Comparison]:
             deciding.level -= 1
 
         following.refill(exchange.sent_s)
+        waited_for_refill = exchange.is_admitted and following.level < 1 and not ideal_admits
         if exchange.is_admitted:
             following.level -= 1
         error = None if exchange.remaining is None else exchange.remaining - max(0, math.floor(following.level))
-        comparisons.append(Comparison(ideal_admits, error))
+        comparisons.append(Comparison(ideal_admits, error, waited_for_refill))
     return comparisons
 
 

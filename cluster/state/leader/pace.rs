@@ -3,6 +3,10 @@
 //! Rate limits and calendar quotas cause at most 100 entries per second, whatever clients send. Their
 //! entries get larger instead. A slot or prepaid credit can need a commit for each request, so that cap would
 //! limit their throughput. They have priority, like operators' changes: up to 500 entries per second.
+//!
+//! An entry that closes every 10 ms makes a request wait for up to 10 ms. But requests arrive at random, so
+//! the log is often idle for a part of that time. A busy log therefore counts the delay from the first request
+//! of an entry, and makes it only as long as the cap needs: about 6 ms at 250 requests per second.
 
 use std::time::Duration;
 
@@ -14,6 +18,8 @@ const REGULAR_EVERY: Duration = Duration::from_millis(10);
 const ANY_EVERY: Duration = Duration::from_millis(2);
 /// After a quiet time, this many entries may run ahead of either pace.
 const BURST_ENTRIES: u32 = 25;
+/// So many of them are not delayed at all.
+const UNDELAYED_ENTRIES: u32 = 10;
 
 /// When the next entries would be due at the sustained paces.
 #[derive(Debug, Default)]
@@ -28,6 +34,15 @@ impl EntryPace {
         let earliest = |due: MonoNs, every: Duration| MonoNs(due.0.saturating_sub(ns(every * BURST_ENTRIES)));
         let any_at = earliest(self.any_due, ANY_EVERY);
         if has_priority { any_at } else { any_at.max(earliest(self.regular_due, REGULAR_EVERY)) }
+    }
+
+    /// When an entry without priority stops collecting requests, if its first one was due at `needed_at`. The
+    /// delay grows with the part of the burst that is used, so it settles where the log keeps its pace.
+    pub fn collects_until(&self, needed_at: MonoNs) -> MonoNs {
+        let ahead_ns =
+            self.regular_due.since(needed_at).saturating_sub(ns(REGULAR_EVERY * UNDELAYED_ENTRIES));
+        let delay_ns = ahead_ns / u64::from(BURST_ENTRIES - UNDELAYED_ENTRIES);
+        MonoNs(needed_at.0 + delay_ns.min(ns(REGULAR_EVERY)))
     }
 
     pub fn record(&mut self, has_priority: bool, now: MonoNs) {
@@ -87,6 +102,17 @@ mod tests {
     fn a_monthly_quota_waits_for_at_most_ten_ms() {
         let next = next_close("{key: tenant, limit: 100, period: month}");
         assert_eq!(next, NextClose::At(MonoNs(SECOND.0 + 10_000_000)));
+    }
+
+    #[test]
+    fn the_delay_of_an_entry_grows_with_the_used_burst_up_to_ten_ms() {
+        let delay_ms = |entries: u32| {
+            let mut pace = EntryPace::default();
+            (0..entries).for_each(|_| pace.record(false, SECOND));
+            pace.collects_until(SECOND).since(SECOND) / 1_000_000
+        };
+
+        assert_eq!([0, 10, 13, 19, 25, 40].map(delay_ms), [0, 0, 2, 6, 10, 10]);
     }
 
     #[test]

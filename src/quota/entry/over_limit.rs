@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use config::quota::Limit;
-use state::draws::refill_within;
+use state::draws::{refill_ns, refill_within};
 use state::ids::Tokens;
 use state::replica::TokenLevel;
 use state::times::{OVER_LIMIT_FOR, TICK, ns};
@@ -18,6 +18,11 @@ use crate::rule::Charge;
 
 /// A node tops up the lease of such a key to its demand of this time.
 pub const TOP_UP_HORIZON: Duration = Duration::from_millis(200);
+
+/// A key that has had two 429s while this many tokens were refilled keeps exceeding its limit.
+const REPEAT_WINDOW_TOKENS: Tokens = 10;
+/// The shortest `Retry-After`.
+const RETRY_AFTER_MIN: Duration = Duration::from_secs(1);
 
 /// The level at which a key is no longer over its limit: 26 tokens under `100/s` on three nodes. It is at
 /// most half of the burst, so a token that is left at the wrong node never stops the refill.
@@ -44,6 +49,8 @@ pub struct OverLimit {
     own_rejected_at: AtomicU64,
     /// The same for all nodes.
     rejected_at: AtomicU64,
+    /// The value of `own_rejected_at` before its last change.
+    earlier_rejected_at: AtomicU64,
     recovered_at: AtomicU64,
 }
 
@@ -70,8 +77,21 @@ impl OverLimit {
     }
 
     /// Whether a request may wait for a token that is about to be refilled.
-    pub fn waits_for_refill(&self, now: BootNs) -> bool {
-        !is_recent(self.any_rejected_at.load(Relaxed), now) && !self.is_active(now)
+    pub fn waits_for_refill(&self, limit: &Limit, now: BootNs) -> bool {
+        !is_recent(self.any_rejected_at.load(Relaxed), now)
+            && !self.is_active(now)
+            && !self.is_rejected_repeatedly(limit, now)
+    }
+
+    /// The next request of such a key takes the token anyway, so a wait would serve no more requests.
+    fn is_rejected_repeatedly(&self, limit: &Limit, now: BootNs) -> bool {
+        // With a slower refill, a client that obeys `Retry-After` can arrive a moment before its token.
+        if refill_ns(limit, 1) > ns(RETRY_AFTER_MIN) {
+            return false;
+        }
+
+        let rejected_at = self.earlier_rejected_at.load(Relaxed);
+        rejected_at > 0 && now.since(BootNs(rejected_at)) < refill_ns(limit, REPEAT_WINDOW_TOKENS)
     }
 
     /// Records a 429 of this node. Returns whether it starts the state.
@@ -82,6 +102,7 @@ impl OverLimit {
         }
 
         let was_active = self.is_active(now);
+        self.earlier_rejected_at.store(self.own_rejected_at.load(Relaxed), Relaxed);
         self.own_rejected_at.store(now.0, Relaxed);
         self.record_cluster_rejection(now);
         !was_active && self.is_active(now)
@@ -102,5 +123,26 @@ impl OverLimit {
     /// Manager: `None` disables the state.
     pub fn set_recovery_level(&self, level: Option<Tokens>) {
         self.recovery_level.store(level.unwrap_or(0), Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether a request at this second may wait, after 429s at seconds 100 and 103.
+    fn waits_at(second: u64, token_s: u64) -> bool {
+        let at = |second| BootNs(ns(Duration::from_secs(second)));
+        let state = OverLimit::default();
+        state.earlier_rejected_at.store(at(100).0, Relaxed);
+        state.any_rejected_at.store(at(103).0, Relaxed);
+
+        state.waits_for_refill(&Limit { tokens: 1, per_ns: at(token_s).0, burst: 60 }, at(second))
+    }
+
+    #[test]
+    fn two_recent_rejections_rule_out_a_wait_only_if_the_shortest_retry_after_suffices() {
+        assert_eq!([105, 109, 110].map(|second| waits_at(second, 1)), [false, false, true]);
+        assert!(waits_at(105, 2));
     }
 }

@@ -38,7 +38,8 @@ impl Entry {
         let Headroom { at_most, unleased } = self.headroom(charge.key, draws, now)?;
         self.over_limit.recover_if_refilled(at_most, 0, now);
 
-        let wait_max = if self.over_limit.waits_for_refill(now) { REFILL_WAIT_MAX } else { Duration::ZERO };
+        let waits_for_refill = self.over_limit.waits_for_refill(&self.limit(), now);
+        let wait_max = if waits_for_refill { REFILL_WAIT_MAX } else { Duration::ZERO };
         let is_unpayable = !at_most.after(wait_max).covers(queued_ahead + u64::from(charge.cost));
         let is_over_limit = charge.is_one_token() && self.over_limit.is_active(now);
         if !is_unpayable && (!is_over_limit || draws.can_take(charge.key, charge.cost, now)) {

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use state::ids::{Key, SessionId};
 use state::lease::{Granted, LeaseError, LeaseRequest, LeaseRequestItem, LeaseResponse, ShareRequest};
-use state::pipeline;
 use state::times::SESSION_RENEWED_EVERY;
 use world::{BootNs, HISTORY};
 
@@ -112,11 +111,14 @@ impl Session {
         self.outstanding.iter().any(|batch| batch.keys.contains(&key))
     }
 
-    /// When an express batch may follow the regular one. `None` if there is none, or if too much is in
-    /// flight.
-    pub(super) fn pipeline_opens_at(&self) -> Option<BootNs> {
+    pub(super) fn batches_in_flight(&self) -> usize {
+        self.outstanding.len()
+    }
+
+    /// When an express batch may follow the regular one, `gap` after the last batch. `None` if there is no
+    /// regular batch, or if too many items are in flight.
+    pub(super) fn pipeline_opens_at(&self, gap: Duration) -> Option<BootNs> {
         let last_sent = self.outstanding.last()?.sent;
-        let gap = pipeline::gap(self.outstanding.len())?;
         let items: usize = self.outstanding.iter().map(|batch| batch.request.item_count()).sum();
         if !self.has_awaited_batch() || items >= LeaseRequest::ITEMS_MAX {
             return None;
@@ -295,6 +297,7 @@ impl LeaseClient {
             self.serve_queue(key, now);
             self.review_over_limit(key, now);
             self.reject_queue(key, effect, now);
+            self.expedite(key);
         }
     }
 

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use state::draws::refill_ns;
 use state::ids::{LeaseId, Tokens};
+use state::leader::is_scarce;
 use state::lease::{Granted, LeaseRequestItem};
 use world::{BootNs, HISTORY};
 
@@ -42,6 +44,7 @@ impl KeyState {
         self.take_refunded();
         self.free_seen = self.entry.cell.held().without_late();
         self.record_bucket_state(reply);
+        self.defer_futile_prefetch(reply, now);
         if let Some(ago_ns) = reply.rejected_ago_ns {
             // Counted from the request, so that a slow reply cannot prolong the state.
             self.entry.over_limit.record_cluster_rejection(BootNs(sent.0.saturating_sub(ago_ns)));
@@ -126,6 +129,19 @@ impl KeyState {
         }
     }
 
+    /// The leader leases scarce tokens ahead only from the upper half of a bucket. Until then, a prefetch
+    /// would only put the key in flight, where its next request would have to wait for the reply.
+    fn defer_futile_prefetch(&mut self, reply: &Granted, now: BootNs) {
+        if !is_scarce(&reply.limit) || self.has_late_costs {
+            return;
+        }
+
+        let left = u64::try_from(reply.left).unwrap_or(0);
+        let lacking = reply.limit.burst.div_ceil(2).saturating_sub(left);
+        let refilled_in = Duration::from_nanos(refill_ns(&reply.limit, lacking));
+        self.prefetch_from = now.plus(refilled_in.min(REJECTION_TTL));
+    }
+
     /// Delays the key's next request for tokens, and decides what the rejection means for waiting requests.
     fn on_rejection(
         &mut self,
@@ -140,7 +156,7 @@ impl KeyState {
         // The next batch may leave early, by the time it takes to reach a distant leader.
         let round_trip = Duration::from_nanos(now.since(sent));
         let head_start = if round_trip >= Cycle::LONG { round_trip / 2 } else { Duration::ZERO };
-        self.prefetch_from = now.plus(backoff.saturating_sub(head_start));
+        self.prefetch_from = self.prefetch_from.max(now.plus(backoff.saturating_sub(head_start)));
 
         // A rejected prefetch rejects no request.
         if !self.has_requested {

@@ -163,6 +163,9 @@ impl KeyState {
         let want = self.tokens_wanted(&plan, held, burst);
         // What the first waiting request or part of the debt lacks. The leader grants all of it or nothing.
         let min = if plan.need > 0 { plan.first_cost.saturating_sub(held.tokens) } else { 0 };
+        // Requests that a reply has just served hold their tokens until they commit. The leader must not
+        // count on those for the requests that still wait.
+        let need = if plan.need > 0 { plan.need + held.reserved } else { 0 };
 
         self.on_item_closed(&plan, now);
         Some(LeaseRequestItem {
@@ -171,13 +174,13 @@ impl KeyState {
             held: held.total(),
             spent,
             // Tokens that are reserved for late costs are still needed.
-            need: plan.need + held.late,
+            need: need + held.late,
             min,
             want,
             demand_per_ks: self.demand.per_ks(),
             hints: ItemHints {
                 can_wait: !is_urgent,
-                waits_for_refill: self.entry.over_limit.waits_for_refill(now),
+                waits_for_refill: self.entry.over_limit.waits_for_refill(&self.entry.limit(), now),
                 // A costlier request still waits for tokens from any node.
                 is_over_limit: self.is_over_limit() && plan.first_cost <= 1,
                 rejected_at: None,

@@ -56,7 +56,7 @@ impl LeaseClient {
         (items, rate_shares)
     }
 
-    fn forget_or_schedule_check(&mut self, key: Key, now: BootNs) {
+    pub(crate) fn forget_or_schedule_check(&mut self, key: Key, now: BootNs) {
         let Some(state) = self.keys.get(&key) else { return };
 
         // Dropping a local share that is not full would forget what was spent from it.

@@ -39,6 +39,7 @@ impl LeaseClient {
                 state.check_at = None;
                 state.is_on_tick = true;
             }
+            self.expedite(key);
         }
     }
 

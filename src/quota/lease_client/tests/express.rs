@@ -92,3 +92,64 @@ fn a_regular_batch_waits_only_for_an_express_batch_whose_key_has_become_busy() {
         assert_eq!(in_flight(&bench).len(), batches);
     }
 }
+
+/// A lease client in a cluster of this size, whose leader responds within 5 ms. Key 1 is in flight.
+fn near(gateways: usize) -> Bench {
+    let mut bench = Bench::new(limit(1, 4));
+    bench.lease_client.set_protocol(5);
+    bench.lease_client.on_view(bench.now, &[LimitId(1)].into(), gateways);
+    (0..20).for_each(|_| bench.lease_client.session.cycle.answered(Duration::from_millis(5)));
+    bench.admit(&request(1));
+    bench
+}
+
+#[test]
+fn with_a_near_leader_waiting_requests_follow_the_batch_in_flight_in_at_most_three_early_batches() {
+    let mut bench = near(3);
+
+    for value in 2..=10 {
+        bench.admit(&request(value));
+        bench.pass(MS);
+    }
+
+    assert_eq!(in_flight(&bench), [vec![1], vec![2], vec![3], vec![4, 5, 6, 7]]);
+}
+
+#[test]
+fn a_large_cluster_sends_no_early_batches_that_would_fill_the_queue_of_the_leader() {
+    for (gateways, batches) in [(6, 4), (7, 3), (10, 2), (11, 1)] {
+        let mut bench = near(gateways);
+        for value in 2..=8 {
+            bench.admit(&request(value));
+            bench.pass(MS);
+        }
+        assert_eq!(in_flight(&bench).len(), batches, "{gateways} gateways");
+    }
+}
+
+#[test]
+fn with_a_near_leader_a_recall_does_not_wait_for_the_batch_in_flight() {
+    // given a lease of key 1, and a batch for key 2
+    let mut bench = near(3);
+    bench.answer(MS);
+    bench.admit(&request(2));
+
+    bench.lease_client.on_pushed(bench.now, Push::Recall(request(1)[0].key));
+    bench.collect();
+
+    assert_eq!(in_flight(&bench), [vec![2], vec![1]]);
+}
+
+#[test]
+fn a_token_that_a_served_request_still_holds_does_not_count_for_the_next_request() {
+    // given a second request that arrives while the key is in flight
+    let mut bench = near(3);
+    bench.asks[0].items[0].want = 1;
+    bench.admit(&request(1));
+
+    // when the reply serves the first request, which has not committed its token yet
+    bench.answer(2 * MS);
+
+    let item = &bench.asks[0].items[0];
+    assert_eq!((item.held, item.need, item.min), (1, 2, 1));
+}

@@ -19,7 +19,7 @@ const CLUSTERS: [(u64, Spread); 6] = [
     (5, Spread::Hopping(2_000)),
 ];
 
-/// In percent, except for the entries.
+/// In percent, except for the entries and the latency.
 #[derive(Debug)]
 struct Figures {
     /// Of what a perfect bucket serves.
@@ -27,6 +27,8 @@ struct Figures {
     waited: f64,
     rejections_waited: f64,
     entries_per_s: u64,
+    /// The latency of the requests that a perfect bucket serves.
+    p99_ns: u64,
 }
 
 struct Run {
@@ -98,12 +100,16 @@ impl Run {
         }
 
         let mut buckets = BTreeMap::new();
-        let mut perfect = 0;
+        let mut perfect_latencies = Vec::new();
         for request in &self.rig.requests {
             assert!(matches!(request.end, Some(End::Admitted | End::Over)), "{request:?}");
             let bucket = buckets.entry(request.key).or_insert(PerfectBucket::full(self.limit, 0));
-            perfect += usize::from(bucket.admit(request.at, 1) && request.at >= from);
+            if bucket.admit(request.at, 1) && request.at >= from {
+                perfect_latencies.push(request.ended_at - request.at);
+            }
         }
+        perfect_latencies.sort_unstable();
+        let perfect = perfect_latencies.len();
 
         let count = |filter: &dyn Fn(&Request) -> bool| {
             self.rig.requests.iter().filter(|request| request.at >= from && filter(request)).count()
@@ -118,6 +124,7 @@ impl Run {
                 count(&|it| !is_admitted(it)),
             ),
             entries_per_s,
+            p99_ns: perfect_latencies.get(perfect * 99 / 100).copied().unwrap_or(0),
         }
     }
 
@@ -202,6 +209,25 @@ fn many_tenants_at_their_limit_cause_at_most_a_hundred_entries_per_second() {
         let figures = Run::new(limit, (3, Spread::Even)).steady(tenants, percent, 10 * SECOND);
         println!("{tenants} at {percent} % of {limit:?}: {figures:?}");
         assert!(figures.entries_per_s <= 102 && figures.served >= 98.0);
+    }
+}
+
+#[test]
+fn under_the_cap_on_entries_a_request_within_its_limit_waits_for_one_commit() {
+    for (tenants, limit, percent) in [(100, per(10, 1), 90), (300, per(60, 60), 200)] {
+        let mut run = Run::new(limit, (3, Spread::Even));
+        run.rig = Rig::new(1, Conditions::IDLE, limit, 3);
+        run.rig.run_to(3 * SECOND);
+        if percent > 100 {
+            run.send_at_random(tenants, 3_000, 3 * SECOND);
+            run.rig.run_to(6 * SECOND);
+        }
+        run.send_at_random(tenants, percent, 19 * SECOND);
+        run.rig.run_to(run.rig.now + 4 * SECOND);
+
+        let figures = run.measure(15 * SECOND);
+
+        assert!(figures.p99_ns <= 16 * MS && figures.entries_per_s <= 101, "{limit:?}: {figures:?}");
     }
 }
 

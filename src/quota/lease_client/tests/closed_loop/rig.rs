@@ -210,6 +210,7 @@ struct Node {
     voter: usize,
     /// Its last batch has no reply yet.
     is_waiting: bool,
+    last_batch_arrives_at: u64,
 }
 
 impl Node {
@@ -233,6 +234,7 @@ impl Node {
             wake: None,
             voter: 0,
             is_waiting: false,
+            last_batch_arrives_at: 0,
         }
     }
 }
@@ -421,6 +423,18 @@ impl Rig {
             self.at(at, event.clone());
         }
         let at = self.now + self.delay();
+        self.at(at, event);
+    }
+
+    /// A node's batches share one connection, so only faults reorder them.
+    fn send_batch(&mut self, node: usize, event: Event) {
+        if self.conditions.late_permille > 0 {
+            return self.send(event);
+        }
+
+        self.messages += 1;
+        let at = (self.now + self.delay()).max(self.nodes[node].last_batch_arrives_at);
+        self.nodes[node].last_batch_arrives_at = at;
         self.at(at, event);
     }
 
@@ -670,7 +684,7 @@ impl Rig {
                     }
                 },
                 Output::Send { request: ask, .. } => match self.leader_of(at) {
-                    Some(voter) => self.send(Event::Asks { voter, node: at, ask }),
+                    Some(voter) => self.send_batch(at, Event::Asks { voter, node: at, ask }),
                     None => {
                         let session = ask.session;
                         let seq = ask.seq;
