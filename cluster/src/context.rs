@@ -264,6 +264,8 @@ impl Context {
             silence: Mutex::default(),
             transfers,
             pauses,
+            probe_heartbeat_at: Mutex::default(),
+            received_appends: watch::Sender::default(),
             lost_leader: Mutex::default(),
             candidacy: Mutex::default(),
             is_reached: AtomicBool::new(false),

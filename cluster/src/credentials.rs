@@ -162,7 +162,7 @@ impl Credentials {
             tokio::select! {
                 biased;
                 () = lifecycle.reload.notified() => {}
-                () = self.world.clock.sleep(RELOAD_INTERVAL) => {}
+                () = self.world.clock.tick(RELOAD_INTERVAL) => {}
             }
         }
     }

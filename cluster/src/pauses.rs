@@ -13,6 +13,9 @@ use tokio::time::{Instant, sleep_until};
 
 /// Shorter than the pauses of a CPU limit, whose period is 100 ms.
 const TICK: Duration = Duration::from_millis(60);
+/// The interval while there is no recent pause. It is no multiple of that period, so a few ticks notice a CPU
+/// limit. The first pause is measured up to this much too short.
+const IDLE_TICK: Duration = Duration::from_millis(530);
 /// A tick that is less late than this shows no pause.
 const PAUSE_MIN: Duration = Duration::from_millis(15);
 /// How long a pause counts after it has ended.
@@ -46,7 +49,9 @@ impl Ticks {
             self.recent.push_back((now, late));
         }
         self.recent.retain(|(ended_at, _)| now < *ended_at + REMEMBERED_FOR);
-        *self.due_at.insert(now + TICK)
+
+        let interval = if self.recent.is_empty() { IDLE_TICK } else { TICK };
+        *self.due_at.insert(now + interval)
     }
 }
 
@@ -85,5 +90,15 @@ mod tests {
 
         (0..40).for_each(|_| now = ticks.tick(now));
         assert_eq!(ticks.lengths(now).count(), 0);
+    }
+
+    #[test]
+    fn ticks_are_frequent_only_after_a_pause() {
+        let mut ticks = Ticks::default();
+        let start = Instant::now();
+        assert_eq!(ticks.tick(start), start + IDLE_TICK);
+
+        let late = start + IDLE_TICK + PAUSE_MIN;
+        assert_eq!(ticks.tick(late), late + TICK);
     }
 }

@@ -22,7 +22,7 @@ use config::ids::NodeName;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use state::ids::RaftId;
-use world::BoxFuture;
+use world::{BoxFuture, World};
 
 pub(crate) mod frame;
 pub(crate) mod handshake;
@@ -145,6 +145,13 @@ pub struct Caller {
     pub protocol: u16,
     /// It has the certificate of non-voters, or the Raft ID of one.
     pub is_non_voter: bool,
+}
+
+/// A recent full second of the wall clock, so that [`ticks`] coincide with the node's periodic jobs.
+fn tick_epoch(world: &World) -> Instant {
+    let second = Duration::from_secs(1);
+    let next = Instant::now() + world::ticks::until_next(world.clock.wall(), second);
+    next.checked_sub(2 * second).unwrap_or(next)
 }
 
 /// An interval aligned to `epoch`, so that the timers of all connections fire together and an idle node wakes

@@ -101,3 +101,8 @@ pub(crate) fn is_leader_lease_expired(metrics: &types::Metrics, election_timeout
 pub(crate) fn silent(metrics: &types::Metrics) -> BTreeMap<u64, Option<Duration>> {
     metrics.heartbeat.iter().flatten().map(|(id, at)| (*id, at.map(|at| at.elapsed()))).collect()
 }
+
+/// Time since this leader sent the last append or heartbeat that member `id` has acknowledged.
+pub(crate) fn silence_of(metrics: &types::Metrics, id: u64) -> Option<Duration> {
+    metrics.heartbeat.as_ref()?.get(&id)?.map(|at| at.elapsed())
+}

@@ -31,6 +31,7 @@ mod compaction;
 mod leader_watch;
 mod lease_rpc;
 mod non_voter_access;
+mod read_index;
 mod rpc_error;
 mod run;
 mod service;

@@ -25,6 +25,7 @@ pub mod histogram;
 pub mod hooks;
 pub mod shards;
 pub mod testing;
+pub mod ticks;
 pub mod warnings;
 pub use contract::contract;
 
@@ -211,6 +212,11 @@ pub trait Clock: Send + Sync {
     fn wall(&self) -> UnixMs;
     /// Waits at the node's clock rate.
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
+    /// Waits for the next run of a periodic job: see [`ticks`]. The first wait can be much shorter than
+    /// `period`.
+    fn tick(&self, period: Duration) -> BoxFuture<'static, ()> {
+        self.sleep(ticks::until_next(self.wall(), period))
+    }
 }
 
 /// Random numbers.

@@ -52,6 +52,7 @@ mod sticky_split;
 mod stored_certificates;
 pub mod token_conservation;
 pub mod valid_tokens;
+mod view_lease;
 
 use crate::history::event::Event;
 use crate::history::recorder::Counts;
@@ -108,6 +109,7 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
         Box::new(peer_authorization::PeerAuthorization),
         Box::new(non_voters::NonVoters::default()),
         Box::new(state_agreement::StateAgreement::default()),
+        Box::new(view_lease::ViewLease::default()),
         Box::new(snapshots::Snapshots::new(plan)),
         Box::new(config_durability::ConfigDurability::default()),
         Box::new(automatic_rollback::AutomaticRollback::new(plan)),

@@ -52,7 +52,7 @@ impl ServiceTokens {
     pub async fn reload_forever(&self, world: &World, file: &Arc<NodeFile>) {
         let mut has_warned = false;
         loop {
-            world.clock.sleep(RELOAD_INTERVAL).await;
+            world.clock.tick(RELOAD_INTERVAL).await;
             let (reply, loaded) = oneshot::channel();
             let inputs = (world.clone(), Arc::clone(file));
             world.domains.blocking(Box::new(move || drop(reply.send(load(&inputs.0, &inputs.1))))).await;

@@ -27,7 +27,7 @@ use router::charging::tenant_cache::TenantCache;
 use telemetry::Recorder;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 use tracing::{error, warn};
 use world::{BoxFuture, ThreadError};
 
@@ -87,6 +87,7 @@ async fn run(
     mut configured: watch::Receiver<WorkerSockets>,
     mut drain: watch::Receiver<Option<Duration>>,
 ) -> Result<(), WorkerError> {
+    let clock = Arc::clone(&services.world.clock);
     let pacer = Arc::<Pacer>::default();
     let connections_max =
         services.descriptors.clients / usize::from(worker_count(&services.world, &services.file));
@@ -121,7 +122,7 @@ async fn run(
             Ok(()) = configured.changed() => {
                 drop(supervisor.cast(Msg::Configure(configured.borrow_and_update().clone())));
             }
-            () = sleep(TENANT_REFRESH_INTERVAL) => tenants.refresh(),
+            () = clock.tick(TENANT_REFRESH_INTERVAL) => tenants.refresh(),
         }
     };
     // From now on, the node opens no listener.

@@ -18,6 +18,7 @@
 //! lag too.
 
 mod policy;
+mod probe_interval;
 mod request_waits;
 
 use std::future::ready;
@@ -36,6 +37,7 @@ use tracing::{info, warn};
 use world::BoxFuture;
 
 use self::policy::{Allowance, PacingPolicy, Turn};
+use self::probe_interval::ProbeInterval;
 pub(crate) use self::request_waits::TurnClock;
 use self::request_waits::{RequestWaits, TICK_MAX};
 
@@ -68,6 +70,7 @@ pub struct Pacer {
     request_waits: Mutex<RequestWaits>,
     /// Wakes the pacer's task when work begins to wait.
     demand: Notify,
+    probe_interval: ProbeInterval,
 }
 
 #[derive(Debug)]
@@ -143,6 +146,9 @@ impl Pacer {
     /// What to await before doing `work`. `None`: the worker does not lag.
     #[inline]
     pub(crate) fn delay(&self, work: PacedWork) -> Option<BoxFuture<'_, ()>> {
+        if self.probe_interval.record_work() {
+            self.demand.notify_waiters();
+        }
         if self.is_pacing() { Some(self.wait(work)) } else { None }
     }
 
@@ -249,7 +255,7 @@ impl Pacer {
                 if may_start_work || (has_backlog && !turn.is_empty()) {
                     continue;
                 }
-                let woken_at = self.sleep(&mut policy, now).await;
+                let woken_at = self.sleep(&mut policy, &recorder, now).await;
                 if !has_backlog {
                     busy_since = woken_at;
                 }
@@ -280,11 +286,12 @@ impl Pacer {
     }
 
     /// Sleeps until work begins to wait, or the next turn is due. Returns the time of waking.
-    async fn sleep(&self, policy: &mut PacingPolicy, begun: Instant) -> Instant {
+    async fn sleep(&self, policy: &mut PacingPolicy, recorder: &Recorder, begun: Instant) -> Instant {
         let has_request_waits = !self.request_waits.lock().is_empty();
         // A pause before the timer is due cannot be told from idle time.
         let is_watching = self.is_pacing() && (has_request_waits || self.has_backlog());
-        let due = begun + if is_watching { TICK_MAX } else { PROBE_INTERVAL };
+        let due =
+            begun + if is_watching { TICK_MAX } else { self.probe_interval.next(recorder.received_total()) };
 
         // Both outcomes start the next turn.
         let _ = timeout_at(due, self.demand.notified()).await;

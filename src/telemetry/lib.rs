@@ -178,7 +178,7 @@ impl Telemetry {
     /// Moves the workers' counts into the tenants' history every second. Never returns.
     pub async fn sample_tenants_periodically(&self, world: &World) {
         loop {
-            world.clock.sleep(Duration::from_secs(1)).await;
+            world.clock.tick(Duration::from_secs(1)).await;
             let recents = self.recents.lock().clone();
             for recent in recents {
                 let sample = recent.held.lock().0.take_unsampled();

@@ -63,6 +63,9 @@ pub(crate) struct RaftNode {
     pub silence: Mutex<Silence>,
     pub transfers: Transfers,
     pub pauses: Pauses,
+    /// When a probe last triggered a heartbeat. Only set on the leader.
+    pub probe_heartbeat_at: Mutex<Option<Instant>>,
+    pub received_appends: watch::Sender<ReceivedAppends>,
     /// The leader that this node has lost contact with, if any.
     pub lost_leader: Mutex<Option<LeaderV1>>,
     /// The lost leader that this node is about to succeed, and the time until which other voters defer to it.
@@ -87,6 +90,21 @@ pub(crate) struct Role {
     pub term: u64,
     /// The last membership in the log, committed or not.
     pub membership: Arc<StoredMembership>,
+}
+
+/// The appends and heartbeats that have reached this node, each of which shows that its sender is alive.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ReceivedAppends {
+    /// Wraps around.
+    pub count: u32,
+    /// The Raft ID of the last sender.
+    pub last_from: u64,
+}
+
+impl ReceivedAppends {
+    pub fn record(&mut self, from: RaftId) {
+        *self = Self { count: self.count.wrapping_add(1), last_from: from.0 };
+    }
 }
 
 /// Progress of a membership operation.

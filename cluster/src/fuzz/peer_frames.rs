@@ -56,6 +56,7 @@ const MESSAGE_CHECKS: &[fn(&[u8]) -> bool] = &[
     decodes::<accounts::AccountResponseV1>,
     decodes::<accounts::ProbeV2>,
     decodes::<Option<VoterClocks>>,
+    decodes::<raft::WatchV2>,
 ];
 
 /// Checks that the result does not depend on how the stream is split into reads, and that frames, hellos,

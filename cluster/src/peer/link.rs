@@ -73,6 +73,7 @@ impl Peers {
     /// Connections are opened lazily, run on the current runtime, and use the latest `tls`.
     pub fn new(world: World, tls: watch::Receiver<Tls>, me: IdentitySource) -> Self {
         let runtime = Handle::current();
+        let began = super::tick_epoch(&world);
         Self(Arc::new(Inner {
             world,
             tls,
@@ -81,7 +82,7 @@ impl Peers {
             links: Mutex::default(),
             members: Mutex::default(),
             relays_tried: AtomicUsize::default(),
-            began: Instant::now(),
+            began,
         }))
     }
 

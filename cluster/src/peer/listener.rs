@@ -69,7 +69,7 @@ impl PeerListener {
         let limits = Limits::new(world.net.descriptors_max());
         let warnings = Arc::default();
         let world = world.clone();
-        let began = Instant::now();
+        let began = super::tick_epoch(&world);
         let acceptor = Acceptor { world, tls, me, service, limits, warnings, began };
         let task = tokio::spawn(signal.guard("the peer listener", acceptor.accept(listener)));
         Ok(Self { address, task: task.abort_handle() })

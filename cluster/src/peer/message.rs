@@ -51,6 +51,8 @@ pub mod kind {
     /// A log index → [`super::raft::ClusterTimeV1`], once the receiver has applied that index. From
     /// protocol 10.
     pub const CLUSTER_TIME: u16 = 9;
+    /// [`super::raft::WatchV2`] → `super::raft::WatchResponseV2`. From protocol 11.
+    pub const WATCH_V2: u16 = 10;
     /// [`super::quota::LeaseRequestV1`] → `super::quota::LeaseResponseV1`.
     pub const ASK: u16 = 16;
     /// [`super::quota::RegisterV1`] → `super::quota::RegisterResponseV1`.

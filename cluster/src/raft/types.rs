@@ -4,6 +4,7 @@
 pub use openraft::async_runtime::WatchReceiver;
 pub use openraft::errors::Fatal as RaftFatal;
 pub use openraft::impls::ProgressResponder;
+pub use openraft::raft::linearizable_read::LinearizerOption;
 pub use openraft::{ChangeMembers, ReadPolicy};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

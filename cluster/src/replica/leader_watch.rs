@@ -8,6 +8,9 @@
 //! other voters. Once a majority has lost it, the voter with the longest log starts an election, and the
 //! others vote without waiting for the old lease to expire.
 //!
+//! While the leader is near and healthy, its appends and heartbeats stand in for most responses: see
+//! [`long_poll`].
+//!
 //! With five voters, one may lose the leader just after three others have chosen a candidate. If it ran too,
 //! the vote would split. So a candidate that was not chosen unanimously announces itself and queries again:
 //! of two candidates that can reach each other, one learns of the other.
@@ -19,6 +22,8 @@
 //! Terms, votes and logs are compared as in any election, so a false positive only costs an election. Raft's
 //! own timeouts still catch any failure that is missed here.
 
+pub(super) mod long_poll;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -26,6 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use config::protocol::{Feature, ProtocolVersion};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use state::codec;
@@ -33,17 +39,18 @@ use state::times::ELECTION_MAX;
 use tokio::time::{Instant, sleep};
 use world::hooks::panic_point;
 
+use self::long_poll::{Hold, PollResult, overdue, poll};
 use crate::context::Context;
 use crate::context::raft_node::RaftNode;
 use crate::peer::message::kind;
 use crate::peer::message::log::LogIdV1;
-use crate::peer::message::raft::{LeaderV1, LostResponseV1, WatchResponseV1, WatchV1};
+use crate::peer::message::raft::{LeaderV1, LostResponseV1};
 use crate::peer::{CallError, Lane, Target};
 
-/// The leader responds to a long poll after this time.
-const HOLD: Duration = Duration::from_millis(100);
-/// Minimum timeout for that response, in addition to the hold time.
-const LATE: Duration = Duration::from_millis(200);
+/// Minimum timeout for the response to a long poll, in addition to the hold time.
+const LATE: Duration = Duration::from_millis(175);
+/// A leader with a longer delay gets plain polls, which measure that delay more often.
+const NEAR_DELAY_MAX: Duration = Duration::from_millis(25);
 /// Minimum timeout for the confirming poll, to which the leader responds at once.
 const CONFIRM_WITHIN: Duration = Duration::from_millis(150);
 /// The leader gets as much more time as this node itself has recently been paused, up to this.
@@ -70,16 +77,6 @@ const KEEP_OPEN_EVERY: Duration = Duration::from_secs(30);
 /// Retry interval for a leader of an older version that does not support the poll.
 const UNSUPPORTED_RETRY: Duration = Duration::from_secs(5);
 
-/// The result of one poll of the leader.
-enum PollResult {
-    Leads,
-    /// It is running, but has stepped down.
-    Resigned,
-    /// It does not support the poll.
-    Unknown,
-    Failed(CallError),
-}
-
 /// A decaying maximum of recent response delays, from which timeouts are derived.
 #[derive(Clone, Copy, Debug, Default)]
 struct Delay(Duration);
@@ -101,6 +98,10 @@ struct Stalls(u16);
 impl Stalls {
     fn observe(&mut self, has_stalled: bool) {
         self.0 = (self.0 << 1 | u16::from(has_stalled)) & 0xfff;
+    }
+
+    fn is_empty(self) -> bool {
+        self.0 == 0
     }
 
     /// One or two stalls are packet loss. A leader that is always slow is only distant or busy.
@@ -150,38 +151,18 @@ async fn keep_open(context: &Context, raft_node: &RaftNode, leader: LeaderV1) {
     }
 }
 
-/// Polls the leader. It responds after `hold`; the timeout is `hold + late`.
-async fn poll_leader(
-    context: &Context,
-    to: &Target,
-    term: u64,
-    hold: Duration,
-    late: Duration,
-) -> PollResult {
-    let request = WatchV1 { term, hold_ms: u16::try_from(hold.as_millis()).unwrap_or(u16::MAX) };
-    let payload = Bytes::from(codec::encode(&request));
-    match context.peers.call_directly(to, Lane::Heartbeat, kind::WATCH, payload, hold + late).await {
-        Ok(response) => match codec::decode(&response) {
-            Ok(WatchResponseV1 { leads: true }) => PollResult::Leads,
-            Ok(WatchResponseV1 { leads: false }) => PollResult::Resigned,
-            Err(_) => PollResult::Unknown,
-        },
-        Err(CallError::Refused(_) | CallError::Overloaded) => PollResult::Unknown,
-        Err(error @ (CallError::Unreachable(_) | CallError::Timeout)) => PollResult::Failed(error),
-    }
-}
-
 /// Waits for the leader's response. If the leader stalls, also returns how long the other voters took to
 /// respond.
 async fn compare(
     context: &Context,
     raft_node: &RaftNode,
     leader: LeaderV1,
+    hold: Hold,
     response: impl Future<Output = PollResult>,
 ) -> (PollResult, Option<Delay>) {
     let mut response = pin!(response);
     let others = async {
-        sleep(HOLD + COMPARE_AFTER).await;
+        overdue(raft_node, leader, hold, COMPARE_AFTER).await;
         let began = Instant::now();
         let mut responses: FuturesUnordered<_> =
             voter_queries(context, raft_node, leader, FIRST_WITHIN).collect();
@@ -208,7 +189,7 @@ async fn compare(
 async fn watch(context: &Context, raft_node: &RaftNode, leader: LeaderV1, target: &Target) {
     let mut leader_delay = Delay(FIRST_WITHIN / 4);
     // The first poll is not held, so that it measures the leader's delay.
-    let mut hold = Duration::ZERO;
+    let mut hold = Hold::None;
     let mut stalls = Stalls::default();
     let mut voter_delay = Delay::default();
 
@@ -217,19 +198,23 @@ async fn watch(context: &Context, raft_node: &RaftNode, leader: LeaderV1, target
         let expected_delay = if stalls.is_flapping() { voter_delay } else { leader_delay };
         let began = Instant::now();
         let late = expected_delay.timeout(LATE);
-        let response = poll_leader(context, target, leader.term, hold, late);
-        let (result, stall) = compare(context, raft_node, leader, response).await;
+        let appends_before = raft_node.received_appends.borrow().count;
+        let response = poll(context, raft_node, (leader, target), hold, late);
+        let (result, stall) = compare(context, raft_node, leader, hold, response).await;
         stalls.observe(stall.is_some());
         voter_delay = stall.unwrap_or(voter_delay);
 
         let why = match result {
-            PollResult::Leads => {
-                if hold.is_zero() {
+            PollResult::Leads { held } => {
+                if hold == Hold::None {
                     leader_delay = Delay::default();
                 }
                 // A delay beyond the timeout means that this node itself was paused.
-                leader_delay.observe(began.elapsed().saturating_sub(hold).min(late));
-                hold = HOLD;
+                leader_delay.observe(began.elapsed().saturating_sub(held).min(late));
+
+                let protocol = raft_node.shared.replicated.lock().state.protocol();
+                let appends = raft_node.received_appends.borrow().count.wrapping_sub(appends_before);
+                hold = next_hold(protocol, leader_delay, stalls, appends);
                 continue;
             }
             PollResult::Unknown => {
@@ -245,6 +230,9 @@ async fn watch(context: &Context, raft_node: &RaftNode, leader: LeaderV1, target
             }
         };
 
+        if hold != Hold::None {
+            hold = Hold::Plain;
+        }
         let max_wait = expected_delay.timeout(CONFIRM_WITHIN);
         if !confirm_failure(context, raft_node, leader, target, max_wait).await {
             continue;
@@ -263,6 +251,16 @@ async fn watch(context: &Context, raft_node: &RaftNode, leader: LeaderV1, target
     }
 }
 
+/// The hold of the poll after a successful one, during which `appends` have arrived.
+fn next_hold(protocol: u16, leader_delay: Delay, stalls: Stalls, appends: u32) -> Hold {
+    let is_healthy = leader_delay.0 <= NEAR_DELAY_MAX && stalls.is_empty();
+    if is_healthy && protocol.supports(Feature::ExtendedWatch) {
+        Hold::extended(appends)
+    } else {
+        Hold::Plain
+    }
+}
+
 /// Polls the leader once more, and returns whether that fails too. A broken connection does so at once,
 /// whatever the timeout.
 async fn confirm_failure(
@@ -273,12 +271,12 @@ async fn confirm_failure(
     max_wait: Duration,
 ) -> bool {
     let max_wait = max_wait + context.file.cluster.election_timeout.saturating_sub(ELECTION_MAX);
-    let poll = |max_wait| poll_leader(context, target, leader.term, Duration::ZERO, max_wait);
-    let mut result = poll(max_wait).await;
+    let confirm = |max_wait| poll(context, raft_node, (leader, target), Hold::None, max_wait);
+    let mut result = confirm(max_wait).await;
 
     let paused = raft_node.pauses.total().min(PAUSE_ALLOWANCE_MAX);
     if matches!(result, PollResult::Failed(_)) && !paused.is_zero() {
-        result = poll(paused).await;
+        result = confirm(paused).await;
     }
     matches!(result, PollResult::Failed(_) | PollResult::Resigned)
 }
@@ -289,8 +287,8 @@ async fn replace(context: &Context, raft_node: &RaftNode, leader: LeaderV1, targ
         loop {
             sleep(RECONNECT_AFTER).await;
             let max_wait = delay.timeout(CONFIRM_WITHIN);
-            if let PollResult::Leads =
-                poll_leader(context, target, leader.term, Duration::ZERO, max_wait).await
+            if let PollResult::Leads { .. } =
+                poll(context, raft_node, (leader, target), Hold::None, max_wait).await
             {
                 return;
             }
@@ -386,16 +384,6 @@ fn last_entry(raft_node: &RaftNode) -> Option<LogIdV1> {
     raft_node.log.last_id().map(Into::into)
 }
 
-/// Serves a follower's long poll.
-pub(crate) async fn serve_watch(raft_node: &RaftNode, request: WatchV1) -> WatchResponseV1 {
-    let mut role = raft_node.role.clone();
-    let resigned = role.wait_for(|role| role.leading != Some(request.term));
-    let hold = Duration::from_millis(request.hold_ms.into()).min(HOLD);
-    // Also false if the node stops, which drops the sender.
-    let leads = tokio::time::timeout(hold, resigned).await.is_err() && !raft_node.is_suspended();
-    WatchResponseV1 { leads }
-}
-
 /// Reports whether this node has also lost contact with `leader`.
 pub(crate) fn serve_lost(raft_node: &RaftNode, leader: LeaderV1) -> LostResponseV1 {
     if raft_node.candidacy.lock().is_some_and(|(lost, until)| lost == leader && Instant::now() < until) {
@@ -445,6 +433,17 @@ mod tests {
         assert!(!is_flapping("x.....x.....x.....x"), "lost packets");
         assert!((0..20).all(|count| !is_flapping(&"x".repeat(count))), "a far leader");
         assert!(!is_flapping("x.x.x.x........"), "it is over");
+    }
+
+    #[test]
+    fn appends_answer_the_poll_only_for_a_near_and_steady_leader_of_protocol_11() {
+        let near = Delay(Duration::from_millis(2));
+        let steady = Stalls::default();
+
+        assert_eq!(next_hold(11, near, steady, 9), Hold::extended(9));
+        assert_eq!(next_hold(10, near, steady, 9), Hold::Plain);
+        assert_eq!(next_hold(11, Delay(Duration::from_millis(80)), steady, 9), Hold::Plain);
+        assert_eq!(next_hold(11, near, Stalls(0b100), 9), Hold::Plain);
     }
 
     #[test]

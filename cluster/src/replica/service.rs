@@ -18,6 +18,7 @@ use world::{BoxFuture, UnixMs};
 
 use super::account_rpc::{self, Proposal};
 use super::change::{self, Applied, Attempt, Change};
+use super::leader_watch::long_poll;
 use super::rpc_error::RpcError;
 use super::{calendar, clock_handover, leader_watch, non_voter_access, tenant_update, view_lease};
 use crate::context::raft_node::RaftNode;
@@ -135,7 +136,7 @@ async fn consensus(
     }
     refuse_removed(&raft_node, id)?;
     // A follower would take a rejected poll for an older version, and not start an election.
-    if raft_node.is_suspended() && kind != kind::WATCH {
+    if raft_node.is_suspended() && !matches!(kind, kind::WATCH | kind::WATCH_V2) {
         return Err(RpcError::Suspended);
     }
 
@@ -153,12 +154,18 @@ async fn consensus(
     }
 
     match kind {
-        kind::WATCH => Ok(codec::encode(&leader_watch::serve_watch(&raft_node, read(payload)?).await).into()),
+        kind::WATCH => Ok(codec::encode(&long_poll::serve_plain(&raft_node, read(payload)?).await).into()),
+        kind::WATCH_V2 => {
+            Ok(codec::encode(&long_poll::serve_extended(&raft_node, id, read(payload)?).await).into())
+        }
         kind::LOST => Ok(codec::encode(&leader_watch::serve_lost(&raft_node, read(payload)?)).into()),
         kind::CLUSTER_TIME => {
             Ok(codec::encode(&clock_handover::serve(context, &raft_node, read(payload)?).await).into())
         }
         _ => {
+            if kind == kind::APPEND {
+                raft_node.received_appends.send_modify(|appends| appends.record(id));
+            }
             let response = raft_node.service.serve(id, lane, kind, payload).await;
             if let Err(RaftRpcError::Reverted) = response {
                 // In a task, because this future is dropped with its connection.

@@ -8,7 +8,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
 use world::HISTORY;
 
 use crate::context::Context;
@@ -23,7 +22,7 @@ pub(crate) async fn run(context: Arc<Context>, raft_node: Arc<RaftNode>) {
     let pending = || context.log_writes.lock().pending(context.world.clock.mono());
     loop {
         let earlier_index = raft_node.log.last_index();
-        sleep(CHECK_INTERVAL).await;
+        context.world.clock.tick(CHECK_INTERVAL).await;
         if pending() >= WRITE_STALLED && raft_node.is_leader() {
             resign(&raft_node, earlier_index, pending()).await;
         }

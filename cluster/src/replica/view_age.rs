@@ -7,7 +7,7 @@ use std::io;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use world::{Clock, UnixMs};
 
 use crate::context::Context;
@@ -78,7 +78,7 @@ pub(super) async fn save_periodically(context: &Context, raft_node: &RaftNode) {
     let mut due_at = Instant::now();
     let mut has_failed = false;
     loop {
-        sleep(CHECK_INTERVAL).await;
+        context.world.clock.tick(CHECK_INTERVAL).await;
         // A non-voter starts with an empty log.
         if !context.serving.contact.policy().fails_open || raft_node.raft_id.is_non_voter() {
             continue;

@@ -9,6 +9,9 @@
 //! earlier probe grants a longer lease, and no later probe grants one without it. A member that is being
 //! removed counts until the operation ends.
 //!
+//! The periodic probes of all nodes are sent at the same instants, and share one confirmation: see
+//! [`read_index`].
+//!
 //! From protocol 4, a probe also carries the node's wall clock, and the read index includes a current
 //! calendar.
 
@@ -26,10 +29,10 @@ use state::times::{FAILOVER_MAX, ns};
 use state::view::Serving;
 use tokio::time::{sleep, timeout};
 use world::hooks::panic_point;
-use world::{BootNs, MonoNs, UnixMs};
+use world::{BootNs, HISTORY, MonoNs, UnixMs};
 
 use super::views::publish;
-use super::{calendar, view_age};
+use super::{calendar, read_index, view_age};
 use crate::context::Context;
 use crate::context::contact::Renewal;
 use crate::context::quorum::{PROBE_INTERVAL, PROBE_TIMEOUT, VIEW_LEASE};
@@ -42,7 +45,6 @@ use crate::peer::message::control::{ProbeResponseV1, ProbeV1};
 use crate::peer::message::kind;
 use crate::raft::log::{WRITE_STALLED, WriteStats};
 use crate::raft::snapshot::Content;
-use crate::raft::types::ReadPolicy;
 
 /// A member's reported protocol version is trusted for this long after its last probe.
 const REPORT_VALID_FOR: Duration = Duration::from_secs(2);
@@ -52,6 +54,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(4);
 const SLOW_WRITE: Duration = Duration::from_millis(500);
 /// A node stops lagging when it gets no traffic, so a shorter time would make it flap in a load balancer.
 const LAG_REMEMBERED_FOR: Duration = Duration::from_secs(90);
+/// A probe that follows the member's previous one by [`PROBE_INTERVAL`], give or take this, is periodic.
+const PROBE_JITTER_MAX: Duration = Duration::from_millis(100);
 const READ_RETRY: Duration = Duration::from_millis(100);
 
 /// Runs until the Raft core stops.
@@ -90,7 +94,7 @@ async fn keep_renewed(context: &Context, raft_node: &RaftNode, began: BootNs) {
             // Cannot fail: `context` holds the sender.
             Ok(()) = changes.changed() => {}
             changed = role.changed() => if changed.is_err() { return },
-            () = sleep(PROBE_INTERVAL) => {}
+            () = context.world.clock.tick(PROBE_INTERVAL) => {}
         }
     }
 }
@@ -102,6 +106,7 @@ async fn renew(context: &Context, raft_node: &RaftNode) -> Renewal {
     let Some(report) = durable_report(context, raft_node).await else { return Renewal::Lagging };
 
     let sent = context.world.clock.boot();
+    tracing::debug!(target: HISTORY, "probe sent");
     let mut response = pin!(timeout(probe_timeout(context, raft_node), probe(context, raft_node, report)));
     let response = match timeout(PROBE_TIMEOUT, &mut response).await {
         Ok(response) => response,
@@ -121,6 +126,7 @@ async fn renew(context: &Context, raft_node: &RaftNode) -> Renewal {
     }
     publish(context, raft_node, false);
     context.view_lease.renew(sent.plus(VIEW_LEASE));
+    tracing::debug!(target: HISTORY, index, "view lease renewed");
 
     let shown = context.view.borrow().revision;
     let mut gateway = context.serving.changes();
@@ -275,19 +281,31 @@ pub(crate) async fn serve_probe(
     let serving = Serving::new(Revision(probe.revision), probe.problem.as_deref());
     let clock = &*context.world.clock;
     let report = MemberReport { serving, applied: probe.applied, protocol, wall, at: clock.boot() };
-    raft_node.served.lock().insert(probe.node, report);
+    let previous = raft_node.served.lock().insert(probe.node, report.clone());
+    let may_wait = previous.is_some_and(|previous| is_periodic(&previous, &report));
     raft_node.served_changed.notify_waiters();
 
-    let read_index = async {
-        let (read, _) = raft_node.raft.get_read_log_id(ReadPolicy::ReadIndex).await.ok()?;
+    let confirmed = async {
+        let index = if may_wait {
+            read_index::shared(raft_node).await
+        } else {
+            read_index::immediate(raft_node).await
+        }?;
         let mut applied = raft_node.shared.applied.clone();
         applied.wait_for(|_| !is_unable_to_commit(context, raft_node)).await.ok()?;
-        calendar::wait_until_current(raft_node, clock, read.index()).await
+        calendar::wait_until_current(raft_node, clock, index).await
     };
-    match timeout(probe_timeout(context, raft_node), read_index).await {
+    match timeout(probe_timeout(context, raft_node), confirmed).await {
         Ok(Some(index)) => ProbeResponseV1::ReadIndex(index),
         Ok(None) | Err(_) => ProbeResponseV1::NotLeader,
     }
+}
+
+/// Whether a probe only renews a lease that has most of its time left. A node that starts, recovers or
+/// activates a change must not wait for the probes of others.
+fn is_periodic(previous: &MemberReport, report: &MemberReport) -> bool {
+    let interval = Duration::from_nanos(report.at.since(previous.at));
+    interval.abs_diff(PROBE_INTERVAL) <= PROBE_JITTER_MAX && report.serving == previous.serving
 }
 
 /// Followers acknowledge heartbeats without writing, so a majority confirms even a leader that cannot commit.
@@ -327,6 +345,19 @@ async fn upgrade_protocol(raft_node: &RaftNode, protocol_max: u16, now: BootNs) 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_punctual_probe_without_news_is_periodic() {
+        let report = |at_ms, revision| MemberReport {
+            serving: Serving::new(Revision(revision), None),
+            at: BootNs(0).plus(Duration::from_millis(at_ms)),
+            ..MemberReport::default()
+        };
+
+        let next = [report(500, 1), report(560, 1), report(500, 2), report(20, 1), report(1_500, 1)];
+
+        assert_eq!(next.map(|next| is_periodic(&report(0, 1), &next)), [true, true, false, false, false]);
+    }
 
     #[test]
     fn a_disk_is_blamed_only_if_it_is_slow_and_the_node_lags() {

@@ -185,6 +185,15 @@ pub enum Event {
         host: HostNumber,
         term: u64,
     },
+    /// A node begins to renew its view lease.
+    ProbeSent {
+        host: HostNumber,
+    },
+    /// A node's last probe has renewed its view lease, with this read index.
+    ViewLeaseRenewed {
+        host: HostNumber,
+        index: u64,
+    },
     /// A node treated a non-member as a member. `id`: the Raft ID that the host claimed.
     NonMemberAccepted {
         host: HostNumber,

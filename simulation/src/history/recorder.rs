@@ -273,6 +273,10 @@ impl<S: tracing::Subscriber> Layer<S> for HistoryLayer {
             }
             "creates a cluster" => self.recorder.record(Event::ClusterCreated { host }),
             "leads" => self.recorder.record(Event::Leads { host, term: number("term") }),
+            "probe sent" => self.recorder.record(Event::ProbeSent { host }),
+            "view lease renewed" => {
+                self.recorder.record(Event::ViewLeaseRenewed { host, index: number("index") })
+            }
             "installed" => self.recorder.record(Event::SnapshotInstalled { host, index: number("index") }),
             "stored a snapshot" => self.recorder.record(Event::SnapshotStored { host }),
             "has a damaged snapshot" => self.recorder.record(Event::SnapshotDamageFound { host }),

@@ -1,7 +1,7 @@
 //! Leader failover: a lost leader is replaced quickly, and a healthy one is not replaced.
 //!
 //! 1. If the leader's process is killed, another node leads within 80 ms. If the leader is silent, because it
-//!    is paused or has lost power, the bound is 480 ms. The duration of an election on the plan's network and
+//!    is paused or has lost power, the bound is 510 ms. The duration of an election on the plan's network and
 //!    disks is added.
 //! 2. No other node is elected while the leader runs and a majority of the voters can reach it, unless the
 //!    leader is shutting down.
@@ -21,8 +21,8 @@ use crate::plan::Plan;
 
 /// The followers of a killed leader retry (after 50 ms), and poll each other twice (15 ms apart).
 const KILLED_NS: TrueNs = 80 * MS_NS;
-/// The followers of a silent leader wait for two responses (300 ms and 150 ms), and poll each other.
-const SILENT_NS: TrueNs = 480 * MS_NS;
+/// The followers of a silent leader wait for two responses (up to 330 ms, and 150 ms), and poll each other.
+const SILENT_NS: TrueNs = 510 * MS_NS;
 /// An unresponsive voter delays the others by 100 ms, twice.
 const VOTER_SILENT_NS: TrueNs = 220 * MS_NS;
 /// Sequential messages of an election: new connections, polls of the other voters, votes, and the leader's
@@ -428,8 +428,8 @@ mod tests {
         assert_eq!(check(&kill(100)), Ok(()));
         assert!(check(&kill(150)).is_err());
         let pause = |elected_after| [(0, paused(1, true)), (elected_after, leads(2))];
-        assert_eq!(check(&pause(500)), Ok(()));
-        assert!(check(&pause(550)).is_err());
+        assert_eq!(check(&pause(530)), Ok(()));
+        assert!(check(&pause(580)).is_err());
         assert!(check(&[(0, killed(1))]).is_err());
         // A leader that resumes in time needs no successor.
         assert_eq!(check(&[(0, paused(1, true)), (200, paused(1, false))]), Ok(()));

@@ -110,7 +110,15 @@ impl Timeline {
     pub fn record(&mut self, at: TrueNs, event: &Event) {
         // The invariant is checked elsewhere; only its admissions are needed here.
         let _ = self.exact.observe(at, event);
-        if !matches!(event, Event::Applied { .. } | Event::Status { .. } | Event::Holdings(_)) {
+        let is_periodic = matches!(
+            event,
+            Event::Applied { .. }
+                | Event::Status { .. }
+                | Event::Holdings(_)
+                | Event::ProbeSent { .. }
+                | Event::ViewLeaseRenewed { .. }
+        );
+        if !is_periodic {
             self.events.push((at, format!("{event:?}")));
         }
 

@@ -102,7 +102,7 @@ impl CertificateStore {
             tokio::select! {
                 biased;
                 Ok(()) = reloads.changed() => last_error = None,
-                () = clock.sleep(RELOAD_INTERVAL) => {}
+                () = clock.tick(RELOAD_INTERVAL) => {}
             }
 
             // The same error is logged only once, unless the operator requested the reload.

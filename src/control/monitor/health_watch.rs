@@ -21,8 +21,9 @@ impl Monitor {
         Box::pin(async move {
             let mut log = ReadinessLog::default();
             let mut lacks_secret = false;
+            // A node that has just started is not ready, which is not worth a warning.
+            self.node.world.clock.sleep(CHECK_INTERVAL).await;
             for check in 0_u64.. {
-                self.node.world.clock.sleep(CHECK_INTERVAL).await;
                 if (lacks_secret || check.is_multiple_of(CHECKS_PER_SECRET_CHECK))
                     && let Some(errors) = self.own_secret_errors().await
                 {
@@ -31,6 +32,7 @@ impl Monitor {
                 }
 
                 log.update(&self.node.probe.read());
+                self.node.world.clock.tick(CHECK_INTERVAL).await;
             }
         })
     }

@@ -28,7 +28,7 @@ impl Monitor {
             let clock = &self.node.world.clock;
             let mut served_at = clock.boot();
             loop {
-                clock.sleep(CHECK_INTERVAL).await;
+                clock.tick(CHECK_INTERVAL).await;
                 let outage = self.node.replica.outage(clock.boot());
                 if outage.is_none_or(|outage| outage.has_view_lease || outage.is_within_grace()) {
                     served_at = clock.boot();

@@ -57,7 +57,7 @@ impl Monitor {
                         monitor.sample_free_space();
                     };
                     world.domains.blocking(Box::new(sample)).await;
-                    world.clock.sleep(SAMPLE_INTERVAL).await;
+                    world.clock.tick(SAMPLE_INTERVAL).await;
                 }
             };
             let others = async {
@@ -66,7 +66,7 @@ impl Monitor {
                     let mean_ms = window.push(self.node.replica.log_writes().completed);
                     self.machine.lock().log_write_mean_ms = mean_ms;
                     self.sample_clocks().await;
-                    world.clock.sleep(SAMPLE_INTERVAL).await;
+                    world.clock.tick(SAMPLE_INTERVAL).await;
                 }
             };
             join(space, others).await;

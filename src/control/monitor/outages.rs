@@ -94,7 +94,7 @@ impl Monitor {
             }
             loop {
                 let before = self.node.replica.view();
-                world.clock.sleep(SAMPLE_INTERVAL).await;
+                world.clock.tick(SAMPLE_INTERVAL).await;
                 self.sample_outage().await;
                 let after = self.node.replica.view();
                 if before.members != after.members {

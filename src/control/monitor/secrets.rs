@@ -112,7 +112,7 @@ impl Monitor {
     pub fn activate_rotated_secrets(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             loop {
-                self.node.world.clock.sleep(ROTATION_CHECK_INTERVAL).await;
+                self.node.world.clock.tick(ROTATION_CHECK_INTERVAL).await;
                 let view = self.node.replica.view();
                 if self.node.routes.problem().is_some()
                     && let Some(next) = self.rotated_configuration(&view).await

@@ -11,7 +11,7 @@ use state::accounts::AccountCommand;
 use state::holder::Poll;
 use state::lease::LeaseError;
 use state::pipeline::IN_FLIGHT_MAX;
-use world::{BootNs, BoxFuture};
+use world::{BootNs, BoxFuture, ticks};
 
 use super::{AccountManager, NS_PER_MS};
 
@@ -47,6 +47,9 @@ impl InFlight {
         task::Poll::Pending
     }
 }
+
+/// The holder's routine interval between two polls.
+const POLL_TICK: Duration = Duration::from_millis(250);
 
 impl AccountManager {
     /// Runs forever. It can be dropped and called again: the holder resends the commands that were in flight.
@@ -122,7 +125,10 @@ impl AccountManager {
         let clock = &self.shared.clock;
         match at.map(|at| at.since(clock.boot())) {
             Some(0) => {}
-            Some(ns) => clock.sleep(Duration::from_nanos(ns)).await,
+            // An early poll is harmless, and moves the routine ones to the ticks of the other periodic jobs.
+            Some(ns) => {
+                clock.sleep(Duration::from_nanos(ns).min(ticks::until_next(clock.wall(), POLL_TICK))).await
+            }
             None => pending().await,
         }
     }

@@ -85,3 +85,11 @@ fn a_recall_keeps_its_bytes() {
         "07 010203 000000"
     );
 }
+
+#[test]
+fn an_extended_watch_keeps_its_bytes() {
+    use super::raft::{WatchResponseV2, WatchV2};
+
+    frozen!(WatchV2 { term: 2, gap_ms: 65, hold_max_ms: 200 }, WatchV2, "02 41 c8");
+    frozen!(WatchResponseV2 { leads: true, held_ms: 70 }, WatchResponseV2, "01 46");
+}

@@ -113,6 +113,25 @@ pub(crate) struct WatchResponseV1 {
     pub leads: bool,
 }
 
+/// A long poll that the leader's appends and heartbeats extend.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WatchV2 {
+    /// The leader's term.
+    pub term: u64,
+    /// The leader responds after this time without an append or a heartbeat, or when it steps down.
+    pub gap_ms: u16,
+    /// It responds after this time in any case.
+    pub hold_max_ms: u16,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WatchResponseV2 {
+    /// Whether the responder is still the leader in that term.
+    pub leads: bool,
+    /// When the response was due, counted from the arrival of the poll.
+    pub held_ms: u16,
+}
+
 /// Queries another voter whether it has also lost contact with this leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderV1 {

@@ -83,7 +83,7 @@ impl UsageNotifier {
         while !self.monitor.node.replica.view().is_leader
             || self.monitor.accounts().pending_notices(None).next().is_none()
         {
-            self.caller.world.clock.sleep(POLL_INTERVAL).await;
+            self.caller.world.clock.tick(POLL_INTERVAL).await;
         }
     }
 

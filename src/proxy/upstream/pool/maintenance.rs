@@ -41,7 +41,8 @@ enum CheckError {
 /// Runs until the pool is dropped: closes idle connections, starts due checks, and forgets unused upstreams.
 pub(super) async fn run(pool: Weak<Pool>) {
     loop {
-        tokio::time::sleep(SWEEP_INTERVAL).await;
+        let Some(tick) = pool.upgrade().map(|pool| pool.world.clock.tick(SWEEP_INTERVAL)) else { return };
+        tick.await;
         let Some(pool) = pool.upgrade() else { return };
 
         for upstream in pool.endpoints.always_maintained() {
