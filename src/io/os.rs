@@ -41,6 +41,12 @@ fn read_ns(clock: ClockId) -> u64 {
     seconds * 1_000_000_000 + ns
 }
 
+fn unix_ms(time: rustix::time::Timespec) -> UnixMs {
+    // A time before 1970 is clamped to 1970; the clock is wrong either way.
+    let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
+    UnixMs(seconds * 1000 + u64::try_from(time.tv_nsec).unwrap_or(0) / 1_000_000)
+}
+
 impl Clock for Clocks {
     fn mono(&self) -> MonoNs {
         MonoNs(read_ns(platform::MONO_CLOCK))
@@ -55,14 +61,19 @@ impl Clock for Clocks {
     }
 
     fn wall(&self) -> UnixMs {
-        let now = clock_gettime(ClockId::Realtime);
-        // A time before 1970 is clamped to 1970; the clock is wrong either way.
-        let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
-        UnixMs(seconds * 1000 + u64::try_from(now.tv_nsec).unwrap_or(0) / 1_000_000)
+        unix_ms(clock_gettime(ClockId::Realtime))
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
         Box::pin(tokio::time::sleep(duration))
+    }
+
+    /// Exact to the microsecond, so that jobs which begin to wait within different fractions of a millisecond
+    /// still get the same tick of the runtime's timer.
+    fn tick(&self, period: Duration) -> BoxFuture<'static, ()> {
+        let now = clock_gettime(ClockId::Realtime);
+        let fraction = Duration::from_nanos(u64::try_from(now.tv_nsec).unwrap_or(0) % 1_000_000);
+        self.sleep(world::ticks::until_next(unix_ms(now), period).saturating_sub(fraction))
     }
 }
 

@@ -22,16 +22,26 @@ pub(crate) async fn run(context: Arc<Context>, raft_node: Arc<RaftNode>) {
     let mut applied = raft_node.shared.applied.clone();
     let mut role = raft_node.role.clone();
     let mut due = Some(Instant::now());
+    let mut index_published_at = Instant::now();
     loop {
         let index_too = tokio::select! {
             biased;
-            changed = applied.changed() => { if changed.is_err() { return } false },
+            changed = applied.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+                // An entry of a quiet log is published at once, which saves a timer.
+                index_published_at.elapsed() >= INDEX_WITHIN
+            }
             changed = role.changed() => { if changed.is_err() { return } true },
             () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => true,
         };
         panic_point("views");
         publish(&context, &raft_node, index_too);
-        due = if index_too { None } else { due.or_else(|| Some(Instant::now() + INDEX_WITHIN)) };
+        if index_too {
+            index_published_at = Instant::now();
+        }
+        due = if index_too { None } else { Some(index_published_at + INDEX_WITHIN) };
     }
 }
 

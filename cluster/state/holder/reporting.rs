@@ -25,6 +25,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// How long a cell waits after a report that leased less than its prefetch.
 const PREFETCH_DELAY: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL_WITHOUT_CELLS: Duration = Duration::from_millis(500);
 const POLL_INTERVAL_WHILE_WAITING: Duration = Duration::from_millis(20);
 /// A report takes no more items once their labels and model names have this size.
 pub(super) const REPORT_NAME_BYTES: usize = 32 << 10;
@@ -156,7 +157,13 @@ impl Holder {
             return None;
         }
 
-        let interval = if self.waiters.is_empty() { POLL_INTERVAL } else { POLL_INTERVAL_WHILE_WAITING };
+        let interval = if !self.waiters.is_empty() {
+            POLL_INTERVAL_WHILE_WAITING
+        } else if self.cells.count() == 0 {
+            POLL_INTERVAL_WITHOUT_CELLS
+        } else {
+            POLL_INTERVAL
+        };
         // The pause between two scans grows with the number of cells.
         let mut poll_at = now.plus(interval).min(self.scan.due_at(self.cells.count()));
         if let Some(slots_until) = self.slots_until {

@@ -1,5 +1,5 @@
 //! How often the pacer times a turn. A worker without traffic cannot lag, so it is probed rarely, until its
-//! next connection, or until a probe finds a request on an open connection.
+//! next connection or HTTP/1.1 request, or until a probe finds a request on an open HTTP/2 connection.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};

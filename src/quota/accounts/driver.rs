@@ -48,8 +48,8 @@ impl InFlight {
     }
 }
 
-/// The holder's routine interval between two polls.
-const POLL_TICK: Duration = Duration::from_millis(250);
+/// A multiple of the holder's routine intervals between two polls.
+const POLL_TICK: Duration = Duration::from_millis(500);
 
 impl AccountManager {
     /// Runs forever. It can be dropped and called again: the holder resends the commands that were in flight.
