@@ -2,9 +2,12 @@
 
     python3 tests/bench/distance.py --binary target/release/quorumgate
 
-Needs nginx, curl, the Python packages grpcio and h2, and what delayed_link.py needs. Each transfer opens a new TLS connection. Both
-proxies have their default buffers and windows. Exits with 1 if a transfer takes more than 1.3 times as long as through nginx, or if
-the stalled uploads exceed the node's budget.
+Needs nginx, curl, the Python packages grpcio and h2, and what delayed_link.py needs. Each transfer opens a new TLS connection to the
+proxy, which reuses its upstream connections. Both proxies have their default buffers and windows.
+
+Exits with 1 if the stalled uploads exceed the node's budget, or if a transfer takes more than 1.3 times as long as through nginx. A
+download from a distant gRPC upstream may take one round trip more: nginx gives each call a connection with an unlimited window,
+while a stream of a shared connection must start with a small one.
 """
 
 import argparse
@@ -160,17 +163,18 @@ http {{
         yield
 
 
-def compare(folder: pathlib.Path, far: list[str], rounds: int, protocols: list[str]) -> bool:
-    """Prints the median times. Returns whether all are within RATIO_MAX."""
+def compare(folder: pathlib.Path, far: list[str], options: argparse.Namespace) -> bool:
+    """Prints the median times. Returns whether all are fast enough."""
     print("| far from the proxy | transfer | quorumgate | nginx | ratio |\n|---|---|---|---|---|")
-    ratios = []
-    for distant, protocol in (row for row in ROWS if row[1] in protocols):
+    is_fast = True
+    for distant, protocol in (row for row in ROWS if row[1] in options.protocols):
         for direction in "upload", "download":
-            times = [[transfer(folder, far, port, distant, protocol, direction) for port in (QUORUMGATE_PORT, NGINX_PORT)] for _ in range(rounds)]
+            times = [[transfer(folder, far, port, distant, protocol, direction) for port in (QUORUMGATE_PORT, NGINX_PORT)] for _ in range(options.rounds)]
             ours, theirs = (statistics.median(column) for column in zip(*times, strict=True))
-            ratios.append(ours / theirs)
-            print(f"| {distant} | {protocol} {direction} | {ours:.2f} s | {theirs:.2f} s | {ratios[-1]:.2f} |", flush=True)
-    return all(ratio <= RATIO_MAX for ratio in ratios)
+            allowance_s = options.round_trip_ms / 1000 if (distant, protocol, direction) == ("upstream", "gRPC", "download") else 0
+            is_fast &= ours <= RATIO_MAX * theirs + allowance_s
+            print(f"| {distant} | {protocol} {direction} | {ours:.2f} s | {theirs:.2f} s | {ours / theirs:.2f} |", flush=True)
+    return is_fast
 
 
 def resident_bytes(node: Gateway) -> int:
@@ -248,7 +252,7 @@ def main() -> int:
         stack.enter_context(nginx(folder))
         node = stack.enter_context(quorumgate(binary, folder))
 
-        is_fast = compare(folder, far, options.rounds, options.protocols)
+        is_fast = compare(folder, far, options)
         is_bounded = stall_uploads(node)
     return 0 if is_fast and is_bounded else 1
 

@@ -13,7 +13,8 @@ use super::WINDOW_BYTES_MAX;
 pub(super) const STEP_BYTES: u32 = 256 << 10;
 /// 4 MiB, which is also the most that Linux keeps in flight by default (`tcp_wmem`).
 const STEPS_MAX: u32 = 16;
-/// The first window may arrive in one burst, whose rate means nothing. So it leads to no more than this.
+/// The first window may arrive in one burst, whose rate means nothing. So it leads to no more than this,
+/// unless an earlier stream of the connection has had more.
 const FIRST_STEPS_MAX: u32 = 2;
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// h2 closes a connection that buffers too many frames below this size, so they are no reason to grow.
@@ -28,13 +29,16 @@ pub(super) struct Growth {
 }
 
 impl Growth {
-    /// Records a frame that was read from a window of `initial_bytes` and `steps`. Returns the number of steps
-    /// that the window should have now, which is never lower.
+    /// Records a frame that was read from a window of `initial_bytes` and `steps`. Returns the number of
+    /// steps that the window should have now, which is never lower.
+    ///
+    /// - `proven_steps`: the most that any stream of the connection has had.
     pub fn on_read(
         &mut self,
         frame_bytes: usize,
         initial_bytes: u32,
         steps: u32,
+        proven_steps: u32,
         now: impl Fn() -> Instant,
     ) -> u32 {
         if frame_bytes < FRAME_BYTES_MIN {
@@ -53,7 +57,7 @@ impl Growth {
         let wanted_bytes = read_bytes * ROUND_TRIP_MAX.as_micros() / (now - since).as_micros().max(1);
         let wanted_bytes = wanted_bytes.min(WINDOW_BYTES_MAX.into()) as u32;
         let wanted_steps = wanted_bytes.saturating_sub(initial_bytes) / STEP_BYTES;
-        let steps_max = if steps == 0 { FIRST_STEPS_MAX } else { STEPS_MAX };
+        let steps_max = if steps == 0 { FIRST_STEPS_MAX.max(proven_steps) } else { STEPS_MAX };
         wanted_steps.clamp(steps, steps_max)
     }
 }
@@ -66,8 +70,9 @@ mod tests {
     fn steps_after(frame_bytes: usize, interval: Duration) -> u32 {
         let begin = Instant::now();
         let mut growth = Growth::default();
-        (0..1_000)
-            .fold(0, |steps, frame| growth.on_read(frame_bytes, 64 << 10, steps, || begin + frame * interval))
+        (0..1_000).fold(0, |steps, frame| {
+            growth.on_read(frame_bytes, 64 << 10, steps, 0, || begin + frame * interval)
+        })
     }
 
     #[test]

@@ -65,12 +65,19 @@ impl<O: PermitOwner> StreamReader<O> {
         // Without a permit, the stream continues with the window that it has.
         let Some(owner) = &self.owner else { return };
         let steps = self.permits.len() as u32;
-        let wanted_steps = self.growth.on_read(frame_bytes, shared.sizes.stream_bytes, steps, Instant::now);
+        let wanted_steps = self.growth.on_read(
+            frame_bytes,
+            shared.sizes.stream_bytes,
+            steps,
+            table.proven_steps,
+            Instant::now,
+        );
         for _ in steps..wanted_steps {
             let Some(permit) = shared.budget.0.try_acquire_share(owner) else { break };
             self.permits.push(permit);
             table.grow(stream, STEP_BYTES);
         }
+        table.proven_steps = table.proven_steps.max(self.permits.len() as u32);
     }
 }
 

@@ -20,6 +20,8 @@ pub(super) struct Table {
     due: BTreeSet<u32>,
     /// By how much all windows together have grown.
     grown_bytes: u64,
+    /// The most steps by which a window of this connection has grown so far.
+    pub proven_steps: u32,
     is_resized: bool,
     violation: Option<Reason>,
     /// The task that drives the connection.
@@ -41,6 +43,7 @@ impl Table {
             windows: BTreeMap::new(),
             due: BTreeSet::new(),
             grown_bytes: 0,
+            proven_steps: 0,
             is_resized: false,
             violation: None,
             task: None,

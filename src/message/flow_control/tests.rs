@@ -138,6 +138,16 @@ async fn a_stream_that_is_read_gets_its_largest_window_in_the_third_round_trip()
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_next_stream_of_a_fast_connection_gets_that_window_in_the_second_round_trip() {
+    let mut connection = Connection::open(&Budget::default(), 1, 1 << 16).await;
+    connection.upload().await.grow_and_stall().await;
+
+    let mut upload = connection.upload().await;
+
+    assert_eq!([upload.round_trip().await, upload.round_trip().await], [INITIAL_BYTES, GROWN_BYTES]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn frames_may_be_split_at_any_byte() {
     // Both sides write before they read, so the pipe must hold the preface.
     for pipe_bytes in 24..32 {
