@@ -4,12 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::api_key_usage::KeyUse;
+use auth::api_key_usage::{ApiKeyUsage, KeyUse};
 use cluster::record_file::RecordFile;
+use state::keyring::KeyringChange;
 use state::proposal::ProposeError;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
+use world::Clock;
 
 use super::background_job::job;
 use super::services::Services;
@@ -41,26 +43,14 @@ async fn run(services: &Services, mut has_files: bool) {
     clock.sleep(if has_files { RESTORED_DELAY } else { REPORT_INTERVAL }).await;
 
     loop {
-        match report_all(services).await {
+        let pending = unreported(services).await;
+        let propose = |change| services.replica.change_keyring(change);
+        match report_in_background(services.tokens.api_key_usage(), clock.as_ref(), pending, propose).await {
             Ok(()) if has_files => has_files = remove_files(services).await.is_err(),
             Ok(()) => {}
             Err(error) => debug!(%error, "reporting API key usage failed; will retry"),
         }
         clock.sleep(REPORT_INTERVAL).await;
-    }
-}
-
-/// Resumes after a failover or an outage. A new report would begin with the same keys, and so might never
-/// reach the others.
-async fn report_all(services: &Services) -> Result<(), ProposeError> {
-    let mut pending = unreported(services).await;
-    loop {
-        match report(services, &mut pending, PART_INTERVAL).await {
-            Err(ProposeError::NoLeader | ProposeError::Unknown) => {
-                services.world.clock.sleep(RETRY_INTERVAL).await;
-            }
-            result => return result,
-        }
     }
 }
 
@@ -71,7 +61,7 @@ pub async fn flush(services: &Services, may_report: bool) -> Vec<KeyUse> {
     let mut pending = unreported(services).await;
     if may_report && !services.freshness.has_no_quorum() {
         // What fails stays pending.
-        let _ = timeout(STOP_TIMEOUT, report(services, &mut pending, Duration::ZERO)).await;
+        let _ = timeout(STOP_TIMEOUT, report_at_once(services, &mut pending)).await;
     }
     pending
 }
@@ -87,14 +77,32 @@ async fn unreported(services: &Services) -> Vec<KeyUse> {
     receiver.await.unwrap_or_default()
 }
 
-/// Reports `pending` one log entry at a time, with `pause` between them.
-async fn report(services: &Services, pending: &mut Vec<KeyUse>, pause: Duration) -> Result<(), ProposeError> {
+/// Reports `pending` one log entry at a time, with pauses. It resumes after a failover or an outage, because
+/// a new report would begin with the same keys, and so might never reach the others.
+async fn report_in_background<T, F>(
+    usage: &ApiKeyUsage,
+    clock: &dyn Clock,
+    mut pending: Vec<KeyUse>,
+    propose: impl Fn(KeyringChange) -> F,
+) -> Result<(), ProposeError>
+where
+    F: Future<Output = Result<T, ProposeError>>,
+{
+    while !pending.is_empty() {
+        let pause = match usage.report_part(&mut pending, &propose).await {
+            Ok(()) => PART_INTERVAL,
+            Err(ProposeError::NoLeader | ProposeError::Unknown) => RETRY_INTERVAL,
+            Err(rejected) => return Err(rejected),
+        };
+        clock.sleep(pause).await;
+    }
+    Ok(())
+}
+
+async fn report_at_once(services: &Services, pending: &mut Vec<KeyUse>) -> Result<(), ProposeError> {
     let usage = services.tokens.api_key_usage();
     while !pending.is_empty() {
         usage.report_part(pending, |change| services.replica.change_keyring(change)).await?;
-        if !pending.is_empty() && !pause.is_zero() {
-            services.world.clock.sleep(pause).await;
-        }
     }
     Ok(())
 }
@@ -154,4 +162,37 @@ async fn remove_files(services: &Services) -> std::io::Result<()> {
         file.remove(&services.world).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use world::UnixMs;
+    use world::testing::TestWorld;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_report_reaches_every_key_although_the_leader_changes() {
+        let usage = ApiKeyUsage::default();
+        for number in 0..3 * KeyringChange::KEYS_MAX {
+            usage.record(&Arc::from(format!("k{number}")), UnixMs(60_000));
+        }
+        let attempts = Cell::new(0);
+        let propose = |_| {
+            attempts.set(attempts.get() + 1);
+            std::future::ready(match attempts.get() {
+                2 => Err(ProposeError::Unknown),
+                3 => Err(ProposeError::NoLeader),
+                _ => Ok(()),
+            })
+        };
+
+        let result =
+            report_in_background(&usage, TestWorld::new().as_ref(), usage.unreported(), propose).await;
+
+        assert!(result.is_ok() && usage.is_empty());
+        assert_eq!(attempts.get(), 5, "each of the three parts is committed once");
+    }
 }
