@@ -1,8 +1,11 @@
-//! Parses request bodies and the values in them.
+//! Parses the bodies and queries of requests, and the values in them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use axum::extract::{FromRequest, Request};
+use axum::extract::{FromRequest, Query, Request};
+use axum::http::Uri;
+use config::reader::nearest;
 use config::units::{BadUnit, parse_duration};
 use serde::de::DeserializeOwned;
 use world::UnixMs;
@@ -23,6 +26,20 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
             .map(Self)
             .map_err(AdminRejection::invalid)
     }
+}
+
+/// Rejects `?tenant_id=acme` where the filter is `tenant`, because a script would take every customer's items
+/// for those of one. Other unknown parameters are ignored.
+pub fn reject_misspelled_filters(uri: &Uri, filters: &[&str]) -> Result<(), AdminRejection> {
+    // Decoding into strings is lossy, so it cannot fail.
+    let Query(parameters) = Query::<BTreeMap<String, String>>::try_from_uri(uri).unwrap_or_default();
+    let absent = filters.iter().copied().filter(|filter| !parameters.contains_key(*filter));
+    for name in parameters.keys() {
+        if let Some(hint) = nearest(name, absent.clone()) {
+            return Err(AdminRejection::bad_request(format!("Unknown query parameter `{name}`: {hint}")));
+        }
+    }
+    Ok(())
 }
 
 pub fn optional_duration(text: Option<&str>) -> Result<Option<Duration>, BadUnit> {

@@ -19,6 +19,7 @@ use auth::api_key::{self, InvalidKeyHash};
 use auth::secret_scan;
 use axum::Json;
 use axum::extract::{Path, Query, State};
+use axum::http::Uri;
 use config::ids::{BadName, KeyName, PlanName, TenantId};
 use state::keyring::{ApiKey, KeyHash, KeySettings, Keyring, KeyringChange};
 use state::view::View;
@@ -29,7 +30,7 @@ pub use self::rotation::rotate;
 use self::scopes::{InvalidScopes, normalize_scopes};
 pub use self::update::update;
 use super::access::{Principal, provisioner};
-use super::extract::{JsonBody, later, optional_duration};
+use super::extract::{JsonBody, later, optional_duration, reject_misspelled_filters};
 use super::rejection::AdminRejection;
 use super::{AdminState, time};
 
@@ -229,13 +230,19 @@ async fn commit(admin: &AdminState, change: KeyringChange) -> Result<Vec<String>
     Ok(applied.map_err(|error| AdminRejection::proposal(&error, IF_UNKNOWN))?.unconfirmed)
 }
 
-pub async fn list(State(admin): State<Arc<AdminState>>, Query(query): Query<KeyQuery>) -> Json<KeyList> {
+pub async fn list(
+    State(admin): State<Arc<AdminState>>,
+    Query(query): Query<KeyQuery>,
+    uri: Uri,
+) -> Result<Json<KeyList>, AdminRejection> {
+    reject_misspelled_filters(&uri, &["tenant", "prefix"])?;
+
     let view = admin.replica.view();
     let now = admin.world.clock.wall();
     let mut matching = listing::matching_keys(&view.keyring, &query);
     let page = matching.by_ref().take(query.limit.unwrap_or_default().get());
     let keys = page.map(|key| key_info(&admin, &view, key, now)).collect();
-    Json(KeyList { keys, is_more: matching.next().is_some(), ..KeyList::default() })
+    Ok(Json(KeyList { keys, is_more: matching.next().is_some(), ..KeyList::default() }))
 }
 
 pub async fn find(

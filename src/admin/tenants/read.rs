@@ -7,18 +7,22 @@ use std::sync::Arc;
 use api::tenants::{TenantDetails, TenantList, TenantQuery, TenantStatus, TenantSuspension};
 use axum::Json;
 use axum::extract::{Path, Query, State};
+use axum::http::Uri;
 use config::ids::TenantId;
 use state::tenants::{TenantCapacity, TenantRecord};
 
 use super::context::TenantContext;
 use crate::AdminState;
+use crate::extract::reject_misspelled_filters;
 use crate::rejection::AdminRejection;
 
 pub async fn list(
     State(admin): State<Arc<AdminState>>,
     Query(query): Query<TenantQuery>,
-) -> Json<TenantList> {
-    Json(page(&TenantContext::of(&admin), &query))
+    uri: Uri,
+) -> Result<Json<TenantList>, AdminRejection> {
+    reject_misspelled_filters(&uri, &["plan"])?;
+    Ok(Json(page(&TenantContext::of(&admin), &query)))
 }
 
 pub async fn get(

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use api::tenants::{LIST_TENANTS, TenantQuery, TenantSettings, TenantStatus};
 use config::ids::{PlanName, TenantId};
+use gateway_io::note;
 use serde::{Deserialize, Serialize};
 
 use super::render;
@@ -27,7 +28,14 @@ pub(super) async fn run(
     format: Format,
 ) -> Result<ExitCode, CommandError> {
     let plan = plan.map(PlanName::parse).transpose().map_err(CommandError::other)?;
-    let mut all = fetch(admin, TenantQuery { plan, statuses: true, ..TenantQuery::default() }).await?;
+    let query = TenantQuery { plan: plan.clone(), statuses: true, ..TenantQuery::default() };
+    let mut all = fetch(admin, query).await?;
+    if let Some(plan) = plan
+        && all.tenants.is_empty()
+    {
+        note!("warning: no tenant has the plan {plan}. `quorumgate show` lists the plans.");
+    }
+
     for (id, status) in &all.statuses {
         if let Some(settings) = all.tenants.get_mut(id) {
             settings.limits.retain(|quota, _| !status.ignored_limits.contains_key(quota));

@@ -40,6 +40,21 @@ fn all_keys_of_a_large_tenant_are_listed_and_revoked() {
 }
 
 #[test]
+fn a_misspelled_filter_does_not_list_every_customer() {
+    let cluster = Cluster::start(1, GATEWAY);
+
+    for (path, status) in [
+        ("/v1/keys?tenant_id=acme", 400),
+        ("/v1/tenants?plans=gold", 400),
+        ("/v1/keys?tenant=acme&tenant_id=7", 200),
+        ("/v1/keys?_=1&limit=5", 200),
+    ] {
+        assert_eq!(cluster.admin(0, path).status, status, "{path}");
+    }
+    assert!(run(&cluster, "tenant list --plan glod").1.contains("no tenant has the plan glod"));
+}
+
+#[test]
 fn the_last_use_of_a_key_survives_a_stop_without_a_quorum() {
     retry_on_stall(|| {
         // given a key that only one node has seen
