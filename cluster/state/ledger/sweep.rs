@@ -148,15 +148,11 @@ impl Ledger {
         }
     }
 
-    /// Whether `bucket` has the present level of the key's default bucket.
+    /// Advances the key's default bucket to the present, and returns whether `bucket` has the same level.
     fn has_default_level(&mut self, key: Key, bucket: &Bucket) -> bool {
-        let default = if self.tables.newest().limits.references.is_some() {
-            // Storing the refill would copy a page of default buckets for each tenant that the sweep visits.
-            self.default_buckets.copy(&self.tables, key, self.cluster_time)
-        } else {
-            // Nodes of older protocols store it, and all replicas must have the same state.
-            self.default_buckets.advanced(&self.tables, key, self.cluster_time)
+        let Some(default) = self.default_buckets.advanced(&self.tables, key, self.cluster_time) else {
+            return false;
         };
-        default.is_some_and(|default| default.central == bucket.central && default.rem == bucket.rem)
+        default.central == bucket.central && default.rem == bucket.rem
     }
 }

@@ -213,15 +213,7 @@ impl Tables {
         }
 
         let position = |revision| self.0.partition_point(|table| table.revision < revision);
-        let tables = &self.0[position(revisions.start)..position(revisions.end)];
-
-        // Changes of other tenants can add many tables, which need not be visited.
-        if let [first, .., last] = tables
-            && last.is_unchanged_since(first, key)
-        {
-            return last.draw_size(key);
-        }
-        tables.iter().map(|table| table.draw_size(key)).max().unwrap_or(0)
+        largest_draw(&self.0[position(revisions.start)..position(revisions.end)], key)
     }
 
     /// Whether `key` has a larger draw than `other` in the table with this revision, or in a later one.
@@ -329,6 +321,18 @@ impl Tables {
             self.charge_expired_permits(key, bucket, table, tally);
         }
     }
+}
+
+/// The largest draw of `key` in any of these tables. An import adds thousands of tables that do not concern
+/// the key, so it skips them by halves.
+fn largest_draw(history: &[Table], key: Key) -> Tokens {
+    let Some((first, last)) = history.first().zip(history.last()) else { return 0 };
+    if history.len() == 1 || last.is_unchanged_since(first, key) {
+        return last.draw_size(key);
+    }
+
+    let (earlier, later) = history.split_at(history.len() / 2);
+    largest_draw(earlier, key).max(largest_draw(later, key))
 }
 
 /// Whether `key` has a larger draw than `other` in any of these tables. Skips by halves the tables that concern
