@@ -71,11 +71,12 @@ impl Default for Limits {
 
 section! {
     /// Limits of one HTTP/2 connection. Its worst-case memory is `streams_max` × (`stream_window_bytes` +
-    /// `send_buffer_bytes_max`).
+    /// `send_buffer_bytes_max`), plus the growth of its windows.
     pub struct Http2Limits checked by check_windows {
         /// Maximum concurrent streams. Further streams are refused, and the client may retry them.
         streams_max: u32 = Number(1..=10_000).or("100"),
-        /// Flow-control window per stream: the body bytes that a client may send before they are read.
+        /// Initial flow-control window per stream: the body bytes that a client may send before they are read.
+        /// The window of a fast upload grows by up to 4 MiB, within a budget of the node.
         stream_window_bytes: u32 = Size(1 << 10..=WINDOW_BYTES_MAX).or("64KiB"),
         /// Flow-control window per connection. At least `stream_window_bytes` × `streams_max`, so that a few
         /// slow uploads cannot block the other streams.
