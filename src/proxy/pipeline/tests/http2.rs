@@ -38,8 +38,8 @@ enum Act {
     EchoGrpc(Option<u16>),
     /// Neither reads nor responds.
     Ignore,
-    /// Sends [`DOWNLOAD_BYTES`] as fast as its window allows.
-    Download,
+    /// Sends [`DOWNLOAD_BYTES`] as fast as its window allows. After the first eighth, frames have at most this size.
+    Download(usize),
     /// Keeps the connection open, but responds to nothing, not even to pings.
     Freeze,
     HangUp,
@@ -118,8 +118,8 @@ async fn serve(stream: DuplexStream, script: Script, streams_max: u32, connectio
                 tokio::spawn(grpc_web::echo(request, respond, status));
             }
             Act::Ignore => ignored.push((request, respond)),
-            Act::Download => {
-                tokio::spawn(download(respond, seen.clone()));
+            Act::Download(frame_bytes) => {
+                tokio::spawn(download(respond, frame_bytes, seen.clone()));
             }
             Act::Freeze => std::future::pending().await,
             Act::Refuse => respond.send_reset(Reason::REFUSED_STREAM),
@@ -162,7 +162,7 @@ async fn say(
     }
 }
 
-async fn download(mut respond: SendResponse<Bytes>, seen: Arc<Seen>) {
+async fn download(mut respond: SendResponse<Bytes>, frame_bytes: usize, seen: Arc<Seen>) {
     let head = Response::builder().header("content-length", DOWNLOAD_BYTES).body(()).expect("a head");
     let mut body = respond.send_response(head, false).expect("it is open");
 
@@ -172,8 +172,11 @@ async fn download(mut respond: SendResponse<Bytes>, seen: Arc<Seen>) {
         std::future::poll_fn(|cx| body.poll_capacity(cx)).await.expect("it is open").expect("no error");
         let room = body.capacity();
         seen.window_bytes_max.fetch_max(room, Ordering::Relaxed);
-        left_bytes -= room;
-        body.send_data(vec![b'x'; room].into(), left_bytes == 0).expect("it is open");
+        let piece_bytes = if left_bytes > DOWNLOAD_BYTES / 8 * 7 { 16 << 10 } else { frame_bytes };
+        for piece in vec![b'x'; room].chunks(piece_bytes) {
+            left_bytes -= piece.len();
+            body.send_data(Bytes::copy_from_slice(piece), left_bytes == 0).expect("it is open");
+        }
     }
 }
 
@@ -605,7 +608,7 @@ async fn a_stream_that_the_body_limit_cuts_is_not_blamed_on_the_upstream() {
 #[tokio::test(start_paused = true)]
 async fn the_window_of_a_large_response_grows_unless_the_budget_is_empty() {
     for (memory_bytes, grows) in [(None, true), (Some(0), false)] {
-        let (mut client, seen) = Client::of_http2(|_, _| Act::Download, 100, 1).await;
+        let (mut client, seen) = Client::of_http2(|_, _| Act::Download(16 << 10), 100, 1).await;
         client.gateway.pool.share_window_budget(WindowBudget::new(MemoryLimit { bytes: memory_bytes }));
 
         let (_, body) = client.request(GET).await;
@@ -613,6 +616,18 @@ async fn the_window_of_a_large_response_grows_unless_the_budget_is_empty() {
         assert_eq!(body.len(), DOWNLOAD_BYTES);
         assert_eq!(seen.window_bytes_max.load(Ordering::Relaxed) > 64 << 10, grows);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_frames_in_a_grown_window_do_not_close_the_upstream_connection() {
+    let (mut client, _) = Client::of_http2(|_, _| Act::Download(64), 100, 1).await;
+
+    // when the client reads nothing for a while
+    client.send(GET).await;
+    sleep(Duration::from_secs(1)).await;
+    let (_, body) = client.read_response().await;
+
+    assert_eq!(body.len(), DOWNLOAD_BYTES);
 }
 
 #[tokio::test(start_paused = true)]

@@ -42,6 +42,9 @@ use crate::http2_ping::Pings;
 
 /// How much of a response is buffered for a client that reads slowly, unless its window has grown.
 const STREAM_WINDOW_BYTES: u32 = 64 << 10;
+/// h2 counts up to 256 bytes for each buffered frame, and closes the connection with all of its streams when
+/// they exceed a budget. This much more lets a stalled stream fill the largest window with frames of 16 bytes.
+const SMALL_FRAMES_BYTES_MAX: usize = 64 << 20;
 /// A request that is given up after this long retires its connection, unless another got a response
 /// meanwhile.
 const RETIRE_AFTER: Duration = Duration::from_millis(500);
@@ -285,6 +288,7 @@ pub(crate) async fn handshake(
         // `FlowControlled` keeps the real windows of the streams.
         .initial_window_size(WINDOW_BYTES_MAX)
         .initial_connection_window_size(sizes.connection_bytes)
+        .data_frame_budget(sizes.connection_bytes as usize / 2 + SMALL_FRAMES_BYTES_MAX)
         .max_header_list_size(HEAD_BYTES_MAX)
         .enable_push(false)
         .handshake(FlowControlled::new(stream, windows.clone(), Role::Client))
