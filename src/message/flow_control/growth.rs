@@ -1,7 +1,7 @@
 //! Decides how far the window of one stream should grow. Pure.
 //!
 //! A window grows to hold what is read from its stream in a second, so that it does not limit any round trip
-//! below that. A slow upload, and one that is not read at all, take nothing from the budget.
+//! below that. A steady slow upload, and one that is not read at all, take nothing from the budget.
 
 use std::time::Duration;
 

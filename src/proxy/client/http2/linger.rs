@@ -4,6 +4,7 @@
 //! reset instead of the response, and Java's HttpClient waits forever for its window to open.
 
 use std::future::poll_fn;
+use std::net::{IpAddr, Ipv4Addr};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -20,16 +21,18 @@ use world::BoxFuture;
 const BRIEF_LINGER: Duration = Duration::from_secs(1);
 /// After this long without data, the client has stopped its upload, and may be waiting for the reset.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// Discarded uploads need no credential, so they all count as this one address in the budget for windows.
+const DISCARDED_UPLOADS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 /// What the sender of a request body needs after an early response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Uploader {
     /// A browser or a gRPC client.
     HandlesReset,
-    /// Its body ends without anything from the gateway.
-    Independent,
-    /// It may wait for the response before it sends more.
-    Interactive,
+    /// curl, unless it waits for `100 Continue`.
+    Curl,
+    /// It gets the response at once, and may continue its upload.
+    Other,
 }
 
 impl Uploader {
@@ -39,8 +42,9 @@ impl Uploader {
             return Self::HandlesReset;
         }
 
-        let is_finite = headers.contains_key(header::CONTENT_LENGTH) || agent.starts_with(b"curl/");
-        if is_finite && !headers.contains_key(header::EXPECT) { Self::Independent } else { Self::Interactive }
+        // Programs with libcurl often name it after their own name.
+        let is_curl = memchr::memmem::find(agent, b"curl/").is_some();
+        if is_curl && !headers.contains_key(header::EXPECT) { Self::Curl } else { Self::Other }
     }
 }
 
@@ -68,9 +72,9 @@ impl Discard {
         let time_max = match uploader {
             Uploader::HandlesReset if status.is_success() => return None,
             Uploader::HandlesReset => limits.linger_timeout.min(BRIEF_LINGER),
-            Uploader::Independent | Uploader::Interactive => limits.linger_timeout,
+            Uploader::Curl | Uploader::Other => limits.linger_timeout,
         };
-        let precedes_response_end = uploader == Uploader::Independent && status.is_success();
+        let precedes_response_end = uploader == Uploader::Curl && status.is_success();
         Some(Self { body, time_max, bytes_max: limits.linger_bytes_max, precedes_response_end })
     }
 
@@ -87,6 +91,7 @@ impl Discard {
         let Self { body, time_max, bytes_max: mut left_bytes, .. } = self;
         let discarding = async {
             let Ok(Some(mut stream)) = timeout(SILENCE_MAX, body.stream()).await else { return Ok(()) };
+            stream.set_owner(DISCARDED_UPLOADS.into());
             while left_bytes > 0
                 && let Ok(Some(data)) = timeout(SILENCE_MAX, poll_fn(|cx| stream.poll_data(cx))).await
             {

@@ -385,13 +385,13 @@ async fn a_browsers_or_grpc_upload_is_reset_at_once_after_an_early_success() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_early_success_ends_only_after_an_upload_of_known_length() {
+async fn an_early_success_ends_only_after_an_upload_from_curl() {
     const EMPTY: &str = "HTTP/1.1 202 Accepted\r\ncontent-length: 0\r\n\r\n";
     let cases: [(Script, u8); 2] =
         [(|_, _| UpstreamAction::Respond(OK), DATA), (|_, _| UpstreamAction::Respond(EMPTY), HEADERS)];
     for (script, last_frame) in cases {
         let mut client = Raw::connect(script, &[]).await;
-        client.send(&[post_with(1, CONTENT_LENGTH, "4"), frame(DATA, 0, 1, b"hi")].concat()).await;
+        client.send(&[post_with(1, USER_AGENT, "curl/7.88.1"), frame(DATA, 0, 1, b"hi")].concat()).await;
         assert!(timeout(Duration::from_secs(1), client.next(last_frame)).await.is_err());
         let begin = Instant::now();
 
@@ -404,10 +404,10 @@ async fn an_early_success_ends_only_after_an_upload_of_known_length() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upload_of_unknown_length_gets_an_early_success_at_once_and_can_finish() {
+async fn any_other_upload_gets_an_early_success_at_once_and_can_finish() {
     let mut client = Raw::connect(|_, _| UpstreamAction::Respond(OK), &[]).await;
     let begin = Instant::now();
-    client.send(&[head(1, METHOD_POST, 0), frame(DATA, 0, 1, b"hi")].concat()).await;
+    client.send(&[post_with(1, CONTENT_LENGTH, "4"), frame(DATA, 0, 1, b"hi")].concat()).await;
     assert_eq!(client.next(DATA).await, Some((1, b"hi".to_vec())));
     assert!(begin.elapsed() < Duration::from_secs(1));
 
