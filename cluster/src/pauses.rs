@@ -64,6 +64,14 @@ impl Pauses {
         }
     }
 
+    /// Records that a `timeout` expired after `waited`. If that was late, all of the wait may have been a pause,
+    /// which an idle tick can miss.
+    pub(crate) fn observe_timeout(&self, timeout: Duration, waited: Duration) {
+        if waited >= timeout + PAUSE_MIN {
+            self.0.lock().recent.push_back((Instant::now(), waited));
+        }
+    }
+
     /// The total length of the recent pauses.
     pub(crate) fn total(&self) -> Duration {
         self.0.lock().lengths(Instant::now()).sum()
@@ -90,6 +98,18 @@ mod tests {
 
         (0..40).for_each(|_| now = ticks.tick(now));
         assert_eq!(ticks.lengths(now).count(), 0);
+    }
+
+    #[test]
+    fn a_late_timeout_counts_as_a_pause() {
+        let pauses = Pauses::default();
+        let timeout = Duration::from_millis(330);
+
+        pauses.observe_timeout(timeout, timeout + PAUSE_MIN / 2);
+        assert_eq!(pauses.total(), Duration::ZERO);
+
+        pauses.observe_timeout(timeout, 2 * timeout);
+        assert_eq!(pauses.total(), 2 * timeout);
     }
 
     #[test]

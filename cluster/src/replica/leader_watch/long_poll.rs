@@ -90,12 +90,19 @@ pub(super) async fn poll(
         let response = tokio::select! {
             biased;
             response = call(kind::WATCH_V2, codec::encode(&request), EXTENDED_HOLD_MAX) => response,
-            () = silence(raft_node, leader, gap + late) => Err(CallError::Timeout),
+            waited = silence(raft_node, leader, gap + late) => {
+                raft_node.pauses.observe_timeout(gap + late, waited);
+                Err(CallError::Timeout)
+            }
         };
         response.map(|bytes| codec::decode::<WatchResponseV2>(&bytes))
     } else {
         let request = WatchV1 { term: leader.term, hold_ms: ms(hold.gap()) };
+        let began = Instant::now();
         let response = call(kind::WATCH, codec::encode(&request), hold.gap()).await;
+        if matches!(response, Err(CallError::Timeout)) {
+            raft_node.pauses.observe_timeout(hold.gap() + late, began.elapsed());
+        }
         let with_hold = |WatchResponseV1 { leads }| WatchResponseV2 { leads, held_ms: request.hold_ms };
         response.map(|bytes| codec::decode(&bytes).map(with_hold))
     };
@@ -118,14 +125,15 @@ pub(super) async fn overdue(raft_node: &RaftNode, leader: LeaderV1, hold: Hold, 
     }
 }
 
-/// Returns after `length` without an append or a heartbeat of the leader.
-async fn silence(raft_node: &RaftNode, leader: LeaderV1, length: Duration) {
+/// Returns after `length` without an append or a heartbeat of the leader, with the time that has really passed.
+async fn silence(raft_node: &RaftNode, leader: LeaderV1, length: Duration) -> Duration {
     let mut appends = raft_node.received_appends.subscribe();
     loop {
+        let began = Instant::now();
         let seen = appends.borrow_and_update().count;
         let next = appends.wait_for(|appends| appends.count != seen && appends.last_from == leader.node);
         if !matches!(timeout(length, next).await, Ok(Ok(_))) {
-            return;
+            return began.elapsed();
         }
     }
 }
