@@ -10,6 +10,8 @@ use tokio::time::Instant;
 
 /// The most that one turn or pause adds to the [`TurnClock`].
 pub(super) const TICK_MAX: Duration = Duration::from_millis(10);
+/// Busy time counts this many times on the [`TurnClock`], because short turns read responses often.
+const BUSY_WEIGHT: u32 = 4;
 /// The balance of idle time from which the worker has CPU time to spare, and the highest balance.
 const SPARE_FROM: Duration = Duration::from_millis(80);
 const SPARE_MAX: Duration = Duration::from_millis(100);
@@ -18,8 +20,8 @@ const BUSY_PER_IDLE: u32 = 4;
 /// How long the longest wait counts as lag, on the [`TurnClock`]. Not every turn ends a wait.
 const PEAK_KEPT_FOR: Duration = Duration::from_millis(40);
 
-/// Measures the time in which the worker could have read a response. An idle second adds a second, but a
-/// turn or a pause of a second adds only 10 ms.
+/// Measures the time in which the worker could have read a response. An idle second adds a second. A turn
+/// or a pause of 1 ms adds 4 ms, and one of a second only 10 ms.
 pub(crate) type TurnClock = Duration;
 
 #[derive(Debug, Default)]
@@ -68,7 +70,7 @@ impl RequestWaits {
 
     /// Records a turn, or a pause of the process.
     pub fn record_busy(&mut self, duration: Duration) {
-        self.clock += duration.min(TICK_MAX);
+        self.clock += (duration * BUSY_WEIGHT).min(TICK_MAX);
         self.spare = self.spare.saturating_sub(duration / BUSY_PER_IDLE);
     }
 
@@ -114,6 +116,17 @@ mod tests {
         assert!(has_spare_time(15, 35));
         assert!(has_spare_time(70, 30));
         assert!(!has_spare_time(90, 10));
+    }
+
+    #[test]
+    fn fifty_milliseconds_are_long_in_short_turns_but_not_in_one_turn() {
+        let clock_after = |turns: u32| {
+            let mut waits = RequestWaits::default();
+            (0..turns).for_each(|_| waits.record_busy(Duration::from_millis(50) / turns));
+            waits.clock().as_millis()
+        };
+
+        assert_eq!([1, 5, 25].map(clock_after), [10, 50, 200]);
     }
 
     #[test]

@@ -17,8 +17,8 @@ use world::capacity::Owner;
 
 use crate::pacing::{Pacer, TurnClock};
 
-/// The upstream is slow if its permits take longer than this to change hands once. That is eight long turns,
-/// of which a request to an idle upstream needs two or three.
+/// The upstream is slow if its permits take longer than this to change hands once. That is at least eight
+/// turns, of which a request to an idle upstream needs two or three.
 const ROUND_MAX: TurnClock = Duration::from_millis(80);
 /// The longest wait for a lagging worker.
 pub(super) const BACKLOG_WAIT_MAX: Duration = Duration::from_secs(30);
