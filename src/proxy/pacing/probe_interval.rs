@@ -13,6 +13,7 @@ const IDLE_AFTER_PROBES: u32 = 30;
 
 /// Only the worker's own thread uses it.
 #[derive(Default)]
+#[derive(Debug)]
 pub(super) struct ProbeInterval {
     /// The worker's count of requests at the last probe.
     received: AtomicU64,
