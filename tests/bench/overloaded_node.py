@@ -31,7 +31,15 @@ from collections.abc import Iterator
 sys.path.insert(0, str(pathlib.Path(__file__).parent.parent / "third_party"))
 import workloads
 from gateway import Gateway
-from impatient_clients import HTTP2_REQUEST, IN_FLIGHT_MAX, TIMEOUT_S, Http1, Http2, Pool, Request
+from impatient_clients import (
+    HTTP2_REQUEST,
+    IN_FLIGHT_MAX,
+    TIMEOUT_S,
+    Http1,
+    Http2,
+    Pool,
+    Request,
+)
 
 from cluster import free_ports, token, until
 
