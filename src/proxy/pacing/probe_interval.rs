@@ -12,8 +12,7 @@ const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_AFTER_PROBES: u32 = 30;
 
 /// Only the worker's own thread uses it.
-#[derive(Default)]
-#[derive(Debug)]
+#[derive(Default, Debug)]
 pub(super) struct ProbeInterval {
     /// The worker's count of requests at the last probe.
     received: AtomicU64,
