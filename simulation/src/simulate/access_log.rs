@@ -4,6 +4,9 @@
 //! that minute. So they may be of any size and in any order.
 
 mod entry;
+mod envoy_gateway;
+mod fields;
+mod haproxy;
 mod json;
 mod lines;
 mod text_formats;

@@ -15,7 +15,7 @@ pub struct Arguments {
     /// A file or directory that overrides settings of the configurations. Repeatable; the last one wins.
     #[arg(long = "overlay", value_name = "FILE")]
     pub overlays: Vec<PathBuf>,
-    /// The access logs of all nodes, or of nginx, ingress-nginx or Envoy. Their busiest minute is replayed.
+    /// The access logs of all nodes, or of nginx, ingress-nginx, Envoy or HAProxy. Their busiest minute is replayed.
     /// Default: generated traffic.
     #[arg(long, value_name = "FILE", num_args = 1..)]
     pub traffic: Vec<PathBuf>,

@@ -22,7 +22,7 @@ pub struct Entry {
     pub client: Option<String>,
     pub address: Option<IpAddr>,
     pub route: Option<String>,
-    /// ingress-nginx's name for the backend, such as `default-shop-80`.
+    /// The name of the backend in ingress-nginx or HAProxy, such as `default-shop-80`.
     pub backend: Option<String>,
     pub status: u16,
     /// Whether it is known to have passed authentication.
@@ -40,7 +40,9 @@ pub enum Format {
     Json,
     Combined,
     IngressNginx,
+    /// Envoy's text format, or the JSON of Envoy Gateway.
     Envoy,
+    Haproxy,
 }
 
 impl Entry {

@@ -6,13 +6,15 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek};
 use std::path::Path;
 
-use super::{Entry, LogError, json, text_formats};
+use super::{Entry, LogError, envoy_gateway, haproxy, json, text_formats};
 use crate::text;
 
 /// The rest of a longer line is skipped.
 const LINE_BYTES_MAX: u64 = 1 << 20;
-const FORMATS: &str =
-    "Expected the gateway's own log, or the default format of nginx, ingress-nginx or Envoy.";
+const FORMATS: &str = "Expected the gateway's own log, the default format of nginx, ingress-nginx, Envoy or \
+                       Envoy Gateway, or that of HAProxy's `option httplog`.";
+/// Parts of entries with the escaped quotes of a JSON string.
+const WRAPPED: [&str; 4] = [r#"\"total_us\""#, r#"\"start_time\""#, r#"] \""#, r#" HTTP/1.1\""#];
 
 pub(super) struct Log<'p> {
     path: &'p Path,
@@ -83,7 +85,8 @@ fn parse(line: &str) -> Option<Entry> {
     if has_several_lines(line) {
         return None;
     }
-    json::parse(line).or_else(|| text_formats::parse(line))
+    let parsers = [json::parse, text_formats::parse, envoy_gateway::parse, haproxy::parse];
+    parsers.into_iter().find_map(|parse| parse(line))
 }
 
 fn has_several_lines(text: &str) -> bool {
@@ -114,7 +117,7 @@ impl Lines {
                 Some("It is UTF-16 or binary. Convert it to UTF-8; only gzip is decompressed.");
         } else if has_several_lines(line) {
             self.other_format = Some("Its lines end with CR alone. Convert them to LF.");
-        } else if line.contains("\\\"total_us\\\"") || line.contains("] \\\"") {
+        } else if WRAPPED.iter().any(|part| line.contains(part)) {
             self.other_format =
                 Some("Its entries are wrapped in other JSON. Unwrap them, for example with `jq -r .log`.");
         }

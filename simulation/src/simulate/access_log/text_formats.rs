@@ -8,10 +8,9 @@
 //!                "HOST" "ENDPOINT"
 //! ```
 
-use std::net::{IpAddr, SocketAddr};
-
 use jiff::Timestamp;
 
+use super::fields::{client_address, given, host_and_path, request_id};
 use super::{Entry, Format};
 use crate::setup::client::ResponseTime;
 
@@ -22,11 +21,8 @@ pub(super) fn parse(line: &str) -> Option<Entry> {
     let [request, status, rest @ ..] = &fields[..] else { return None };
 
     let (method, target) = request.split_once(' ')?;
-    let (path, _version) = target.rsplit_once(" HTTP/")?;
-    let (host, path) = match path.strip_prefix("http://").or(path.strip_prefix("https://")) {
-        Some(url) => url.find('/').map_or((url, "/"), |slash| url.split_at(slash)),
-        None => ("", path),
-    };
+    let (target, _version) = target.rsplit_once(" HTTP/")?;
+    let (host, path) = host_and_path(target);
     let entry = Entry {
         host: given(host),
         method: method.to_owned(),
@@ -114,17 +110,6 @@ fn envoy(entry: Entry, arrived: Timestamp, fields: &[&str]) -> Option<Entry> {
     })
 }
 
-fn given(field: &str) -> Option<String> {
-    (!field.is_empty() && field != "-").then(|| field.to_owned())
-}
-
-/// Only a generated ID is certain to differ between requests.
-fn request_id(field: &str) -> Option<String> {
-    let is_generated =
-        field.len() >= 32 && field.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
-    is_generated.then(|| field.to_owned())
-}
-
 /// Parses seconds with three decimals.
 fn milliseconds(field: &str) -> Option<u64> {
     let (seconds, part) = field.split_once('.')?;
@@ -132,23 +117,6 @@ fn milliseconds(field: &str) -> Option<u64> {
         return None;
     }
     Some(u64::from(seconds.parse::<u32>().ok()?) * 1_000 + part.parse::<u64>().ok()?)
-}
-
-/// The last public address of a list of hops, or else the first. Private hops count as trusted proxies.
-fn client_address(hops: &str) -> Option<IpAddr> {
-    let parse = |hop: &str| match hop.parse::<SocketAddr>() {
-        Ok(with_port) => Some(with_port.ip()),
-        Err(_) => hop.trim_matches(['[', ']']).parse::<IpAddr>().ok(),
-    };
-    let is_private = |address: &IpAddr| match address {
-        // Pods often have addresses of 100.64.0.0/10.
-        IpAddr::V4(address) => {
-            matches!(address.octets(), [100, 64..128, ..]) || address.is_private() || address.is_loopback()
-        }
-        IpAddr::V6(address) => address.is_unique_local() || address.is_loopback(),
-    };
-    let hops = Vec::from_iter(hops.split(',').filter_map(|hop| Some(parse(hop.trim())?.to_canonical())));
-    hops.iter().rfind(|address| !is_private(address)).or(hops.first()).copied()
 }
 
 #[cfg(test)]

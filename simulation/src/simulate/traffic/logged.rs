@@ -140,6 +140,11 @@ impl Collector {
                 "The log has no time of the response headers, so a long download counts as a slow response",
             ),
             (
+                entry.format == Format::Haproxy,
+                "HAProxy logs no time zone, so its times count as UTC. If they are not, daily and monthly quotas \
+                 begin at another hour",
+            ),
+            (
                 !is_own && ["//", "%2f", "%2e", "%5c"].iter().any(|part| path.contains(part)),
                 "Paths with `//`, `%2F`, `%2E` or `%5C` pass, although a route needs `accept` for them",
             ),
