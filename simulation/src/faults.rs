@@ -17,7 +17,7 @@ pub use kind::{
     ALIASES, CaFault, Fault, FaultKind, NAMES, NonVoterFault, ProviderFault, TenantChange, Unsynced,
     UpstreamFault, WhichNode, current_name,
 };
-pub use non_voters::with_non_voters;
+pub use non_voters::{with_few_non_voters, with_non_voters};
 pub use sentence::manual;
 pub use several_nodes::parse_all;
 pub use targeted::{

@@ -10,6 +10,7 @@
 pub mod accounts;
 mod acme_orders;
 mod active_revisions;
+mod approvals;
 pub mod at_most_once;
 pub mod authorization;
 pub mod automatic_rollback;
@@ -22,6 +23,7 @@ pub mod endpoint_failover;
 mod endpoint_sets;
 pub mod excessive_drift;
 pub mod expectations;
+mod expression_results;
 pub mod false_rejection;
 mod grace_period;
 pub mod header_timeout;
@@ -46,6 +48,7 @@ pub mod resource_bounds;
 pub mod revocation;
 pub mod single_cluster;
 mod snapshots;
+mod stale_responses;
 pub mod state_agreement;
 pub mod steady_state;
 mod sticky_split;
@@ -114,6 +117,9 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
         Box::new(config_durability::ConfigDurability::default()),
         Box::new(automatic_rollback::AutomaticRollback::new(plan)),
         Box::new(authorization::Authorization::new(plan)),
+        Box::new(approvals::Approvals::new(plan)),
+        Box::new(expression_results::ExpressionResults::new(plan)),
+        Box::new(stale_responses::StaleResponses::new(plan)),
         Box::new(charging::Charging::new(plan)),
         Box::new(sticky_split::StickySplit::new(plan)),
         Box::new(valid_tokens::ValidTokens::new(plan)),

@@ -26,7 +26,7 @@ use yaml::{block, list, word};
 use crate::error::{FileError, PlanError};
 use crate::faults::{self, Fault, FaultKind};
 use crate::plan::expectation::Expectation;
-use crate::setup::client::{ClientPlan, Replay};
+use crate::setup::client::{self, ClientPlan, Replay};
 use crate::setup::{BalancerPlan, DEFAULT_START, DRAIN_DELAY_MS, Setup, UPGRADE_FROM_MIN, Workload};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,8 +105,9 @@ impl Plan {
     }
 
     /// Generates faults of the selected kinds. `revision` needs a second configuration, and identity provider
-    /// faults need an issuer with a JWKS.
-    fn faults(seed: u64, workload: Workload, setup: &Setup, until_ms: u64, flags: &Flags) -> Vec<Fault> {
+    /// faults need an issuer with a JWKS. A varied plan also gets its features here, because they depend on the
+    /// workload's faults.
+    fn faults(seed: u64, workload: Workload, setup: &mut Setup, until_ms: u64, flags: &Flags) -> Vec<Fault> {
         let possible = |kind: &&'static str| match *kind {
             "revision" => setup.gateway.len() > 1,
             "rollout" => !setup.upstreams_with_sets().is_empty(),
@@ -116,6 +117,9 @@ impl Plan {
         };
         let kinds: Vec<&str> = flags.kinds.iter().copied().filter(possible).collect();
         let generate = match workload {
+            Workload::NonVoters if flags.is_varied && Workload::of_seed(seed) == workload => {
+                faults::with_few_non_voters
+            }
             Workload::NonVoters => faults::with_non_voters,
             Workload::HeldSlots => faults::with_held_slots,
             Workload::SlotQueues => faults::with_slot_queues,
@@ -136,8 +140,10 @@ impl Plan {
         let mut faults = generate(seed, setup, until_ms, &kinds);
 
         if flags.is_varied {
-            let more = faults::many_adjustments(seed, setup, until_ms).into_iter();
-            faults.extend(more.filter(|fault| kinds.contains(&fault.kind.name())));
+            let mut more = setup.add_features(seed, &faults);
+            more.extend(faults::many_adjustments(seed, setup, until_ms));
+            more.retain(|fault| kinds.contains(&fault.kind.name()) && fault.at_ms + fault.for_ms <= until_ms);
+            faults.extend(more);
             faults.sort_by_key(|fault| fault.at_ms);
         }
         faults
@@ -263,6 +269,11 @@ fn replay_fields(replay: &Replay) -> String {
     text
 }
 
+fn input(input: &client::Input) -> String {
+    let values = Vec::from_iter(input.values.iter().map(|value| word(value)));
+    format!("{{name: {}, values: [{}]}}", word(&input.name), values.join(", "))
+}
+
 fn client(client: &ClientPlan) -> String {
     let ClientPlan {
         route,
@@ -279,6 +290,7 @@ fn client(client: &ClientPlan) -> String {
         during_ms,
         address,
         replay,
+        inputs,
     } = client;
     let times = match replay {
         Some(requests) => format!("replay: {{{}}}", replay_fields(requests)),
@@ -301,6 +313,9 @@ fn client(client: &ClientPlan) -> String {
     if !responses.failures.is_empty() {
         let words: Vec<&str> = responses.failures.iter().map(|failure| failure.word()).collect();
         optional += &format!(", failures: [{}]", words.join(", "));
+    }
+    if !inputs.is_empty() {
+        optional += &format!(", inputs: [{}]", Vec::from_iter(inputs.iter().map(input)).join(", "));
     }
     let client = client.as_ref().map(|client| format!(", client: {}", word(client))).unwrap_or_default();
     format!(

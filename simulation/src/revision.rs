@@ -1,9 +1,11 @@
 //! A revision: one version of the gateway configuration, and what the simulator needs to know about it.
 
 pub mod access;
+pub mod auth_services;
 pub mod bucket;
 pub mod contracts;
 pub mod costs;
+pub mod expressions;
 pub mod listeners;
 pub mod renames;
 pub mod runnable;
@@ -16,7 +18,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use config::cost::Cost;
 use config::diagnostic::{Severity, render};
 use config::gateway::GatewayConfiguration;
 use config::identity::Issuer;
@@ -30,6 +31,7 @@ use router::Table;
 use router::policy::expressions::{Programs, lint};
 use serde_json::{Map, Value, json};
 
+use self::costs::is_known_in_advance;
 use self::runnable::Trial;
 use self::substitutions::Substitutions;
 use crate::error::{InvalidFile, PlanError};
@@ -74,7 +76,7 @@ impl Revision {
         let text = format!("{}\n", text.trim_end());
         let checked =
             config::gateway::parse(&text).map_err(|errors| InvalidFile::new(name, &text, errors))?;
-        // The substitutions remove the expressions, so no simulated node would notice an invalid one.
+        // The substitutions remove most expressions, so no simulated node would notice an invalid one.
         let errors = lint::errors(&checked.value, &Programs::compile(checked.value.expressions()), &text);
         if !errors.is_empty() {
             return Err(InvalidFile::new(name, &text, errors));
@@ -123,8 +125,8 @@ impl Revision {
         self.document.quotas.iter().find(|quota| quota.name.as_str() == name)
     }
 
-    /// Whether a quota is an enforced rate limit whose costs are all fixed and never refunded. Other quotas
-    /// are checked by [`crate::invariant::accounts`].
+    /// Whether a quota is an enforced rate limit whose costs are all fixed or computed, and never refunded.
+    /// Other quotas are checked by [`crate::invariant::accounts`].
     pub fn is_plain(&self, quota: &str) -> bool {
         self.plain.contains(quota)
     }
@@ -229,7 +231,7 @@ fn plain_quotas(document: &GatewayConfiguration) -> BTreeSet<String> {
     let is_settled = |name: &QuotaName| {
         document.routes.iter().any(|route| {
             let mut charges = route.charges.iter().filter(|charge| charge.quota == *name);
-            charges.any(|charge| !matches!(charge.cost, Cost::Fixed(_)) || route.refund_on.is_some())
+            charges.any(|charge| !is_known_in_advance(&charge.cost) || route.refund_on.is_some())
         })
     };
     let rates =

@@ -7,6 +7,7 @@ mod changing_access;
 mod changing_limits;
 pub mod client;
 mod draws;
+mod features;
 mod load_balancer;
 mod mixed_costs;
 mod non_voters;
@@ -15,7 +16,6 @@ mod quotas;
 mod rate_shares;
 mod targeted;
 mod tenant_changes;
-mod variations;
 mod workload;
 
 use std::collections::BTreeSet;
@@ -327,6 +327,7 @@ fn client(nodes: u8, random: &mut Random) -> (Vec<String>, ClientPlan) {
         during_ms: None,
         address: None,
         replay: None,
+        inputs: Vec::new(),
     };
     (limits, client)
 }

@@ -2,6 +2,7 @@
 //! injects the faults of a plan.
 
 mod api_keys;
+mod auth_service;
 mod billing;
 mod bodies;
 mod ca;

@@ -24,7 +24,7 @@ fn blocks(language: &str) -> Vec<String> {
 #[test]
 fn its_files_are_the_examples() {
     let files = blocks("yaml");
-    assert_eq!(files.len(), 2);
+    assert_eq!(files.len(), 3);
     for block in files {
         let (name, text) = block.split_once('\n').expect("the first line names the file");
         let file = here().join("examples").join(name.trim_start_matches("# "));

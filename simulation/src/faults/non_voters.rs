@@ -11,6 +11,8 @@ const OMITTED: [&str; 8] =
     ["key-flood", "slowloris", "non-member", "long-bodies", "hang-ups", "trial", "canary", "upgrade"];
 /// A non-voter that is silent for this long has been removed.
 const REMOVED_AFTER_MS: u64 = 23_000;
+/// Turns 25 non-voters into 5.
+const FEW_DIVISOR: u8 = 5;
 
 /// Generates faults of the kinds in `allowed` that end by `until_ms`, sorted by start time.
 pub fn with_non_voters(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
@@ -34,6 +36,17 @@ pub fn with_non_voters(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]
     }
     faults.retain(|fault| allowed.contains(&fault.kind.name()));
     faults.sort_by_key(|fault| fault.at_ms);
+    faults
+}
+
+/// Like [`with_non_voters`], with few enough of them for a sweep of all workloads.
+pub fn with_few_non_voters(seed: u64, setup: &Setup, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
+    let mut faults = with_non_voters(seed, setup, until_ms, allowed);
+    for fault in &mut faults {
+        if let FaultKind::Scale { count } = &mut fault.kind {
+            *count = count.div_ceil(FEW_DIVISOR);
+        }
+    }
     faults
 }
 

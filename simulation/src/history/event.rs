@@ -258,6 +258,11 @@ pub enum Event {
         upstream: Arc<str>,
         charges: Vec<Charge>,
     },
+    /// An auth service has approved a request for a node.
+    Approved {
+        number: RequestNumber,
+        node: HostNumber,
+    },
     /// An upstream has read a request for a language model.
     ModelCalled {
         number: RequestNumber,

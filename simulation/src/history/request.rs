@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use config::meter::Api;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// Identifies a request of a run.
 pub type RequestNumber = u64;
+
+/// Precedes the name of an [input](crate::setup::client::Input) in its header.
+pub const INPUT_PREFIX: &str = "x-simulated-input-";
 
 /// The values of each custom claim.
 pub type Claims = BTreeMap<String, Vec<String>>;
@@ -53,7 +56,7 @@ pub struct RequestedModel {
     pub api: Api,
 }
 
-/// A request target. The history shows only the route's name.
+/// A request target. The history shows only the route's name and the inputs.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Target {
     /// The route that matches it.
@@ -64,7 +67,7 @@ pub struct Target {
     /// Without a query.
     pub path: String,
     pub query: Option<String>,
-    /// The headers and cookies that the route matches on.
+    /// The headers and cookies that the route matches on, and the inputs.
     pub headers: HeaderMap,
     pub claims: Claims,
     /// Whether it arrives as from a proxy that has terminated TLS.
@@ -75,11 +78,28 @@ pub struct Target {
 
 impl fmt::Debug for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}", self.route)
+        write!(f, "{:?}", self.route)?;
+        for (name, value) in &self.headers {
+            if let Some(input) = name.as_str().strip_prefix(INPUT_PREFIX) {
+                write!(f, " {input}={value:?}")?;
+            }
+        }
+        Ok(())
     }
 }
 
 impl Target {
+    /// Adds a header for each name and value.
+    pub fn with_inputs<'i>(&self, inputs: impl IntoIterator<Item = (&'i str, &'i str)>) -> Self {
+        let mut target = self.clone();
+        for (name, value) in inputs {
+            let name =
+                HeaderName::try_from(format!("{INPUT_PREFIX}{name}")).expect("a plan's input is valid");
+            target.headers.insert(name, HeaderValue::try_from(value).expect("a plan's input is valid"));
+        }
+        target
+    }
+
     /// Source: RFC 9110 section 9.2.2.
     pub fn is_idempotent(&self) -> bool {
         matches!(self.method.as_str(), "GET" | "HEAD" | "OPTIONS" | "TRACE" | "PUT" | "DELETE")

@@ -22,6 +22,9 @@ pub struct AtMostOnce {
     idempotent_routes: BTreeSet<String>,
     /// The attempts that `retries_max` and `hedge_after` allow beyond the defaults.
     extra_attempts: u32,
+    hedged_routes: BTreeSet<String>,
+    may_be_hedged: BTreeSet<RequestNumber>,
+    hedged: u64,
 }
 
 impl AtMostOnce {
@@ -36,6 +39,10 @@ impl AtMostOnce {
                 .map(|route| route.name.to_string())
                 .collect(),
             extra_attempts: extra_retries + u32::from(routes().any(|route| route.hedge_after.is_some())),
+            hedged_routes: routes()
+                .filter(|route| route.hedge_after.is_some())
+                .map(|route| route.name.to_string())
+                .collect(),
             ..Self::default()
         }
     }
@@ -60,6 +67,9 @@ impl Invariant for AtMostOnce {
             Event::RequestSent(request) => {
                 let most = self.attempts_max(request);
                 self.sent.insert(request.number, (most, 0));
+                if self.hedged_routes.contains(&request.route.route) {
+                    self.may_be_hedged.insert(request.number);
+                }
             }
             Event::Scripted { number, script } => {
                 if let Some((most, _)) = self.sent.get_mut(number)
@@ -72,6 +82,7 @@ impl Invariant for AtMostOnce {
                 let (most, count) = self.sent.entry(*number).or_insert((1, 0));
                 *count += 1;
                 self.again += u64::from(*count > 1);
+                self.hedged += u64::from(*count == 2 && self.may_be_hedged.contains(number));
 
                 if count > most {
                     return Err(format!(
@@ -85,7 +96,10 @@ impl Invariant for AtMostOnce {
     }
 
     fn counts(&self) -> Counts {
-        Counts::from([("requests sent to an upstream again".to_owned(), self.again)])
+        Counts::from([
+            ("requests sent to an upstream again".to_owned(), self.again),
+            ("requests hedged or retried on a hedging route".to_owned(), self.hedged),
+        ])
     }
 }
 

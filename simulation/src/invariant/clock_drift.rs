@@ -1,5 +1,7 @@
 //! The clock drift of a plan, and the slack that it allows. A helper for invariants.
 
+use std::time::Duration;
+
 use state::perfect_bucket::CLOCK_ERROR_PPM;
 
 use crate::faults::FaultKind;
@@ -39,6 +41,12 @@ fn errors(plan: &Plan) -> impl Iterator<Item = i64> + '_ {
 /// Whether some clock of a plan exceeds the bound.
 pub fn exceeds_drift_bound(plan: &Plan) -> bool {
     errors(plan).any(|error| error.abs() > PPM_MAX)
+}
+
+/// The true time that a duration takes on the slowest clock of a plan.
+pub fn longest_true_ns(plan: &Plan, duration: Duration) -> TrueNs {
+    let slowest = errors(plan).fold(-PPM_MAX, i64::min);
+    (duration.as_nanos() as f64 * MILLION as f64 / (MILLION + slowest) as f64).ceil() as TrueNs
 }
 
 pub fn slack(plan: &Plan) -> Slack {

@@ -99,9 +99,9 @@ impl OutageService {
         let mut is_entitled = route.access.serve_stale_for().as_millis() > self.for_ms.into();
         for (bucket, quota, cost) in charged_keys(revision, route, &requester) {
             let fits = if quota.period.is_some() {
-                self.fits_amount(revision, bucket, quota, cost)
+                self.fits_amount(revision, bucket, quota, &cost)
             } else {
-                self.fits_rate(revision, bucket, request.node, at, cost)
+                self.fits_rate(revision, bucket, request.node, at, &cost)
             };
             is_entitled &= quota.on_quorum_loss == OnQuorumLoss::LocalShare && fits == Some(true);
         }

@@ -131,6 +131,7 @@ fn charged(setup: &Setup, revision: &Revision, number: usize) -> Option<Vec<Char
     };
     if has_failing_branch
         || !revision.is_plain_route(route)
+        || route.expressions().next().is_some()
         || client.tenants > 1
         || client.responses != ResponsePlan::default()
     {
@@ -184,8 +185,14 @@ fn is_modest(setup: &Setup, revision: &Revision, number: usize) -> bool {
 fn has_roomy_upstreams(setup: &Setup, revision: &Revision, route: &Route) -> bool {
     let upstreams = &revision.document.upstreams;
     let named = |name: &UpstreamName| upstreams.iter().find(|upstream| upstream.name == *name);
+    let service = route.access.issuer_service(&revision.document.issuers).map(|(_, service)| service);
+    if service.is_some_and(|service| service.timeout < TIMEOUT_MIN) {
+        return false;
+    }
+
     // Any branch of a split may get all requests.
-    let Some(all) = route.upstreams().map(named).collect::<Option<Vec<_>>>() else { return false };
+    let names = route.upstreams().chain(service.map(|service| &service.upstream));
+    let Some(all) = names.map(named).collect::<Option<Vec<_>>>() else { return false };
 
     let at_once: u64 = setup.clients.iter().map(|client| client.at_once).sum();
     let is_roomy = |upstream: &Upstream| {

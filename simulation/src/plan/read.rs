@@ -32,7 +32,7 @@ pub struct Flags {
     pub nodes: Option<u8>,
     pub for_ms: Option<u64>,
     pub workload: Option<Workload>,
-    /// Whether the workload gets [variations](Setup::vary) and shrunk [`bounds`]. A file relies on the
+    /// Whether the workload gets [features](Setup::add_features) and shrunk [`bounds`]. A file relies on the
     /// configuration of its workload, so it gets none.
     pub is_varied: bool,
     /// Only these fault kinds are generated, or taken from the file.
@@ -146,9 +146,6 @@ impl Reader<'_> {
         let workload = flags.workload.or(workload).unwrap_or(Workload::RateLimits);
 
         let mut setup = workload.setup(seed, nodes);
-        if flags.is_varied {
-            setup.vary(seed);
-        }
         self.machines(&mut fields, &mut setup);
 
         let own = fields.optional("gateway").map(|entry| self.gateway(&entry));
@@ -179,7 +176,7 @@ impl Reader<'_> {
 
         let faults = match listed {
             Some(listed) => self.schedule(listed, for_ms, calm_ms),
-            None => Plan::faults(seed, workload, &setup, for_ms - calm_ms, flags),
+            None => Plan::faults(seed, workload, &mut setup, for_ms - calm_ms, flags),
         };
 
         if let Some(entry) = fields.optional("bounds") {

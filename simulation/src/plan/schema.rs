@@ -14,7 +14,7 @@ use crate::history::script::Failure;
 use crate::machine::addresses::NODES_MAX;
 use crate::plan::expectation::{EXPECTATIONS_MAX, Measure};
 use crate::plan::{Plan, bounds};
-use crate::setup::client::ADDRESS_MAX;
+use crate::setup::client::{ADDRESS_MAX, Input};
 use crate::setup::{BalancerPlan, CLIENTS_MAX, UPGRADE_FROM_MAX, UPGRADE_FROM_MIN, Workload};
 
 fn time() -> Value {
@@ -96,11 +96,27 @@ fn client() -> Value {
             json!({"type": "array", "items": {"enum": Failure::WORDS.map(|(word, _)| word)}}),
             "Failures that each affect a tenth of its requests.",
         ),
+        (
+            "inputs",
+            json!({"type": "array", "items": input(), "maxItems": Input::PER_CLIENT_MAX}),
+            "Headers for the expressions of its route.",
+        ),
     ];
 
     let mut client = object(&["route"], client);
     client["oneOf"] = json!([{"required": ["rate"]}, {"required": ["replay"]}]);
     client
+}
+
+fn input() -> Value {
+    let values = json!({"type": "array", "items": text(), "minItems": 1, "maxItems": Input::VALUES_MAX});
+    object(
+        &["name", "values"],
+        [
+            ("name", text(), "The header is `x-simulated-input-NAME`."),
+            ("values", values, "Each request has one of these, at random. An empty string omits the header."),
+        ],
+    )
 }
 
 fn schema() -> Value {

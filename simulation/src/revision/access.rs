@@ -19,6 +19,8 @@ pub const API_KEY_SCOPES_MAX: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Credential {
     Token(TokenClaims),
+    /// An opaque token that an auth service verifies.
+    Session(SessionClaims),
     /// A key with the scopes of all routes, or with none.
     ApiKey {
         has_scopes: bool,
@@ -39,6 +41,15 @@ pub struct TokenClaims {
     pub is_published: bool,
 }
 
+/// The claims that an auth service returns for a session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SessionClaims {
+    /// The issuer's name.
+    pub issuer: String,
+    pub scopes: Vec<String>,
+    pub custom: Claims,
+}
+
 /// The credential that a route's clients send. It is valid for the first revision that has the route; a later
 /// revision may reject it.
 pub fn credential_sent(revisions: &[Revision], route: &str, token: Token) -> Option<Credential> {
@@ -46,6 +57,13 @@ pub fn credential_sent(revisions: &[Revision], route: &str, token: Token) -> Opt
     let lacks_scopes = token == Token::Unscoped && required_scopes(route).next().is_some();
     if has_only_api_keys(route) {
         return Some(Credential::ApiKey { has_scopes: !lacks_scopes });
+    }
+
+    let issuer = route.access.credentials().and_then(|access| access.issuers.first());
+    if let Some(issuer) = issuer.filter(|issuer| revision.auth_service(issuer.as_str()).is_some()) {
+        let scopes = if lacks_scopes { Vec::new() } else { required_scopes(route).cloned().collect() };
+        let custom = required_claims(route);
+        return Some(Credential::Session(SessionClaims { issuer: issuer.to_string(), scopes, custom }));
     }
 
     let mut claims = revision.claims(route)?;
@@ -104,15 +122,15 @@ pub fn has_claims(claims: &Claims, required: &Claims) -> bool {
 }
 
 impl Revision {
-    /// Claims that are valid for a route, or for another route if it is public. `None` if there are no
-    /// issuers.
+    /// Claims that are valid for a route, or for another route if it is public. `None` if its issuer
+    /// signs no tokens.
     pub fn claims(&self, route: &Route) -> Option<TokenClaims> {
         let issuers = &self.document.issuers;
         let issuer = match &route.access {
             Access::Credential(access) => {
                 issuers.iter().find(|issuer| access.issuers.first() == Some(&issuer.name))?
             }
-            Access::Public => issuers.first()?,
+            Access::Public => issuers.iter().find(|issuer| issuer.service.is_none())?,
         };
         Some(TokenClaims {
             kid: kids(issuer).into_iter().next()?,
@@ -133,6 +151,11 @@ impl Revision {
         }
         match credential {
             Some(Credential::Token(claims)) => self.accepts(access, claims),
+            Some(Credential::Session(session)) => {
+                access.issuers.iter().any(|issuer| issuer.as_str() == session.issuer)
+                    && self.auth_service(&session.issuer).is_some()
+                    && is_entitled(access, &session.scopes, &session.custom)
+            }
             Some(Credential::ApiKey { has_scopes }) => {
                 access.api_keys && (*has_scopes || required_scopes(route).next().is_none())
             }
@@ -147,12 +170,16 @@ impl Revision {
                 && issuer.audiences.contains(&claims.audience)
                 && kids(issuer).contains(&claims.kid)
         };
-        let has_scope = |scope: &String| claims.scopes.contains(scope);
-        self.document.issuers.iter().any(has_signed)
-            && access.scopes.iter().all(has_scope)
-            && (access.any_scope.is_empty() || access.any_scope.iter().any(has_scope))
-            && has_claims(&claims.custom, &access.claims)
+        self.document.issuers.iter().any(has_signed) && is_entitled(access, &claims.scopes, &claims.custom)
     }
+}
+
+/// Whether a caller has the scopes and claims that a route requires.
+fn is_entitled(access: &CredentialAccess, scopes: &[String], claims: &Claims) -> bool {
+    let has_scope = |scope: &String| scopes.contains(scope);
+    access.scopes.iter().all(has_scope)
+        && (access.any_scope.is_empty() || access.any_scope.iter().any(has_scope))
+        && has_claims(claims, &access.claims)
 }
 
 #[cfg(test)]

@@ -7,13 +7,15 @@ use std::net::Ipv4Addr;
 
 use config::access::IdentityPart;
 use config::cost::Cost;
-use config::quota::{KeyPart, Limit, Quota};
+use config::quota::{KeyPart, Limit, Quota, QuotaKind};
 use config::route::Route;
+use http::HeaderMap;
 use state::key::is_per_origin;
 
 use crate::history::event::Request;
 use crate::history::request::Token;
 use crate::revision::access::Credential;
+use crate::revision::expressions::Evaluation;
 use crate::revision::{Revision, access};
 use crate::setup::client::ClientPlan;
 
@@ -37,6 +39,8 @@ pub struct Requester<'a> {
     pub address: Ipv4Addr,
     /// The entry of `models` that it calls, or empty.
     pub model: String,
+    /// The headers of one request. With `None`, every quota applies, and a computed cost is its `max`.
+    pub headers: Option<&'a HeaderMap>,
 }
 
 impl<'a> Requester<'a> {
@@ -50,6 +54,7 @@ impl<'a> Requester<'a> {
             is_anonymous: request.token == Token::None,
             address: request.from,
             model: request.route.model.clone(),
+            headers: Some(&request.route.headers),
         }
     }
 
@@ -63,6 +68,7 @@ impl<'a> Requester<'a> {
             is_anonymous: client.token == Token::None,
             address: client.address(index),
             model: model_of(client, revisions).unwrap_or_default(),
+            headers: None,
         }
     }
 
@@ -76,6 +82,7 @@ impl<'a> Requester<'a> {
                 let issuer = revision.document.issuers.iter().find(|issuer| issuer.issuer == claims.issuer);
                 format!("{} ({})", self.client, issuer.map_or("", |issuer| issuer.name.as_str()))
             }
+            Some(Credential::Session(session)) => format!("{} ({})", self.client, session.issuer),
             None => self.client.to_owned(),
         }
     }
@@ -109,12 +116,15 @@ pub fn expected_charges<'e>(
         .collect()
 }
 
-/// The keys that a client's request is charged to, in quotas of every kind.
+/// The keys that a client's request is charged to, in quotas of every kind. A computed cost is returned
+/// as a fixed one.
 pub fn charged_keys<'e>(
     revision: &'e Revision,
     route: &'e Route,
     requester: &Requester<'_>,
-) -> Vec<(Bucket, &'e Quota, &'e Cost)> {
+) -> Vec<(Bucket, &'e Quota, Cost)> {
+    let evaluation = requester.headers.map(|headers| Evaluation { route, headers });
+    let is_rejected = evaluation.is_some_and(|evaluation| !evaluation.passes(revision));
     let is_anonymous = requester.is_anonymous && route.access.is_optional();
     let identity_header = |name: &String| match route.access.credentials()?.identity_headers.get(name)? {
         _ if is_anonymous => None,
@@ -130,7 +140,8 @@ pub fn charged_keys<'e>(
         KeyPart::Address => requester.address.to_string(),
         // Simulated clients have no claims and headers of their own.
         KeyPart::Header(name) => identity_header(name).unwrap_or_default(),
-        KeyPart::Claim(_) | KeyPart::Value(_) => String::new(),
+        KeyPart::Claim(_) => String::new(),
+        KeyPart::Value(name) => evaluation.and_then(|it| it.key(name).ok()).unwrap_or_default().to_owned(),
     };
 
     let mut keys = Vec::new();
@@ -141,8 +152,20 @@ pub fn charged_keys<'e>(
             continue;
         }
 
+        // Only a rate limit that precedes authentication also precedes the rules.
+        if is_rejected && !(quota.kind() == QuotaKind::Rate && quota.is_pre_auth()) {
+            continue;
+        }
+
+        let cost = match (evaluation, &charge.cost) {
+            (Some(evaluation), _) => evaluation.cost(charge, quota).ok().flatten(),
+            (None, Cost::Computed(computed)) => Some(Cost::Fixed(computed.max)),
+            (None, cost) => Some(cost.clone()),
+        };
+        let Some(cost) = cost else { continue };
+
         let key = quota.key.iter().map(|part| (part.clone(), value(part))).collect();
-        keys.push((Bucket { quota: quota.name.to_string(), key }, quota, &charge.cost));
+        keys.push((Bucket { quota: quota.name.to_string(), key }, quota, cost));
     }
     keys
 }
@@ -201,6 +224,7 @@ routes:
             is_anonymous: false,
             address: [127, 0, 0, 41].into(),
             model: String::new(),
+            headers: None,
         };
 
         let charges = expected_charges(&revision, &revision.document.routes[0], &requester);

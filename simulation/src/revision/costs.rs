@@ -51,6 +51,11 @@ pub fn scaled(unit: Unit, amount: Decimal) -> Bounds {
     Bounds { min: amount.to_billionths() / divisor, max: amount.to_billionths().div_ceil(divisor) }
 }
 
+/// Whether a cost is final before the request is forwarded.
+pub fn is_known_in_advance(cost: &Cost) -> bool {
+    matches!(cost, Cost::Fixed(_) | Cost::Computed(_))
+}
+
 /// Where a route's responses report their costs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CostSources {

@@ -3,7 +3,7 @@
 //! The simulator replaces endpoints with simulated hosts: each endpoint has its own port.
 //! Issuers sign with the simulator's secret. They keep their names, `iss`, audiences and key IDs, but not
 //! their keys, claim names or lifetime limits. Issuers that use a JWKS get it from a simulated identity
-//! provider, and ACME uses a simulated CA.
+//! provider, [`auth_services`] are simulated upstreams, and ACME uses a simulated CA.
 //! Apart from the [`substitutions`](super::substitutions), everything else is unchanged.
 
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ use config::route::Route;
 use config::upstream::{Endpoint, HealthCheck, Upstream};
 use config::web_url::WebUrl;
 
-use super::{Revision, kids};
+use super::{Revision, auth_services, kids};
 use crate::machine::addresses::{
     PROVIDER, PROVIDER_PORT, SECRET_FILE, address_of, ca_url, upstream_host, upstream_ports,
 };
@@ -85,6 +85,11 @@ impl Revision {
 }
 
 fn simulate_issuer(issuer: &mut Issuer, number: usize) {
+    if let Some(service) = &issuer.service {
+        *issuer = auth_services::simulated(issuer, service);
+        return;
+    }
+
     let is_published = issuer.has_published_keys();
     // Keep every key ID, because a later revision may remove one.
     let own: BTreeSet<String> =

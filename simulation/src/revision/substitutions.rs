@@ -14,7 +14,10 @@ use config::route::{Access, Condition, Route};
 use config::upstream::{Endpoint, Upstream};
 
 use super::access::{API_KEY_SCOPES_MAX, api_key_scopes, has_only_api_keys};
-use crate::machine::addresses::{NUMBER, SHARED_HOST_ENDPOINTS_MAX, UPSTREAM_HOSTS, address_of};
+use super::expressions;
+use crate::machine::addresses::{
+    NUMBER, NUMBER_HEADERS, SHARED_HOST_ENDPOINTS_MAX, UPSTREAM_HOSTS, address_of,
+};
 use crate::machine::random::Random;
 use crate::text;
 
@@ -170,31 +173,37 @@ impl Substitutions {
         // Requests and responses keep the header by which the simulator identifies them.
         let config::headers::Headers { request, response } = &mut route.headers;
         for removed in [&mut request.remove, &mut response.remove] {
-            removed.retain(|header| header != NUMBER);
+            removed.retain(|header| !NUMBER_HEADERS.contains(&header.as_str()));
         }
         for values in
             [&mut request.set, &mut request.add, &mut response.set, &mut response.add, &mut response.always]
         {
-            values.remove(NUMBER);
+            values.retain(|header, _| !NUMBER_HEADERS.contains(&header.as_str()));
         }
     }
 
-    /// The simulator cannot invent a request that meets a rule.
+    /// The simulator cannot invent a request that meets an arbitrary rule, so only the expressions of
+    /// [`expressions`] remain.
     fn expressions(&mut self, route: &mut Route) {
         let name = route.name.as_str();
-        self.note(!route.require.is_empty(), name, "Rules of `require` allow every request");
-        route.require.clear();
+        let rules = route.require.len();
+        route.require.retain(|_, rule| expressions::is_known_condition(rule));
+        self.note(route.require.len() < rules, name, "Rules of `require` allow every request");
 
         for charge in &mut route.charges {
-            self.note(charge.when.take().is_some(), name, "Quotas with `when` apply to every request");
-            if let Cost::Computed(cost) = &charge.cost {
+            let unknown = charge.when.take_if(|when| !expressions::is_known_condition(when));
+            self.note(unknown.is_some(), name, "Quotas with `when` apply to every request");
+            if let Cost::Computed(cost) = &charge.cost
+                && !route.values.get(&cost.value).is_some_and(expressions::is_known_cost)
+            {
                 self.note(true, name, "Computed costs are their `max`");
                 charge.cost = Cost::Fixed(cost.max);
             }
         }
 
         self.note(!route.template_values().is_empty(), name, "Templates with values are left out");
-        let values = std::mem::take(&mut route.values);
+        let values = route.values.clone();
+        route.values.retain(|_, value| expressions::is_known_cost(value) || expressions::is_known_key(value));
         let is_value = |name: &str| values.contains_key(name);
         if route.rewrite_template().is_some_and(|template| template.names().any(is_value)) {
             route.rewrite = None;
@@ -220,6 +229,12 @@ impl Substitutions {
             route.access.required().is_none() && route.charges.iter().any(|it| it.quota.as_str() == name)
         });
 
+        let is_known_everywhere = |value: &String| {
+            let mut charging =
+                routes.iter().filter(|route| route.charges.iter().any(|it| it.quota.as_str() == name));
+            charging.all(|route| route.values.get(value).is_some_and(expressions::is_known_key))
+        };
+
         for part in std::mem::take(&mut quota.key) {
             let part = match part {
                 KeyPart::Header(header) if !names_the_caller(&header) => {
@@ -230,6 +245,7 @@ impl Substitutions {
                     self.note(true, name, "Quotas by claim count by client");
                     KeyPart::Client
                 }
+                KeyPart::Value(value) if is_known_everywhere(&value) => KeyPart::Value(value),
                 KeyPart::Value(_) if has_anonymous_callers => {
                     self.note(true, name, "Quotas by value count by address");
                     KeyPart::Address
@@ -272,10 +288,13 @@ impl Substitutions {
         for issuer in &mut configuration.issuers {
             let name = issuer.name.as_str();
             self.note(issuer.introspection.take().is_some(), name, "Token introspection is replaced by JWTs");
-            if issuer.service.take().is_some() {
-                self.note(true, name, "Auth services are replaced by JWTs");
-                issuer.issuer = format!("https://auth-service.example/{name}");
-                issuer.audiences = vec![name.to_owned()];
+            if let Some(service) = &issuer.service {
+                self.note(service.body_bytes_max.is_some(), name, "Auth services get no request bodies");
+                self.note(
+                    !service.cache_for.is_zero(),
+                    name,
+                    "Each client repeats one URL, so a cached approval covers all of its requests",
+                );
             }
             issuer.issuer = issuer.issuer.replace("{tenantid}", "any-tenant");
         }

@@ -396,6 +396,7 @@ impl Generator {
             during_ms: None,
             address: None,
             replay: None,
+            inputs: Vec::new(),
         });
         self.document.clients.last_mut().expect("it was pushed just now")
     }

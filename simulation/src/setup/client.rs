@@ -39,6 +39,20 @@ pub struct ClientPlan {
     pub address: Option<u32>,
     /// Its requests have these times instead of a steady rate.
     pub replay: Option<Replay>,
+    pub inputs: Vec<Input>,
+}
+
+/// A header for the [expressions](crate::revision::expressions) of a client's route.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Input {
+    pub name: String,
+    /// At least one. Each request has one of them, at random. An empty string omits the header.
+    pub values: Vec<String>,
+}
+
+impl Input {
+    pub const PER_CLIENT_MAX: usize = 16;
+    pub const VALUES_MAX: usize = 100;
 }
 
 /// The highest [`ClientPlan::address`].
@@ -115,6 +129,7 @@ impl ClientPlan {
             during_ms: None,
             address: None,
             replay: None,
+            inputs: Vec::new(),
         }
     }
 

@@ -38,7 +38,7 @@ pub enum Workload {
     QuorumLoss,
     /// Like `QuorumLoss`, mostly with `rate_limits: whole`, and with disks that fill or hang together.
     Outages,
-    /// Up to 25 non-voters that come and go. No seed has it by default.
+    /// Up to 25 non-voters that come and go, or up to 5 in a seed that has this workload by default.
     NonVoters,
 }
 
@@ -70,6 +70,9 @@ impl Workload {
     /// The workload of a seed whose plan is generated entirely.
     pub fn of_seed(seed: u64) -> Self {
         // Each of these decisions has its own stream, so that a new one leaves the others as they are.
+        if Random::new(seed, "non-voter workload").one_in(40) {
+            return Self::NonVoters;
+        }
         if Random::new(seed, "certificate workload").one_in(25) {
             return Self::Certificates;
         }

@@ -27,7 +27,7 @@ pub fn per_second(clients: &[ClientPlan], costs: &Costs, revision: &Revision) ->
         let requester = Requester::of_client(client, index, std::slice::from_ref(revision));
         for (bucket, quota, cost) in charged_keys(revision, route, &requester) {
             if quota.mode == Mode::Enforce
-                && let Some(cost) = mean_cost(cost, quota, &client.tenant, costs)
+                && let Some(cost) = mean_cost(&cost, quota, &client.tenant, costs)
             {
                 *per_s.entry(bucket).or_default() +=
                     cost * client.rate.tokens as f64 * 1e9 / client.rate.per_ns as f64;

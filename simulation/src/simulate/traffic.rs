@@ -121,6 +121,7 @@ fn client(tenant: String, has_credentials: bool, replay: Replay) -> ClientPlan {
         during_ms: None,
         address: None,
         replay: Some(replay),
+        inputs: Vec::new(),
     }
 }
 

@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::api_keys::{self, FLOOD_TENANTS};
+use super::auth_service;
 use super::bodies::{self, Body, content, has_body};
 use super::deadlines;
 use super::http::{HttpConnection, IdleConnections, connect, exchange, token};
@@ -37,7 +38,7 @@ use crate::machine::network::Network;
 use crate::machine::random::Random;
 use crate::revision::access::Credential;
 use crate::revision::costs::CostSources;
-use crate::setup::client::{Replay, ResponsePlan, ResponseTime, Spread};
+use crate::setup::client::{Input, Replay, ResponsePlan, ResponseTime, Spread};
 
 /// Longer than any deadline of a node, so a request without a response by then will never get one. The
 /// time of a logged response comes on top.
@@ -57,6 +58,9 @@ pub struct Behaviour {
     pub credential: Option<Credential>,
     pub address: Ipv4Addr,
     pub target: Arc<Target>,
+    pub inputs: Vec<Input>,
+    /// The header that has the number of each request.
+    pub number_header: &'static str,
     pub every: Duration,
     /// Takes the place of `every`.
     pub replay: Option<Replay>,
@@ -183,6 +187,7 @@ impl Client {
         let kind = self.behaviour.token;
         match self.behaviour.credential.as_ref()? {
             Credential::Token(claims) => token(claims, tenant, client, kind, key, self.shared.start),
+            Credential::Session(claims) => auth_service::session(claims, tenant, client, kind),
             Credential::ApiKey { has_scopes } => api_keys::secret(tenant, client, *has_scopes, kind),
         }
     }
@@ -235,8 +240,26 @@ impl Client {
         *self.in_flight().entry(chosen).or_default() -= 1;
     }
 
-    fn head(&self, number: RequestNumber, token: Option<String>, call: Option<&ModelCall>) -> Request<()> {
-        let Behaviour { target, address, kind, .. } = &self.behaviour;
+    /// The client's target, with a value of each input.
+    fn draw_target(&self, number: RequestNumber) -> Arc<Target> {
+        let Behaviour { target, inputs, .. } = &self.behaviour;
+        if inputs.is_empty() {
+            return target.clone();
+        }
+
+        let mut random = Random::new(self.shared.seed, &format!("inputs {number}"));
+        let drawn = inputs.iter().map(|input| (input.name.as_str(), random.pick(&input.values).as_str()));
+        Arc::new(target.with_inputs(drawn.filter(|(_, value)| !value.is_empty())))
+    }
+
+    fn head(
+        &self,
+        target: &Target,
+        number: RequestNumber,
+        token: Option<String>,
+        call: Option<&ModelCall>,
+    ) -> Request<()> {
+        let Behaviour { address, kind, number_header, .. } = &self.behaviour;
         let mut uri = match call {
             Some(call) if call.is_streamed => {
                 target.path.replace(":generateContent", ":streamGenerateContent?alt=sse")
@@ -252,7 +275,7 @@ impl Client {
             .method(target.method.as_str())
             .uri(uri)
             .header("host", &target.host)
-            .header(NUMBER, number);
+            .header(*number_header, number);
         for (name, value) in &target.headers {
             request = request.header(name, value);
         }
@@ -279,7 +302,7 @@ impl Client {
     }
 
     async fn request(&self, node: HostNumber, sent: u64, waited: Duration) {
-        let Behaviour { target, kind, spread, .. } = &self.behaviour;
+        let Behaviour { kind, spread, .. } = &self.behaviour;
         let mut number = self.shared.next_number.fetch_add(1, Ordering::Relaxed);
         if *kind == Kind::LongBodies || (*kind == Kind::HangsUp && sent.is_multiple_of(2)) {
             number = bodies::long(number);
@@ -296,6 +319,7 @@ impl Client {
             self.shared.recorder.observe_use(Service::IdentityProvider);
         }
 
+        let target = self.draw_target(number);
         let logged = self.logged_time(sent);
         let recorded = event::Request {
             number,
@@ -313,7 +337,7 @@ impl Client {
 
         let script = self.script(number, logged);
         let call = script.as_deref().and_then(Script::call);
-        let mut request = self.head(number, token, call);
+        let mut request = self.head(&target, number, token, call);
         if let Some(timeout_ms) = self.deadline_ms(number) {
             deadlines::add(&mut request, number, timeout_ms);
         }

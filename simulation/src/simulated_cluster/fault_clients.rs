@@ -66,6 +66,7 @@ impl SimulatedCluster {
             during_ms: None,
             address: None,
             replay: None,
+            inputs: Vec::new(),
         });
 
         let stop = Arc::new(AtomicBool::new(false));

@@ -11,7 +11,9 @@ use super::SimulatedCluster;
 use super::clients::{self, Behaviour, Kind, NewClient, Shared};
 use super::upstream::{self, Upstream};
 use crate::history::endpoint_sets::RING_SIZE;
-use crate::machine::addresses::{CLIENTS, HostNumber, client_host, upstream_host, upstream_ports};
+use crate::machine::addresses::{
+    CLIENTS, HostNumber, NUMBER, UNKEYED_NUMBER, client_host, upstream_host, upstream_ports,
+};
 use crate::revision::costs::CostSources;
 use crate::revision::{self, Revision, access};
 use crate::setup::CLIENTS_MAX;
@@ -100,6 +102,8 @@ impl SimulatedCluster {
             target.claims.clear();
         }
 
+        // Logged requests have URLs of their own, which plans omit, so none may get another's response.
+        let may_get_stale_response = route.stale_if_error.is_some() && client.replay.is_none();
         // Runs of one log must have the same requests, however long their recovery takes.
         let whole_run = client.replay.is_some().then_some((0, self.plan.for_ms));
         Behaviour {
@@ -110,6 +114,8 @@ impl SimulatedCluster {
             replay: client.replay.clone(),
             credential: access::credential_sent(&self.plan.setup.gateway, &client.route, client.token),
             target: Arc::new(target),
+            inputs: client.inputs.clone(),
+            number_header: if may_get_stale_response { UNKEYED_NUMBER } else { NUMBER },
             every: Duration::from_nanos((client.rate.per_ns / client.rate.tokens).max(1)),
             at_once: client.at_once,
             spread: client.spread,

@@ -1,5 +1,5 @@
 //! A simulated upstream. It records each request with the gateway's admission headers, and responds according
-//! to its active fault.
+//! to its active fault. It also serves the calls of an auth service, with the same faults.
 
 mod exchange;
 mod scripted;
@@ -13,11 +13,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, StreamBody};
+use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::header::HeaderName;
 use hyper::service::service_fn;
-use hyper::{HeaderMap, Request, Response, Version};
+use hyper::{HeaderMap, Request, Response, StatusCode, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -31,15 +31,16 @@ use crate::history::observations::Service;
 use crate::history::recorder::Recorder;
 use crate::history::request::RequestNumber;
 use crate::history::script::{ModelCall, Outage};
-use crate::machine::addresses::{HostNumber, NUMBER};
+use crate::machine::addresses::{HostNumber, NUMBER, NUMBER_HEADERS};
 use crate::machine::clock::{MachineClock, TrueNs};
 use crate::machine::host::Ended;
 use crate::machine::network::{Network, SimListener, SimStream};
 use crate::machine::random::Random;
+use crate::revision::auth_services::called_issuer;
 use crate::revision::renames::FirstNames;
 use crate::simulated_cluster::bodies::{self, content, has_body};
 use crate::simulated_cluster::scripts::Scripts;
-use crate::simulated_cluster::{deadlines, metered};
+use crate::simulated_cluster::{auth_service, deadlines, metered};
 
 /// An open connection notices within this time that its upstream refuses connections.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -96,7 +97,7 @@ impl Upstream {
 
     /// Records a request, and returns its number and its exchange.
     fn reached(&self, node: HostNumber, headers: &HeaderMap) -> (RequestNumber, Exchange) {
-        let number = text(headers, NUMBER).and_then(|number| number.parse().ok()).unwrap_or(u64::MAX);
+        let number = number_of(headers).unwrap_or(u64::MAX);
         let charges = charges(headers, &self.renames, &self.clocks[&node]);
         self.recorder.record(Event::Arrived { number, node, upstream: self.name.clone(), charges });
         self.observe_use();
@@ -191,8 +192,12 @@ async fn response(
     reset: Arc<tokio::sync::Notify>,
     request: Request<Incoming>,
 ) -> Result<Response<ExchangeBody>, Infallible> {
-    if !request.headers().contains_key(NUMBER) {
+    let Some(number) = number_of(request.headers()) else {
         return Ok(Exchange::new(None, 0, node).respond(health(upstream.fault()).await, false));
+    };
+    if let Some(issuer) = called_issuer(request.uri().path()) {
+        let decision = auth_service::decide(issuer, request.headers());
+        return Ok(send_decision(&upstream, node, number, decision, reset).await);
     }
 
     let (number, exchange) = upstream.reached(node, request.headers());
@@ -201,7 +206,7 @@ async fn response(
     let is_logged = script.as_ref().is_some_and(|script| script.is_logged());
 
     let response = Response::builder().header(NUMBER, number);
-    let (mut response, body_bytes, intact_body, aborts) = match script {
+    let intended = match script {
         Some(script) => {
             let version = request.version();
             let uri = request.uri().clone();
@@ -212,18 +217,54 @@ async fn response(
             };
             let outage =
                 script.call().and_then(|call| upstream.model_called(number, call, uri.path(), &received));
-            let ScriptedResponse { head, content, body, aborts } =
-                scripted::respond(response, number, &script, &received, outage, timeout).await;
-            (head, content, body, aborts)
+            scripted::respond(response, number, &script, &received, outage, timeout).await
         }
         None => {
             receive(upstream.recorder.clone(), number, reset.clone(), request).await;
-            (response, content(number), bodies::body(number), false)
+            ScriptedResponse {
+                head: response,
+                content: content(number),
+                body: bodies::body(number),
+                aborts: false,
+            }
         }
     };
 
     // A logged response may take longer than the whole fault.
     let fault = if is_logged { fault_on_arrival } else { upstream.fault() };
+    let aborts = intended.aborts;
+    Ok(exchange.respond(apply_fault(&upstream, fault, number, intended, reset).await, aborts))
+}
+
+/// Responds to a call of an auth service, and records an approval.
+async fn send_decision(
+    upstream: &Upstream,
+    node: HostNumber,
+    number: RequestNumber,
+    head: hyper::http::response::Builder,
+    reset: Arc<tokio::sync::Notify>,
+) -> Response<ExchangeBody> {
+    upstream.observe_use();
+
+    let content = Bytes::from_static(b"decided");
+    let intended =
+        ScriptedResponse { head, body: Full::new(content.clone()).boxed(), content, aborts: false };
+    let response = apply_fault(upstream, upstream.fault(), number, intended, reset).await;
+    if response.status() == StatusCode::OK {
+        upstream.recorder.record(Event::Approved { number, node });
+    }
+    Exchange::new(None, number, node).respond(response, false)
+}
+
+/// What becomes of a response under `fault`. Returns when its headers are due.
+async fn apply_fault(
+    upstream: &Upstream,
+    fault: Option<UpstreamFault>,
+    number: RequestNumber,
+    intended: ScriptedResponse,
+    reset: Arc<tokio::sync::Notify>,
+) -> Response<bodies::Body> {
+    let ScriptedResponse { head: mut response, content: body_bytes, body: intact_body, aborts } = intended;
     let body = match fault {
         Some(UpstreamFault::Resets) => {
             reset.notify_one();
@@ -282,13 +323,13 @@ async fn response(
             truncated_body(body_bytes.slice(..body_bytes.len() / 2), reset)
         }
         Some(UpstreamFault::Refuses | UpstreamFault::Garbage) | None => {
-            if let Some(length) = bodies::content_length(number) {
-                response = response.header("content-length", length);
+            if bodies::content_length(number).is_some() {
+                response = response.header("content-length", body_bytes.len());
             }
             intact_body
         }
     };
-    Ok(exchange.respond(response.body(body).expect("a well-formed response"), aborts))
+    response.body(body).expect("a well-formed response")
 }
 
 /// A body that sends `half`, and then closes its connection through `reset`.
@@ -379,9 +420,16 @@ async fn serve_raw(
             return stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await;
         }
         let headers = fields(&received[..head_bytes]);
-        if !headers.contains_key(NUMBER) {
+        if number_of(&headers).is_none() {
             // A health check.
             return stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
+        }
+
+        let path = std::str::from_utf8(&received[..head_bytes]).ok().and_then(|head| head.split(' ').nth(1));
+        if path.and_then(called_issuer).is_some() {
+            // This simple server is no auth service.
+            upstream.observe_use();
+            return Ok(());
         }
 
         let (number, _) = upstream.reached(node, &headers);
@@ -447,6 +495,11 @@ fn verify_body(recorder: &Recorder, number: RequestNumber, body: &[u8]) {
             format!("an upstream accepted a body of {} bytes, expected {}", body.len(), expected.len());
         recorder.record(Event::WrongBody { number, found });
     }
+}
+
+/// `None` for a health check.
+fn number_of(headers: &HeaderMap) -> Option<RequestNumber> {
+    NUMBER_HEADERS.iter().find_map(|name| text(headers, name)?.parse().ok())
 }
 
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {

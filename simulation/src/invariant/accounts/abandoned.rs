@@ -12,6 +12,7 @@ use crate::history::event::RequestEnd;
 use crate::history::script::Failure;
 use crate::machine::clock::{MS_NS, TrueNs};
 use crate::revision::Revision;
+use crate::revision::costs::is_known_in_advance;
 use crate::setup::Setup;
 
 /// How long a node waits for a witness to begin, and its interval for polling the result.
@@ -67,7 +68,7 @@ pub fn hang_check_ns(history: &History, trace: &Trace) -> TrueNs {
         let quotas = || route.charges.iter().filter_map(|charge| revision.quota(charge.quota.as_str()));
         quotas().any(|quota| quota.period.is_some())
             && quotas().all(|quota| quota.kind() != QuotaKind::Concurrency)
-            && route.charges.iter().all(|charge| matches!(charge.cost, Cost::Fixed(_)))
+            && route.charges.iter().all(|charge| is_known_in_advance(&charge.cost))
     };
     if history.setup.gateway.iter().any(may_check) {
         WITNESS_WITHIN_NS + history.hang_bounds.longest_timeout_ns

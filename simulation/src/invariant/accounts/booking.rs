@@ -63,6 +63,8 @@ impl Booking {
         }
 
         match &trace.end {
+            // A stored response hides how the request's own attempts ended.
+            RequestEnd::Responded { echo: Some(echo), .. } if *echo != trace.request.number => unknown,
             RequestEnd::Responded { status: 400..=499, echo: None, .. } if !is_sent => nothing,
             RequestEnd::Responded { status, echo, .. }
                 if is_refunded(*status) && (is_fixed || echo.is_some()) =>

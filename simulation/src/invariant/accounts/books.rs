@@ -273,9 +273,9 @@ fn possible_charges<'h>(
     for revision in revisions.iter().map(|number| &gateway[*number]) {
         let Some(route) = revision.takes(&trace.request.route) else { continue };
         for (bucket, quota, cost) in charged_keys(revision, route, &requester) {
-            let price = revision.price(route, cost, quota.unit, trace.script.as_deref(), trace.served_by());
-            let booking = Booking::new(history, trace, route, quota, cost, price)
-                .with_failed_attempts(history, trace, cost);
+            let price = revision.price(route, &cost, quota.unit, trace.script.as_deref(), trace.served_by());
+            let booking = Booking::new(history, trace, route, quota, &cost, price)
+                .with_failed_attempts(history, trace, &cost);
             let credit = overflow::credit_of(quota, &bucket);
 
             let empty = PossibleCharge { quota, bookings: Vec::new(), credits: BTreeSet::new() };

@@ -8,10 +8,11 @@ use super::{replay, time, time_range};
 use crate::history::request::{Protocol, Token};
 use crate::history::script::Failure;
 use crate::revision;
-use crate::setup::client::{ADDRESS_MAX, ClientPlan, Replay, ResponsePlan, Spread, is_client_name};
+use crate::revision::expressions::is_word;
+use crate::setup::client::{ADDRESS_MAX, ClientPlan, Input, Replay, ResponsePlan, Spread, is_client_name};
 use crate::setup::{BalancerPlan, Setup};
 
-const CLIENT_FIELDS: [&str; 16] = [
+const CLIENT_FIELDS: [&str; 17] = [
     "route",
     "tenant",
     "client",
@@ -28,6 +29,7 @@ const CLIENT_FIELDS: [&str; 16] = [
     "during",
     "address",
     "replay",
+    "inputs",
 ];
 /// Clients send at whole milliseconds, several requests at once if necessary.
 const PER_S_MAX: u64 = 10_000;
@@ -89,6 +91,10 @@ pub(super) fn client(
         fields.optional("headers_percent").and_then(|entry| entry.integer(diagnostics, 0..=100));
     let responses = ResponsePlan { time_ms, headers_percent, failures };
     let during_ms = fields.optional("during").and_then(|entry| entry.parse(diagnostics, interval));
+    let inputs = fields.or(diagnostics, "inputs", Vec::new(), |diagnostics, entry| {
+        let items = entry.items(diagnostics, Input::PER_CLIENT_MAX);
+        Some(items.iter().filter_map(|item| input(item, diagnostics)).collect())
+    });
 
     let method = fields.optional("method");
     let route = route?;
@@ -128,7 +134,31 @@ pub(super) fn client(
         during_ms,
         address,
         replay,
+        inputs,
     })
+}
+
+fn input(entry: &ConfigValue<'_>, diagnostics: &mut Diagnostics) -> Option<Input> {
+    let mut fields = entry.fields(diagnostics, &["name", "values"])?;
+    let name = fields.required(diagnostics, "name").and_then(|entry| entry.parse(diagnostics, input_word));
+
+    let list = fields.required(diagnostics, "values")?;
+    let items = list.items(diagnostics, Input::VALUES_MAX);
+    if items.is_empty() {
+        list.report(diagnostics, "at least one value");
+        return None;
+    }
+    let value = |text: &str| if text.is_empty() { Ok(String::new()) } else { input_word(text) };
+    let values = items.iter().filter_map(|item| item.parse(diagnostics, value)).collect();
+    Some(Input { name: name?, values })
+}
+
+fn input_word(text: &str) -> Result<String, Expected> {
+    if is_word(text) {
+        Ok(text.to_owned())
+    } else {
+        Err("1 to 32 lower-case letters, digits, `-` and `.`".into())
+    }
 }
 
 fn interval(text: &str) -> Result<(u64, u64), Expected> {

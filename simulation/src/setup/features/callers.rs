@@ -1,0 +1,97 @@
+//! Who sends the requests, with which credentials, and how they reach a node.
+
+use config::ids::IssuerName;
+use config::quota::QuotaKind;
+use config::route::{Access, Route};
+
+use super::draft::Draft;
+use super::upstream_failures::upstream;
+use crate::faults::{FaultKind, UpstreamFault};
+use crate::history::request::Token;
+use crate::machine::random::Random;
+use crate::revision::Revision;
+use crate::setup::BalancerPlan;
+use crate::setup::client::{ClientPlan, Spread, every};
+
+/// Creating more API keys would delay the traffic beyond the times that workloads aim at.
+const API_KEYS_MAX: u64 = 80;
+
+/// A copy of a route takes the sessions of an auth service, from two valid callers and a forger. In most plans
+/// the service fails, often for longer than its approvals are cached.
+pub fn add_auth_service(draft: &mut Draft, random: &mut Random) -> Option<()> {
+    const NAME: &str = "portal";
+    const ISSUER: &str = "sessions";
+    const UPSTREAM: &str = "verifier";
+
+    let client = draft.copy_client_of(random, has_no_queue)?;
+    let cache_for = *random.pick(&["0s", "1s", "2s", "30s"]);
+    let sections = format!(
+        "{}\nissuers: {{{ISSUER}: {{tenant_claim: x-tenant, service: {{upstream: {UPSTREAM}, path: /verify, \
+         timeout: 1s, cache_for: {cache_for}}}}}}}",
+        upstream(UPSTREAM)
+    );
+    draft.copy_route(&client.route, NAME, &sections, |route| {
+        if let Access::Credential(access) = &mut route.access {
+            access.issuers = vec![IssuerName::parse(ISSUER).expect("a valid name")];
+        }
+    })?;
+
+    let user = ClientPlan { route: NAME.to_owned(), rate: every(230), at_once: 1, ..client };
+    let rare = ClientPlan { rate: every(900), ..user.clone() };
+    draft.add_client(ClientPlan { token: Token::Forged, ..rare.clone() });
+    draft.add_client(ClientPlan { client: Some("colleague".to_owned()), ..rare });
+    draft.add_client(user);
+
+    if !random.one_in(3) {
+        use UpstreamFault::{Crawls, Fails, Garbage, Hangs, Refuses, Resets, Truncates, Wavers};
+        let fault = *random.pick(&[Fails, Hangs, Refuses, Resets, Crawls, Garbage, Truncates, Wavers]);
+        draft.add_fault(FaultKind::Upstream { name: UPSTREAM.to_owned(), endpoint: None, fault }, random);
+    }
+    Some(())
+}
+
+/// The invariants of queues assume that a request joins its queue as soon as it arrives.
+fn has_no_queue(revision: &Revision, route: &Route) -> bool {
+    let mut quotas = route.charges.iter().filter_map(|charge| revision.quota(charge.quota.as_str()));
+    quotas.all(|quota| quota.kind() != QuotaKind::Concurrency && quota.wait.is_none())
+}
+
+pub fn add_tenants(draft: &mut Draft, random: &mut Random) -> Option<()> {
+    let client = draft.copy_client(random);
+    let tenants = *random.pick(&[2, 7, 40]);
+    draft.add_client(ClientPlan { tenant: "visitor".to_owned(), client: None, tenants, ..client });
+    Some(())
+}
+
+/// Routes of other issuers than `dev` keep their tokens, because workloads change those issuers. In half of
+/// the plans, the operator also revokes or pauses a key.
+pub fn use_api_keys(draft: &mut Draft, random: &mut Random) -> Option<()> {
+    if draft.setup.clients.iter().map(|client| client.tenants).sum::<u64>() > API_KEYS_MAX {
+        return None;
+    }
+
+    draft.edit(|configuration| {
+        for route in &mut configuration.routes {
+            if let Access::Credential(access) = &mut route.access
+                && access.issuers.iter().all(|issuer| issuer.as_str() == "dev")
+            {
+                access.issuers.clear();
+                access.api_keys = true;
+            }
+        }
+    })?;
+
+    if random.one_in(2) {
+        draft.add_fault(FaultKind::Revoke { every_ms: 100 }, random);
+    }
+    Some(())
+}
+
+pub fn add_load_balancer(draft: &mut Draft, random: &mut Random) -> Option<()> {
+    let checks = vec![(*random.pick(&BalancerPlan::PATHS)).to_owned()];
+    draft.setup.load_balancer = Some(BalancerPlan { checks, ..BalancerPlan::default() });
+    for client in draft.setup.clients.iter_mut().filter(|client| client.spread == Spread::Turns) {
+        client.spread = Spread::Balanced;
+    }
+    Some(())
+}
