@@ -1,6 +1,7 @@
 //! Graceful shutdown: drain the connections, return the leases, leave the cluster if requested, and transfer
 //! leadership.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -25,8 +26,8 @@ const FAILED_DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The last part of the drain timeout, for which a cluster's only member closes its ports too, so that the
 /// requests that it accepted last can finish.
 const CLOSED_DRAIN_MIN: Duration = Duration::from_secs(3);
-/// A request that lasts for this long keeps the ports of a cluster's only member open.
-const LONG_REQUEST: Duration = Duration::from_millis(500);
+/// How often a cluster's only member checks whether it can close its ports.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Node {
     /// - `served`: why the node stops.
@@ -172,47 +173,67 @@ impl Node {
     }
 }
 
-/// Returns once no connection has been busy for a whole [`LONG_REQUEST`]. A stopping node closes each
-/// connection after its response, so a series of short requests does not count as a long one.
+/// Returns once the requests that are in flight now have finished. Later requests do not extend the wait, or
+/// overlapping streams would keep the ports open until the drain timeout cuts the last of them.
+///
+/// Returns earlier if a later request outlasts [`CLOSED_DRAIN_MIN`], because the next one like it might not
+/// finish in time. A stopping node closes each connection after its response, so a busy connection stands for
+/// one request.
 async fn long_requests_finish(connections: &ConnectionLimit) {
-    let mut earlier = connections.busy_ids();
-    while !earlier.is_empty() {
-        sleep(LONG_REQUEST).await;
-        let current = connections.busy_ids();
-        if current.is_disjoint(&earlier) {
-            return;
+    let mut in_flight = connections.busy_ids();
+    let mut later: BTreeMap<u64, Instant> = BTreeMap::new();
+    while !in_flight.is_empty() {
+        sleep(DRAIN_POLL_INTERVAL).await;
+        let busy = connections.busy_ids();
+        in_flight.retain(|id| busy.contains(id));
+
+        later.retain(|id, _| busy.contains(id));
+        for id in busy.difference(&in_flight) {
+            let first_seen = later.entry(*id).or_insert_with(Instant::now);
+            if first_seen.elapsed() + DRAIN_POLL_INTERVAL >= CLOSED_DRAIN_MIN {
+                return;
+            }
         }
-        earlier = current;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures_util::future::join_all;
+
     use super::*;
 
-    /// How long the ports stay open while one client is idle, and another sends 20 requests of this length.
-    async fn open_for(request_time: Duration) -> Duration {
-        let connections = ConnectionLimit::new(2);
+    /// How long the ports stay open while one client is idle, a request of `first_ms` is in flight, and a
+    /// request of `later_ms` begins every second.
+    async fn open_for_ms(first_ms: u64, later_ms: u64) -> u128 {
+        let connections = ConnectionLimit::new(100);
         let _idle = connections.admit().await;
-        let requests = async {
-            for _ in 0..20 {
-                let slot = connections.admit().await;
-                slot.activity().set_busy();
-                sleep(request_time).await;
-            }
+        let request = async |start_ms: u64, length_ms: u64| {
+            sleep(Duration::from_millis(start_ms)).await;
+            let slot = connections.admit().await;
+            slot.activity().set_busy();
+            sleep(Duration::from_millis(length_ms)).await;
         };
+        let later = join_all((0..30).map(|second| request(200 + second * 1_000, later_ms)));
 
-        let start = Instant::now();
         let open = async {
+            sleep(Duration::from_millis(100)).await;
+            let start = Instant::now();
             long_requests_finish(&connections).await;
-            start.elapsed()
+            start.elapsed().as_millis()
         };
-        tokio::join!(biased; requests, open).1
+        tokio::join!(biased; request(0, first_ms), later, open).2
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_long_requests_keep_the_ports_open() {
-        assert_eq!(open_for(Duration::from_millis(70)).await, LONG_REQUEST);
-        assert_eq!(open_for(Duration::from_millis(9_900)).await, Duration::from_secs(10));
+    async fn the_ports_stay_open_until_the_requests_in_flight_have_finished() {
+        assert_eq!(open_for_ms(170, 70).await, 500);
+        assert_eq!(open_for_ms(10_000, 70).await, 10_000);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn overlapping_streams_do_not_keep_the_ports_open() {
+        assert_eq!(open_for_ms(2_000, 2_000).await, 2_000);
+        assert_eq!(open_for_ms(20_000, 20_000).await, 3_000);
     }
 }
