@@ -79,6 +79,7 @@ const FACTS: TableDefinition<'static, &'static str, &'static [u8]> = TableDefini
 /// The log is read once, at start; a large page cache would only duplicate the in-memory image.
 const CACHE_BYTES: usize = 2 << 20;
 const COPY_CHUNK_BYTES: u64 = 1 << 20;
+const PAGE_BYTES: usize = 4096;
 
 /// The magic number of a store. Source: redb's description of its file format, "Super-header".
 const MAGIC: [u8; 9] = *b"redb\x1a\x0a\xa9\x0d\x0a";
@@ -100,7 +101,7 @@ impl Redb {
     /// # Errors
     /// The disk failed, or the file is corrupt.
     pub fn open(world: &World, path: &Path) -> io::Result<Self> {
-        Self::over(world.disk.store(path)?)
+        Self::over_file(world.disk.store(path)?)
     }
 
     /// Opens an existing store. Creating a new one instead would silently lose the vote and the entries that
@@ -114,7 +115,12 @@ impl Redb {
         if storage.len()? == 0 {
             return Err(missing(path));
         }
-        Self::over(storage)
+        Self::over_file(storage)
+    }
+
+    fn over_file(file: Box<dyn StorageBackend>) -> io::Result<Self> {
+        make_durable(&*file)?;
+        Self::over(file)
     }
 
     /// Like [`Redb::open_existing`], but opens a copy in memory. redb writes whenever it opens a file, and
@@ -229,6 +235,34 @@ impl Backend for Redb {
         transaction.commit().map_err(other)?;
         self.mark_complete()
     }
+}
+
+/// Writes a file's contents again, and syncs them.
+///
+/// After a failed fsync, Linux marks the unwritten pages clean. The next process reads them from the page
+/// cache, so its checksums match, and its commits would depend on pages that the disk never had. Pages of zeros
+/// are skipped, so that the holes of the file take no space.
+fn make_durable(file: &dyn StorageBackend) -> io::Result<()> {
+    let size = file.len()?;
+    if size == 0 {
+        return Ok(());
+    }
+
+    for (mut offset, mut chunk) in chunks(size) {
+        file.read(offset, &mut chunk)?;
+        let is_zero = Vec::from_iter(chunk.chunks(PAGE_BYTES).map(|page| page == [0; PAGE_BYTES]));
+
+        let mut rest = &chunk[..];
+        for run in is_zero.chunk_by(bool::eq) {
+            let (pages, after) = rest.split_at(rest.len().min(run.len() * PAGE_BYTES));
+            if !run[0] {
+                file.write(offset, pages)?;
+            }
+            offset += pages.len() as u64;
+            rest = after;
+        }
+    }
+    file.sync_data()
 }
 
 fn missing(path: &Path) -> io::Error {
@@ -347,7 +381,6 @@ mod tests {
 
     #[test]
     fn an_append_changes_few_pages_and_the_replaced_ones_are_reused() {
-        const PAGE_BYTES: usize = 4096;
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         let store = open(file.path()).expect("a new store");
         let append = |index| store.write(&[Write::Put(index, vec![7; 100])]).expect("written");
