@@ -408,7 +408,7 @@ fn print_report(report: &Report) -> Result<(), SimulatorError> {
     }
     let Some(broken) = broken else { return Ok(()) };
     say!("VIOLATION at {} ms: {}: {}", broken.at_ms, broken.promise, broken.how);
-    say!("{}; preceding events:", sources());
+    say!("{}", sources());
     for line in &broken.last {
         say!("  {line}");
     }

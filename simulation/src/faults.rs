@@ -3,21 +3,26 @@
 mod accounts;
 mod billing;
 mod draw;
+mod failed_syncs;
 mod isolations;
 mod kind;
+mod minority;
 mod non_voters;
+pub mod panic_points;
 mod sentence;
 mod several_nodes;
 mod targeted;
 
 pub use accounts::{many_adjustments, with_accounts};
 pub use billing::with_billing;
-pub use draw::{with_rate_limits, with_varied_rate_limits};
+pub use draw::{for_any_workload, with_rate_limits, with_varied_rate_limits};
 pub use kind::{
-    ALIASES, CaFault, Fault, FaultKind, NAMES, NonVoterFault, ProviderFault, TenantChange, Unsynced,
-    UpstreamFault, WhichNode, current_name,
+    ALIASES, CaFault, Fault, FaultKind, LostPages, NAMES, NonVoterFault, ProviderFault, TenantChange,
+    Unsynced, UpstreamFault, WhichNode, current_name,
 };
+pub use minority::with_minority;
 pub use non_voters::{with_few_non_voters, with_non_voters};
+pub use panic_points::{PanicEffect, PanicPoint};
 pub use sentence::manual;
 pub use several_nodes::parse_all;
 pub use targeted::{

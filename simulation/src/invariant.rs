@@ -25,6 +25,7 @@ pub mod excessive_drift;
 pub mod expectations;
 mod expression_results;
 pub mod false_rejection;
+mod fatal_panics;
 mod grace_period;
 pub mod header_timeout;
 pub mod jwks_rotation;
@@ -32,6 +33,7 @@ pub mod leader_failover;
 pub mod leader_rejection;
 mod limit_changes;
 mod listeners;
+mod liveness;
 pub mod local_share;
 mod log_pace;
 pub mod message_integrity;
@@ -106,6 +108,8 @@ pub const OF_FINAL_RESTART: [&str; 4] = ["crashes", "one-cluster", "leaders", "a
 pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
     vec![
         Box::new(crashes::Crashes),
+        Box::new(fatal_panics::FatalPanics::new(plan)),
+        Box::new(liveness::MajorityService::new(plan)),
         Box::new(single_cluster::SingleCluster::default()),
         Box::new(election_safety::ElectionSafety::default()),
         Box::new(leader_failover::LeaderFailover::new(plan)),

@@ -6,5 +6,6 @@ pub mod disk;
 pub mod host;
 pub mod libc_overrides;
 pub mod network;
+mod panic_watch;
 pub mod random;
 pub mod world;

@@ -8,6 +8,7 @@ pub mod bounds;
 pub mod duration;
 pub mod expectation;
 pub mod fault_targets;
+pub mod liveness;
 mod read;
 #[cfg(test)]
 mod schema;
@@ -26,6 +27,7 @@ use yaml::{block, list, word};
 use crate::error::{FileError, PlanError};
 use crate::faults::{self, Fault, FaultKind};
 use crate::plan::expectation::Expectation;
+use crate::plan::liveness::Liveness;
 use crate::setup::client::{self, ClientPlan, Replay};
 use crate::setup::{BalancerPlan, DEFAULT_START, DRAIN_DELAY_MS, Setup, UPGRADE_FROM_MIN, Workload};
 
@@ -40,6 +42,7 @@ pub struct Plan {
     pub setup: Setup,
     /// Sorted by start time.
     pub faults: Vec<Fault>,
+    pub liveness: Option<Liveness>,
     pub expect: Vec<Expectation>,
 }
 
@@ -144,6 +147,7 @@ impl Plan {
             more.extend(faults::many_adjustments(seed, setup, until_ms));
             more.retain(|fault| kinds.contains(&fault.kind.name()) && fault.at_ms + fault.for_ms <= until_ms);
             faults.extend(more);
+            faults.extend(faults::for_any_workload(seed, setup.nodes, until_ms, &kinds));
             faults.sort_by_key(|fault| fault.at_ms);
         }
         faults
@@ -205,7 +209,7 @@ impl Plan {
 
     /// The complete plan as YAML.
     pub fn text(&self) -> String {
-        let Self { seed, for_ms, calm_ms, setup, faults, expect } = self;
+        let Self { seed, for_ms, calm_ms, setup, faults, liveness, expect } = self;
         let mut text = format!(
             "seed: {seed}\nfor: {}\ncalm: {}\nnodes: {}\nnetwork: {{delay: {}}}\ndisk: {{sync: {}}}\n\
              snapshot_after_entries: {}\n",
@@ -236,6 +240,9 @@ impl Plan {
                 checks.join(", "),
                 duration::show(*interval_ms)
             );
+        }
+        if let Some(liveness) = liveness {
+            text += &format!("liveness: {}\n", liveness.yaml());
         }
 
         list(&mut text, "faults", faults.iter().map(ToString::to_string));

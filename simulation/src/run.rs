@@ -1,5 +1,6 @@
 //! Runs a plan in this process.
 
+mod explanation;
 pub mod junit;
 pub mod process;
 pub mod repeat;
@@ -23,8 +24,6 @@ use crate::run::report::{Files, Report, Run, UNMET, Violation};
 use crate::run::tally::Tally;
 use crate::simulated_cluster::{Aborted, SimulatedCluster};
 
-/// The number of preceding events that a violation lists.
-const LAST_EVENTS: usize = 30;
 /// How often the invariants receive new events.
 const CHECK_EVERY_MS: u64 = 10;
 
@@ -93,9 +92,9 @@ pub fn run(plan: &Plan, files: &Files) -> Result<Run, FileError> {
     let (hash, lines) = recorder.hash();
     let broken = checker.verdict.map(|(at, invariant, how)| Violation {
         promise: invariant,
-        how,
         at_ms: at / MS_NS,
-        last: last_lines(&checker.events, at),
+        last: explanation::history(&checker.events, &plan.setup.gateway, &how, at),
+        how,
     });
     let report = Report {
         seed: plan.seed,
@@ -114,13 +113,6 @@ pub fn run(plan: &Plan, files: &Files) -> Result<Run, FileError> {
         std::fs::write(file, page::page(timeline, &report, &charts)).map_err(FileError::at(file))?;
     }
     Ok(Run { report, tally, charts })
-}
-
-/// The last events before an instant.
-fn last_lines(events: &[(TrueNs, Event)], until: TrueNs) -> Vec<String> {
-    let end = events.partition_point(|(at, _)| *at <= until);
-    let line = |(at, event): &(TrueNs, Event)| format!("{:>9.3} s {event:?}", *at as f64 / 1e9);
-    events[end.saturating_sub(LAST_EVENTS)..end].iter().map(line).collect()
 }
 
 struct Checker {

@@ -24,6 +24,7 @@ mod node_file;
 mod non_member;
 mod non_voters;
 mod operator;
+mod panics;
 mod processes;
 mod provider;
 mod recovery;
@@ -39,9 +40,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::{mpsc, watch};
-use world::hooks;
 
-use crate::faults::ProviderFault;
+use crate::faults::{FaultKind, ProviderFault};
 use crate::history::event::Event;
 use crate::history::recorder::{self, Recorder};
 use crate::machine::addresses::{
@@ -81,8 +81,6 @@ const MAJORITIES_EVERY_MS: u64 = 10;
 const UPGRADE_EVERY_MS: u64 = 4_000;
 /// Connections that a fault silenced have been replaced this long after the recovery.
 const SETTLE_MS: u64 = 5_000;
-/// The panic point in a node's account actor.
-const ACCOUNT_ACTOR: &str = "accounts";
 /// A process that exited by itself is restarted after this delay, as a service manager would do.
 const RESTART_MS: u64 = 500;
 
@@ -159,8 +157,12 @@ impl SimulatedCluster {
         let nodes: Vec<HostNumber> = (1..=NODES_MAX).chain(fleet.hosts.iter().copied()).collect();
         let upstreams = setup.upstreams();
         let others = (0..upstreams.len()).map(upstream_host).chain([PROVIDER, OPERATOR, CLIENTS]);
+        let has_panics = plan.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Panic { .. }));
         let hosts = nodes.iter().copied().chain(others).map(|number| {
-            let host = Host::new(number, seed);
+            let mut host = Host::new(number, seed);
+            if has_panics && number <= NODES_MAX {
+                host.survive_injected_panics();
+            }
             host.clock().jump_wall(setup.start.as_millisecond() - DEFAULT_START.as_millisecond());
             (number, host)
         });
@@ -285,9 +287,13 @@ impl SimulatedCluster {
         let begun = self.now;
         let calm_from = begun + (self.plan.for_ms - self.plan.calm_ms) * MS_NS;
         let mut faults = std::mem::take(&mut self.plan.faults).into_iter().peekable();
+        let healthy_from = self.plan.liveness.as_ref().map(|it| begun + it.during_ms.start * MS_NS);
         while self.now < calm_from {
             while let Some(fault) = faults.next_if(|next| begun + next.at_ms * MS_NS <= self.now) {
                 self.begin(&fault);
+            }
+            if healthy_from == Some(self.now) {
+                self.begin_liveness_check();
             }
             self.step(each)?;
         }
@@ -392,16 +398,14 @@ impl SimulatedCluster {
         recorder::now_runs(number, self.now);
         let host = self.hosts.get_mut(&number).expect("a host that was listed");
 
-        // All simulated nodes share the panic points, so one is armed only while its node runs.
-        let is_armed = self.faults.panics.contains(&number);
-        if is_armed {
-            hooks::arm(ACCOUNT_ACTOR.to_owned(), 1);
+        self.faults.panics.arm(number);
+        let ended = host.run_until(self.now);
+        for event in self.faults.panics.disarm(number, self.now) {
+            let is_fatal = matches!(event, Event::Panicked { is_fatal: true, .. });
+            self.recorder.count(if is_fatal { "fatal panics" } else { "panics that a node survives" }, 1);
+            self.recorder.record(event);
         }
-        let ended = host.run_until(self.now)?;
-        if is_armed && hooks::disarm(ACCOUNT_ACTOR) == 0 {
-            self.faults.panics.remove(&number);
-            self.recorder.record(Event::AccountActorPanicked { host: number });
-        }
+        let ended = ended?;
 
         if self.disks.get(&number).is_some_and(SimDisk::take_failure) {
             self.recorder.record(Event::DiskFailed { host: number });
@@ -441,6 +445,7 @@ impl SimulatedCluster {
             self.recorder.count("writes torn", disk.torn_writes);
             self.recorder.count("writes to a full disk", disk.full);
             self.recorder.count("disk errors", disk.errors);
+            self.recorder.count("failed syncs that lost pages", disk.lossy_syncs);
         }
     }
 }

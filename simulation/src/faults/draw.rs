@@ -5,6 +5,7 @@ use crate::faults::isolations::alone;
 use crate::faults::kind::{
     Fault, FaultKind, OF_ACCOUNTS, OF_ONE_WORKLOAD, ProviderFault, Unsynced, UpstreamFault, WhichNode,
 };
+use crate::faults::{failed_syncs, panic_points};
 use crate::machine::random::Random;
 use crate::setup::Setup;
 
@@ -55,6 +56,19 @@ pub fn with_varied_rate_limits(seed: u64, setup: &Setup, until_ms: u64, allowed:
     }
 
     faults.sort_by_key(|fault| fault.at_ms);
+    faults
+}
+
+/// Generates the faults that a seed adds to those of its workload: panics and failed syncs.
+pub fn for_any_workload(seed: u64, nodes: u8, until_ms: u64, allowed: &[&str]) -> Vec<Fault> {
+    let mut faults = Vec::new();
+    if allowed.contains(&"panic") {
+        faults.extend(panic_points::draw(seed, nodes, until_ms));
+    }
+    if allowed.contains(&"disk-error") {
+        faults.extend(failed_syncs::draw(seed, nodes, until_ms));
+    }
+    faults.retain(|fault| allowed.contains(&fault.kind.name()) && fault.at_ms + fault.for_ms < until_ms);
     faults
 }
 
@@ -168,7 +182,7 @@ fn draw_kind(name: &str, nodes: u8, upstreams: &[String], random: &mut Random) -
         "reset" => FaultKind::Reset { one, other },
         "clients-cut-off" => FaultKind::ClientsCutOff { node },
         "disk-full" => FaultKind::DiskFull { node },
-        "disk-error" => FaultKind::DiskError { node, after_ops: random.within(0..=40) },
+        "disk-error" => FaultKind::DiskError { node, after_ops: random.within(0..=40), lost_pages: None },
         "slow-disk" => FaultKind::SlowDisk { node, by_ms: random.within(5..=300) },
         "clock-rate" => {
             let ppm = i64::try_from(random.within(0..=2 * PPM_MAX)).expect("small");

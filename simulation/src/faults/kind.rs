@@ -5,6 +5,8 @@ use std::ops::Range;
 use config::ids::{PlanName, QuotaName};
 use config::period::BillingAnchor;
 
+use super::panic_points::PanicPoint;
+
 /// The target of a fault, resolved when the fault starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WhichNode {
@@ -27,6 +29,15 @@ pub enum Unsynced {
     Kept,
     /// Random sectors are kept.
     Torn,
+}
+
+/// What a failed sync does with the pages that it did not write. A later sync succeeds without them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LostPages {
+    /// Reads return the previous contents at once.
+    Dropped,
+    /// They are marked clean, so reads return the new contents until the power is cut.
+    Cached,
 }
 
 /// How an upstream misbehaves.
@@ -169,8 +180,9 @@ pub enum FaultKind {
     DiskFull { node: WhichNode },
     /// No sync returns until the fault ends.
     DiskHang { node: WhichNode },
-    /// One disk operation fails, after `after_ops` more.
-    DiskError { node: WhichNode, after_ops: u64 },
+    /// One disk operation fails, after `after_ops` more. With `lost_pages`, it is the first sync of a store
+    /// from then on.
+    DiskError { node: WhichNode, after_ops: u64, lost_pages: Option<LostPages> },
     /// Adds latency to syncs and file reads.
     SlowDisk { node: WhichNode, by_ms: u64 },
     /// Each snapshot that the node begins to write takes longer, as that of a large state does. Its log is
@@ -253,6 +265,8 @@ pub enum FaultKind {
     Tenant { tenant: String, change: TenantChange },
     /// The node's account actor panics.
     AccountPanic { node: WhichNode },
+    /// The node panics when it next reaches this point.
+    Panic { node: WhichNode, point: PanicPoint },
     /// Starts non-voters, or shuts down the oldest ones, until there are `count`.
     Scale { count: u8 },
     /// Affects `count` running non-voters.
@@ -319,6 +333,7 @@ impl FaultKind {
             | Self::Replace { node }
             | Self::Upgrade { node }
             | Self::AccountPanic { node }
+            | Self::Panic { node, .. }
             | Self::Revert { node }
             | Self::Clone { node }
             | Self::EmptyClone { node }
@@ -418,6 +433,7 @@ impl FaultKind {
             Self::QuotaVoid { .. } => "quota-void",
             Self::Tenant { .. } => "tenant",
             Self::AccountPanic { .. } => "account-panic",
+            Self::Panic { .. } => "panic",
             Self::Scale { .. } => "scale",
             Self::NonVoters { .. } => "non-voters",
         }
@@ -425,7 +441,7 @@ impl FaultKind {
 }
 
 /// The names of all kinds.
-pub const NAMES: [&str; 61] = [
+pub const NAMES: [&str; 62] = [
     "kill",
     "power-cut",
     "cut-commit",
@@ -487,10 +503,12 @@ pub const NAMES: [&str; 61] = [
     "certificate",
     "rollout",
     "damage-snapshot",
+    "panic",
 ];
 
-/// The kinds that are generated only for one workload, such as `non-voters` or `outages`.
-pub const OF_ONE_WORKLOAD: [&str; 14] = [
+/// The kinds that have a generator of their own, most of them for one workload such as `outages`.
+pub const OF_ONE_WORKLOAD: [&str; 15] = [
+    "panic",
     "disk-hang",
     "scale",
     "non-voters",
@@ -524,7 +542,8 @@ pub fn current_name(name: &str) -> &str {
 }
 
 /// The names of kinds that have no duration.
-pub const MOMENTARY: [&str; 21] = [
+pub const MOMENTARY: [&str; 22] = [
+    "panic",
     "quota-void",
     "tenant",
     "scale",

@@ -6,12 +6,17 @@
 mod parse;
 mod print;
 
-use crate::faults::kind::{CaFault, MOMENTARY, NAMES, NonVoterFault, ProviderFault, Unsynced, UpstreamFault};
+use crate::faults::kind::{
+    CaFault, LostPages, MOMENTARY, NAMES, NonVoterFault, ProviderFault, Unsynced, UpstreamFault,
+};
+use crate::faults::panic_points;
 use crate::machine::addresses::NODES_MAX;
 use crate::plan::duration;
 
 const UNSYNCED: [(&str, Unsynced); 3] =
     [("lost", Unsynced::Lost), ("kept", Unsynced::Kept), ("torn", Unsynced::Torn)];
+
+const LOST_PAGES: [(&str, LostPages); 2] = [("dropped", LostPages::Dropped), ("cached", LostPages::Cached)];
 
 const UPSTREAM_FAULTS: [(&str, UpstreamFault); 13] = [
     ("refuses", UpstreamFault::Refuses),
@@ -66,7 +71,8 @@ pub(super) fn usage(name: &str) -> &'static str {
         "slow" => "node-N node-N by TIME",
         "narrow" => "node-N node-N to SIZE/s",
         "packet-loss" => "node-N node-N of COUNT%",
-        "disk-error" => "NODE after COUNT operations",
+        "disk-error" => "NODE after COUNT operations[, pages dropped|cached,]",
+        "panic" => "NODE in POINT",
         "slow-disk" | "slow-snapshot" => "NODE by TIME",
         "clock-rate" | "clock-runaway" => "NODE by +/-COUNTppm",
         "wall-jump" => "NODE by +/-TIME",
@@ -105,7 +111,11 @@ fn pattern(name: &str) -> String {
 /// The syntax of all kinds, and the meaning of the placeholders.
 pub fn manual() -> String {
     let lines: Vec<String> = NAMES.iter().map(|name| format!("  {}", pattern(name))).collect();
-    format!("Faults in a plan:\n{}\n{}", lines.join("\n"), meanings())
+    format!("Faults in a plan:\n{}\n{}; {}", lines.join("\n"), meanings(), meaning_of_point())
+}
+
+fn meaning_of_point() -> String {
+    format!("POINT is one of {}", panic_points::ALL.map(|point| point.name).join(", "))
 }
 
 fn meanings() -> String {
@@ -176,6 +186,9 @@ mod tests {
             "at 5s tenant acme limit monthly 0",
             "at 5s tenant acme anchor 2026-01-31T14:30Z",
             "at 5s account-panic holder",
+            "at 5s panic leader in view-lease",
+            "at 5s disk-error node-2 after 3 operations for 1s",
+            "at 5s disk-error node-2 after 3 operations, pages cached, for 1s",
             "at 5s scale to 25",
             "at 5s non-voters 3 isolated for 22s",
             "at 5s rolling-restart for 9s",
@@ -218,6 +231,7 @@ mod tests {
         for mode in ["fails 0%", "fails 101%", "hangs 5%", "slow", "slow by 0s"] {
             assert!(error(&format!("at 1s upstream shop {mode} for 1s")).0.contains("fails COUNT%"));
         }
+        assert!(error("at 1s panic leader in quota").1.contains("listener, quotas, routes"));
         assert!(error("at 1s kill leader for 1s for 2s").1.contains("node-1 to node-7"));
     }
 }

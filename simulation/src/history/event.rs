@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use api::usage::UsageRow;
 
-use crate::faults::TenantChange;
+use crate::faults::{PanicPoint, TenantChange};
 use crate::history::certificates::CertificateEvent;
 use crate::history::endpoint_sets::EndpointSetEvent;
 use crate::history::request::{RequestNumber, Target, Token};
@@ -294,9 +294,11 @@ pub enum Event {
         minute: i64,
         remains: bool,
     },
-    /// A node's account actor panicked, as a fault ordered.
-    AccountActorPanicked {
+    /// A node panicked, as a fault ordered. `is_fatal`: it cannot restart what has failed, or not again.
+    Panicked {
         host: HostNumber,
+        point: PanicPoint,
+        is_fatal: bool,
     },
     /// The operator begins to grant or reset.
     AdjustmentSent(Adjustment),

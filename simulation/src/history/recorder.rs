@@ -15,6 +15,7 @@ use tracing_subscriber::fmt::time::FormatTime;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use world::HISTORY;
 
+use crate::faults::panic_points::ACCOUNTS;
 use crate::history::event::{Event, RequestEnd};
 use crate::history::observations::{Observations, Service};
 use crate::machine::addresses::{HostNumber, NODES_MAX};
@@ -234,7 +235,8 @@ fn counted(event: &Event) -> Option<String> {
         Event::RequestEnded { end: RequestEnd::TimedOut, .. } => "requests timed out".to_owned(),
         Event::RevisionActivated { .. } => "revisions activated".to_owned(),
         Event::JwksFetched { .. } => "JWKS fetches".to_owned(),
-        Event::AccountActorPanicked { .. } => "account actors that panicked".to_owned(),
+        Event::Panicked { point: ACCOUNTS, .. } => "account actors that panicked".to_owned(),
+        Event::Panicked { point, .. } => format!("panics in {}", point.name),
         Event::SlowHeadClosed { .. } => "slow heads closed".to_owned(),
         _ => return None,
     })

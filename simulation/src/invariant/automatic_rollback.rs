@@ -139,7 +139,7 @@ impl Invariant for AutomaticRollback {
 
     fn observe(&mut self, at: TrueNs, event: &Event) -> Verdict {
         match *event {
-            Event::DiskFailed { .. } => {
+            Event::DiskFailed { .. } | Event::Panicked { is_fatal: true, .. } => {
                 self.disturbed_until = self.disturbed_until.max(at + DISK_RECOVERY_NS + SETTLE_NS);
             }
             Event::TrialSent { trial, within_ms, is_canary } => {

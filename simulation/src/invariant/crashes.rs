@@ -1,8 +1,9 @@
 //! No node exits because of a bug.
 //!
-//! A node may exit on request, or after a fault of its own disk. A log that is damaged or incomplete without
-//! such a fault is a bug. So are a panic, an actor that exceeds its restart budget, and a violated invariant
-//! of the replicated state. Each node checks I1, I2, I8 and I12 after every entry, or after every sixteenth
+//! A node may exit on request, after a fault of its own disk, or after an injected panic that is
+//! [fatal](super::fatal_panics). A log that is damaged or incomplete without a disk fault is a bug. So are any
+//! other panic, an actor that exceeds its restart budget, and a violated invariant of the replicated state.
+//! Each node checks I1, I2, I8 and I12 after every entry, or after every sixteenth
 //! if there are many buckets. Source: `docs/internals/quota-proof.md`.
 
 use super::{Invariant, Verdict};

@@ -30,6 +30,7 @@ use super::leader_failover::{ELSEWHERE, disturbance_ns};
 use super::limit_changes::LimitChanges;
 use super::{Invariant, Verdict};
 use crate::faults::Fault;
+use crate::faults::panic_points::QUOTAS;
 use crate::history::event::{Event, Request, RequestEnd};
 use crate::history::recorder::Counts;
 use crate::history::request::RequestNumber;
@@ -96,6 +97,7 @@ impl FalseRejection {
             Event::ProcessKilled { .. }
             | Event::ProcessEnded { .. }
             | Event::DiskFailed { .. }
+            | Event::Panicked { point: QUOTAS, .. }
             | Event::ProcessPaused { paused: true, .. } => 1,
             // No node has a permit while the cluster forms.
             Event::Majority { reached: false, .. } => u64::from(!self.requested.is_empty()),

@@ -81,7 +81,9 @@ impl Invariant for JwksRotation {
                 self.last_change = at;
                 self.faults = self.faults.saturating_sub(1);
             }
-            Event::ProcessEnded { .. } | Event::DiskFailed { .. } => self.last_change = at,
+            Event::ProcessEnded { .. } | Event::DiskFailed { .. } | Event::Panicked { .. } => {
+                self.last_change = at;
+            }
             Event::ProcessStarted { host, .. } => {
                 self.last_change = at;
                 self.fetched.retain(|(node, _), _| node != host);

@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 
+use super::fatal_panics::EXITS_WITHIN_NS;
 use super::{Invariant, Verdict};
 use crate::faults::{Fault, FaultKind, WhichNode};
 use crate::history::event::Event;
@@ -51,7 +52,8 @@ const STOPS_NS: TrueNs = 15_000 * MS_NS;
 
 /// Faults that do not affect the voters or the network between them, or that stop processes, which have their
 /// own events. A reset connection is restored at once.
-pub(super) const ELSEWHERE: [&str; 34] = [
+pub(super) const ELSEWHERE: [&str; 35] = [
+    "panic",
     "damage-snapshot",
     "clone",
     "empty-clone",
@@ -357,6 +359,11 @@ impl Invariant for LeaderFailover {
             Event::DiskFailed { host } => {
                 self.lost = None;
                 self.disturb(&[host], at + DISK_RECOVERY_NS);
+            }
+            // The node has failed, although its process is still draining.
+            Event::Panicked { host, is_fatal: true, .. } => {
+                self.lost = None;
+                self.disturb(&[host], at + EXITS_WITHIN_NS);
             }
             Event::Leads { host, term } => self.elected(host, term, at),
             Event::ProcessStarted { host, .. }

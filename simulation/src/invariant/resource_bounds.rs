@@ -1,8 +1,8 @@
 //! A node's memory and log are bounded by the requests that it receives, and are released when they complete.
 //!
 //! * Buckets: at most those that any request so far is charged to.
-//! * Sessions: one per node start, plus one per minute, since the ledger forgets a session after a minute of
-//!   silence.
+//! * Sessions: one per start of a node or of its quota manager, plus one per minute, since the ledger forgets a
+//!   session after a minute of silence.
 //! * After recovery, waiting requests: at most those recently sent to the node, since no wait exceeds 2.5 s.
 //!   On a route with a queue, a request counts until it reaches an upstream or its client has given up.
 //! * After recovery, cells: at most the recently charged buckets. An unused cell lingers for 5 s, or until
@@ -22,6 +22,7 @@ use state::rate_shares::share_limit;
 
 use super::request_completion::routes_with_queues;
 use super::{Invariant, Verdict};
+use crate::faults::panic_points::QUOTAS;
 use crate::history::event::{Event, Holdings, Request};
 use crate::history::recorder::Counts;
 use crate::history::request::RequestNumber;
@@ -178,6 +179,7 @@ impl Invariant for ResourceBounds {
     fn observe(&mut self, at: TrueNs, event: &Event) -> Verdict {
         match event {
             Event::ProcessStarted { .. } => self.starts += 1,
+            Event::Panicked { point: QUOTAS, .. } => self.starts += 1,
             Event::RequestSent(request) => {
                 let requested = self.requested(request);
                 self.charge(at, request.node, &requested);

@@ -3,6 +3,8 @@
 //! Unsynced writes to a store are cached. A power cut loses the whole cache, keeps it, or keeps some of its
 //! 512-byte sectors. Replacing a file is atomic, as `Disk::write` guarantees.
 //!
+//! A sync can fail as on Linux: its pages never reach the disk, and the next sync succeeds without them.
+//!
 //! Each process has its own handle, and writes from a process that is being torn down after a power cut are
 //! ignored. redb writes when it is dropped, so every crash would otherwise look like a clean shutdown.
 
@@ -19,7 +21,7 @@ pub use handle::DiskHandle;
 const SNAPSHOT_FILE: &str = "raft.snapshot";
 use store::Store;
 
-use crate::faults::Unsynced;
+use crate::faults::{LostPages, Unsynced};
 use crate::machine::clock::MS_NS;
 use crate::machine::random::Random;
 
@@ -36,6 +38,8 @@ pub struct DiskCounts {
     pub full: u64,
     /// Other operations that failed.
     pub errors: u64,
+    /// Those of them that were syncs, and lost pages.
+    pub lossy_syncs: u64,
 }
 
 /// Clones share the disk.
@@ -70,6 +74,8 @@ struct Inner {
     hangs: u32,
     /// Fails one operation, after this many more.
     fail_after: Option<u64>,
+    /// If set, that operation is the first sync of a store from then on, and loses its pages.
+    lost_pages: Option<LostPages>,
     has_failed: bool,
     sync_ms: (u64, u64),
     slower_ms: u64,
@@ -100,6 +106,7 @@ impl SimDisk {
             is_full: false,
             hangs: 0,
             fail_after: None,
+            lost_pages: None,
             has_failed: false,
             sync_ms,
             slower_ms: 0,
@@ -176,9 +183,12 @@ impl SimDisk {
         self.inner().is_cut
     }
 
-    /// Fails one mutating operation, after `count` more.
-    pub fn fail_after(&self, count: u64) {
-        self.inner().fail_after = Some(count);
+    /// Fails one mutating operation, after `count` more. With `lost_pages`, it is the first sync of a store
+    /// from then on.
+    pub fn fail_after(&self, count: u64, lost_pages: Option<LostPages>) {
+        let mut inner = self.inner();
+        inner.fail_after = Some(count);
+        inner.lost_pages = lost_pages;
     }
 
     /// Sets whether the disk is full.
@@ -300,20 +310,22 @@ impl Inner {
             }
             *left -= 1;
         }
-        if let Some(left) = &mut self.fail_after {
-            if *left == 0 {
-                self.fail_after = None;
-                self.has_failed = true;
-                self.counts.errors += 1;
-                return Err(io::Error::other("input/output error of the simulated disk"));
-            }
-            *left -= 1;
+        if self.fail_after == Some(0) && self.lost_pages.is_none() {
+            return Err(self.fail());
         }
+        self.fail_after = self.fail_after.map(|left| left.saturating_sub(1));
         if self.is_full && grows {
             self.counts.full += 1;
             return Err(io::Error::new(io::ErrorKind::StorageFull, "no space left on the simulated disk"));
         }
         Ok(())
+    }
+
+    fn fail(&mut self) -> io::Error {
+        self.fail_after = None;
+        self.has_failed = true;
+        self.counts.errors += 1;
+        io::Error::other("input/output error of the simulated disk")
     }
 
     fn add_temp_file_latency(&mut self) {

@@ -16,7 +16,7 @@ use world::fatal::{Fatal, panic_message};
 
 use crate::machine::addresses::HostNumber;
 use crate::machine::clock::{MS_NS, MachineClock, TrueNs};
-use crate::machine::libc_overrides;
+use crate::machine::{libc_overrides, panic_watch};
 
 /// The result of a process that exited by itself.
 pub type Ended = Result<(), Fatal>;
@@ -36,6 +36,7 @@ pub struct Host {
     process: Option<Process>,
     started: u64,
     paused: bool,
+    survives_injected_panics: bool,
 }
 
 struct Process {
@@ -50,7 +51,21 @@ struct Process {
 impl Host {
     /// A machine without a process.
     pub fn new(number: HostNumber, seed: u64) -> Self {
-        Self { number, seed, clock: Arc::default(), process: None, started: 0, paused: false }
+        Self {
+            number,
+            seed,
+            clock: Arc::default(),
+            process: None,
+            started: 0,
+            paused: false,
+            survives_injected_panics: false,
+        }
+    }
+
+    /// Lets the tasks of later processes die of injected panics. Any other panic then fails the process, even
+    /// if it is caught.
+    pub fn survive_injected_panics(&mut self) {
+        self.survives_injected_panics = true;
     }
 
     pub fn clock(&self) -> &Arc<MachineClock> {
@@ -81,12 +96,17 @@ impl Host {
         self.started += 1;
         self.sync_clocks(now);
         let seed = self.seed ^ (u64::from(self.number) << 56) ^ (self.started << 40);
+        // An uncaught panic must abort the run.
+        let on_panic = if self.survives_injected_panics {
+            UnhandledPanic::Ignore
+        } else {
+            UnhandledPanic::ShutdownRuntime
+        };
         let runtime = Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
             .rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()))
-            // An uncaught panic must abort the run.
-            .unhandled_panic(UnhandledPanic::ShutdownRuntime)
+            .unhandled_panic(on_panic)
             .build()
             .expect("a runtime without I/O needs nothing from the system");
         let main = runtime.spawn(main);
@@ -108,7 +128,12 @@ impl Host {
         if due_ms > 0 {
             process.moved_ms += due_ms;
             let step = advance_runtime(due_ms);
-            let ran = std::panic::catch_unwind(AssertUnwindSafe(|| process.runtime.block_on(step)));
+            let run = || std::panic::catch_unwind(AssertUnwindSafe(|| process.runtime.block_on(step)));
+            let (ran, unexpected) =
+                if self.survives_injected_panics { panic_watch::watch(run) } else { (run(), None) };
+            if let Some(message) = unexpected {
+                return Err(HostPanic { host: self.number, message });
+            }
             if let Err(panic) = ran {
                 return Err(HostPanic { host: self.number, message: panic_message(panic.as_ref()) });
             }
@@ -224,5 +249,20 @@ mod tests {
         });
         let seen = (2..10).find_map(|ms| host.run_until(ms * MS_NS).err());
         assert!(seen.is_some_and(|panic| panic.to_string().contains("host 1 panicked")));
+    }
+
+    #[test]
+    fn a_process_can_survive_an_injected_panic_but_no_other() {
+        let mut host = Host::new(1, 7);
+        host.survive_injected_panics();
+        host.start(0, async {
+            world::hooks::arm("a test".to_owned(), 1);
+            let injected = tokio::spawn(async { world::hooks::panic_point("a test") });
+            assert!(injected.await.is_err());
+            tokio::spawn(async { panic!("on purpose") });
+            std::future::pending().await
+        });
+        let seen = (1..10).find_map(|ms| host.run_until(ms * MS_NS).err());
+        assert!(seen.is_some_and(|panic| panic.to_string().contains("on purpose")));
     }
 }

@@ -17,6 +17,7 @@ use crate::machine::addresses::{NODES_MAX, UPSTREAMS_MAX};
 use crate::plan::CALM_MS;
 use crate::plan::duration;
 use crate::plan::expectation::Expectation;
+use crate::plan::liveness::Liveness;
 use crate::plan::{FOR_MS, Plan};
 use crate::plan::{bounds, fault_targets, traffic};
 use crate::revision;
@@ -59,7 +60,7 @@ impl Default for Flags {
 }
 
 const OLD_FAULTS: &str = "weather"; // The released alias of `faults`.
-const FIELDS: [&str; 18] = [
+const FIELDS: [&str; 19] = [
     "seed",
     "workload",
     "start",
@@ -77,6 +78,7 @@ const FIELDS: [&str; 18] = [
     "traffic",
     "faults",
     OLD_FAULTS,
+    "liveness",
     "expect",
 ];
 /// Longer runs would take hours.
@@ -164,14 +166,26 @@ impl Reader<'_> {
         let calm = fields.optional("calm");
         let calm_ms = calm.as_ref().and_then(|entry| entry.parse(&mut self.diagnostics, time));
         let listed = self.faults_entry(&mut fields).map(|entry| self.faults(&entry, &setup, flags));
-        let for_ms =
-            flags.for_ms.or(for_ms).unwrap_or_else(|| default_for_ms(workload, listed.as_deref(), calm_ms));
+        let liveness = self.liveness(&mut fields, &setup, listed.as_deref());
+        let checked_ms = liveness.as_ref().map_or(0, |(liveness, _)| liveness.during_ms.end);
+        let default_for_ms = || default_for_ms(workload, listed.as_deref(), checked_ms, calm_ms);
+        let for_ms = flags.for_ms.or(for_ms).unwrap_or_else(default_for_ms);
         let mut calm_ms = calm_ms.unwrap_or(default_calm_ms(for_ms));
         if let Some(entry) = calm
             && calm_ms > for_ms
         {
             entry.report(&mut self.diagnostics, format!("no more than `for`, {}", duration::show(for_ms)));
             calm_ms = default_calm_ms(for_ms);
+        }
+
+        if let Some((_, entry)) = &liveness
+            && checked_ms > for_ms - calm_ms
+        {
+            let until = duration::show(for_ms - calm_ms);
+            entry.report(
+                &mut self.diagnostics,
+                format!("an end by {until}, when the fault-free period starts"),
+            );
         }
 
         let faults = match listed {
@@ -186,7 +200,39 @@ impl Reader<'_> {
         }
 
         let expect = self.expectations(&mut fields, flags, &setup, for_ms);
-        Some(Plan { seed, for_ms, calm_ms, setup, faults, expect })
+        let liveness = liveness.map(|(liveness, _)| liveness);
+        let mut plan = Plan { seed, for_ms, calm_ms, setup, faults, liveness, expect };
+        // The check makes the run longer.
+        if flags.is_varied && flags.for_ms.is_none() {
+            plan.draw_liveness(&flags.kinds);
+        }
+        Some(plan)
+    }
+
+    /// The liveness check with its position. Reports the faults that contradict it.
+    fn liveness<'s>(
+        &mut self,
+        fields: &mut Fields<'s>,
+        setup: &Setup,
+        faults: Option<&[ListedFault<'_>]>,
+    ) -> Option<(Liveness, ConfigValue<'s>)> {
+        let entry = fields.optional("liveness")?;
+        let liveness = Liveness::read(&entry, &mut self.diagnostics, setup.nodes)?;
+        let Some(faults) = faults else {
+            entry.report_key(
+                &mut self.diagnostics,
+                "`liveness` without `faults`",
+                "a plan that lists its faults",
+            );
+            return None;
+        };
+
+        for (fault, entry) in faults {
+            if let Err(Expected { expected, help }) = liveness.check(fault) {
+                entry.report(&mut self.diagnostics, expected).help = help;
+            }
+        }
+        Some((liveness, entry))
     }
 
     fn integer(&mut self, fields: &mut Fields<'_>, key: &str, range: RangeInclusive<u64>) -> Option<u64> {
@@ -404,14 +450,20 @@ impl Reader<'_> {
     }
 }
 
-/// The duration of a plan without `for`. It covers the file's faults and a fault-free period.
-fn default_for_ms(workload: Workload, listed: Option<&[ListedFault<'_>]>, calm_ms: Option<u64>) -> u64 {
+/// The duration of a plan without `for`. It covers the file's faults, a liveness check that ends at
+/// `checked_ms`, and a fault-free period.
+fn default_for_ms(
+    workload: Workload,
+    listed: Option<&[ListedFault<'_>]>,
+    checked_ms: u64,
+    calm_ms: Option<u64>,
+) -> u64 {
     let Some(listed) = listed else {
         return if workload == Workload::NonVoters { NON_VOTERS_FOR_MS } else { FOR_MS };
     };
 
     let faults_end_ms = listed.iter().map(|(fault, _)| fault.at_ms + fault.for_ms).max().unwrap_or(0);
-    FOR_MS.max(faults_end_ms + calm_ms.unwrap_or(default_calm_ms(FOR_MS)))
+    FOR_MS.max(faults_end_ms.max(checked_ms) + calm_ms.unwrap_or(default_calm_ms(FOR_MS)))
 }
 
 fn default_calm_ms(for_ms: u64) -> u64 {

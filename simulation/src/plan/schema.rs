@@ -219,12 +219,28 @@ fn schema() -> Value {
             object(&[], sizes),
             "Smaller batch, queue and table sizes, for testing the gateway itself.",
         ),
+        ("liveness", liveness(), "A majority that must serve while the faults of the other nodes last."),
         ("traffic", traffic, "The clients."),
         ("weather", faults.clone(), "A deprecated alias of `faults`."),
         ("faults", faults, "Faults such as `at 10s isolate leader for 5s`."),
     ];
 
     document("quorumgate: simulation plan", object(&[], sections))
+}
+
+fn liveness() -> Value {
+    let node = json!({"type": "string", "pattern": format!("^node-[1-{NODES_MAX}]$")});
+    object(
+        &["majority", "during"],
+        [
+            (
+                "majority",
+                json!({"type": "array", "items": node}),
+                "The nodes that are healthy and connected.",
+            ),
+            ("during", range(), "When they are, such as `5s to 20s`; at least 15s."),
+        ],
+    )
 }
 
 fn load_balancer() -> Value {

@@ -112,10 +112,7 @@ impl Report {
         if let Some(Violation { promise: invariant, how, at_ms, last }) = &self.broken {
             let seed = self.seed;
             assert!(!self.is_unexpected(), "seed {seed} did not go as expected: {how}");
-            panic!(
-                "seed {seed} violates {invariant} at {at_ms} ms: {how}\npreceding events:\n  {}",
-                last.join("\n  ")
-            );
+            panic!("seed {seed} violates {invariant} at {at_ms} ms: {how}\n{}", last.join("\n  "));
         }
     }
 
@@ -140,7 +137,7 @@ pub struct Violation {
     pub how: String,
     /// True time since the start of the run.
     pub at_ms: u64,
-    /// The preceding events.
+    /// What happened until then to the key that the violation concerns, and to the cluster, as lines of text.
     pub last: Vec<String>,
 }
 

@@ -43,6 +43,7 @@ pub fn shrink(plan: &Plan, runs_max: u32) -> io::Result<Option<Shrunk>> {
         return Ok(Some(search.found()));
     }
 
+    search.try_plan(Plan { liveness: None, ..search.best.clone() })?;
     search.shorten_run()?;
     search.restore_bounds()?;
     search.remove_faults()?;
@@ -87,8 +88,8 @@ impl Search {
 
     /// Drops the time after the last fault, which an earlier violation does not need.
     fn shorten_run(&mut self) -> io::Result<bool> {
-        let ends = self.best.faults.iter().map(|it| it.at_ms + it.for_ms).max().unwrap_or(0);
-        let for_ms = ends + self.best.calm_ms;
+        let checked_ms = self.best.liveness.as_ref().map_or(0, |liveness| liveness.during_ms.end);
+        let for_ms = self.best.faults_end_ms().max(checked_ms) + self.best.calm_ms;
         if for_ms >= self.best.for_ms {
             return Ok(false);
         }

@@ -89,6 +89,7 @@ impl Experiment {
             calm_ms: AFTERMATH_MS / 2,
             setup,
             faults: Vec::new(),
+            liveness: None,
             expect: Vec::new(),
         };
         let cases = vec![Case::new("Without faults", plan, None)];

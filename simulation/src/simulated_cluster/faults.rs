@@ -12,8 +12,10 @@ use super::crash_loop::CrashLoop;
 use super::http::SECRET;
 use super::non_voters::links_to_voters;
 use super::operator::Order;
+use super::panics::InjectedPanics;
 use super::upstream::UpstreamFaults;
 use super::{RESTART_MS, SimulatedCluster, UPGRADE_EVERY_MS, secret_file};
+use crate::faults::panic_points::ACCOUNTS;
 use crate::faults::{Fault, FaultKind, NonVoterFault, ProviderFault, Unsynced, UpstreamFault, WhichNode};
 use crate::history::event::{Adjustment, Event};
 use crate::machine::addresses::{CLIENTS, HostNumber, NODES_MAX};
@@ -23,6 +25,8 @@ use crate::machine::random::Random;
 
 /// A cluster has 5 voters at most; one more member may wait.
 const MEMBERS_MAX: usize = 5;
+/// How long the configuration change of a liveness check stays active.
+const LIVENESS_TRIAL_MS: u64 = 10_000;
 
 /// The faults that are in progress.
 #[derive(Default)]
@@ -37,8 +41,7 @@ pub struct ActiveFaults {
     faulty_disks: BTreeSet<HostNumber>,
     /// Wiped nodes on which the operator runs `cluster init` when they start.
     pub(super) init_at_start: BTreeSet<HostNumber>,
-    /// Nodes whose account actor panics at its next message.
-    pub(super) panics: BTreeSet<HostNumber>,
+    pub(super) panics: InjectedPanics,
     /// Nodes whose file advertises a wrong address.
     pub(super) wrong_addresses: BTreeSet<HostNumber>,
     /// The ID of the last grant, reset or change of a tenant.
@@ -59,7 +62,7 @@ impl ActiveFaults {
         match exit {
             Fatal::Setup(_) => self.may_leave(number),
             Fatal::Storage(_) | Fatal::Restart(_) => self.faulty_disks.contains(&number),
-            Fatal::Internal(_) => false,
+            Fatal::Internal(_) => self.panics.has_failed(number),
         }
     }
 
@@ -196,6 +199,10 @@ impl SimulatedCluster {
                 self.upgrade(number)?;
                 Undo::Nothing
             }
+            FaultKind::Panic { node, point } => {
+                self.faults.panics.add(self.running(node)?, point);
+                Undo::Nothing
+            }
             FaultKind::RollingRestart => unreachable!("a rolling restart is begun node by node"),
 
             // The network.
@@ -251,10 +258,10 @@ impl SimulatedCluster {
                 self.disks[&number].begin_hang();
                 Undo::EndDiskHang(number)
             }
-            FaultKind::DiskError { node, after_ops } => {
+            FaultKind::DiskError { node, after_ops, lost_pages } => {
                 let number = self.node(node);
                 self.faults.faulty_disks.insert(number);
-                self.disks[&number].fail_after(after_ops);
+                self.disks[&number].fail_after(after_ops, lost_pages);
                 Undo::Nothing
             }
             FaultKind::SlowDisk { node, by_ms } => {
@@ -413,7 +420,7 @@ impl SimulatedCluster {
                 })
             }
             FaultKind::AccountPanic { node } => {
-                self.faults.panics.insert(self.running(node)?);
+                self.faults.panics.add(self.running(node)?, ACCOUNTS);
                 Undo::Nothing
             }
 
@@ -451,14 +458,23 @@ impl SimulatedCluster {
         }
     }
 
+    /// Cancels the failures that the healthy majority has not reached yet, and has it change the configuration.
+    pub(super) fn begin_liveness_check(&mut self) {
+        for number in self.plan.liveness.iter().flat_map(|liveness| &liveness.majority) {
+            self.faults.panics.cancel(*number);
+            self.disks[number].clear_faults();
+        }
+        self.order(Order::Trial { within_ms: LIVENESS_TRIAL_MS, is_canary: false });
+    }
+
     /// Ends all faults, and lets every node run.
     pub(super) fn end_all_faults(&mut self) {
         for (_, name, undo) in std::mem::take(&mut self.faults.all) {
             self.undo(undo);
             self.recorder.record(Event::FaultEnded(name));
         }
-        self.faults.panics.clear();
-        for disk in self.disks.values() {
+        for (number, disk) in &self.disks {
+            self.faults.panics.cancel(*number);
             disk.clear_faults();
         }
 

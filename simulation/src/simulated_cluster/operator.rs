@@ -61,6 +61,8 @@ pub struct Operator {
     pub faults_end_ms: u64,
     pub founders: Vec<HostNumber>,
     pub members: Members,
+    /// In a plan with a liveness check, the only nodes that get its changes. Another might never respond.
+    pub majority: Option<Vec<HostNumber>>,
     pub fleet: Fleet,
     /// Runs in the operator's process, if `has_certificates`.
     pub ca: Ca,
@@ -184,6 +186,7 @@ impl Operator {
             faults_end_ms: plan.faults_end_ms().min(plan.for_ms - plan.calm_ms),
             founders: members.all(),
             members,
+            majority: plan.liveness.as_ref().map(|liveness| liveness.majority.clone()),
             fleet,
             orders: Arc::default(),
             billing_orders: Arc::default(),
@@ -255,7 +258,7 @@ impl Operator {
 
     /// The member for attempt number `turn`, round-robin.
     pub(super) fn member(&self, turn: usize) -> HostNumber {
-        let nodes = self.members.all();
+        let nodes = self.majority.clone().unwrap_or_else(|| self.members.all());
         nodes[turn % nodes.len()]
     }
 

@@ -94,6 +94,7 @@ impl SimulatedCluster {
         let node = node::run_once(world, Arc::new(file), stop_signal, watch::channel(()).1);
         host.start(self.now, async { node.await.map(drop) });
         self.recorder.record(Event::ProcessStarted { host: number, process: host.processes() });
+        self.faults.panics.process_started(number);
         self.process_started(number);
     }
 }

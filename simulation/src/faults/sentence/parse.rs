@@ -10,9 +10,11 @@ use config::units::parse_size;
 use state::members::NON_VOTERS_MAX;
 
 use super::{
-    CA_FAULTS, IS_ADDED, NON_VOTER_FAULTS, PROVIDER_FAULTS, UNSYNCED, UPSTREAM_FAULTS, meanings, pattern,
+    CA_FAULTS, IS_ADDED, LOST_PAGES, NON_VOTER_FAULTS, PROVIDER_FAULTS, UNSYNCED, UPSTREAM_FAULTS,
+    meaning_of_point, meanings, pattern,
 };
 use crate::faults::kind::{Fault, FaultKind, NAMES, TenantChange, UpstreamFault, WhichNode, current_name};
+use crate::faults::panic_points;
 use crate::machine::addresses::node;
 use crate::plan::duration;
 
@@ -45,9 +47,13 @@ impl FromStr for Fault {
             });
         }
 
-        words
-            .fault(at_ms, name)
-            .ok_or_else(|| Expected { expected: format!("`{}`", pattern(name)), help: Some(meanings()) })
+        words.fault(at_ms, name).ok_or_else(|| {
+            let help = match name {
+                "panic" => format!("{}; {}", meaning_of_point(), meanings()),
+                _ => meanings(),
+            };
+            Expected { expected: format!("`{}`", pattern(name)), help: Some(help) }
+        })
     }
 }
 
@@ -190,7 +196,15 @@ impl<'a> Words<'a> {
             "disk-full" => FaultKind::DiskFull { node: self.which_node()? },
             "disk-hang" => FaultKind::DiskHang { node: self.which_node()? },
             "damage-snapshot" => FaultKind::DamageSnapshot { node: self.which_node()? },
-            "disk-error" => FaultKind::DiskError { node: self.which_node()?, after_ops: self.operations()? },
+            "disk-error" => {
+                let node = self.which_node()?;
+                let after_ops = self.operations()?;
+                let lost_pages = match self.0.pop_if(|word| *word == "pages") {
+                    Some(_) => Some(self.one_of(&LOST_PAGES)?),
+                    None => None,
+                };
+                FaultKind::DiskError { node, after_ops, lost_pages }
+            }
             "slow-snapshot" => {
                 FaultKind::SlowSnapshot { node: self.which_node()?, by_ms: self.after("by", Self::time)? }
             }
@@ -268,6 +282,11 @@ impl<'a> Words<'a> {
             "quota-void" => FaultKind::QuotaVoid { quota: self.next()?.to_owned(), tenant: self.tenant()? },
             "tenant" => FaultKind::Tenant { tenant: self.tenant()?, change: self.tenant_change()? },
             "account-panic" => FaultKind::AccountPanic { node: self.which_node()? },
+            "panic" => {
+                let node = self.which_node()?;
+                let name = self.after("in", Self::next)?;
+                FaultKind::Panic { node, point: panic_points::ALL.into_iter().find(|it| it.name == name)? }
+            }
             "scale" => FaultKind::Scale { count: self.after("to", Self::non_voters)? },
             "non-voters" => {
                 FaultKind::NonVoters { count: self.non_voters()?, fault: self.one_of(&NON_VOTER_FAULTS)? }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use config::units::show_size;
 
-use super::{CA_FAULTS, IS_ADDED, NON_VOTER_FAULTS, PROVIDER_FAULTS, UNSYNCED, UPSTREAM_FAULTS};
+use super::{CA_FAULTS, IS_ADDED, LOST_PAGES, NON_VOTER_FAULTS, PROVIDER_FAULTS, UNSYNCED, UPSTREAM_FAULTS};
 use crate::faults::kind::{Fault, FaultKind, TenantChange, UpstreamFault, WhichNode};
 use crate::plan::duration;
 
@@ -77,7 +77,13 @@ impl fmt::Display for Fault {
             FaultKind::Narrow { one, other, bytes_per_s } => {
                 write!(f, " node-{one} node-{other} to {}/s", show_size(*bytes_per_s))?;
             }
-            FaultKind::DiskError { node, after_ops } => write!(f, " {node} after {after_ops} operations")?,
+            FaultKind::DiskError { node, after_ops, lost_pages } => {
+                write!(f, " {node} after {after_ops} operations")?;
+                if let Some(pages) = lost_pages {
+                    write!(f, ", pages {},", word(&LOST_PAGES, *pages))?;
+                }
+            }
+            FaultKind::Panic { node, point } => write!(f, " {node} in {}", point.name)?,
             FaultKind::SlowDisk { node, by_ms } | FaultKind::SlowSnapshot { node, by_ms } => {
                 write!(f, " {node} by {}", duration::show(*by_ms))?
             }

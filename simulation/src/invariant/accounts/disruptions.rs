@@ -120,8 +120,8 @@ impl Disruptions {
             Event::DiskFailed { .. } => {
                 self.disrupt(at, at + DISK_RECOVERY_NS + SETTLE_NS);
             }
-            // The holder outlives its actor, so nothing may be lost.
-            Event::AccountActorPanicked { .. } => {
+            // The holder outlives its actor, so nothing may be lost unless the process exits.
+            Event::Panicked { .. } => {
                 self.disrupt(at, at + SETTLE_NS);
             }
             _ => {}

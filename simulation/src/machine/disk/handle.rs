@@ -214,8 +214,16 @@ impl StorageBackend for OpenStore {
 
     fn sync_data(&self) -> io::Result<()> {
         let mut inner = self.handle.disk.inner();
+        let lost_pages = if inner.fail_after == Some(0) { inner.lost_pages } else { None };
         inner.changes(self.handle.process, false)?;
-        inner.stores.get_mut(&self.path).ok_or_else(|| self.gone())?.sync();
+
+        let store = inner.stores.get_mut(&self.path).ok_or_else(|| self.gone())?;
+        if let Some(pages) = lost_pages {
+            store.fail_sync(pages);
+            inner.counts.lossy_syncs += 1;
+            return Err(inner.fail());
+        }
+        store.sync();
         inner.synced();
         Ok(())
     }

@@ -1,13 +1,15 @@
 //! The contents of one store: the synced bytes, and the cache of unsynced writes.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 
-use crate::faults::Unsynced;
+use crate::faults::{LostPages, Unsynced};
 use crate::machine::disk::DiskCounts;
 use crate::machine::random::Random;
 
 const SECTOR_BYTES: usize = 512;
+const PAGE_BYTES: usize = 4096;
 
 #[derive(Clone, Default)]
 pub struct Store {
@@ -16,6 +18,8 @@ pub struct Store {
     /// What is left if the power is cut now and the cache is lost.
     durable: Vec<u8>,
     cache: Vec<Op>,
+    /// The pages that a failed sync has marked clean, although the disk has older contents.
+    unwritten_pages: BTreeSet<usize>,
 }
 
 #[derive(Clone)]
@@ -26,7 +30,7 @@ enum Op {
 
 impl Store {
     pub fn with_synced(bytes: Vec<u8>) -> Self {
-        Self { view: bytes.clone(), durable: bytes, cache: Vec::new() }
+        Self { view: bytes.clone(), durable: bytes, ..Self::default() }
     }
 
     pub fn len(&self) -> u64 {
@@ -44,8 +48,17 @@ impl Store {
 
     pub fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let range = range(offset, bytes.len(), self.view.len())?;
-        self.cache.push(Op::Write { offset: range.start, bytes: bytes.to_owned() });
-        self.view[range].copy_from_slice(bytes);
+        self.view[range.clone()].copy_from_slice(bytes);
+
+        // The kernel writes whole pages, so this write also saves what a failed sync has left in them.
+        let mut dirty = range.clone();
+        for page in pages(&range) {
+            if self.unwritten_pages.remove(&page) {
+                dirty.start = dirty.start.min(page * PAGE_BYTES);
+                dirty.end = dirty.end.max((page + 1) * PAGE_BYTES).min(self.view.len());
+            }
+        }
+        self.cache.push(Op::Write { offset: dirty.start, bytes: self.view[dirty].to_owned() });
         Ok(())
     }
 
@@ -64,6 +77,21 @@ impl Store {
                 Op::Write { offset, bytes } => put(&mut self.durable, offset, &bytes),
                 Op::Length(len) => self.durable.resize(len, 0),
             }
+        }
+    }
+
+    /// Discards the unsynced writes. The file system's journal still records a new length.
+    pub fn fail_sync(&mut self, lost: LostPages) {
+        for op in self.cache.drain(..) {
+            match op {
+                Op::Write { offset, bytes } => {
+                    self.unwritten_pages.extend(pages(&(offset..offset + bytes.len())))
+                }
+                Op::Length(len) => self.durable.resize(len, 0),
+            }
+        }
+        if lost == LostPages::Dropped {
+            self.empty_page_cache();
         }
     }
 
@@ -86,8 +114,18 @@ impl Store {
                 }
             }
         }
-        self.view.clone_from(&self.durable);
+        self.empty_page_cache();
     }
+
+    fn empty_page_cache(&mut self) {
+        self.view.clone_from(&self.durable);
+        self.unwritten_pages.clear();
+    }
+}
+
+/// The numbers of the pages that hold these bytes.
+fn pages(bytes: &Range<usize>) -> Range<usize> {
+    bytes.start / PAGE_BYTES..bytes.end.div_ceil(PAGE_BYTES)
 }
 
 fn tear(durable: &mut Vec<u8>, offset: usize, bytes: &[u8], random: &mut Random, counts: &mut DiskCounts) {

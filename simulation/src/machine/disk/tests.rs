@@ -94,7 +94,7 @@ fn full_and_failing_disks_return_errors_and_syncs_take_time() {
     let full = handle.write(Path::new("file"), b"x").expect_err("no room");
     assert_eq!(full.kind(), io::ErrorKind::StorageFull);
     disk.fill(false);
-    disk.fail_after(1);
+    disk.fail_after(1, None);
     handle.write(Path::new("file"), b"x").expect("this one passes");
     assert!(handle.write(Path::new("file"), b"y").is_err());
     assert_eq!(handle.read(Path::new("file")).expect("read"), Some(b"x".to_vec()));
@@ -102,4 +102,35 @@ fn full_and_failing_disks_return_errors_and_syncs_take_time() {
     handle.take_owed();
     handle.write(Path::new("file"), b"z").expect("slow");
     assert!(handle.take_owed().as_millis() > 1_000);
+}
+
+/// A store that was synced full of ones. Then the sync of the twos failed, and another sync succeeded.
+fn after_failed_sync(lost: LostPages) -> SimDisk {
+    let disk = disk();
+    disk.fail_after(3, Some(lost));
+    let store = half_written(&disk).store(Path::new("log")).expect("opened");
+    assert!(store.sync_data().is_err());
+    store.sync_data().expect("only one sync reports the error");
+    disk
+}
+
+#[test]
+fn a_failed_sync_loses_its_pages_at_once_or_at_the_next_power_cut() {
+    assert_eq!(content(&after_failed_sync(LostPages::Dropped)), [1; 1536]);
+
+    let disk = after_failed_sync(LostPages::Cached);
+    disk.process_ended();
+    assert_eq!(content(&disk), [2; 1536]);
+    disk.cut(Unsynced::Kept);
+    assert_eq!(content(&disk), [1; 1536]);
+}
+
+#[test]
+fn a_write_saves_the_whole_page_that_a_failed_sync_has_left_in_the_cache() {
+    let disk = after_failed_sync(LostPages::Cached);
+    let store = disk.attach().store(Path::new("log")).expect("opened");
+    store.write(700, &[2]).expect("written");
+    store.sync_data().expect("durable");
+    disk.cut(Unsynced::Lost);
+    assert_eq!(content(&disk), [2; 1536]);
 }
