@@ -287,7 +287,8 @@ impl Context {
         Ok(raft_node)
     }
 
-    /// Opens the existing log, and checks that its term still allows an election.
+    /// Opens the existing log, which this process has created or made durable, and checks that its term still
+    /// allows an election.
     async fn open_log(&self) -> Result<Log, Fatal> {
         let failed = |what| move |error: std::io::Error| self.signal.storage(what, &error);
 
@@ -298,7 +299,7 @@ impl Context {
             if is_suspended {
                 return Store::in_memory(&world, path);
             }
-            Ok(Store::new(&world, path, Redb::open_existing(&world, path)?))
+            Ok(Store::new(&world, path, Redb::open_durable(&world, path)?))
         })
         .await;
         let backend = Arc::new(opened.map_err(failed("opening the log"))?);

@@ -79,7 +79,6 @@ const FACTS: TableDefinition<'static, &'static str, &'static [u8]> = TableDefini
 /// The log is read once, at start; a large page cache would only duplicate the in-memory image.
 const CACHE_BYTES: usize = 2 << 20;
 const COPY_CHUNK_BYTES: u64 = 1 << 20;
-const PAGE_BYTES: usize = 4096;
 
 /// The magic number of a store. Source: redb's description of its file format, "Super-header".
 const MAGIC: [u8; 9] = *b"redb\x1a\x0a\xa9\x0d\x0a";
@@ -101,7 +100,9 @@ impl Redb {
     /// # Errors
     /// The disk failed, or the file is corrupt.
     pub fn open(world: &World, path: &Path) -> io::Result<Self> {
-        Self::over_file(world.disk.store(path)?)
+        let storage = world.disk.store(path)?;
+        rewrite(&*storage)?;
+        Self::over(storage)
     }
 
     /// Opens an existing store. Creating a new one instead would silently lose the vote and the entries that
@@ -111,16 +112,24 @@ impl Redb {
     /// As [`Redb::open`], and `InvalidData` if the file is missing or empty. An empty file may be left
     /// behind.
     pub fn open_existing(world: &World, path: &Path) -> io::Result<Self> {
+        Self::make_durable(world, path)?;
+        Self::open_durable(world, path)
+    }
+
+    /// Ensures that the disk has what reads of the store at `path` return. This needs space on a
+    /// copy-on-write file system. Blocks.
+    pub(crate) fn make_durable(world: &World, path: &Path) -> io::Result<()> {
+        let storage = world.disk.store(path)?;
+        rewrite(&*storage).and(storage.close())
+    }
+
+    /// Like [`Redb::open_existing`], for a file that this process has made durable. Blocks.
+    pub(crate) fn open_durable(world: &World, path: &Path) -> io::Result<Self> {
         let storage = world.disk.store(path)?;
         if storage.len()? == 0 {
             return Err(missing(path));
         }
-        Self::over_file(storage)
-    }
-
-    fn over_file(file: Box<dyn StorageBackend>) -> io::Result<Self> {
-        make_durable(&*file)?;
-        Self::over(file)
+        Self::over(storage)
     }
 
     /// Like [`Redb::open_existing`], but opens a copy in memory. redb writes whenever it opens a file, and
@@ -237,29 +246,24 @@ impl Backend for Redb {
     }
 }
 
-/// Writes a file's contents again, and syncs them.
+/// Writes a file's contents again, and syncs them. No byte changes, so an interruption does no harm.
 ///
 /// After a failed fsync, Linux marks the unwritten pages clean. The next process reads them from the page
-/// cache, so its checksums match, and its commits would depend on pages that the disk never had. Pages of zeros
-/// are skipped, so that the holes of the file take no space.
-fn make_durable(file: &dyn StorageBackend) -> io::Result<()> {
+/// cache, so its checksums match, and its commits would depend on pages that the disk never had.
+///
+/// A chunk of zeros is skipped, so that the large holes of the file take no space. A page of zeros is not,
+/// because a stored response body may fill several.
+fn rewrite(file: &dyn StorageBackend) -> io::Result<()> {
     let size = file.len()?;
     if size == 0 {
         return Ok(());
     }
 
-    for (mut offset, mut chunk) in chunks(size) {
+    let zeros = vec![0; COPY_CHUNK_BYTES as usize];
+    for (offset, mut chunk) in chunks(size) {
         file.read(offset, &mut chunk)?;
-        let is_zero = Vec::from_iter(chunk.chunks(PAGE_BYTES).map(|page| page == [0; PAGE_BYTES]));
-
-        let mut rest = &chunk[..];
-        for run in is_zero.chunk_by(bool::eq) {
-            let (pages, after) = rest.split_at(rest.len().min(run.len() * PAGE_BYTES));
-            if !run[0] {
-                file.write(offset, pages)?;
-            }
-            offset += pages.len() as u64;
-            rest = after;
+        if chunk != zeros {
+            file.write(offset, &chunk)?;
         }
     }
     file.sync_data()
@@ -381,6 +385,7 @@ mod tests {
 
     #[test]
     fn an_append_changes_few_pages_and_the_replaced_ones_are_reused() {
+        const PAGE_BYTES: usize = 4096;
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         let store = open(file.path()).expect("a new store");
         let append = |index| store.write(&[Write::Put(index, vec![7; 100])]).expect("written");
@@ -394,6 +399,54 @@ mod tests {
         let changed = before.chunks(PAGE_BYTES).zip(after.chunks(PAGE_BYTES)).filter(|(a, b)| a != b).count();
         assert!(changed <= 6, "{changed} pages have changed");
         assert!(after.len() < 300 * PAGE_BYTES, "the file has {} bytes", after.len());
+    }
+
+    /// A file of which only the writes are durable.
+    #[derive(Debug)]
+    struct PageCache {
+        cached: InMemoryBackend,
+        disk: InMemoryBackend,
+    }
+
+    impl StorageBackend for PageCache {
+        fn len(&self) -> io::Result<u64> {
+            self.cached.len()
+        }
+        fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+            self.cached.read(offset, out)
+        }
+        fn set_len(&self, _: u64) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+        fn sync_data(&self) -> io::Result<()> {
+            Ok(())
+        }
+        fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+            self.disk.write(offset, data)
+        }
+    }
+
+    #[test]
+    fn a_rewrite_saves_pages_of_zeros_but_leaves_large_holes() {
+        const CHUNK: usize = COPY_CHUNK_BYTES as usize;
+        let filled = |bytes: &[u8]| {
+            let file = InMemoryBackend::new();
+            file.set_len(bytes.len() as u64).expect("it grows");
+            file.write(0, bytes).expect("written");
+            file
+        };
+        let mut cached = vec![0; 2 * CHUNK + 100];
+        cached[0] = 1;
+        cached[2 * CHUNK] = 2;
+        let file = PageCache { cached: filled(&cached), disk: filled(&vec![9; cached.len()]) };
+
+        rewrite(&file).expect("the disk works");
+
+        let mut on_disk = vec![0; cached.len()];
+        file.disk.read(0, &mut on_disk).expect("it is readable");
+        let mut expected = cached;
+        expected[CHUNK..2 * CHUNK].fill(9);
+        assert!(on_disk == expected, "other bytes were written");
     }
 
     #[test]

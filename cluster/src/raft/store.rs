@@ -44,7 +44,7 @@ impl Store {
     fn replace_file(&self, copy: &Redb, batch: &[Write]) -> io::Result<Redb> {
         copy.write(batch)?;
         copy.save_as(&self.world, self.path)?;
-        Redb::open_existing(&self.world, self.path)
+        Redb::open_durable(&self.world, self.path)
     }
 }
 

@@ -57,8 +57,10 @@ use crate::peer::message::control::IdentityV1;
 use crate::peer::message::kind;
 use crate::peer::message::members::{MembersV1, ReportV1};
 use crate::peer::{CallError, Identity, IdentitySource, Lane, PeerListener, Peers};
+use crate::raft::backend::Redb;
 use crate::raft::disk_health::check_writable;
 use crate::raft::log::WRITING_LOG;
+use crate::raft::offline::STORE;
 use crate::raft::snapshot::Content;
 use crate::recover;
 
@@ -246,7 +248,7 @@ async fn start(
 ) -> Result<(Arc<Context>, PeerListener), Fatal> {
     let signal = published.signal.clone();
     let disk = world.clone();
-    let write_error = blocking(&world, move || check_writable(&disk)).await.err();
+    let mut write_error = blocking(&world, move || check_writable(&disk)).await.err();
     if let Some(error) = &write_error {
         published.disk_health.suspend(WRITING_LOG, error);
     }
@@ -290,6 +292,9 @@ async fn start(
         *context.lifecycle.nearby_data.lock() = Some(dir);
     }
     if let Some(member) = &member {
+        if write_error.is_none() {
+            write_error = make_log_durable(&context).await?;
+        }
         context.start_raft_node(member).await?;
     }
 
@@ -311,6 +316,20 @@ async fn start(
         tokio::spawn(signal.guard("the certificate watcher", credentials.watch(context.lifecycle.clone())));
     }
     Ok((context, listener))
+}
+
+/// Saves what a failed sync of an earlier process has left in the page cache. If the disk is too full for that,
+/// suspends Raft and returns the write's error.
+async fn make_log_durable(context: &Context) -> Result<Option<std::io::Error>, Fatal> {
+    let disk = context.world.clone();
+    match blocking(&context.world, move || Redb::make_durable(&disk, Path::new(STORE))).await {
+        Ok(()) => Ok(None),
+        Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
+            context.disk_health.suspend(WRITING_LOG, &error);
+            Ok(Some(error))
+        }
+        Err(error) => Err(context.signal.storage("opening the log", &error)),
+    }
 }
 
 fn has_quorum_loss(raft_node: &RaftNode) -> bool {

@@ -14,6 +14,8 @@ pub enum Fault {
     Full = 1,
     /// Syncs fail with EIO.
     Unsynced = 2,
+    /// Only writes to a store fail with ENOSPC, as on a copy-on-write file system with little space.
+    NearlyFull = 3,
 }
 
 /// Controls the faults of one disk.
@@ -119,6 +121,9 @@ impl redb::StorageBackend for Store {
     }
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.faults.write()?;
+        if self.faults.0.fault.load(SeqCst) == Fault::NearlyFull as u8 {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         self.store.write(offset, data)
     }
 }

@@ -50,12 +50,21 @@ async fn after_a_failed_sync_the_node_is_in_an_outage_until_its_log_is_in_a_new_
 
 #[tokio::test]
 async fn a_node_starts_on_a_full_disk_and_resumes_raft_when_there_is_space() {
+    starts_and_resumes_raft_later(Fault::Full).await;
+}
+
+#[tokio::test]
+async fn a_node_starts_without_the_space_to_write_its_log_again() {
+    starts_and_resumes_raft_later(Fault::NearlyFull).await;
+}
+
+async fn starts_and_resumes_raft_later(fault: Fault) {
     let nodes = nodes(&["n1"]);
     let faults = Faults::default();
     let world = faults.over(loopback::world(nodes[0].dir.path()));
     failing_open(&nodes[0], world.clone()).await.replica.stop().await;
 
-    faults.arm(Fault::Full);
+    faults.arm(fault);
     let replica = nodes[0].start_in(world).await.replica;
     until(&replica, "the stored configuration", |view| view.revision == Revision(1)).await;
     assert!(replica.disk_fault().is_some());
