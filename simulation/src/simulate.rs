@@ -2,9 +2,12 @@
 //! what customers saw.
 //!
 //! ```text
-//! access_log     the busiest minute of a log
+//! inputs         the configurations and the traffic
+//! access_log     the requests of a log in order of arrival, and its busiest minute
 //! routing        what each configuration does with a logged request
-//! traffic        the requests of that minute, or generated ones
+//! whole_log      what each configuration decides for every logged request
+//! replayable     the configuration for replaying logged requests in a cluster
+//! traffic        the requests of the busiest minute, or generated ones
 //! reduction      fewer of them, if there are too many
 //! outages        the faults of `--fault`, or the standard set
 //! experiment     the plans that the arguments ask for
@@ -19,17 +22,20 @@ mod advice;
 mod arguments;
 mod demand;
 mod experiment;
+mod inputs;
 mod limit_changes;
 mod long_outage;
 mod outages;
 mod reduction;
 mod render;
+mod replayable;
 mod routing;
 mod summary;
 #[cfg(test)]
 mod tests;
 mod traffic;
 mod untested;
+mod whole_log;
 
 use std::io::IsTerminal;
 
@@ -72,6 +78,10 @@ pub fn run(arguments: &Arguments, is_json: bool) -> Result<Vec<Report>, Simulato
     let experiment = Experiment::prepare(arguments)?;
     if arguments.plan {
         let untested = experiment.cases.iter().flat_map(|case| &case.untested);
+        if let Some(log) = &experiment.whole_log {
+            print::notice(&render::disagreements(&log.disagreements));
+            log.findings.iter().chain([&log.verdict]).for_each(|line| note!("note: {line}"));
+        }
         experiment.notes.iter().chain(untested).for_each(|line| note!("note: {line}"));
         let plan = format!(
             "# Run it with `quorumgate-simulation replay FILE`.\n{}",
@@ -96,7 +106,11 @@ pub fn run(arguments: &Arguments, is_json: bool) -> Result<Vec<Report>, Simulato
             runs.iter()
                 .map(|run| junit::of_plan(&format!("{}, seed {}", case.title, run.report.seed), &run.report))
         });
-        junit::write(file, suites.collect())?;
+        let of_log = summary.whole_log.map(|log| {
+            let details = render::disagreements(&summary.disagreements) + &render::whole_log(log);
+            junit::of_result(render::WHOLE_LOG, "is evaluated", &details)
+        });
+        junit::write(file, of_log.into_iter().chain(suites).collect())?;
     }
     if is_json {
         say!("{}", serde_json::to_string_pretty(&summary).expect("a summary is plain data"));
@@ -145,7 +159,7 @@ fn run_cases(experiment: &Experiment, has_charts: bool) -> Result<Vec<Vec<Run>>,
 /// A run without some of its faults or requests must not pass, even without expectations.
 fn fail_if_incomplete(mut run: Run, case: &Case, baseline: Option<&Run>) -> Run {
     let report = &mut run.report;
-    report.expected.extend(case.unmet.clone());
+    report.expected.extend(case.outcomes.iter().cloned());
     if let Some(baseline) = baseline {
         report.expected.extend(outages::without_requests(&case.plan.faults, &run.tally, &baseline.tally));
     }

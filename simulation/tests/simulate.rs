@@ -198,6 +198,44 @@ fn a_change_is_evaluated_with_the_logged_response_times_and_costs() {
 }
 
 #[test]
+fn harm_outside_the_busiest_minute_fails_an_expectation_in_every_output() {
+    let job = log(&["batch"]).lines().next().unwrap().replace("T12", "T03") + "\n";
+    let folder = Folder::with(&[
+        ("shop.yaml", SHOP),
+        ("lower.yaml", &SHOP.replace("60/min", "{rate: 60/min, burst: 2}")),
+        ("access.log", &(log(&["acme"]) + &job.repeat(8))),
+        ("expect.yaml", "expect: [{refused: 0, tenant: batch}]"),
+    ]);
+
+    let files = "--traffic access.log --expect expect.yaml --report r.html --junit j.xml";
+    let output = folder.run(&format!("simulate shop.yaml lower.yaml --nodes 1 {files}"), 3);
+
+    for part in [
+        "6 × 429 over-quota by `rate` on shop, from 2027-01-05T03:00:00Z to 2027-01-05T03:00:00Z: batch (6)",
+        "100% of the log was judged (18 of 18 requests)",
+        "refused at most 0, tenant batch, in the whole log",
+    ] {
+        for text in [&output, &folder.read("r.html"), &folder.read("j.xml")] {
+            assert!(text.contains(part), "{part} is missing in {text}");
+        }
+    }
+}
+
+#[test]
+fn a_run_without_faults_that_disagrees_with_the_log_is_reported_first() {
+    let folder =
+        Folder::with(&[("shop.yaml", &SHOP.replace("60/min", "2/min")), ("access.log", &log(&["acme"]))]);
+
+    let output = folder.run("simulate shop.yaml shop.yaml --traffic access.log --nodes 1", 0);
+
+    assert!(output.starts_with("WARNING: The first configuration disagrees with the log"), "{output}");
+    for part in ["acme 8 (logged: 0)", "(logged: 100%)", "20.0% of the log was judged"] {
+        assert!(output.contains(part), "{part} is missing in {output}");
+    }
+    assert!(!output.contains("limits no tenant"), "{output}");
+}
+
+#[test]
 fn a_total_outage_is_shown_as_total_and_begins_the_report() {
     let folder = Folder::with(&[("shop.yaml", SHOP), ("access.log", &log(&["acme"]))]);
 

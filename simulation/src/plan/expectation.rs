@@ -141,6 +141,16 @@ impl Bound {
             && self.high.is_none_or(|high| found <= high as f64 + 1e-6)
     }
 
+    /// Only its lower end, if it has one.
+    pub fn lower(self) -> Option<Self> {
+        self.low.is_some().then_some(Self { high: None, ..self })
+    }
+
+    /// Only its upper end, if it has one.
+    pub fn upper(self) -> Option<Self> {
+        self.high.is_some().then_some(Self { low: None, ..self })
+    }
+
     fn of(&self, Figure { found, of }: Figure) -> Option<f64> {
         match self.unit {
             Unit::Count | Unit::Time => Some(found),

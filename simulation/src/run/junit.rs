@@ -21,6 +21,15 @@ pub fn of_plan(name: &str, report: &Report) -> TestSuite {
     suite
 }
 
+/// A result that has no bound: one case that passes, with `details` as its output.
+pub fn of_result(name: &str, result: &str, details: &str) -> TestSuite {
+    let mut case = case(name, result, None);
+    case.set_system_out(details);
+    let mut suite = TestSuite::new(name);
+    suite.add_test_case(case);
+    suite
+}
+
 /// A sweep: a case for each seed.
 pub fn of_sweep(seeds: impl Iterator<Item = u64>, broken: &[Report]) -> TestSuite {
     let mut suite = TestSuite::new("sweep");

@@ -1,7 +1,6 @@
-//! Finds the busiest minute in access logs.
+//! The requests of access logs in order of arrival, and their busiest minute.
 //!
-//! The logs are read twice, line by line: first to count the requests of each second, and then to collect
-//! that minute. So they may be of any size and in any order.
+//! The logs are read once and sorted on disk. So they may be of any size and in any order.
 
 mod entry;
 mod envoy_gateway;
@@ -9,27 +8,35 @@ mod fields;
 mod haproxy;
 mod json;
 mod lines;
+mod sorting;
 mod text_formats;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 
 use jiff::Timestamp;
 
 pub use self::entry::{Entry, Format};
-use self::lines::Log;
+use self::sorting::{RUN_BYTES, Record, Run, Sorter};
 
 const WINDOW_S: i64 = 60;
-/// Seconds with requests: about three months without a break.
-const SECONDS_MAX: usize = 8_000_000;
 /// Requests in the busiest minute.
 const REQUESTS_MAX: u64 = 5_000_000;
+/// The memory for the lines of one second.
+const SECOND_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     #[error("{}: {source}", .path.display())]
     Io { path: PathBuf, source: io::Error },
+    #[error(
+        "Cannot sort the access logs in {}: {}. Set TMPDIR to a directory with room for twice their size.",
+        std::env::temp_dir().display(),
+        .0
+    )]
+    Sorting(io::Error),
     #[error("{}: no line is an entry of an access log. {why}", .path.display())]
     NoEntries { path: PathBuf, why: &'static str },
     #[error(
@@ -37,132 +44,181 @@ pub enum LogError {
          invalid."
     )]
     NoRequests,
-    #[error("The access logs cover more than three months. Use a part of them.")]
-    TooLong,
     #[error("The busiest minute has more than {REQUESTS_MAX} requests. Use the lines of some tenants only.")]
     TooBusy,
 }
 
-pub struct Minute<'p> {
-    pub start: Timestamp,
+pub struct AccessLog {
+    /// The whole seconds that it covers, in Unix milliseconds.
+    pub span_ms: Range<i64>,
     /// Less than a minute if the whole log is shorter.
-    pub length_ms: u64,
-    /// The slowest successful response of the whole logs, by route. Other proxies' routes have no name.
-    pub slowest_headers_ms: BTreeMap<String, u64>,
-    logs: Vec<Log<'p>>,
-    /// For each Unix second, the requests whose millisecond is not logged.
-    unplaced: BTreeMap<i64, u64>,
+    pub busiest_ms: Range<i64>,
+    /// Whether the gateway has logged any query, which it does only with `query: true`.
+    pub has_queries: bool,
+    /// Whether any line shows the state of a calendar quota.
+    pub has_usage: bool,
+    sorted: Run,
 }
 
-impl<'p> Minute<'p> {
+impl AccessLog {
     /// Adds the lines that it has skipped to `notes`.
     ///
     /// # Errors
     /// If a file is unreadable, is no access log, or is too large.
-    pub fn busiest(paths: &'p [PathBuf], notes: &mut Vec<String>) -> Result<Self, LogError> {
-        let mut logs = Vec::new();
-        let mut per_second: BTreeMap<i64, u64> = BTreeMap::new();
-        let mut unplaced: BTreeMap<i64, u64> = BTreeMap::new();
-        let mut slowest_headers_ms: BTreeMap<String, u64> = BTreeMap::new();
+    pub fn read(paths: &[PathBuf], notes: &mut Vec<String>) -> Result<Self, LogError> {
+        let mut sorter = Sorter::new(RUN_BYTES);
         let mut first_end_ms = i64::MAX;
+        let mut last_valid_ms = None;
+        let mut has_queries = false;
+        let mut has_usage = false;
         for path in paths {
-            let log = Log::open(path)?;
-            let lines = log.read(&mut |entry| {
+            let lines = lines::read(path, &mut |entry, line| {
+                let is_valid = entry.is_valid();
                 first_end_ms = first_end_ms.min(entry.ended_ms);
-                let second = entry.arrived_ms.div_euclid(1_000);
-                if entry.is_valid() && per_second.len() <= SECONDS_MAX {
-                    *per_second.entry(second).or_default() += 1;
+                if is_valid {
+                    last_valid_ms = last_valid_ms.max(Some(entry.arrived_ms));
                 }
-                if entry.has_whole_seconds() && entry.may_be_valid() && unplaced.len() <= SECONDS_MAX {
-                    *unplaced.entry(second).or_default() += 1;
-                }
+                has_queries |= entry.format == Format::Json && entry.has_query();
+                has_usage |= entry.shows_usage();
 
-                if let (Some(time), 200..400) = (entry.response_time, entry.status) {
-                    let slowest_ms = slowest_headers_ms.entry(entry.route.unwrap_or_default()).or_default();
-                    *slowest_ms = time.headers_ms.max(*slowest_ms);
-                }
+                let record = Record { arrived_ms: entry.arrived_ms, is_valid, line: line.to_owned() };
+                sorter.push(record).map_err(LogError::Sorting)
             })?;
             notes.extend(lines.describe(path, paths.len() > 1)?);
-            logs.push(log);
         }
+        let last_s = last_valid_ms.ok_or(LogError::NoRequests)?.div_euclid(1_000);
+        let sorted = sorter.finish().map_err(LogError::Sorting)?;
 
         // Of the time before its first line, a log has only the slowest requests.
-        let complete = per_second.split_off(&(first_end_ms.div_euclid(1_000) - 1));
-        if !complete.is_empty() {
-            per_second = complete;
+        let complete_from_s = first_end_ms.div_euclid(1_000) - 1;
+        let from_s = if complete_from_s <= last_s { complete_from_s } else { i64::MIN };
+        let window = BusiestWindow::find(&sorted, from_s).map_err(LogError::Sorting)?;
+        if window.requests > REQUESTS_MAX {
+            return Err(LogError::TooBusy);
         }
 
-        let (start_s, length_s) = busiest_window(&per_second)?;
-        let start = Timestamp::from_second(start_s).unwrap_or_default();
-        Ok(Self { start, length_ms: length_s.unsigned_abs() * 1_000, slowest_headers_ms, logs, unplaced })
+        let first_s = window.first_s.unwrap_or(last_s);
+        let length_s = WINDOW_S.min(last_s + 1 - first_s);
+        Ok(Self {
+            span_ms: first_s * 1_000..(last_s + 1) * 1_000,
+            busiest_ms: window.start_s * 1_000..(window.start_s + length_s) * 1_000,
+            has_queries,
+            has_usage,
+            sorted,
+        })
     }
 
-    /// Calls `each` with every request and its millisecond of the minute. Adds what it leaves out to `notes`.
+    /// Calls `each` with every request, in order of arrival. Returns notes on the lines that it has changed.
     ///
     /// # Errors
-    /// If a file is unreadable.
-    pub fn read(&self, each: &mut dyn FnMut(u64, Entry), notes: &mut Vec<String>) -> Result<(), LogError> {
-        let mut ids = BTreeSet::new();
-        let mut seen: BTreeMap<i64, u64> = BTreeMap::new();
-        let mut differences: BTreeMap<&str, usize> = BTreeMap::new();
-        let mut count = |difference| *differences.entry(difference).or_default() += 1;
-
-        let mut collect = |mut entry: Entry| {
-            let since_start = u64::try_from(entry.arrived_ms - self.start.as_millisecond());
-            let Some(mut at_ms) = since_start.ok().filter(|ms| *ms < self.length_ms) else { return };
-            if !entry.may_be_valid() {
-                return count("Invalid requests, CORS preflights and requests without a route are left out");
+    /// If the temporary file is unreadable.
+    pub fn for_each(&self, each: &mut dyn FnMut(&Entry)) -> Result<Vec<String>, LogError> {
+        let mut second = Second::default();
+        let mut is_split = false;
+        let mut reader = self.sorted.reader().map_err(LogError::Sorting)?;
+        while let Some(record) = reader.next_record().map_err(LogError::Sorting)? {
+            let unix_s = record.arrived_ms.div_euclid(1_000);
+            if unix_s != second.unix_s || second.bytes > SECOND_BYTES_MAX {
+                is_split |= unix_s == second.unix_s;
+                second.drain(each);
+                second.unix_s = unix_s;
             }
-            if entry.id.take().is_some_and(|id| !ids.insert((at_ms, id))) {
-                return count("Lines that occur twice count once");
-            }
-            if entry.status >= 500 && (entry.response_time.is_some() || entry.format == Format::Combined) {
-                count("Errors of upstreams are not replayed");
-            }
-
-            // Sent all at once, the requests of a second would exceed a burst that they did not exceed.
-            if entry.has_whole_seconds() {
-                let second = entry.arrived_ms.div_euclid(1_000);
-                let all = self.unplaced.get(&second).copied().unwrap_or(1);
-                let earlier = seen.entry(second).or_default();
-                at_ms = at_ms - at_ms % 1_000 + (*earlier % all) * 1_000 / all;
-                *earlier += 1;
-            }
-            each(at_ms, entry);
-        };
-        for log in &self.logs {
-            log.read(&mut collect)?;
+            second.add(&record.line);
         }
+        second.drain(each);
 
-        notes.extend(differences.iter().map(|(what, count)| format!("{what}: {count} in the replayed time")));
-        Ok(())
+        let mut notes = Vec::new();
+        if second.duplicates > 0 {
+            notes.push(format!("Lines that occur twice count once: {}", second.duplicates));
+        }
+        if is_split {
+            notes.push(
+                "A second has more than 64 MiB of lines, so some duplicates may count twice".to_owned(),
+            );
+        }
+        Ok(notes)
     }
 }
 
-/// The first second and the length of the earliest window with the most requests.
-fn busiest_window(per_second: &BTreeMap<i64, u64>) -> Result<(i64, i64), LogError> {
-    let (first, last) =
-        per_second.keys().next().zip(per_second.keys().next_back()).ok_or(LogError::NoRequests)?;
-    if per_second.len() > SECONDS_MAX {
-        return Err(LogError::TooLong);
+/// Such as `2027-01-05T12:00:00Z`. Milliseconds are left out.
+pub fn show_time(unix_ms: i64) -> String {
+    Timestamp::from_second(unix_ms.div_euclid(1_000)).unwrap_or_default().to_string()
+}
+
+/// The requests that arrived in one second.
+#[derive(Default)]
+struct Second {
+    unix_s: i64,
+    entries: Vec<Entry>,
+    ids: BTreeSet<(i64, String)>,
+    bytes: usize,
+    /// Of all seconds so far.
+    duplicates: u64,
+}
+
+impl Second {
+    fn add(&mut self, line: &str) {
+        let Some(mut entry) = lines::parse(line) else { return };
+        if entry.id.take().is_some_and(|id| !self.ids.insert((entry.arrived_ms, id))) {
+            self.duplicates += 1;
+            return;
+        }
+        self.bytes += size_of::<Entry>() + line.len();
+        self.entries.push(entry);
     }
 
-    let mut ahead = per_second.iter().peekable();
-    let mut in_window = 0;
-    let mut busiest = (*first, 0);
-    for (start, count) in per_second {
-        while let Some((_, count)) = ahead.next_if(|(second, _)| **second < start + WINDOW_S) {
-            in_window += count;
+    fn drain(&mut self, each: &mut dyn FnMut(&Entry)) {
+        // Sent all at once, the requests of a second would exceed a burst that they did not exceed.
+        let count = self.entries.iter().filter(|entry| entry.has_whole_seconds()).count() as i64;
+        for (entry, index) in self.entries.iter_mut().filter(|entry| entry.has_whole_seconds()).zip(0..) {
+            entry.arrived_ms = self.unix_s * 1_000 + index * 1_000 / count;
         }
-        if in_window > busiest.1 {
-            busiest = (*start, in_window);
-        }
-        in_window -= count;
+
+        self.entries.sort_by_key(|entry| entry.arrived_ms);
+        self.entries.drain(..).for_each(|entry| each(&entry));
+        self.ids.clear();
+        self.bytes = 0;
     }
-    if busiest.1 > REQUESTS_MAX {
-        Err(LogError::TooBusy)
-    } else {
-        Ok((busiest.0, WINDOW_S.min(last - first + 1)))
+}
+
+/// The earliest [`WINDOW_S`] seconds with the most valid requests.
+#[derive(Default)]
+struct BusiestWindow {
+    start_s: i64,
+    requests: u64,
+    /// Of the whole log.
+    first_s: Option<i64>,
+}
+
+impl BusiestWindow {
+    /// Ignores the requests before `from_s`.
+    fn find(sorted: &Run, from_s: i64) -> io::Result<Self> {
+        let mut busiest = Self::default();
+        let mut per_second: VecDeque<(i64, u64)> = VecDeque::new();
+        let mut requests = 0;
+        let mut reader = sorted.reader()?;
+        while let Some(record) = reader.next_record()? {
+            let second = record.arrived_ms.div_euclid(1_000);
+            if !record.is_valid || second < from_s {
+                continue;
+            }
+            busiest.first_s.get_or_insert(second);
+
+            while let Some((_, count)) = per_second.pop_front_if(|(first, _)| *first + WINDOW_S <= second) {
+                requests -= count;
+            }
+            match per_second.back_mut() {
+                Some((last, count)) if *last == second => *count += 1,
+                _ => per_second.push_back((second, 1)),
+            }
+            requests += 1;
+
+            if requests > busiest.requests {
+                busiest.requests = requests;
+                busiest.start_s = per_second[0].0;
+            }
+        }
+        Ok(busiest)
     }
 }
 
@@ -184,8 +240,8 @@ mod tests {
 
     #[derive(Debug, PartialEq)]
     struct Replayed {
-        start: Timestamp,
-        at_ms: Vec<u64>,
+        start: String,
+        at_ms: Vec<i64>,
     }
 
     fn read(content: impl AsRef<[u8]>) -> Result<(Replayed, String), LogError> {
@@ -193,11 +249,15 @@ mod tests {
         file.write_all(content.as_ref()).expect("it is written");
         let mut notes = Vec::new();
         let paths = [file.path().to_owned()];
-        let minute = Minute::busiest(&paths, &mut notes)?;
+        let log = AccessLog::read(&paths, &mut notes)?;
 
         let mut at_ms = Vec::new();
-        minute.read(&mut |ms, _| at_ms.push(ms), &mut notes)?;
-        Ok((Replayed { start: minute.start, at_ms }, notes.concat()))
+        notes.extend(log.for_each(&mut |entry| {
+            if log.busiest_ms.contains(&entry.arrived_ms) {
+                at_ms.push(entry.arrived_ms - log.busiest_ms.start);
+            }
+        })?);
+        Ok((Replayed { start: show_time(log.busiest_ms.start), at_ms }, notes.concat()))
     }
 
     #[test]
@@ -212,7 +272,7 @@ mod tests {
         let (minute, _) =
             read(log(&["10:50", "00:01", "11:10", "00:02", "11:49", "11:50"]) + &attack).expect("a log");
 
-        assert_eq!(minute.start.to_string(), "2027-01-05T12:10:50Z");
+        assert_eq!(minute.start, "2027-01-05T12:10:50Z");
         assert_eq!(minute.at_ms, [200, 20_200, 59_200]);
     }
 
@@ -225,7 +285,7 @@ mod tests {
         for (variant, note) in [
             (format!("\u{feff}{}", text.replace('\n', "\r\n")).into_bytes(), ""),
             (text.trim_end().into(), ""),
-            (text.repeat(2).into(), "count once: 3 in the replayed time"),
+            (text.repeat(2).into(), "count once: 3"),
             ((text.clone() + &log(&["00:05"]).replace("50000", "30000000")).into(), ""),
             (text.replace('{', "node-1 | {").into(), ""),
             (gzip.finish().expect("it is in memory"), ""),

@@ -103,12 +103,12 @@ fn without_leader(problem: &str, plan: &Plan, balancer: &BalancerPlan) -> String
     advice
 }
 
-fn for_problem(problem: &str) -> &'static str {
+pub fn for_problem(problem: &str) -> &'static str {
     match problem {
         "over-quota" => "Raise the rate limit's `limit` or `burst`, or change the tenant's plan.",
         "quota-exhausted" => {
             "Raise the calendar quota's `limit`, or give it `up_to` or an `overflow`. --tenants can stand \
-             in for credit."
+             in for credit that the log does not show."
         }
         "quota-reserved" | "reservation-too-large" => {
             "Raise the quota's `limit` or `wait`, or reserve less for each request."
@@ -127,7 +127,9 @@ fn for_problem(problem: &str) -> &'static str {
         "overloaded" => "Raise the upstream's `connections_max`, or shorten the route's `timeout`.",
         "model-not-allowed" => "Add the model to the `models` of the tenant's plan.",
         "unknown-model" => "Add the logged model to `models`, and to the route's `meter`.",
-        "no-route" => "Add a route that matches their host, path and method.",
+        "no-route" | "method-not-allowed" => "Add a route that matches their host, path and method.",
+        "rule-not-met" => "They do not meet a rule of `require`. `quorumgate route explain` shows why.",
+        "invalid-value" => "A value or a `when` fails for them, or their cost exceeds its `max`.",
         "address-denied" => "An `ip_restriction` excludes their logged addresses.",
         "" => "The route is configured to respond with this status.",
         "no-token" | "invalid-token" | "insufficient-scope" | "wrong-claim" => {

@@ -10,7 +10,6 @@ use config::cost::Cost;
 use config::period::PeriodKind;
 use config::quota::{Mode, Quota};
 
-use super::traffic::Costs;
 use crate::revision::Revision;
 use crate::revision::bucket::{Bucket, Requester, charged_keys};
 use crate::setup::client::ClientPlan;
@@ -19,30 +18,38 @@ use crate::text;
 const DAY_S: f64 = 86_400.0;
 const TENANTS_MAX: usize = 100;
 
-/// What these clients charge to each key of the enforced quotas, per second.
-pub fn per_second(clients: &[ClientPlan], costs: &Costs, revision: &Revision) -> BTreeMap<Bucket, f64> {
-    let mut per_s: BTreeMap<Bucket, f64> = BTreeMap::new();
-    for (index, client) in clients.iter().enumerate().filter(|(_, client)| client.rejection().is_none()) {
-        let Some(route) = revision.route(&client.route) else { continue };
-        let requester = Requester::of_client(client, index, std::slice::from_ref(revision));
-        for (bucket, quota, cost) in charged_keys(revision, route, &requester) {
-            if quota.mode == Mode::Enforce
-                && let Some(cost) = mean_cost(&cost, quota, &client.tenant, costs)
-            {
-                *per_s.entry(bucket).or_default() +=
-                    cost * client.rate.tokens as f64 * 1e9 / client.rate.per_ns as f64;
-            }
-        }
-    }
-    per_s
+/// What requests charge to each key of the enforced quotas per second, in the unit of its quota.
+#[derive(Default)]
+pub struct Demand {
+    /// Over the whole log.
+    pub mean_per_s: BTreeMap<Bucket, f64>,
+    /// In the busiest minute.
+    pub peak_per_s: BTreeMap<Bucket, f64>,
 }
 
-fn mean_cost(cost: &Cost, quota: &Quota, tenant: &str, costs: &Costs) -> Option<f64> {
-    match cost {
-        Cost::Fixed(amount) => Some(number(*amount)),
-        _ => costs
-            .mean(quota.name.as_str(), tenant)
-            .or_else(|| costs.mean(quota.original_name().as_str(), tenant)),
+impl Demand {
+    /// The fixed costs of generated clients.
+    pub fn of_clients(clients: &[ClientPlan], revision: &Revision) -> Self {
+        let mut per_s: BTreeMap<Bucket, f64> = BTreeMap::new();
+        for (index, client) in clients.iter().enumerate().filter(|(_, client)| client.rejection().is_none()) {
+            let Some(route) = revision.route(&client.route) else { continue };
+            let requester = Requester::of_client(client, index, std::slice::from_ref(revision));
+            for (bucket, quota, cost) in charged_keys(revision, route, &requester) {
+                if let (Mode::Enforce, Cost::Fixed(cost)) = (quota.mode, cost) {
+                    *per_s.entry(bucket).or_default() +=
+                        number(cost) * client.rate.tokens as f64 * 1e9 / client.rate.per_ns as f64;
+                }
+            }
+        }
+        Self { mean_per_s: per_s.clone(), peak_per_s: per_s }
+    }
+
+    /// The demand in an outage that begins at the peak. A peak can empty a bucket, but does not last for a
+    /// calendar period.
+    pub fn in_outage(&self, quota: &Quota) -> impl Iterator<Item = (&Bucket, &f64)> {
+        let is_short = matches!(quota.period, None | Some(PeriodKind::Minute));
+        let per_s = if is_short { &self.peak_per_s } else { &self.mean_per_s };
+        per_s.iter().filter(|(bucket, _)| bucket.quota == quota.name.as_str())
     }
 }
 

@@ -3,22 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use config::diagnostic::render;
-use gateway_io::print;
 use jiff::Timestamp;
 use loader::input::Input;
 use world::bounds::ShrunkSizes;
 
+use super::demand::Demand;
+use super::inputs::Inputs;
 use super::outages::{self, AFTERMATH_MS, Outage};
-use super::routing::{NO_ROUTE, Router};
+use super::routing::NO_ROUTE;
 use super::traffic::{self, ANONYMOUS, Flow, Traffic};
-use super::{Arguments, SimulateError, demand, limit_changes, reduction, untested};
-use crate::error::{InvalidFile, PlanError, SimulatorError};
+use super::whole_log::report::LogReport;
+use super::whole_log::{WholeLog, expectations};
+use super::{Arguments, SimulateError, limit_changes, reduction, untested};
+use crate::error::{PlanError, SimulatorError};
 use crate::faults::Fault;
 use crate::invariant::expectations::Outcome;
 use crate::plan::{self, Plan, duration};
 use crate::revision::Revision;
-use crate::revision::bucket::Bucket;
 use crate::revision::costs::CostSources;
 use crate::revision::substitutions::IP_RESTRICTIONS;
 use crate::setup::client::ClientPlan;
@@ -38,7 +39,10 @@ pub struct Experiment {
     /// The first has the first configuration and no faults.
     pub cases: Vec<Case>,
     /// What the whole traffic charges under the last configuration.
-    pub demand_per_s: BTreeMap<Bucket, f64>,
+    pub demand: Demand,
+    pub whole_log: Option<LogReport>,
+    /// For each route of the first case, the share of its requests that the log shows as served.
+    pub logged_served: BTreeMap<String, f64>,
 }
 
 /// A plan that is run with several seeds.
@@ -52,14 +56,22 @@ pub struct Case {
     pub findings: Vec<String>,
     /// The parts of its change that the traffic does not test.
     pub untested: Vec<String>,
-    /// Fails each of its runs, because some requests have lost their route.
-    pub unmet: Option<Outcome>,
+    /// The results of the expectations that need no run.
+    pub outcomes: Vec<Outcome>,
 }
 
 impl Case {
     fn new(title: &str, plan: Plan, baseline: Option<usize>) -> Self {
         let title = title.to_owned();
-        Self { title, plan, seeds: 1, baseline, findings: Vec::new(), untested: Vec::new(), unmet: None }
+        Self {
+            title,
+            plan,
+            seeds: 1,
+            baseline,
+            findings: Vec::new(),
+            untested: Vec::new(),
+            outcomes: Vec::new(),
+        }
     }
 }
 
@@ -67,21 +79,18 @@ impl Experiment {
     /// # Errors
     /// If an argument or a file is invalid.
     pub fn prepare(arguments: &Arguments) -> Result<Self, SimulatorError> {
-        let revisions = configurations(arguments)?;
         let mut notes = Vec::new();
-        let whole = read_traffic(arguments, &revisions, &mut notes)?;
-        let period_ms = whole.period_ms;
-        let last = revisions.len() - 1;
-        let demand_per_s =
-            demand::per_second(&traffic::clients(&whole.flows, last), &whole.costs, &revisions[last]);
+        let mut inputs = Inputs::read(arguments, &mut notes)?;
+        let period_ms = inputs.traffic.period_ms;
 
         let requests_max =
             usize::try_from(u64::from(arguments.max_rate) * period_ms / 1_000).unwrap_or(usize::MAX);
-        let flows = reduction::reduce(whole.flows.clone(), requests_max, &mut notes);
+        let flows = reduction::reduce(inputs.traffic.flows.clone(), requests_max, &mut notes);
         let clients = traffic::clients(&flows, 0);
-        notes.extend(differences(arguments, &revisions, &clients, !whole.unknown.addresses));
+        let simulated = Vec::from_iter(inputs.replayables.iter().map(|it| it.revision.clone()));
+        notes.extend(differences(arguments, &simulated, &clients, !inputs.traffic.unknown.addresses));
 
-        let setup = setup(arguments, &revisions[0], clients);
+        let setup = setup(arguments, &simulated[0], clients);
         let cluster = describe_cluster(&setup);
         let plan = Plan {
             seed: 0,
@@ -94,57 +103,83 @@ impl Experiment {
         };
         let cases = vec![Case::new("Without faults", plan, None)];
 
-        let mut experiment = Self { traffic: describe(&whole), cluster, notes, cases, demand_per_s };
-        if let [before, after] = &revisions[..] {
-            experiment.add_change(before, after, &whole, &flows)?;
+        let mut experiment = Self {
+            traffic: describe(&inputs.traffic),
+            cluster,
+            notes,
+            cases,
+            demand: Demand::default(),
+            whole_log: None,
+            logged_served: BTreeMap::new(),
+        };
+        if inputs.whole_log.is_some() {
+            experiment.logged_served = logged_served(&flows);
         }
-        experiment.add_outages(arguments)?;
+        if arguments.changed.is_some() {
+            experiment.add_change(&inputs, &flows)?;
+        } else {
+            experiment.whole_log = inputs.whole_log.as_ref().map(|log| LogReport::new(log, &BTreeSet::new()));
+        }
+        experiment.demand = inputs.demands.pop().unwrap_or_default();
+
+        experiment.add_outages(arguments, &inputs.replayables[simulated.len() - 1].undercharged)?;
         if let Some(path) = &arguments.expect {
-            experiment.add_expectations(path)?;
+            let of_change = if arguments.changed.is_some() { inputs.whole_log.as_ref() } else { None };
+            experiment.add_expectations(path, of_change)?;
         }
         Ok(experiment)
     }
 
-    /// `flows` is the part of the `whole` traffic that is simulated.
-    fn add_change(
-        &mut self,
-        before: &Revision,
-        after: &Revision,
-        whole: &Traffic,
-        flows: &[Flow],
-    ) -> Result<(), SimulateError> {
-        let mut untested = untested::describe(flows, &whole.unknown, before, after);
-        let left_out = reduction::total(&whole.flows) - reduction::total(flows);
-        if left_out > 0 {
+    /// `flows` is the part of the traffic that is simulated.
+    fn add_change(&mut self, inputs: &Inputs, flows: &[Flow]) -> Result<(), SimulateError> {
+        let revisions = [&inputs.revisions[0], &inputs.revisions[1]];
+        let logged = inputs.whole_log.as_ref().map(|log| &log.tally.moves);
+        let found = untested::find(flows, logged, &inputs.traffic.unknown, revisions);
+        let mut untested = found.sentences;
+        let mut findings = limit_changes::describe(revisions, [&inputs.demands[0], &inputs.demands[1]]);
+
+        self.whole_log = inputs.whole_log.as_ref().map(|log| LogReport::new(log, &found.moves));
+        let left_out = reduction::total(&inputs.traffic.flows) - reduction::total(flows);
+        if let Some(report) = &self.whole_log {
+            untested.extend_from_slice(&report.untested);
+            if report.newly_rejected > 0 {
+                let requests = text::count(report.newly_rejected as usize, "request");
+                findings.insert(0, format!("In the whole log, the change newly rejects {requests}."));
+            }
+        } else if left_out > 0 {
             let requests = text::count(left_out, "request");
             untested.push(format!("Not tested, because the traffic is reduced (try --max-rate): {requests}"));
         }
 
-        let is_unrouted = |flow: &Flow| flow.destinations[1].route == NO_ROUTE;
-        let unrouted = whole.flows.iter().filter(|flow| is_unrouted(flow));
-        let mut lost_routes = BTreeSet::from_iter(unrouted.map(|flow| flow.destinations[0].route.as_str()));
-        lost_routes.remove(NO_ROUTE);
-
+        let generated = inputs.traffic.flows.iter().map(|it| [0, 1].map(|side| &it.destinations[side].route));
+        let moves = generated.chain(logged.into_iter().flatten().map(|([from, to], _)| [from, to]));
+        let unrouted = moves.filter(|[from, to]| *from != NO_ROUTE && *to == NO_ROUTE);
+        let lost_routes = BTreeSet::from_iter(unrouted.map(|[from, _]| from));
         let lost = format!("requests that no longer match, to {}", text::some_of(&lost_routes));
-        if flows.iter().all(is_unrouted) {
+        if flows.iter().all(|flow| flow.destinations[1].route == NO_ROUTE) {
             return Err(SimulateError::NoTraffic(
                 [vec![format!("The change leaves {lost}")], untested].concat(),
             ));
         }
 
         let mut plan = self.cases[0].plan.clone();
-        plan.setup.gateway = vec![after.clone()];
+        plan.setup.gateway = vec![inputs.replayables[1].revision.clone()];
         plan.setup.clients = traffic::clients(flows, 1);
-        self.cases.push(Case {
-            findings: limit_changes::describe(whole, before, after),
-            untested,
-            unmet: (!lost_routes.is_empty()).then(|| Outcome::unmet(&"every request has a route", &lost)),
-            ..Case::new("With the changed configuration", plan, Some(0))
-        });
+        let mut case =
+            Case { findings, untested, ..Case::new("With the changed configuration", plan, Some(0)) };
+        if !lost_routes.is_empty() {
+            case.outcomes.push(Outcome::unmet(&"every request has a route", &lost));
+        }
+        self.cases.push(case);
         Ok(())
     }
 
-    fn add_outages(&mut self, arguments: &Arguments) -> Result<(), SimulateError> {
+    /// `undercharged` has the quotas that the simulated cluster charges less than a real one.
+    fn add_outages(
+        &mut self,
+        arguments: &Arguments,
+        undercharged: &BTreeSet<String>,
+    ) -> Result<(), SimulateError> {
         let baseline = self.cases.len() - 1;
         let setup = &self.cases[baseline].plan.setup;
         let outages = match (&arguments.faults[..], &arguments.changed) {
@@ -160,20 +195,47 @@ impl Experiment {
             .fold(self.cases[0].plan.for_ms, u64::max);
         self.cases.iter_mut().for_each(|case| case.plan.for_ms = for_ms);
 
+        let mut untested = Vec::new();
+        if !undercharged.is_empty() {
+            let names = text::some_of(undercharged);
+            untested.push(format!(
+                "Not tested, because the simulated cluster charges at most their lowest cost: {names}"
+            ));
+        }
         for Outage { title, faults } in outages {
             let plan = Plan { faults, ..self.cases[baseline].plan.clone() };
-            self.cases.push(Case { seeds: arguments.seeds, ..Case::new(&title, plan, Some(baseline)) });
+            let case = Case::new(&title, plan, Some(baseline));
+            self.cases.push(Case { seeds: arguments.seeds, untested: untested.clone(), ..case });
         }
         Ok(())
     }
 
-    /// They apply to the outages, or else to the changed configuration.
-    fn add_expectations(&mut self, path: &Path) -> Result<(), PlanError> {
+    /// They apply to the outages, or else to the changed configuration. They also apply to `log`, the whole
+    /// log under that configuration, and may then name callers that are not replayed.
+    fn add_expectations(&mut self, path: &Path, log: Option<&WholeLog>) -> Result<(), PlanError> {
         let Input { name, text, .. } = Input::load(path)?;
         let last = self.cases.len() - 1;
-        for (index, Case { plan, .. }) in self.cases.iter_mut().enumerate() {
-            if index == last || !plan.faults.is_empty() {
-                plan.expect = plan::expectations(&name, &text, &plan.setup, plan.for_ms)?;
+        let Plan { setup, for_ms, .. } = &self.cases[last].plan;
+        let mut known = setup.clone();
+        known.clients.extend(log.into_iter().flat_map(|log| expectations::clients(&log.tally)));
+
+        for expectation in plan::expectations(&name, &text, &known, *for_ms)? {
+            let of_log = log.and_then(|log| expectations::evaluate(&expectation, &log.tally));
+            for (index, case) in self.cases.iter_mut().enumerate() {
+                let has_faults = !case.plan.faults.is_empty();
+                if index != last && !has_faults {
+                    continue;
+                }
+
+                let mut clients = case.plan.setup.clients.iter();
+                if clients.any(|it| expectations::selects(&expectation, &it.route, &it.tenant, it.name())) {
+                    case.plan.expect.push(expectation.clone());
+                } else if has_faults || of_log.is_none() {
+                    case.outcomes.push(Outcome::unmet(&expectation, &"no data: no such request is replayed"));
+                }
+            }
+            if let Some(outcome) = of_log {
+                self.cases[1].outcomes.push(outcome);
             }
         }
         Ok(())
@@ -196,58 +258,14 @@ impl Experiment {
     }
 }
 
-/// The one or two configurations, with the tenants of `--tenants`.
-fn configurations(arguments: &Arguments) -> Result<Vec<Revision>, PlanError> {
-    let tenants = arguments.tenants.as_deref().map(Input::load).transpose()?;
-    let load = |path: &Path| {
-        let revision = Revision::load(path, &arguments.overlays)?;
-        match &tenants {
-            Some(tenants) => Ok(with_tenants(&revision, tenants)?),
-            None => Ok(revision),
-        }
-    };
-    std::iter::once(&arguments.configuration).chain(&arguments.changed).map(|path| load(path)).collect()
-}
-
-/// As in a cluster, a tenant's record takes the place of its entry in the configuration.
-fn with_tenants(revision: &Revision, list: &Input) -> Result<Revision, InvalidFile> {
-    let mut configuration = config::gateway::parse(&revision.text).expect("it was parsed before").value;
-    let records = config::tenants::parse_yaml_or_csv(&list.text, &configuration)
-        .map_err(|errors| InvalidFile::new(&list.name, &list.text, errors))?;
-    print::notice(&render(&list.name, &list.text, &records.warnings));
-
-    let tenants = configuration.tenants.into_iter().chain(records.value.tenants);
-    configuration.tenants =
-        BTreeMap::from_iter(tenants.map(|tenant| (tenant.id.clone(), tenant))).into_values().collect();
-    Revision::parse(
-        &format!("the configuration with {}", list.name),
-        &config::export::to_yaml(&configuration),
-    )
-}
-
-fn read_traffic(
-    arguments: &Arguments,
-    revisions: &[Revision],
-    notes: &mut Vec<String>,
-) -> Result<Traffic, SimulateError> {
-    if revisions[0].document.routes.is_empty() {
-        return Err(SimulateError::NoRoutes);
+fn logged_served(flows: &[Flow]) -> BTreeMap<String, f64> {
+    let mut routes: BTreeMap<&str, [f64; 2]> = BTreeMap::new();
+    for flow in flows {
+        let [served, requests] = routes.entry(&flow.destinations[0].route).or_default();
+        *served += flow.logged_served * flow.requests() as f64;
+        *requests += flow.requests() as f64;
     }
-    let unreachable = revisions[0].unreachable_routes();
-    if !unreachable.is_empty() {
-        notes.push(format!("No simulated client reaches these routes: {}", text::some_of(unreachable)));
-    }
-
-    let routers = Vec::from_iter(revisions.iter().map(Router::new));
-    let traffic = if arguments.traffic.is_empty() {
-        traffic::generate(&routers)
-    } else {
-        traffic::of_logs(&arguments.traffic, &routers, notes)?
-    };
-    if traffic.flows.iter().all(|flow| flow.destinations[0].route == NO_ROUTE) {
-        return Err(SimulateError::NoTraffic(notes.clone()));
-    }
-    Ok(traffic)
+    routes.into_iter().map(|(name, [served, requests])| (name.to_owned(), served / requests)).collect()
 }
 
 /// The substitutions, and the state of a real cluster that the simulator does not know.
@@ -281,7 +299,12 @@ fn differences(
     list("Responses report random costs", used.iter().copied().filter(has_late_cost).collect());
 
     let quotas = revisions.iter().flat_map(|it| &it.document.quotas).filter(|quota| quota.period.is_some());
-    list("Calendar quotas start without usage and grants", quotas.map(|quota| quota.name.as_str()).collect());
+    let unused = if arguments.traffic.is_empty() {
+        "Calendar quotas start without usage and grants"
+    } else {
+        "Calendar quotas have only the usage and grants that the log shows"
+    };
+    list(unused, quotas.map(|quota| quota.name.as_str()).collect());
 
     let has_tenant_limits = revision.document.routes.iter().any(|route| revision.counts_by_tenant(route));
     if has_tenant_limits && arguments.tenants.is_none() && !arguments.traffic.is_empty() {

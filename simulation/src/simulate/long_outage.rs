@@ -7,11 +7,10 @@ use config::amount::Amount;
 use config::quota::{Mode, OnQuorumLoss, Quota};
 use config::route::Route;
 
-use super::demand;
+use super::demand::{self, Demand};
 use crate::faults::FaultKind;
 use crate::plan::Plan;
 use crate::revision::Revision;
-use crate::revision::bucket::Bucket;
 use crate::run::tally::{FaultTally, Tally};
 use crate::setup::Setup;
 use crate::text;
@@ -19,14 +18,14 @@ use crate::text;
 /// A node trusts its state for this long without a leader.
 const VIEW_LEASE: Duration = Duration::from_secs(5);
 
-/// `demand_per_s` is that of the whole traffic.
-pub fn describe(plan: &Plan, tally: &Tally, demand_per_s: &BTreeMap<Bucket, f64>) -> Vec<String> {
+/// `demand` is that of the whole traffic.
+pub fn describe(plan: &Plan, tally: &Tally, demand: &Demand) -> Vec<String> {
     let revision = &plan.setup.gateway[0];
     let routes = Vec::from_iter(tally.routes.keys().filter_map(|name| revision.route(name)));
     let mut effects = Vec::from_iter(stale_responses(plan, &routes));
 
     if let Some(nodes) = tally.faults.iter().filter_map(|fault| serving_nodes(fault, &plan.setup)).min() {
-        effects.extend(exhausted_shares(&plan.setup, nodes, demand_per_s));
+        effects.extend(exhausted_shares(&plan.setup, nodes, demand));
         effects.extend(closed_routes(revision, &routes));
     }
     effects.iter().map(|effect| format!("If the outage continues, {effect}")).collect()
@@ -40,7 +39,7 @@ fn serving_nodes(fault: &FaultTally, setup: &Setup) -> Option<usize> {
         .then_some(fault.nodes_without_quorum + fault.nodes_with_quorum)
 }
 
-fn exhausted_shares(setup: &Setup, serving: usize, demand_per_s: &BTreeMap<Bucket, f64>) -> Vec<String> {
+fn exhausted_shares(setup: &Setup, serving: usize, demand: &Demand) -> Vec<String> {
     let revision = &setup.gateway[0];
     let serve_for = revision.document.serve_for();
     let horizon_s = if serve_for.is_zero() { f64::INFINITY } else { serve_for.as_secs_f64() };
@@ -49,8 +48,7 @@ fn exhausted_shares(setup: &Setup, serving: usize, demand_per_s: &BTreeMap<Bucke
     for quota in revision.document.quotas.iter().filter(|it| it.on_quorum_loss == OnQuorumLoss::LocalShare) {
         // A third of a limit lasts as long as the whole limit under three times the demand.
         let factor = setup.share_count(quota, setup.nodes.into()) as f64 / serving as f64;
-        let own = demand_per_s.iter().filter(|(bucket, _)| bucket.quota == quota.name.as_str());
-        let exhausted = Vec::from_iter(own.filter_map(|(bucket, per_s)| {
+        let exhausted = Vec::from_iter(demand.in_outage(quota).filter_map(|(bucket, per_s)| {
             let lasts_s = demand::lifetime(revision, bucket, per_s * factor)?;
             (lasts_s < horizon_s).then(|| (lasts_s, bucket.clone()))
         }));

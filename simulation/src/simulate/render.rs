@@ -1,6 +1,9 @@
 //! A summary as text and as HTML. Both have the same tables and sentences.
 
+mod whole_log;
+
 use super::summary::{CaseSummary, Row, Summary};
+use super::whole_log::report::LogReport;
 use crate::page::{self, escape};
 use crate::plan::duration;
 use crate::run::tally::Responses;
@@ -11,25 +14,55 @@ const ROUTES_MAX: usize = 20;
 const TENANTS_MAX: usize = 5;
 const NO_FIGURE: &str = "-";
 const NOTES: &str = "Differences from reality";
+pub const WHOLE_LOG: &str = "The whole log";
+const DISAGREES: &str = "The first configuration disagrees with the log, so these results are not reliable.";
+const DISAGREEMENT_ADVICE: &str =
+    "Pass the configuration that wrote the log, the logs of all nodes, and --tenants.";
 
 pub fn text(summary: &Summary<'_>) -> String {
-    let mut text = format!("Traffic: {}\nCluster: {}\n", summary.traffic, summary.cluster);
+    let mut text = disagreements(&summary.disagreements);
+    text += &format!("Traffic: {}\nCluster: {}\n", summary.traffic, summary.cluster);
     if !summary.notes.is_empty() {
         text += &format!("{NOTES}:\n  {}\n", summary.notes.join("\n  "));
     }
+    if let Some(log) = summary.whole_log {
+        text += &format!("\n{}", whole_log(log));
+    }
 
     for case in &summary.cases {
-        text += &format!("\n{}{}\n", case.title, legend(case));
-        let table = table(case);
-        let width = |column: usize| table.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-        let widths = Vec::from_iter((0..table.first().map_or(0, Vec::len)).map(width));
-        for row in &table {
-            text += &format!("  {:1$}", row[0], widths[0]);
-            text.extend(row.iter().zip(&widths).skip(1).map(|(cell, width)| format!("  {cell:>width$}")));
-            text += "\n";
-        }
-        text.extend(sentences(case).iter().map(|sentence| format!("  {sentence}\n")));
+        let heading = format!("{}{}", case.title, legend(case));
+        text += &format!("\n{}", text_section(&heading, &table(case), &sentences(case, summary.whole_log)));
     }
+    text
+}
+
+/// A paragraph of text, or nothing.
+pub fn disagreements(sentences: &[String]) -> String {
+    if sentences.is_empty() {
+        return String::new();
+    }
+    format!("WARNING: {DISAGREES}\n  {}\n  {DISAGREEMENT_ADVICE}\n\n", sentences.join("\n  "))
+}
+
+/// A section of text.
+pub fn whole_log(log: &LogReport) -> String {
+    text_section(
+        &format!("{WHOLE_LOG}, {}", whole_log::legend(log)),
+        &whole_log::table(log),
+        &whole_log::sentences(log),
+    )
+}
+
+fn text_section(heading: &str, table: &[Vec<String>], sentences: &[String]) -> String {
+    let mut text = format!("{heading}\n");
+    let width = |column: usize| table.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let widths = Vec::from_iter((0..table.first().map_or(0, Vec::len)).map(width));
+    for row in table {
+        text += &format!("  {:1$}", row[0], widths[0]);
+        text.extend(row.iter().zip(&widths).skip(1).map(|(cell, width)| format!("  {cell:>width$}")));
+        text += "\n";
+    }
+    text.extend(sentences.iter().map(|sentence| format!("  {sentence}\n")));
     text
 }
 
@@ -44,17 +77,22 @@ pub fn html(summary: &Summary<'_>) -> String {
         escape(summary.cluster)
     );
 
+    if let Some(log) = summary.whole_log {
+        body += &format!(
+            "<section><h2>{WHOLE_LOG}</h2><p>{}</p>{}{}</section>\n",
+            whole_log::legend(log),
+            html_table(&whole_log::table(log)),
+            list(&whole_log::sentences(log))
+        );
+    }
+
     for case in &summary.cases {
-        body += &format!("<section><h2>{}</h2><p>{}</p><table>", escape(case.title), legend(case));
-        for (index, row) in table(case).iter().enumerate() {
-            let tag = if index == 0 { "th" } else { "td" };
-            body += &format!("<tr><{tag}>{}", escape(&row[0]));
-            body.extend(row[1..].iter().map(|cell| format!("<{tag} class=number>{}", escape(cell))));
-        }
+        body += &format!("<section><h2>{}</h2><p>{}</p>", escape(case.title), legend(case));
+        body += &html_table(&table(case));
         let open = if case.has_faults && summary.cases.len() <= 3 { " open" } else { "" };
         body += &format!(
-            "</table>{}<details{open}><summary>Charts</summary>{}</details></section>\n",
-            list(&sentences(case)),
+            "{}<details{open}><summary>Charts</summary>{}</details></section>\n",
+            list(&sentences(case, summary.whole_log)),
             case.charts
         );
     }
@@ -65,17 +103,34 @@ pub fn html(summary: &Summary<'_>) -> String {
     page::document("simulated outages", &body)
 }
 
-/// One paragraph for each change and outage, and for a baseline that is not clean.
+fn html_table(table: &[Vec<String>]) -> String {
+    let mut html = "<table>".to_owned();
+    for (index, row) in table.iter().enumerate() {
+        let tag = if index == 0 { "th" } else { "td" };
+        html += &format!("<tr><{tag}>{}", escape(&row[0]));
+        html.extend(row[1..].iter().map(|cell| format!("<{tag} class=number>{}", escape(cell))));
+    }
+    html + "</table>"
+}
+
+/// One paragraph for the log, for each change and outage, and for a baseline that is not clean.
 fn verdicts(summary: &Summary<'_>) -> String {
+    let paragraph = |class: &str, title: &str, verdict: &str| {
+        format!("<p class=\"verdict {class}\"><b>{}:</b> {}</p>", escape(title), escape(verdict))
+    };
+
     let mut html = String::new();
+    if !summary.disagreements.is_empty() {
+        let details = format!("{DISAGREES} {}. {DISAGREEMENT_ADVICE}", summary.disagreements.join(". "));
+        html += &paragraph("lost", "Warning", &details);
+    }
+    if let Some(log) = summary.whole_log {
+        html += &paragraph(whole_log::class(log), WHOLE_LOG, &log.verdict);
+    }
     for (index, case) in summary.cases.iter().enumerate() {
         let (class, verdict) = verdict(case);
         if index > 0 || class != "kept" {
-            html += &format!(
-                "<p class=\"verdict {class}\"><b>{}:</b> {}</p>",
-                escape(case.title),
-                escape(&verdict)
-            );
+            html += &paragraph(class, case.title, &verdict);
         }
     }
     html
@@ -84,7 +139,7 @@ fn verdicts(summary: &Summary<'_>) -> String {
 /// The CSS class and the text.
 fn verdict(case: &CaseSummary<'_>) -> (&'static str, String) {
     if case.violation.is_some() {
-        return ("lost", sentences(case).join(" "));
+        return ("lost", sentences(case, None).join(" "));
     }
 
     let unmet = Vec::from_iter(case.expectations.iter().filter(|it| !it.met).map(|it| format!("{it}.")));
@@ -184,7 +239,7 @@ fn table(case: &CaseSummary<'_>) -> Vec<Vec<String>> {
 }
 
 /// Rounded down, so that 100 % means all.
-fn share(served: u64, requests: u64) -> String {
+pub fn share(served: u64, requests: u64) -> String {
     match (served * 1_000).checked_div(requests) {
         None => NO_FIGURE.to_owned(),
         Some(1_000) => "100%".to_owned(),
@@ -192,7 +247,7 @@ fn share(served: u64, requests: u64) -> String {
     }
 }
 
-fn sentences(case: &CaseSummary<'_>) -> Vec<String> {
+fn sentences(case: &CaseSummary<'_>, log: Option<&LogReport>) -> Vec<String> {
     if let Some(violation) = case.violation {
         return vec![
             format!(
@@ -227,7 +282,11 @@ fn sentences(case: &CaseSummary<'_>) -> Vec<String> {
             && !case.has_harm()
             && case.expectations.iter().all(|it| it.met) =>
         {
-            sentences.push("The change limits no tenant of this traffic.".to_owned());
+            let judged = log.map(|log| {
+                format!(" {} of the log was judged.", share(log.judged, log.total.counts.requests))
+            });
+            sentences
+                .push(format!("The change limits no tenant of this traffic.{}", judged.unwrap_or_default()));
         }
         _ => {}
     }

@@ -15,7 +15,7 @@ use config::path_normalization;
 use config::route::{Access, Route};
 use http::uri::Authority;
 use router::policy::ip_restriction::IpRule;
-use router::{MatchInput, Table};
+use router::{MatchInput, NoMatch, Table};
 
 use super::access_log::Entry;
 use crate::history::request::{RequestedModel, Target, Token};
@@ -58,9 +58,9 @@ pub enum LeftOut {
 
 /// A logged request, with values for what the log lacks.
 pub struct CompletedRequest<'r> {
-    target: Target,
+    pub target: Target,
     listener: &'r str,
-    address: IpAddr,
+    pub address: IpAddr,
     /// The routes that fit it equally well.
     pub candidates: BTreeSet<&'r str>,
 }
@@ -189,8 +189,25 @@ impl<'r> Router<'r> {
         self.indexes.get(entry.route.as_deref()?).copied()
     }
 
+    /// The route of this name, as it was written.
+    pub fn route(&self, name: &str) -> Option<&'r Route> {
+        Some(&self.revision.written.routes[*self.indexes.get(name)?])
+    }
+
     /// The index of the route that matches.
     pub fn find(&self, request: &CompletedRequest<'_>) -> Option<usize> {
+        self.look_up(request).ok().copied()
+    }
+
+    /// The response to a request that matches no route.
+    pub fn unrouted(&self, request: &CompletedRequest<'_>) -> Destination {
+        let has_other_methods = self.look_up(request).is_err_and(|no_match| !no_match.allowed.is_empty());
+        let rejection =
+            if has_other_methods { reject(405, "method-not-allowed") } else { reject(404, "no-route") };
+        Destination { route: NO_ROUTE.to_owned(), rejection, ..Destination::default() }
+    }
+
+    fn look_up(&self, request: &CompletedRequest<'_>) -> Result<&usize, NoMatch<'_, usize>> {
         let target = &request.target;
         let input = MatchInput {
             method: &target.method,
@@ -199,21 +216,14 @@ impl<'r> Router<'r> {
             listener: request.listener,
             ..MatchInput::get(&target.host, &target.path, &target.headers, request.address)
         };
-        self.table.find(&input, |it| access::has_claims(&target.claims, &it.matches().claims)).ok().copied()
+        self.table.find(&input, |it| access::has_claims(&target.claims, &it.matches().claims))
     }
 
     /// What the route at `index` does with a request.
     ///
     /// # Errors
     /// If simulated clients cannot send such a request.
-    pub fn destination(&self, index: Option<usize>, entry: &Entry) -> Result<Destination, LeftOut> {
-        let reject =
-            |status: u16, problem: &str| Some(KnownRejection { status, problem: problem.to_owned() });
-        let Some(index) = index else {
-            let rejection = reject(404, "no-route");
-            return Ok(Destination { route: NO_ROUTE.to_owned(), rejection, ..Destination::default() });
-        };
-
+    pub fn destination(&self, index: usize, entry: &Entry) -> Result<Destination, LeftOut> {
         let route = &self.revision.written.routes[index];
         let model = self.requested_model(route, entry)?;
         let is_unknown_model = model.is_some() && self.revision.called_model(route, model.as_ref()).is_none();
@@ -275,6 +285,31 @@ impl<'r> Router<'r> {
             ["GET", "POST", "PUT", "PATCH", "DELETE"].contains(&method) && route.meter.is_none();
         with(is_replayable.then_some(method)).or_else(|_| with(None)).map_err(|_| LeftOut::Unreachable)
     }
+}
+
+/// What each configuration does with a request. `request` is completed by the first.
+///
+/// # Errors
+/// If simulated clients cannot send such a request.
+pub fn destinations(
+    routers: &[Router<'_>],
+    request: &CompletedRequest<'_>,
+    entry: &Entry,
+) -> Result<Vec<Destination>, LeftOut> {
+    let mut destinations = Vec::new();
+    for router in routers {
+        let is_by_name = destinations.is_empty() && entry.path.is_none();
+        let route = if is_by_name { router.logged_route(entry) } else { router.find(request) };
+        destinations.push(match route {
+            Some(index) => router.destination(index, entry)?,
+            None => router.unrouted(request),
+        });
+    }
+    Ok(destinations)
+}
+
+fn reject(status: u16, problem: &str) -> Option<KnownRejection> {
+    Some(KnownRejection { status, problem: problem.to_owned() })
 }
 
 fn normalize_host(text: &str) -> Option<String> {

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::experiment::{Case, Experiment};
 use super::traffic::ANONYMOUS;
+use super::whole_log::report::LogReport;
 use super::{advice, long_outage};
 use crate::history::outcomes::Cause;
 use crate::invariant::expectations::Outcome;
@@ -17,12 +18,18 @@ use crate::text;
 
 /// Failures that are no further apart belong to one period.
 const GAP_S_MAX: u64 = 5;
+/// Without faults, a route may serve this share of its requests, and this many, more or fewer than in the log.
+const TOLERANCE_SHARE: f64 = 0.03;
+const TOLERANCE_REQUESTS: f64 = 2.0;
 
 #[derive(Serialize)]
 pub struct Summary<'r> {
+    /// Where the first configuration, without faults, differs from the logged statuses.
+    pub disagreements: Vec<String>,
     pub traffic: &'r str,
     pub cluster: &'r str,
     pub notes: &'r [String],
+    pub whole_log: Option<&'r LogReport>,
     pub cases: Vec<CaseSummary<'r>>,
 }
 
@@ -84,8 +91,42 @@ impl<'r> Summary<'r> {
         let cases = cases.iter().zip(runs).map(|(case, runs)| {
             CaseSummary::new(experiment, case, runs, baseline(case).map(|run| &run.tally))
         });
-        Self { traffic, cluster, notes, cases: cases.collect() }
+        let mut cases = Vec::from_iter(cases);
+
+        let whole_log = experiment.whole_log.as_ref();
+        let mut disagreements = whole_log.map(|log| log.disagreements.clone()).unwrap_or_default();
+        disagreements.extend(replay_disagreement(&cases[0], &experiment.logged_served));
+        if !disagreements.is_empty() {
+            for case in &mut cases[1..] {
+                case.untested
+                    .push("Not reliable, because the first configuration disagrees with the log".to_owned());
+            }
+        }
+        Self { disagreements, traffic, cluster, notes, whole_log, cases }
     }
+}
+
+/// Names the routes on which the run without faults serves another share than the log shows.
+fn replay_disagreement(first: &CaseSummary<'_>, logged_served: &BTreeMap<String, f64>) -> Option<String> {
+    if first.violation.is_some() {
+        return None;
+    }
+
+    let mut routes = Vec::new();
+    for Row { name, responses, .. } in &first.routes {
+        let Some(logged) = logged_served.get(*name) else { continue };
+        let requests = responses.requests as f64;
+        let served = responses.served as f64;
+        if (served - logged * requests).abs() > TOLERANCE_REQUESTS + TOLERANCE_SHARE * requests {
+            routes.push(format!("{name} {:.0}% (logged: {:.0}%)", 100.0 * served / requests, 100.0 * logged));
+        }
+    }
+    (!routes.is_empty()).then(|| {
+        format!(
+            "In the simulated cluster, it serves another share of the replayed requests: {}",
+            text::some_of(routes)
+        )
+    })
 }
 
 fn violation(run: &Run) -> Option<&Violation> {
@@ -121,7 +162,7 @@ impl<'r> CaseSummary<'r> {
         let mut findings = case.findings.clone();
         let mut untested = case.untested.clone();
         if has_faults {
-            findings.extend(long_outage::describe(&case.plan, tally, &experiment.demand_per_s));
+            findings.extend(long_outage::describe(&case.plan, tally, &experiment.demand));
             untested.extend(idle_routes(tally));
         }
 

@@ -17,7 +17,11 @@ routes:
 ";
 
 /// Also checks that each plan can be passed to its process.
-fn prepare(configurations: &[&str], log: &str) -> Experiment {
+pub(super) fn prepare(configurations: &[&str], log: &str) -> Experiment {
+    prepare_with(configurations, log, "")
+}
+
+pub(super) fn prepare_with(configurations: &[&str], log: &str, expectations: &str) -> Experiment {
     #[derive(Parser)]
     struct Command {
         #[command(flatten)]
@@ -33,6 +37,7 @@ fn prepare(configurations: &[&str], log: &str) -> Experiment {
     let mut words = vec!["simulate".to_owned()];
     words.extend(configurations.iter().zip(["a.yaml", "b.yaml"]).map(|(text, name)| write(name, text)));
     words.extend(["--traffic".to_owned(), write("access.log", log)]);
+    words.extend(["--expect".to_owned(), write("expect.yaml", &format!("expect: [{expectations}]"))]);
 
     let experiment =
         Experiment::prepare(&Command::parse_from(words).arguments).unwrap_or_else(|why| panic!("{why}"));
@@ -44,7 +49,7 @@ fn prepare(configurations: &[&str], log: &str) -> Experiment {
 }
 
 /// A line of the gateway's log, with these fields replaced.
-fn line(fields: Value) -> String {
+pub(super) fn line(fields: Value) -> String {
     let mut line = json!({
         "time": "2027-01-05T12:00:30.500Z", "address": "192.0.2.1", "tenant": "acme", "method": "GET",
         "host": "api.example", "path": "/orders/1", "route": "orders", "status": 200,
@@ -56,7 +61,7 @@ fn line(fields: Value) -> String {
     format!("{line}\n")
 }
 
-fn nginx_line(path: &str, status: u16, more: &str) -> String {
+pub(super) fn nginx_line(path: &str, status: u16, more: &str) -> String {
     format!(
         "192.0.2.1 - - [05/Jan/2027:12:00:01 +0000] \"GET {path} HTTP/1.1\" {status} 5 \"-\" \"-\"{more}\n"
     )
@@ -127,9 +132,17 @@ fn what_the_log_cannot_show_is_not_tested() {
     for (after, log, ending) in [
         (with_route("path: /orders, headers: {x-beta: x}"), &own, "which requests match the route: new"),
         (with_route("path: /orders, hosts: [a.example]"), &nginx, "which requests match the route: new"),
-        (SHOP.replace("/posts", "/articles"), &own, "no replayed request matches the route: posts"),
-        (SHOP.replace("key: tenant", "key: {header: x-id}"), &own, "`quotas.rate`: orders"),
-        (SHOP.replace("api_keys: true", "api_keys: true, scopes: [a]"), &own, "`access`: orders"),
+        (SHOP.replace("/posts", "/articles"), &own, "no request matches the route: posts"),
+        (
+            SHOP.replace("key: tenant", "key: {header: x-id}"),
+            &own,
+            "the headers for `rate`: 1 request to orders",
+        ),
+        (
+            SHOP.replace("api_keys: true", "api_keys: true, scopes: [a]"),
+            &own,
+            "`access`: 1 request to orders",
+        ),
         (SHOP.replace("shop.internal", "other.internal"), &own, "`endpoints`: orders"),
         (setting("body_bytes_max: 1KiB"), &own, "`body_bytes_max`: orders"),
         (setting("timeout: 1s"), &nginx, "`timeout`: orders"),
@@ -214,7 +227,7 @@ fn a_share_runs_out_only_on_a_node_that_keeps_getting_traffic() {
             faults: vec![FaultTally { requests: 1, nodes_without_quorum: 1, nodes_with_quorum }],
             ..Tally::default()
         };
-        long_outage::describe(&experiment.cases[1].plan, &tally, &experiment.demand_per_s).concat()
+        long_outage::describe(&experiment.cases[1].plan, &tally, &experiment.demand).concat()
     };
 
     // A burst of 40, which 60 requests per minute drain by 20 per minute.

@@ -4,12 +4,11 @@
 mod generated;
 mod logged;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 pub use self::generated::generate;
-pub use self::logged::of_logs;
-use super::access_log::Entry;
-use super::routing::{CompletedRequest, Destination, LeftOut, Router};
+pub use self::logged::Collector;
+use super::routing::{Destination, LeftOut, Router};
 use crate::history::request::{Protocol, Token};
 use crate::setup::client::{ClientPlan, Replay, ResponsePlan, Spread};
 
@@ -20,7 +19,6 @@ pub struct Traffic {
     pub flows: Vec<Flow>,
     /// The requests repeat at this interval.
     pub period_ms: u64,
-    pub costs: Costs,
     pub unknown: Unknown,
     pub source: String,
 }
@@ -32,6 +30,8 @@ pub struct Flow {
     pub client: ClientPlan,
     /// One for each configuration.
     pub destinations: Vec<Destination>,
+    /// The share of its requests for which the log has no 429 and no timeout of the gateway.
+    pub logged_served: f64,
 }
 
 /// What is not known about some of the requests.
@@ -42,27 +42,8 @@ pub struct Unknown {
     pub addresses: bool,
     pub models: bool,
     pub response_times: bool,
-    /// All that is known of the time outside the replayed minute. See `Minute::slowest_headers_ms`.
-    pub slowest_headers_ms: BTreeMap<String, u64>,
     /// The routes that may have each other's requests.
     pub routes: BTreeSet<String>,
-}
-
-/// For each quota and tenant, the billed amount and the number of requests.
-#[derive(Default)]
-pub struct Costs(BTreeMap<(String, String), (f64, u32)>);
-
-impl Costs {
-    fn add(&mut self, quota: &str, tenant: &str, amount: f64) {
-        let (sum, count) = self.0.entry((quota.to_owned(), tenant.to_owned())).or_default();
-        *sum += amount;
-        *count += 1;
-    }
-
-    /// What a tenant's average request was billed.
-    pub fn mean(&self, quota: &str, tenant: &str) -> Option<f64> {
-        self.0.get(&(quota.to_owned(), tenant.to_owned())).map(|(sum, count)| sum / f64::from(*count))
-    }
 }
 
 impl Flow {
@@ -77,7 +58,7 @@ impl Flow {
                 None => router.example(&to.route, &to.method, to.model.as_ref())?.method,
             };
         }
-        Ok(Self { client, destinations })
+        Ok(Self { client, destinations, logged_served: 1.0 })
     }
 
     /// How many requests it has before they repeat.
@@ -123,18 +104,4 @@ fn client(tenant: String, has_credentials: bool, replay: Replay) -> ClientPlan {
         replay: Some(replay),
         inputs: Vec::new(),
     }
-}
-
-fn destinations(
-    routers: &[Router<'_>],
-    request: &CompletedRequest<'_>,
-    entry: &Entry,
-) -> Result<Vec<Destination>, LeftOut> {
-    let mut destinations = Vec::new();
-    for router in routers {
-        let is_by_name = destinations.is_empty() && entry.path.is_none();
-        let route = if is_by_name { router.logged_route(entry) } else { router.find(request) };
-        destinations.push(router.destination(route, entry)?);
-    }
-    Ok(destinations)
 }

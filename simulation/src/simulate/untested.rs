@@ -10,12 +10,14 @@ use config::action::Action;
 use config::cost::Cost;
 use config::gateway::GatewayConfiguration;
 use config::ids::QuotaName;
-use config::quota::{KeyPart, LimitValue, QuotaKind};
-use config::route::{Access, Match, Route};
+use config::path::Path;
+use config::quota::{KeyPart, LimitValue, Quota, QuotaKind};
+use config::route::{Access, Charge, Match, Route};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::traffic::{Flow, Unknown};
+use super::whole_log::Moves;
 use crate::revision::Revision;
 use crate::text;
 
@@ -53,39 +55,56 @@ const TIMED_KEYS: &[&str] = &[
     "connections_max",
     "adaptive_concurrency",
 ];
+const UNKNOWN_MATCHES: &str = "the traffic does not show which requests match the route";
 /// Stored names that differ from those in a file.
 const FILE_NAMES: [(&str, &str); 3] =
     [("matches", "match"), ("charges", "quotas"), ("permission", "forward_auth")];
 
-/// One sentence for each group of routes. `flows` are those that are simulated.
-pub fn describe(flows: &[Flow], unknown: &Unknown, before: &Revision, after: &Revision) -> Vec<String> {
-    let change = Change::new(flows, unknown, before, after);
+pub struct Untested {
+    /// One for each group of routes.
+    pub sentences: Vec<String>,
+    /// The routes, before and after the change, of the requests that it may harm unnoticed.
+    pub moves: BTreeSet<[String; 2]>,
+}
+
+/// The requests that have one route before the change, and one after it.
+#[derive(Default)]
+struct Requests {
+    logged: usize,
+    replayed: usize,
+    slowest_logged_ms: u64,
+    /// Of the response headers. `None` if no replayed request has a response time.
+    slowest_replayed_ms: Option<u64>,
+}
+
+/// `flows` are those that are simulated, and `logged` has the whole log, if there is one.
+pub fn find(
+    flows: &[Flow],
+    logged: Option<&Moves>,
+    unknown: &Unknown,
+    revisions: [&Revision; 2],
+) -> Untested {
+    let [before, after] = revisions;
+    let change = Change::new(flows, logged.is_some(), unknown, before, after);
     let old_routes = by_name(&before.written);
     let new_routes = by_name(&after.written);
+    let moves = requests_by_move(flows, logged);
 
-    // Each route before and after the change, and the slowest response headers of their common requests.
-    let mut moves: BTreeMap<[&str; 2], Option<u64>> = BTreeMap::new();
-    for flow in flows {
-        let names = [flow.destinations[0].route.as_str(), flow.destinations[1].route.as_str()];
-        let slowest_ms = moves.entry(names).or_default();
-        *slowest_ms = flow.slowest_headers_ms().max(*slowest_ms);
-    }
-
-    // Changes whose effect the replayed requests cannot show.
+    // Changes whose effect the requests cannot show.
     let mut reasons: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
-    for (&[from, to], slowest_ms) in &moves {
+    let mut doubtful = BTreeSet::new();
+    for (&[from, to], requests) in &moves {
         let Some(new) = new_routes.get(to) else { continue };
         let old = old_routes.get(from).unwrap_or(new);
         if matches!(&new.action, Action::Respond(respond) if respond.status >= 400) {
             continue;
         }
 
-        if change.misses_timeouts(old, new, slowest_ms.unwrap_or(0)) {
-            let reason = "the log has responses above the new timeout that are not replayed on the route";
-            reasons.entry(reason.to_owned()).or_default().insert(to);
+        let own = change.untested_move(old, new, requests);
+        if !own.is_empty() || change.lowers_timeout_below(old, new, requests.slowest_logged_ms) {
+            doubtful.insert([from, to]);
         }
-        let has_times = slowest_ms.is_some() && !unknown.response_times;
-        if let Some(reason) = no_effect_shown(change.untested_keys(old, new, has_times)) {
+        for reason in own {
             reasons.entry(reason).or_default().insert(to);
         }
     }
@@ -96,8 +115,17 @@ pub fn describe(flows: &[Flow], unknown: &Unknown, before: &Revision, after: &Re
         let old = old_routes.get(name).copied();
         let new = new_routes.get(name).copied();
         let is_used = if new.is_some() { used_after.contains(name) } else { used_before.contains(name) };
-        if let Some(reason) = change.missing_requests(old, new, is_used) {
-            reasons.entry(reason.to_owned()).or_default().insert(name);
+        let Some(reason) = change.missing_requests(old, new, is_used) else { continue };
+        reasons.entry(reason.to_owned()).or_default().insert(name);
+
+        if reason == UNKNOWN_MATCHES {
+            let may_match = |[from, _]: &[&str; 2]| {
+                let other = old_routes.get(from);
+                old.into_iter()
+                    .chain(new)
+                    .any(|route| other.is_none_or(|other| may_share_paths(route, other)))
+            };
+            doubtful.extend(moves.keys().copied().filter(may_match));
         }
     }
 
@@ -106,17 +134,46 @@ pub fn describe(flows: &[Flow], unknown: &Unknown, before: &Revision, after: &Re
     sections.retain(|key| key != "ip_restriction" || unknown.addresses);
     if let Some(reason) = no_effect_shown(sections) {
         reasons.entry(reason).or_default().insert("all routes");
+        doubtful.extend(moves.keys());
     }
 
-    reasons
-        .iter()
-        .map(|(why, names)| format!("Not tested, because {why}: {}", text::some_of(names)))
-        .collect()
+    let sentences =
+        reasons.iter().map(|(why, names)| format!("Not tested, because {why}: {}", text::some_of(names)));
+    Untested {
+        sentences: sentences.collect(),
+        moves: doubtful.iter().map(|names| names.map(str::to_owned)).collect(),
+    }
+}
+
+fn requests_by_move<'t>(flows: &'t [Flow], logged: Option<&'t Moves>) -> BTreeMap<[&'t str; 2], Requests> {
+    let mut moves: BTreeMap<[&str; 2], Requests> = BTreeMap::new();
+    for flow in flows {
+        let requests = moves.entry([0, 1].map(|side| flow.destinations[side].route.as_str())).or_default();
+        requests.replayed += flow.requests();
+        requests.slowest_replayed_ms = flow.slowest_headers_ms().max(requests.slowest_replayed_ms);
+    }
+    for ([from, to], moved) in logged.into_iter().flatten() {
+        let requests = moves.entry([from, to]).or_default();
+        requests.logged = moved.requests as usize;
+        requests.slowest_logged_ms = moved.slowest_headers_ms;
+    }
+    moves
+}
+
+/// False only if the literal beginnings of their paths differ.
+fn may_share_paths(one: &Route, other: &Route) -> bool {
+    let [one, other] = [one, other].map(|route| match &route.matches.path {
+        Path::Regex(_) => "",
+        path => path.text().split('{').next().unwrap_or_default(),
+    });
+    one.starts_with(other) || other.starts_with(one)
 }
 
 struct Change<'c> {
     before: &'c Revision,
     after: &'c Revision,
+    /// Whether the whole log is evaluated, which reports what it cannot decide of rules, quotas and access.
+    is_logged: bool,
     unknown: &'c Unknown,
     /// Those with another definition, or with another limit for a plan or a tenant.
     changed_quotas: BTreeSet<&'c QuotaName>,
@@ -125,11 +182,14 @@ struct Change<'c> {
 }
 
 impl<'c> Change<'c> {
-    fn new(flows: &[Flow], unknown: &'c Unknown, before: &'c Revision, after: &'c Revision) -> Self {
-        let changed_quotas = after.written.quotas.iter().filter(|quota| {
-            before.written.quota(quota.name.as_str()) != Some(*quota)
-                || own_limits(before, &quota.name) != own_limits(after, &quota.name)
-        });
+    fn new(
+        flows: &[Flow],
+        is_logged: bool,
+        unknown: &'c Unknown,
+        before: &'c Revision,
+        after: &'c Revision,
+    ) -> Self {
+        let changed_quotas = after.written.quotas.iter().filter(|quota| !is_same_quota(before, after, quota));
         let called_models = flows.iter().filter_map(|flow| {
             let to = &flow.destinations[0];
             let requested = to.model.as_ref()?;
@@ -138,6 +198,7 @@ impl<'c> Change<'c> {
         Self {
             before,
             after,
+            is_logged,
             unknown,
             changed_quotas: changed_quotas.map(|quota| &quota.name).collect(),
             called_models: called_models.collect(),
@@ -161,19 +222,40 @@ impl<'c> Change<'c> {
             || (is_rematched && old.into_iter().chain(new).any(|it| self.is_unlogged(&it.matches)));
 
         match (is_changed, is_guessed, is_used) {
-            (true, true, _) => Some("the traffic does not show which requests match the route"),
-            (true, false, false) => Some("no replayed request matches the route"),
+            (true, true, _) => Some(UNKNOWN_MATCHES),
+            (true, false, false) => Some("no request matches the route"),
             _ => None,
         }
     }
 
-    /// Whether a lowered timeout suffices for the replayed requests, but not for the whole log.
-    fn misses_timeouts(&self, old: &Route, new: &Route, replayed_ms: u64) -> bool {
-        let slowest = &self.unknown.slowest_headers_ms;
-        let logged_ms = slowest.get(old.name.as_str()).max(slowest.get("")).copied().unwrap_or(0);
-        let lowered = timeout(self.after, new);
-        lowered < timeout(self.before, old)
-            && (Duration::from_millis(replayed_ms)..Duration::from_millis(logged_ms)).contains(&lowered)
+    /// Why the requests that go from one route to another, or stay on one, do not test the difference.
+    fn untested_move(&self, old: &Route, new: &Route, requests: &Requests) -> Vec<String> {
+        let mut reasons = Vec::new();
+        let replayed_ms = requests.slowest_replayed_ms.unwrap_or(0);
+        if self.lowers_timeout_below(old, new, requests.slowest_logged_ms)
+            && !self.lowers_timeout_below(old, new, replayed_ms)
+        {
+            reasons.push(
+                "the log has responses above the new timeout that are not replayed on the route".to_owned(),
+            );
+        }
+
+        let has_times = requests.slowest_replayed_ms.is_some() && !self.unknown.response_times;
+        let keys = self.untested_keys(old, new, has_times);
+
+        // The slowest response of the whole log tests a timeout, but nothing tests the other timed keys.
+        let mut timed = &self.untested_keys(old, new, false) - &keys;
+        timed.retain(|key| key != "timeout" && key != "response_timeout");
+        if requests.replayed < requests.logged && !timed.is_empty() {
+            reasons.push(format!("only the replayed requests show the effect of {}", list(&timed)));
+        }
+        reasons.extend(no_effect_shown(keys));
+        reasons
+    }
+
+    /// Whether a response whose headers take this long would time out only after the change.
+    fn lowers_timeout_below(&self, old: &Route, new: &Route, headers_ms: u64) -> bool {
+        timeout(self.after, new) < timeout(self.before, old).min(Duration::from_millis(headers_ms))
     }
 
     fn is_unlogged(&self, conditions: &Match) -> bool {
@@ -195,10 +277,7 @@ impl<'c> Change<'c> {
         keys.remove("quotas");
         for charge in &new.charges {
             let is_changed = !old.charges.contains(charge) || self.changed_quotas.contains(&charge.quota);
-            let is_kept =
-                || self.after.route(new.name.as_str()).is_some_and(|it| it.charges.contains(charge));
-            let is_fixed = matches!(charge.cost, Cost::Fixed(_));
-            if is_changed && !(is_fixed && is_kept() && self.counts_as_in_reality(&charge.quota, has_times)) {
+            if is_changed && !self.is_tested(new, charge, has_times) {
                 keys.insert(format!("quotas.{}", charge.quota));
             }
         }
@@ -231,7 +310,32 @@ impl<'c> Change<'c> {
         if !self.unknown.addresses {
             keys.remove("ip_restriction");
         }
+        if self.is_logged {
+            keys.remove("require");
+            if new.access.credentials().is_some() {
+                keys.remove("access");
+            }
+            if new.template_values().is_empty() {
+                keys.remove("values");
+            }
+        }
         keys
+    }
+
+    fn is_tested(&self, route: &Route, charge: &Charge, has_times: bool) -> bool {
+        let is_concurrent =
+            self.after.quota(charge.quota.as_str()).is_some_and(|it| it.kind() == QuotaKind::Concurrency);
+        if self.is_logged && !is_concurrent {
+            // The log has what a request cost, but not what it reserved meanwhile.
+            return !matches!(charge.cost, Cost::Late(_) | Cost::Metered);
+        }
+
+        let is_kept = self.after.route(route.name.as_str()).is_some_and(|it| it.charges.contains(charge));
+        let has_expressions = charge.when.is_some() || self.after.written.values_of(charge).next().is_some();
+        matches!(charge.cost, Cost::Fixed(_))
+            && is_kept
+            && !(self.is_logged && has_expressions)
+            && self.counts_as_in_reality(&charge.quota, has_times)
     }
 
     fn counts_as_in_reality(&self, name: &QuotaName, has_times: bool) -> bool {
@@ -257,6 +361,14 @@ fn timeout(revision: &Revision, route: &Route) -> Duration {
 
 fn by_name(configuration: &GatewayConfiguration) -> BTreeMap<&str, &Route> {
     configuration.routes.iter().map(|route| (route.name.as_str(), route)).collect()
+}
+
+/// Whether a quota of `after` has the same definition in `before`, and the same limits of plans and tenants.
+pub fn is_same_quota(before: &Revision, after: &Revision, quota: &Quota) -> bool {
+    let [old, new] = [before, after].map(|it| it.written.quota(quota.overflow.as_ref()?.as_str()));
+    before.written.quota(quota.name.as_str()) == Some(quota)
+        && old == new
+        && own_limits(before, &quota.name) == own_limits(after, &quota.name)
 }
 
 /// The limits of plans and tenants that differ from the quota's.
@@ -298,6 +410,9 @@ fn changed_keys<T: Serialize + PartialEq>(old: &T, new: &T, tested: &[&str]) -> 
 }
 
 fn no_effect_shown(keys: BTreeSet<String>) -> Option<String> {
-    let list = text::some_of(keys.iter().map(|key| format!("`{key}`")));
-    (!keys.is_empty()).then(|| format!("the traffic cannot show the effect of {list}"))
+    (!keys.is_empty()).then(|| format!("the traffic cannot show the effect of {}", list(&keys)))
+}
+
+fn list(keys: &BTreeSet<String>) -> String {
+    text::some_of(keys.iter().map(|key| format!("`{key}`")))
 }

@@ -15,8 +15,8 @@ pub struct Arguments {
     /// A file or directory that overrides settings of the configurations. Repeatable; the last one wins.
     #[arg(long = "overlay", value_name = "FILE")]
     pub overlays: Vec<PathBuf>,
-    /// The access logs of all nodes, or of nginx, ingress-nginx, Envoy or HAProxy. Their busiest minute is replayed.
-    /// Default: generated traffic.
+    /// The access logs of all nodes, or of nginx, ingress-nginx, Envoy or HAProxy. Every request is
+    /// evaluated, and the busiest minute is replayed in a cluster. Default: generated traffic.
     #[arg(long, value_name = "FILE", num_args = 1..)]
     pub traffic: Vec<PathBuf>,
     /// Reduce the traffic of the logs to this many requests per second.

@@ -2,6 +2,9 @@
 
 use std::net::IpAddr;
 
+use config::amount::Decimal;
+use message::rejection::ProblemType;
+
 use crate::setup::client::ResponseTime;
 
 /// A field is `None` if the log does not have it.
@@ -25,12 +28,14 @@ pub struct Entry {
     /// The name of the backend in ingress-nginx or HAProxy, such as `default-shop-80`.
     pub backend: Option<String>,
     pub status: u16,
+    /// The problem type, if the gateway itself has rejected it.
+    pub reason: Option<String>,
     /// Whether it is known to have passed authentication.
     pub is_admitted: bool,
     /// Also `None` if it reached no upstream.
     pub response_time: Option<ResponseTime>,
     /// Each quota with its amount.
-    pub billed: Vec<(String, f64)>,
+    pub billed: Vec<(String, Decimal)>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,7 +63,25 @@ impl Entry {
         self.is_valid() || (self.format == Format::Combined && !self.is_preflight())
     }
 
-    fn is_preflight(&self) -> bool {
+    pub fn has_problem(&self, problem: ProblemType) -> bool {
+        self.reason.as_deref() == Some(problem.slug())
+    }
+
+    /// Whether the proxy has responded with 429, and not an upstream.
+    pub fn is_over_limit(&self) -> bool {
+        self.status == 429 && !self.is_admitted
+    }
+
+    /// Whether it shows the state of a calendar quota.
+    pub fn shows_usage(&self) -> bool {
+        !self.billed.is_empty() || self.has_problem(ProblemType::QuotaExhausted)
+    }
+
+    pub fn has_query(&self) -> bool {
+        self.path.as_ref().is_some_and(|path| path.contains('?'))
+    }
+
+    pub fn is_preflight(&self) -> bool {
         self.method == "OPTIONS" && self.response_time.is_none()
     }
 

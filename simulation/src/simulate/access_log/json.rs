@@ -1,5 +1,6 @@
 //! The gateway's JSON format. See `docs/reference/access-log.md`.
 
+use config::amount::Decimal;
 use jiff::Timestamp;
 use serde::Deserialize;
 
@@ -11,6 +12,7 @@ struct Line {
     time: String,
     id: Option<String>,
     status: u16,
+    reason: Option<String>,
     method: String,
     host: Option<String>,
     path: Option<String>,
@@ -60,8 +62,13 @@ pub(super) fn parse(text: &str) -> Option<Entry> {
         route: line.route,
         backend: None,
         status: line.status,
+        reason: line.reason,
         is_admitted: line.admitted_us.is_some() || line.upstream_us.is_some(),
-        billed: line.billed.into_iter().map(|it| (it.quota, it.amount.parse().unwrap_or(0.0))).collect(),
+        billed: line
+            .billed
+            .into_iter()
+            .map(|it| (it.quota, Decimal::parse(&it.amount).unwrap_or(Decimal::ZERO)))
+            .collect(),
     })
 }
 

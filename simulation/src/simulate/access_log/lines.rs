@@ -3,7 +3,7 @@
 //! Lines may have a prefix, as those of `journalctl` and `kubectl logs --prefix` do.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Seek};
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 
 use super::{Entry, LogError, envoy_gateway, haproxy, json, text_formats};
@@ -16,71 +16,60 @@ const FORMATS: &str = "Expected the gateway's own log, the default format of ngi
 /// Parts of entries with the escaped quotes of a JSON string.
 const WRAPPED: [&str; 4] = [r#"\"total_us\""#, r#"\"start_time\""#, r#"] \""#, r#" HTTP/1.1\""#];
 
-pub(super) struct Log<'p> {
-    path: &'p Path,
-    file: File,
+/// Calls `each` with every entry of a file, and with its line. `-` is standard input.
+pub(super) fn read(
+    path: &Path,
+    each: &mut dyn FnMut(&Entry, &str) -> Result<(), LogError>,
+) -> Result<Lines, LogError> {
+    let unreadable = |source| LogError::Io { path: path.to_owned(), source };
+    let mut reader = open(path).map_err(unreadable)?;
+
+    let mut lines = Lines::default();
+    let mut line = Vec::new();
+    for number in 1.. {
+        line.clear();
+        match reader.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line) {
+            Ok(0) => break,
+            Ok(_) => {}
+            // A compressed file is cut off.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                return Ok(Lines { is_cut: true, ..lines });
+            }
+            Err(error) => return Err(unreadable(error)),
+        }
+        let is_complete = line.ends_with(b"\n") || reader.skip_until(b'\n').map_err(unreadable)? > 0;
+
+        let line = String::from_utf8_lossy(&line);
+        match parse(&line) {
+            Some(entry) => {
+                lines.entries += 1;
+                each(&entry, &line)?;
+            }
+            None if line.trim().is_empty() => {}
+            None if !is_complete && lines.entries > 0 => lines.is_cut = true,
+            None => lines.skip(number, &line),
+        }
+    }
+    Ok(lines)
 }
 
-impl<'p> Log<'p> {
-    /// A pipe, or `-` for standard input, is copied to a temporary file.
-    pub(super) fn open(path: &'p Path) -> Result<Self, LogError> {
-        let open = || {
-            let mut file = File::open(if path == Path::new("-") { Path::new("/dev/stdin") } else { path })?;
-            if file.metadata()?.is_file() {
-                return Ok(file);
-            }
-            let mut copy = tempfile::tempfile()?;
-            io::copy(&mut file, &mut copy).map(|_| copy)
-        };
-        open()
-            .map(|file| Self { path, file })
-            .map_err(|source| LogError::Io { path: path.to_owned(), source })
+fn open(path: &Path) -> io::Result<Box<dyn BufRead>> {
+    const GZIP: [u8; 2] = [0x1f, 0x8b];
+
+    let mut file = File::open(if path == Path::new("-") { Path::new("/dev/stdin") } else { path })?;
+    // A pipe may deliver its first bytes one by one.
+    let mut start = Vec::new();
+    Read::by_ref(&mut file).take(2).read_to_end(&mut start)?;
+    let is_compressed = start == GZIP;
+
+    let reader = BufReader::new(io::Cursor::new(start).chain(file));
+    if is_compressed {
+        return Ok(Box::new(BufReader::new(flate2::bufread::MultiGzDecoder::new(reader))));
     }
-
-    pub(super) fn read(&self, each: &mut dyn FnMut(Entry)) -> Result<Lines, LogError> {
-        self.read_lines(each).map_err(|source| LogError::Io { path: self.path.to_owned(), source })
-    }
-
-    fn read_lines(&self, each: &mut dyn FnMut(Entry)) -> io::Result<Lines> {
-        const GZIP: [u8; 2] = [0x1f, 0x8b];
-
-        (&self.file).rewind()?;
-        let mut reader: Box<dyn BufRead> = Box::new(BufReader::new(&self.file));
-        if reader.fill_buf()?.starts_with(&GZIP) {
-            reader = Box::new(BufReader::new(flate2::bufread::MultiGzDecoder::new(reader)));
-        }
-
-        let mut lines = Lines::default();
-        let mut line = Vec::new();
-        for number in 1.. {
-            line.clear();
-            match reader.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line) {
-                Ok(0) => break,
-                Ok(_) => {}
-                // A compressed file is cut off.
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                    return Ok(Lines { is_cut: true, ..lines });
-                }
-                Err(error) => return Err(error),
-            }
-            let is_complete = line.ends_with(b"\n") || reader.skip_until(b'\n')? > 0;
-
-            let line = String::from_utf8_lossy(&line);
-            match parse(&line) {
-                Some(entry) => {
-                    lines.entries += 1;
-                    each(entry);
-                }
-                None if line.trim().is_empty() => {}
-                None if !is_complete && lines.entries > 0 => lines.is_cut = true,
-                None => lines.skip(number, &line),
-            }
-        }
-        Ok(lines)
-    }
+    Ok(Box::new(reader))
 }
 
-fn parse(line: &str) -> Option<Entry> {
+pub(super) fn parse(line: &str) -> Option<Entry> {
     let line = line.trim_start_matches('\u{feff}');
     if has_several_lines(line) {
         return None;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use config::route::{Access, Route};
 
-use super::{ANONYMOUS, Costs, Flow, Traffic, Unknown, client};
+use super::{ANONYMOUS, Flow, Traffic, Unknown, client};
 use crate::history::request::Token;
 use crate::machine::clock::MS_NS;
 use crate::machine::random::Random;
@@ -12,7 +12,7 @@ use crate::revision::Revision;
 use crate::revision::bucket::{Bucket, Requester, charged_keys};
 use crate::setup::client::{ClientPlan, Replay};
 use crate::simulate::access_log::Entry;
-use crate::simulate::routing::Router;
+use crate::simulate::routing::{self, Router};
 
 /// Generated requests repeat at this interval.
 const GENERATED_EVERY_MS: u64 = 30_000;
@@ -25,13 +25,12 @@ pub fn generate(routers: &[Router<'_>]) -> Traffic {
         let entry =
             Entry { route: Some(client.route.clone()), method: client.method.clone(), ..Entry::default() };
         let request = routers[0].complete(&entry).ok()?;
-        let destinations = super::destinations(routers, &request, &entry).ok()?;
+        let destinations = routing::destinations(routers, &request, &entry).ok()?;
         Flow::new(client, destinations, routers).ok()
     };
     Traffic {
         flows: clients(routers[0].revision).into_iter().filter_map(flow).collect(),
         period_ms: GENERATED_EVERY_MS,
-        costs: Costs::default(),
         unknown: Unknown { hosts: true, queries: true, addresses: true, models: true, ..Unknown::default() },
         source: "generated; --traffic replays your access log instead".to_owned(),
     }

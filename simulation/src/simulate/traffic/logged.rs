@@ -1,18 +1,18 @@
 //! Groups the requests of a log's busiest minute into flows.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv6Addr};
-use std::path::PathBuf;
+use std::net::IpAddr;
+use std::ops::Range;
 
 use config::action::{Action, SplitBy};
-use config::ids::TenantId;
 use config::quota::KeyPart;
+use message::rejection::ProblemType;
 
-use super::{ANONYMOUS, Costs, Flow, Traffic, Unknown, client};
-use crate::machine::random::Random;
-use crate::setup::client::{ADDRESS_MAX, ClientPlan, Replay, ResponseTime, is_client_name};
-use crate::simulate::access_log::{Entry, Format, LogError, Minute};
+use super::{Flow, Traffic, Unknown, client};
+use crate::setup::client::{ADDRESS_MAX, ClientPlan, Replay, ResponseTime};
+use crate::simulate::access_log::{AccessLog, Entry, Format, show_time};
 use crate::simulate::routing::{Destination, LeftOut, NO_ROUTE, Router};
+use crate::simulate::whole_log::{Decision, LoggedRequest};
 use crate::text;
 
 /// A faster response counts as immediate, which takes much less time to simulate.
@@ -24,8 +24,13 @@ const BODY_MS_MAX: u64 = 120_000;
 /// name them.
 const NAMED_CALLERS_MAX: usize = 1_000;
 
-/// When each request arrived, and how long its upstream took.
-type Requests = Vec<(u64, Option<ResponseTime>)>;
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Arrival {
+    at_ms: u64,
+    response_time: Option<ResponseTime>,
+    /// See [`Flow::logged_served`].
+    is_served: bool,
+}
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct FlowKey {
@@ -37,92 +42,102 @@ struct FlowKey {
 }
 
 #[derive(Default)]
-struct Collector {
-    flows: BTreeMap<FlowKey, Requests>,
-    costs: Costs,
+pub struct Collector {
+    /// In Unix milliseconds.
+    minute_ms: Range<i64>,
+    flows: BTreeMap<FlowKey, Vec<Arrival>>,
+    /// Of the whole log.
     unknown: Unknown,
     /// The number of requests, by route or path.
     left_out: BTreeMap<LeftOut, BTreeMap<String, usize>>,
+    /// The number of requests that each of these sentences applies to.
+    differences: BTreeMap<&'static str, usize>,
     unrouted_paths: BTreeSet<String>,
     assumptions: BTreeSet<&'static str>,
 }
 
-/// Adds what it leaves out or assumes to `notes`.
-///
-/// # Errors
-/// If a file is unreadable, is no access log, or is too large.
-pub fn of_logs(
-    paths: &[PathBuf],
-    routers: &[Router<'_>],
-    notes: &mut Vec<String>,
-) -> Result<Traffic, LogError> {
-    let minute = Minute::busiest(paths, notes)?;
-    let mut collector = Collector::default();
-    let mut collect = |at_ms: u64, entry: Entry| {
-        if let Err(why) = collector.add(at_ms, &entry, routers) {
-            collector.leave_out(why, entry.route.clone().unwrap_or_else(|| shown_path(&entry)), 1);
-        }
-    };
-    minute.read(&mut collect, notes)?;
-
-    collector.merge_callers(routers);
-    let flows = collector.take_flows(minute.length_ms, routers);
-    notes.extend(collector.notes());
-    Ok(Traffic {
-        flows,
-        period_ms: minute.length_ms,
-        costs: collector.costs,
-        unknown: Unknown { slowest_headers_ms: minute.slowest_headers_ms, ..collector.unknown },
-        source: format!("from the log at {}", minute.start),
-    })
-}
-
 impl Collector {
-    fn add(&mut self, at_ms: u64, entry: &Entry, routers: &[Router<'_>]) -> Result<(), LeftOut> {
-        let mut request = routers[0].complete(entry)?;
-        if entry.host.is_none()
-            && let [before, after] = routers
+    pub fn new(log: &AccessLog) -> Self {
+        Self { minute_ms: log.busiest_ms.clone(), ..Self::default() }
+    }
+
+    /// Takes any entry of the log, with the decision of each configuration.
+    pub fn observe(&mut self, entry: &Entry, routed: Result<(&LoggedRequest<'_>, &[Decision]), LeftOut>) {
+        if let Ok((request, _)) = routed
+            && request.is_valid
         {
-            before.align_guessed_host(&mut request, after);
+            self.note_gaps(request);
+        }
+        if !self.minute_ms.contains(&entry.arrived_ms) {
+            return;
+        }
+        if !entry.may_be_valid() {
+            return self.count("Invalid requests, CORS preflights and requests without a route are left out");
         }
 
-        let destinations = super::destinations(routers, &request, entry)?;
-        let first = &destinations[0];
-        check_replayable(entry, first)?;
+        if entry.status >= 500 && (entry.response_time.is_some() || entry.format == Format::Combined) {
+            self.count("Errors of upstreams are not replayed");
+        }
+        if let Err(why) = routed.and_then(|(request, decisions)| self.add(request, decisions)) {
+            self.leave_out(why, entry.route.clone().unwrap_or_else(|| shown_path(entry)), 1);
+        }
+    }
 
-        if first.route == NO_ROUTE {
+    /// `routers` has the configurations of the simulated cluster. Adds what it leaves out or assumes to `notes`.
+    pub fn finish(mut self, routers: &[Router<'_>], notes: &mut Vec<String>) -> Traffic {
+        let period_ms = self.minute_ms.end.abs_diff(self.minute_ms.start);
+        self.merge_callers(routers);
+        let flows = self.take_flows(period_ms, routers);
+        notes.extend(self.notes());
+        let source = format!("from the log at {}", show_time(self.minute_ms.start));
+        Traffic { flows, period_ms, unknown: self.unknown, source }
+    }
+
+    fn add(&mut self, request: &LoggedRequest<'_>, decisions: &[Decision]) -> Result<(), LeftOut> {
+        let LoggedRequest { entry, caller, .. } = request;
+        check_replayable(entry, &request.destinations[0])?;
+        if request.destinations[0].route == NO_ROUTE {
             self.unrouted_paths.insert(shown_path(entry));
         }
-        if request.candidates.len() > 1 {
-            self.unknown.routes.extend(request.candidates.iter().map(|name| (*name).to_owned()));
-        }
-        self.note_gaps(entry, first);
 
-        let tenant = match (&entry.tenant, entry.address) {
-            (Some(tenant), _) if TenantId::parse(tenant).is_ok() => tenant.clone(),
-            (_, Some(address)) if entry.format != Format::Json => address.to_string(),
-            _ => ANONYMOUS.to_owned(),
+        let mut destinations = request.destinations.clone();
+        for (destination, decision) in destinations.iter_mut().zip(decisions) {
+            destination.rejection = decision.known_rejection().cloned();
+        }
+        let key = FlowKey {
+            destinations,
+            tenant: caller.tenant.clone(),
+            client: caller.client.clone(),
+            address: caller.address,
+            has_credentials: request.has_credentials,
         };
-        for (quota, amount) in &entry.billed {
-            self.costs.add(quota, &tenant, *amount);
-        }
-
-        let has_credentials = first.needs_credentials || entry.tenant.is_some() || entry.client.is_some();
-        let address = entry.address.map(quota_address);
-        let key = FlowKey { destinations, tenant, client: entry.client.clone(), address, has_credentials };
-        self.flows.entry(key).or_default().push((at_ms, entry.response_time));
+        self.flows.entry(key).or_default().push(Arrival {
+            at_ms: entry.arrived_ms.abs_diff(self.minute_ms.start),
+            response_time: entry.response_time,
+            is_served: !entry.is_over_limit() && !entry.has_problem(ProblemType::UpstreamSlow),
+        });
         Ok(())
+    }
+
+    fn count(&mut self, difference: &'static str) {
+        *self.differences.entry(difference).or_default() += 1;
     }
 
     fn leave_out(&mut self, why: LeftOut, name: String, count: usize) {
         *self.left_out.entry(why).or_default().entry(name).or_default() += count;
     }
 
-    fn note_gaps(&mut self, entry: &Entry, destination: &Destination) {
+    fn note_gaps(&mut self, request: &LoggedRequest<'_>) {
+        let candidates = &request.completed.candidates;
+        if candidates.len() > 1 {
+            self.unknown.routes.extend(candidates.iter().map(|name| (*name).to_owned()));
+        }
+
+        let entry = request.entry;
         let is_own = entry.format == Format::Json;
-        let lacks_model = entry.model.is_none() && destination.model.is_some();
+        let lacks_model = entry.model.is_none() && request.destinations[0].model.is_some();
         self.unknown.hosts |= entry.host.is_none();
-        self.unknown.queries |= is_own;
+        self.unknown.queries |= !request.is_query_logged;
         self.unknown.addresses |= entry.address.is_none();
         self.unknown.response_times |= entry.format == Format::Combined;
         self.unknown.models |= lacks_model;
@@ -183,19 +198,20 @@ impl Collector {
         let mut flows = Vec::new();
         for (key, mut requests) in std::mem::take(&mut self.flows) {
             requests.sort_unstable();
-            let at_ms = requests.iter().map(|(at_ms, _)| *at_ms).collect();
+            let at_ms = requests.iter().map(|request| request.at_ms).collect();
             let response_times = self.response_times(&requests, body_ms_max(&key.destinations, routers));
             let replay = Replay { every_ms, at_ms, response_times, ..Replay::default() };
 
             let next = u32::try_from(numbers.len()).unwrap_or(0) % ADDRESS_MAX + 1;
             let caller = ClientPlan {
                 address: key.address.map(|address| *numbers.entry(address).or_insert(next)),
-                client: key.client.map(client_name),
+                client: key.client,
                 ..client(key.tenant, key.has_credentials, replay)
             };
             let route = key.destinations[key.destinations.len() - 1].route.clone();
+            let served = requests.iter().filter(|request| request.is_served).count();
             match Flow::new(caller, key.destinations, routers) {
-                Ok(flow) => flows.push(flow),
+                Ok(flow) => flows.push(Flow { logged_served: served as f64 / requests.len() as f64, ..flow }),
                 Err(why) => self.leave_out(why, route, requests.len()),
             }
         }
@@ -203,11 +219,13 @@ impl Collector {
     }
 
     /// Empty if none is known. A request that reached no upstream takes as long as the one before it.
-    fn response_times(&mut self, requests: &Requests, body_ms_max: u64) -> Vec<ResponseTime> {
-        let Some(mut logged) = requests.iter().find_map(|(_, time)| *time) else { return Vec::new() };
+    fn response_times(&mut self, requests: &[Arrival], body_ms_max: u64) -> Vec<ResponseTime> {
+        let Some(mut logged) = requests.iter().find_map(|request| request.response_time) else {
+            return Vec::new();
+        };
         let mut times = Vec::new();
-        for (_, time) in requests {
-            logged = time.unwrap_or(logged);
+        for request in requests {
+            logged = request.response_time.unwrap_or(logged);
             let total_ms = logged.total_ms.min(logged.headers_ms + body_ms_max).min(RESPONSE_MS_MAX);
             if total_ms < logged.total_ms {
                 self.assumptions
@@ -221,7 +239,10 @@ impl Collector {
     }
 
     fn notes(&self) -> Vec<String> {
-        let mut notes = Vec::from_iter(self.assumptions.iter().map(|what| (*what).to_owned()));
+        let differences = self.differences.iter();
+        let mut notes =
+            Vec::from_iter(differences.map(|(what, count)| format!("{what}: {count} in the replayed time")));
+        notes.extend(self.assumptions.iter().map(|what| (*what).to_owned()));
         for (why, names) in &self.left_out {
             let count = text::count(names.values().sum(), "request");
             notes.push(format!("Left out {count}, because {why}: {}", text::some_of(names.keys())));
@@ -268,16 +289,4 @@ fn body_ms_max(destinations: &[Destination], routers: &[Router<'_>]) -> u64 {
 fn shown_path(entry: &Entry) -> String {
     let characters = entry.path.as_deref().unwrap_or_default().chars();
     characters.take_while(|it| *it != '?' && !it.is_control()).take(200).collect()
-}
-
-/// Quotas count an IPv6 /64 as one address.
-fn quota_address(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
-        other => other,
-    }
-}
-
-fn client_name(logged: String) -> String {
-    if is_client_name(&logged) { logged } else { format!("{:x}", Random::new(0, &logged).draw()) }
 }
