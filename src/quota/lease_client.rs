@@ -12,6 +12,7 @@ mod key_rate_share;
 mod key_state;
 mod local_share;
 mod local_share_lifecycle;
+mod missed_refill;
 mod over_limit;
 mod queues;
 mod rate_share_group;
@@ -191,14 +192,16 @@ impl LeaseClient {
 
     /// Handles a request that found too few tokens. Its verdict comes as [`Output::Resolve`], perhaps at
     /// once.
-    pub fn admit(&mut self, now: BootNs, charges: Charges, payment: Payment) -> WaiterId {
+    ///
+    /// - `received`: when the node received the request, which may have waited for something else since.
+    pub fn admit(&mut self, now: BootNs, charges: Charges, payment: Payment, received: BootNs) -> WaiterId {
         self.update_cut_off(now);
         let id = self.waiters.next_id();
 
         let has_room =
             !self.draining && self.waiting() < self.bounds.waiters_max && self.track_keys(&charges, now);
         if has_room {
-            self.add_waiter(id, charges, payment, now);
+            self.add_waiter(id, charges, payment, received, now);
             if !self.serve(id, now) {
                 // The request is now queued. It is rejected at once if waiting cannot help.
                 self.count_missed(id, now);
@@ -215,7 +218,14 @@ impl LeaseClient {
     }
 
     /// Records a request with its timeouts. It is in no key's queue until [`LeaseClient::serve`] fails.
-    fn add_waiter(&mut self, id: WaiterId, charges: Charges, payment: Payment, now: BootNs) {
+    fn add_waiter(
+        &mut self,
+        id: WaiterId,
+        charges: Charges,
+        payment: Payment,
+        received: BootNs,
+        now: BootNs,
+    ) {
         let configured_wait = charges.iter().filter_map(|charge| charge.quota.wait).min();
         let default_wait = self.session.cycle.wait();
         let wait = configured_wait.unwrap_or(default_wait);
@@ -244,6 +254,7 @@ impl LeaseClient {
             counted: false,
             rejected: None,
             lacking: smallvec::SmallVec::new(),
+            received,
             arrived: now,
             waited_for: smallvec::SmallVec::new(),
         };

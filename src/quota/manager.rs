@@ -37,7 +37,7 @@ use state::outage::Outage;
 use state::replica::{LedgerReplica, OwnLease};
 use state::view::View;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use world::{BootNs, BoxFuture, World, capacity};
 
 use self::actor::{Msg, QuotaManagerActor};
@@ -218,6 +218,8 @@ impl QuotaManager {
     ///
     /// - `tenant`: whose bound on this node's keys and waiting requests it counts against. Without one, its
     ///   quota's bound.
+    /// - `received`: when the node received the request. A local share does not count requests as a burst
+    ///   only because they have waited together since.
     ///
     /// # Errors
     /// [`QuotaError`]; nothing was spent.
@@ -225,11 +227,14 @@ impl QuotaManager {
         &self,
         tenant: Option<&TenantId>,
         charges: &[Charge],
+        received: Instant,
     ) -> Result<Admission, QuotaError> {
         match self.try_admit(charges) {
             Some(decision) => decision,
             // Boxed because it is rare, and every request's future would contain it.
-            None => Box::pin(self.wait(tenant, charges)).await.inspect_err(|error| self.count_error(error)),
+            None => Box::pin(self.wait(tenant, charges, received))
+                .await
+                .inspect_err(|error| self.count_error(error)),
         }
     }
 
@@ -239,12 +244,12 @@ impl QuotaManager {
         self.try_fast_path(charges, Counts::rejected)
     }
 
-    /// [`QuotaManager::admit_for`] for a request without a tenant.
+    /// [`QuotaManager::admit_for`] for a new request without a tenant.
     ///
     /// # Errors
     /// [`QuotaError`]; nothing was spent.
     pub async fn admit(&self, charges: &[Charge]) -> Result<Admission, QuotaError> {
-        self.admit_for(None, charges).await
+        self.admit_for(None, charges, Instant::now()).await
     }
 
     /// Counts a request that waited and was not admitted.

@@ -8,13 +8,15 @@
 //! No node may exit there.
 //!
 //! With `rate_limits: whole`, the share is the whole limit, less what the tenant has requested from other
-//! nodes. Within it, a node without a quorum returns no `over-quota` either, unless it has restarted.
+//! nodes. Within it, a node without a quorum returns no `over-quota` either, unless it has restarted. That holds
+//! from the first instant of an outage, unless the ledger may have deducted the tokens of an earlier fault.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use config::cost::Cost;
 use config::quota::{OnQuorumLoss, Quota};
+use state::times::{TTL_NODE, ns};
 
 use super::grace_period::LEASE_EXPIRED_NS;
 use super::{Invariant, Verdict};
@@ -47,6 +49,7 @@ pub struct OutageService {
     is_in_disk_outage: bool,
     /// Since when each node has reached no majority.
     alone_since: BTreeMap<HostNumber, TrueNs>,
+    first_fault_at: Option<TrueNs>,
     for_ms: u64,
     restarted: BTreeMap<HostNumber, TrueNs>,
     /// For each share of a rate limit, the time from which it refills, if it had paid every request. A whole
@@ -84,6 +87,7 @@ impl OutageService {
             undetected_until: 0,
             is_in_disk_outage: false,
             alone_since: BTreeMap::new(),
+            first_fault_at: None,
             for_ms: plan.for_ms,
             restarted: BTreeMap::new(),
             empty_at: BTreeMap::new(),
@@ -161,7 +165,11 @@ impl OutageService {
             return false;
         }
 
-        let is_alone = self.alone_since.get(&node).is_some_and(|since| since + LEASE_EXPIRED_NS < at);
+        let has_lost_no_tokens =
+            |since: TrueNs| self.first_fault_at.is_some_and(|first| since < first + ns(TTL_NODE));
+        let alone_since = self.alone_since.get(&node);
+        let is_alone =
+            alone_since.is_some_and(|&since| has_lost_no_tokens(since) || since + LEASE_EXPIRED_NS < at);
         self.setup.has_whole_limits() && (is_alone || self.is_in_disk_outage)
     }
 
@@ -190,6 +198,10 @@ impl Invariant for OutageService {
     }
 
     fn observe(&mut self, at: TrueNs, event: &Event) -> Verdict {
+        if matches!(event, Event::FaultBegan(_)) {
+            self.first_fault_at.get_or_insert(at);
+        }
+
         match event {
             Event::ProcessStarted { host, process: 2.. } => {
                 self.restarted.insert(*host, at);

@@ -20,6 +20,7 @@ use router::charging::quota_key::{KeySource, QuotaKey};
 use router::charging::settlement::Settlement;
 use router::policy::decision_headers::AuthResult;
 use smallvec::SmallVec;
+use tokio::time::Instant;
 use world::BootNs;
 
 use self::llm_queue::Estimate;
@@ -171,7 +172,8 @@ impl Charging<'_> {
             }
         } else if !self.phase.accounts.is_empty() {
             // Wait for the tokens first, but do not spend them before the accounts are reserved.
-            let pending = quotas.reserve_for(self.tenant(), &charges).await.map_err(rejection)?;
+            let pending =
+                quotas.reserve_for(self.tenant(), &charges, self.received_at()).await.map_err(rejection)?;
             let reservation = if pending.has_local_shares() {
                 // Dropping `pending` would waste its tokens, so it is kept during the wait.
                 self.reserve_accounts(&source).await?
@@ -197,7 +199,8 @@ impl Charging<'_> {
             self.admit_accounts(reservation, receipt);
             return Ok(None);
         }
-        let admission = &mut quotas.admit_for(self.tenant(), &charges).await.map_err(rejection)?;
+        let admission =
+            &mut quotas.admit_for(self.tenant(), &charges, self.received_at()).await.map_err(rejection)?;
         Ok(self.admit(reservation, &charges, admission, receipt))
     }
 
@@ -205,7 +208,7 @@ impl Charging<'_> {
         let rules = &self.phase.shadow_buckets;
         let headers = self.rule.headers_for_decisions(self.received, self.auth);
         let charges = self.charges_fitted_to_burst(rules, &self.key_source(&headers));
-        let admission = self.services.quotas.admit_shadow(&charges).await;
+        let admission = self.services.quotas.admit_shadow(&charges, self.received_at()).await;
         receipt.settlement_of(self.received).add_shadow_buckets(rules, amounts(&charges), admission);
     }
 
@@ -281,6 +284,10 @@ impl Charging<'_> {
 
     fn tenant(&self) -> Option<&TenantId> {
         self.auth.identity?.tenant.as_ref()
+    }
+
+    fn received_at(&self) -> Instant {
+        self.received.arrival().at
     }
 
     fn key_source<'s>(&'s self, headers: &'s http::HeaderMap) -> KeySource<'s> {

@@ -7,7 +7,9 @@ use state::replica::LedgerReplica;
 use world::BootNs;
 
 use super::key_state::KeyState;
+use super::local_share::LocalShare;
 use super::local_share_lifecycle::LocalShares;
+use super::missed_refill::MissedRefill;
 use super::waiter::{Payment, Waiter, WaiterId};
 use crate::draws::SharedDraws;
 use crate::entry::Entry;
@@ -23,8 +25,15 @@ pub(super) struct Attempt<'a> {
     pub to_draw: ChargeIndexes,
     /// Keys that a rate share or a draw will pay when the request commits.
     pub deferred: Vec<Key>,
-    /// The key and the cost of each charge that a local share has paid.
-    pub from_local_shares: Vec<(Key, u32)>,
+    pub from_local_shares: Vec<LocalPayment>,
+}
+
+/// A charge that a local share pays.
+pub struct LocalPayment {
+    pub key: Key,
+    pub cost: u32,
+    /// Whether the cost was taken from the bucket. Otherwise the share's [`MissedRefill`] covers all of it.
+    pub is_from_bucket: bool,
 }
 
 impl<'a> Attempt<'a> {
@@ -105,20 +114,30 @@ impl<'a> Attempt<'a> {
         let settled = state.entry.local_share.take_settled();
         if local_shares.are_whole() {
             local_share.settle(settled, limit);
+            // A key that was low before the outage has missed no refill until the replica's bucket was full.
+            local_share.cap_at_replica(charge.key, replica, MissedRefill::kept_from(self.now), limit);
         }
 
-        // The arrival time is tried first: requests that have waited for a leader arrived one by one, and
-        // must not count as a burst.
-        let is_paid = [self.waiter.arrived, self.now].into_iter().any(|at| {
-            if local_shares.are_whole() {
-                local_share.cap_at_replica(charge.key, replica, at, limit);
-            }
-            local_share.take(charge.cost, at, limit, divisor)
-        });
-        if is_paid {
-            self.reservation.pay_from_local_share(index, &state.entry, charge);
-            self.from_local_shares.push((charge.key, charge.cost));
+        let full_from = local_share.full_from(limit, divisor);
+        if local_shares.are_whole() {
+            local_share.cap_at_replica(charge.key, replica, self.now, limit);
         }
-        is_paid
+        if local_share.is_full(self.now, limit, divisor) {
+            state.missed_refill.record(full_from, self.now);
+        }
+
+        let is_from_bucket = local_share.take(charge.cost, self.now, limit, divisor);
+        if !is_from_bucket {
+            // Newer requests may have overtaken this one, and emptied the bucket.
+            let fits_burst = local_share.wait(charge.cost, limit, divisor).is_some();
+            let missed = state.missed_refill.since(self.waiter.received, self.now);
+            if !fits_burst || missed < LocalShare::refill_time(charge.cost, limit, divisor) {
+                return false;
+            }
+        }
+
+        self.reservation.pay_from_local_share(index, &state.entry, charge);
+        self.from_local_shares.push(LocalPayment { key: charge.key, cost: charge.cost, is_from_bucket });
+        true
     }
 }

@@ -19,6 +19,7 @@ use world::BootNs;
 pub use self::reply::ReplyEffect;
 use super::key_rate_share::KeyRateShare;
 use super::local_share::LocalShare;
+use super::missed_refill::MissedRefill;
 use super::waiter::WaiterId;
 use crate::entry::Entry;
 use crate::pace::{Cycle, Demand};
@@ -57,6 +58,8 @@ pub struct KeyState {
     /// If the key was over its limit at its last review, the level of the ledger's bucket then.
     pub(crate) over_limit_level: Option<TokenLevel>,
     pub(crate) local_share: Option<LocalShare>,
+    /// What `local_share` has recently missed because it was full.
+    pub(crate) missed_refill: MissedRefill,
     pub(crate) rate_share: KeyRateShare,
     /// At the last reply, some node had a rate share of the key.
     pub(crate) has_rate_shares_out: bool,
@@ -128,6 +131,7 @@ impl KeyState {
             claimed_tokens: 0,
             over_limit_level: None,
             local_share: None,
+            missed_refill: MissedRefill::default(),
             rate_share: KeyRateShare::new(now),
             has_rate_shares_out: false,
             has_new_rate_share: false,

@@ -9,6 +9,7 @@ use config::quota::Limit;
 use state::draws::refill_ns;
 use state::ids::Key;
 use state::replica::LedgerReplica;
+use state::times::ns;
 use world::BootNs;
 
 /// One key's local bucket. Counts in token-fractions of `1 / (per_ns · N)`, so nothing is rounded away.
@@ -63,10 +64,30 @@ impl LocalShare {
             return None;
         }
 
+        Some(self.time_to_hold(cost, limit, divisor))
+    }
+
+    /// When it is full, unless it pays before. Never earlier than its last use.
+    pub fn full_from(&self, limit: Limit, divisor: u64) -> BootNs {
+        self.at.plus(self.time_to_hold(burst(limit, divisor), limit, divisor))
+    }
+
+    /// The time in which a share is refilled with `cost` tokens.
+    pub fn refill_time(cost: u32, limit: Limit, divisor: u64) -> Duration {
+        Self::new(BootNs(0)).time_to_hold(cost.into(), limit, divisor)
+    }
+
+    /// Adds what is refilled in `time`.
+    pub fn add_refill(&mut self, time: Duration, now: BootNs, limit: Limit, divisor: u64) {
+        self.at = BootNs(self.at.0.saturating_sub(ns(time)));
+        self.refill(now, limit, divisor);
+    }
+
+    fn time_to_hold(&self, tokens: u64, limit: Limit, divisor: u64) -> Duration {
         let units_per_token = u128::from(limit.per_ns) * u128::from(divisor.max(1));
-        let lacking = u128::from(cost.saturating_sub(self.tokens)) * units_per_token;
+        let lacking = u128::from(tokens.saturating_sub(self.tokens)).saturating_mul(units_per_token);
         let ns = lacking.saturating_sub(self.rest).div_ceil(u128::from(limit.tokens.max(1)));
-        Some(Duration::from_nanos(u64::try_from(ns).unwrap_or(u64::MAX)))
+        Duration::from_nanos(u64::try_from(ns).unwrap_or(u64::MAX))
     }
 
     /// Returns tokens that [`LocalShare::take`] took and the request did not use. The next refill caps the

@@ -8,8 +8,9 @@ use state::ids::Key;
 use state::leader::is_scarce;
 use world::BootNs;
 
-use super::attempt::Attempt;
+use super::attempt::{Attempt, LocalPayment};
 use super::key_state::ReplyEffect;
+use super::local_share::LocalShare;
 use super::{Charges, LeaseClient, Output, Verdict, WaiterId};
 use crate::rejection::LeaderRejection;
 
@@ -153,7 +154,8 @@ impl LeaseClient {
 
         // A waiting request holds no tokens, so that it blocks no other request.
         if !lacking.is_empty() {
-            for (key, cost) in from_local_shares {
+            for LocalPayment { key, cost, .. } in from_local_shares.into_iter().filter(|it| it.is_from_bucket)
+            {
                 let local_share = self.keys.get_mut(&key).and_then(|state| state.local_share.as_mut());
                 local_share.expect("tokens were just taken from it").put_back(cost.into());
             }
@@ -170,15 +172,21 @@ impl LeaseClient {
                 state.on_served(charge.cost, waiter.counted);
             }
         }
-        for (key, _) in from_local_shares {
-            let state = &self.keys[&key];
+        for LocalPayment { key, cost, is_from_bucket } in from_local_shares {
+            let state = self.keys.get_mut(&key).expect("a waiter's keys are kept while it waits");
             // After a rename, the entry still has the counters of the previous name.
             let counts = self.counts.get(&state.rule.name).unwrap_or(&state.entry.counts);
             counts.paid_by_local_share();
 
-            let local_share = state.local_share.expect("tokens were just taken from it");
-            let left = local_share.tokens_at(now, state.entry.limit(), divisor);
-            state.entry.local_share.set_left(left, now);
+            // Requests that this node has delayed were received one by one, and must not count as a burst.
+            let limit = state.entry.limit();
+            let local_share = state.local_share.as_mut().expect("it has just paid");
+            let cost_as_time = LocalShare::refill_time(cost, limit, divisor);
+            let missed = state.missed_refill.take(cost_as_time, waiter.received, now);
+            if is_from_bucket {
+                local_share.add_refill(missed, now, limit, divisor);
+            }
+            state.entry.local_share.set_left(local_share.tokens_at(now, limit, divisor), now);
         }
 
         self.resolve(id, Verdict::Ready(reservation, to_draw), now);

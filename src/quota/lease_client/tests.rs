@@ -95,7 +95,7 @@ impl Bench {
     }
 
     fn admit(&mut self, charges: &[Charge]) -> WaiterId {
-        let id = self.lease_client.admit(self.now, charges.iter().cloned().collect(), Payment::Any);
+        let id = self.lease_client.admit(self.now, charges.iter().cloned().collect(), Payment::Any, self.now);
         self.collect();
         id
     }

@@ -70,6 +70,9 @@ pub struct Waiter {
     pub(crate) lacking: SmallVec<[usize; 4]>,
     /// The same for all queues that it has been in.
     pub(crate) waited_for: SmallVec<[usize; 4]>,
+    /// When the node received the request.
+    pub(crate) received: BootNs,
+    /// When it began to wait for tokens.
     pub(crate) arrived: BootNs,
 }
 

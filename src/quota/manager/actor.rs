@@ -33,8 +33,8 @@ const PUSHES_MAX: usize = 64;
 
 #[allow(clippy::large_enum_variant, reason = "a box would cost each waiting request an allocation")]
 pub(super) enum Msg {
-    /// From a connection: the request found too few tokens.
-    Admit(Option<TenantId>, Charges, Payment, RpcReplyPort<Verdict>, WaiterPermit),
+    /// From a connection: the request found too few tokens. The node received it at that time.
+    Admit(Option<TenantId>, Charges, Payment, BootNs, RpcReplyPort<Verdict>, WaiterPermit),
     /// From a connection: a cost without a reservation.
     ReportedCost(Option<TenantId>, Charge, WaiterPermit),
     /// From a connection: the request took one of the last tokens, or settled a late cost.
@@ -129,15 +129,15 @@ impl Actor for QuotaManagerActor {
 
         // A message that can add keys processes the outputs itself, to count those keys against their owner.
         match msg {
-            Msg::Admit(_, _, _, reply, _) if reply.is_closed() => {}
-            Msg::Admit(tenant, charges, _, reply, _) if !state.has_room_for(tenant.as_ref(), &charges) => {
+            Msg::Admit(_, _, _, _, reply, _) if reply.is_closed() => {}
+            Msg::Admit(tenant, charges, _, _, reply, _) if !state.has_room_for(tenant.as_ref(), &charges) => {
                 drop(reply.send(Verdict::Overloaded));
             }
-            Msg::Admit(tenant, charges, payment, reply, permit) => {
+            Msg::Admit(tenant, charges, payment, received, reply, permit) => {
                 for charge in &charges {
                     state.set_counters(charge);
                 }
-                let id = state.lease_client.admit(now, charges.clone(), payment);
+                let id = state.lease_client.admit(now, charges.clone(), payment, received);
                 state.waiting.insert(id, (reply, permit));
                 state.process_outputs(&myself, Some((tenant.as_ref(), &charges)));
                 return Ok(());

@@ -68,10 +68,11 @@ impl QuotaManager {
         &'a self,
         tenant: Option<&'a TenantId>,
         charges: &'a [Charge],
+        received: Instant,
     ) -> BoxFuture<'a, Result<Admission, QuotaError>> {
-        Box::pin(
-            async move { self.queue(tenant, charges).await.inspect_err(|error| self.count_error(error)) },
-        )
+        Box::pin(async move {
+            self.queue(tenant, charges, received).await.inspect_err(|error| self.count_error(error))
+        })
     }
 
     /// A [cached rejection](QuotaManager::cached_rejection) that no refund can end.
@@ -87,7 +88,12 @@ impl QuotaManager {
 
     /// Retries a request while refunds could pay for it. The outer loop waits for the request's turn in a
     /// key's queue, and the inner loop retries at the head of that queue.
-    async fn queue(&self, tenant: Option<&TenantId>, charges: &[Charge]) -> Result<Admission, QuotaError> {
+    async fn queue(
+        &self,
+        tenant: Option<&TenantId>,
+        charges: &[Charge],
+        received: Instant,
+    ) -> Result<Admission, QuotaError> {
         let arrival = Instant::now();
         let deadline = |charge: &Charge| arrival + charge.quota.wait.unwrap_or(Quota::QUEUE_WAIT_MAX);
         let queues = &self.shared.queues;
@@ -109,7 +115,7 @@ impl QuotaManager {
             }
 
             loop {
-                let error = match self.attempt(tenant, charges).await {
+                let error = match self.attempt(tenant, charges, received).await {
                     Ok(admission) => return Ok(admission),
                     Err(error) => error,
                 };
@@ -130,10 +136,15 @@ impl QuotaManager {
     }
 
     /// Like [`QuotaManager::admit_for`], but counts no rejection, because the request may try again.
-    async fn attempt(&self, tenant: Option<&TenantId>, charges: &[Charge]) -> Result<Admission, QuotaError> {
+    async fn attempt(
+        &self,
+        tenant: Option<&TenantId>,
+        charges: &[Charge],
+        received: Instant,
+    ) -> Result<Admission, QuotaError> {
         match self.try_fast_path(charges, |_| {}) {
             Some(decision) => decision,
-            None => self.wait(tenant, charges).await,
+            None => self.wait(tenant, charges, received).await,
         }
     }
 

@@ -4,6 +4,7 @@
 use std::slice;
 
 use config::ids::TenantId;
+use tokio::time::Instant;
 
 use super::QuotaManager;
 use super::actor::Msg;
@@ -50,6 +51,6 @@ impl QuotaManager {
         // share.
         let cost = u32::try_from(headroom).unwrap_or(u32::MAX);
         let charge = Charge { cost, is_late: true, ..charge.clone() };
-        self.reserve_for(tenant, slice::from_ref(&charge)).await.map(drop)
+        self.reserve_for(tenant, slice::from_ref(&charge), Instant::now()).await.map(drop)
     }
 }

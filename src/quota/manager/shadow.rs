@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{LateCosts, QuotaManager};
 use crate::entry::Counts;
@@ -58,7 +58,7 @@ impl ShadowAdmission {
 impl QuotaManager {
     /// Charges quotas in shadow mode. Call it only for a request that all enforced quotas have admitted. It
     /// waits at most 10 ms, and only if this node lacks tokens.
-    pub async fn admit_shadow(&self, charges: &[Charge]) -> ShadowAdmission {
+    pub async fn admit_shadow(&self, charges: &[Charge], received: Instant) -> ShadowAdmission {
         let mut admission = ShadowAdmission::default();
         let mut tasks = Vec::new();
         for (index, charge) in charges.iter().enumerate() {
@@ -68,7 +68,7 @@ impl QuotaManager {
                 Some(Err(_)) => Arc::new(Mutex::new(Decision::Rejected)),
                 None if self.has_room_for_shadow(charge) => {
                     let decision = Arc::new(Mutex::new(Decision::Unknown));
-                    tasks.push(self.spawn_decision(charge.clone(), Arc::clone(&decision)));
+                    tasks.push(self.spawn_decision(charge.clone(), received, Arc::clone(&decision)));
                     decision
                 }
                 None => {
@@ -94,12 +94,17 @@ impl QuotaManager {
         has_room_for_key && !self.shared.waiters.is_half_full()
     }
 
-    fn spawn_decision(&self, charge: Charge, decision: Arc<Mutex<Decision>>) -> JoinHandle<()> {
+    fn spawn_decision(
+        &self,
+        charge: Charge,
+        received: Instant,
+        decision: Arc<Mutex<Decision>>,
+    ) -> JoinHandle<()> {
         let manager = self.clone();
         tokio::spawn(async move {
             // Without a tenant, the wait does not count against the tenant's bound, which enforced quotas
             // need.
-            match manager.wait(None, slice::from_ref(&charge)).await {
+            match manager.wait(None, slice::from_ref(&charge), received).await {
                 Ok(paid) => {
                     let mut decision = decision.lock();
                     match (&*decision, paid.late) {

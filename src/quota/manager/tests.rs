@@ -340,7 +340,7 @@ impl Actor for SlowActor {
     async fn handle(&self, _: ActorRef<Msg>, msg: Msg, (): &mut ()) -> Result<(), ActorProcessingErr> {
         let Some(late) = self.0 else { return std::future::pending().await };
         tokio::time::sleep(late).await;
-        if let Msg::Admit(_, _, _, reply, _) = msg {
+        if let Msg::Admit(_, _, _, _, reply, _) = msg {
             let mut hold = Reservation::default();
             hold.mark_unleased(0, BootNs(1));
             drop(reply.send(Verdict::Ready(hold, Default::default())));
@@ -395,12 +395,26 @@ async fn one_tenant_cannot_take_all_keys_of_a_node() {
     let greedy = tenant("greedy");
     let mut admitted = 0;
     for value in 1..=100 {
-        admitted +=
-            usize::from(fixture.quota_manager.admit_for(Some(&greedy), &charge_of_key(value)).await.is_ok());
+        admitted += usize::from(
+            fixture
+                .quota_manager
+                .admit_for(Some(&greedy), &charge_of_key(value), Instant::now())
+                .await
+                .is_ok(),
+        );
     }
     assert_eq!(admitted, 32);
-    assert!(fixture.quota_manager.admit_for(Some(&tenant("acme")), &charge_of_key(500)).await.is_ok());
-    assert!(fixture.quota_manager.admit_for(Some(&greedy), &charge_of_key(1)).await.is_ok(), "old keys work");
+    assert!(
+        fixture
+            .quota_manager
+            .admit_for(Some(&tenant("acme")), &charge_of_key(500), Instant::now())
+            .await
+            .is_ok()
+    );
+    assert!(
+        fixture.quota_manager.admit_for(Some(&greedy), &charge_of_key(1), Instant::now()).await.is_ok(),
+        "old keys work"
+    );
     // Idle keys are released, and with them the share.
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(fixture.quota_manager.key_usage(), capacity::Usage::undivided(0, 64));
@@ -412,9 +426,11 @@ async fn one_tenant_cannot_take_all_waiter_permits() {
     let greedy = tenant("greedy");
     let flooded = charge_of_key(1);
     let flood = futures_util::future::join_all(
-        (0..200).map(|_| fixture.quota_manager.admit_for(Some(&greedy), &flooded)),
+        (0..200).map(|_| fixture.quota_manager.admit_for(Some(&greedy), &flooded, Instant::now())),
     );
-    let other = async { fixture.quota_manager.admit_for(Some(&tenant("acme")), &charge_of_key(2)).await };
+    let other = async {
+        fixture.quota_manager.admit_for(Some(&tenant("acme")), &charge_of_key(2), Instant::now()).await
+    };
     let (flood, other) = futures_util::future::join(flood, other).await;
     assert!(flood.iter().any(|result| matches!(result, Err(QuotaError::Overloaded))));
     assert!(other.is_ok(), "{other:?}");

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::ids::TenantId;
-use state::times::FAILOVER_MAX;
+use state::times::{FAILOVER_MAX, ns};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
-use world::HISTORY;
+use world::{BootNs, HISTORY};
 
 use super::actor::Msg;
 use super::{LateCosts, QuotaManager, exceeded};
@@ -77,8 +77,9 @@ impl QuotaManager {
         &'a self,
         tenant: Option<&TenantId>,
         charges: &'a [Charge],
+        received: Instant,
     ) -> Result<PendingAdmission<'a>, QuotaError> {
-        let reserved = self.reserve(tenant, charges, Payment::Any, deadline(charges)).await;
+        let reserved = self.reserve(tenant, charges, Payment::Any, received, deadline(charges)).await;
         reserved.inspect_err(|error| self.count_error(error))
     }
 
@@ -88,12 +89,15 @@ impl QuotaManager {
         &self,
         tenant: Option<&TenantId>,
         charges: &[Charge],
+        received: Instant,
     ) -> Result<Admission, QuotaError> {
         let deadline = deadline(charges);
         for attempt in 0..ATTEMPTS_MAX {
             // Other requests can take a draw between the verdict and the commit, but not reserved tokens.
             let payment = if attempt == 0 { Payment::Any } else { Payment::WithoutDraws };
-            if let Some(admission) = self.reserve(tenant, charges, payment, deadline).await?.commit() {
+            if let Some(admission) =
+                self.reserve(tenant, charges, payment, received, deadline).await?.commit()
+            {
                 return Ok(admission);
             }
         }
@@ -106,6 +110,7 @@ impl QuotaManager {
         tenant: Option<&TenantId>,
         charges: &'a [Charge],
         payment: Payment,
+        received: Instant,
         deadline: Instant,
     ) -> Result<PendingAdmission<'a>, QuotaError> {
         let pending =
@@ -117,8 +122,15 @@ impl QuotaManager {
         // The permit travels with the message, because a cancelled request's message stays in the mailbox.
         let permit = self.shared.waiters.try_acquire(tenant, first).ok_or(QuotaError::Overloaded)?;
         let (reply, verdict) = oneshot::channel();
-        let message =
-            Msg::Admit(tenant.cloned(), charges.iter().cloned().collect(), payment, reply.into(), permit);
+        let received = BootNs(self.shared.world.clock.boot().0.saturating_sub(ns(received.elapsed())));
+        let message = Msg::Admit(
+            tenant.cloned(),
+            charges.iter().cloned().collect(),
+            payment,
+            received,
+            reply.into(),
+            permit,
+        );
         let is_sent = self.shared.actor.load_full().is_some_and(|actor| actor.cast(message).is_ok());
         if !is_sent {
             return Err(undecided(charges, None));

@@ -13,6 +13,7 @@ use router::charging::charges::{ChargePhase, ChargeRule};
 use router::charging::quota_key::KeySource;
 use router::charging::settlement::Settlement;
 use state::accounts::Label;
+use tokio::time::Instant;
 
 use super::{AccountCharges, Charged, Charges, Charging, Receipt, amounts};
 use crate::steps::{Admitted, Authenticated, Routed, StepServices};
@@ -103,7 +104,8 @@ impl Charging<'_> {
             return Ok(None);
         }
 
-        let admission = quotas.admit_queued(self.tenant(), &charges).await.map_err(rejection)?;
+        let admission =
+            quotas.admit_queued(self.tenant(), &charges, self.received_at()).await.map_err(rejection)?;
         Ok(self.admit(reservation, &charges, &mut expecting_overruns(admission), receipt))
     }
 
@@ -208,13 +210,14 @@ impl ModelCharges {
         services: &StepServices,
     ) -> Result<(), Rejection> {
         let Self { phase, replaced, tenant, accounts, labels, buckets, shadow_buckets } = self;
+        let began = Instant::now();
 
         let reserved =
             services.accounts.reserve(tenant.as_ref(), &accounts, &|index| labels[index].clone()).await;
         let reservation = reserved
             .map_err(|error| Rejection::Account(Box::new(AccountRejection::new(error, &accounts))))?;
-        let admission = services.quotas.admit_for(tenant.as_ref(), &buckets).await?;
-        let shadow = services.quotas.admit_shadow(&shadow_buckets).await;
+        let admission = services.quotas.admit_for(tenant.as_ref(), &buckets, began).await?;
+        let shadow = services.quotas.admit_shadow(&shadow_buckets, began).await;
 
         // Nothing can fail from here on, so the previous reservations can be released.
         settlement.refund(&replaced);

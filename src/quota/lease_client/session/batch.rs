@@ -8,6 +8,7 @@ use world::BootNs;
 use world::bounds::SizeBound;
 
 use crate::lease_client::LeaseClient;
+use crate::lease_client::missed_refill::MissedRefill;
 
 impl LeaseClient {
     /// Collects the reports of the dirty keys, and schedules the next check of those that have none.
@@ -59,10 +60,13 @@ impl LeaseClient {
     pub(crate) fn forget_or_schedule_check(&mut self, key: Key, now: BootNs) {
         let Some(state) = self.keys.get(&key) else { return };
 
-        // Dropping a local share that is not full would forget what was spent from it.
+        // Dropping a local share that is not full would forget what was spent from it. One that has
+        // only just filled would seem to have missed refill before that.
         let limit = state.entry.limit();
         let divisor = self.local_shares.divisor(self.gateways);
-        let is_local_share_full = state.local_share.is_none_or(|share| share.is_full(now, limit, divisor));
+        let is_local_share_full = state
+            .local_share
+            .is_none_or(|share| share.full_from(limit, divisor) <= MissedRefill::kept_from(now));
         if state.is_forgettable(now) && is_local_share_full && state.waiter_count == 0 {
             self.forget(key);
         } else {

@@ -106,7 +106,7 @@ impl Harness {
     fn admit(&mut self, tenant: u64, value: u64) -> WaiterId {
         let key = Key { limit: self.quota.limit_id, tenant, value };
         let charge = Charge { quota: Arc::clone(&self.quota), key, cost: 1, is_late: false };
-        let id = self.lease_client.admit(self.now, [charge].into_iter().collect(), Payment::Any);
+        let id = self.lease_client.admit(self.now, [charge].into_iter().collect(), Payment::Any, self.now);
         self.collect();
         id
     }

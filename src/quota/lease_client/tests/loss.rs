@@ -9,6 +9,8 @@ use state::tenants::Tenants;
 use super::*;
 use crate::draws::test_ledger::TestLedger;
 
+mod delayed;
+
 const SHARED: OnQuorumLoss = OnQuorumLoss::LocalShare;
 /// One per minute with burst 10. A fifth of that is one token per five minutes with burst 2.
 const SLOW: Limit = Limit { tokens: 1, per_ns: 60 * SECOND, burst: 10 };

@@ -80,7 +80,7 @@ async fn draws_pay_no_late_cost_and_a_pending_admission_only_at_its_commit() {
     assert!(manager.admit(&late(1)).await.expect("there are tokens").unleased.is_empty());
 
     let charges = [Charge { key: Key { value: 2, ..charge().key }, ..charge() }];
-    let pending = manager.reserve_for(None, &charges).await.expect("there are tokens");
+    let pending = manager.reserve_for(None, &charges, Instant::now()).await.expect("there are tokens");
     assert_eq!(manager.status(&charges[0]).left, 64);
     assert_eq!(pending.commit().expect("the draw is unused").statuses[0].left, 63);
     assert_eq!(manager.cost_max(&charge()), 64);
@@ -91,7 +91,13 @@ async fn a_dropped_pending_admission_spends_nothing() {
     let fixture = fixture(HOURLY).await;
     for is_late in [false, true] {
         let charges = [Charge { cost: 70, is_late, ..charge() }];
-        drop(fixture.quota_manager.reserve_for(None, &charges).await.expect("the tokens are there"));
+        drop(
+            fixture
+                .quota_manager
+                .reserve_for(None, &charges, Instant::now())
+                .await
+                .expect("the tokens are there"),
+        );
     }
     assert_eq!(fixture.quota_manager.stats().quotas[&charge().quota.name].admitted, 0);
     assert_eq!(fixture.spend_all().await, 100);
@@ -125,7 +131,9 @@ async fn requests_queue_in_order_until_the_tokens_are_really_spent() {
     // Each takes a minute and costs 15. The third would fit at once, and the last never does.
     let turns = (0..).zip([60, 70, 20, 50, 45]).map(|(second, reservation)| async move {
         tokio::time::sleep(Duration::from_secs(second)).await;
-        let Ok(admission) = manager.admit_queued(None, &late(reservation)).await else { return };
+        let Ok(admission) = manager.admit_queued(None, &late(reservation), Instant::now()).await else {
+            return;
+        };
         admitted.lock().push(reservation);
         tokio::time::sleep(Duration::from_secs(60)).await;
         admission.late.expect("a late cost has a guard").settle(|_| Some(15));

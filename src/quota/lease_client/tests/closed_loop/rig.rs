@@ -658,7 +658,7 @@ impl Rig {
         self.waits += 1;
         let charges = [self.charge_of(number)].into_iter().collect();
         let now = self.local_time(at);
-        let id = self.nodes[at].lease_client.admit(now, charges, Payment::Any);
+        let id = self.nodes[at].lease_client.admit(now, charges, Payment::Any, now);
         self.nodes[at].open.insert(id, number);
         self.process_outputs(at);
     }
