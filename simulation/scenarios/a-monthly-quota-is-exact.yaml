@@ -16,6 +16,9 @@ expect:
   - {admitted: 50, tenant: fifty-slow}
   - {admitted: 50, tenant: fifty-fast}
   - {admitted: 10000, tenant: large}
+  - {billed: 1, quota: monthly, tenant: one-fast}
+  - {billed: 50, quota: monthly, tenant: fifty-fast}
+  - {billed: 10000, quota: monthly, tenant: large}
 gateway:
   - |
     upstreams: {api: {endpoints: ["http://api.internal:8080"]}}

@@ -14,6 +14,9 @@ faults:
 expect:
   - {served: 100%, tenant: acme, before: 3s}
   - {served: 100%, tenant: initech}
+  - {billed: 150, quota: monthly, tenant: acme}
+  - {billed: 200 to 300, quota: credit, tenant: globex}
+  - {billed: 0, quota: credit, tenant: initech}
 gateway:
   - |
     upstreams: {api: {endpoints: ["http://api.internal:8080"]}}

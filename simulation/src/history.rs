@@ -1,5 +1,6 @@
 //! The history of a run: its events, in order.
 
+pub mod bills;
 pub mod certificates;
 pub mod endpoint_sets;
 pub mod event;

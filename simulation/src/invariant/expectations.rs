@@ -6,10 +6,12 @@
 
 use std::collections::BTreeSet;
 
+use config::quota::Quota;
 use serde::{Deserialize, Serialize};
 
 use super::Invariant as _;
 use super::over_admission::OverAdmission;
+use crate::history::bills::Bills;
 use crate::history::event::{Event, ResponseClass};
 use crate::history::outcomes::{self, Cause, Outcomes, RequestOutcome};
 use crate::history::request::Token;
@@ -54,6 +56,8 @@ enum NoFigure {
     NoBucket,
     #[error("no data: the cluster did not recover")]
     NotRecovered,
+    #[error("no data: the usage was not read after the traffic")]
+    NotAudited,
 }
 
 fn describe(causes: &[(Cause, u64)]) -> String {
@@ -70,12 +74,18 @@ impl NoFigure {
 pub struct ExpectationChecker {
     plan: Plan,
     exact: OverAdmission,
+    bills: Bills,
     pub requests: Outcomes,
 }
 
 impl ExpectationChecker {
     pub fn new(plan: &Plan) -> Self {
-        Self { plan: plan.clone(), exact: OverAdmission::new(plan), requests: Outcomes::default() }
+        Self {
+            plan: plan.clone(),
+            exact: OverAdmission::new(plan),
+            bills: Bills::default(),
+            requests: Outcomes::default(),
+        }
     }
 
     pub fn observe(&mut self, at: TrueNs, event: &Event) {
@@ -86,6 +96,7 @@ impl ExpectationChecker {
         if !self.plan.expect.is_empty() {
             // The invariant is checked elsewhere; only its admissions are needed here.
             let _ = self.exact.observe(at, event);
+            self.bills.observe(event);
         }
     }
 
@@ -158,6 +169,11 @@ impl ExpectationChecker {
                 let (found, allowed) = used.ok_or_else(|| NoFigure::not_served(&requests))?;
                 Ok(Figure { found, of: Some(allowed) })
             }
+            Measure::Billed => {
+                let quota = expectation.quota.as_deref().unwrap_or_default();
+                let billed = self.bills.total(quota, expectation.tenant.as_deref());
+                Ok(Figure { found: billed.ok_or(NoFigure::NotAudited)? as f64, of: None })
+            }
             Measure::Latency => {
                 let percentile = usize::try_from(expectation.percentile.unwrap_or(100)).unwrap_or(100);
                 let ns = outcomes::latency(&requests, percentile)
@@ -176,9 +192,15 @@ impl ExpectationChecker {
         let Expectation { tenant, client, route, quota, .. } = expectation;
         let is = |named: &Option<String>, value: &str| named.as_ref().is_none_or(|named| named == value);
 
+        // Credit is also billed for the quotas that overflow into it.
+        let overflows = |it: &&Quota| it.overflow.as_ref().is_some_and(|credit| is(quota, credit.as_str()));
+        let quotas = self.plan.setup.gateway.iter().flat_map(|revision| &revision.document.quotas);
+        let overflowing: BTreeSet<&str> = quotas.filter(overflows).map(|it| it.name.as_str()).collect();
+        let is_charged = |name: &str| is(quota, name) || overflowing.contains(name);
+
         let routes: BTreeSet<&str> = (self.plan.setup.gateway.iter())
             .flat_map(|revision| &revision.document.routes)
-            .filter(|it| quota.is_none() || it.charges.iter().any(|charge| is(quota, charge.quota.as_str())))
+            .filter(|it| quota.is_none() || it.charges.iter().any(|charge| is_charged(charge.quota.as_str())))
             .map(|it| it.name.as_str())
             .filter(|name| is(route, name))
             .collect();
@@ -207,6 +229,8 @@ pub fn not_injected(fault: &str) -> Outcome {
 
 #[cfg(test)]
 mod tests {
+    use api::usage::{UsageKey, UsageRow};
+
     use super::super::testing::{ORDERS, limit_second, paid, responded, sent};
     use super::*;
     use crate::history::event::Request;
@@ -297,6 +321,93 @@ mod tests {
         ]);
 
         assert!(outcomes.iter().all(|outcome| !outcome.met), "{outcomes:#?}");
+    }
+
+    fn plan_with_credit(expectation: &str) -> Result<Plan, String> {
+        let text = format!(
+            "traffic: [{{route: orders, tenant: tenant-0, rate: 1/s}}, {{route: orders, tenant: idle, rate: 1/s}}]
+faults: []
+expect: [{expectation}]
+gateway:
+  - |
+    upstreams: {{a: {{endpoints: [\"http://a.example\"]}}}}
+    quotas:
+      rate: {{key: tenant, limit: 5/s}}
+      monthly: {{key: tenant, unit: EUR, limit: 20, period: month, overflow: credit}}
+      credit: {{key: tenant, unit: EUR, limit: 5, period: never}}
+    routes:
+      - name: orders
+        match: {{path: /orders}}
+        upstream: a
+        access: {{api_keys: true}}
+        quotas: [rate, {{quota: monthly, cost: 0.25}}]
+"
+        );
+        Plan::parse(&text).map_err(|error| error.to_string())
+    }
+
+    /// One request of tenant-0 was served, and two periods of `monthly` were read, the first one twice.
+    fn bill(expectation: &str, is_audited: bool) -> (bool, String) {
+        let plan = plan_with_credit(expectation).unwrap_or_else(|error| panic!("{error}"));
+        let row = |id: &str, tenant: &str, used: &str, overage: &str| {
+            Event::UsageRead(Box::new(UsageRow {
+                id: id.to_owned(),
+                quota: "monthly".to_owned(),
+                key: UsageKey { tenant: Some(tenant.to_owned()), ..UsageKey::default() },
+                used: used.to_owned(),
+                overage: overage.to_owned(),
+                ..UsageRow::default()
+            }))
+        };
+        let mut events = vec![Event::TrafficBegan, sent(1, Token::Good), responded(1, 200, Some(1))];
+        events.extend([row("1", "tenant-0", "10", "0"), row("1", "tenant-0", "10", "0")]);
+        events.extend([row("2", "tenant-0", "2.1", "0.2"), row("3", "other", "7", "0")]);
+        events.extend(is_audited.then_some(Event::AuditEnded));
+
+        let mut expected = ExpectationChecker::new(&plan);
+        events.iter().for_each(|event| expected.observe(S, event));
+        let outcome = expected.outcomes(&[], false).remove(0);
+        (outcome.met, outcome.found)
+    }
+
+    #[test]
+    fn a_bill_is_the_exact_sum_of_a_tenants_periods() {
+        for (bound, is_met) in
+            [("12.30", true), ("12 to 13", true), ("at most 12.299999999", false), ("0", false)]
+        {
+            let expectation = format!("{{billed: {bound}, quota: monthly, tenant: tenant-0}}");
+            assert_eq!(bill(&expectation, true), (is_met, "12.3".to_owned()), "{bound}");
+        }
+        assert_eq!(bill("{billed: 0, quota: credit, tenant: tenant-0}", true), (true, "0".to_owned()));
+    }
+
+    #[test]
+    fn a_bill_that_was_not_measured_is_not_met() {
+        let unmet = |why: &str| (false, format!("no data: {why}"));
+        assert_eq!(
+            bill("{billed: 0, quota: monthly, tenant: idle}", true),
+            unmet("no such request was sent")
+        );
+        assert_eq!(
+            bill("{billed: at least 0, quota: monthly, tenant: tenant-0}", false),
+            unmet("the usage was not read after the traffic")
+        );
+    }
+
+    #[test]
+    fn a_bill_needs_a_known_tenant_and_a_quota_with_usage() {
+        for (expectation, expected) in [
+            ("{billed: 1, quota: monthly, tenant: nobody}", "the tenant of a client in `traffic`"),
+            ("{billed: 1, quota: yearly, tenant: idle}", "the name of a calendar quota"),
+            ("{billed: 1, quota: rate, tenant: idle}", "the name of a calendar quota"),
+            ("{billed: 1, quota: monthly}", "a `tenant`: the quota counts by tenant"),
+            ("{billed: 1, tenant: idle}", "a value for `quota`"),
+            ("{billed: 5%, quota: monthly, tenant: idle}", "an amount in the quota's unit"),
+            ("{billed: 1, quota: monthly, tenant: idle, after: 1s}", "no `after` beside `billed`"),
+        ] {
+            let error = plan_with_credit(expectation).expect_err(expectation);
+            assert!(error.contains(expected), "{error}");
+        }
     }
 
     #[test]

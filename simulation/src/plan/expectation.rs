@@ -1,18 +1,20 @@
 //! Expectations: user-defined bounds on the results of a run, such as admitted and rejected requests, quota
-//! utilisation, latency and recovery time.
+//! utilisation, bills, latency and recovery time.
 //!
 //! ```yaml
 //! expect:
 //!   - {admitted: at least 95%, tenant: acme, after: 5s}
 //!   - {refused: 0, route: catalogue}
 //!   - {utilisation: at least 98%, quota: per-tenant, tenant: globex}
+//!   - {billed: 12.50 to 13, quota: monthly, tenant: acme}
 //!   - {latency: at most 200ms, percentile: 99}
 //!   - {recovery: at most 5s}
 //! ```
 
 use std::fmt;
 
-use config::quota::KeyPart;
+use config::amount::Decimal;
+use config::quota::{KeyPart, Quota};
 use config::reader::{ConfigValue, Diagnostics, Expected, Fields, nearest};
 use config::yaml::Value;
 
@@ -32,6 +34,9 @@ pub enum Measure {
     /// Admitted tokens, in percent of what the quota allowed: the bucket's initial level plus its refill.
     /// Covers one tenant if the quota is keyed by tenant, and otherwise all buckets that admitted anything.
     Utilisation,
+    /// `used` plus `overage` of a calendar quota, in all periods of the run. Covers one tenant if the quota is
+    /// keyed by tenant, and otherwise all keys.
+    Billed,
     /// The latency of served requests.
     Latency,
     /// From the end of the last fault until every node is ready and serves the same revision.
@@ -46,11 +51,13 @@ enum Unit {
     Percent,
     /// Milliseconds.
     Time,
+    /// In the unit of a quota.
+    Amount,
 }
 
 impl Measure {
     /// With their keys in plans.
-    pub const ALL: [(&'static str, Self); 9] = [
+    pub const ALL: [(&'static str, Self); 10] = [
         ("admitted", Self::Admitted),
         ("served", Self::Responses(ResponseClass::Served)),
         ("refused", Self::Responses(ResponseClass::OverQuota)),
@@ -58,6 +65,7 @@ impl Measure {
         ("failed", Self::Responses(ResponseClass::Failed)),
         ("unanswered", Self::Responses(ResponseClass::None)),
         ("utilisation", Self::Utilisation),
+        ("billed", Self::Billed),
         ("latency", Self::Latency),
         ("recovery", Self::Recovery),
     ];
@@ -69,9 +77,10 @@ impl Measure {
     /// Whether an expectation of this measure may have `filter`, which is one of [`FILTERS`].
     fn accepts(self, filter: &str) -> bool {
         match filter {
-            "quota" => self == Self::Utilisation,
+            "quota" => matches!(self, Self::Utilisation | Self::Billed),
             "percentile" => self == Self::Latency,
-            "client" | "route" => !matches!(self, Self::Utilisation | Self::Recovery),
+            "client" | "route" => !matches!(self, Self::Utilisation | Self::Billed | Self::Recovery),
+            "after" | "before" => !matches!(self, Self::Billed | Self::Recovery),
             _ => self != Self::Recovery,
         }
     }
@@ -84,13 +93,17 @@ impl Measure {
                  `40 to 45` or `0`",
             ),
             Self::Utilisation => (&[Unit::Percent], "a percentage, such as `at least 98%` or `90% to 101%`"),
+            Self::Billed => (
+                &[Unit::Amount],
+                "an amount in the quota's unit, such as `50`, `at most 12.50` or `90 to 100`",
+            ),
             Self::Latency | Self::Recovery => (&[Unit::Time], "a time, such as `at most 200ms`"),
         }
     }
 }
 
 /// The allowed range of a figure, both ends included. In thousandths of a request, of a percent or of a
-/// millisecond.
+/// millisecond, or in billionths of an amount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bound {
     low: Option<u64>,
@@ -108,7 +121,7 @@ pub struct Expectation {
     pub client: Option<String>,
     /// Only requests of this route.
     pub route: Option<String>,
-    /// Only for utilisation, which needs it.
+    /// Only for utilisation and bills, which need it.
     pub quota: Option<String>,
     /// Only for latency.
     pub percentile: Option<u64>,
@@ -121,9 +134,9 @@ pub struct Expectation {
 /// A measured figure.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Figure {
-    /// Requests, tokens or milliseconds.
+    /// Requests, tokens, milliseconds, or billionths of an amount.
     pub found: f64,
-    /// The requests that were sent, or the tokens that were allowed; none for times.
+    /// The requests that were sent, or the tokens that were allowed; none for times and amounts.
     pub of: Option<f64>,
 }
 
@@ -136,7 +149,7 @@ impl Bound {
         let Some(found) = self.of(figure) else { return false };
 
         // Tolerates rounding.
-        let found = found * 1_000.0;
+        let found = if self.unit == Unit::Amount { found } else { found * 1_000.0 };
         self.low.is_none_or(|low| found >= low as f64 - 1e-6)
             && self.high.is_none_or(|high| found <= high as f64 + 1e-6)
     }
@@ -153,7 +166,7 @@ impl Bound {
 
     fn of(&self, Figure { found, of }: Figure) -> Option<f64> {
         match self.unit {
-            Unit::Count | Unit::Time => Some(found),
+            Unit::Count | Unit::Time | Unit::Amount => Some(found),
             Unit::Percent => of.filter(|of| *of > 0.0).map(|of| found * 100.0 / of),
         }
     }
@@ -163,6 +176,7 @@ impl Bound {
         let Figure { found, of } = figure;
         match (self.unit, self.of(figure), of) {
             (Unit::Time, _, _) => duration::show(found.round() as u64),
+            (Unit::Amount, _, _) => Decimal::from_billionths(found as u64).to_string(),
             (_, None, _) => "no data".to_owned(),
             (Unit::Percent, Some(part), Some(of)) => format!("{part:.3}% ({found:.0} of {of:.0})"),
             (_, _, Some(of)) => format!("{found:.0} of {of:.0}"),
@@ -170,8 +184,11 @@ impl Bound {
         }
     }
 
-    fn parse(text: &str) -> Option<Self> {
-        let one = |text: &str| amount(text.trim());
+    fn parse(text: &str, measure: Measure) -> Option<Self> {
+        let one = |text: &str| match measure {
+            Measure::Billed => billed_amount(text),
+            _ => amount(text.trim()),
+        };
         let (low, high) = if let Some(low) = text.strip_prefix("at least ") {
             (Some(one(low)?), None)
         } else if let Some(high) = text.strip_prefix("at most ") {
@@ -186,6 +203,12 @@ impl Bound {
             low.is_none_or(|low| low.1 == unit && high.is_none_or(|high| high.1 == unit && low.0 <= high.0));
         fits.then(|| Self { low: low.map(|it| it.0), high: high.map(|it| it.0), unit })
     }
+}
+
+/// `50` or `12.50`, in billionths.
+fn billed_amount(text: &str) -> Option<(u64, Unit)> {
+    let billionths = Decimal::parse(text).ok()?.to_billionths();
+    Some((u64::try_from(billionths).ok()?, Unit::Amount))
 }
 
 /// `40`, `99.5%` or `200ms`, in thousandths.
@@ -212,12 +235,13 @@ fn amount(text: &str) -> Option<(u64, Unit)> {
 
 impl fmt::Display for Bound {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let one = |thousandths: u64| match self.unit {
-            Unit::Count => (thousandths / 1_000).to_string(),
-            Unit::Time => duration::show(thousandths / 1_000),
-            Unit::Percent if thousandths.is_multiple_of(1_000) => format!("{}%", thousandths / 1_000),
+        let one = |scaled: u64| match self.unit {
+            Unit::Count => (scaled / 1_000).to_string(),
+            Unit::Amount => Decimal::from_billionths(scaled).to_string(),
+            Unit::Time => duration::show(scaled / 1_000),
+            Unit::Percent if scaled.is_multiple_of(1_000) => format!("{}%", scaled / 1_000),
             Unit::Percent => {
-                let digits = format!("{}.{:03}", thousandths / 1_000, thousandths % 1_000);
+                let digits = format!("{}.{:03}", scaled / 1_000, scaled % 1_000);
                 format!("{}%", digits.trim_end_matches('0'))
             }
         };
@@ -313,7 +337,7 @@ impl Expectation {
             fields.optional("route").map(|entry| entry.parse(diagnostics, |text| known_route(setup, text)));
         let quota = if measure.accepts("quota") {
             let name = fields.required(diagnostics, "quota");
-            Some(name.and_then(|name| name.parse(diagnostics, |text| known_quota(setup, text))))
+            Some(name.and_then(|name| name.parse(diagnostics, |text| known_quota(setup, measure, text))))
         } else {
             None
         };
@@ -425,8 +449,9 @@ fn read_bound(entry: &ConfigValue<'_>, measure: Measure, diagnostics: &mut Diagn
     let (units, wanted) = measure.units();
     // In YAML, `refused: 0` is a number.
     let read = match entry.value() {
-        Value::Integer(number) => Bound::parse(&number.to_string()),
-        Value::Text(text) => Bound::parse(text),
+        Value::Integer(number) => Bound::parse(&number.to_string(), measure),
+        Value::Float(number) if measure == Measure::Billed => Bound::parse(&number.to_string(), measure),
+        Value::Text(text) => Bound::parse(text, measure),
         _ => None,
     };
     let fits = read.filter(|bound| units.contains(&bound.unit));
@@ -490,16 +515,20 @@ fn known_route(setup: &Setup, text: &str) -> Result<String, Expected> {
 }
 
 /// Accepts any name if no configuration could be read.
-fn known_quota(setup: &Setup, text: &str) -> Result<String, Expected> {
+fn known_quota(setup: &Setup, measure: Measure, text: &str) -> Result<String, Expected> {
     if setup.gateway.is_empty() {
         return Ok(text.to_owned());
     }
 
     let quotas = || setup.gateway.iter().flat_map(|revision| &revision.document.quotas);
-    let known = || quotas().map(|quota| quota.name.as_str());
+    let is_billed = measure == Measure::Billed;
+    let can_be_measured = |quota: &&Quota| !is_billed || quota.records_usage();
+    let known = || quotas().filter(can_be_measured).map(|quota| quota.name.as_str());
+    let expected =
+        if is_billed { "the name of a calendar quota that has usage rows" } else { "the name of a quota" };
     match known().any(|quota| quota == text) {
         true => Ok(text.to_owned()),
-        false => Err(Expected { expected: "the name of a quota".to_owned(), help: nearest(text, known()) }),
+        false => Err(Expected { expected: expected.to_owned(), help: nearest(text, known()) }),
     }
 }
 
@@ -512,18 +541,32 @@ mod tests {
         for text in
             ["at least 95%", "at most 99.5%", "40 to 45", "0", "at most 200ms", "1.500s to 2s", "100%"]
         {
-            assert_eq!(Bound::parse(text).map(|bound| bound.to_string()).as_deref(), Some(text));
+            assert_eq!(
+                Bound::parse(text, Measure::Admitted).map(|bound| bound.to_string()).as_deref(),
+                Some(text)
+            );
         }
         for text in ["", "least 5", "45 to 40", "1 to 2%", "1.5", "-1", "5 %%", "at least", "1.%", "1.2345%"]
         {
-            assert_eq!(Bound::parse(text), None, "{text}");
+            assert_eq!(Bound::parse(text, Measure::Admitted), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn amounts_keep_all_their_decimal_places() {
+        let shown = |text| Bound::parse(text, Measure::Billed).map(|bound| bound.to_string());
+        for text in ["0", "50", "at most 12.5", "0.000000001 to 0.0042"] {
+            assert_eq!(shown(text).as_deref(), Some(text));
+        }
+        for text in ["5%", "5s", "-1", "2 to 1.5", "0.0000000001", "99999999999"] {
+            assert_eq!(shown(text), None, "{text}");
         }
     }
 
     #[test]
     fn a_figure_is_in_a_bound_or_it_is_not() {
         let holds = |text: &str, found: f64, of: Option<f64>| {
-            Bound::parse(text).expect("it is one").holds(Figure { found, of })
+            Bound::parse(text, Measure::Admitted).expect("it is one").holds(Figure { found, of })
         };
         assert!(holds("at least 95%", 95.0, Some(100.0)) && !holds("at least 95%", 94.9, Some(100.0)));
         assert!(holds("40 to 45", 45.0, Some(9.0)) && !holds("40 to 45", 46.0, Some(9.0)));

@@ -279,6 +279,13 @@ fn expectations() -> Value {
             &["tenant", "client", "route", "after", "before"],
         ),
         Measure::Utilisation => expectation(name, percent, &["quota", "tenant", "after", "before"]),
+        Measure::Billed => {
+            let mut billed = expectation(name, "[0-9]+(\\.[0-9]{1,9})?", &["quota", "tenant"]);
+            // In YAML, `billed: 12.50` is a number.
+            let text = billed["properties"][name].take();
+            billed["properties"][name] = json!({"anyOf": [{"type": "number", "minimum": 0}, text]});
+            billed
+        }
         Measure::Latency => {
             expectation(name, time, &["percentile", "tenant", "client", "route", "after", "before"])
         }
@@ -376,7 +383,8 @@ fn the_schemas_accept_valid_plans_and_reject_invalid_ones() {
 
     let validator = jsonschema::validator_for(&expect()).expect("it is a schema");
     let good = "{expect: [{admitted: at least 95.5%}, {refused: 0, tenant: a}, \
-                {latency: 1ms to 2s, percentile: 50}]}";
+                {latency: 1ms to 2s, percentile: 50}, {billed: 12.5, quota: a}, \
+                {billed: 1 to 2.5, quota: a, tenant: b}]}";
     assert!(validator.is_valid(&value(good)));
     for invalid in [
         "{}",
@@ -384,6 +392,8 @@ fn the_schemas_accept_valid_plans_and_reject_invalid_ones() {
         "{admited: 5}",
         "{admitted: 5, refused: 1}",
         "{utilisation: 5%}",
+        "{billed: 5}",
+        "{billed: 5%, quota: a}",
         "{latency: 5}",
         "{recovery: 5s, tenant: a}",
     ] {
