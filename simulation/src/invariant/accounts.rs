@@ -18,6 +18,7 @@ mod budget;
 mod calendar;
 mod closed_periods;
 mod concurrency;
+mod credit_deductions;
 mod credit_order;
 mod disruptions;
 mod fallbacks;
@@ -62,7 +63,7 @@ type Finding = (TrueNs, String);
 type Check = fn(&Books<'_>, &mut Coverage) -> Result<(), Finding>;
 
 /// Causes come before their effects, because only the first violation is reported.
-const CHECKS: [(&str, Check); 30] = [
+const CHECKS: [(&str, Check); 31] = [
     ("calendar", calendar::check),
     ("periods", key_periods::check),
     ("closed-periods", closed_periods::check),
@@ -88,6 +89,7 @@ const CHECKS: [(&str, Check); 30] = [
     ("loss", bill::check_loss),
     ("waivers", bill::check_waivers),
     ("forgiveness", forgiveness::check),
+    ("credit", credit_deductions::check),
     ("full-use", rejections::check_full_use),
     ("slots", concurrency::check_slots_return),
     ("starvation", starvation::check),

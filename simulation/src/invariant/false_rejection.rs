@@ -2,7 +2,10 @@
 //! limits change. A raise adds its tokens at once, and neither a lowering nor a rollback takes more than was
 //! spent.
 //!
-//! Faults lose leased tokens, so the check is conservative and covers only slow limits. The leader leases
+//! Every 429 is [compared with a reference bucket](comparison), within a margin. Slow limits have two further
+//! rules, which also hold right after a change of the limit, and during any fault.
+//!
+//! Faults lose leased tokens, so the first rule is conservative. The leader leases
 //! ahead of demand only from the upper half of a slow bucket. Whatever is lost, the bucket therefore has its
 //! burst, minus half of the largest burst so far, minus what requests have needed. Every request counts
 //! twice, and refill is ignored. Source: `docs/internals/limit-changes.md` and
@@ -12,8 +15,16 @@
 //! gets no 429 until it has requested more than its burst, less one draw for each permit that faults may have
 //! let expire.
 //!
-//! Not checked: quotas that are not keyed by tenant, routes that a node serves without a valid view, local
-//! shares, limits that may have changed before protocol 4, and plans with excessive clock drift.
+//! Those two rules do not cover quotas that are not keyed by tenant, routes that a node serves without a valid
+//! view, local shares, and limits that may have changed before protocol 4. The comparison does not cover plans
+//! with upgrades. Plans with excessive clock drift are not checked at all.
+
+mod comparison;
+mod least_level;
+mod losses;
+mod margin;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,6 +36,7 @@ use state::draws::draw_size;
 use state::leader::is_prefetched;
 use state::times::{TTL_NODE, ns};
 
+use self::comparison::Comparison;
 use super::clock_drift::{Slack, exceeds_drift_bound};
 use super::leader_failover::{ELSEWHERE, disturbance_ns};
 use super::limit_changes::LimitChanges;
@@ -56,6 +68,8 @@ pub struct FalseRejection {
     requested: BTreeMap<Bucket, u64>,
     checked: u64,
     checked_after_a_change: u64,
+    comparison: Comparison,
+    broken_at: Option<TrueNs>,
 }
 
 impl FalseRejection {
@@ -70,6 +84,8 @@ impl FalseRejection {
             requested: BTreeMap::new(),
             checked: 0,
             checked_after_a_change: 0,
+            comparison: Comparison::new(plan),
+            broken_at: None,
         }
     }
 
@@ -80,14 +96,18 @@ impl FalseRejection {
     }
 
     /// Counts a request for the buckets of every revision, at the highest cost.
-    fn count(&mut self, request: &Request) {
+    fn count(&mut self, at: TrueNs, request: &Request) {
         let mut costs: BTreeMap<Bucket, u64> = BTreeMap::new();
         for charge in (0..self.limits.gateway().len()).flat_map(|revision| self.charges(revision, request)) {
             let cost = costs.entry(charge.bucket).or_default();
             *cost = charge.cost.max(*cost);
         }
-        for (bucket, cost) in costs {
-            *self.requested.entry(bucket).or_default() += cost;
+        for (bucket, cost) in &costs {
+            *self.requested.entry(bucket.clone()).or_default() += cost;
+        }
+
+        if self.has_draws {
+            self.comparison.sent(at, request, costs);
         }
     }
 
@@ -190,10 +210,11 @@ impl Invariant for FalseRejection {
 
     fn observe(&mut self, at: TrueNs, event: &Event) -> Verdict {
         self.limits.observe(at, event);
+        self.comparison.observe(at, event);
         self.expired_permits += self.permits_at_risk(event);
         match event {
             Event::RequestSent(request) if self.is_checked => {
-                self.count(request);
+                self.count(at, request);
                 self.open.insert(request.number, (at, request.clone()));
                 Ok(())
             }
@@ -202,57 +223,23 @@ impl Invariant for FalseRejection {
         }
     }
 
+    fn end(&mut self) -> Verdict {
+        self.comparison.check(&self.limits).map_err(|(at, description)| {
+            self.broken_at = Some(at);
+            description
+        })
+    }
+
+    fn broken_at(&self) -> Option<TrueNs> {
+        self.broken_at
+    }
+
     fn counts(&self) -> Counts {
-        Counts::from([
+        let mut counts = self.comparison.counts();
+        counts.extend([
             ("requests entitled to a token".to_owned(), self.checked),
             ("requests entitled to a token after a limit change".to_owned(), self.checked_after_a_change),
-        ])
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::limit_changes::testing::{S, apply, plan_with, request, upgrading};
-    use super::*;
-
-    /// Revisions become active at 10 s, 20 s, …. The last of `count` requests at `at` gets 429.
-    fn check(plan: &Plan, count: u64, at: TrueNs) -> Verdict {
-        check_after_crashes(plan, 0, count, at)
-    }
-
-    fn check_after_crashes(plan: &Plan, crashes: u8, count: u64, at: TrueNs) -> Verdict {
-        let mut entitled = FalseRejection::new(plan);
-        (1..=crashes).try_for_each(|host| entitled.observe(S, &Event::ProcessKilled { host }))?;
-        for revision in 1..plan.setup.gateway.len() {
-            apply(&mut entitled, revision);
-        }
-        (1..=count).try_for_each(|number| entitled.observe(at, &request(number)))?;
-        let end = RequestEnd::Responded { status: 429, echo: None, why: "over-quota".to_owned() };
-        entitled.observe(at, &Event::RequestEnded { number: count, node: 1, end })
-    }
-
-    #[test]
-    fn each_crash_justifies_a_429_one_draw_earlier() {
-        let plan = plan_with(&[Some("100/min")]);
-        for (crashes, entitled) in [(0, 100), (1, 92), (2, 84)] {
-            assert!(check_after_crashes(&plan, crashes, entitled, 13 * S).is_err());
-            assert_eq!(check_after_crashes(&plan, crashes, entitled + 1, 13 * S), Ok(()));
-        }
-    }
-
-    #[test]
-    fn a_raise_that_adds_nothing_is_detected() {
-        let plan = plan_with(&[Some("5/30d"), Some("1000/30d")]);
-        assert!(check(&plan, 6, 13 * S).is_err());
-        assert_eq!(check(&plan, 6, 11 * S), Ok(()), "the node may repeat a rejection");
-        assert_eq!(check(&plan, 251, 13 * S), Ok(()), "faults may have lost the rest");
-        assert_eq!(check(&upgrading(plan), 6, 13 * S), Ok(()), "protocol 3 adds nothing");
-    }
-
-    #[test]
-    fn a_rollback_that_leaves_the_lower_level_is_detected() {
-        let plan = plan_with(&[Some("1000/30d"), Some("10/30d"), Some("1000/30d")]);
-        assert!(check(&plan, 11, 23 * S).is_err());
-        assert_eq!(check(&plan, 11, 15 * S), Ok(()));
+        ]);
+        counts
     }
 }

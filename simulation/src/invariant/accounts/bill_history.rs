@@ -24,7 +24,7 @@ use crate::machine::clock::{MS_NS, TrueNs};
 use crate::revision::costs::Bounds;
 
 /// A row is recorded at most this long after a node has read it.
-const READ_WITHIN_NS: TrueNs = 2_000 * MS_NS;
+pub(super) const READ_WITHIN_NS: TrueNs = 2_000 * MS_NS;
 
 type Reading = (TrueNs, UsageRow);
 

@@ -243,6 +243,12 @@ impl<'h> Books<'h> {
         self.keys.get(&self.bucket_of(row)?)?.accounts().find(|account| account.starts().eq([start]))
     }
 
+    /// The key of a row, also if it is among the subscriptions.
+    pub fn key_of(&self, row: &UsageRow) -> Option<&Key<'h>> {
+        let bucket = self.bucket_of(row)?;
+        self.keys.get(&bucket).or_else(|| Some(&self.subscriptions.get(&bucket)?.key))
+    }
+
     /// The last row of a period that was read.
     pub fn row(&self, bucket: &Bucket, start: i64) -> Option<&'h (TrueNs, UsageRow)> {
         self.rows.get(&(bucket.clone(), start))?.last().copied()

@@ -1,12 +1,14 @@
 //! `credit-order`: with `overflow_after: included`, each cost is billed once, the credit pays no more than it
 //! has, and a key has overage only once its credit is spent.
 
+use config::amount::Decimal;
 use config::quota::Quota;
 
 use super::books::Books;
-use super::disruptions::NEVER;
+use super::disruptions::{Interval, NEVER};
 use super::subscriptions::Subscription;
 use super::{Coverage, Finding};
+use crate::revision::costs::scaled;
 
 pub(super) fn check(books: &Books<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     for subscription in books.subscriptions.values() {
@@ -47,11 +49,26 @@ fn check_order(
         spent == paid && credit.key.entries.is_empty() && credit.rows().all(|row| row.lost == "0");
     let has_fixed_order = key.definitions().all(Quota::spends_credit_before_overage);
     let has_overage = own.rows().any(|row| key.parse(&row.overage) > 0);
-    if is_only_use && has_fixed_order && has_overage && spent < credit.key.limit(0, NEVER).min {
+    if is_only_use && has_fixed_order && has_overage && spent < credit_before_overage(own, credit) {
         return Err((
             key.history.now,
             format!("{} has overage, although its credit has paid only {}", key.bucket, key.show(spent)),
         ));
     }
     Ok(())
+}
+
+/// The least that the credit had been given when the key first exceeded its included amount.
+fn credit_before_overage(own: &Subscription<'_>, credit: &Subscription<'_>) -> u128 {
+    let included = own.key.included(Interval { from: 0, until: NEVER }).min;
+    let mut used = 0;
+    let first_beyond = own.key.entries.iter().find(|entry| {
+        used += entry.booking.used.max;
+        used > included
+    });
+    let exceeded_at = first_beyond.map_or(0, |entry| entry.trace.sent);
+
+    let grants = credit.key.adjustments().filter(|it| it.accepted < exceeded_at && it.void_sent == NEVER);
+    let granted = Decimal::whole(grants.filter_map(|it| it.adjustment.grant).sum());
+    credit.key.limit(0, NEVER).min + scaled(credit.key.quota.unit, granted).min
 }

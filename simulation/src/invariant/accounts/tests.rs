@@ -1,6 +1,7 @@
 //! Each check accepts a correct history, and detects one that differs in a single place.
 
 mod billing;
+mod credit;
 
 use std::sync::Arc;
 
@@ -193,6 +194,9 @@ fn row(quota: &str, start: Option<&str>, used: u64) -> UsageRow {
         granted: "0".to_owned(),
         overage: "0".to_owned(),
         lost: "0".to_owned(),
+        unit: "requests".to_owned(),
+        // Only that of credit is checked.
+        remaining: 250_u64.saturating_sub(used).to_string(),
         ..UsageRow::default()
     }
 }
@@ -316,7 +320,10 @@ fn a_request_is_billed_in_the_period_that_admitted_it() {
 #[test]
 fn losses_are_bounded_and_a_missing_cost_is_one() {
     let lost = |run: &Run, lost: u64| {
-        run.clone().audit([UsageRow { lost: lost.to_string(), ..row("credits", None, 0) }]).verdict()
+        let remaining = (250 - lost).to_string();
+        run.clone()
+            .audit([UsageRow { lost: lost.to_string(), remaining, ..row("credits", None, 0) }])
+            .verdict()
     };
     let without_cost = Run::new().serve(1_000, "credits", 1);
     assert_eq!([0, 100, 101].map(|amount| lost(&without_cost, amount)), ["loss", "ok", "loss"]);

@@ -1,0 +1,102 @@
+//! How many tokens of a perfect bucket a cluster may be unable to use, by the manual.
+//!
+//! Under `100/s` on three near nodes without faults, that is about 65: 26 that wait at other nodes while the
+//! key is over its limit, 12 that rate shares have discarded, and the refill that unreported spends have
+//! blocked.
+
+use std::time::Duration;
+
+use config::quota::Limit;
+use state::allowance::allowance;
+use state::draws::{draw_size, refill_pending};
+use state::times::{DRAWS_REPORTED_EVERY, HOLD_MAX, TICK, ns};
+
+use crate::machine::clock::{MS_NS, TrueNs};
+use crate::setup::Setup;
+
+/// Nodes measure the demand for a key over this time.
+pub const DEMAND_WINDOW_NS: TrueNs = 200 * MS_NS;
+/// A key that is over its limit is topped up for this time.
+const TOP_UP_NS: TrueNs = 200 * MS_NS;
+/// A rate share holds the demand of this time.
+const SHARE_HOLDS_NS: TrueNs = 2_000 * MS_NS;
+/// A recall returns within the default `wait`, unless the network or the disks are slower than this.
+const WAIT_MIN: Duration = Duration::from_millis(250);
+const DELAY_MS_MAX: u64 = 15;
+const SYNC_MS_MAX: u64 = 40;
+
+/// One bucket in one cluster.
+#[derive(Clone, Copy)]
+pub struct Margin<'s> {
+    pub setup: &'s Setup,
+    pub nodes: u64,
+    pub limit: Limit,
+}
+
+impl Margin<'_> {
+    /// The most tokens that a perfect bucket can have beside a justified 429, apart from faults.
+    ///
+    /// - `cost_max`: of any request of the bucket. Each other node may hold a part of one.
+    /// - `wait`: the shortest `wait` of the request's quotas.
+    pub fn without_faults(&self, cost_max: u64, wait: Option<Duration>) -> u64 {
+        let partial_costs = self.nodes * cost_max.saturating_sub(1);
+        // A request may arrive just before the fraction of a token is complete.
+        1 + partial_costs + self.at_other_nodes(wait) + self.blocked_refill() + self.discarded_refill()
+    }
+
+    /// What the failure of one node costs: its draw, its lease and its rate share. Source: `draws.md`,
+    /// `lease-sizing.md` and `rate-shares.md`.
+    ///
+    /// - `peak`: the most tokens that were requested within [`DEMAND_WINDOW_NS`].
+    pub fn lost_with_node(&self, peak: u64) -> u64 {
+        let Self { limit, .. } = self;
+        let demand_of = |time_ns: TrueNs| peak * time_ns / DEMAND_WINDOW_NS;
+
+        let lease = demand_of(ns(HOLD_MAX)).min(refill_pending(limit, ns(HOLD_MAX)));
+        let share = if self.has_rate_shares() {
+            (demand_of(SHARE_HOLDS_NS) + limit.burst.div_ceil(32)).min(limit.burst / 2)
+        } else {
+            0
+        };
+        draw_size(limit, 1) + lease + share
+    }
+
+    /// A request waits for the recall of other nodes' leases, unless its key is over its limit. Source:
+    /// `over-limit.md`, keys over their limit.
+    fn at_other_nodes(&self, wait: Option<Duration>) -> u64 {
+        let Self { setup, nodes, limit } = self;
+        let half_burst = limit.burst.div_ceil(2);
+        let over_limit = half_burst.min(2 * nodes + refill_pending(limit, TOP_UP_NS));
+
+        let is_recalled_in_time = setup.delay_ms.1 <= DELAY_MS_MAX
+            && setup.sync_ms.1 <= SYNC_MS_MAX
+            && wait.is_none_or(|wait| wait >= WAIT_MIN);
+        if is_recalled_in_time {
+            return over_limit;
+        }
+        over_limit.max(half_burst.min(refill_pending(limit, ns(HOLD_MAX))))
+    }
+
+    /// A full bucket is not refilled until spends are reported. A node may keep a third of its draw and 1/64
+    /// of the burst unreported for a second, and reports more on the next tick. A cached rejection can be a
+    /// tick and a commit old. Source: `draws.md`, reports, and `leases.md`.
+    fn blocked_refill(&self) -> u64 {
+        let Self { setup, nodes, limit } = self;
+        let unreported = nodes * (draw_size(limit, 1).div_ceil(3) + limit.burst / 64);
+        let commit_ns = 2 * (setup.delay_ms.1 + setup.sync_ms.1) * MS_NS;
+
+        unreported.min(refill_pending(limit, ns(DRAWS_REPORTED_EVERY)))
+            + refill_pending(limit, 2 * (ns(TICK) + commit_ns))
+    }
+
+    /// A full rate share discards its refill until the bucket lacks an eighth of its burst. Source:
+    /// `rate-shares.md`, return.
+    fn discarded_refill(&self) -> u64 {
+        if self.has_rate_shares() { self.limit.burst / 8 } else { 0 }
+    }
+
+    /// The limits that had an allowance in older protocols have rate shares.
+    fn has_rate_shares(&self) -> bool {
+        allowance(&self.limit).is_some()
+    }
+}
