@@ -126,7 +126,7 @@ async fn a_disk_fails(fault: Fault, on_the_leader: bool) {
     // then its node reports that, with advice
     let why = why.expect("it is told in time").expect("the node holds the signal").clone().expect("a reason");
     let words = match fault {
-        Fault::Full => ["No space left on device", "free up disk space"],
+        Fault::Full | Fault::NearlyFull => ["No space left on device", "free up disk space"],
         Fault::Unsynced => ["Input/output error", "check the kernel log"],
     };
     let data = nodes[victim].dir.path().display().to_string();
