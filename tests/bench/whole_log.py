@@ -32,7 +32,7 @@ routes:
     quotas: [rate, {quota: monthly, cost: {value: rows, max: 100}}]
 """
 AFTER = BEFORE.replace("600/min", "2/min")
-START = datetime.datetime(2027, 1, 5, tzinfo=datetime.timezone.utc)
+START = datetime.datetime(2027, 1, 5, tzinfo=datetime.UTC)
 REQUESTS_PER_S = 20
 TENANTS = 1_000
 NODES = 3
