@@ -28,6 +28,7 @@ pub mod false_rejection;
 mod fatal_panics;
 mod grace_period;
 pub mod header_timeout;
+mod introspection;
 pub mod jwks_rotation;
 pub mod leader_failover;
 pub mod leader_rejection;
@@ -122,6 +123,7 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
         Box::new(automatic_rollback::AutomaticRollback::new(plan)),
         Box::new(authorization::Authorization::new(plan)),
         Box::new(approvals::Approvals::new(plan)),
+        Box::new(introspection::Introspection::new(plan)),
         Box::new(expression_results::ExpressionResults::new(plan)),
         Box::new(stale_responses::StaleResponses::new(plan)),
         Box::new(charging::Charging::new(plan)),

@@ -145,7 +145,9 @@ impl Plan {
         if flags.is_varied {
             let mut more = setup.add_features(seed, &faults);
             more.extend(faults::many_adjustments(seed, setup, until_ms));
-            more.retain(|fault| kinds.contains(&fault.kind.name()) && fault.at_ms + fault.for_ms <= until_ms);
+            more.retain(|fault| {
+                flags.kinds.contains(&fault.kind.name()) && fault.at_ms + fault.for_ms <= until_ms
+            });
             faults.extend(more);
             faults.extend(faults::for_any_workload(seed, setup.nodes, until_ms, &kinds));
             faults.sort_by_key(|fault| fault.at_ms);

@@ -1,7 +1,6 @@
 //! A revision: one version of the gateway configuration, and what the simulator needs to know about it.
 
 pub mod access;
-pub mod auth_services;
 pub mod bucket;
 pub mod contracts;
 pub mod costs;
@@ -9,6 +8,7 @@ pub mod expressions;
 pub mod listeners;
 pub mod renames;
 pub mod runnable;
+pub mod sessions;
 pub mod substitutions;
 pub mod targets;
 #[cfg(test)]

@@ -237,6 +237,12 @@ impl Setup {
         issuers.any(Issuer::has_published_keys)
     }
 
+    /// Whether any issuer has its tokens introspected by the identity provider.
+    pub fn has_introspection(&self) -> bool {
+        let mut issuers = self.gateway.iter().flat_map(|revision| &revision.document.issuers);
+        issuers.any(|issuer| issuer.introspection.is_some())
+    }
+
     /// The names of the upstreams that have an endpoint set in any revision.
     pub fn upstreams_with_sets(&self) -> BTreeSet<String> {
         let upstreams = self.gateway.iter().flat_map(|revision| &revision.document.upstreams);

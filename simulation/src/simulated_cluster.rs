@@ -2,7 +2,6 @@
 //! injects the faults of a plan.
 
 mod api_keys;
-mod auth_service;
 mod billing;
 mod bodies;
 mod ca;
@@ -30,6 +29,7 @@ mod provider;
 mod recovery;
 mod reinit;
 mod scripts;
+mod sessions;
 mod tenants;
 mod traffic;
 mod trials;

@@ -263,6 +263,12 @@ pub enum Event {
         number: RequestNumber,
         node: HostNumber,
     },
+    /// The identity provider has confirmed an opaque token to a node.
+    TokenConfirmed {
+        node: HostNumber,
+        tenant: String,
+        client: String,
+    },
     /// An upstream has read a request for a language model.
     ModelCalled {
         number: RequestNumber,

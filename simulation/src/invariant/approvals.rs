@@ -5,17 +5,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use config::route::Access;
-
 use super::clock_drift::longest_true_ns;
 use super::{Invariant, Verdict};
 use crate::history::event::{Event, Request, RequestEnd};
 use crate::history::recorder::Counts;
-use crate::history::request::{RequestNumber, Token};
+use crate::history::request::RequestNumber;
 use crate::machine::addresses::HostNumber;
 use crate::machine::clock::TrueNs;
 use crate::plan::Plan;
-use crate::revision::access::{self, Credential};
+use crate::revision::sessions::routes_with_sessions;
 
 pub struct Approvals {
     /// The routes whose clients send sessions, and need them in every revision.
@@ -57,17 +55,12 @@ impl CacheKey {
 }
 
 impl Lifetimes {
-    fn of(plan: &Plan, route: &str) -> Option<Self> {
-        let gateway = &plan.setup.gateway;
-        let credential = access::credential_sent(gateway, route, Token::Good)?;
-        let Credential::Session(session) = credential else { return None };
-        if gateway.iter().filter_map(|revision| revision.route(route)).any(|it| it.access == Access::Public) {
-            return None;
-        }
-
+    /// `None` unless the issuer is an auth service, and has no introspection in any revision.
+    fn of(plan: &Plan, issuer: &str) -> Option<Self> {
         let mut timeout = Duration::ZERO;
         let mut cache_for = Duration::ZERO;
-        for service in gateway.iter().filter_map(|revision| revision.auth_service(&session.issuer)) {
+        for revision in plan.setup.gateway.iter().filter(|revision| revision.verifies_sessions(issuer)) {
+            let service = revision.auth_service(issuer)?;
             timeout = timeout.max(service.timeout);
             cache_for = cache_for.max(service.cache_for);
         }
@@ -77,12 +70,9 @@ impl Lifetimes {
 
 impl Approvals {
     pub fn new(plan: &Plan) -> Self {
-        let mut routes = BTreeMap::new();
-        for revision in plan.setup.gateway.iter().filter(|revision| revision.has_auth_service()) {
-            for name in revision.document.routes.iter().map(|route| route.name.as_str()) {
-                routes.extend(Lifetimes::of(plan, name).map(|lifetimes| (name.to_owned(), lifetimes)));
-            }
-        }
+        let routes = routes_with_sessions(&plan.setup.gateway);
+        let routes =
+            routes.filter_map(|(route, issuer)| Some((route, Lifetimes::of(plan, &issuer)?))).collect();
         Self { routes, sent: BTreeMap::new(), approvals: BTreeMap::new(), counts: Counts::new() }
     }
 
@@ -171,6 +161,7 @@ impl Invariant for Approvals {
 mod tests {
     use super::super::testing::{reached, sent};
     use super::*;
+    use crate::history::request::Token;
     use crate::machine::clock::MS_NS;
 
     const PLAN: &str = r#"

@@ -40,6 +40,7 @@ pub fn check(fault: &FaultKind, setup: &Setup, nodes: u8) -> Result<(), Expected
         | FaultKind::QuotaReset { quota, .. }
         | FaultKind::QuotaVoid { quota, .. } => setup.check_budget(quota),
         FaultKind::Tenant { tenant, change } => setup.check_change(tenant, change),
+        FaultKind::Provider { .. } if setup.has_introspection() => Ok(()),
         FaultKind::Provider { .. } | FaultKind::NewKey if !setup.has_published_keys() => {
             Err("an issuer without `keys`, which uses the identity provider's JWKS".into())
         }

@@ -19,7 +19,7 @@ pub const API_KEY_SCOPES_MAX: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Credential {
     Token(TokenClaims),
-    /// An opaque token that an auth service verifies.
+    /// An opaque token that an auth service or introspection verifies.
     Session(SessionClaims),
     /// A key with the scopes of all routes, or with none.
     ApiKey {
@@ -41,7 +41,7 @@ pub struct TokenClaims {
     pub is_published: bool,
 }
 
-/// The claims that an auth service returns for a session.
+/// The claims that a verifier returns for a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionClaims {
     /// The issuer's name.
@@ -60,7 +60,7 @@ pub fn credential_sent(revisions: &[Revision], route: &str, token: Token) -> Opt
     }
 
     let issuer = route.access.credentials().and_then(|access| access.issuers.first());
-    if let Some(issuer) = issuer.filter(|issuer| revision.auth_service(issuer.as_str()).is_some()) {
+    if let Some(issuer) = issuer.filter(|issuer| revision.verifies_sessions(issuer.as_str())) {
         let scopes = if lacks_scopes { Vec::new() } else { required_scopes(route).cloned().collect() };
         let custom = required_claims(route);
         return Some(Credential::Session(SessionClaims { issuer: issuer.to_string(), scopes, custom }));
@@ -130,7 +130,7 @@ impl Revision {
             Access::Credential(access) => {
                 issuers.iter().find(|issuer| access.issuers.first() == Some(&issuer.name))?
             }
-            Access::Public => issuers.iter().find(|issuer| issuer.service.is_none())?,
+            Access::Public => issuers.iter().find(|issuer| !kids(issuer).is_empty())?,
         };
         Some(TokenClaims {
             kid: kids(issuer).into_iter().next()?,
@@ -153,7 +153,7 @@ impl Revision {
             Some(Credential::Token(claims)) => self.accepts(access, claims),
             Some(Credential::Session(session)) => {
                 access.issuers.iter().any(|issuer| issuer.as_str() == session.issuer)
-                    && self.auth_service(&session.issuer).is_some()
+                    && self.verifies_sessions(&session.issuer)
                     && is_entitled(access, &session.scopes, &session.custom)
             }
             Some(Credential::ApiKey { has_scopes }) => {

@@ -3,7 +3,7 @@
 //! The simulator replaces endpoints with simulated hosts: each endpoint has its own port.
 //! Issuers sign with the simulator's secret. They keep their names, `iss`, audiences and key IDs, but not
 //! their keys, claim names or lifetime limits. Issuers that use a JWKS get it from a simulated identity
-//! provider, [`auth_services`] are simulated upstreams, and ACME uses a simulated CA.
+//! provider, [`sessions`] have simulated verifiers, and ACME uses a simulated CA.
 //! Apart from the [`substitutions`](super::substitutions), everything else is unchanged.
 
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ use config::route::Route;
 use config::upstream::{Endpoint, HealthCheck, Upstream};
 use config::web_url::WebUrl;
 
-use super::{Revision, auth_services, kids};
+use super::{Revision, kids, sessions};
 use crate::machine::addresses::{
     PROVIDER, PROVIDER_PORT, SECRET_FILE, address_of, ca_url, upstream_host, upstream_ports,
 };
@@ -86,7 +86,11 @@ impl Revision {
 
 fn simulate_issuer(issuer: &mut Issuer, number: usize) {
     if let Some(service) = &issuer.service {
-        *issuer = auth_services::simulated(issuer, service);
+        *issuer = sessions::with_service(issuer, service);
+        return;
+    }
+    if let Some(introspection) = &issuer.introspection {
+        *issuer = sessions::with_introspection(issuer, introspection);
         return;
     }
 

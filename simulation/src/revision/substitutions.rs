@@ -285,9 +285,23 @@ impl Substitutions {
     }
 
     fn issuers(&mut self, configuration: &mut GatewayConfiguration) {
+        // On a route with both, introspection would also get the sessions of the auth service.
+        let with_service = configuration.routes.iter().map(|route| &route.access);
+        let with_service =
+            with_service.filter(|access| access.issuer_service(&configuration.issuers).is_some());
+        let beside_service = BTreeSet::from_iter(
+            with_service.filter_map(Access::credentials).flat_map(|access| &access.issuers),
+        );
+
         for issuer in &mut configuration.issuers {
             let name = issuer.name.as_str();
-            self.note(issuer.introspection.take().is_some(), name, "Token introspection is replaced by JWTs");
+            if !super::kids(issuer).is_empty() || beside_service.contains(&issuer.name) {
+                self.note(
+                    issuer.introspection.take().is_some(),
+                    name,
+                    "Token introspection is replaced by JWTs",
+                );
+            }
             if let Some(service) = &issuer.service {
                 self.note(service.body_bytes_max.is_some(), name, "Auth services get no request bodies");
                 self.note(

@@ -298,6 +298,8 @@ pub const COVERAGE: &[&str] = &[
     "rejections checked: invalid-value",
     "admissions with their own approval",
     "admissions with a cached approval",
+    "admissions with a fresh introspection",
+    "admissions with a stale introspection",
     "stale responses checked",
     "requests hedged or retried on a hedging route",
     "responses 200",

@@ -26,7 +26,7 @@ struct Feature {
 }
 
 /// Each feature sees the ones before it. Those that change all routes or all quotas therefore come last.
-const FEATURES: [Feature; 16] = [
+const FEATURES: [Feature; 17] = [
     Feature { name: "upgrade from the last release", one_in: 3, add: upgrade_from_last_release },
     Feature { name: "money budget", one_in: 2, add: accounts::add_money_budget },
     Feature { name: "another rate limit", one_in: 2, add: rate_limits::add_rate_limit },
@@ -36,6 +36,7 @@ const FEATURES: [Feature; 16] = [
     Feature { name: "stale responses", one_in: 6, add: upstream_failures::add_stale_responses },
     Feature { name: "hedging", one_in: 6, add: upstream_failures::add_hedging },
     Feature { name: "auth service", one_in: 4, add: callers::add_auth_service },
+    Feature { name: "token introspection", one_in: 7, add: callers::add_introspection },
     Feature { name: "more tenants", one_in: 3, add: callers::add_tenants },
     Feature { name: "API keys", one_in: 4, add: callers::use_api_keys },
     Feature { name: "load balancer", one_in: 5, add: callers::add_load_balancer },

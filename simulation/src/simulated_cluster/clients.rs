@@ -18,7 +18,6 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::api_keys::{self, FLOOD_TENANTS};
-use super::auth_service;
 use super::bodies::{self, Body, content, has_body};
 use super::deadlines;
 use super::http::{HttpConnection, IdleConnections, connect, exchange, token};
@@ -27,6 +26,7 @@ use super::members::Members;
 use super::metered;
 use super::provider::ProviderKeys;
 use super::scripts::Scripts;
+use super::sessions;
 use crate::history::event::{self, Event, RequestEnd};
 use crate::history::observations::Service;
 use crate::history::recorder::Recorder;
@@ -187,7 +187,7 @@ impl Client {
         let kind = self.behaviour.token;
         match self.behaviour.credential.as_ref()? {
             Credential::Token(claims) => token(claims, tenant, client, kind, key, self.shared.start),
-            Credential::Session(claims) => auth_service::session(claims, tenant, client, kind),
+            Credential::Session(claims) => sessions::session(claims, tenant, client, kind),
             Credential::ApiKey { has_scopes } => api_keys::secret(tenant, client, *has_scopes, kind),
         }
     }

@@ -1,5 +1,7 @@
-//! The simulated identity provider. It serves a JWKS, and signs tokens with its newest key.
+//! The simulated identity provider. It serves a JWKS, signs tokens with its newest key, and introspects
+//! [sessions](super::sessions).
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -9,7 +11,7 @@ use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use http_body_util::Full;
+use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -17,13 +19,16 @@ use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 
+use super::sessions::Session;
 use crate::faults::ProviderFault;
 use crate::history::event::Event;
+use crate::history::observations::Service;
 use crate::history::recorder::Recorder;
 use crate::machine::addresses::{HostNumber, PROVIDER, PROVIDER_PORT};
 use crate::machine::host::Ended;
 use crate::machine::network::{Network, SimStream};
 use crate::revision::access::Credential;
+use crate::revision::sessions::called_issuer;
 
 /// Longer than any node waits.
 const HANGS: Duration = Duration::from_secs(60);
@@ -109,6 +114,19 @@ impl Provider {
     fn fault(&self) -> Option<ProviderFault> {
         self.faults.lock().expect("the lock is not poisoned").last().copied()
     }
+
+    async fn introspect(&self, node: HostNumber, issuer: &str, form: Incoming) -> Value {
+        // The node may have disconnected.
+        let form = form.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
+        let fields: BTreeMap<String, String> = serde_urlencoded::from_bytes(&form).unwrap_or_default();
+        let Some(session) = fields.get("token").and_then(|token| Session::verify(issuer, token)) else {
+            return json!({"active": false});
+        };
+
+        let response = session.introspection();
+        self.recorder.record(Event::TokenConfirmed { node, tenant: session.tenant, client: session.client });
+        response
+    }
 }
 
 pub async fn serve(provider: Provider) -> Ended {
@@ -133,17 +151,25 @@ async fn response(
     node: HostNumber,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
-    let issuer = request.uri().path().trim_start_matches('/').to_owned();
-    provider.recorder.record(Event::JwksFetched { node, issuer });
-    let (status, body) = match provider.fault() {
-        Some(ProviderFault::Hangs) => {
+    let (head, form) = request.into_parts();
+    let introspected = called_issuer(head.uri.path());
+    if introspected.is_some() {
+        provider.recorder.observe_use(Service::IdentityProvider);
+    } else {
+        let issuer = head.uri.path().trim_start_matches('/').to_owned();
+        provider.recorder.record(Event::JwksFetched { node, issuer });
+    }
+
+    let (status, body) = match (provider.fault(), introspected) {
+        (Some(ProviderFault::Hangs), _) => {
             tokio::time::sleep(HANGS).await;
             (504, String::new())
         }
-        Some(ProviderFault::Fails) => (503, String::new()),
-        Some(ProviderFault::Garbage) => (200, "<html>welcome</html>".to_owned()),
-        Some(ProviderFault::Forgets) => (200, json!({"keys": []}).to_string()),
-        Some(ProviderFault::Refuses) | None => (200, provider.keys.published().to_string()),
+        (Some(ProviderFault::Fails), _) => (503, String::new()),
+        (Some(ProviderFault::Garbage), _) => (200, "<html>welcome</html>".to_owned()),
+        (_, Some(issuer)) => (200, provider.introspect(node, issuer, form).await.to_string()),
+        (Some(ProviderFault::Forgets), None) => (200, json!({"keys": []}).to_string()),
+        (Some(ProviderFault::Refuses) | None, None) => (200, provider.keys.published().to_string()),
     };
     Ok(Response::builder().status(status).body(body.into()).expect("a well-formed response"))
 }

@@ -36,11 +36,11 @@ use crate::machine::clock::{MachineClock, TrueNs};
 use crate::machine::host::Ended;
 use crate::machine::network::{Network, SimListener, SimStream};
 use crate::machine::random::Random;
-use crate::revision::auth_services::called_issuer;
 use crate::revision::renames::FirstNames;
+use crate::revision::sessions::called_issuer;
 use crate::simulated_cluster::bodies::{self, content, has_body};
 use crate::simulated_cluster::scripts::Scripts;
-use crate::simulated_cluster::{auth_service, deadlines, metered};
+use crate::simulated_cluster::{deadlines, metered, sessions};
 
 /// An open connection notices within this time that its upstream refuses connections.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -196,7 +196,7 @@ async fn response(
         return Ok(Exchange::new(None, 0, node).respond(health(upstream.fault()).await, false));
     };
     if let Some(issuer) = called_issuer(request.uri().path()) {
-        let decision = auth_service::decide(issuer, request.headers());
+        let decision = sessions::decide(issuer, request.headers());
         return Ok(send_decision(&upstream, node, number, decision, reset).await);
     }
 

@@ -6,7 +6,7 @@ use config::route::{Access, Route};
 
 use super::draft::Draft;
 use super::upstream_failures::upstream;
-use crate::faults::{FaultKind, UpstreamFault};
+use crate::faults::{FaultKind, ProviderFault, UpstreamFault};
 use crate::history::request::Token;
 use crate::machine::random::Random;
 use crate::revision::Revision;
@@ -16,37 +16,54 @@ use crate::setup::client::{ClientPlan, Spread, every};
 /// Creating more API keys would delay the traffic beyond the times that workloads aim at.
 const API_KEYS_MAX: u64 = 80;
 
-/// A copy of a route takes the sessions of an auth service, from two valid callers and a forger. In most plans
-/// the service fails, often for longer than its approvals are cached.
+/// In most plans the service fails, often for longer than its approvals are cached.
 pub fn add_auth_service(draft: &mut Draft, random: &mut Random) -> Option<()> {
-    const NAME: &str = "portal";
-    const ISSUER: &str = "sessions";
-    const UPSTREAM: &str = "verifier";
+    use UpstreamFault::{Crawls, Fails, Garbage, Hangs, Refuses, Resets, Truncates, Wavers};
 
-    let client = draft.copy_client_of(random, has_no_queue)?;
     let cache_for = *random.pick(&["0s", "1s", "2s", "30s"]);
-    let sections = format!(
-        "{}\nissuers: {{{ISSUER}: {{tenant_claim: x-tenant, service: {{upstream: {UPSTREAM}, path: /verify, \
-         timeout: 1s, cache_for: {cache_for}}}}}}}",
-        upstream(UPSTREAM)
+    let service = format!("{{upstream: verifier, path: /verify, timeout: 1s, cache_for: {cache_for}}}");
+    let issuer = format!("issuers: {{portal: {{tenant_claim: x-tenant, service: {service}}}}}");
+    add_route_with_sessions(draft, "portal", &format!("{}\n{issuer}", upstream("verifier")), random)?;
+
+    if !random.one_in(3) {
+        let fault = *random.pick(&[Fails, Hangs, Refuses, Resets, Crawls, Garbage, Truncates, Wavers]);
+        draft.add_fault(FaultKind::Upstream { name: "verifier".to_owned(), endpoint: None, fault }, random);
+    }
+    Some(())
+}
+
+/// The identity provider fails, often for longer than `cache_for` and `stale_if_error` together.
+pub fn add_introspection(draft: &mut Draft, random: &mut Random) -> Option<()> {
+    use ProviderFault::{Fails, Garbage, Hangs, Refuses};
+
+    let stale_if_error = *random.pick(&["0s", "2s", "2s", "1min"]);
+    let issuer = format!(
+        "issuers: {{machines: {{issuer: 'https://machines.example', audiences: [api], introspection: \
+         {{url: 'https://machines.example/introspect', client_id: gateway, client_secret: {{file: dev.secret}}, \
+         cache_for: 1s, stale_if_error: {stale_if_error}}}}}}}"
     );
-    draft.copy_route(&client.route, NAME, &sections, |route| {
+    add_route_with_sessions(draft, "machines", &issuer, random)?;
+
+    let fault = *random.pick(&[Fails, Hangs, Refuses, Garbage]);
+    draft.add_fault(FaultKind::Provider { fault }, random);
+    Some(())
+}
+
+/// A copy of a route takes the sessions of an issuer in `sections`, from two valid callers and a forger. The
+/// route and the issuer both have this `name`.
+fn add_route_with_sessions(draft: &mut Draft, name: &str, sections: &str, random: &mut Random) -> Option<()> {
+    let client = draft.copy_client_of(random, has_no_queue)?;
+    draft.copy_route(&client.route, name, sections, |route| {
         if let Access::Credential(access) = &mut route.access {
-            access.issuers = vec![IssuerName::parse(ISSUER).expect("a valid name")];
+            access.issuers = vec![IssuerName::parse(name).expect("a valid name")];
         }
     })?;
 
-    let user = ClientPlan { route: NAME.to_owned(), rate: every(230), at_once: 1, ..client };
-    let rare = ClientPlan { rate: every(900), ..user.clone() };
+    let user = ClientPlan { route: name.to_owned(), rate: every(290), at_once: 1, ..client };
+    let rare = ClientPlan { rate: every(1_300), ..user.clone() };
     draft.add_client(ClientPlan { token: Token::Forged, ..rare.clone() });
     draft.add_client(ClientPlan { client: Some("colleague".to_owned()), ..rare });
     draft.add_client(user);
-
-    if !random.one_in(3) {
-        use UpstreamFault::{Crawls, Fails, Garbage, Hangs, Refuses, Resets, Truncates, Wavers};
-        let fault = *random.pick(&[Fails, Hangs, Refuses, Resets, Crawls, Garbage, Truncates, Wavers]);
-        draft.add_fault(FaultKind::Upstream { name: UPSTREAM.to_owned(), endpoint: None, fault }, random);
-    }
     Some(())
 }
 

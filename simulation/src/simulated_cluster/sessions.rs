@@ -1,25 +1,26 @@
-//! The sessions of simulated auth services, and a service's decision.
+//! The sessions of simulated clients, and what an auth service or an introspection endpoint returns for one.
 //!
-//! A session contains its own claims, so a service needs no state. The upstream that an issuer names runs the
-//! service, and has its faults.
+//! A session contains its own claims, so neither needs any state. An auth service has the faults of its upstream,
+//! and introspection those of the identity provider.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hyper::http::response::Builder;
 use hyper::{HeaderMap, Response, StatusCode, header};
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use crate::history::request::{Claims, Token};
 use crate::revision::access::SessionClaims;
-use crate::revision::auth_services::{CLIENT_HEADER, SCOPE_HEADER, TENANT_HEADER};
+use crate::revision::sessions::{CLIENT_HEADER, SCOPE_HEADER, TENANT_HEADER};
 
 const VALID_PREFIX: &str = "session-";
 
 #[derive(Serialize, Deserialize)]
-struct Session {
+pub struct Session {
     issuer: String,
-    tenant: String,
-    client: String,
+    pub tenant: String,
+    pub client: String,
     scopes: Vec<String>,
     custom: Claims,
 }
@@ -40,7 +41,9 @@ pub fn session(claims: &SessionClaims, tenant: &str, client: &str, token: Token)
 
 /// The response head of the service of `issuer`, for a call with these headers.
 pub fn decide(issuer: &str, headers: &HeaderMap) -> Builder {
-    let Some(session) = valid_session(headers).filter(|session| session.issuer == issuer) else {
+    let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
+    let credential = authorization.and_then(|value| value.strip_prefix("Bearer "));
+    let Some(session) = credential.and_then(|credential| Session::verify(issuer, credential)) else {
         return Response::builder().status(StatusCode::UNAUTHORIZED);
     };
 
@@ -57,8 +60,21 @@ pub fn decide(issuer: &str, headers: &HeaderMap) -> Builder {
     approval
 }
 
-fn valid_session(headers: &HeaderMap) -> Option<Session> {
-    let credential = headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ")?;
-    let json = URL_SAFE_NO_PAD.decode(credential.strip_prefix(VALID_PREFIX)?).ok()?;
-    serde_json::from_slice(&json).ok()
+impl Session {
+    /// `None` unless the credential is a valid session of this issuer.
+    pub fn verify(issuer: &str, credential: &str) -> Option<Self> {
+        let json = URL_SAFE_NO_PAD.decode(credential.strip_prefix(VALID_PREFIX)?).ok()?;
+        let session: Self = serde_json::from_slice(&json).ok()?;
+        (session.issuer == issuer).then_some(session)
+    }
+
+    /// The response of an introspection endpoint (RFC 7662).
+    pub fn introspection(&self) -> Value {
+        let Self { issuer, tenant, client, scopes, custom } = self;
+        let mut response = json!({"active": true, "aud": issuer, "tenant": tenant, "sub": client, "scope": scopes.join(" ")});
+        for (name, values) in custom {
+            response[name] = json!(values);
+        }
+        response
+    }
 }
