@@ -109,7 +109,8 @@ fn client() -> Value {
 }
 
 fn input() -> Value {
-    let values = json!({"type": "array", "items": text(), "minItems": 1, "maxItems": Input::VALUES_MAX});
+    let value = json!({"type": "string"});
+    let values = json!({"type": "array", "items": value, "minItems": 1, "maxItems": Input::VALUES_MAX});
     object(
         &["name", "values"],
         [
