@@ -571,6 +571,11 @@ impl FaultKind {
     pub fn is_momentary(&self) -> bool {
         MOMENTARY.contains(&self.name())
     }
+
+    /// Whether only an upstream or the identity provider fails. Features add such faults to every workload.
+    pub fn is_external(&self) -> bool {
+        matches!(self, Self::Upstream { .. } | Self::Provider { .. })
+    }
 }
 
 #[cfg(test)]

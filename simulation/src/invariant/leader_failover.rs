@@ -52,7 +52,7 @@ const STOPS_NS: TrueNs = 15_000 * MS_NS;
 
 /// Faults that do not affect the voters or the network between them, or that stop processes, which have their
 /// own events. A reset connection is restored at once.
-pub(super) const ELSEWHERE: [&str; 35] = [
+pub(super) const ELSEWHERE: [&str; 37] = [
     "panic",
     "damage-snapshot",
     "clone",
@@ -77,6 +77,8 @@ pub(super) const ELSEWHERE: [&str; 35] = [
     "clock-rate",
     "wall-jump",
     "upstream",
+    "provider",
+    "new-key",
     "revision",
     "trial",
     "canary",

@@ -59,8 +59,8 @@ impl Invariant for NonVoters {
     fn observe(&mut self, at: TrueNs, event: &Event) -> Verdict {
         match event {
             Event::FaultBegan(sentence) => {
-                self.has_had_failures |=
-                    !matches!(sentence.parse(), Ok(Fault { kind: FaultKind::Scale { .. }, .. }));
+                let Fault { kind, .. } = sentence.parse().expect("faults round-trip");
+                self.has_had_failures |= !matches!(kind, FaultKind::Scale { .. }) && !kind.is_external();
             }
             // A rolling restart records no fault.
             Event::ProcessEnded { host, .. } if !NON_VOTERS.contains(host) => self.has_had_failures = true,

@@ -7,6 +7,9 @@
 //! It is also checked in plans whose faults only fill or hang disks, except for the first 10 s of each fault.
 //! No node may exit there.
 //!
+//! Either kind of plan may also have faults of upstreams or the identity provider. The routes that depend on
+//! those are not checked.
+//!
 //! With `rate_limits: whole`, the share is the whole limit, less what the tenant has requested from other
 //! nodes. Within it, a node without a quorum returns no `over-quota` either, unless it has restarted. That holds
 //! from the first instant of an outage, unless the ledger may have deducted the tokens of an earlier fault.
@@ -16,6 +19,7 @@ use std::sync::Arc;
 
 use config::cost::Cost;
 use config::quota::{OnQuorumLoss, Quota};
+use config::route::Route;
 use state::times::{TTL_NODE, ns};
 
 use super::grace_period::LEASE_EXPIRED_NS;
@@ -43,6 +47,7 @@ pub struct OutageService {
     /// `None` if the plan is not checked.
     revision: Option<Arc<Revision>>,
     setup: Setup,
+    external_faults: Vec<FaultKind>,
     has_disk_faults: bool,
     /// Until then, nodes may not have noticed the last disk fault.
     undetected_until: TrueNs,
@@ -72,17 +77,33 @@ fn is_covered_disk_fault(fault: &Fault) -> bool {
         && matches!(fault.kind, FaultKind::DiskFull { .. } | FaultKind::DiskHang { .. })
 }
 
+/// Whether a fault of an upstream or of the identity provider can fail the requests of `route`.
+fn depends_on(revision: &Revision, route: &Route, fault: &FaultKind) -> bool {
+    let issuers = &revision.document.issuers;
+    if let FaultKind::Upstream { name, .. } = fault {
+        let service = route.access.issuer_service(issuers).map(|(_, service)| &service.upstream);
+        return route.upstreams().chain(service).any(|upstream| upstream.as_str() == name);
+    }
+
+    let Some(access) = route.access.credentials() else { return false };
+    let mut accepted = issuers.iter().filter(|issuer| access.issuers.contains(&issuer.name));
+    accepted.any(|issuer| issuer.introspection.is_some() || issuer.has_published_keys())
+}
+
 impl OutageService {
     pub fn new(plan: &Plan) -> Self {
         let setup = &plan.setup;
-        let has_only_disk_faults = setup.always_fails_open() && plan.faults.iter().all(is_covered_disk_fault);
+        let (external, internal): (Vec<_>, Vec<_>) = plan.faults.iter().partition(|it| it.kind.is_external());
+        let has_only_disk_faults =
+            setup.always_fails_open() && internal.iter().copied().all(is_covered_disk_fault);
         let is_checked = setup.gateway.len() == 1
             && setup.gateway[0].document.quorum_loss.is_some()
             && setup.sync_ms.1 <= 40
-            && (has_only_disk_faults || plan.faults.iter().all(is_covered));
+            && (has_only_disk_faults || internal.into_iter().all(is_covered));
         Self {
             revision: is_checked.then(|| Arc::new(setup.gateway[0].clone())),
             setup: setup.clone(),
+            external_faults: external.into_iter().map(|fault| fault.kind.clone()).collect(),
             has_disk_faults: is_checked && plan.has_disk_faults(),
             undetected_until: 0,
             is_in_disk_outage: false,
@@ -109,7 +130,7 @@ impl OutageService {
             };
             is_entitled &= quota.on_quorum_loss == OnQuorumLoss::LocalShare && fits == Some(true);
         }
-        is_entitled
+        is_entitled && !self.external_faults.iter().any(|fault| depends_on(revision, route, fault))
     }
 
     /// Whether all requests so far amount to at most half a share. Plans and tenants could have other limits.
@@ -198,7 +219,9 @@ impl Invariant for OutageService {
     }
 
     fn observe(&mut self, at: TrueNs, event: &Event) -> Verdict {
-        if matches!(event, Event::FaultBegan(_)) {
+        if let Event::FaultBegan(sentence) = event
+            && !sentence.parse().is_ok_and(|fault: Fault| fault.kind.is_external())
+        {
             self.first_fault_at.get_or_insert(at);
         }
 
@@ -212,7 +235,7 @@ impl Invariant for OutageService {
             Event::Majority { host, reached: true } => {
                 self.alone_since.remove(host);
             }
-            Event::FaultBegan(_) if self.has_disk_faults => {
+            Event::FaultBegan(sentence) if self.has_disk_faults && sentence.contains(" disk-") => {
                 self.undetected_until = at + DISK_DETECTED_NS;
                 self.entitled.clear();
             }
@@ -236,5 +259,36 @@ impl Invariant for OutageService {
 
     fn counts(&self) -> Counts {
         Counts::from([("requests served within their local shares".to_owned(), self.served)])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::{check, responded, sent};
+    use super::*;
+    use crate::history::request::Token;
+
+    const PLAN: &str = r#"
+faults: []
+disk: {sync: 1ms to 2ms}
+gateway:
+  - |
+    quorum_loss: {serve_for: 1h}
+    upstreams: {first: {endpoints: "http://first"}}
+    quotas: {fast: {key: tenant, limit: 100/s}}
+    routes: [{name: orders, match: {path: /orders}, upstream: first, access: {api_keys: true}, quotas: [fast]}]
+"#;
+
+    #[test]
+    fn an_external_fault_excuses_only_the_routes_that_depend_on_it() {
+        let is_excused = |fault: &str| {
+            let mut plan = Plan::parse(PLAN).expect("a valid plan");
+            plan.faults = vec![format!("at 0s {fault} for 3s").parse().expect("a valid fault")];
+            check(&mut OutageService::new(&plan), &[sent(1, Token::Good), responded(1, 503, None)]).is_ok()
+        };
+
+        assert!(is_excused("upstream first fails"));
+        assert!(!is_excused("upstream verifier fails"));
+        assert!(!is_excused("provider fails"));
     }
 }

@@ -1,10 +1,11 @@
 //! Partial partitions: if only the link between two nodes fails, every node still accepts valid tokens,
 //! because a node that has lost the leader reaches it through a third node.
 //!
-//! Checked until a fault of another kind starts, or a second link fails at the same time. A view lease
+//! Checked until another kind of fault hits the cluster, or a second link fails at the same time. A view lease
 //! outlasts the detection of a dead connection.
 
 use super::{Invariant, Verdict};
+use crate::faults::Fault;
 use crate::history::event::{Event, RequestEnd};
 use crate::machine::clock::TrueNs;
 use crate::plan::Plan;
@@ -32,12 +33,12 @@ impl Invariant for PartialPartition {
 
     fn observe(&mut self, _: TrueNs, event: &Event) -> Verdict {
         match event {
-            Event::FaultBegan(sentence) => {
+            Event::FaultBegan(sentence) if !sentence.parse().is_ok_and(|it: Fault| it.kind.is_external()) => {
                 let is_single_link = sentence.split(' ').any(|word| SINGLE_LINK.contains(&word));
                 self.is_checked &= is_single_link && !self.is_cut;
                 self.is_cut = true;
             }
-            Event::FaultEnded(_) => self.is_cut = false,
+            Event::FaultEnded(name) if SINGLE_LINK.contains(&name.as_str()) => self.is_cut = false,
             // A rolling restart hits several nodes.
             Event::ProcessEnded { .. } => self.is_checked = false,
             Event::RequestEnded { number, node, end: RequestEnd::Responded { why, .. } }
@@ -71,6 +72,8 @@ mod tests {
         let check = |events: &[Event]| check(&mut PartialPartition::new(&plan), events);
         let one = fault("at 1s part node-1 node-2 for 8s");
         assert!(check(&[one.clone(), stale.clone()]).is_err());
+        let external = fault("at 2s provider fails for 1s");
+        assert!(check(&[external, one.clone(), stale.clone()]).is_err());
         let other = fault("at 2s part node-2 node-3 for 8s");
         assert_eq!(check(&[one.clone(), other.clone(), stale.clone()]), Ok(()));
         assert!(check(&[one, Event::FaultEnded("part".to_owned()), other, stale.clone()]).is_err());

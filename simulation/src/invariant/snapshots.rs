@@ -38,7 +38,10 @@ pub struct Snapshots {
 impl Snapshots {
     pub fn new(plan: &Plan) -> Self {
         Self {
-            checks_catch_up: plan.faults.iter().all(|fault| is_covered(&fault.kind)),
+            checks_catch_up: plan
+                .faults
+                .iter()
+                .all(|fault| fault.kind.is_external() || is_covered(&fault.kind)),
             isolations: 0,
             installed: BTreeMap::new(),
             damaged: BTreeMap::new(),

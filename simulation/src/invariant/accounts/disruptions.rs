@@ -157,7 +157,7 @@ impl Disruptions {
             self.disrupt(at, at + disturbance_ns(fault) + SETTLE_NS);
         } else if name == "clock-runaway" {
             self.disrupt(at, NEVER);
-        } else if !ELSEWHERE.contains(&name) && !["provider", "new-key"].contains(&name) {
+        } else if !ELSEWHERE.contains(&name) {
             // The membership changes.
             let index = self.disrupt(at, NEVER);
             self.until_recovery.push(index);
