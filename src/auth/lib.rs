@@ -209,12 +209,21 @@ impl Authenticator {
         let certificate = certificate.filter(|presented| now < presented.expires);
 
         let keyring_version = self.auth.keyring.changed_at.load(Ordering::Acquire);
-        let verification = match from_routing {
-            Some(earlier) if earlier.is_reusable(rule, keyring_version) => earlier,
-            _ => self.verify_for_routing(&rule.verifiers, &rule.locations, credential(&rule.locations), now),
+        let verify = || {
+            self.verify_for_routing(&rule.verifiers, &rule.locations, credential(&rule.locations), now)
+                .verified
+        };
+        let verified = match from_routing.filter(|earlier| earlier.applies_to(rule)) {
+            Some(earlier) if earlier.keyring_version == keyring_version => earlier.verified,
+            // The keyring has changed, so a revocation may have arrived.
+            Some(earlier) => match verify() {
+                Err(AuthError::NeedsIntrospection) => self.recheck_introspected(earlier.verified),
+                current => current,
+            },
+            None => verify(),
         };
 
-        let identity = match verification.verified {
+        let identity = match verified {
             Ok(verified) => {
                 // The credential may have expired since routing verified it.
                 verified.times.check(now)?;
@@ -229,6 +238,19 @@ impl Authenticator {
         identity.check_binding(certificate)?;
         rule.allows(&identity)?;
         Ok(Some(identity))
+    }
+
+    /// Checks the result of an introspection against the current keyring. The cache cannot replace that result,
+    /// because it holds no failures, and its entry may have expired.
+    #[cold]
+    fn recheck_introspected(&self, earlier: Result<Verified, AuthError>) -> Result<Verified, AuthError> {
+        let verified = earlier?;
+        match &verified.identity.token {
+            Some(token) if (self.auth.keyring.load)().revokes(token) => Err(AuthError::Revoked),
+            Some(_) => Ok(verified),
+            // An API key that has been deleted since.
+            None => Err(AuthError::NeedsIntrospection),
+        }
     }
 
     /// The identity of a client that presents no credential other than its certificate.
@@ -495,13 +517,10 @@ impl Verification {
         self.since == verifiers.since()
     }
 
-    /// Whether a route can use this result. It must have the same verifiers and credential locations, and
-    /// the keyring must be unchanged, because a revocation may have arrived since.
+    /// Whether a route can use this result. It must have the same verifiers and credential locations.
     #[inline]
-    fn is_reusable(&self, rule: &CredentialRule, keyring_version: u64) -> bool {
-        self.is_from(&rule.verifiers)
-            && self.keyring_version == keyring_version
-            && self.locations == rule.locations
+    fn applies_to(&self, rule: &CredentialRule) -> bool {
+        self.is_from(&rule.verifiers) && self.locations == rule.locations
     }
 
     /// Whether the token's key is unknown, and may just have been published.

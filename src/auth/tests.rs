@@ -490,6 +490,10 @@ struct Introspecting {
 
 impl Introspecting {
     async fn start() -> Self {
+        Self::start_with(Authenticator::without_keyring(8)).await
+    }
+
+    async fn start_with(tokens: Authenticator) -> Self {
         let text = "
 upstreams: {a: {endpoints: [\"http://127.0.0.1:1\"]}}
 issuers:
@@ -519,7 +523,7 @@ routes: [{name: a, match: {path: /}, upstream: a, access: {issuers: [ours]}}]
             ..rule()
         };
         let parent = ractor::Actor::spawn(None, Parent, ()).await.expect("it starts").0.get_cell();
-        let this = Self { clock, tokens: Authenticator::without_keyring(8), rule, provider, parent };
+        let this = Self { clock, tokens, rule, provider, parent };
         this.start_actor().await;
         this
     }
@@ -606,6 +610,34 @@ async fn a_stale_result_is_served_for_stale_for_while_the_provider_is_down() {
         assert_eq!(client.is_ok(), is_accepted, "{client:?}");
     }
     assert_eq!(auth.request("another-one").await, Err(AuthError::ProviderUnavailable));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_of_the_keyring_keeps_the_result_of_an_introspection_unless_it_revokes_the_token() {
+    let cluster = Cluster::new();
+    let auth = Introspecting::start_with(cluster.tokens.clone()).await;
+    let access = AccessRule::Credential(auth.rule.clone());
+    let revoking = async |subject: &str| {
+        let headers = headers(&[&format!("Bearer token-of-{subject}")]);
+        let CredentialRule { verifiers, locations, .. } = &auth.rule;
+        let client = IpAddr::from([192, 0, 2, 1]).into();
+        let introspected = auth.tokens.introspect(verifiers, locations, find(&headers), client).await;
+
+        cluster.change(KeyringChange::Revoke {
+            revoked: RevocationTarget { issuer: None, scope: RevocationScope::Subject(subject.into()) },
+            issued_until: NOW,
+            kept_until: UnixMs(NOW.0 + 1_000_000),
+            now: NOW,
+        });
+        // The cached result has expired by then.
+        let later = UnixMs(auth.clock.wall().0 + 31_000);
+        authenticate(&auth.tokens, &access, &headers, Some(introspected), later).map(drop)
+    };
+
+    assert_eq!(revoking("bob").await, Ok(()));
+    assert_eq!(revoking("ann").await, Err(AuthError::Revoked));
+    auth.respond(None);
+    assert_eq!(revoking("eve").await, Err(AuthError::ProviderUnavailable));
 }
 
 #[tokio::test(start_paused = true)]
