@@ -3,11 +3,13 @@
 //! node may repair a cluster that was stuck.
 //!
 //! 1. From then on, its nodes respond to every request, and decide on quotas and credentials with a quorum.
+//!    A tenant that nears a limit gets `quota-undecided` for about 6 s if a faulty node may hold the rest
+//!    (`docs/guides/calendar-quotas.md`, crashes). That is a violation once it has lasted for 12 s.
 //! 2. A configuration change is acknowledged, and served by each of its nodes, 12 s after it was sent.
 //!
 //! Checked in plans with the key `liveness`. The method is that of TigerBeetle's simulator.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::request_completion::routes_with_queues;
@@ -21,8 +23,11 @@ use crate::plan::Plan;
 use crate::plan::liveness::SERVES_WITHIN_MS;
 
 const SERVES_WITHIN_NS: TrueNs = SERVES_WITHIN_MS * MS_NS;
-/// The problem types of a node that lacks the cluster.
-const WITHOUT_QUORUM: [&str; 2] = ["quota-undecided", "stale-view"];
+const UNDECIDED: &str = "quota-undecided";
+const STALE_VIEW: &str = "stale-view";
+
+/// A route and a tenant.
+type Flow = (String, String);
 
 #[derive(Default)]
 pub struct MajorityService {
@@ -33,6 +38,10 @@ pub struct MajorityService {
     /// A request may wait there for minutes, or its client also sends it to other nodes.
     unchecked_routes: BTreeSet<String>,
     open: BTreeSet<RequestNumber>,
+    /// When each open request to the majority was sent, also before the bound.
+    sent: BTreeMap<RequestNumber, (TrueNs, Flow)>,
+    /// When the first request was sent, for each flow whose latest responses are all `quota-undecided`.
+    undecided_since: BTreeMap<Flow, TrueNs>,
     change: Option<Change>,
     requests: u64,
     changes: u64,
@@ -92,6 +101,33 @@ impl MajorityService {
         Ok(())
     }
 
+    fn observe_undecided(&mut self, at: TrueNs, event: &Event) -> Verdict {
+        if let Event::RequestSent(request) = event
+            && self.majority.contains(&request.node)
+            && !self.unchecked_routes.contains(&request.route.route)
+        {
+            self.sent.insert(request.number, (at, (request.route.route.clone(), request.tenant.clone())));
+        }
+        let Event::RequestEnded { number, node, end: RequestEnd::Responded { why, .. } } = event else {
+            return Ok(());
+        };
+        let Some((sent, flow)) = self.sent.remove(number) else { return Ok(()) };
+        if why != UNDECIDED {
+            self.undecided_since.remove(&flow);
+            return Ok(());
+        }
+
+        let lasted = at - *self.undecided_since.entry(flow).or_insert(sent);
+        if lasted > SERVES_WITHIN_NS {
+            return Err(format!(
+                "request {number} to node {node} got {UNDECIDED}, as have all of its route and tenant for {} ms \
+                 in a healthy majority",
+                lasted / MS_NS
+            ));
+        }
+        Ok(())
+    }
+
     fn observe_request(&mut self, at: TrueNs, event: &Event) -> Verdict {
         let (number, node, failure) = match event {
             Event::RequestSent(request) => {
@@ -113,7 +149,7 @@ impl MajorityService {
                 (number, node, "was paid from a local share".to_owned())
             }
             Event::RequestEnded { number, node, end } if self.open.remove(number) => match end {
-                RequestEnd::Responded { why, .. } if WITHOUT_QUORUM.contains(&why.as_str()) => {
+                RequestEnd::Responded { why, .. } if why == STALE_VIEW => {
                     (number, node, format!("got {why}"))
                 }
                 // A reused connection may be one to the node's previous process.
@@ -149,6 +185,7 @@ impl Invariant for MajorityService {
             return Ok(());
         }
         self.observe_change(at, event)?;
+        self.observe_undecided(at, event)?;
         self.observe_request(at, event)
     }
 
@@ -176,7 +213,7 @@ mod tests {
 
     #[test]
     fn only_the_majority_must_decide_and_only_after_the_bound() {
-        let end = RequestEnd::Responded { status: 503, echo: None, why: "quota-undecided".to_owned() };
+        let end = RequestEnd::Responded { status: 503, echo: None, why: STALE_VIEW.to_owned() };
         let refused = RequestEnd::ConnectionFailed { reused: false };
         let ends = [end, refused].map(|end| Event::RequestEnded { number: 1, node: 1, end });
         for failure in ends.into_iter().chain([paid(1, &["per-tenant"], 0, true)]) {
@@ -185,6 +222,19 @@ mod tests {
             assert_eq!(check(&[1, 2], &at(16)), Ok(()));
             assert_eq!(check(&[2, 3], &at(18)), Ok(()));
         }
+    }
+
+    #[test]
+    fn a_tenant_may_be_undecided_near_its_limit_but_not_for_ever() {
+        let request = |second, why: &str| {
+            let end = RequestEnd::Responded { status: 503, echo: None, why: why.to_owned() };
+            let ended = Event::RequestEnded { number: second, node: 1, end };
+            [(second, sent(second, Token::Good)), (second, ended)]
+        };
+        let with_response_at_10s = |why| [request(6, UNDECIDED), request(10, why), request(19, UNDECIDED)];
+
+        assert!(check(&[1, 2], &with_response_at_10s(UNDECIDED).concat()).is_err());
+        assert_eq!(check(&[1, 2], &with_response_at_10s("").concat()), Ok(()));
     }
 
     #[test]
