@@ -12,6 +12,7 @@ use super::inputs::Inputs;
 use super::outages::{self, AFTERMATH_MS, Outage};
 use super::routing::NO_ROUTE;
 use super::traffic::{self, ANONYMOUS, Flow, Traffic};
+use super::whole_log::expectations::LogOutcome;
 use super::whole_log::report::LogReport;
 use super::whole_log::{WholeLog, expectations};
 use super::{Arguments, SimulateError, limit_changes, reduction, untested};
@@ -116,9 +117,9 @@ impl Experiment {
             experiment.logged_served = logged_served(&flows);
         }
         if arguments.changed.is_some() {
-            experiment.add_change(&inputs, &flows)?;
+            experiment.add_change(&mut inputs, &flows)?;
         } else {
-            experiment.whole_log = inputs.whole_log.as_ref().map(|log| LogReport::new(log, &BTreeSet::new()));
+            experiment.whole_log = inputs.whole_log.as_ref().map(LogReport::new);
         }
         experiment.demand = inputs.demands.pop().unwrap_or_default();
 
@@ -131,14 +132,17 @@ impl Experiment {
     }
 
     /// `flows` is the part of the traffic that is simulated.
-    fn add_change(&mut self, inputs: &Inputs, flows: &[Flow]) -> Result<(), SimulateError> {
+    fn add_change(&mut self, inputs: &mut Inputs, flows: &[Flow]) -> Result<(), SimulateError> {
         let revisions = [&inputs.revisions[0], &inputs.revisions[1]];
         let logged = inputs.whole_log.as_ref().map(|log| &log.tally.moves);
         let found = untested::find(flows, logged, &inputs.traffic.unknown, revisions);
         let mut untested = found.sentences;
         let mut findings = limit_changes::describe(revisions, [&inputs.demands[0], &inputs.demands[1]]);
 
-        self.whole_log = inputs.whole_log.as_ref().map(|log| LogReport::new(log, &found.moves));
+        if let Some(log) = &mut inputs.whole_log {
+            log.tally.withhold(&found.moves);
+            self.whole_log = Some(LogReport::new(log));
+        }
         let left_out = reduction::total(&inputs.traffic.flows) - reduction::total(flows);
         if let Some(report) = &self.whole_log {
             untested.extend_from_slice(&report.untested);
@@ -152,7 +156,8 @@ impl Experiment {
         }
 
         let generated = inputs.traffic.flows.iter().map(|it| [0, 1].map(|side| &it.destinations[side].route));
-        let moves = generated.chain(logged.into_iter().flatten().map(|([from, to], _)| [from, to]));
+        let logged = inputs.whole_log.iter().flat_map(|log| log.tally.moves.keys());
+        let moves = generated.chain(logged.map(|[from, to]| [from, to]));
         let unrouted = moves.filter(|[from, to]| *from != NO_ROUTE && *to == NO_ROUTE);
         let lost_routes = BTreeSet::from_iter(unrouted.map(|[from, _]| from));
         let lost = format!("requests that no longer match, to {}", text::some_of(&lost_routes));
@@ -234,8 +239,10 @@ impl Experiment {
                     case.outcomes.push(Outcome::unmet(&expectation, &"no data: no such request is replayed"));
                 }
             }
-            if let Some(outcome) = of_log {
-                self.cases[1].outcomes.push(outcome);
+            match of_log {
+                Some(LogOutcome::Judged(outcome)) => self.cases[1].outcomes.push(outcome),
+                Some(LogOutcome::Untested(sentence)) => self.cases[1].untested.push(sentence),
+                None => {}
             }
         }
         Ok(())

@@ -1,9 +1,10 @@
 //! The configurations and the traffic of `simulate`, with the result for the whole log if there is one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
 use config::diagnostic::render;
+use config::gateway::GatewayConfiguration;
+use config::quota::Tenant;
 use gateway_io::print;
 use loader::input::Input;
 
@@ -77,8 +78,14 @@ impl Inputs {
         let log = AccessLog::read(&arguments.traffic, notes).map_err(SimulateError::from)?;
         let routers = Vec::from_iter(revisions.iter().map(Router::new));
         let mut collector = Collector::new(&log);
-        let evaluated =
-            WholeLog::evaluate(&log, &routers, &mut |entry, routed| collector.observe(entry, routed), notes);
+        let has_all_tenants = arguments.tenants.is_some();
+        let evaluated = WholeLog::evaluate(
+            &log,
+            &routers,
+            has_all_tenants,
+            &mut |entry, routed| collector.observe(entry, routed),
+            notes,
+        );
         let (whole_log, usages) = evaluated.map_err(SimulateError::from)?;
 
         let mut replayables = Vec::new();
@@ -102,29 +109,38 @@ impl Inputs {
 
 /// The one or two configurations, with the tenants of `--tenants`.
 fn configurations(arguments: &Arguments) -> Result<Vec<Revision>, PlanError> {
-    let tenants = arguments.tenants.as_deref().map(Input::load).transpose()?;
-    let load = |path: &Path| {
-        let revision = Revision::load(path, &arguments.overlays)?;
-        match &tenants {
-            Some(tenants) => Ok(with_tenants(&revision, tenants)?),
-            None => Ok(revision),
-        }
-    };
-    std::iter::once(&arguments.configuration).chain(&arguments.changed).map(|path| load(path)).collect()
-}
+    let paths = std::iter::once(&arguments.configuration).chain(&arguments.changed);
+    let revisions = paths.map(|path| Revision::load(path, &arguments.overlays));
+    let revisions: Vec<Revision> = revisions.collect::<Result<_, _>>()?;
+    let Some(list) = arguments.tenants.as_deref().map(Input::load).transpose()? else { return Ok(revisions) };
 
-/// As in a cluster, a tenant's record takes the place of its entry in the configuration.
-fn with_tenants(revision: &Revision, list: &Input) -> Result<Revision, InvalidFile> {
-    let mut configuration = config::gateway::parse(&revision.text).expect("it was parsed before").value;
-    let records = config::tenants::parse_yaml_or_csv(&list.text, &configuration)
+    // The list comes from the cluster, which has the first configuration.
+    let records = config::tenants::parse_yaml_or_csv(&list.text, &revisions[0].written)
         .map_err(|errors| InvalidFile::new(&list.name, &list.text, errors))?;
     print::notice(&render(&list.name, &list.text, &records.warnings));
 
-    let tenants = configuration.tenants.into_iter().chain(records.value.tenants);
-    configuration.tenants =
-        BTreeMap::from_iter(tenants.map(|tenant| (tenant.id.clone(), tenant))).into_values().collect();
-    Revision::parse(
-        &format!("the configuration with {}", list.name),
-        &config::export::to_yaml(&configuration),
-    )
+    let with_list = |(revision, which): (&Revision, &str)| {
+        let name = format!("the {which} configuration with {}", list.name);
+        Ok(Revision::parse(&name, &config::export::to_yaml(&with_tenants(revision, &records.value.tenants)))?)
+    };
+    revisions.iter().zip(["first", "changed"]).map(with_list).collect()
+}
+
+/// As in a cluster, a tenant's record takes the place of its entry in the configuration. Its own limit follows
+/// a renamed quota, and has no effect once the quota is removed.
+fn with_tenants(revision: &Revision, records: &[Tenant]) -> GatewayConfiguration {
+    let mut configuration = config::gateway::parse(&revision.text).expect("it was parsed before").value;
+    let with_current_names = |record: &Tenant| {
+        let limits = configuration.quotas.iter().filter_map(|quota| {
+            let limit =
+                record.limits.get(&quota.name).or_else(|| record.limits.get(quota.original_name()))?;
+            Some((quota.name.clone(), *limit))
+        });
+        Tenant { limits: limits.collect(), ..record.clone() }
+    };
+
+    let tenants = configuration.tenants.iter().cloned().chain(records.iter().map(with_current_names));
+    let tenants = BTreeMap::from_iter(tenants.map(|tenant| (tenant.id.clone(), tenant)));
+    configuration.tenants = tenants.into_values().collect();
+    configuration
 }

@@ -15,9 +15,11 @@ pub fn describe(revisions: [&Revision; 2], demands: [&Demand; 2]) -> Vec<String>
         let Some(quota) = after.quota(&bucket.quota) else { continue };
         let old = before.quota(&bucket.quota).or_else(|| before.quota(quota.original_name().as_str()));
         let has_lost_credit = quota.overflow.is_none() && old.is_some_and(|old| old.overflow.is_some());
+        // A key that ran out each day may now stay empty for a month.
+        let has_other_period = old.is_some_and(|old| old.period != quota.period);
         let lasted_s =
             old.and_then(|old| lasted_s.get(&Bucket { quota: old.name.to_string(), ..bucket.clone() }));
-        if has_lost_credit || lasted_s.is_none_or(|lasted_s| lasts_s < *lasted_s) {
+        if has_lost_credit || has_other_period || lasted_s.is_none_or(|lasted_s| lasts_s < *lasted_s) {
             sooner.entry(bucket.quota.clone()).or_default().push((lasts_s, bucket));
         }
     }

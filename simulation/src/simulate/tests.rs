@@ -22,6 +22,11 @@ pub(super) fn prepare(configurations: &[&str], log: &str) -> Experiment {
 }
 
 pub(super) fn prepare_with(configurations: &[&str], log: &str, expectations: &str) -> Experiment {
+    prepare_files(configurations, &[("traffic", log), ("expect", &format!("expect: [{expectations}]"))])
+}
+
+/// `options` has the name of each option, and the content of its file.
+pub(super) fn prepare_files(configurations: &[&str], options: &[(&str, &str)]) -> Experiment {
     #[derive(Parser)]
     struct Command {
         #[command(flatten)]
@@ -36,8 +41,7 @@ pub(super) fn prepare_with(configurations: &[&str], log: &str, expectations: &st
     };
     let mut words = vec!["simulate".to_owned()];
     words.extend(configurations.iter().zip(["a.yaml", "b.yaml"]).map(|(text, name)| write(name, text)));
-    words.extend(["--traffic".to_owned(), write("access.log", log)]);
-    words.extend(["--expect".to_owned(), write("expect.yaml", &format!("expect: [{expectations}]"))]);
+    words.extend(options.iter().flat_map(|(name, text)| [format!("--{name}"), write(name, text)]));
 
     let experiment =
         Experiment::prepare(&Command::parse_from(words).arguments).unwrap_or_else(|why| panic!("{why}"));

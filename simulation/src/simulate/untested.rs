@@ -26,6 +26,7 @@ const SECTIONS: &[&str] = &[
     "routes",
     "route_defaults",
     "upstreams",
+    "issuers",
     "models",
     "quotas",
     "plans",
@@ -279,6 +280,21 @@ impl<'c> Change<'c> {
             let is_changed = !old.charges.contains(charge) || self.changed_quotas.contains(&charge.quota);
             if is_changed && !self.is_tested(new, charge, has_times) {
                 keys.insert(format!("quotas.{}", charge.quota));
+            }
+        }
+
+        for name in new.access.credentials().into_iter().flat_map(|access| &access.issuers) {
+            let [was, is] = [before, after].map(|it| it.issuers.iter().find(|own| own.name == *name));
+            if was.is_some() && was != is {
+                keys.insert(format!("issuers.{name}"));
+            }
+        }
+
+        let service = new.access.issuer_service(&after.issuers).map(|(_, service)| service);
+        for name in service.into_iter().chain(new.forward_auth.as_deref()).map(|it| &it.upstream) {
+            let [was, is] = [before, after].map(|it| it.upstreams.iter().find(|own| own.name == *name));
+            if was.is_some() && was != is {
+                keys.insert(format!("upstreams.{name}"));
             }
         }
 

@@ -77,11 +77,13 @@ impl WholeLog {
     pub fn evaluate(
         log: &AccessLog,
         routers: &[Router<'_>],
+        has_all_tenants: bool,
         observer: &mut Observer<'_>,
         notes: &mut Vec<String>,
     ) -> Result<(Self, Vec<Usage>), LogError> {
         let opening = Opening::infer(log, &routers[0])?;
-        let admission = |(index, router)| Admission::new(index, router, &routers[0], &opening, log);
+        let admission =
+            |(index, router)| Admission::new(index, router, &routers[0], &opening, log, has_all_tenants);
         let mut admissions = Vec::from_iter(routers.iter().enumerate().map(admission));
         let mut tally = Tally::default();
         let mut agreement = Agreement::default();

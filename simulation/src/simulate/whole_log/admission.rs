@@ -88,6 +88,8 @@ pub(super) struct Admission<'r> {
     router: &'r Router<'r>,
     first: &'r Router<'r>,
     opening: &'r Opening<'r>,
+    /// Without `--tenants`, a tenant that the configuration does not name may have any plan.
+    has_all_tenants: bool,
     /// By the route here and the route in the first configuration.
     policies: BTreeMap<(&'r str, Option<&'r str>), Rc<Policy<'r>>>,
     ledger: Ledger<'r>,
@@ -112,9 +114,19 @@ impl<'r> Admission<'r> {
         first: &'r Router<'r>,
         opening: &'r Opening<'r>,
         log: &AccessLog,
+        has_all_tenants: bool,
     ) -> Self {
         let ledger = Ledger::new(router.revision, opening, log);
-        Self { index, router, first, opening, policies: BTreeMap::new(), ledger, costs: Costs::new() }
+        Self {
+            index,
+            router,
+            first,
+            opening,
+            has_all_tenants,
+            policies: BTreeMap::new(),
+            ledger,
+            costs: Costs::new(),
+        }
     }
 
     /// Requests must come in order of arrival.
@@ -163,6 +175,7 @@ impl<'r> Admission<'r> {
         }
 
         self.authenticate(passage)?;
+        self.check_plan_is_known(passage);
         self.check_rules(passage)?;
         self.check_model(passage)?;
         self.charge(passage, false)
@@ -181,6 +194,17 @@ impl<'r> Admission<'r> {
                 passage.gap.get_or_insert_with(|| Gap::input("the credentials", "access"));
                 Ok(())
             }
+        }
+    }
+
+    fn check_plan_is_known(&self, passage: &mut Passage<'_, 'r>) {
+        let entry = passage.request.entry;
+        if let Some(plan) = passage.policy.changed_plan
+            && !self.has_all_tenants
+            && entry.format == Format::Json
+            && entry.tenant.as_deref().is_some_and(|tenant| self.router.revision.tenant(tenant).is_none())
+        {
+            passage.gap.get_or_insert_with(|| Gap::Plan(plan.name.to_string()));
         }
     }
 

@@ -77,6 +77,9 @@ impl Agreement {
                 let response = format!("{} {}", entry.status, entry.reason.as_deref().unwrap_or_default());
                 self.unpredicted.entry(response).or_default()
             }
+            Decision::Unknown(_) if route.is_some_and(|route| was_served_without_key(request, route)) => {
+                self.unlogged.entry("401 no-token".to_owned()).or_default()
+            }
             _ => return,
         };
         mismatch.requests += 1;
@@ -129,6 +132,12 @@ impl Agreement {
 fn counts_by_address(route: &Route, router: &Router<'_>) -> bool {
     let mut quotas = route.charges.iter().filter_map(|it| router.revision.written.quota(it.quota.as_str()));
     quotas.any(|quota| quota.key.contains(&KeyPart::Address))
+}
+
+/// A token may have neither a tenant nor a client, but an API key always has a name.
+fn was_served_without_key(request: &LoggedRequest<'_>, route: &Route) -> bool {
+    let needs_key = route.access.credentials().is_some_and(|it| it.issuers.is_empty() && !it.optional);
+    needs_key && request.lacks_caller() && request.entry.status < 400
 }
 
 /// Whether the gateway has rejected a request for something that its line shows.

@@ -11,8 +11,14 @@ use crate::invariant::expectations::Outcome;
 use crate::plan::expectation::{Expectation, Figure, Measure};
 use crate::setup::client::ClientPlan;
 
+pub enum LogOutcome {
+    Judged(Outcome),
+    /// The log decides none of its requests. Like every such sentence, this one does not change the exit code.
+    Untested(String),
+}
+
 /// `None` if the expectation applies only to the simulated cluster.
-pub fn evaluate(expectation: &Expectation, tally: &Tally) -> Option<Outcome> {
+pub fn evaluate(expectation: &Expectation, tally: &Tally) -> Option<LogOutcome> {
     if expectation.after_ms.is_some() || expectation.before_ms.is_some() {
         return None;
     }
@@ -35,7 +41,11 @@ pub fn evaluate(expectation: &Expectation, tally: &Tally) -> Option<Outcome> {
 
     let expected = format!("{}, in the whole log", Expectation { bound, ..expectation.clone() });
     if tally.lacks_senders && names_caller(expectation) {
-        return Some(Outcome::unmet(&expected, &"no data: the log has too many callers"));
+        return Some(LogOutcome::Judged(Outcome::unmet(&expected, &"no data: the log has too many callers")));
+    }
+    if counts.requests > 0 && counts.not_judged == counts.requests {
+        let sentence = format!("Not tested, because none of its requests was judged: {expected}");
+        return Some(LogOutcome::Untested(sentence));
     }
 
     let figure = Figure { found: found as f64, of: Some((counts.requests - counts.not_judged) as f64) };
@@ -43,7 +53,7 @@ pub fn evaluate(expectation: &Expectation, tally: &Tally) -> Option<Outcome> {
     if counts.not_judged > 0 {
         found += &format!(", and {} not judged", counts.not_judged);
     }
-    Some(Outcome { expected, found, met: bound.holds(figure) })
+    Some(LogOutcome::Judged(Outcome { expected, found, met: bound.holds(figure) }))
 }
 
 /// A client for each sender of the log, so that expectations can name it. They send nothing.

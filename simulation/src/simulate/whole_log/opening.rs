@@ -151,6 +151,10 @@ impl<'r> Opening<'r> {
             return false;
         }
 
+        // A key may be far beyond a limit that was not enforced.
+        if old.mode == Mode::Shadow {
+            return true;
+        }
         // Such credit is logged under the name of the quota, so no line shows who depends on it.
         if old.spends_credit_before_overage() && debit.quota.overflow != old.overflow {
             return true;

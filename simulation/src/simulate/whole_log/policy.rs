@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use config::access::CredentialAccess;
 use config::cost::Cost;
 use config::gateway::GatewayConfiguration;
-use config::quota::{Mode, Quota, QuotaKind};
+use config::quota::{Mode, Plan, Quota, QuotaKind};
 use config::route::{Charge, Route};
 use router::charging::phases::is_open_to_strangers;
 
@@ -27,6 +27,8 @@ pub(super) struct Policy<'r> {
     pub rules: Vec<RulePolicy<'r>>,
     /// Without those in shadow mode.
     pub charges: Vec<ChargePolicy<'r>>,
+    /// A plan whose limits or models on this route differ from those of the first configuration.
+    pub changed_plan: Option<&'r Plan>,
 }
 
 /// What a route does with the credentials that the first route has accepted.
@@ -109,8 +111,21 @@ impl<'r> Policy<'r> {
 
         let old_access = first_route.and_then(|it| it.access.credentials());
         let credentials = credential_change(old_access, route.access.credentials());
-        Self { route, credentials, rules: rules.collect(), charges }
+        let changed_plan = configuration.plans.iter().find(|plan| {
+            first.written.plan(&plan.name).is_some_and(|old| differ_on_route([old, plan], route, &charges))
+        });
+        Self { route, credentials, rules: rules.collect(), charges, changed_plan }
     }
+}
+
+fn differ_on_route([old, new]: [&Plan; 2], route: &Route, charges: &[ChargePolicy<'_>]) -> bool {
+    let has_other_limit = |quota: &Quota| {
+        let was = old.limits.get(&quota.name).or_else(|| old.limits.get(quota.original_name()));
+        was != new.limits.get(&quota.name)
+            || quota.overflow.as_ref().is_some_and(|credit| old.limits.get(credit) != new.limits.get(credit))
+    };
+    charges.iter().any(|charge| has_other_limit(charge.quota))
+        || (route.meter.is_some() && old.models != new.models)
 }
 
 /// Whether only the response shows a cost.

@@ -1,7 +1,7 @@
 //! The result for the whole log. `--output json` prints it as `whole_log`.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::Serialize;
 
@@ -70,26 +70,18 @@ pub struct MinuteReport {
 }
 
 impl LogReport {
-    /// `untested_moves` has the routes, before and after the change, between which a setting differs whose
-    /// effect no log shows.
-    pub fn new(log: &WholeLog, untested_moves: &BTreeSet<[String; 2]>) -> Self {
+    pub fn new(log: &WholeLog) -> Self {
         let WholeLog { tally, harm, agreement, .. } = log;
         let has_change = log.has_change;
 
-        let mut routes = tally.routes.clone();
-        for (names, moved) in tally.moves.iter().filter(|(names, _)| untested_moves.contains(*names)) {
-            let counts = routes.entry(names[1].clone()).or_default();
-            counts.served -= moved.served;
-            counts.not_judged += moved.served;
-        }
         let total = Row {
             name: "all".to_owned(),
-            counts: Counts::sum(routes.values()),
+            counts: Counts::sum(tally.routes.values()),
             baseline: has_change.then(|| Counts::sum(tally.first_routes.values())),
         };
-        let mut routes = Vec::from_iter(routes.into_iter().map(|(name, counts)| {
-            let baseline = if has_change { tally.first_routes.get(&name).copied() } else { None };
-            Row { name, counts, baseline }
+        let mut routes = Vec::from_iter(tally.routes.iter().map(|(name, counts)| {
+            let baseline = if has_change { tally.first_routes.get(name).copied() } else { None };
+            Row { name: name.clone(), counts: *counts, baseline }
         }));
         routes.sort_by_key(|row| Reverse((row.harm(), row.counts.requests)));
 

@@ -34,6 +34,8 @@ pub enum Gap {
     /// The request fits if its key had no usage before the log began.
     #[error("the log does not show the earlier usage of `{0}`")]
     EarlierUsage(String),
+    #[error("the plan `{0}` changes, and only --tenants shows who has it")]
+    Plan(String),
     #[error("the table of quota keys is full")]
     TooManyKeys,
     #[error("{0}")]

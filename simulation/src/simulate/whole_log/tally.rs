@@ -1,6 +1,6 @@
 //! Counts the decisions for the valid requests of a log, by route and by caller.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
@@ -47,6 +47,8 @@ pub struct Move {
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct Sender {
+    /// Under the first configuration.
+    first_route: String,
     pub route: String,
     pub tenant: String,
     pub client: String,
@@ -77,6 +79,7 @@ impl Tally {
 
         let caller = &request.caller;
         let sender = Sender {
+            first_route: first_route.clone(),
             route: route.clone(),
             tenant: caller.tenant.clone(),
             client: caller.client_name().to_owned(),
@@ -104,6 +107,19 @@ impl Tally {
         let logged = entry.route.as_deref().filter(|name| routers[0].route(name).is_some());
         let unknown = Decision::Unknown(Gap::LeftOut(why));
         self.add_to_routes([logged.unwrap_or(NO_ROUTE); 2], [&unknown; 2]);
+    }
+
+    /// Stops counting requests as served if they go from one of these routes to the other. Between those routes,
+    /// a setting differs whose effect no log shows.
+    pub fn withhold(&mut self, untested_moves: &BTreeSet<[String; 2]>) {
+        for (names, moved) in self.moves.iter().filter(|(names, _)| untested_moves.contains(*names)) {
+            self.routes.entry(names[1].clone()).or_default().withhold(moved.served);
+        }
+        for (sender, counts) in &mut self.senders {
+            if untested_moves.contains(&[sender.first_route.clone(), sender.route.clone()]) {
+                counts.withhold(counts.served);
+            }
+        }
     }
 
     /// Each argument has the value of the first and of the last configuration.
@@ -141,6 +157,11 @@ impl Counts {
             },
         };
         *count += 1;
+    }
+
+    fn withhold(&mut self, served: u64) {
+        self.served -= served;
+        self.not_judged += served;
     }
 
     pub(super) fn sum<'c>(parts: impl Iterator<Item = &'c Self>) -> Self {

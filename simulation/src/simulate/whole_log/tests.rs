@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::report::LogReport;
 use crate::simulate::access_log::show_time;
-use crate::simulate::tests::{line, nginx_line, prepare, prepare_with};
+use crate::simulate::tests::{line, nginx_line, prepare, prepare_files, prepare_with};
 
 /// 2027-01-05T03:00:00Z.
 const NIGHT_MS: i64 = 1_799_118_000_000;
@@ -277,6 +277,7 @@ fn a_first_configuration_that_did_not_write_the_log_is_reported() {
             &(noon() + &burst(0, 2, &rejected(403, "rule-not-met"))),
             "403 rule-not-met: 2 to orders",
         ),
+        (&shop("", ""), &(noon() + &burst(0, 2, &json!({"tenant": null}))), "another status: 2 to orders"),
         (&shop("", ""), &(nginx_line("/orders", 200, "") + &nginx_line("/old", 200, "")), "1 to (none)"),
     ] {
         let found = report(&[configuration], log).disagreements.concat();
@@ -300,38 +301,118 @@ fn a_higher_limit_harms_nobody_although_it_rejects_other_requests() {
 fn expectations_apply_to_the_whole_log_and_may_name_any_of_its_tenants() {
     let log = burst(0, 20, &json!({})) + &noon();
     let limited = shop("rate: {key: tenant, limit: {rate: 120/min, burst: 5}}", "quotas: [rate]");
-    let unknown = shop("", "require: {rule: \"'x-id' in request.headers\"}");
 
-    for (after, expectation, expected) in [
+    for (expectation, expected) in [
         (
-            &limited,
             "{served: at least 95%}",
             "NOT AS EXPECTED: served at least 95%, in the whole log: found 75.000% (45 of 60)",
         ),
         (
-            &limited,
             "{refused: 0, tenant: acme}",
             "NOT AS EXPECTED: refused at most 0, tenant acme, in the whole log: found 15 of 20",
         ),
         (
-            &limited,
             "{refused: 0, tenant: globex}",
             "as expected: refused at most 0, tenant globex, in the whole log: found 0 of 40",
         ),
-        (&limited, "{refused: at least 50%}", ""),
+        ("{refused: at least 50%}", ""),
         (
-            &limited,
             "{latency: at most 1s, tenant: acme}",
             "NOT AS EXPECTED: p99 latency at most 1s, tenant acme: found no data: no such request is replayed",
         ),
-        (
-            &unknown,
-            "{served: at least 95%}",
-            "NOT AS EXPECTED: served at least 95%, in the whole log: found no data, and 60 not judged",
-        ),
     ] {
-        let experiment = prepare_with(&[&shop("", ""), after], &log, expectation);
+        let experiment = prepare_with(&[&shop("", ""), &limited], &log, expectation);
 
         assert_eq!(String::from_iter(experiment.cases[1].outcomes.iter().map(ToString::to_string)), expected);
+    }
+}
+
+#[test]
+fn an_expectation_without_judged_requests_is_neither_met_nor_failed() {
+    let before = shop("", "");
+    for after in
+        [shop("", "require: {rule: \"'x-id' in request.headers\"}"), shop("", "body_bytes_max: 1KiB")]
+    {
+        for expectation in ["{served: at least 95%}", "{refused: 0, tenant: globex}"] {
+            let experiment = prepare_with(&[&before, &after], &noon(), expectation);
+
+            let change = &experiment.cases[1];
+            assert!(change.outcomes.is_empty(), "{after}");
+            assert!(change.untested[1].contains("none of its requests was judged"), "{:?}", change.untested);
+        }
+    }
+}
+
+#[test]
+fn a_quota_that_leaves_shadow_mode_may_be_spent_already() {
+    let before = shop("daily: {key: tenant, limit: 1000, period: day, mode: shadow}", "quotas: [daily]");
+
+    let report = report(&[&before, &before.replace(", mode: shadow", "")], &noon());
+
+    assert_eq!(report.judged, 0);
+    assert!(report.untested[0].contains("the earlier usage of `daily`"), "{:?}", report.untested);
+}
+
+#[test]
+fn a_longer_period_gets_a_forecast_although_the_quota_lasts_as_long() {
+    let before = shop("calls: {key: tenant, limit: 1000, period: day}", "quotas: [calls]");
+
+    let experiment = prepare(&[&before, &before.replace("day", "month")], &noon());
+
+    assert!(experiment.cases[1].findings.concat().contains("`calls` limits globex"));
+}
+
+#[test]
+fn a_changed_plan_is_judged_only_for_tenants_whose_plan_is_known() {
+    let before = shop("rate: {key: tenant, limit: 600/min}", "quotas: [rate]")
+        + "plans: {gold: {limits: {rate: 1200/min}}}\ntenants: {globex: {plan: gold}}";
+    let after = before.replace("1200/min", "100/min");
+    let log = burst(0, 110, &json!({})) + &noon();
+
+    let unknown = report(&[&before, &after], &log);
+    assert_eq!(unknown.judged, 40);
+    assert!(unknown.untested[0].contains("only --tenants shows who has it: 110 requests"));
+
+    let options = [("traffic", log.as_str()), ("tenants", "tenants: {acme: {plan: gold}}")];
+    let known = prepare_files(&[&before, &after], &options).whole_log.expect("it has a log");
+    assert_eq!([known.judged, known.newly_rejected], [150, 10]);
+}
+
+#[test]
+fn the_own_limit_of_a_tenant_follows_a_renamed_quota() {
+    let before = shop("rate: {key: tenant, limit: 5/min}", "quotas: [rate]");
+    let options = [("traffic", &*noon()), ("tenants", "tenants: {globex: {limits: {rate: 600/min}}}")];
+
+    for (quota, rejected) in [
+        ("pace: {key: tenant, limit: 5/min, renamed_from: rate}", 0),
+        ("pace: {key: tenant, limit: 10/h}", 30),
+    ] {
+        let experiment = prepare_files(&[&before, &shop(quota, "quotas: [pace]")], &options);
+
+        assert_eq!(experiment.whole_log.expect("it has a log").newly_rejected, rejected, "{quota}");
+    }
+}
+
+#[test]
+fn a_changed_issuer_or_auth_service_leaves_only_its_own_routes_unjudged() {
+    let before = "
+upstreams: {shop: {endpoints: 'http://shop.internal'}, auth: {endpoints: 'http://auth.internal'}}
+issuers: {id: {issuer: 'https://id.example', audiences: [api]}, sessions: {service: {upstream: auth, path: /verify}}}
+routes:
+  - {name: orders, match: {path: /orders}, upstream: shop, access: {api_keys: true}}
+  - {name: tokens, match: {path: /tokens}, upstream: shop, access: {issuers: [id]}}
+  - {name: sessions, match: {path: /sessions}, upstream: shop, access: {issuers: [sessions]}}
+  - {name: checked, match: {path: /checked}, upstream: shop, access: public, forward_auth: {upstream: auth, path: /verify}}
+";
+    let to = |route: &str| burst(0, 1, &json!({"route": route, "path": format!("/{route}")}));
+    let log = noon() + &to("tokens") + &to("sessions") + &to("checked");
+
+    for (after, ending) in [
+        (before.replace("[api]", "[other]"), "`issuers.id`: tokens"),
+        (before.replace("auth.internal", "other.internal"), "`upstreams.auth`: checked, sessions"),
+    ] {
+        let untested = prepare(&[before, &after], &log).cases[1].untested.concat();
+
+        assert!(untested.ends_with(ending), "{untested}");
     }
 }
