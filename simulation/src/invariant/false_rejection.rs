@@ -2,8 +2,8 @@
 //! limits change. A raise adds its tokens at once, and neither a lowering nor a rollback takes more than was
 //! spent.
 //!
-//! Every 429 is [compared with a reference bucket](comparison), within a margin. Slow limits have two further
-//! rules, which also hold right after a change of the limit, and during any fault.
+//! Every 429 is [compared with a reference bucket](comparison), within a margin that does not apply after
+//! a [pause](pauses). Slow limits have two further rules, which also hold right after a change of the limit, and during any fault.
 //!
 //! Faults lose leased tokens, so the first rule is conservative. The leader leases
 //! ahead of demand only from the upper half of a slow bucket. Whatever is lost, the bucket therefore has its
@@ -23,6 +23,7 @@ mod comparison;
 mod least_level;
 mod losses;
 mod margin;
+mod pauses;
 #[cfg(test)]
 mod tests;
 

@@ -26,11 +26,12 @@ struct Feature {
 }
 
 /// Each feature sees the ones before it. Those that change all routes or all quotas therefore come last.
-const FEATURES: [Feature; 17] = [
+const FEATURES: [Feature; 19] = [
     Feature { name: "upgrade from the last release", one_in: 3, add: upgrade_from_last_release },
     Feature { name: "money budget", one_in: 2, add: accounts::add_money_budget },
     Feature { name: "another rate limit", one_in: 2, add: rate_limits::add_rate_limit },
     Feature { name: "costly route", one_in: 3, add: rate_limits::add_costly_route },
+    Feature { name: "overruns in an outage", one_in: 1, add: rate_limits::add_overruns_in_outage },
     Feature { name: "computed costs", one_in: 3, add: expressions::add_computed_costs },
     Feature { name: "rules and computed keys", one_in: 5, add: expressions::add_rules_and_keys },
     Feature { name: "stale responses", one_in: 6, add: upstream_failures::add_stale_responses },
@@ -38,6 +39,8 @@ const FEATURES: [Feature; 17] = [
     Feature { name: "auth service", one_in: 4, add: callers::add_auth_service },
     Feature { name: "token introspection", one_in: 7, add: callers::add_introspection },
     Feature { name: "more tenants", one_in: 3, add: callers::add_tenants },
+    // No other feature copies its client, whose pauses must stay empty.
+    Feature { name: "pausing tenant", one_in: 4, add: rate_limits::add_pausing_tenant },
     Feature { name: "API keys", one_in: 4, add: callers::use_api_keys },
     Feature { name: "load balancer", one_in: 5, add: callers::add_load_balancer },
     Feature { name: "account settings", one_in: 3, add: accounts::vary_settings },

@@ -419,3 +419,13 @@ fn a_bucket_admits_by_actual_costs_without_a_second_burst() {
     let twice = |first| Run::new().settle(1_000, "rate", first).settle(1_100, "rate", 60).verdict();
     assert_eq!([40, 50].map(twice), ["ok", "late-costs"]);
 }
+
+#[test]
+fn a_whole_limit_repays_an_overrun_before_it_admits_again() {
+    let gateway = format!("quorum_loss: {{serve_for: 1h, rate_limits: whole}}{GATEWAY}");
+    let alone = Run::of(&gateway).with(1_000, Event::Majority { host: 1, reached: false });
+
+    let again_at = |ms| alone.clone().settle(10_000, "rate", 300).settle(ms, "rate", 1).verdict();
+
+    assert_eq!([25_000, 31_000].map(again_at), ["late-costs", "ok"]);
+}

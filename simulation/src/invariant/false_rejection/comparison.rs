@@ -2,7 +2,7 @@
 //!
 //! A reference bucket pays for every request that was not certainly rejected, and for what
 //! [faults may have lost](super::losses). The 429 is wrong if each bucket of the request then still has its
-//! cost and the [margin](super::margin).
+//! cost and the [margin](super::margin), or has had a [pause](super::pauses) that pays for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,6 +14,7 @@ use state::times::{FAILOVER_MAX, ns};
 use super::least_level::{LeastLevel, Spend};
 use super::losses::{Losses, NEVER, RefillClock};
 use super::margin::{DEMAND_WINDOW_NS, Margin};
+use super::pauses::Pauses;
 use crate::history::event::{Event, Request, RequestEnd};
 use crate::history::recorder::Counts;
 use crate::history::request::{RequestNumber, Token};
@@ -49,6 +50,7 @@ struct Period<'c> {
     until: TrueNs,
     limit: Limit,
     level: LeastLevel<'c>,
+    pauses: Pauses,
     cost_max: u64,
 }
 
@@ -128,7 +130,7 @@ impl Comparison {
             {
                 continue;
             }
-            let Some(levels) = self.levels(trace, ended, &periods) else { continue };
+            let Some(levels) = self.levels(trace, ended, &periods, &clock) else { continue };
             self.compared += 1;
             self.compared_during_faults += u64::from(is_disturbed);
 
@@ -185,19 +187,26 @@ impl Comparison {
         trace: &'t Trace,
         ended: TrueNs,
         periods: &BTreeMap<Bucket, Vec<Period<'_>>>,
+        clock: &RefillClock,
     ) -> Option<Vec<Level<'t>>> {
         let wait = self.shortest_wait(&trace.request);
         let level = |(bucket, cost): (&'t Bucket, &u64)| {
             let mut periods = periods.get(bucket)?.iter();
             let period = periods.find(|period| period.from <= trace.sent && ended < period.until)?;
-            Some(Level {
-                bucket,
-                limit: period.limit,
-                // The request's own claim is among the spends.
-                tokens: period.level.during(trace.sent, ended) + i128::from(*cost),
-                cost: *cost,
-                margin: self.margin(period.limit).without_faults(period.cost_max, wait),
-            })
+            let margin = self.margin(period.limit);
+            let (left, margin) = match period.pauses.left(trace.sent, ended) {
+                // Other buckets also pay for clients that hang up, whose requests are not in the history.
+                Some((pause, left))
+                    if bucket.tenant().is_some()
+                        && margin.is_recalled_in_time(wait)
+                        && clock.disturbed_until(pause.from, ended).is_none() =>
+                {
+                    (left.into(), 0)
+                }
+                _ => (period.level.during(trace.sent, ended), margin.without_faults(period.cost_max, wait)),
+            };
+            // The request's own claim is among the spends.
+            Some(Level { bucket, limit: period.limit, tokens: left + i128::from(*cost), cost: *cost, margin })
         };
         trace.costs.iter().map(level).collect()
     }
@@ -264,6 +273,7 @@ impl Comparison {
                 until,
                 limit,
                 level: LeastLevel::new(limit, empty_at, &spends, clock),
+                pauses: Pauses::new(requests, self.margin(limit), empty_at.unwrap_or(0), empty_at.is_none()),
                 cost_max: requests.iter().map(|request| request.tokens).max().unwrap_or(1),
             }
         };

@@ -106,11 +106,23 @@ impl Run {
 
 #[test]
 fn a_429_under_a_fast_limit_is_wrong_beyond_the_margin() {
-    let after_burst = |count| Run::under(&["100/s"]).serve(vec![1_000; count]).reject([1_002]).verdict();
+    let busy = Run::under(&["100/s"]).serve((1_000..3_000).step_by(15));
+    let after_burst = |count| busy.clone().serve(vec![3_100; count]).reject([3_102]).verdict();
 
     let wrong = after_burst(35).expect_err("65 tokens are left");
     assert!(wrong.contains("had at least 65 tokens for a cost of 1 and a margin of 64"), "{wrong}");
     assert_eq!(after_burst(36), Ok(()));
+}
+
+#[test]
+fn a_pause_leaves_tokens_without_a_margin() {
+    let exhausted = Run::under(&["100/s"]).serve(vec![1_000; 100]).reject([1_002]);
+
+    for (at_ms, entitled) in [(1_703, 57), (6_100, 100)] {
+        let allows_429_after = |count| exhausted.clone().serve(vec![at_ms; count]).allows_429_at(at_ms + 2);
+        assert_eq!([entitled - 1, entitled].map(allows_429_after), [false, true], "{at_ms}");
+    }
+    assert!(!Run::under(&["100/s"]).serve(vec![1_000; 99]).allows_429_at(1_002), "a new bucket is full");
 }
 
 #[test]
@@ -128,7 +140,7 @@ fn a_tenant_over_its_limit_must_get_its_rate_and_recovers_after_a_pause() {
 
     assert_eq!(flooded(10).verdict(), Ok(()));
     assert!(flooded(12).verdict().is_err(), "a sixth of the refill is not used");
-    assert_eq!([6_500, 6_800].map(|ms| flooded(10).allows_429_at(ms)), [true, false]);
+    assert_eq!([6_300, 6_500].map(|ms| flooded(10).allows_429_at(ms)), [true, false]);
 }
 
 #[test]
