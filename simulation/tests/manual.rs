@@ -23,7 +23,8 @@ fn blocks(language: &str) -> Vec<String> {
 
 #[test]
 fn its_files_are_the_examples() {
-    let files = blocks("yaml");
+    // A block without a file name is only a part of a plan.
+    let files = Vec::from_iter(blocks("yaml").into_iter().filter(|block| block.starts_with("# ")));
     assert_eq!(files.len(), 3);
     for block in files {
         let (name, text) = block.split_once('\n').expect("the first line names the file");
