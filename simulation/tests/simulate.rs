@@ -212,7 +212,7 @@ fn harm_outside_the_busiest_minute_fails_an_expectation_in_every_output() {
 
     for part in [
         "6 × 429 over-quota by `rate` on shop, from 2027-01-05T03:00:00Z to 2027-01-05T03:00:00Z: batch (6)",
-        "100% of the log was judged (18 of 18 requests)",
+        "100% of the log was evaluated (18 of 18 requests)",
         "refused at most 0, tenant batch, in the whole log",
     ] {
         for text in [&output, &folder.read("r.html"), &folder.read("j.xml")] {
@@ -229,7 +229,7 @@ fn a_run_without_faults_that_disagrees_with_the_log_is_reported_first() {
     let output = folder.run("simulate shop.yaml shop.yaml --traffic access.log --nodes 1", 0);
 
     assert!(output.starts_with("WARNING: The first configuration disagrees with the log"), "{output}");
-    for part in ["acme 8 (logged: 0)", "(logged: 100%)", "20.0% of the log was judged"] {
+    for part in ["acme 8 (logged: 0)", "(logged: 100%)", "20.0% of the log was evaluated"] {
         assert!(output.contains(part), "{part} is missing in {output}");
     }
     assert!(!output.contains("limits no tenant"), "{output}");

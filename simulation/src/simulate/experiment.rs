@@ -240,7 +240,7 @@ impl Experiment {
                 }
             }
             match of_log {
-                Some(LogOutcome::Judged(outcome)) => self.cases[1].outcomes.push(outcome),
+                Some(LogOutcome::Evaluated(outcome)) => self.cases[1].outcomes.push(outcome),
                 Some(LogOutcome::Untested(sentence)) => self.cases[1].untested.push(sentence),
                 None => {}
             }

@@ -282,11 +282,13 @@ fn sentences(case: &CaseSummary<'_>, log: Option<&LogReport>) -> Vec<String> {
             && !case.has_harm()
             && case.expectations.iter().all(|it| it.met) =>
         {
-            let judged = log.map(|log| {
-                format!(" {} of the log was judged.", share(log.judged, log.total.counts.requests))
+            let evaluated = log.map(|log| {
+                format!(" {} of the log was evaluated.", share(log.evaluated, log.total.counts.requests))
             });
-            sentences
-                .push(format!("The change limits no tenant of this traffic.{}", judged.unwrap_or_default()));
+            sentences.push(format!(
+                "The change limits no tenant of this traffic.{}",
+                evaluated.unwrap_or_default()
+            ));
         }
         _ => {}
     }

@@ -14,7 +14,7 @@ pub(super) fn legend(log: &LogReport) -> String {
 pub(super) fn class(log: &LogReport) -> &'static str {
     if log.newly_rejected > 0 {
         "lost"
-    } else if log.judged < log.total.counts.requests {
+    } else if log.evaluated < log.total.counts.requests {
         "doubtful"
     } else {
         "kept"
@@ -33,7 +33,7 @@ pub(super) fn table(log: &LogReport) -> Vec<Vec<String>> {
         ("404/405", |it| it.not_found),
         ("429", |it| it.limited),
         ("other", |it| it.other),
-        ("not judged", |it| it.not_judged),
+        ("not evaluated", |it| it.not_evaluated),
     ];
     let cells = |prefix: &str, row: &Row| {
         let cells =

@@ -12,7 +12,7 @@ use crate::plan::expectation::{Expectation, Figure, Measure};
 use crate::setup::client::ClientPlan;
 
 pub enum LogOutcome {
-    Judged(Outcome),
+    Evaluated(Outcome),
     /// The log decides none of its requests. Like every such sentence, this one does not change the exit code.
     Untested(String),
 }
@@ -26,7 +26,7 @@ pub fn evaluate(expectation: &Expectation, tally: &Tally) -> Option<LogOutcome> 
     // Otherwise no lower monthly limit could pass without the log of a whole month.
     let mut counts = selected(expectation, tally);
     counts.served += counts.presumed_served;
-    counts.not_judged -= counts.presumed_served;
+    counts.not_evaluated -= counts.presumed_served;
 
     let own = expectation.bound;
     let (bound, found) = match expectation.measure {
@@ -41,19 +41,22 @@ pub fn evaluate(expectation: &Expectation, tally: &Tally) -> Option<LogOutcome> 
 
     let expected = format!("{}, in the whole log", Expectation { bound, ..expectation.clone() });
     if tally.lacks_senders && names_caller(expectation) {
-        return Some(LogOutcome::Judged(Outcome::unmet(&expected, &"no data: the log has too many callers")));
+        return Some(LogOutcome::Evaluated(Outcome::unmet(
+            &expected,
+            &"no data: the log has too many callers",
+        )));
     }
-    if counts.requests > 0 && counts.not_judged == counts.requests {
-        let sentence = format!("Not tested, because none of its requests was judged: {expected}");
+    if counts.requests > 0 && counts.not_evaluated == counts.requests {
+        let sentence = format!("Not tested, because none of its requests was evaluated: {expected}");
         return Some(LogOutcome::Untested(sentence));
     }
 
-    let figure = Figure { found: found as f64, of: Some((counts.requests - counts.not_judged) as f64) };
+    let figure = Figure { found: found as f64, of: Some((counts.requests - counts.not_evaluated) as f64) };
     let mut found = if figure.of == Some(0.0) { "no data".to_owned() } else { bound.show(figure) };
-    if counts.not_judged > 0 {
-        found += &format!(", and {} not judged", counts.not_judged);
+    if counts.not_evaluated > 0 {
+        found += &format!(", and {} not evaluated", counts.not_evaluated);
     }
-    Some(LogOutcome::Judged(Outcome { expected, found, met: bound.holds(figure) }))
+    Some(LogOutcome::Evaluated(Outcome { expected, found, met: bound.holds(figure) }))
 }
 
 /// A client for each sender of the log, so that expectations can name it. They send nothing.

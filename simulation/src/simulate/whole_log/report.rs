@@ -19,7 +19,7 @@ pub struct LogReport {
     pub end: String,
     /// The requests that were rejected as invalid. No other figure includes them.
     pub invalid: u64,
-    pub judged: u64,
+    pub evaluated: u64,
     pub newly_rejected: u64,
     pub verdict: String,
     pub total: Row,
@@ -86,13 +86,15 @@ impl LogReport {
         routes.sort_by_key(|row| Reverse((row.harm(), row.counts.requests)));
 
         let requests = total.counts.requests;
-        let judged = (requests - total.counts.not_judged).saturating_sub(agreement.doubtful());
+        let evaluated = (requests - total.counts.not_evaluated).saturating_sub(agreement.doubtful());
         let newly_rejected = harm.victims.values().map(|it| it.count).sum();
-        let coverage =
-            format!("{} of the log was judged ({judged} of {requests} requests).", share(judged, requests));
+        let coverage = format!(
+            "{} of the log was evaluated ({evaluated} of {requests} requests).",
+            share(evaluated, requests)
+        );
         let verdict = match newly_rejected {
             _ if !has_change => coverage,
-            0 => format!("{coverage} The change rejects none of the judged requests that were served."),
+            0 => format!("{coverage} The change rejects none of the evaluated requests that were served."),
             count => format!("{coverage} The change newly rejects {count}."),
         };
 
@@ -105,7 +107,7 @@ impl LogReport {
             start: show_time(log.span_ms.start),
             end: show_time(log.span_ms.end),
             invalid: tally.lines - requests,
-            judged,
+            evaluated,
             newly_rejected,
             verdict,
             total,
@@ -121,7 +123,7 @@ impl LogReport {
 
 impl Row {
     fn harm(&self) -> u64 {
-        let rejected = |it: Counts| it.requests - it.served - it.not_judged;
+        let rejected = |it: Counts| it.requests - it.served - it.not_evaluated;
         rejected(self.counts).saturating_sub(self.baseline.map_or(0, rejected))
     }
 }

@@ -27,8 +27,8 @@ pub struct Counts {
     pub limited: u64,
     /// Any other rejection.
     pub other: u64,
-    pub not_judged: u64,
-    /// The part of `not_judged` that is served if there was no usage before the log began.
+    pub not_evaluated: u64,
+    /// The part of `not_evaluated` that is served if there was no usage before the log began.
     #[serde(skip)]
     pub presumed_served: u64,
 }
@@ -147,7 +147,7 @@ impl Counts {
         self.presumed_served += u64::from(matches!(decision, Decision::Unknown(Gap::EarlierUsage(_))));
         let count = match decision {
             Decision::Admitted => &mut self.served,
-            Decision::Unknown(_) => &mut self.not_judged,
+            Decision::Unknown(_) => &mut self.not_evaluated,
             Decision::Rejected(reason) => match reason.rejection.status {
                 401 => &mut self.unauthorized,
                 403 => &mut self.forbidden,
@@ -161,7 +161,7 @@ impl Counts {
 
     fn withhold(&mut self, served: u64) {
         self.served -= served;
-        self.not_judged += served;
+        self.not_evaluated += served;
     }
 
     pub(super) fn sum<'c>(parts: impl Iterator<Item = &'c Self>) -> Self {
@@ -173,7 +173,7 @@ impl Counts {
             not_found: sum.not_found + part.not_found,
             limited: sum.limited + part.limited,
             other: sum.other + part.other,
-            not_judged: sum.not_judged + part.not_judged,
+            not_evaluated: sum.not_evaluated + part.not_evaluated,
             presumed_served: sum.presumed_served + part.presumed_served,
         })
     }

@@ -82,7 +82,7 @@ fn a_change_that_hits_only_a_quiet_minute_names_who_and_when() {
         let report = experiment.whole_log.expect("it has a log");
         assert_eq!(harm(&report), [expected], "{after}");
         assert_eq!([&report.rejections[0].first, &report.minutes[0].start], ["2027-01-05T03:00:00Z"; 2]);
-        assert!(report.verdict.starts_with("100% of the log was judged (60 of 60"), "{}", report.verdict);
+        assert!(report.verdict.starts_with("100% of the log was evaluated (60 of 60"), "{}", report.verdict);
         assert!(report.disagreements.is_empty() && experiment.cases[1].findings[0].contains("newly rejects"));
     }
 }
@@ -95,7 +95,7 @@ fn requests_are_charged_in_order_of_arrival() {
 
     let report = report(&[&shop("", ""), &after], &(noon() + &String::from_iter(slow)));
 
-    assert_eq!([report.judged, report.newly_rejected], [50, 0]);
+    assert_eq!([report.evaluated, report.newly_rejected], [50, 0]);
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn the_log_shows_the_earlier_usage_of_a_tenant_on_credit() {
     let without_credit = before.replace(", overflow: credit", "");
     let log = burst(0, 30, &billed("monthly", "1")) + &burst(HOUR_MS, 20, &billed("credit", "1"));
 
-    for (after, rejected, judged) in [
+    for (after, rejected, evaluated) in [
         (before.clone(), 0, 50),
         (without_credit.clone(), 20, 50),
         (without_credit.replace("1000", "1015"), 5, 50),
@@ -136,38 +136,38 @@ fn the_log_shows_the_earlier_usage_of_a_tenant_on_credit() {
     ] {
         let report = report(&[&before, &after], &log);
 
-        assert_eq!([report.newly_rejected, report.judged], [rejected, judged], "{after}");
+        assert_eq!([report.newly_rejected, report.evaluated], [rejected, evaluated], "{after}");
         assert_eq!(report.disagreements, [""; 0]);
     }
 
     // unless the log shows its end
     let log = log + &burst(2 * HOUR_MS, 5, &rejected(429, "quota-exhausted"));
     let report = report(&[&before, &before.replace("1000", "990")], &log);
-    assert_eq!([report.newly_rejected, report.judged], [10, 55]);
+    assert_eq!([report.newly_rejected, report.evaluated], [10, 55]);
 }
 
 #[test]
-fn removing_credit_that_pays_before_overage_is_not_judged() {
+fn removing_credit_that_pays_before_overage_is_not_evaluated() {
     let credit = ", overflow: credit, overflow_after: included";
     let quotas = CREDIT.replace("1000", "{included: 100, up_to: 500}").replace(", overflow: credit", credit);
     let before = shop(&quotas, "quotas: [monthly]");
     let log = burst(0, 30, &billed("monthly", "1"));
 
-    assert_eq!(report(&[&before, &before], &log).judged, 30);
-    assert_eq!(report(&[&before, &before.replace(credit, "")], &log).judged, 0);
+    assert_eq!(report(&[&before, &before], &log).evaluated, 30);
+    assert_eq!(report(&[&before, &before.replace(credit, "")], &log).evaluated, 0);
 }
 
 #[test]
-fn a_lower_calendar_limit_is_judged_only_in_periods_that_begin_within_the_log() {
+fn a_lower_calendar_limit_is_evaluated_only_in_periods_that_begin_within_the_log() {
     let before = shop("hourly: {key: tenant, limit: 1000, period: hour}", "quotas: [hourly]");
     let log = burst(60_000, 4, &billed("hourly", "1")) + &burst(HOUR_MS, 6, &billed("hourly", "1"));
 
     let lowered = prepare_with(&[&before, &before.replace("1000", "500")], &log, "{served: 100%}");
 
-    assert_eq!(lowered.whole_log.expect("it has a log").judged, 6);
+    assert_eq!(lowered.whole_log.expect("it has a log").evaluated, 6);
     assert!(lowered.cases[1].untested[0].contains("the earlier usage of `hourly`: 4 requests"));
     assert!(lowered.cases[1].outcomes[0].met);
-    assert_eq!(report(&[&before, &before.replace("1000", "2000")], &log).judged, 10);
+    assert_eq!(report(&[&before, &before.replace("1000", "2000")], &log).evaluated, 10);
 }
 
 #[test]
@@ -216,11 +216,11 @@ fn a_cost_from_the_body_is_read_from_the_bill() {
 }
 
 #[test]
-fn what_the_log_lacks_is_not_judged_unless_the_change_leaves_it_alone() {
+fn what_the_log_lacks_is_not_evaluated_unless_the_change_leaves_it_alone() {
     let log = burst(0, 3, &json!({})) + &burst(0, 1, &json!({"method": "POST"}));
     let rule = |source: &str| shop("", &format!("require: {{rule: \"{source}\"}}"));
 
-    for (after, judged, input) in [
+    for (after, evaluated, input) in [
         (rule("request.method == 'GET' || 'write' in caller.scopes"), 3, "the scopes"),
         (rule("!('x-debug' in request.headers)"), 0, "the headers"),
         (rule("!has(request.query.debug)"), 0, "the query"),
@@ -231,7 +231,11 @@ fn what_the_log_lacks_is_not_judged_unless_the_change_leaves_it_alone() {
         let changed = report(&[&shop("", ""), &after], &log);
         let unchanged = report(&[&after, &after], &log);
 
-        assert_eq!([changed.judged, changed.newly_rejected, unchanged.judged], [judged, 0, 4], "{after}");
+        assert_eq!(
+            [changed.evaluated, changed.newly_rejected, unchanged.evaluated],
+            [evaluated, 0, 4],
+            "{after}"
+        );
         assert!(changed.untested[0].contains(&format!("lacks {input} for `rule`")), "{:?}", changed.untested);
     }
 }
@@ -244,12 +248,12 @@ fn the_logged_status_does_not_stand_in_for_a_rule_once_the_caller_has_another_pl
 
     let report = report(&[&before, &before.replace("plan: pro", "plan: basic")], &log);
 
-    assert_eq!(report.judged, 40);
+    assert_eq!(report.evaluated, 40);
     assert!(report.untested[0].contains("lacks the scopes for `rule`: 10 requests"), "{:?}", report.untested);
 }
 
 #[test]
-fn a_setting_that_no_log_tests_lowers_the_judged_share() {
+fn a_setting_that_no_log_tests_lowers_the_evaluated_share() {
     let log = burst(0, 10, &json!({})) + &noon();
     for after in
         [shop("", "body_bytes_max: 1KiB"), shop("slots: {key: tenant, concurrent: 1}", "quotas: [slots]")]
@@ -257,7 +261,7 @@ fn a_setting_that_no_log_tests_lowers_the_judged_share() {
         let experiment = prepare(&[&shop("", ""), &after], &log);
 
         assert_eq!(experiment.cases[1].untested.len(), 1, "{after}");
-        assert_eq!(experiment.whole_log.expect("it has a log").judged, 0, "{after}");
+        assert_eq!(experiment.whole_log.expect("it has a log").evaluated, 0, "{after}");
     }
 }
 
@@ -284,7 +288,7 @@ fn a_first_configuration_that_did_not_write_the_log_is_reported() {
 
         assert!(found.ends_with(ending) && found.is_empty() == ending.is_empty(), "{found}");
     }
-    assert_eq!(report(&[&limited, &limited], &served).judged, 5);
+    assert_eq!(report(&[&limited, &limited], &served).evaluated, 5);
 }
 
 #[test]
@@ -328,7 +332,7 @@ fn expectations_apply_to_the_whole_log_and_may_name_any_of_its_tenants() {
 }
 
 #[test]
-fn an_expectation_without_judged_requests_is_neither_met_nor_failed() {
+fn an_expectation_without_evaluated_requests_is_neither_met_nor_failed() {
     let before = shop("", "");
     for after in
         [shop("", "require: {rule: \"'x-id' in request.headers\"}"), shop("", "body_bytes_max: 1KiB")]
@@ -338,7 +342,11 @@ fn an_expectation_without_judged_requests_is_neither_met_nor_failed() {
 
             let change = &experiment.cases[1];
             assert!(change.outcomes.is_empty(), "{after}");
-            assert!(change.untested[1].contains("none of its requests was judged"), "{:?}", change.untested);
+            assert!(
+                change.untested[1].contains("none of its requests was evaluated"),
+                "{:?}",
+                change.untested
+            );
         }
     }
 }
@@ -349,7 +357,7 @@ fn a_quota_that_leaves_shadow_mode_may_be_spent_already() {
 
     let report = report(&[&before, &before.replace(", mode: shadow", "")], &noon());
 
-    assert_eq!(report.judged, 0);
+    assert_eq!(report.evaluated, 0);
     assert!(report.untested[0].contains("the earlier usage of `daily`"), "{:?}", report.untested);
 }
 
@@ -363,19 +371,19 @@ fn a_longer_period_gets_a_forecast_although_the_quota_lasts_as_long() {
 }
 
 #[test]
-fn a_changed_plan_is_judged_only_for_tenants_whose_plan_is_known() {
+fn a_changed_plan_is_evaluated_only_for_tenants_whose_plan_is_known() {
     let before = shop("rate: {key: tenant, limit: 600/min}", "quotas: [rate]")
         + "plans: {gold: {limits: {rate: 1200/min}}}\ntenants: {globex: {plan: gold}}";
     let after = before.replace("1200/min", "100/min");
     let log = burst(0, 110, &json!({})) + &noon();
 
     let unknown = report(&[&before, &after], &log);
-    assert_eq!(unknown.judged, 40);
+    assert_eq!(unknown.evaluated, 40);
     assert!(unknown.untested[0].contains("only --tenants shows who has it: 110 requests"));
 
     let options = [("traffic", log.as_str()), ("tenants", "tenants: {acme: {plan: gold}}")];
     let known = prepare_files(&[&before, &after], &options).whole_log.expect("it has a log");
-    assert_eq!([known.judged, known.newly_rejected], [150, 10]);
+    assert_eq!([known.evaluated, known.newly_rejected], [150, 10]);
 }
 
 #[test]
@@ -394,7 +402,7 @@ fn the_own_limit_of_a_tenant_follows_a_renamed_quota() {
 }
 
 #[test]
-fn a_changed_issuer_or_auth_service_leaves_only_its_own_routes_unjudged() {
+fn a_changed_issuer_or_auth_service_leaves_only_its_own_routes_unevaluated() {
     let before = "
 upstreams: {shop: {endpoints: 'http://shop.internal'}, auth: {endpoints: 'http://auth.internal'}}
 issuers: {id: {issuer: 'https://id.example', audiences: [api]}, sessions: {service: {upstream: auth, path: /verify}}}

@@ -66,8 +66,13 @@ proptest! {
         let mut admissions = Vec::new();
         for (pause_ms, delay_ms, cost, count) in steps {
             bench.pass(pause_ms * MS);
-            let count = (0..count).filter(|_| bench.admits_delayed(limit, cost, delay_ms)).count() as u64;
-            admissions.push((bench.now.0 - delay_ms * MS, bench.now.0, count * u64::from(cost)));
+            let mut tokens = 0;
+            for _ in 0..count {
+                if bench.admits_delayed(limit, cost, delay_ms) {
+                    tokens += u64::from(cost);
+                }
+            }
+            admissions.push((bench.now.0 - delay_ms * MS, bench.now.0, tokens));
         }
 
         // then any interval has at most B + r·(t + 2.5 s), and B + r·t of the requests that were received in it
