@@ -59,9 +59,20 @@ impl std::fmt::Debug for World {
     }
 }
 
-/// A bidirectional byte stream.
-pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static> Stream for T {}
+/// A bidirectional byte stream. It is [`Any`], so that a [`Net`] can recognize its own.
+pub trait Stream: AsyncRead + AsyncWrite + Any + Unpin + Send + Sync {}
+impl<T: AsyncRead + AsyncWrite + Any + Unpin + Send + Sync> Stream for T {}
+
+/// The options of a connected TCP socket.
+pub trait SocketOptions {
+    /// Turns on TCP keepalive, which outgoing connections have from the start.
+    fn keep_alive(&self) -> io::Result<()>;
+
+    /// Whether closing the socket resets the connection and discards unsent data, also when the process dies.
+    fn set_reset_on_close(&self, resets: bool) -> io::Result<()>;
+
+    fn local_addr(&self) -> io::Result<SocketAddr>;
+}
 
 /// Sockets and DNS. Callers set their own timeouts.
 pub trait Net: Send + Sync {
@@ -98,6 +109,12 @@ pub trait Net: Send + Sync {
 
     /// How many sockets may be open, if there is a limit. For a whole process, it is the limit on open files.
     fn descriptors_max(&self) -> Option<u64> {
+        None
+    }
+
+    /// The socket of a stream that this network has connected or accepted. `None` if the stream has been
+    /// wrapped since, or the network has no sockets.
+    fn socket<'s>(&self, _stream: &'s dyn Stream) -> Option<&'s dyn SocketOptions> {
         None
     }
 }

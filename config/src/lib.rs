@@ -32,7 +32,7 @@ mod sections;
 pub use sections::{
     access, acme, action, contract, cors, cost, credentials, descriptor, expressions, flag, headers,
     identity, ip_restriction, lifecycle, listener, meter, model_routing, profile, quorum_loss, quota,
-    response, route, route_defaults, slo, team, upstream,
+    response, route, route_defaults, slo, tcp_route, team, upstream,
 };
 use sections::{configuration, limit, matching};
 

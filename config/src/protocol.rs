@@ -199,6 +199,8 @@ features! {
     ScheduledChangesInParts: 11,
     /// Up to 1,000,000 tenant records and 2,000,000 API keys. The keys of a large tenant are revoked in parts.
     MillionTenants: 11,
+    /// The `tcp_routes` section, and `protocol: tcp` on listeners and upstreams.
+    TcpRoutes: 11,
     /// A leader holds a follower's watch for as long as appends and heartbeats show that it is alive.
     ExtendedWatch: 11,
 }

@@ -27,5 +27,6 @@ pub mod response;
 pub mod route;
 pub mod route_defaults;
 pub mod slo;
+pub mod tcp_route;
 pub mod team;
 pub mod upstream;

@@ -19,4 +19,5 @@ mod profiles;
 mod quotas;
 mod route_defaults;
 mod schema;
+mod tcp_routes;
 mod yaml_features;

@@ -74,7 +74,7 @@ fn quorum_loss(state: &AdminState, configuration: &GatewayConfiguration) -> Quor
     QuorumLossStatus {
         serve_for_ms: grace.as_millis() as u64,
         left_ms: left.map(|left| left.as_millis() as u64),
-        routes: configuration.routes.len() as u64,
+        routes: configuration.route_names().count() as u64,
         routes_with_own_time: times.filter(|time| !time.is_zero() && *time != grace).count() as u64,
         closed_routes: closed.len() as u64,
         closed_examples: closed.iter().take(EXAMPLES_MAX).map(|route| route.name.to_string()).collect(),

@@ -1,7 +1,8 @@
 //! The PROXY protocol, versions 1 and 2: a TCP proxy announces the address of its client.
 //!
 //! The header comes before everything else, even TLS. It is required from the sources listed in the node
-//! configuration, and not accepted from others. On the health port, it is optional for those sources.
+//! configuration, and not accepted from others. On the health port, it is optional for those sources. The
+//! gateway sends version 2 to the upstreams that have `proxy_protocol`.
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -83,6 +84,33 @@ pub async fn skip_optional_header<S: AsyncRead + Unpin>(mut stream: S) -> io::Re
             }
         }
     }
+}
+
+/// The header of version 2 for a client at `source` that has connected to `destination`.
+pub fn header(source: SocketAddr, destination: SocketAddr) -> Vec<u8> {
+    const PROXY: u8 = 0x21;
+    const TCP_OVER_IPV4: u8 = 0x11;
+    const TCP_OVER_IPV6: u8 = 0x21;
+    let mapped = |address: IpAddr| match address {
+        IpAddr::V4(address) => address.to_ipv6_mapped().octets(),
+        IpAddr::V6(address) => address.octets(),
+    };
+
+    // Both addresses must be of one family. They differ if a load balancer has announced the client.
+    let (family, addresses) = match (source.ip().to_canonical(), destination.ip().to_canonical()) {
+        (IpAddr::V4(from), IpAddr::V4(to)) => (TCP_OVER_IPV4, [from.octets(), to.octets()].concat()),
+        (IpAddr::V4(from), IpAddr::V6(_)) => (TCP_OVER_IPV4, [from.octets(), [0; 4]].concat()),
+        (from, to) => (TCP_OVER_IPV6, [mapped(from), mapped(to)].concat()),
+    };
+    let ports = [source.port().to_be_bytes(), destination.port().to_be_bytes()].concat();
+    let length = (addresses.len() + ports.len()) as u16;
+    [SIGNATURE.as_slice(), &[PROXY, family], &length.to_be_bytes(), &addresses, &ports].concat()
+}
+
+/// The header of version 2 for a connection of the proxy itself, such as a health check.
+pub fn local_header() -> Vec<u8> {
+    const LOCAL: u8 = 0x20;
+    [SIGNATURE.as_slice(), &[LOCAL, 0, 0, 0]].concat()
 }
 
 fn parse(bytes: &[u8]) -> Parsed {
@@ -183,6 +211,21 @@ mod tests {
     use tokio::io::AsyncWriteExt;
 
     use super::*;
+
+    #[test]
+    fn a_written_header_has_the_clients_address_in_its_own_family() {
+        let address = |text: &str| text.parse::<SocketAddr>().expect("an address");
+        for (source, destination, read) in [
+            ("192.0.2.7:4660", "10.0.0.1:443", "192.0.2.7:4660"),
+            ("[::ffff:192.0.2.7]:1", "[::ffff:10.0.0.1]:443", "192.0.2.7:1"),
+            ("192.0.2.7:1", "[2001:db8::1]:443", "192.0.2.7:1"),
+            ("[2001:db8::7]:1", "10.0.0.1:443", "[2001:db8::7]:1"),
+        ] {
+            let written = header(address(source), address(destination));
+            assert_eq!(parse(&written), Parsed::Done(Some(address(read))), "{source}");
+        }
+        assert_eq!(parse(&local_header()), Parsed::Done(None));
+    }
 
     fn binary(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
         let length = u16::try_from(rest.len()).expect("short").to_be_bytes();

@@ -148,6 +148,7 @@ impl<'a> Builder<'a> {
         let listener = Listener {
             name: name.clone(),
             port,
+            protocol: Default::default(),
             public_port: Some(public_port),
             tls: is_tls,
             hosts: BTreeMap::new(),

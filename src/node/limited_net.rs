@@ -1,5 +1,6 @@
 //! A [`Net`] with a limit on open outgoing connections.
 
+use std::any::Any;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
-use world::{BoxFuture, Listener, Net, Reserved, Service, Share, Stream, World};
+use world::{BoxFuture, Listener, Net, Reserved, Service, Share, SocketOptions, Stream, World};
 
 use gateway_io::forward_writes;
 
@@ -61,6 +62,13 @@ impl Net for LimitedNet {
 
     fn descriptors_max(&self) -> Option<u64> {
         Some(self.connections_max as u64)
+    }
+
+    fn socket<'s>(&self, stream: &'s dyn Stream) -> Option<&'s dyn SocketOptions> {
+        match (stream as &dyn Any).downcast_ref::<Counted<Box<dyn Stream>>>() {
+            Some(counted) => self.net.socket(&*counted.stream),
+            None => self.net.socket(stream),
+        }
     }
 }
 

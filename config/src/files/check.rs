@@ -15,10 +15,12 @@ mod meters;
 mod names;
 mod ordered_routes;
 mod overflow;
+mod passthrough;
 mod quotas;
 mod reservations;
 mod resource_metadata;
 mod routes;
+mod tcp_routes;
 mod templates;
 
 use std::net::IpAddr;
@@ -42,6 +44,7 @@ pub(crate) fn check(configuration: &PartialConfiguration, findings: &mut Finding
     descriptors::check(configuration, &names, findings);
     costs::check(configuration, findings);
     routes::check(configuration, &names, findings);
+    tcp_routes::check(configuration, &names, findings);
     auth_services::check(configuration, &names, findings);
     ordered_routes::check(configuration, &names, findings);
     templates::check(configuration, findings);

@@ -18,6 +18,7 @@ use crate::protocol::Feature;
 use crate::quota::{OnQuorumLoss, Quota, Threshold};
 use crate::route::{Accept, Route};
 use crate::route_defaults::DefaultKey;
+use crate::upstream::Protocol;
 
 impl GatewayConfiguration {
     /// The keys in use that were introduced after `protocol`, sorted by name.
@@ -50,6 +51,12 @@ impl GatewayConfiguration {
             ("rate_limit_headers", Feature::ResponsePolicies, self.rate_limit_headers.is_some()),
             ("descriptors", Feature::Descriptors, !self.descriptors.is_empty()),
             ("listeners", Feature::Listeners, !self.listeners.is_empty()),
+            ("tcp_routes", Feature::TcpRoutes, !self.tcp_routes.is_empty()),
+            (
+                "protocol: tcp",
+                Feature::TcpRoutes,
+                self.upstreams.iter().any(|it| it.protocol == Protocol::Tcp),
+            ),
             ("more than 1,000 upstreams", Feature::LargeConfigurations, self.upstreams.len() > 1_000),
             ("acme", Feature::Certificates, self.acme.is_some()),
             ("ip_restriction", Feature::IpRestrictions, self.ip_restriction.is_some()),

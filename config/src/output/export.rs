@@ -23,15 +23,16 @@ use crate::route_defaults::DefaultKey;
 use crate::section::Section;
 use crate::shape::{Key, Presence, Shape};
 use crate::units::{parse_duration, show_duration, show_size};
-use crate::upstream::Endpoint;
+use crate::upstream::{Endpoint, Protocol, Upstream};
 
-/// The keys whose default depends on `quorum_loss`.
-const INHERITED_KEYS: [&str; 2] = ["serve_stale_for", "on_quorum_loss"];
+/// The keys whose default depends on `quorum_loss` or on an upstream's `protocol`.
+const INHERITED_KEYS: [&str; 3] = ["serve_stale_for", "on_quorum_loss", "tunnel_idle_timeout"];
 
 /// The configuration as a YAML file, without the values that equal their defaults.
 pub fn to_yaml(configuration: &GatewayConfiguration) -> String {
     let mut canonical = json!(without_implied_values(configuration));
     omit_quorum_loss_defaults(&mut canonical, configuration.serve_for());
+    write_tcp_idle_timeouts(&mut canonical, configuration);
 
     let mut yaml = String::new();
     for key in configuration::keys() {
@@ -121,6 +122,18 @@ fn omit_quorum_loss_defaults(canonical: &mut Value, serve_for: Duration) {
     }
 }
 
+/// The canonical form omits the `tunnel_idle_timeout` of HTTP, but a file omits that of its protocol.
+fn write_tcp_idle_timeouts(canonical: &mut Value, configuration: &GatewayConfiguration) {
+    let items = canonical["upstreams"].as_array_mut().into_iter().flatten();
+    for (item, upstream) in items.zip(&configuration.upstreams) {
+        if upstream.protocol == Protocol::Tcp {
+            let timeout = upstream.tunnel_idle_timeout;
+            item["tunnel_idle_timeout"] =
+                if timeout == Upstream::TCP_IDLE_TIMEOUT { Value::Null } else { json!(timeout) };
+        }
+    }
+}
+
 fn is_omitted(value: &Value, key: &Key) -> bool {
     let is_empty = match value {
         // For these two, an empty list differs from the default.
@@ -167,7 +180,7 @@ fn file_fields(canonical: &Map<String, Value>) -> Map<String, Value> {
             "material" if has("Secret") => ("secret", value["Secret"]["source"].clone()),
             "material" if has("PublicPem") => ("public_key", json!({"pem": value["PublicPem"]})),
             "material" => ("public_key", json!({"file": value["PublicFile"]})),
-            "endpoints" | "drained" => (name.as_str(), endpoints(value, canonical.contains_key("tls"))),
+            "endpoints" | "drained" => (name.as_str(), endpoints(value, canonical)),
             // The new path of a rewrite or redirect, and the client certificate of an upstream.
             "path" | "client" if ["path", "prefix", "certificate"].into_iter().any(has) => {
                 fields.extend(value.as_object().cloned().unwrap_or_default());
@@ -184,13 +197,19 @@ fn file_fields(canonical: &Map<String, Value>) -> Map<String, Value> {
     fields
 }
 
-fn endpoints(canonical: &Value, has_tls: bool) -> Value {
-    let scheme = if has_tls { "https" } else { "http" };
+fn endpoints(canonical: &Value, upstream: &Map<String, Value>) -> Value {
+    let scheme = if upstream.get("protocol") == Some(&json!(Protocol::Tcp)) {
+        ""
+    } else if upstream.contains_key("tls") {
+        "https://"
+    } else {
+        "http://"
+    };
     let write = |Endpoint { host, port, weight, is_standby, zone }| {
         let url = match host {
-            host if Endpoint::is_service(&host) => format!("{scheme}://{host}"),
-            host if host.contains(':') => format!("{scheme}://[{host}]:{port}"),
-            host => format!("{scheme}://{host}:{port}"),
+            host if Endpoint::is_service(&host) => format!("{scheme}{host}"),
+            host if host.contains(':') => format!("{scheme}[{host}]:{port}"),
+            host => format!("{scheme}{host}:{port}"),
         };
         if weight == 1 && !is_standby && zone.is_none() {
             return json!(url);

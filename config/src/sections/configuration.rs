@@ -26,6 +26,7 @@ use crate::route_defaults::RouteDefaults;
 use crate::section::{OWN_NAME, Partial, Section, names};
 use crate::shape::Presence::Optional;
 use crate::shape::{Key, Shape};
+use crate::tcp_route::TcpRoute;
 use crate::team::Team;
 use crate::upstream::Upstream;
 
@@ -78,7 +79,8 @@ macro_rules! configuration {
                 let fields = file.fields(diagnostics, &names(&keys()));
                 let fields = fields.unwrap_or_else(|| Fields::none(file));
                 // Otherwise an empty or incomplete file would remove every route.
-                if fields.get("quotas").is_none() || fields.get("upstreams").is_some() {
+                let is_for_quota_service = fields.get("quotas").is_some() && fields.get("upstreams").is_none();
+                if !is_for_quota_service && fields.get("tcp_routes").is_none() {
                     fields.get_required(diagnostics, "routes");
                 }
                 Self {
@@ -189,9 +191,12 @@ configuration! {
     listeners: Listener by name = (Optional("only those of the node file"), Listener::COUNT_MAX),
     /// Which requests go where, and who may send them. Their order matters only on `listeners`.
     routes: Route = (
-        Optional("none; allowed only with `quotas` and without `upstreams`, for the quota service"),
+        Optional("none; allowed with `tcp_routes`, or for the quota service with `quotas` and no `upstreams`"),
         GatewayConfiguration::ROUTES_MAX
     ),
+    /// Which TCP connections go where, by listener and TLS server name. `route_defaults` does not apply.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    tcp_routes: TcpRoute = (Optional("none"), GatewayConfiguration::ROUTES_MAX),
     /// Custom bodies for the gateway's own errors, on all routes and for requests that match none. The first
     /// match applies.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

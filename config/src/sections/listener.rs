@@ -7,13 +7,15 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 pub use self::client_certificates::HostClientCertificates;
 pub use self::failures::{ListenerFailure, describe_failures};
 use crate::declare::section;
 use crate::diagnostic::Expected;
 use crate::host::parse_host;
 use crate::ids::{BadName, ListenerName};
-use crate::kind::{Boolean, Kind, Number, map, name, texts};
+use crate::kind::{Boolean, Kind, Number, Words, map, name, texts};
 use crate::reader::{Diagnostics, Fields};
 use crate::section::{OwnName, Partial, section};
 
@@ -24,6 +26,9 @@ section! {
         name: ListenerName = OwnName(ListenerName::parse),
         /// The port, on the IP address of each node's `http.listen`, or else `https.listen`.
         port: u16 = Number(1..=u16::MAX).required(),
+        /// `tcp` serves only `tcp_routes`, and has no `public_port`, `tls` or `hosts`.
+        protocol: ListenerProtocol =
+            Words(&[("http", ListenerProtocol::Http), ("tcp", ListenerProtocol::Tcp)]).or("http").since(11),
         /// The port that clients connect to, for redirects and `X-Forwarded-Port`.
         public_port: Option<u16> = Number(1..=u16::MAX).optional("`port`"),
         /// Whether it serves HTTPS.
@@ -32,6 +37,17 @@ section! {
         hosts: BTreeMap<String, VirtualHost> =
             map(parse_virtual_host, section(), Listener::HOSTS_MAX).or_empty("any host"),
     }
+}
+
+/// What a listener expects from its clients.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ListenerProtocol {
+    /// HTTP, or with `tls` HTTPS and TLS passthrough.
+    #[default]
+    Http,
+    /// Any protocol over TCP.
+    Tcp,
 }
 
 section! {
@@ -105,6 +121,19 @@ impl Listener {
 }
 
 fn check_listener(listener: &mut Partial<Listener>, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
+    if listener.protocol == Some(ListenerProtocol::Tcp) {
+        for value in ["public_port", "tls", "hosts"].into_iter().filter_map(|key| fields.get(key)) {
+            let key = value.key();
+            value
+                .report_key(diagnostics, format!("`{key}` with `protocol: tcp`"), format!("no `{key}`"))
+                .help =
+                Some("to pass TLS through by server name, set `match.hosts` in `tcp_routes`".to_owned());
+        }
+        // The checks across sections then report no follow-up errors.
+        listener.tls = None;
+        listener.hosts = None;
+    }
+
     let has_mtls = listener.hosts.iter().flatten().any(|(_, host)| host.client_certificates.is_some());
     if has_mtls && listener.tls != Some(true) {
         fields.of.report_key(diagnostics, "`client_certificates` without TLS", "`tls: true`");

@@ -3,6 +3,7 @@
 //! Like `route_defaults`, it is copied into the routes and quotas when a file is parsed, so everything else
 //! sees effective values.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -93,11 +94,11 @@ impl GatewayConfiguration {
     }
 
     /// The routes that return 503 without a quorum, because of their credentials or a quota's default limit.
-    pub fn routes_failing_closed(&self) -> impl Iterator<Item = &Route> {
+    pub fn routes_failing_closed(&self) -> impl Iterator<Item = Cow<'_, Route>> {
         let closed = BTreeSet::from_iter(
             self.quotas.iter().filter(|quota| quota.fails_closed()).map(|quota| &quota.name),
         );
-        self.routes.iter().filter(move |route| {
+        self.all_routes().filter(move |route| {
             route.access.credentials().is_some_and(|access| access.serve_stale_for.is_zero())
                 || route.charges.iter().any(|charge| closed.contains(&charge.quota))
         })
@@ -181,7 +182,7 @@ routes:
             (vec![3600, 0, 7200], vec![OnQuorumLoss::Deny, OnQuorumLoss::LocalShare])
         );
         assert_eq!(open.outage_policy().grace.as_secs(), 7200);
-        assert_eq!(Vec::from_iter(open.routes_failing_closed().map(|it| it.name.as_str())), ["closed"]);
+        assert_eq!(Vec::from_iter(open.routes_failing_closed().map(|it| it.name.to_string())), ["closed"]);
         assert_eq!(open.keys_newer_than(8), ["local-share with a period", "quorum_loss"]);
 
         for setting in ["", "quorum_loss: {serve_for: 0s}"] {

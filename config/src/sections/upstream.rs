@@ -4,6 +4,7 @@ mod credential;
 mod endpoint_source;
 mod endpoint_url;
 mod sticky_cookie;
+mod tcp;
 mod tls;
 
 use std::net::SocketAddr;
@@ -35,7 +36,8 @@ section! {
         /// The upstream's name in routes, logs and metrics.
         name: UpstreamName = OwnName(UpstreamName::parse),
         /// Endpoint URLs such as `http://10.0.0.1:8080`, either all `http` or all `https`. A host name
-        /// expands to all of its addresses. `host:port` means `http`, unless the upstream uses TLS.
+        /// expands to all of its addresses. `host:port` means `http`, unless the upstream uses TLS. With
+        /// `protocol: tcp`, an endpoint has no scheme.
         endpoints: Vec<Endpoint> =
             alternative(texts(endpoint(), 1_000).at_least(1, "at least one endpoint").or_empty("")),
         /// The name of an endpoint set, whose addresses change without a revision.
@@ -83,7 +85,8 @@ section! {
         body_idle_timeout: Duration = timeout().or("30s").always_stored(),
         /// An idle pooled connection is closed after this time.
         idle_timeout: Duration = timeout().or("60s").always_stored(),
-        /// Idle timeout of an upgraded connection, such as a WebSocket.
+        /// Idle timeout of an upgraded connection, such as a WebSocket, or of a TCP route's connection. With
+        /// `protocol: tcp`, the default is `1h`.
         tunnel_idle_timeout: Duration = timeout().or("5m"),
         /// A connection is not reused after this age, so that DNS changes take effect.
         connection_age_max: Duration = DurationIn(CONNECTION_AGES).or("5m"),
@@ -93,14 +96,20 @@ section! {
         /// Maximum connections per data-plane thread, apart from `long_lived_max`. Mirrored requests have a
         /// separate pool of the same size.
         connections_max: u32 = Number(1..=65_536).or("256").always_stored(),
-        /// Maximum WebSockets and streamed HTTP/1.1 responses per data-plane thread, in addition to
-        /// `connections_max`. One tenant gets at most half. With `0`, they count against `connections_max`.
+        /// Maximum WebSockets, streamed HTTP/1.1 responses and connections of TCP routes per data-plane thread,
+        /// in addition to `connections_max`. One tenant gets at most half. With `0`, which needs HTTP, they
+        /// count against `connections_max`.
         long_lived_max: u32 = Number(0..=1_000_000).or("20000").since(4),
         /// A header that gives the upstream the remaining timeout in milliseconds. `grpc-timeout` uses gRPC's
         /// format.
         deadline_header: Option<String> = text(parse_header_name).optional("none"),
         /// The HTTP version of all endpoints. `http2` uses prior knowledge without TLS, and ALPN with TLS.
-        protocol: Protocol = Words(&[("http1", Protocol::Http1), ("http2", Protocol::Http2)]).or("http1"),
+        /// `tcp` is for `tcp_routes`, and allows none of the keys for HTTP or TLS.
+        protocol: Protocol =
+            Words(&[("http1", Protocol::Http1), ("http2", Protocol::Http2), ("tcp", Protocol::Tcp)]).or("http1"),
+        /// Whether each connection begins with a PROXY protocol header of version 2, which has the client's
+        /// address. Health checks send one too. Requires `protocol: tcp`.
+        proxy_protocol: bool = Boolean.or("false").since(11),
         /// Maximum concurrent streams per connection, or the upstream's own limit if that is lower. Requires
         /// `protocol: http2`.
         streams_max: u32 = Number(1..=1_000).or("100"),
@@ -302,6 +311,8 @@ pub enum Protocol {
     Http1,
     /// HTTP/2, without an upgrade from HTTP/1.1.
     Http2,
+    /// The bytes of a TCP route's clients.
+    Tcp,
 }
 
 /// Bounds of the DNS refresh, health check and ping intervals.
@@ -362,6 +373,15 @@ fn check_health_check(check: &mut Partial<HealthCheck>, fields: &Fields<'_>, dia
 
 fn check_upstream(upstream: &mut Partial<Upstream>, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
     endpoint_source::check_keys(fields, diagnostics);
+
+    if upstream.protocol == Some(Protocol::Tcp) {
+        check_hashing(upstream, fields, diagnostics);
+        check_drained(upstream, fields, diagnostics);
+        return tcp::check(upstream, fields, diagnostics);
+    }
+    if let Some(value) = fields.get("proxy_protocol") {
+        value.report_key(diagnostics, "`proxy_protocol` with HTTP", "`protocol: tcp`");
+    }
 
     let is_http1 = fields.get("protocol").is_none() || upstream.protocol == Some(Protocol::Http1);
     let checks_grpc = upstream.health_check.iter().flatten().any(|check| check.grpc.is_some());

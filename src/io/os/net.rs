@@ -4,6 +4,7 @@ mod coalescing;
 mod connected;
 mod queued;
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -17,7 +18,7 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream};
-use world::{BoxFuture, Listener, Net, QueuedConnection, Reserved, Service, Share, Stream};
+use world::{BoxFuture, Listener, Net, QueuedConnection, Reserved, Service, Share, SocketOptions, Stream};
 
 use self::coalescing::Coalescing;
 use self::connected::ConnectedSocket;
@@ -27,7 +28,7 @@ use super::{dns, platform};
 /// Connections that the kernel queues until they are accepted.
 const BACKLOG: i32 = 1024;
 
-/// TCP keepalive of outgoing connections. It keeps a quiet stream alive in NAT gateways and firewalls, and
+/// TCP keepalive of outgoing connections, and of the clients of TCP routes. It keeps a quiet stream alive in NAT gateways and firewalls, and
 /// detects a host that has vanished within a minute.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(30))
@@ -128,6 +129,11 @@ impl Net for Sockets {
 
     fn descriptors_max(&self) -> Option<u64> {
         super::process::descriptors_max()
+    }
+
+    fn socket<'s>(&self, stream: &'s dyn Stream) -> Option<&'s dyn SocketOptions> {
+        let Coalescing(socket) = (stream as &dyn Any).downcast_ref::<Coalescing<ConnectedSocket>>()?;
+        Some(socket)
     }
 }
 

@@ -274,10 +274,11 @@ impl TlsClient {
         if let (Some(store), Some(name)) = (self.store.clone(), self.tls.stored_certificate.clone()) {
             config.client_auth_cert_resolver = Arc::new(StoredIdentity { store, name });
         }
-        config.alpn_protocols = vec![match self.protocol {
-            Protocol::Http1 => b"http/1.1".to_vec(),
-            Protocol::Http2 => b"h2".to_vec(),
-        }];
+        config.alpn_protocols = match self.protocol {
+            Protocol::Http1 => vec![b"http/1.1".to_vec()],
+            Protocol::Http2 => vec![b"h2".to_vec()],
+            Protocol::Tcp => Vec::new(),
+        };
         Ok(Arc::new(config))
     }
 }

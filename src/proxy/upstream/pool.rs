@@ -10,6 +10,7 @@ mod long_lived;
 mod maintenance;
 mod permit_queue;
 mod pooled;
+mod tcp;
 mod transport;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -38,6 +39,7 @@ use self::idle::Idle;
 use self::long_lived::{LongLivedLimit, WorkerLimit};
 use self::permit_queue::PermitQueue;
 pub(super) use self::pooled::PooledConnection;
+pub use self::tcp::TcpConnection;
 pub(super) use self::transport::SendError;
 use self::transport::{Acquired, Http1Connection, Transport};
 use super::credential::CredentialCache;
@@ -218,6 +220,7 @@ impl Group {
                 Some(Acquired { transport: Transport::Http1(connection), is_reused: true })
             }
             Protocol::Http2 => self.http2(address).stream().map(Acquired::from),
+            Protocol::Tcp => None,
         }
     }
 

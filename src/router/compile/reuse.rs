@@ -94,6 +94,7 @@ fn has_same_shared_sections(before: &GatewayConfiguration, after: &GatewayConfig
         issuers: _,
         listeners: _,
         // No reusable route reads these.
+        tcp_routes: _,
         models: _,
         contracts: _,
         descriptors: _,

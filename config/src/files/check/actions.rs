@@ -125,6 +125,10 @@ pub(super) fn check_upstream(
 ) {
     if !names.upstreams.contains(name) {
         findings.unknown(path, name, "an upstream", texts(&names.upstreams));
+    } else if names.tcp_upstreams.contains(name) {
+        findings
+            .error(path, format!("{}, which has `protocol: tcp`", quote(name)), "an HTTP upstream")
+            .help = Some("only `tcp_routes` can use this upstream".into());
     }
 }
 

@@ -1,5 +1,6 @@
 //! Validates what a model refers to: its upstream, its name at the provider and its fallbacks.
 
+use super::actions::check_upstream;
 use super::names::{Names, texts};
 use crate::configuration::PartialConfiguration;
 use crate::findings::{Findings, ValuePath};
@@ -16,15 +17,8 @@ pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, fin
         let path = models.key(name.as_str());
         let has_unbound_wildcard = |other: &ModelName| other.is_pattern() && !name.is_pattern();
 
-        if let Some(Some(upstream)) = &model.upstream
-            && !names.upstreams.contains(upstream.as_str())
-        {
-            findings.unknown(
-                &path.key("upstream"),
-                upstream.as_str(),
-                "an upstream",
-                texts(&names.upstreams),
-            );
+        if let Some(Some(upstream)) = &model.upstream {
+            check_upstream(names, upstream.as_str(), &path.key("upstream"), findings);
         }
 
         if let Some(Some(provider_model)) = &model.provider_model

@@ -7,9 +7,12 @@ use crate::identity::Login;
 use crate::quota::Quota;
 use crate::route::Route;
 use crate::section::Partial;
+use crate::upstream::Protocol;
 
 pub(super) struct Names<'a> {
     pub upstreams: BTreeSet<&'a str>,
+    /// Those with `protocol: tcp`.
+    pub tcp_upstreams: BTreeSet<&'a str>,
     pub issuers: BTreeSet<&'a str>,
     /// The issuers that have `login`.
     pub logins: BTreeMap<&'a str, &'a Login>,
@@ -25,6 +28,11 @@ impl<'a> Names<'a> {
         let PartialConfiguration { upstreams, issuers, quotas, plans, models, flags, .. } = configuration;
         Self {
             upstreams: upstreams.iter().filter_map(|it| Some(it.name.as_ref()?.as_str())).collect(),
+            tcp_upstreams: upstreams
+                .iter()
+                .filter(|it| it.protocol == Some(Protocol::Tcp))
+                .filter_map(|it| Some(it.name.as_ref()?.as_str()))
+                .collect(),
             issuers: issuers.iter().filter_map(|it| Some(it.name.as_ref()?.as_str())).collect(),
             logins: issuers
                 .iter()

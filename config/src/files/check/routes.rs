@@ -18,6 +18,7 @@ use crate::path_normalization::decoded;
 use crate::pattern::Pattern;
 use crate::route::{Access, Match, Route, claims};
 use crate::section::Partial;
+use crate::tcp_route::TcpAction;
 use crate::yaml::quote;
 
 /// Maximum distinct claims used for routing. Their values are cached with each token.
@@ -317,6 +318,9 @@ fn used_upstreams(configuration: &PartialConfiguration) -> BTreeSet<&str> {
         used.extend(route.mirror.iter().flatten().map(|mirror| &mirror.upstream));
         used.extend(route.forward_auth.iter().flatten().map(|service| &service.upstream));
     }
+    for route in &configuration.tcp_routes {
+        used.extend(route.action.iter().flat_map(TcpAction::upstreams));
+    }
 
     let meters = || configuration.routes.iter().filter_map(|route| route.meter.as_ref()?.as_ref());
     for model in &configuration.models {
@@ -338,7 +342,9 @@ fn used_quotas(configuration: &PartialConfiguration) -> BTreeSet<&str> {
     let credits = configuration.quotas.iter().filter_map(overflow::credit_of);
     let matched =
         configuration.descriptors.iter().filter_map(|rule| Some(rule.quota.as_ref()?.as_ref()?.as_str()));
-    charges.map(|charge| charge.quota.as_str()).chain(credits).chain(matched).collect()
+    let of_tcp_routes = configuration.tcp_routes.iter().flat_map(|route| route.quotas.iter().flatten());
+    let charged = charges.map(|charge| &charge.quota).chain(of_tcp_routes);
+    charged.map(|name| name.as_str()).chain(credits).chain(matched).collect()
 }
 
 fn check_unused(configuration: &PartialConfiguration, names: &Names<'_>, findings: &mut Findings<'_>) {
@@ -374,7 +380,7 @@ fn check_unused(configuration: &PartialConfiguration, names: &Names<'_>, finding
     };
     names.upstreams.iter().for_each(|name| warn_if_unused("upstreams", "Upstream", name, &upstreams));
     // Without routes, the configuration is for the quota service.
-    if !configuration.routes.is_empty() {
+    if !configuration.routes.is_empty() || !configuration.tcp_routes.is_empty() {
         names.quotas.keys().for_each(|name| warn_if_unused("quotas", "Quota", name, &quotas));
     }
     names.issuers.iter().for_each(|name| warn_if_unused("issuers", "Issuer", name, &issuers));

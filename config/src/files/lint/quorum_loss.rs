@@ -21,6 +21,25 @@ pub(super) fn check(tree: &Node, configuration: &GatewayConfiguration, findings:
     }
     check_open_routes(tree, configuration, findings);
     check_open_quotas(tree, configuration, findings);
+    check_connection_limits(configuration, findings);
+}
+
+/// Concurrency limits of TCP routes that close open connections when a node loses its leader.
+fn check_connection_limits(configuration: &GatewayConfiguration, findings: &mut Findings<'_>) {
+    if configuration.quorum_loss.is_some() {
+        return;
+    }
+
+    let charged = BTreeSet::from_iter(configuration.tcp_routes.iter().flat_map(|route| &route.quotas));
+    for quota in configuration.quotas.iter().filter(|quota| charged.contains(&quota.name)) {
+        if quota.kind() == QuotaKind::Concurrency && quota.fails_closed() {
+            findings.warning(
+                &ValuePath::section("quotas").key(quota.name.as_str()),
+                "A node that has no leader for 5s closes the TCP connections that this quota counts.",
+                "that keeps the limit exact; `on_quorum_loss: local-share` keeps the connections open instead",
+            );
+        }
+    }
 }
 
 fn is_written(node: &Node, keys: &[&str]) -> bool {
@@ -68,6 +87,9 @@ fn check_open_quotas(tree: &Node, configuration: &GatewayConfiguration, findings
         let names = if is_closed { &mut of_closed_routes } else { &mut of_other_routes };
         names.extend(route.charges.iter().map(|charge| charge.quota.as_str()));
     }
+
+    of_other_routes
+        .extend(configuration.tcp_routes.iter().flat_map(|route| &route.quotas).map(|it| it.as_str()));
 
     for quota in &configuration.quotas {
         // On a concurrency limit, the setting also lets requests in progress finish.

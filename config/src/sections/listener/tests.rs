@@ -66,6 +66,7 @@ fn every_failure_can_be_read_from_a_short_report() {
     let listener = |port: u16| Listener {
         name: ListenerName::parse(&format!("{port:064}")).expect("it is a name"),
         port,
+        protocol: Default::default(),
         public_port: None,
         tls: false,
         hosts: BTreeMap::new(),

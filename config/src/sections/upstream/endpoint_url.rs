@@ -21,7 +21,10 @@ pub(super) fn parse_endpoint(text: &str) -> Result<Endpoint, Expected> {
 
     let (scheme, rest) = split_scheme(text);
     let default_port = match scheme.as_deref() {
+        // The SRV records supply the port.
+        None if Endpoint::is_service(rest) => Some(80),
         None => None,
+        Some("tcp") => return Err(invalid().with_help("write host:port, and set `protocol: tcp`")),
         Some("http") => Some(80),
         Some("https") => Some(443),
         Some("grpc" | "grpcs" | "h2c") => {
@@ -44,7 +47,8 @@ pub(super) fn parse_endpoint(text: &str) -> Result<Endpoint, Expected> {
         return Err(invalid().with_help("remove the port, which the SRV records supply"));
     }
 
-    let port = port.or(default_port).ok_or_else(|| invalid().with_help("add http:// or https://"))?;
+    let port =
+        port.or(default_port).ok_or_else(|| invalid().with_help("add http:// or https://, or a port"))?;
     Ok(Endpoint::new(host, port))
 }
 
@@ -92,6 +96,11 @@ pub(super) fn check_scheme(
         endpoints.report(diagnostics, "a scheme, because this port usually serves TLS").help =
             Some("add https:// or http://".into());
     }
+}
+
+/// Whether one of the `endpoints` is written with a scheme.
+pub(super) fn has_scheme(endpoints: &ConfigValue<'_>) -> bool {
+    urls(endpoints.value()).any(|url| split_scheme(url).0.is_some() && parse_endpoint(url).is_ok())
 }
 
 /// The URLs of `endpoints`, as they are written.

@@ -8,6 +8,7 @@
 //! [Corked](crate::stream::cork) writes are sent with `MSG_MORE`.
 
 use std::io::{self, IoSlice};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -16,7 +17,9 @@ use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
+use world::SocketOptions;
 
+use super::KEEPALIVE;
 use crate::os::platform::{MSG_MORE, MSG_NOSIGNAL};
 use crate::stream::cork::is_corked;
 
@@ -62,6 +65,20 @@ impl ConnectedSocket {
                 sent => return Poll::Ready(sent),
             }
         }
+    }
+}
+
+impl SocketOptions for ConnectedSocket {
+    fn keep_alive(&self) -> io::Result<()> {
+        SockRef::from(&self.stream).set_tcp_keepalive(&KEEPALIVE)
+    }
+
+    fn set_reset_on_close(&self, resets: bool) -> io::Result<()> {
+        SockRef::from(&self.stream).set_linger(resets.then_some(Duration::ZERO))
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.stream.local_addr()
     }
 }
 

@@ -62,8 +62,22 @@ impl Pool {
                     Ok(Acquired { transport: Transport::Http1(connection), is_reused: false })
                 }
                 Protocol::Http2 => self.open_http2(group, address, fresh).await.map(Acquired::from),
+                Protocol::Tcp => {
+                    self.check_tcp(group, address).await?;
+                    Ok(Acquired { transport: Transport::Upgraded, is_reused: false })
+                }
             }
         };
+        self.observe(group, address, opening).await
+    }
+
+    /// Applies `connect_timeout` to `opening`, and reports the result to outlier detection.
+    pub(super) async fn observe<T>(
+        &self,
+        group: &Group,
+        address: &Address,
+        opening: impl Future<Output = Result<T, ConnectError>>,
+    ) -> Result<T, ConnectError> {
         let connect_timeout = group.profile.connect_timeout(&group.upstream);
         let opened =
             timeout(connect_timeout, opening).await.unwrap_or(Err(ConnectError::Timeout(connect_timeout)));
@@ -128,7 +142,11 @@ impl Pool {
 
     /// Connects over TCP and, if configured, TLS. A node that is out of file descriptors closes its idle
     /// connections and tries once more.
-    async fn connect(&self, group: &Group, address: &Address) -> Result<Box<dyn Stream>, ConnectError> {
+    pub(super) async fn connect(
+        &self,
+        group: &Group,
+        address: &Address,
+    ) -> Result<Box<dyn Stream>, ConnectError> {
         let connect = || self.world.net.connect(&address.location.host, address.location.port);
         let is_at_limit = |error: &io::Error| error.kind() == io::ErrorKind::QuotaExceeded;
 

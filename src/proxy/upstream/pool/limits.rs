@@ -28,7 +28,7 @@ pub(super) fn permits(
     connections_max: usize,
 ) -> (FairSemaphore<Owner>, Arc<PermitQueue>) {
     let in_flight_max = match upstream.protocol {
-        Protocol::Http1 => connections_max,
+        Protocol::Http1 | Protocol::Tcp => connections_max,
         Protocol::Http2 => connections_max * upstream.streams_max as usize,
     };
     let waiters_max = WAITERS_PER_CONNECTION * upstream.connections_max as usize;

@@ -33,7 +33,7 @@ pub(super) struct Http1Connection {
 pub(super) enum Transport {
     Http1(Box<Http1Connection>),
     Http2(Box<Http2Stream>),
-    /// The connection has become a tunnel.
+    /// The connection has become a tunnel, or has never carried HTTP.
     Upgraded,
 }
 

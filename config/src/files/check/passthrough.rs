@@ -1,0 +1,130 @@
+//! Keeps TLS passthrough away from the hosts that the gateway serves itself. A connection that is passed
+//! through skips every HTTP check, so it must never take a host by accident.
+
+use std::collections::BTreeMap;
+
+use super::names::Names;
+use crate::action::Scheme;
+use crate::configuration::PartialConfiguration;
+use crate::findings::{Findings, ValuePath};
+use crate::ids::ListenerName;
+use crate::listener::Listener;
+use crate::route::{Access, Match, Route};
+use crate::section::Partial;
+use crate::tcp_route::covering_hosts;
+
+/// The indexes of the TCP routes, by listener and then by host.
+type Passthroughs<'a> = BTreeMap<&'a ListenerName, BTreeMap<&'a str, usize>>;
+
+pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, findings: &mut Findings<'_>) {
+    let mut passthroughs = Passthroughs::new();
+    for (index, route) in configuration.tcp_routes.iter().enumerate() {
+        let Some(matches) = &route.matches else { continue };
+        for listener in &matches.listeners {
+            let hosts = matches.hosts.iter().map(|host| (host.as_str(), index));
+            passthroughs.entry(listener).or_default().extend(hosts);
+        }
+    }
+
+    for (listener, hosts) in passthroughs.iter().filter(|(_, hosts)| !hosts.is_empty()) {
+        let settings = configuration.listeners.iter().find(|it| it.name.as_ref() == Some(listener));
+        let is_configured = names.listeners.contains(listener.as_str());
+        let routes = configuration.routes.iter().filter_map(|route| {
+            let matches = route.matches.as_ref().filter(|it| serves_tls(it, listener, is_configured))?;
+            Some(HttpRoute {
+                name: route.name.as_ref()?.as_str(),
+                matches,
+                is_protected: is_protected(route),
+            })
+        });
+        let routes: Vec<HttpRoute<'_>> = routes.collect();
+
+        check_named_hosts(&routes, hosts, findings);
+        check_wildcards(&routes, hosts, findings);
+        if let Some(settings) = settings {
+            check_virtual_hosts(settings, hosts, findings);
+        }
+    }
+}
+
+/// An HTTP route on the listener of a passthrough.
+struct HttpRoute<'a> {
+    name: &'a str,
+    matches: &'a Match,
+    is_protected: bool,
+}
+
+/// Whether the route matches requests that arrive over TLS on this listener.
+fn serves_tls(matches: &Match, listener: &ListenerName, is_configured: bool) -> bool {
+    // A listener of the configuration serves only the routes that name it.
+    let has_listener =
+        if matches.listeners.is_empty() { !is_configured } else { matches.listeners.contains(listener) };
+    has_listener && matches.scheme != Some(Scheme::Http)
+}
+
+fn is_protected(route: &Partial<Route>) -> bool {
+    matches!(route.access, Some(Access::Credential(_)))
+        || matches!(route.forward_auth, Some(Some(_)))
+        || matches!(route.ip_restriction, Some(Some(_)))
+        || route.require.as_ref().is_some_and(|rules| !rules.is_empty())
+}
+
+fn check_named_hosts(routes: &[HttpRoute<'_>], hosts: &BTreeMap<&str, usize>, findings: &mut Findings<'_>) {
+    for route in routes {
+        for host in &route.matches.hosts {
+            reject_taking(hosts, host, || format!("the HTTP route `{}`", route.name), findings);
+        }
+    }
+}
+
+fn check_virtual_hosts(
+    listener: &Partial<Listener>,
+    hosts: &BTreeMap<&str, usize>,
+    findings: &mut Findings<'_>,
+) {
+    for (host, settings) in listener.hosts.iter().flatten() {
+        if settings.client_certificates.is_some() {
+            reject_taking(hosts, host, || "the listener's `client_certificates`".to_owned(), findings);
+        }
+    }
+}
+
+/// Reports the passthrough that would get the connections for `host`, which belongs to `owner`.
+fn reject_taking(
+    hosts: &BTreeMap<&str, usize>,
+    host: &str,
+    owner: impl FnOnce() -> String,
+    findings: &mut Findings<'_>,
+) {
+    let Some((taking, index)) = covering_hosts(host).find_map(|it| hosts.get_key_value(&*it)) else { return };
+    let found = if *taking == host {
+        format!("{host}, which is also a host of {}", owner())
+    } else {
+        format!("{taking}, which would take {host} from {}", owner())
+    };
+
+    let section = ValuePath::section("tcp_routes");
+    let expected = "a host that the gateway does not serve itself on this listener";
+    findings.error(&section.index(*index).key("match").key("hosts"), found, expected).help = Some(
+        "a passthrough skips every HTTP check; to keep an HTTP route for plaintext requests, give it \
+         `match.scheme: http`"
+            .into(),
+    );
+}
+
+/// Warns of a wildcard that takes hosts, which nothing names, from a protected route.
+fn check_wildcards(routes: &[HttpRoute<'_>], hosts: &BTreeMap<&str, usize>, findings: &mut Findings<'_>) {
+    for (wildcard, index) in hosts.iter().filter(|(host, _)| host.starts_with('*')) {
+        let wider = Vec::from_iter(covering_hosts(wildcard).filter(|host| host != wildcard));
+        let covers = |matches: &Match| {
+            matches.hosts.is_empty() || matches.hosts.iter().any(|host| wider.iter().any(|it| it == host))
+        };
+        if let Some(route) = routes.iter().find(|route| route.is_protected && covers(route.matches)) {
+            findings.warning(
+                &ValuePath::section("tcp_routes").index(*index).key("match").key("hosts"),
+                format!("Connections for {wildcard} skip the checks of the HTTP route `{}`.", route.name),
+                "name each host to pass through, or list the HTTP route's own `hosts`",
+            );
+        }
+    }
+}
