@@ -56,6 +56,7 @@ pub mod state_agreement;
 pub mod steady_state;
 mod sticky_split;
 mod stored_certificates;
+mod tcp_connections;
 pub mod token_conservation;
 pub mod valid_tokens;
 mod view_lease;
@@ -154,6 +155,7 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
         Box::new(resource_bounds::ResourceBounds::new(plan)),
         Box::new(log_pace::LogPace::new(plan)),
         Box::new(accounts::Accounts::new(plan)),
+        Box::new(tcp_connections::TcpConnections::new(plan)),
         Box::new(listeners::Listeners::new(plan)),
         Box::new(acme_orders::AcmeOrders::new(plan)),
         Box::new(stored_certificates::StoredCertificates::default()),

@@ -11,6 +11,7 @@ pub mod runnable;
 pub mod sessions;
 pub mod substitutions;
 pub mod targets;
+pub mod tcp_routes;
 #[cfg(test)]
 mod tests;
 

@@ -64,7 +64,9 @@ pub enum SimulateError {
         .why.help.iter().map(|help| format!("\n  help: {help}")).collect::<String>()
     )]
     Fault { sentence: String, why: Expected },
-    #[error("The configuration has no routes. Calls to the quota service cannot be simulated.")]
+    #[error(
+        "The configuration has no routes for HTTP. TCP routes and calls to the quota service cannot be simulated."
+    )]
     NoRoutes,
     #[error("No request is left to simulate.\n  {}", .0.join("\n  "))]
     NoTraffic(Vec<String>),

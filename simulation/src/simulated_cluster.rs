@@ -30,6 +30,7 @@ mod recovery;
 mod reinit;
 mod scripts;
 mod sessions;
+mod tcp_clients;
 mod tenants;
 mod traffic;
 mod trials;

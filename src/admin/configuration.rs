@@ -5,6 +5,7 @@ mod contracts;
 mod listeners;
 mod plan;
 pub mod source;
+pub mod tcp_routes;
 
 use std::borrow::Cow;
 use std::sync::Arc;

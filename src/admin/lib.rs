@@ -53,6 +53,7 @@ use auth::Authenticator;
 use auth::jwks_refresh::JwksRefresh;
 use cluster::replica::{Quorum, Replica};
 use config::ids::NodeName;
+pub use configuration::tcp_routes::PassthroughCaveats;
 use control::monitor::Monitor;
 use control::monitor::health::Probe;
 use control::provider::Providers;
@@ -92,6 +93,7 @@ pub struct AdminState {
     pub folder: std::path::PathBuf,
     /// The names of this node's client listeners.
     pub listeners: Vec<String>,
+    pub passthrough_caveats: PassthroughCaveats,
     /// Set if the Kubernetes controller is the only writer of the configuration.
     pub controller: Option<ControllerAccess>,
     pub world: World,

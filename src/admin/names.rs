@@ -170,8 +170,8 @@ impl Requested {
             add_match(MatchedKind::Key, key.as_str());
         }
         if let Some(route) = &self.route {
-            let routes = known.view.configuration.iter().flat_map(|active| &active.routes);
-            let mut names = routes.map(|route| route.name.as_str());
+            let routes = known.view.configuration.iter().flat_map(|active| active.route_names());
+            let mut names = Vec::from_iter(routes.map(|name| name.as_str())).into_iter();
             let hint = similar(route, names.clone());
             if names.any(|name| name == route) {
                 add_match(MatchedKind::Route, route);

@@ -9,6 +9,7 @@ pub mod client_certificates;
 pub mod files;
 mod handshakes;
 pub mod selection;
+pub mod server_name;
 mod sni;
 pub mod stored;
 #[cfg(test)]

@@ -108,8 +108,16 @@ fn explain(record: &RequestRecord) -> String {
     };
 
     let path = record.path.as_deref().unwrap_or("request");
+    let (outcome, event) = match (record.is_tcp, *status) {
+        (true, 200) => ("TCP connection forwarded".to_owned(), "connected"),
+        (true, _) => ("TCP connection rejected".to_owned(), "closed"),
+        (false, CLIENT_CLOSED_REQUEST) => {
+            (format!("{method} {path} answered with {status}"), "client disconnected")
+        }
+        (false, _) => (format!("{method} {path} answered with {status}"), "response started"),
+    };
     let mut lines = vec![
-        format!("{method} {path} answered with {status} by {node} on {}", print::date(record.ended_ms)),
+        format!("{outcome} by {node} on {}", print::date(record.ended_ms)),
         format!(
             "from {address}{}{}",
             optional(", tenant ", &record.tenant),
@@ -154,7 +162,6 @@ fn explain(record: &RequestRecord) -> String {
         lines.push(format!("upstream {upstream}, {endpoint}, attempts {attempts}, waited {waited}"));
     }
 
-    let event = if *status == CLIENT_CLOSED_REQUEST { "client disconnected" } else { "response started" };
     lines.push(format!("{event} after {}", millis(record.head_us)));
     lines.extend(record.advice.as_ref().map(|advice| format!("what to do: {advice}")));
     lines.join("\n  ") + "\n"

@@ -5,6 +5,7 @@ mod expressions;
 mod matching;
 mod models;
 mod request;
+mod tcp;
 #[cfg(test)]
 mod tests;
 
@@ -15,7 +16,7 @@ use config::ids::PlanName;
 use loader::input::Input;
 use router::policy::expressions::{Programs, lint};
 
-use self::explanation::render;
+use self::explanation::{Explanation, render};
 use self::expressions::Sample;
 use self::matching::explain;
 use self::request::{Request, read_body};
@@ -36,7 +37,8 @@ enum Action {
     ///
     /// For every other route with a matching path or host, prints the first condition that fails, or the
     /// precedence rule by which it lost. Evaluates the `require`, `values` and `when` of the matching route.
-    /// Exits with 1 if no route matches.
+    /// For a TCP route, give `--listener`, and the TLS server name as `--host`. Exits with 1 if no route
+    /// matches.
     Explain(Explain),
 }
 
@@ -70,6 +72,10 @@ impl Route {
             return Err(ConfigError::invalid(&name, &text, &errors).into());
         }
 
+        if let Some(explanation) = tcp::explain(&checked.value, &request) {
+            return show(format, &explanation);
+        }
+
         let listener = request.listener.as_ref().and_then(|name| checked.value.listener(name.as_str()));
         if listener.is_some_and(|listener| listener.tls) {
             request.scheme = "https".to_owned();
@@ -81,7 +87,11 @@ impl Route {
         let mut explanation = explain(&checked.value, &received, &claims);
         let sample = Sample { received: &received, claims: &claims, plan: plan.as_ref(), body: &body };
         sample.explain(&checked.value, &mut explanation);
-        print::result(format, &explanation, &render(&explanation))?;
-        Ok(if explanation.route.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        show(format, &explanation)
     }
+}
+
+fn show(format: Format, explanation: &Explanation) -> Result<ExitCode, CommandError> {
+    print::result(format, explanation, &render(explanation))?;
+    Ok(if explanation.route.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

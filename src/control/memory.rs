@@ -56,7 +56,7 @@ impl StateSize {
     ) -> Self {
         let tenants = (view.tenants.count() + configuration.tenants.len()) as u64;
         let api_keys = view.keyring.key_count() as u64;
-        let without_usage = configuration.routes.len() as u64 * ROUTE_BYTES
+        let without_usage = configuration.route_names().count() as u64 * ROUTE_BYTES
             + tenants * TENANT_BYTES
             + api_keys * API_KEY_BYTES
             + view.buckets * BUCKET_BYTES

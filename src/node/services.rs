@@ -166,6 +166,7 @@ fn admin_state(file: &NodeFile, node: &monitor::Sources, providers: &Providers) 
         serves_https: file.https.is_some(),
         folder: file.folder.clone(),
         listeners: file.listener_names().map(str::to_owned).collect(),
+        passthrough_caveats: admin::PassthroughCaveats::of(file),
         controller: file
             .admin_controller
             .as_ref()

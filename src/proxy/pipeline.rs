@@ -23,6 +23,7 @@ mod respond;
 mod routing;
 mod settle;
 mod supervision;
+pub mod tcp;
 mod usage;
 
 use std::ops::ControlFlow::{self, Break, Continue};

@@ -7,6 +7,7 @@
 mod authentication;
 mod buffering;
 mod charging;
+mod connection;
 mod contract;
 mod contract_security;
 mod expressions;
@@ -183,15 +184,12 @@ impl Routed {
             }));
         }
 
-        Ok(Self {
-            rule,
-            verification: verification.map(Box::new),
-            received,
-            session: None,
-            llm: None,
-            results: None,
-            selected_sources: None,
-        })
+        Ok(Self::new(rule, received, verification.map(Box::new)))
+    }
+
+    #[inline]
+    fn new(rule: Arc<RouteRule>, received: Received, verification: Option<Box<Verification>>) -> Self {
+        Self { rule, verification, received, session: None, llm: None, results: None, selected_sources: None }
     }
 
     pub fn rule(&self) -> &Arc<RouteRule> {

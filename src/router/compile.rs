@@ -55,6 +55,7 @@ use crate::charging::phases::is_open_to_strangers;
 use crate::charging::quota_key::QuotaKey;
 use crate::charging::usage::UsageRule;
 use crate::matching::table::Table;
+use crate::matching::tcp_table::TcpTable;
 use crate::policy::contract_rule::{self, ContractRule, Served};
 use crate::policy::cors::CorsRule;
 use crate::policy::decision_headers::{DecisionHeaders, headers_read};
@@ -76,6 +77,8 @@ pub struct Published {
     pub revision: Revision,
     /// The route table.
     pub table: Table<Arc<RouteRule>>,
+    /// Each TCP route is compiled like the HTTP route with the same upstreams, IP lists and quotas.
+    pub tcp_table: Arc<TcpTable<Arc<RouteRule>>>,
     /// The token verifiers.
     pub verifiers: Arc<Verifiers>,
     /// How to verify a token before routing, for routes that match by claims. They all read it from the same
@@ -179,6 +182,7 @@ pub fn compile(
     let table =
         Table::with_listeners(&document.listeners, rules.iter().map(|rule| (&rule.route, Arc::clone(rule))))
             .with_variants(document, |rule| &rule.route);
+    let tcp_table = Arc::new(compiler.tcp_table(&mut problems));
     let pre_routing_auth = Arc::new(pre_routing_auth(document, &verifiers));
     let common = Arc::new(compiler.common(&rules, &mut problems));
     let header_names = Arc::clone(&compiler.header_names);
@@ -186,6 +190,7 @@ pub fn compile(
     Published {
         revision: source.revision,
         table,
+        tcp_table,
         verifiers,
         pre_routing_auth,
         common,
@@ -336,6 +341,17 @@ impl Compiler<'_> {
             rules.push(Arc::new(rule));
         }
         rules
+    }
+
+    /// A TCP route that does not compile fails closed, and is added to `problems`.
+    fn tcp_table(&self, problems: &mut Vec<Unusable>) -> TcpTable<Arc<RouteRule>> {
+        TcpTable::new(&self.source.document, |index, tcp_route| {
+            let route = tcp_route.to_route();
+            Arc::new(self.route(&route).unwrap_or_else(|error| {
+                problems.push(Unusable { path: format!("tcp_routes[{index}]"), why: error.to_string() });
+                RouteRule::closed(route, self.source.revision)
+            }))
+        })
     }
 
     /// Rejects every request, with the route's CORS and response headers if those compile.

@@ -31,6 +31,7 @@ use charging::named_quotas::NamedQuotas;
 pub use compile::Published;
 use config::access::CredentialLocation;
 pub use manager::Routes;
+use matching::tcp_table::TcpTable;
 use message::edits::HeaderEdits;
 use message::received::Received;
 use message::rejection::Rejection;
@@ -40,6 +41,7 @@ use policy::responses::ResponseRules;
 pub use rule::RouteRule;
 use state::ids::Revision;
 use state::tenants::Tenants;
+use tokio::sync::watch;
 
 /// The result of a route lookup.
 #[derive(Debug)]
@@ -92,6 +94,14 @@ pub struct Cohort {
     pub address: IpAddr,
 }
 
+/// The TCP routes of the revision that serves one client.
+#[derive(Debug)]
+pub struct TcpRoutes {
+    pub table: Arc<TcpTable<Arc<RouteRule>>>,
+    /// `None`: no canary is running.
+    pub cohort: Option<Cohort>,
+}
+
 /// Finds the route of a request.
 pub trait FindRoute: Send + Sync {
     /// Looks up the route of a request in an immutable table, without waiting. If no route matches, but one
@@ -128,6 +138,16 @@ pub trait FindRoute: Send + Sync {
 
     /// The route-independent settings for this cohort, or `None` before the first configuration.
     fn common(&self, _: Option<&Cohort>) -> Option<Arc<Common>> {
+        None
+    }
+
+    /// The TCP routes for a client with this canonical address. `None` if there are none.
+    fn tcp_routes(&self, _client: IpAddr) -> Option<TcpRoutes> {
+        None
+    }
+
+    /// Notified after each switch to another revision. `None`: the routes never change.
+    fn switches(&self) -> Option<watch::Receiver<()>> {
         None
     }
 

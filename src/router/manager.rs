@@ -48,7 +48,7 @@ use world::{BoxFuture, World};
 pub use self::listeners::ListenerId;
 use super::compile::{Published, Source, compile, prepare};
 use super::error::CompileError;
-use super::{Cohort, Common, FindRoute, Found};
+use super::{Cohort, Common, FindRoute, Found, TcpRoutes};
 use crate::RouteRule;
 use crate::matching::entry::Entry;
 use crate::matching::match_input::MatchInput;
@@ -80,6 +80,8 @@ struct Shared {
     listener_problem: ArcSwapOption<String>,
     /// The revision that introduced the active verification keys.
     keys: watch::Sender<Revision>,
+    /// Notified after each change of `active`.
+    switches: watch::Sender<()>,
 }
 
 /// The active revisions, which requests load atomically.
@@ -146,6 +148,7 @@ impl Routes {
                 problem,
                 listener_problem,
                 keys,
+                switches: watch::Sender::new(()),
             }),
         }
     }
@@ -179,8 +182,9 @@ impl Routes {
     pub fn names(&self) -> BTreeSet<RouteName> {
         let Some(active) = self.shared.active.load_full() else { return BTreeSet::new() };
         let revisions = active.baseline.iter().map(|baseline| &baseline.published).chain([&active.newest]);
-        let rules = revisions.flat_map(|it| it.rules.iter().chain([&it.common.named_quotas.rule]));
-        rules.map(|rule| rule.route.name.clone()).collect()
+        let names = revisions
+            .flat_map(|it| it.source.document.route_names().chain([&it.common.named_quotas.rule.route.name]));
+        names.cloned().collect()
     }
 
     /// The revisions whose upstreams [`Routes::upstreams`] returns.
@@ -247,6 +251,18 @@ impl FindRoute for Routes {
         self.shared.active.load().as_ref().map(|active| Arc::clone(&active.of(tried).common))
     }
 
+    fn tcp_routes(&self, client: IpAddr) -> Option<TcpRoutes> {
+        let active = self.shared.active.load();
+        let active = active.as_ref()?;
+        let cohort = active.cohort(client);
+        let table = &active.of(cohort.as_ref()).tcp_table;
+        if table.is_empty() { None } else { Some(TcpRoutes { table: Arc::clone(table), cohort }) }
+    }
+
+    fn switches(&self) -> Option<watch::Receiver<()>> {
+        Some(self.shared.switches.subscribe())
+    }
+
     fn nearest(
         &self,
         cohort: Option<&Cohort>,
@@ -263,6 +279,7 @@ impl FindRoute for Routes {
         let active = self.shared.active.load_full()?;
         let published = active.of(cohort);
         listeners::check_connection(&published.source.document, received).ok()?;
+        listeners::check_passthrough(published, received).ok()?;
 
         let path = ResourceMetadata::resource_path(received.path())?;
         let path = if path.is_empty() { "/" } else { path };
@@ -284,6 +301,7 @@ impl FindRoute for Routes {
         let cohort = if active.baseline.is_some() { active.cohort(received.address()) } else { None };
         let published = active.of(cohort.as_ref());
         listeners::check_connection(&published.source.document, received)?;
+        listeners::check_passthrough(published, received)?;
 
         // If the token was verified with the keys of another revision, it is verified again.
         let token = token.filter(|token| token.is_from(&published.verifiers));
@@ -549,6 +567,7 @@ impl Shared {
         if let Some(problem) = problem.as_ref().filter(|problem| self.problem().as_ref() != Some(problem)) {
             warn!(revision = serves.0, problem, "this node cannot use part of the gateway configuration");
         }
+        self.switches.send_replace(());
         (self.on_switch)(Serving::new(serves, problem.as_deref()));
         self.problem.store(problem.map(Arc::new));
     }

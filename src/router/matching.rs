@@ -15,3 +15,4 @@ pub mod explain;
 pub mod lint;
 pub mod match_input;
 pub mod table;
+pub mod tcp_table;

@@ -4,6 +4,7 @@
 //! traces) and the hooks of [`Exchange::on_end`] each see it exactly once.
 
 mod interruption;
+mod tcp;
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,6 +34,7 @@ use tokio::time::Instant;
 use world::capacity::Owner;
 
 pub use self::interruption::Handover;
+pub use self::tcp::TcpDetails;
 use super::model_calls::ModelAttempts;
 use super::operations::Validation;
 use super::settings::{Dropped, Stall};
@@ -50,6 +52,9 @@ pub trait ExchangeObserver: Send + Sync {
 
     /// See [`Exchange::report_abort`].
     fn aborted(&self, _exchange: &Exchange) {}
+
+    /// Called when the upstream of a TCP route has accepted a connection. `ended` follows when it closes.
+    fn tcp_opened(&self, _exchange: &Exchange) {}
 }
 
 /// See [`Exchange::on_end`].
@@ -144,6 +149,8 @@ pub struct Exchange {
     pub response_bytes: u64,
     /// Bytes that the client sent through a tunnel.
     pub tunnel_request_bytes: u64,
+    /// Set if it is not a request, but a connection for the TCP routes.
+    pub tcp: Option<Box<TcpDetails>>,
 }
 
 /// Request details for the access log, as the client sent them.
@@ -211,6 +218,10 @@ pub enum ResponseEnd {
     TunnelIdle,
     /// One of a tunnel's two connections failed.
     TunnelBroken,
+    /// A TCP connection was still open `limits.drain_timeout` after its route, listener or node began to go.
+    Drained,
+    /// A TCP connection had to make room for that of another address.
+    Evicted,
     /// The head of an HTTP/1.1 request exceeded a size limit.
     HeadTooLarge,
     /// The head of an HTTP/1.1 request did not arrive in time.
@@ -228,6 +239,8 @@ impl ResponseEnd {
             Self::SlotExpired => Some("slot-expired"),
             Self::TunnelIdle => Some("tunnel-idle"),
             Self::TunnelBroken => Some("tunnel-broken"),
+            Self::Drained => Some("drain-timeout"),
+            Self::Evicted => Some("evicted"),
             Self::HeadTooLarge => Some("headers-too-large"),
             Self::HeadTimeout => Some("header-timeout"),
         }
@@ -288,6 +301,7 @@ impl Exchange {
             end: ResponseEnd::ClientLeft,
             response_bytes: 0,
             tunnel_request_bytes: 0,
+            tcp: None,
         })
     }
 

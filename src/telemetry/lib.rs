@@ -20,6 +20,7 @@ pub mod records;
 mod removed_routes;
 pub mod settings;
 pub mod slo;
+pub mod tcp;
 pub mod tenant_counts;
 pub mod tenant_history;
 pub mod top_tenants;

@@ -38,12 +38,20 @@ impl ExchangeObserver for RecentActivity {
             self.operations.lock().record(validation, exchange.tenant(), exchange.status, now);
         }
         let (windows, records) = &mut *self.held.lock();
-        let latency = (!exchange.is_rejected()).then_some(exchange.head_after);
-        windows.record(now, exchange.route(), exchange.tenant(), exchange.status, latency);
+        if exchange.tcp.is_none() {
+            let latency = (!exchange.is_rejected()).then_some(exchange.head_after);
+            windows.record(now, exchange.route(), exchange.tenant(), exchange.status, latency);
+        } else if !exchange.is_tcp_opened() {
+            windows.record_connection(now, exchange.route(), exchange.status);
+        }
         for quota in exchange.shadow_rejections() {
             windows.record_shadow_rejection(now, quota, exchange.tenant());
         }
         records.insert(exchange, now);
+    }
+
+    fn tcp_opened(&self, exchange: &Exchange) {
+        self.held.lock().0.record_connection(self.world.clock.wall(), exchange.route(), exchange.status);
     }
 
     fn aborted(&self, exchange: &Exchange) {

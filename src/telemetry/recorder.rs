@@ -19,6 +19,7 @@ use super::canary::{CanaryCounts, CohortCounts};
 use super::exchange::{Exchange, ExchangeObserver};
 use super::model_calls::{ModelCall, ModelCalls};
 use super::slo::SloCounters;
+use super::tcp::TcpTally;
 use super::tenant_counts::TenantCounts;
 use super::worker_load::{LoadChange, LoadTracker, WorkerLoad};
 
@@ -42,13 +43,21 @@ pub struct ResponseSample<'a> {
 }
 
 impl ExchangeObserver for Recorder {
+    fn tcp_opened(&self, exchange: &Exchange) {
+        self.count_in_trial(exchange);
+        if let Some(route) = exchange.route() {
+            self.tally.lock().tcp.record_open(route);
+        }
+    }
+
     fn ended(&self, exchange: &Exchange) {
+        if exchange.tcp.is_some() {
+            return self.tcp_closed(exchange);
+        }
         if let Some(call) = ModelCall::of(exchange) {
             self.tally.lock().model_calls.record(exchange, &call);
         }
-        if let Some(cohort) = &exchange.cohort {
-            self.trial.lock().count(cohort, exchange.status);
-        }
+        self.count_in_trial(exchange);
 
         let mut tally = self.tally.lock();
         if let Some(settlement) = &exchange.settlement {
@@ -170,6 +179,7 @@ pub struct Tally {
     /// Mirrored requests by outcome.
     pub mirrors: BTreeMap<RouteName, BTreeMap<&'static str, u64>>,
     pub model_calls: ModelCalls,
+    pub tcp: TcpTally,
     /// The top callers of each API version.
     pub callers: BTreeMap<(RouteName, VersionName), TenantCounts>,
     pub upstream: Latency,
@@ -298,6 +308,23 @@ impl Recorder {
         self.tunnels_closed.fetch_add(1, Ordering::Relaxed);
     }
 
+    fn tcp_closed(&self, exchange: &Exchange) {
+        if !exchange.is_tcp_opened() {
+            self.count_in_trial(exchange);
+        }
+        match exchange.route() {
+            Some(route) => self.tally.lock().tcp.record_close(route, exchange),
+            None => self.connection_failed("no-tcp-route"),
+        }
+    }
+
+    #[inline]
+    fn count_in_trial(&self, exchange: &Exchange) {
+        if let Some(cohort) = &exchange.cohort {
+            self.trial.lock().count(cohort, exchange.status);
+        }
+    }
+
     /// Counts a connection that was closed before its first request.
     pub fn connection_failed(&self, reason: &'static str) {
         *self.tally.lock().connections_failed.entry(reason).or_default() += 1;
@@ -356,6 +383,7 @@ impl Recorder {
         tally.branches.retain(|route, _| keeps(route));
         tally.objectives.0.retain(|route, _| keeps(route));
         tally.mirrors.retain(|route, _| keeps(route));
+        tally.tcp.0.retain(|route, counts| keeps(route) || counts.open > 0);
         tally.callers.retain(|(route, _), _| keeps(route));
         kept
     }
@@ -407,6 +435,7 @@ impl Recorder {
 
         sum.objectives.add(&tally.objectives);
         sum.model_calls.add(&tally.model_calls);
+        sum.tcp.add(&tally.tcp);
         sum.upstream.add(&tally.upstream);
         sum.added.add(&tally.added);
         sum.total.add(&tally.total);

@@ -24,7 +24,7 @@ use state::ids::Revision;
 use world::UnixMs;
 use world::capacity::{Holdings, Owner, Usage};
 
-use super::exchange::Exchange;
+use super::exchange::{Exchange, TcpDetails};
 use super::failure_list::{self, Group};
 use super::model_calls;
 use super::settings::{self, NodeSettings};
@@ -44,6 +44,7 @@ struct Record {
     trace: RequestId,
     ended: UnixMs,
     method: Box<str>,
+    is_tcp: bool,
     /// Redacted. `None` for a request that has succeeded.
     path: Option<Box<str>>,
     settings: Box<[SettingEffect]>,
@@ -282,7 +283,13 @@ impl Record {
         let path = if has_failed || !settings.is_empty() { Some(exchange.path.redacted()) } else { None };
         let why = exchange.rejection.as_ref().map(|rejection| match rejection {
             // Its message has the path without redaction.
-            Rejection::NoRoute { .. } => "no route matches the request".into(),
+            Rejection::NoRoute { .. } => match exchange.tcp.as_deref() {
+                None => "no route matches the request".into(),
+                Some(TcpDetails { listener, server_name }) => {
+                    let name = server_name.as_deref().unwrap_or("a client without a TLS server name");
+                    truncate(&format!("no TCP route of the listener {listener} matches {name}"))
+                }
+            },
             // These end with advice, and the client controls no part of them.
             Rejection::UpstreamUnreachable { .. } | Rejection::UpstreamBroken { .. } => {
                 rejection.to_string().chars().take(ADVICE_CHARS_MAX).collect()
@@ -305,6 +312,7 @@ impl Record {
             trace: exchange.trace,
             ended: now,
             method: truncate(exchange.method.as_str()),
+            is_tcp: exchange.tcp.is_some(),
             path: path.filter(|path| !path.is_empty()).map(Into::into),
             settings: settings.into(),
             address: exchange.arrival.caller.peer.ip(),
@@ -345,6 +353,7 @@ impl Record {
             node: String::new(),
             ended_ms: self.ended.0,
             method: self.method.to_string(),
+            is_tcp: self.is_tcp,
             path: self.path.as_deref().map(str::to_owned),
             settings: self.settings.to_vec(),
             address: self.address,

@@ -57,6 +57,12 @@ pub(crate) fn effects(exchange: &Exchange, node: &NodeSettings) -> Vec<SettingEf
     };
     effects.extend(context.untranslated_grpc_web());
     effects.extend(context.dropped());
+
+    if exchange.tcp.is_some() {
+        for effect in effects.iter_mut().filter(|effect| effect.key.starts_with("routes.")) {
+            effect.key.insert_str(0, "tcp_");
+        }
+    }
     effects
 }
 

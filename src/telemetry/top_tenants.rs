@@ -87,6 +87,16 @@ impl RollingWindows {
         window.routes.entry(key.cloned()).or_default().record(latency);
     }
 
+    /// Records a new connection of a TCP route, which has no tenant and no latency.
+    pub fn record_connection(&mut self, now: UnixMs, route: Option<&RouteName>, status: u16) {
+        self.rotate(now);
+        if status >= 400 {
+            self.now.record_error(now, route, None, status, false);
+        } else {
+            self.now.errors_of(route).untimed += 1;
+        }
+    }
+
     /// Records that `quota` would have rejected a request. Call it after [`Self::record`].
     pub fn record_shadow_rejection(&mut self, now: UnixMs, quota: &QuotaName, tenant: Option<&TenantId>) {
         let shadow = &mut self.now.shadow;
@@ -127,10 +137,7 @@ impl Window {
         status: u16,
         is_timed: bool,
     ) {
-        let route = route.cloned();
-        let has_room = self.errors.len() < ROUTES_MAX || self.errors.contains_key(&route);
-        let errors = self.errors.entry(if has_room { route } else { None }).or_default();
-
+        let errors = self.errors_of(route);
         errors.untimed += u64::from(!is_timed);
         match status {
             429 => {
@@ -140,6 +147,12 @@ impl Window {
             500.. => errors.failed += 1,
             _ => errors.rejected += 1,
         }
+    }
+
+    fn errors_of(&mut self, route: Option<&RouteName>) -> &mut RouteErrors {
+        let route = route.cloned();
+        let has_room = self.errors.len() < ROUTES_MAX || self.errors.contains_key(&route);
+        self.errors.entry(if has_room { route } else { None }).or_default()
     }
 
     /// All requests of a route, including rejected ones.

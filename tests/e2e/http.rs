@@ -20,5 +20,6 @@ mod shared_capacity;
 mod slow_clients;
 mod sticky_cookie;
 mod stored_certificates;
+mod tcp_routes;
 mod traffic_splitting;
 mod trusted_proxies;

@@ -405,6 +405,15 @@ pub enum Event {
         cluster_revision: u64,
         open: BTreeMap<u16, String>,
     },
+    /// A client of the simulated TCP route is about to send a byte.
+    TcpPingSent {
+        connection: u64,
+    },
+    /// That byte has come back from the upstream, through this node.
+    TcpPingEchoed {
+        connection: u64,
+        node: HostNumber,
+    },
     Holdings(Holdings),
     Certificate(CertificateEvent),
     EndpointSet(EndpointSetEvent),

@@ -38,12 +38,16 @@ pub const NON_VOTERS: RangeInclusive<HostNumber> = 226..=255;
 pub const CLUSTER_PORT: u16 = 7101;
 /// Where nodes serve clients.
 pub const HTTP_PORT: u16 = 8101;
+/// Where nodes serve the simulated TCP route.
+pub const TCP_PORT: u16 = 8102;
 /// Where nodes serve the admin API.
 pub const ADMIN_PORT: u16 = 9101;
 /// Where the identity provider publishes its keys.
 pub const PROVIDER_PORT: u16 = 8001;
 /// Where the ACME CA listens, on the operator's host.
 pub const CA_PORT: u16 = 8002;
+/// Where the upstream of the simulated TCP route listens, on the operator's host.
+pub const DATABASE_PORT: u16 = 8003;
 
 /// Where nodes find the secret of all issuers, beside their node file.
 pub const SECRET_FILE: &str = "dev.secret";

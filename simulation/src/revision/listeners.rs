@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use config::gateway::GatewayConfiguration;
 
 use super::Revision;
-use crate::machine::addresses::{ADMIN_PORT, CLUSTER_PORT, HTTP_PORT};
+use crate::machine::addresses::{ADMIN_PORT, CLUSTER_PORT, HTTP_PORT, TCP_PORT};
 
 /// The host of those routes.
 pub const LISTENER_HOST: &str = "listener.example";
@@ -20,7 +20,7 @@ impl Revision {
 
 /// Avoids the ports of the simulated node files.
 fn simulated_port(port: u16) -> u16 {
-    if [ADMIN_PORT, CLUSTER_PORT, HTTP_PORT].contains(&port) { u16::MAX - port } else { port }
+    if [ADMIN_PORT, CLUSTER_PORT, HTTP_PORT, TCP_PORT].contains(&port) { u16::MAX - port } else { port }
 }
 
 pub(super) fn simulate(document: &mut GatewayConfiguration) {

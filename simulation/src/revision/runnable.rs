@@ -65,6 +65,9 @@ impl Revision {
         }
         super::listeners::simulate(&mut document);
         document.routes.push(trial.route());
+        if self.connection_limit().is_some() {
+            super::tcp_routes::add_simulated_database(&mut document);
+        }
 
         if let Some(acme) = &mut document.acme {
             let directory = Some(WebUrl::parse(&ca_url("directory")).expect("a valid URL"));

@@ -9,12 +9,14 @@ use config::action::Action;
 use config::cost::Cost;
 use config::gateway::GatewayConfiguration;
 use config::ids::UpstreamName;
+use config::listener::ListenerProtocol;
 use config::quota::{KeyPart, Quota};
 use config::route::{Access, Condition, Route};
-use config::upstream::{Endpoint, Upstream};
+use config::upstream::{Endpoint, Protocol, Upstream};
 
 use super::access::{API_KEY_SCOPES_MAX, api_key_scopes, has_only_api_keys};
 use super::expressions;
+use super::tcp_routes::SIMULATED_DATABASE;
 use crate::machine::addresses::{
     NUMBER, NUMBER_HEADERS, SHARED_HOST_ENDPOINTS_MAX, UPSTREAM_HOSTS, address_of,
 };
@@ -57,6 +59,7 @@ impl Substitutions {
     /// Changes a configuration into one that can be simulated.
     pub fn apply(configuration: &mut GatewayConfiguration) -> Self {
         let mut list = Self::default();
+        list.tcp_routes(configuration);
         for route in &mut configuration.routes {
             list.conditions(route);
             list.access(route);
@@ -82,6 +85,15 @@ impl Substitutions {
         if applies {
             self.0.entry(what).or_default().insert(name.to_owned());
         }
+    }
+
+    fn tcp_routes(&mut self, configuration: &mut GatewayConfiguration) {
+        for route in std::mem::take(&mut configuration.tcp_routes) {
+            let name = route.name.as_str();
+            self.note(name != SIMULATED_DATABASE, name, "TCP routes are left out");
+        }
+        configuration.listeners.retain(|listener| listener.protocol != ListenerProtocol::Tcp);
+        configuration.upstreams.retain(|upstream| upstream.protocol != Protocol::Tcp);
     }
 
     fn conditions(&mut self, route: &mut Route) {

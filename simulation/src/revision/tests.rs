@@ -195,3 +195,17 @@ routes:
     assert!(Revision::parse("text", text).is_ok());
     assert!(Revision::parse("text", &text.replace("request.method", "reqest.method")).is_err());
 }
+
+#[test]
+fn tcp_routes_are_left_out_with_a_notice() {
+    let text = "
+listeners: {postgres: {port: 5432, protocol: tcp}}
+upstreams: {db: {endpoints: 'db:5432', protocol: tcp}, shop: {endpoints: 'http://shop'}}
+routes: [{name: shop, match: {path: /}, upstream: shop, access: public}]
+tcp_routes: [{name: db, match: {listeners: postgres}, upstream: db, access: public}]";
+    let revision = Revision::parse("with a TCP route", text).expect("it is valid");
+
+    assert_eq!(Vec::from_iter(revision.substitutions.lines()), ["TCP routes are left out: db"]);
+    let runnable = revision.runnable(&["shop".to_owned()], 0, Trial::default());
+    assert!(runnable.tcp_routes.is_empty() && runnable.listeners.is_empty() && runnable.check().is_empty());
+}

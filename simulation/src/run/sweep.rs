@@ -395,6 +395,7 @@ pub const COVERAGE: &[&str] = &[
     "rejections checked: quota-reserved",
     "rejections checked: concurrency-exceeded",
     "requests that took the last slot",
+    "TCP connections that took the last slot",
     "slots in use on a node that was cut off",
     "slots in use on a node that was paused",
     "slots in use on a node that was removed",

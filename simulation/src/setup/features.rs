@@ -9,7 +9,10 @@ mod callers;
 mod draft;
 mod expressions;
 mod rate_limits;
+mod tcp_routes;
 mod upstream_failures;
+
+use config::protocol::{self, ProtocolVersion};
 
 use self::draft::Draft;
 use super::{Setup, UPGRADE_FROM_MAX};
@@ -26,7 +29,7 @@ struct Feature {
 }
 
 /// Each feature sees the ones before it. Those that change all routes or all quotas therefore come last.
-const FEATURES: [Feature; 19] = [
+const FEATURES: [Feature; 20] = [
     Feature { name: "upgrade from the last release", one_in: 3, add: upgrade_from_last_release },
     Feature { name: "money budget", one_in: 2, add: accounts::add_money_budget },
     Feature { name: "another rate limit", one_in: 2, add: rate_limits::add_rate_limit },
@@ -47,6 +50,8 @@ const FEATURES: [Feature; 19] = [
     Feature { name: "quorum loss policy", one_in: 6, add: accounts::fail_open },
     Feature { name: "overdrafts", one_in: 3, add: accounts::allow_overdrafts },
     Feature { name: "credit before overage", one_in: 3, add: accounts::spend_credit_before_overage },
+    // The last one, because a later edit would drop its route.
+    Feature { name: "connection limit", one_in: 3, add: tcp_routes::add_connection_limit },
 ];
 
 impl Setup {
@@ -70,7 +75,12 @@ impl Setup {
     /// The keys of the first revision that nodes reject before their upgrade.
     fn keys_that_need_upgrade(&self) -> Vec<&'static str> {
         let protocol = u16::try_from(self.upgrade_from).expect("a protocol version");
-        self.gateway[0].source.keys_newer_than(protocol)
+        let first = &self.gateway[0];
+        let mut keys = first.source.keys_newer_than(protocol);
+        if first.connection_limit().is_some() && !protocol.supports(protocol::Feature::TcpRoutes) {
+            keys.push("tcp_routes");
+        }
+        keys
     }
 }
 

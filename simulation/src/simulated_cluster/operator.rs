@@ -134,6 +134,7 @@ pub async fn operate(operator: Operator) -> Ended {
     tokio::spawn(operator.clone().measure_recovery());
     tokio::spawn(operator.clone().watch_convergence());
     tokio::spawn(operator.clone().watch_listeners());
+    tokio::spawn(operator.clone().use_tcp_route());
     tokio::spawn(operator.clone().init_wiped_nodes());
 
     if operator.setup.has_accounts() || !operator.changed_tenants.is_empty() {

@@ -35,6 +35,10 @@ pub enum Violation {
     )]
     ForeignSection { team: TeamName },
     #[error(
+        "Team {team} cannot change `tcp_routes`, because such a route takes a whole host or port. An owner can."
+    )]
+    TcpRoutes { team: TeamName },
+    #[error(
         "Route \"{route}\" is on a listener of the configuration, so only an owner can add, change, move or \
          remove it."
     )]
@@ -210,6 +214,9 @@ impl Scope {
             && let Some(route) = changed(&before.foreign.routes, &after.foreign.routes).first()
         {
             return Err(Violation::ForeignRoute { team: self.team(), route: route.name.clone() });
+        }
+        if before.foreign.tcp_routes != after.foreign.tcp_routes {
+            return Err(Violation::TcpRoutes { team: self.team() });
         }
         if before.foreign != after.foreign {
             return Err(Violation::ForeignSection { team: self.team() });

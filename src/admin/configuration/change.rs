@@ -287,6 +287,11 @@ impl<'a> Attempts<'a> {
         let active = view.configuration.clone().unwrap_or_default();
         draft.warnings.extend(missing_sets_warning(&view.endpoint_sets, &draft.document));
         draft.warnings.extend(super::listeners::warnings(&active, &draft.document, &view.certificates));
+        draft.warnings.extend(super::tcp_routes::warnings(
+            &active,
+            &draft.document,
+            &self.admin.passthrough_caveats,
+        ));
         draft.warnings.extend(acme_warnings(self.admin, &active, &draft.document));
 
         let fetched = self.admin.providers.fill_published_keys(&view, &mut self.fetched).await;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use config::gateway::GatewayConfiguration;
 use config::ids::ListenerName;
+use router::manager::ListenerId;
 use state::certificates::StoredCertificates;
 
 /// Per kind of warning.
@@ -25,7 +26,7 @@ pub fn warnings(
 
     let closed = before.listeners.iter().filter_map(|old| {
         let is_kept =
-            after.listener(old.name.as_str()).is_some_and(|new| (new.port, new.tls) == (old.port, old.tls));
+            after.listener(old.name.as_str()).is_some_and(|new| ListenerId::of(new) == ListenerId::of(old));
         if is_kept {
             return None;
         }

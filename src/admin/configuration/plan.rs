@@ -117,7 +117,7 @@ pub fn listener_warnings(document: &GatewayConfiguration, known: &[String]) -> V
             known.join(", ")
         ))
     };
-    document.routes.iter().filter_map(warning).take(NAMED_MAX).collect()
+    document.all_routes().filter_map(|route| warning(&route)).take(NAMED_MAX).collect()
 }
 
 /// Warns about newly used time zones that depart from their yearly rule within a year.

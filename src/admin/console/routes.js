@@ -6,7 +6,7 @@ import { count, plural, took } from "./format.js";
 import { recentFailures, unreachableWarning } from "./requests.js";
 
 /**
- * @typedef {{route: string | null, path: string | null} & Record<"hosts" | "methods" | "protection" | "upstreams" | "quotas", string[]>
+ * @typedef {{route: string | null, path: string | null} & Record<"tcp_listeners" | "hosts" | "methods" | "protection" | "upstreams" | "quotas", string[]>
  *   & Record<"requests" | "rate_limited" | "rejected" | "failed" | "p50_us" | "p99_us", number>} Route
  */
 
@@ -23,9 +23,16 @@ const TRAFFIC = [
 /** A long list of hosts is cut after this many. The route's page has all. */
 const HOSTS_MAX = 3;
 
+/**
+ * What the route matches besides its hosts, or null if it is not in the active configuration.
+ * @param {Route} route
+ */
+const pathOf = ({ path, tcp_listeners }) => (tcp_listeners.length ? `TCP on ${tcp_listeners.join(", ")}` : path);
+
 /** @param {Route} route */
-function hostsOf({ path, hosts }) {
-  if (path === null) return null;
+function hostsOf(route) {
+  if (pathOf(route) === null) return null;
+  const { hosts } = route;
   const more = hosts.length > HOSTS_MAX ? ` and ${hosts.length - HOSTS_MAX} more` : "";
   return hosts.slice(0, HOSTS_MAX).join(", ") + more || "all";
 }
@@ -58,9 +65,9 @@ async function routeList(filters) {
   return [hint(summary.filter(Boolean).join(" ")), unreachableWarning(list.unreachable), table("Routes", [
     ["Route", nameOf, "name"],
     ["Hosts", hostsOf, "name"],
-    ["Path", (it) => it.path, "name"],
+    ["Path", pathOf, "name"],
     ["Methods", (it) => it.path && (it.methods.join(", ") || "all"), "name"],
-    ["Protection", (it) => it.path && protectionOf(it), "name"],
+    ["Protection", (it) => pathOf(it) && protectionOf(it), "name"],
     ...TRAFFIC,
   ], list.routes, contains ? "No route matches." : "No routes are configured.")];
 }

@@ -1,5 +1,6 @@
 //! Turns the key that an operator names into the key that requests are charged to. Pure.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use config::gateway::GatewayConfiguration;
@@ -59,7 +60,7 @@ pub fn resolve(
         configuration,
         SecretKey::new(*secret),
         Arc::new(quota.clone()),
-        routes.into_iter(),
+        routes.iter().map(|route| &**route),
         false,
     );
     let resolved = resolver.resolve(&entries, KeyScheme::NEWEST)?;
@@ -67,14 +68,14 @@ pub fn resolve(
 }
 
 /// The routes that charge `quota`, directly or as the `overflow` of another quota.
-fn charging_routes<'c>(configuration: &'c GatewayConfiguration, quota: &Quota) -> Vec<&'c Route> {
+fn charging_routes<'c>(configuration: &'c GatewayConfiguration, quota: &Quota) -> Vec<Cow<'c, Route>> {
     let overflows_into_quota = |name: &QuotaName| {
         configuration.quotas.iter().any(|it| it.name == *name && it.overflow.as_ref() == Some(&quota.name))
     };
-    let charges_quota = |route: &&Route| {
+    let charges_quota = |route: &Cow<'_, Route>| {
         route.charges.iter().any(|charge| charge.quota == quota.name || overflows_into_quota(&charge.quota))
     };
-    configuration.routes.iter().filter(charges_quota).collect()
+    configuration.all_routes().filter(charges_quota).collect()
 }
 
 #[cfg(test)]

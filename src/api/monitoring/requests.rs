@@ -124,8 +124,12 @@ pub struct RequestRecord {
     pub node: String,
     /// When the request completed, in Unix milliseconds.
     pub ended_ms: u64,
-    /// The HTTP method.
+    /// The HTTP method, or `TCP`.
     pub method: String,
+    /// Whether it is a connection for the TCP routes. Its `status` was not sent: it is 200 if the upstream
+    /// accepted the connection, and otherwise that of the rejection.
+    #[serde(rename = "tcp", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_tcp: bool,
     /// Without the query, and with `...` in place of possible secrets. It is absent if the request has
     /// succeeded and no setting has affected it, or if the operator belongs to another team than the route.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -63,8 +63,10 @@ pub struct RouteList {
 pub struct RouteTraffic {
     /// Null for requests without a route, and for routes beyond the first 500 with traffic.
     pub route: Option<String>,
-    /// The path that the route matches. Null if it is not in the active configuration.
+    /// The path that the route matches. Null for a TCP route, or if it is not in the active configuration.
     pub path: Option<String>,
+    /// The listeners of a TCP route, which counts each new connection as a request. Empty for other routes.
+    pub tcp_listeners: Vec<String>,
     /// The hosts that the route matches. Empty for all hosts.
     pub hosts: Vec<String>,
     /// The methods that the route matches. Empty for all methods.

@@ -1,11 +1,13 @@
 //! Matches a request with a node's route table, and describes what the matching route does with it.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use config::action::NewPath;
 use config::amount::Unit;
 use config::cost::{ComputedCost, Cost, LateCost, Settle};
 use config::gateway::GatewayConfiguration;
+use config::ip_restriction::IpRestriction;
 use config::period::PeriodKind;
 use config::profile::Profile;
 use config::quota::{Mode, Quota, QuotaKind};
@@ -139,7 +141,7 @@ fn add_effects(
 }
 
 /// Such as `monthly: cost 1, default limit 10000 requests per month (Europe/Berlin)`.
-fn describe_charge(cost: &Cost, quota: &Quota) -> String {
+pub(super) fn describe_charge(cost: &Cost, quota: &Quota) -> String {
     let Quota { name, limit, unit, time_zone, .. } = quota;
     let cost = match cost {
         Cost::Fixed(cost) => format!("cost {cost}"),
@@ -193,10 +195,7 @@ fn check_limits(
     route: &Route,
     received: &Received,
 ) -> Result<(), Rejection> {
-    let top_level = document.ip_restriction.iter().map(IpRule::top_level);
-    for rule in top_level.chain(route.ip_restriction.iter().map(IpRule::of_route)) {
-        rule.check(received.address())?;
-    }
+    check_address(document, route.ip_restriction.as_ref(), received.address())?;
 
     match route.body_bytes_max {
         Some(bytes_max) if received.declared_bytes() > bytes_max => {
@@ -204,4 +203,14 @@ fn check_limits(
         }
         _ => Ok(()),
     }
+}
+
+/// Applies the top-level IP lists, and a route's `own`.
+pub(super) fn check_address(
+    document: &GatewayConfiguration,
+    own: Option<&IpRestriction>,
+    address: IpAddr,
+) -> Result<(), Rejection> {
+    let top_level = document.ip_restriction.iter().map(IpRule::top_level);
+    top_level.chain(own.map(IpRule::of_route)).try_for_each(|rule| rule.check(address))
 }

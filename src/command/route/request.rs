@@ -20,12 +20,12 @@ pub(super) struct Request {
     /// The request method, in uppercase.
     #[arg(long, default_value = "GET")]
     pub method: String,
-    /// The value of the `Host` header.
-    #[arg(long)]
-    pub host: String,
+    /// The value of the `Host` header, or the TLS server name for a TCP route.
+    #[arg(long, required_unless_present = "listener")]
+    pub host: Option<String>,
     /// The request path, without the query string.
-    #[arg(long)]
-    pub path: String,
+    #[arg(long, required_unless_present = "listener")]
+    pub path: Option<String>,
     /// A request header, as `name: value`. Repeatable.
     #[arg(long = "header", value_name = "HEADER")]
     pub headers: Vec<String>,
@@ -50,6 +50,8 @@ pub(super) struct Request {
 /// Why the arguments do not describe a request that a node would accept.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RequestError {
+    #[error("No TCP route takes this connection. To match the HTTP routes, pass --host and --path.")]
+    Incomplete,
     #[error("The path {path:?} contains `?` or `#`. Pass the query string with --query.")]
     NotAPath { path: String },
     #[error("Invalid request target {target:?}: {source}")]
@@ -75,18 +77,19 @@ pub(super) fn read_body(argument: &str) -> Result<Vec<u8>, RequestError> {
 impl Request {
     /// The request as a node would receive it.
     pub(super) fn received(&self) -> Result<Received, RequestError> {
-        if self.path.contains(['?', '#']) {
-            return Err(RequestError::NotAPath { path: self.path.clone() });
+        let (host, path) = self.host.as_ref().zip(self.path.as_ref()).ok_or(RequestError::Incomplete)?;
+        if path.contains(['?', '#']) {
+            return Err(RequestError::NotAPath { path: path.clone() });
         }
 
         let target = match &self.query {
-            Some(query) => format!("{}?{query}", self.path),
-            None => self.path.clone(),
+            Some(query) => format!("{path}?{query}"),
+            None => path.clone(),
         };
         let target: Uri = target.parse().map_err(|source| RequestError::Target { target, source })?;
 
         let mut request = http::Request::builder().method(self.method.as_str()).uri(target);
-        request = request.header(http::header::HOST, &self.host);
+        request = request.header(http::header::HOST, host);
         for header in &self.headers {
             let (name, value) =
                 header.split_once(':').ok_or_else(|| RequestError::Header { header: header.clone() })?;

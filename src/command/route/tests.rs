@@ -16,8 +16,8 @@ fn request(method: &str, host: &str, path: &str) -> Request {
     let source = IpAddr::from([127, 0, 0, 1]);
     Request {
         method: method.to_owned(),
-        host: host.to_owned(),
-        path: path.to_owned(),
+        host: Some(host.to_owned()),
+        path: Some(path.to_owned()),
         headers: vec![],
         query: None,
         claims: vec![],
@@ -131,7 +131,7 @@ fn headers_cookies_query_and_source_are_matched() {
     assert_eq!(explained(&get), (true, expected.to_owned()));
     // and with a query parameter that a route forbids
     let (_, expected) =
-        explained(&Request { path: "/v1/x".to_owned(), query: Some("debug=%zz".to_owned()), ..get });
+        explained(&Request { path: Some("/v1/x".to_owned()), query: Some("debug=%zz".to_owned()), ..get });
     for line in [
         "shop matches, by prefix /\n",
         "  not beta: query.debug: found an undecodable value, expected {present: false}\n",

@@ -84,13 +84,21 @@ catalog! {
             "Client connections closed before their first request, or evicted, by reason."
             "`reason` is `tls-handshake`, `tls-handshake-late`, `tls-handshake-displaced`, \
             `plaintext-on-a-tls-port`, `tls-on-a-plain-port`, `http2-without-settings`, \
-            `http2-without-preface`, `proxy-header`, `proxy-header-late` or `evicted`.";
+            `http2-without-preface`, `proxy-header`, `proxy-header-late`, `no-tcp-route` or `evicted`.";
         TUNNELS: Gauge "quorumgate_tunnels" []
             "Open tunnels: WebSockets and other upgraded connections.";
         TUNNELS_OPENED: Counter "quorumgate_tunnels_opened_total" []
             "Tunnels opened.";
         TUNNEL_BYTES: Counter "quorumgate_tunnel_bytes_total" ["from"]
             "Bytes transferred through tunnels, by sender. Counted when a tunnel closes."
+            "`from` is `client` or `upstream`.";
+        TCP_CONNECTIONS: Gauge "quorumgate_tcp_connections" ["route"]
+            "Open connections of a TCP route.";
+        TCP_CONNECTIONS_CLOSED: Counter "quorumgate_tcp_connections_closed_total" ["route", "reason"]
+            "Closed and rejected connections of a TCP route."
+            "`reason` is empty if both sides have closed the connection. Otherwise it is that of the access log.";
+        TCP_BYTES: Counter "quorumgate_tcp_bytes_total" ["route", "from"]
+            "Bytes transferred by a TCP route, by sender. Counted when a connection closes."
             "`from` is `client` or `upstream`.";
     }
 

@@ -17,6 +17,7 @@ pub(super) fn collect(scrape: &mut Scrape, tally: &Tally) {
     durations(scrape, tally);
     slos(scrape, tally);
     connections(scrape, tally);
+    tcp_routes(scrape, tally);
     scrape.set(&catalog::ACCESS_LOG_DROPPED, access_log::dropped());
     scrape.set(&catalog::LOG_LINES_DROPPED, gateway_io::log_queue::dropped());
     scrape.set(&catalog::SPANS_DROPPED, traces::dropped());
@@ -100,6 +101,26 @@ fn connections(scrape: &mut Scrape, tally: &Tally) {
     let bytes = scrape.family(&catalog::TUNNEL_BYTES);
     bytes.add(&["client"], tally.tunnel_up_bytes);
     bytes.add(&["upstream"], tally.tunnel_down_bytes);
+}
+
+fn tcp_routes(scrape: &mut Scrape, tally: &Tally) {
+    let open = scrape.family(&catalog::TCP_CONNECTIONS);
+    for (route, counts) in &tally.tcp.0 {
+        open.add(&[route.as_str()], counts.open);
+    }
+
+    let closed = scrape.family(&catalog::TCP_CONNECTIONS_CLOSED);
+    for (route, counts) in &tally.tcp.0 {
+        for (reason, count) in &counts.closed {
+            closed.add(&[route.as_str(), reason.unwrap_or("")], *count);
+        }
+    }
+
+    let bytes = scrape.family(&catalog::TCP_BYTES);
+    for (route, counts) in &tally.tcp.0 {
+        bytes.add(&[route.as_str(), "client"], counts.up_bytes);
+        bytes.add(&[route.as_str(), "upstream"], counts.down_bytes);
+    }
 }
 
 /// Regroups an HDR histogram into [`BUCKETS_US`].

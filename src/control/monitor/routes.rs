@@ -24,7 +24,7 @@ impl Monitor {
         RouteList {
             from_ms: window.from.0,
             at_ms: self.node.world.clock.wall().0,
-            count: configuration.routes.len(),
+            count: configuration.route_names().count(),
             routes,
             is_more,
             unreachable,
@@ -34,8 +34,8 @@ impl Monitor {
     /// `None` if the active configuration has no such route.
     pub async fn route(&self, name: &str, hides_secrets: bool) -> Option<RouteDetails> {
         let active = self.node.replica.view().configuration.clone()?;
-        let route = active.routes.iter().find(|route| route.name.as_str() == name)?;
-        let mut shown = excerpt(&active, route);
+        let route = active.all_routes().find(|route| route.name.as_str() == name)?;
+        let mut shown = excerpt(&active, &route);
         config::generated::redact(&mut shown);
         if hides_secrets {
             config::redaction::redact_secrets(&mut shown);
@@ -43,7 +43,7 @@ impl Monitor {
         let configuration = config::export::to_yaml(&shown);
         let (window, unreachable) = self.cluster_window().await;
         Some(RouteDetails {
-            traffic: traffic(&Some(route.name.clone()), Some(route), &active, &window),
+            traffic: traffic(&Some(route.name.clone()), Some(&route), &active, &window),
             configuration,
             unreachable,
         })
@@ -55,8 +55,10 @@ fn excerpt(active: &GatewayConfiguration, route: &Route) -> GatewayConfiguration
     let upstreams = Vec::from_iter(route.upstreams_with_models(&active.models));
     let charged = route.charges.iter().filter_map(|charge| active.quota(charge.quota.as_str()));
     let quotas: Vec<_> = charged.flat_map(|quota| quota.overflow.iter().chain([&quota.name])).collect();
+    let tcp_route = active.tcp_route(route.name.as_str());
     GatewayConfiguration {
-        routes: vec![route.clone()],
+        routes: if tcp_route.is_some() { Vec::new() } else { vec![route.clone()] },
+        tcp_routes: Vec::from_iter(tcp_route.cloned()),
         upstreams: active.upstreams.iter().filter(|it| upstreams.contains(&&it.name)).cloned().collect(),
         quotas: active.quotas.iter().filter(|it| quotas.contains(&&it.name)).cloned().collect(),
         ..GatewayConfiguration::default()
@@ -66,10 +68,11 @@ fn excerpt(active: &GatewayConfiguration, route: &Route) -> GatewayConfiguration
 /// Configured routes without traffic are listed, and so are removed routes with traffic. Returns at most one
 /// more than [`LISTED_MAX`].
 fn list(active: &GatewayConfiguration, window: &Window, filter: &str) -> Vec<RouteTraffic> {
+    let configured = Vec::from_iter(active.all_routes());
     let with_traffic = window.routes.keys().chain(window.errors.keys());
     let mut routes: BTreeMap<Option<RouteName>, Option<&Route>> =
         with_traffic.map(|name| (name.clone(), None)).collect();
-    routes.extend(active.routes.iter().map(|route| (Some(route.name.clone()), Some(route))));
+    routes.extend(configured.iter().map(|route| (Some(route.name.clone()), Some(&**route))));
     let mut routes = Vec::from_iter(routes);
     routes.sort_by_cached_key(|(name, _)| Reverse(window.requests(name)));
 
@@ -82,7 +85,7 @@ fn list(active: &GatewayConfiguration, window: &Window, filter: &str) -> Vec<Rou
 
 /// `word` is in lower case.
 fn contains(row: &RouteTraffic, word: &str) -> bool {
-    let lists = [&row.hosts, &row.methods, &row.protection, &row.upstreams, &row.quotas];
+    let lists = [&row.tcp_listeners, &row.hosts, &row.methods, &row.protection, &row.upstreams, &row.quotas];
     let mut texts = row.route.iter().chain(&row.path).chain(lists.into_iter().flatten());
     let mut wildcards = row.hosts.iter().filter_map(|host| host.strip_prefix('*'));
     texts.any(|text| text.to_lowercase().contains(word))
@@ -143,9 +146,16 @@ fn traffic(
 ) -> RouteTraffic {
     let errors = window.errors.get(name).copied().unwrap_or_default();
     let percentile = |quantile| window.routes.get(name).map_or(0, |latency| latency.quantile_us(quantile));
+    let (path, tcp_listeners) = match route {
+        Some(route) if active.tcp_route(route.name.as_str()).is_some() => {
+            (None, route.matches.listeners.iter().map(ToString::to_string).collect())
+        }
+        route => (route.map(|route| route.matches.path.to_string()), Vec::new()),
+    };
     RouteTraffic {
         route: name.as_ref().map(ToString::to_string),
-        path: route.map(|route| route.matches.path.to_string()),
+        path,
+        tcp_listeners,
         hosts: route.map(|route| route.matches.hosts.clone()).unwrap_or_default(),
         methods: route.map(|route| route.matches.methods.clone()).unwrap_or_default(),
         protection: route.map(|route| protection(route, active)).unwrap_or_default(),

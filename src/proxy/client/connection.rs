@@ -50,8 +50,10 @@ use super::http1::rejected_head;
 use super::http1::scan::Progress;
 use super::http1::strict::{ScanControl, Strict};
 use super::protocol_detection::{Detection, ExpectedProtocol, ProtocolDetector};
+use super::tcp::{self, Selection};
 use super::timeouts::{TimeoutKind, Timeouts, TrackedBody, TrackedStream};
 use crate::pacing::PacedWork;
+use crate::pipeline::tcp::TcpClient;
 use crate::pipeline::{self, Gateway, quota_service};
 use crate::response::ResponseBody;
 use crate::upstream::tunnel::Tunnel;
@@ -83,6 +85,13 @@ pub struct PortSettings {
     pub stopping: Arc<AtomicBool>,
     /// Set on the port of the quota service.
     pub quota_service: Option<Arc<ServiceTokens>>,
+}
+
+impl PortSettings {
+    /// Whether the port terminates TLS.
+    pub(super) fn is_tls(&self) -> bool {
+        self.tls.is_some() || self.configured.as_ref().is_some_and(|port| port.id.is_tls)
+    }
 }
 
 /// Why a connection closed.
@@ -155,7 +164,10 @@ impl Connection {
         drain: &Arc<Drain>,
     ) -> ControlFlow<CloseReason, Parked> {
         let (idle, begun) = match self {
-            Self::Accepted(accepted) => open(accepted, gateway, drain).await?,
+            Self::Accepted(accepted) => match open(accepted, gateway, drain).await? {
+                Opened::Http1(idle, begun) => (idle, begun),
+                Opened::Tcp(client) => return ControlFlow::Continue(Parked::Tcp(client)),
+            },
             Self::Woken(idle, begun) => (idle, begun),
         };
 
@@ -172,6 +184,14 @@ pub(super) enum Parked {
     Idle(Idle),
     /// With the client's stream, and what the client sent right after its handshake.
     Tunnel(Box<Tunnel>, Box<dyn Stream>, Bytes),
+    Tcp(Box<TcpClient>),
+}
+
+/// A new connection that [`open`] does not serve itself.
+enum Opened {
+    /// Its first request began at that time.
+    Http1(Idle, Instant),
+    Tcp(Box<TcpClient>),
 }
 
 /// An HTTP/1.1 connection without hyper and its buffers.
@@ -199,15 +219,15 @@ impl Idle {
     }
 }
 
-/// Sets up a new connection: the PROXY header, the TLS handshake, then protocol detection.
+/// Sets up a new connection: the PROXY header, the TCP routes, the TLS handshake, then protocol detection.
 ///
-/// For HTTP/1.1, returns `Continue` with the connection and the time at which its first request began.
-/// Any other connection, including HTTP/2, is served here until it closes.
+/// Returns `Continue` for HTTP/1.1 and for a TCP route. Any other connection, including HTTP/2, is served
+/// here until it closes.
 async fn open(
     accepted: Accepted,
     gateway: &Arc<Gateway>,
     drain: &Arc<Drain>,
-) -> ControlFlow<CloseReason, (Idle, Instant)> {
+) -> ControlFlow<CloseReason, Opened> {
     let Accepted { mut stream, mut peer, mut entrance } = accepted;
     let limits = &gateway.limits;
 
@@ -218,6 +238,14 @@ async fn open(
                 gateway.recorder.connection_failed(reason);
                 return ControlFlow::Break(CloseReason::WrongProtocol(reason));
             }
+        }
+    }
+
+    if tcp::may_have_route(gateway, &entrance, peer) {
+        match Box::pin(tcp::select(gateway, &entrance, stream, peer)).await {
+            Ok(Selection::Https(replaying)) => stream = replaying,
+            Ok(Selection::Tcp(client)) => return ControlFlow::Continue(Opened::Tcp(client)),
+            Err(reason) => return ControlFlow::Break(reason),
         }
     }
 
@@ -271,7 +299,9 @@ async fn open(
         limits.idle_timeout,
     );
     ControlFlow::Break(match detector.detect(drain).await {
-        Detection::Http1(stream, begun) => return ControlFlow::Continue((Idle { stream, caller }, begun)),
+        Detection::Http1(stream, begun) => {
+            return ControlFlow::Continue(Opened::Http1(Idle { stream, caller }, begun));
+        }
         // Boxed: otherwise the more common HTTP/1.1 connections would carry its size.
         Detection::Http2(stream) if caller.quota_service.is_none() => {
             Box::pin(super::http2::serve::<false>(stream, caller, gateway.clone(), drain.clone())).await

@@ -5,8 +5,8 @@
 //! handler does the same.
 //!
 //! An actor costs more time and memory than the rest of a connection. Handlers are therefore pooled, and an
-//! idle HTTP/1.1 connection is parked without a handler until its client sends again. A tunnel needs no
-//! handler either.
+//! idle HTTP/1.1 connection is parked without a handler until its client sends again. A tunnel or the connection
+//! of a TCP route needs no handler either.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -24,6 +24,7 @@ use world::Stream;
 
 use super::connection::{Accepted, CloseReason, Connection, Drain, Idle, Parked};
 use crate::pipeline::Gateway;
+use crate::pipeline::tcp::{self, TcpClient};
 use crate::upstream::tunnel::Tunnel;
 
 /// Size of one thread's pool of spare handlers. A handler that does not fit stops.
@@ -139,6 +140,10 @@ impl Open {
                 self.drain.activity.set_busy();
                 tokio::spawn(self.run_tunnel(tunnel, client, early));
             }
+            ControlFlow::Continue(Parked::Tcp(client)) => {
+                self.drain.activity.set_busy();
+                tokio::spawn(self.run_tcp(client));
+            }
             ControlFlow::Break(end) => self.closed(&end),
         }
     }
@@ -176,6 +181,17 @@ impl Open {
             end = self.evicted() => end,
         };
         self.closed(&end);
+    }
+
+    async fn run_tcp(self, client: Box<TcpClient>) {
+        let mut stopped = self.handlers.stopped.subscribe();
+        let evicted = async { drop(self.evicted().await) };
+        tokio::select! {
+            biased;
+            _ = stopped.wait_for(|stopped| *stopped) => {}
+            () = tcp::serve(&self.handlers.gateway, client, evicted) => {}
+        }
+        self.closed(&CloseReason::Closed);
     }
 
     async fn evicted(&self) -> CloseReason {

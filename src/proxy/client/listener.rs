@@ -58,7 +58,7 @@ impl ListenSocket {
 
     /// Whether it accepts TLS connections.
     pub fn is_tls(&self) -> bool {
-        self.entrance.tls.is_some() || self.entrance.configured.as_ref().is_some_and(|port| port.id.is_tls)
+        self.entrance.is_tls()
     }
 
     /// Closes the socket. If a listener accepts from it, waits until that listener drains or stops.

@@ -9,12 +9,12 @@ use std::sync::atomic::Ordering;
 use config::action::Scheme;
 use config::gateway::GatewayConfiguration;
 use config::ids::ListenerName;
-use config::listener::Listener;
+use config::listener::{Listener, ListenerProtocol};
 use message::caller::{Caller, ConfiguredConnection};
 use message::received::Received;
 use message::rejection::Rejection;
 
-use super::{Active, Routes};
+use super::{Active, Published, Routes};
 
 /// The settings of a listener that cannot change without closing its connections.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,11 +22,17 @@ pub struct ListenerId {
     pub name: ListenerName,
     pub port: u16,
     pub is_tls: bool,
+    pub protocol: ListenerProtocol,
 }
 
 impl ListenerId {
-    fn of(listener: &Listener) -> Self {
-        Self { name: listener.name.clone(), port: listener.port, is_tls: listener.tls }
+    pub fn of(listener: &Listener) -> Self {
+        Self {
+            name: listener.name.clone(),
+            port: listener.port,
+            is_tls: listener.tls,
+            protocol: listener.protocol,
+        }
     }
 }
 
@@ -110,6 +116,23 @@ pub(super) fn check_connection(
     }
 
     if listener.tls { check_client_certificate(listener, host, caller, connection) } else { Ok(()) }
+}
+
+/// Rejects a request on a terminated TLS connection for a host that the listener passes through. A browser
+/// then opens a connection for that host.
+#[inline]
+pub(super) fn check_passthrough(published: &Published, received: &Received) -> Result<(), Rejection> {
+    let caller = &received.arrival().caller;
+    if published.tcp_table.is_empty() || caller.scheme != Scheme::Https {
+        return Ok(());
+    }
+
+    match published.tcp_table.on_name(caller.listener()).and_then(|it| it.find(Some(received.host()))) {
+        Some(_) => Err(Rejection::Misdirected {
+            why: "the host has a TCP route, so it needs its own TLS connection",
+        }),
+        None => Ok(()),
+    }
 }
 
 /// Applies the host's `client_certificates`. No host sees a certificate that was verified for another.

@@ -3,6 +3,8 @@
 //! This runs on the worker thread for every request, so a usual line needs neither an allocation nor
 //! `std::fmt`.
 
+mod tcp;
+
 use std::borrow::Cow;
 use std::io::Write as _;
 use std::time::Duration;
@@ -36,9 +38,15 @@ impl LineEncoder {
         let entry = Entry { exchange, target, time, logs_queries: settings.query };
 
         self.line.clear();
-        match settings.format {
-            AccessLogFormat::Json => entry.write_json(&mut self.line),
-            AccessLogFormat::Combined => entry.write_combined(&mut self.line),
+        match (settings.format, &exchange.tcp) {
+            (AccessLogFormat::Json, None) => entry.write_json(&mut self.line),
+            (AccessLogFormat::Combined, None) => entry.write_combined(&mut self.line),
+            (AccessLogFormat::Json, Some(details)) => {
+                tcp::write_json(&mut self.line, time, exchange, details)
+            }
+            (AccessLogFormat::Combined, Some(details)) => {
+                tcp::write_combined(&mut self.line, time, exchange, details)
+            }
         }
         self.line.push(b'\n');
         &self.line

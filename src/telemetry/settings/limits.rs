@@ -51,6 +51,10 @@ impl Context<'_> {
             (Some(Stall::Upload), _) => self.upstream_limit(UpstreamLimit::BodyIdleTimeout),
             (Some(Stall::Http2Client), _) => Some(self.client_idle_timeout().exceeded(SLOW_READER)),
             (None, ResponseEnd::TunnelIdle) => self.tunnel_timeout(),
+            (None, ResponseEnd::Drained) => {
+                let setting = Setting::of_node("limits.drain_timeout", show_duration(limits.drain_timeout));
+                Some(setting.cause("The node was stopping, or a revision no longer allowed the connection."))
+            }
             (None, ResponseEnd::HeadTooLarge) => {
                 let setting =
                     Setting::of_node("limits.header_bytes_max", show_size(limits.head_bytes_max as u64));
@@ -216,7 +220,12 @@ impl Context<'_> {
 
     fn tunnel_timeout(&self) -> Option<SettingEffect> {
         let effect = "Neither side sent anything for this long, so the gateway closed the connection.";
-        self.idle_stream("tunnel_idle_timeout", self.profile.tunnel_idle_timeout(self.upstream?), effect)
+        let timeout = self.profile.tunnel_idle_timeout(self.upstream?);
+        if self.exchange.tcp.is_some() {
+            let setting = Setting::of_upstream(self.upstream?, "tunnel_idle_timeout", show_duration(timeout));
+            return Some(setting.exceeded(effect));
+        }
+        self.idle_stream("tunnel_idle_timeout", timeout, effect)
     }
 
     /// The route's `stream_idle_timeout`, or else the upstream's `key`.

@@ -14,6 +14,8 @@ const LINE_BYTES_MAX: u64 = 1 << 20;
 const FORMATS: &str = "Expected the gateway's own log, the default format of nginx, ingress-nginx, Envoy or \
                        Envoy Gateway, or that of HAProxy's `option httplog`.";
 /// Parts of entries with the escaped quotes of a JSON string.
+/// What only the line of a TCP route has, in the JSON and in the combined format.
+const TCP_MARKS: [&str; 2] = [r#","protocol":"tcp","#, r#"] "TCP "#];
 const WRAPPED: [&str; 4] = [r#"\"total_us\""#, r#"\"start_time\""#, r#"] \""#, r#" HTTP/1.1\""#];
 
 /// Calls `each` with every entry of a file, and with its line. `-` is standard input.
@@ -46,6 +48,7 @@ pub(super) fn read(
                 each(&entry, &line)?;
             }
             None if line.trim().is_empty() => {}
+            None if TCP_MARKS.iter().any(|mark| line.contains(mark)) => lines.connections += 1,
             None if !is_complete && lines.entries > 0 => lines.is_cut = true,
             None => lines.skip(number, &line),
         }
@@ -88,6 +91,8 @@ pub(super) struct Lines {
     entries: u64,
     skipped: usize,
     first_skipped: u64,
+    /// The lines of TCP routes.
+    connections: usize,
     /// Whether the last line is incomplete.
     is_cut: bool,
     /// A known format that the skipped lines have.
@@ -118,6 +123,9 @@ impl Lines {
         if self.entries == 0 && self.skipped > 0 {
             return no_entries(self.other_format.unwrap_or(FORMATS));
         }
+        if self.entries == 0 && self.connections > 0 && !may_be_empty {
+            return no_entries("It has only the connections of TCP routes, which cannot be simulated.");
+        }
         if self.entries == 0 && !may_be_empty {
             return no_entries(if self.is_cut { "The file is cut off." } else { "The file is empty." });
         }
@@ -129,6 +137,12 @@ impl Lines {
             notes.push(format!(
                 "{path}: skipped {skipped} of other content, from line {} on",
                 self.first_skipped
+            ));
+        }
+        if self.connections > 0 {
+            notes.push(format!(
+                "{path}: skipped {} of TCP routes",
+                text::count(self.connections, "connection")
             ));
         }
         if self.is_cut {

@@ -136,8 +136,7 @@ fn describe_removal(change: &Comparison<'_>, old: &Quota, lost: &str) -> String 
 /// The names of routes, issuers and models are part of some keys, so renaming one starts new accounts.
 fn check_removed_key_values(change: &Comparison<'_>, losses: &mut Losses) {
     let both = [change.before, change.after];
-    let [old, new] =
-        both.map(|config| BTreeSet::from_iter(config.routes.iter().map(|route| route.name.as_str())));
+    let [old, new] = both.map(|config| BTreeSet::from_iter(config.route_names().map(|name| name.as_str())));
     let removed_routes = &old - &new;
     let [old, new] =
         both.map(|config| BTreeSet::from_iter(config.issuers.iter().map(|issuer| issuer.name.as_str())));
@@ -204,7 +203,8 @@ fn credit_of(configuration: &GatewayConfiguration, quota: &Quota) -> Option<Limi
 /// The quotas with `period: never` that a route charges, directly or through `overflow`.
 fn charged_credit(configuration: &GatewayConfiguration) -> BTreeSet<LimitId> {
     let charges = configuration.routes.iter().flat_map(|route| &route.charges);
-    let names: BTreeSet<_> = charges.map(|charge| &charge.quota).collect();
+    let of_tcp_routes = configuration.tcp_routes.iter().flat_map(|route| &route.quotas);
+    let names: BTreeSet<_> = charges.map(|charge| &charge.quota).chain(of_tcp_routes).collect();
     let charged = || configuration.quotas.iter().filter(|quota| names.contains(&quota.name));
     let direct = charged().filter(|quota| quota.period == Some(PeriodKind::Never)).map(limit_id);
     direct.chain(charged().filter_map(|quota| credit_of(configuration, quota))).collect()

@@ -64,6 +64,20 @@ fn a_team_needs_a_grant_for_a_trial_and_confirms_only_its_own() {
 }
 
 #[test]
+fn a_team_cannot_write_a_tcp_route_even_under_its_own_name() {
+    let teams = Teams::start();
+    let pay = teams.add_operator("pay");
+    let with_upstream =
+        BASE.replace("upstreams:\n", "upstreams:\n  pay-tcp: {endpoints: '127.0.0.1:4', protocol: tcp}\n");
+    let route =
+        "{name: pay-tcp, match: {listeners: https, hosts: shop.test}, upstream: pay-tcp, access: public}";
+
+    ok(&teams.run(&pay, &with_upstream, &["apply", "team.yaml"]));
+    let with_route = format!("{with_upstream}tcp_routes: [{route}]\n");
+    assert_fails(&teams.run(&pay, &with_route, &["apply", "team.yaml"]), "cannot change `tcp_routes`");
+}
+
+#[test]
 fn a_forbidden_plan_is_audited_and_makes_the_node_fetch_nothing() {
     let teams = Teams::start();
     let pay = teams.add_operator("pay");

@@ -1,0 +1,100 @@
+//! Warnings about a change to `tcp_routes` that depend on the active revision or on the node file.
+
+use std::collections::BTreeMap;
+
+use config::gateway::GatewayConfiguration;
+use config::node::{ClientCertificate, NodeFile};
+use config::tcp_route::TcpRoute;
+
+/// Per kind of warning.
+const WARNINGS_MAX: usize = 5;
+
+/// The listeners of a node file on which a TCP route does not do what it seems to, each with the reason.
+#[derive(Clone, Debug, Default)]
+pub struct PassthroughCaveats(BTreeMap<String, &'static str>);
+
+impl PassthroughCaveats {
+    pub fn of(file: &NodeFile) -> Self {
+        const PLAINTEXT: &str = "serves plaintext HTTP, so the route gets no connections there";
+        const MUTUAL: &str = "requires client certificates, but the route's clients need none";
+
+        let requires_certificates = file.https.as_ref().is_some_and(|https| {
+            https.client_ca.is_some() && https.client_certificate == ClientCertificate::Required
+        });
+        let mut caveats = BTreeMap::new();
+        if requires_certificates {
+            caveats.insert("https".to_owned(), MUTUAL);
+        }
+        for (name, listener) in &file.listeners {
+            if !listener.tls {
+                caveats.insert(name.to_string(), PLAINTEXT);
+            } else if requires_certificates || listener.client_ca.is_some() {
+                caveats.insert(name.to_string(), MUTUAL);
+            }
+        }
+        Self(caveats)
+    }
+}
+
+pub fn warnings(
+    before: &GatewayConfiguration,
+    after: &GatewayConfiguration,
+    caveats: &PassthroughCaveats,
+) -> Vec<String> {
+    let misplaced = after.tcp_routes.iter().filter_map(|route| {
+        let (listener, caveat) =
+            route.matches.listeners.iter().find_map(|it| caveats.0.get_key_value(it.as_str()))?;
+        Some(format!("TCP route \"{}\" names the listener \"{listener}\", which {caveat}.", route.name))
+    });
+
+    let new: BTreeMap<_, _> = after.tcp_routes.iter().map(|route| (&route.name, route)).collect();
+    let drained = before.tcp_routes.iter().filter_map(|old| {
+        let is_renamed = |new: &&TcpRoute| new.matches == old.matches && new.action == old.action;
+        let clients = match new.get(&old.name).copied().or_else(|| after.tcp_routes.iter().find(is_renamed)) {
+            None => "",
+            Some(new) if new.ip_restriction.is_some() && new.ip_restriction != old.ip_restriction => EXCLUDED,
+            Some(_) if after.ip_restriction.is_some() && after.ip_restriction != before.ip_restriction => {
+                EXCLUDED
+            }
+            Some(_) => return None,
+        };
+        Some(format!(
+            "The open connections of TCP route \"{}\"{clients} are closed after `limits.drain_timeout`.",
+            old.name
+        ))
+    });
+
+    misplaced.take(WARNINGS_MAX).chain(drained.take(WARNINGS_MAX)).collect()
+}
+
+const EXCLUDED: &str = " whose clients the new IP lists exclude";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn configuration(route: &str) -> GatewayConfiguration {
+        let text = format!(
+            "upstreams: {{u: {{endpoints: 'u:1', protocol: tcp}}}}\n\
+             tcp_routes: [{{upstream: u, access: public, {route}}}]"
+        );
+        config::gateway::parse(&text).expect("it is valid").value
+    }
+
+    #[test]
+    fn a_change_that_closes_connections_gets_a_warning() {
+        let before = configuration("name: a, match: {listeners: https, hosts: a.test}");
+        for (after, expected) in [
+            ("name: b, match: {listeners: https, hosts: b.test}", Some("\"a\" are closed")),
+            (
+                "name: a, match: {listeners: https, hosts: a.test}, ip_restriction: {deny: 10.0.0.1}",
+                Some("IP lists"),
+            ),
+            ("name: b, match: {listeners: https, hosts: a.test}", None),
+            ("name: a, match: {listeners: https, hosts: b.test}", None),
+        ] {
+            let found = warnings(&before, &configuration(after), &PassthroughCaveats::default()).concat();
+            assert!(expected.map_or(found.is_empty(), |text| found.contains(text)), "{after}: {found}");
+        }
+    }
+}
