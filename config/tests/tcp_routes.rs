@@ -117,7 +117,7 @@ fn a_tcp_route_uses_only_what_works_without_http() {
         ("upstream: db, timeout: 1s", "timeout"),
         ("upstream: db, quotas: [tenants]", "keyed by `address`, `route` or `all`"),
         ("upstream: db, quotas: [tokens]", "counts requests"),
-        ("upstream: db, quotas: [open, open]", "each quota once"),
+        ("upstream: db, quotas: [open, open]", "a duplicate"),
         (&format!("split: {{by: tenant, {branches}}}"), "`address` or `request`"),
         (&format!("split: {{by: request, override: {{header: x}}, {branches}}}"), "no `override`"),
     ] {

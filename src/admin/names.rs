@@ -171,9 +171,9 @@ impl Requested {
         }
         if let Some(route) = &self.route {
             let routes = known.view.configuration.iter().flat_map(|active| active.route_names());
-            let mut names = Vec::from_iter(routes.map(|name| name.as_str())).into_iter();
-            let hint = similar(route, names.clone());
-            if names.any(|name| name == route) {
+            let names = Vec::from_iter(routes.map(|name| name.as_str()));
+            let hint = similar(route, names.iter().copied());
+            if names.contains(&route.as_str()) {
                 add_match(MatchedKind::Route, route);
             } else {
                 warnings.push(format!("Route {route} is not in the active configuration{}", end(hint)));

@@ -532,7 +532,11 @@ impl Shared {
         newest.rules.iter().for_each(|rule| rule.activate_in(view.revision));
         self.active.store(Some(Arc::new(Active { newest, baseline })));
         self.keys.send_if_modified(|current| std::mem::replace(current, keys) != keys);
-        info!(revision = view.revision.0, routes = document.routes.len(), "gateway configuration activated");
+        info!(
+            revision = view.revision.0,
+            routes = document.route_names().count(),
+            "gateway configuration activated"
+        );
         self.report(view.revision, problem);
         retry
     }

@@ -14,8 +14,9 @@ use crate::machine::addresses::{DATABASE_PORT, HostNumber, OPERATOR, TCP_PORT};
 /// More than any generated limit.
 const CLIENTS: u64 = 6;
 const PING_INTERVAL: Duration = Duration::from_millis(500);
-/// The pings of consecutive connections. The longest outlasts the slot of a node that is cut off.
-const PINGS: [u32; 5] = [2, 28, 5, 1, 16];
+/// The pings of consecutive connections. The longest outlasts the slot of a node that is cut off. Their
+/// number shares no factor with 3, 5 or 7 nodes, so every node gets each length.
+const PINGS: [u32; 8] = [2, 28, 5, 1, 16, 3, 24, 8];
 /// For a node that has lost its power or is paused.
 const ECHO_TIMEOUT: Duration = Duration::from_secs(8);
 

@@ -78,7 +78,7 @@ impl<'a> Converter<'a> {
         let protocols = get("protocols").texts_or(&["http", "https"])?;
         let has_protocol = |words: &str| protocols.iter().any(|protocol| is_among(protocol, words));
         if has_protocol("tcp tls udp tls_passthrough") {
-            self.warn(item, "The route is left out, because only HTTP routes are imported. For TCP and TLS passthrough, write `tcp_routes`.");
+            self.warn(item, "The route is left out: only HTTP routes are imported. See `tcp_routes`.");
             return Ok(None);
         }
 

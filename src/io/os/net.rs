@@ -28,8 +28,8 @@ use super::{dns, platform};
 /// Connections that the kernel queues until they are accepted.
 const BACKLOG: i32 = 1024;
 
-/// TCP keepalive of outgoing connections, and of the clients of TCP routes. It keeps a quiet stream alive in NAT gateways and firewalls, and
-/// detects a host that has vanished within a minute.
+/// TCP keepalive of outgoing connections, and of the clients of TCP routes. It keeps a quiet stream alive in
+/// NAT gateways and firewalls, and detects a host that has vanished within a minute.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(30))
     .with_interval(Duration::from_secs(10))

@@ -148,7 +148,7 @@ problem_types! {
     }
     MisdirectedRequest("misdirected-request", MISDIRECTED_REQUEST, Unavailable) {
         title: "Misdirected request",
-        cause: "The host has other certificates than the TLS server name, or the listener was removed.",
+        cause: "The host has other certificates than the TLS server name, or a TCP route, or the listener was removed.",
         remedy: "Retry on a new connection.",
     }
     ClientCertificate("client-certificate", FORBIDDEN, PermissionDenied) {

@@ -5,8 +5,8 @@
 //! handler does the same.
 //!
 //! An actor costs more time and memory than the rest of a connection. Handlers are therefore pooled, and an
-//! idle HTTP/1.1 connection is parked without a handler until its client sends again. A tunnel or the connection
-//! of a TCP route needs no handler either.
+//! idle HTTP/1.1 connection is parked without a handler until its client sends again. A tunnel or the
+//! connection of a TCP route needs no handler either.
 
 use std::collections::BTreeMap;
 use std::future::pending;

@@ -94,7 +94,8 @@ async fn forward(
     mut client: Box<TcpClient>,
     exchange: &mut Exchange,
 ) -> Result<ResponseEnd, Rejection> {
-    let net = &*gateway.services.world.net;
+    // The network of the pool recognizes the sockets of both sides.
+    let net = gateway.pool.net();
     set_reset_on_close(net, &*client.stream, true);
     let Some(rule) = client.rule.clone() else {
         return Err(Rejection::NoRoute { method: Method::CONNECT, path: String::new() });

@@ -401,6 +401,10 @@ impl Pool {
         self.group(upstream, traffic).authorize(api, headers).await
     }
 
+    pub fn net(&self) -> &dyn world::Net {
+        &*self.world.net
+    }
+
     pub fn clock(&self) -> &Arc<dyn world::Clock> {
         &self.world.clock
     }

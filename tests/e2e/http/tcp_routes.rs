@@ -232,6 +232,24 @@ fn a_failed_connect_is_retried_at_another_endpoint() {
 }
 
 #[test]
+fn a_split_follows_its_weights_and_a_status_branch_closes_its_connections() {
+    let forwarding = Forwarding::start("", ", balance: {hash: address}");
+    let activate = |forwarded: u32, closed: u32| {
+        let branches = format!("[{{upstream: db, weight: {forwarded}}}, {{status: 500, weight: {closed}}}]");
+        let split = format!("{{listeners: db}}, split: {{by: request, branches: {branches}}}");
+        forwarding.cluster.activate(&forwarding.gateway.replace("{listeners: db}, upstream: db", &split));
+    };
+
+    activate(0, 1);
+    forwarding.assert_rejects();
+    forwarding.logged(Some("no-backend"));
+
+    activate(1, 0);
+    let (mut client, mut server) = forwarding.pair();
+    assert_passes(&mut client, &mut server, b"hello");
+}
+
+#[test]
 fn a_revision_closes_only_the_connections_that_it_no_longer_allows() {
     let forwarding = Forwarding::start("", "");
     let (mut client, mut server) = forwarding.pair();

@@ -13,9 +13,9 @@ use crate::text;
 const LINE_BYTES_MAX: u64 = 1 << 20;
 const FORMATS: &str = "Expected the gateway's own log, the default format of nginx, ingress-nginx, Envoy or \
                        Envoy Gateway, or that of HAProxy's `option httplog`.";
-/// Parts of entries with the escaped quotes of a JSON string.
 /// What only the line of a TCP route has, in the JSON and in the combined format.
 const TCP_MARKS: [&str; 2] = [r#","protocol":"tcp","#, r#"] "TCP "#];
+/// Parts of entries with the escaped quotes of a JSON string.
 const WRAPPED: [&str; 4] = [r#"\"total_us\""#, r#"\"start_time\""#, r#"] \""#, r#" HTTP/1.1\""#];
 
 /// Calls `each` with every entry of a file, and with its line. `-` is standard input.
