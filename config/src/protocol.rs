@@ -201,6 +201,9 @@ features! {
     MillionTenants: 11,
     /// A leader holds a follower's watch for as long as appends and heartbeats show that it is alive.
     ExtendedWatch: 11,
+    /// Expressions that read the response or all cookies, templates for `authorization` and auth services,
+    /// lists of header values, and rules with a response.
+    HeaderRules: 11,
 }
 
 /// A version of the cluster protocol, which is stored and sent as a plain number.

@@ -10,6 +10,7 @@ mod expressions;
 mod forms;
 mod forward_auth;
 mod grpc_web;
+mod header_rules;
 mod large_files;
 mod model_routing;
 mod never_panics;

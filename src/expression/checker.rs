@@ -135,9 +135,12 @@ impl Checker<'_> {
         let variables = self.variables.iter().map(|(name, _)| name.as_str());
         Err(error
             .with_help(format!(
-                "the variables are `request` and `caller`, and a string needs quotes: `'{name}'`"
+                "the variables are `request`, `caller` and `response`, and a string needs quotes: `'{name}'`"
             ))
-            .with_suggestion(name, variables.chain(["request", "caller", "true", "false", "null"])))
+            .with_suggestion(
+                name,
+                variables.chain(["request", "caller", "response", "true", "false", "null"]),
+            ))
     }
 
     fn list(&mut self, syntax: &IdedExpr, list: &ListExpr) -> Checked {

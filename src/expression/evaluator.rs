@@ -18,19 +18,19 @@ use std::fmt;
 use self::readings::Readings;
 pub use self::readings::ValueResults;
 use self::scopes::ScopeSearch;
-use crate::budget::{Budget, CALL, ITERATIONS_MAX, STEP};
+use crate::budget::{Budget, CALL, COMPARED_BYTES, ITERATIONS_MAX, STEP};
 use crate::error::{EvaluationError, Failure, Reason};
 use crate::operators::Operator;
 use crate::tree::{Access, Attribute, LoopKind, Node};
-use crate::value::{Value, whole_number};
-use crate::{Expression, Field, Inputs, Json};
+use crate::value::{EqualRepeats, Value, whole_number};
+use crate::{Expression, Field, Inputs, Json, Pair};
 
-pub(crate) const VALUE_BYTES_MAX: usize = 4 << 10;
+pub(crate) const VALUE_BYTES_MAX: usize = 16 << 10;
 
 /// The result of an expression with [`Purpose::Value`](crate::Purpose::Value).
 #[derive(Clone, Debug, PartialEq)]
 pub enum Scalar {
-    /// At most 4 KiB, of any characters.
+    /// At most 16 KiB, of any characters.
     String(String),
     Int(i64),
     /// Finite. A whole number up to 2^53 is an `Int` instead.
@@ -55,6 +55,7 @@ pub struct Evaluator<'a> {
     variables: Vec<Variable<'a>>,
     query: Option<Value<'a>>,
     cookies: Option<Value<'a>>,
+    all_cookies: Option<Vec<Pair<'a>>>,
     readings: Readings<'a>,
     /// Set only within [`Evaluator::scopes_to_meet`].
     scope_search: Option<Box<ScopeSearch>>,
@@ -75,6 +76,7 @@ impl<'a> Evaluator<'a> {
             variables: Vec::new(),
             query: None,
             cookies: None,
+            all_cookies: None,
             readings: Readings::default(),
             scope_search: None,
         }
@@ -269,12 +271,19 @@ impl<'a> Evaluator<'a> {
                 budget.charge(CALL)?;
                 text(inputs.address().map(|address| address.to_canonical().to_string().into()), budget)
             }
-            Attribute::Query => {
-                cached(&mut self.query, || Value::entries_of(inputs.query(), budget).map(Value::Query))
+            Attribute::Query => cached(&mut self.query, || {
+                Value::entries_of(inputs.query(), EqualRepeats::Unreadable, budget).map(Value::Query)
+            }),
+            Attribute::Cookies => cached(&mut self.cookies, || {
+                Value::entries_of(inputs.cookies(), EqualRepeats::OneValue, budget).map(Value::Map)
+            }),
+            Attribute::AllCookies(name) => {
+                values_of(self.all_cookies.get_or_insert_with(|| inputs.cookies()), name, budget)
             }
-            Attribute::Cookies => {
-                cached(&mut self.cookies, || Value::entries_of(inputs.cookies(), budget).map(Value::Map))
+            Attribute::ResponseStatus => {
+                Ok(inputs.response_status().map_or(Value::Absent, |status| Value::Int(status.into())))
             }
+            Attribute::ResponseHeader(name) => header(inputs.response_header(name), budget),
             Attribute::Json => Ok(inputs.json().map_or(Value::Absent, Json::root)),
             Attribute::Authenticated => Ok(Value::Bool(inputs.is_authenticated())),
             Attribute::Scopes => {
@@ -337,6 +346,13 @@ fn header<'a>(bytes: Option<Cow<'a, [u8]>>, budget: &mut Budget) -> Result<Value
         Some(Cow::Owned(bytes)) => str::from_utf8(&bytes).map(Value::copy_of),
     };
     value.map_err(|_| Reason::Unreadable)
+}
+
+/// The readable values of one name, in their order.
+fn values_of<'a>(pairs: &[Pair<'a>], wanted: &str, budget: &mut Budget) -> Result<Value<'a>, Reason> {
+    budget.charge(CALL + pairs.len() * (STEP / 4 + wanted.len() / COMPARED_BYTES))?;
+    let values = pairs.iter().filter(|(name, _)| name == wanted).filter_map(|(_, value)| value.clone());
+    values.map(|value| text(Some(value), budget)).collect::<Result<_, _>>().map(Value::List)
 }
 
 fn cached<'a>(

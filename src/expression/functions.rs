@@ -107,6 +107,8 @@ pub(crate) enum Function {
     List,
     /// Builds a map from alternating keys and values.
     Map,
+    /// Joins a list of strings with a separator.
+    Join,
     Negate,
     Size,
     TypeOf,
@@ -152,6 +154,7 @@ impl Function {
                 value.checked_neg().map(Value::Int).ok_or(Reason::Overflow)
             }
             (Self::Negate, [Value::Double(value)]) => Ok(Value::Double(-value)),
+            (Self::Join, [list, Value::String(separator)]) if list.is_list() => join(list, separator, budget),
             (Self::Size, [value]) => size(value, budget).map(Value::Int),
             (Self::TypeOf, [value]) => type_of(value),
             (Self::NonZero, [value]) => {
@@ -182,6 +185,19 @@ fn with_prefix<'a>(network: &Value<'a>) -> Value<'a> {
         }
         other => other.clone(),
     }
+}
+
+/// Charges for each part before it is copied, because a long separator multiplies the output.
+fn join<'a>(list: &Value<'a>, separator: &str, budget: &mut Budget) -> Result<Value<'a>, Reason> {
+    let mut joined = String::new();
+    for (index, element) in list.elements(budget)?.enumerate() {
+        let Value::String(text) = element else { return Err(Reason::WrongType) };
+        let separator = if index == 0 { "" } else { separator };
+        budget.charge(STEP + 4 * (separator.len() + text.len()))?;
+        joined.push_str(separator);
+        joined.push_str(&text);
+    }
+    Ok(Value::copy_of(&joined))
 }
 
 fn size(value: &Value<'_>, budget: &mut Budget) -> Result<i64, Reason> {

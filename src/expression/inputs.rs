@@ -21,7 +21,7 @@ pub trait Inputs {
     /// All query parameters, including repeated ones. Requested at most once by an evaluator.
     fn query(&self) -> Vec<Pair<'_>>;
 
-    /// All cookies, including repeated ones. Requested at most once by an evaluator.
+    /// All cookies, including repeated ones. Requested at most twice by an evaluator.
     fn cookies(&self) -> Vec<Pair<'_>>;
 
     fn json(&self) -> Option<&Json>;
@@ -31,6 +31,15 @@ pub trait Inputs {
     fn scopes(&self) -> &[Box<str>];
 
     fn claim(&self, name: &str) -> Option<&serde_json::Value>;
+
+    fn response_status(&self) -> Option<u16> {
+        None
+    }
+
+    /// Like [`Inputs::header`], for the response.
+    fn response_header(&self, _name: &str) -> Option<Cow<'_, [u8]>> {
+        None
+    }
 
     /// What the upstream may ignore when it compares the path.
     fn leniency(&self) -> Leniency {
@@ -67,8 +76,9 @@ pub struct OtherPath {
 pub type Pair<'a> = (Cow<'a, str>, Option<Cow<'a, str>>);
 
 /// A field of `request` or `caller` that is a string.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Field {
+    Id,
     Method,
     Scheme,
     Host,
@@ -83,6 +93,9 @@ pub enum Field {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reads {
     pub json: bool,
+    /// Any field of `response`.
+    pub response: bool,
+    pub fields: BTreeSet<Field>,
     /// Any field of `caller`.
     pub caller: bool,
     pub plan: bool,
@@ -99,7 +112,9 @@ pub struct Reads {
     /// Each capture, and the offset of its first use in the source.
     pub params: BTreeMap<String, usize>,
     pub query: bool,
+    /// `request.cookies` or `request.all_cookies`.
     pub cookies: bool,
+    pub all_cookies: bool,
     /// Valid header names, in lower case.
     pub headers: BTreeSet<String>,
     /// The names of top-level claims.

@@ -1,4 +1,4 @@
-//! Checks and evaluates CEL expressions about a request and its caller. Pure.
+//! Checks and evaluates CEL expressions about a request, its caller and its response. Pure.
 //!
 //! The `cel` crate provides the parser, arithmetic, conversions, and the string, math and network functions.
 //! It has no type checker, and its interpreter counts only iterations, each of which may copy or search a
@@ -72,6 +72,10 @@ impl Expression {
         };
         if !is_valid {
             return Err(CompileError::new(0, format!("found {result}, expected {expected}")).with_help(help));
+        }
+        if purpose == Purpose::Condition && expression.reads.response {
+            return Err(CompileError::new(0, "a condition is evaluated before there is a response")
+                .with_help("only a value for `headers.response.set` or `add` can read `response`"));
         }
         Ok(expression)
     }

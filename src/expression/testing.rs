@@ -10,7 +10,7 @@ use crate::budget::Budget;
 use crate::value::Value;
 use crate::{EvaluationError, Evaluator, Field, Inputs, Json, Pair, checker};
 
-/// Inputs from an object with the members `request` and `caller`. A repeated query parameter or cookie is a
+/// Inputs from an object with the members `request`, `caller` and `response`. A repeated query parameter or cookie is a
 /// list.
 pub struct Sample {
     variables: serde_json::Value,
@@ -80,6 +80,7 @@ fn tagged(value: &Value<'_>) -> serde_json::Value {
 impl Inputs for Sample {
     fn text(&self, field: Field) -> Option<Cow<'_, str>> {
         let (variable, name) = match field {
+            Field::Id => ("request", "id"),
             Field::Method => ("request", "method"),
             Field::Scheme => ("request", "scheme"),
             Field::Host => ("request", "host"),
@@ -126,5 +127,13 @@ impl Inputs for Sample {
 
     fn claim(&self, name: &str) -> Option<&serde_json::Value> {
         self.variables["caller"]["claims"].get(name)
+    }
+
+    fn response_status(&self) -> Option<u16> {
+        self.variables["response"]["status"].as_u64()?.try_into().ok()
+    }
+
+    fn response_header(&self, name: &str) -> Option<Cow<'_, [u8]>> {
+        self.variables["response"]["headers"][name].as_str().map(|value| value.as_bytes().into())
     }
 }

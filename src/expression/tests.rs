@@ -8,7 +8,7 @@ fn sample(body: &str) -> Sample {
     let mut sample = Sample::new(json!({
         "request": {
             "method": "GET", "path": "/orgs/acme", "address": "::ffff:10.1.2.3", "params": {"org": "acme"},
-            "headers": {"x-csrf": "t1"}, "cookies": {"csrf": "t1", "twice": ["a", "a"]},
+            "headers": {"x-csrf": "t1"}, "cookies": {"csrf": "t1", "twice": ["a", "b"]},
             "query": {"limit": "250", "twice": ["1", "2"], "malformed": null},
         },
         "caller": {
@@ -52,6 +52,7 @@ fn rules_read_the_request_and_the_caller() {
         "request.path.startsWith('/orgs/' + caller.tenant) && request.method in ['GET', 'HEAD']",
         "caller.?claims.missing.deeper.orValue(1) == 1 && !request.?json.a.hasValue()",
         "[{'path': 1}].exists_one(request, request.path == 1)",
+        "request.all_cookies.twice.join() + ['c', caller.tenant].join(', ') == 'abc, acme'",
         "{'acme': 5}[caller.tenant] == math.least(9, 5, 7)",
     ] {
         assert_eq!(test(source, ""), Ok(true), "{source}");
@@ -230,7 +231,7 @@ fn a_value_is_a_bounded_string_or_a_finite_number() {
     assert_eq!(value("request.cookies.?locale", ""), Ok(None));
     assert_eq!(value("request.?json", "null"), Ok(None));
 
-    for body in ["null", "[]", "true", &json!("a".repeat(4097)).to_string()] {
+    for body in ["null", "[]", "true", &json!("a".repeat((16 << 10) + 1)).to_string()] {
         assert!(value("request.json", body).is_err());
     }
     assert!(value("double(request.json)", r#""NaN""#).is_err());

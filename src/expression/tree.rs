@@ -76,10 +76,13 @@ pub(crate) enum Attribute {
     Header(Box<str>),
     Query,
     Cookies,
+    AllCookies(Box<str>),
     Json,
     Authenticated,
     Scopes,
     Claim(Box<str>),
+    ResponseStatus,
+    ResponseHeader(Box<str>),
 }
 
 /// How something that may be absent is read.

@@ -84,6 +84,15 @@ pub(crate) fn whole_number(value: f64) -> Option<i64> {
     (value.fract() == 0.0 && value.abs() <= EXACT_MAX).then_some(value as i64)
 }
 
+/// How a name is read that is repeated with the same value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EqualRepeats {
+    /// Upstreams read a repeated query parameter as a list.
+    Unreadable,
+    /// A browser repeats a cookie that is set for two paths or domains.
+    OneValue,
+}
+
 impl<'a> Value<'a> {
     pub(crate) fn copy_of(text: &str) -> Self {
         Self::String(Text::Shared(text.into()))
@@ -127,13 +136,14 @@ impl<'a> Value<'a> {
     /// A repeated name is unreadable, because the upstream may read either of its values.
     pub(crate) fn entries_of(
         mut pairs: Vec<Pair<'a>>,
+        repeats: EqualRepeats,
         budget: &mut Budget,
     ) -> Result<Arc<[MapEntry<'a>]>, Reason> {
         budget.charge_sorting(pairs.len(), pairs.iter().map(|(name, _)| name.len()).sum())?;
         pairs.sort_unstable_by(|left, right| left.0.cmp(&right.0));
         pairs.dedup_by(|next, kept| {
             let is_repeated = next.0 == kept.0;
-            if is_repeated {
+            if is_repeated && (repeats == EqualRepeats::Unreadable || next.1 != kept.1) {
                 kept.1 = None;
             }
             is_repeated

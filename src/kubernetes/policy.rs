@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use config::access::{Access, ForwardAuth};
-use config::expressions::{ExpressionSource, MissingGrant, NamedExpressions};
+use config::expressions::{ExpressionSource, MissingGrant, NamedExpressions, Rules};
 use config::gateway::GatewayConfiguration;
 use config::ids::QuotaName;
 use config::ip_restriction::IpRestriction;
@@ -110,7 +110,7 @@ pub(crate) struct Policy {
     ip_restriction: Option<IpRestriction>,
     forward_auth: Option<Box<ForwardAuth>>,
     /// These two include those of `route_defaults`.
-    require: NamedExpressions,
+    require: Rules,
     values: NamedExpressions,
     /// Keeps its expressions compiled for the validation of each route.
     programs: Programs,
@@ -159,8 +159,8 @@ impl Policy {
 
         let context = validator.context(strings(spec).into_iter().collect());
         if let Some(defaults) = &validator.base.route_defaults {
-            inherit(&mut keys, "require", &defaults.require);
-            inherit(&mut keys, "values", &defaults.values);
+            inherit(&mut keys, "require", &defaults.require, config::export::rule_value);
+            inherit(&mut keys, "values", &defaults.values, |source| source.as_str().into());
         }
         let route = validation::parse_keys(&context, &keys)?;
         let programs = Programs::compile(route.expressions());
@@ -245,10 +245,15 @@ impl Policy {
 }
 
 /// Adds the default rules or values that `keys` does not redefine.
-fn inherit(keys: &mut Map<String, Value>, section: &str, defaults: &NamedExpressions) {
-    for (name, source) in defaults {
+fn inherit<T>(
+    keys: &mut Map<String, Value>,
+    section: &str,
+    defaults: &BTreeMap<String, T>,
+    written: fn(&T) -> Value,
+) {
+    for (name, default) in defaults {
         if let Value::Object(own) = keys.entry(section).or_insert_with(|| Value::Object(Map::new())) {
-            own.entry(name.as_str()).or_insert_with(|| source.as_str().into());
+            own.entry(name.as_str()).or_insert_with(|| written(default));
         }
     }
 }

@@ -26,15 +26,16 @@ pub fn with_defaults(route: &Route) -> Cow<'_, Route> {
         && meter.api != [Api::Anthropic]
         && access.credential_from.is_empty()
     {
-        access.credential_from = access.credential_locations();
+        let mut locations = access.credential_locations();
         if meter.api.contains(&Api::Gemini) {
             let header = CredentialLocation::Header(key_header(Api::Gemini).to_string());
-            access.credential_from.extend([header, CredentialLocation::Query("key".to_owned())]);
+            locations.extend([header, CredentialLocation::Query("key".to_owned())]);
         }
         if meter.api.iter().any(|api| api.is_openai()) {
             // The Azure client of OpenAI's SDK.
-            access.credential_from.push(CredentialLocation::Header("api-key".to_owned()));
+            locations.push(CredentialLocation::Header("api-key".to_owned()));
         }
+        access.credential_from = locations.into_iter().map(Into::into).collect();
     }
     Cow::Owned(route)
 }

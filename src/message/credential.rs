@@ -10,7 +10,7 @@ use http::header::{self, HeaderMap, HeaderValue};
 use http::request::Parts;
 
 use super::head::replace_query;
-use super::named_values::{cookies, parameters, remove_cookie, without_parameter};
+use super::named_values::{cookies, distinct_cookies, parameters, remove_cookie, without_parameter};
 
 /// The longest credential that is accepted.
 const LEN_BYTES_MAX: usize = auth::jwt::token::TOKEN_LEN_BYTES_MAX;
@@ -76,7 +76,7 @@ fn read_location<'r>(
             single_value(values.map(|value| std::str::from_utf8(value.as_bytes()).ok().map(Cow::Borrowed)))?
         }
         // Owned, because the iterators also borrow the route's name, which has a shorter lifetime.
-        CredentialLocation::Cookie(name) => single_value(cookies(headers, name).map(owned))?,
+        CredentialLocation::Cookie(name) => single_value(distinct_cookies(headers, name).map(owned))?,
         CredentialLocation::Query(name) => single_value(parameters(query, name).map(owned))?,
         CredentialLocation::WebsocketProtocol(name) => {
             // The token is the subprotocol after `name`: `Sec-WebSocket-Protocol: NAME, TOKEN`.
@@ -316,6 +316,12 @@ mod tests {
         // other schemes are ignored
         assert_eq!(found("/?key=d", &[("authorization", "Digest x")]).as_deref(), Ok("d"));
         assert_eq!(found("/", &[("authorization", "Digest x")]), Err(AuthError::Missing));
+    }
+
+    #[test]
+    fn equal_repeats_of_a_cookie_are_one_credential() {
+        assert_eq!(found("/", &[("cookie", "sid=a; b=1; sid=a")]).as_deref(), Ok("a"));
+        assert!(found("/", &[("cookie", "sid=a; sid=a; sid=b")]).is_err());
     }
 
     #[test]

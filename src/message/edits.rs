@@ -54,7 +54,9 @@ impl RouteEdits {
             })?,
             rejection: HeaderEdits::setting(&edits.always)?,
             cookies: route.rewrite_cookies.as_deref().cloned(),
-            needs_variables: route.keep_request_id || route.headers.templates().next().is_some(),
+            needs_variables: route.keep_request_id
+                || route.headers.templates().next().is_some()
+                || route.rewrite_cookies.as_ref().is_some_and(|rules| rules.secure),
         })
     }
 
@@ -68,6 +70,9 @@ impl RouteEdits {
     ) {
         if let Some(rules) = &self.cookies {
             set_cookie::rewrite(rules, headers, is_own_cookie);
+            if rules.secure && variables.is_some_and(|variables| variables.is_https) {
+                set_cookie::add_secure(headers);
+            }
         }
         self.response.apply(headers, variables);
     }
@@ -81,11 +86,12 @@ pub enum ValueRule {
 }
 
 impl ValueRule {
-    /// `None` if it is not a valid header value.
+    /// `None` if it is not one valid header value.
     pub fn compile(value: &EditValue) -> Option<Self> {
         match value {
             EditValue::Literal(text) => HeaderValue::from_bytes(text.as_bytes()).ok().map(Self::Literal),
             EditValue::Templated(value) => Some(Self::Template(value.template.clone())),
+            EditValue::Several(_) => None,
         }
     }
 
@@ -131,10 +137,11 @@ impl HeaderEdits {
             }
         };
 
+        let added = edits.add.iter().flat_map(|(name, value)| value.items().iter().map(move |it| (name, it)));
         Ok(Self {
             remove: edits.remove.iter().map(compile_removal).collect::<Result<_, _>>()?,
             set: edits.set.iter().map(compile_header).collect::<Result<_, _>>()?,
-            add: edits.add.iter().map(compile_header).collect::<Result<_, _>>()?,
+            add: added.map(compile_header).collect::<Result<_, _>>()?,
         })
     }
 
@@ -201,6 +208,11 @@ impl HeaderEdits {
             matches!(rule, ValueRule::Template(template)
                 if template.names().all(|name| Variable::named(name) == Some(Variable::RequestId)))
         })
+    }
+
+    /// The value that this header is set to.
+    pub fn value_of(&self, name: &HeaderName, variables: Option<&Variables>) -> Option<HeaderValue> {
+        self.set.iter().find(|(known, _)| known == name)?.1.value(variables)
     }
 
     /// Applies all changes.

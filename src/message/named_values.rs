@@ -42,6 +42,17 @@ pub fn cookies<'a>(headers: &'a HeaderMap, name: &'a str) -> impl Iterator<Item 
     named.map(|(_, value)| std::str::from_utf8(value).ok().map(Cow::Borrowed))
 }
 
+/// [`cookies`] without the repetitions of the first value. A browser repeats a cookie that is set for two
+/// paths or domains.
+pub fn distinct_cookies<'a>(
+    headers: &'a HeaderMap,
+    name: &'a str,
+) -> impl Iterator<Item = Option<Cow<'a, str>>> {
+    let mut values = cookies(headers, name);
+    let first = values.next();
+    first.clone().into_iter().chain(values.filter(move |value| Some(value) != first.as_ref()))
+}
+
 /// All cookies, as for [`cookies`].
 pub fn all_cookies(headers: &HeaderMap) -> impl Iterator<Item = (Cow<'_, str>, Option<Cow<'_, str>>)> {
     cookie_pairs(headers).map(|(name, value)| {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use auth::login::{HOST_PREFIX, RequestedUrl};
 use bytes::Bytes;
+use config::access::CredentialLocation;
 use config::action::Scheme;
 use config::path_normalization::{self, NormalizedPath};
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
@@ -29,7 +30,7 @@ use super::grpc_web::GrpcWebCall;
 use super::header_set::HeaderSet;
 use super::request_id::{self, RequestId};
 use super::variables::Variables;
-use super::{forwarded, head, max_forwards, named_values, paths};
+use super::{credential, forwarded, head, max_forwards, named_values, paths};
 use crate::rejection::Rejection;
 
 /// Where and when a request came in.
@@ -212,6 +213,10 @@ impl Received {
         self.0.parts.headers.insert(name, value);
     }
 
+    pub fn remove_credential(&mut self, location: &CredentialLocation) {
+        credential::remove(std::slice::from_ref(location), credential::Sources::default(), &mut self.0.parts);
+    }
+
     /// The method as it was sent. For an extended CONNECT (RFC 8441): GET.
     pub fn method(&self) -> &Method {
         &self.0.parts.method
@@ -282,12 +287,12 @@ impl Received {
         self.0.parts.extensions.get::<Protocol>().map(Protocol::as_str)
     }
 
-    /// The value of one of the gateway's cookies, if there is exactly one of this name.
+    /// The value of one of the gateway's cookies, unless this name has several values.
     pub fn cookie(&self, name: &str) -> Option<String> {
         let prefix = if self.scheme() == Scheme::Https { HOST_PREFIX } else { "" };
         let name = format!("{prefix}{name}");
 
-        let mut values = named_values::cookies(self.headers(), &name);
+        let mut values = named_values::distinct_cookies(self.headers(), &name);
         match (values.next(), values.next()) {
             (Some(value), None) => value.map(Cow::into_owned),
             _ => None,

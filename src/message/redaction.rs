@@ -32,6 +32,9 @@ const SENSITIVE_SUFFIXES: [&str; 22] = [
     "token",
 ];
 
+/// What a log has in place of a credential.
+pub const REDACTED: &str = "...";
+
 /// `{"` in base64: every JWT begins with it.
 const JWT_PREFIX: &str = "eyJ";
 
@@ -49,9 +52,9 @@ pub fn redact_url(url: &str, credential_parameters: &BTreeSet<String>) -> String
             || SENSITIVE_SUFFIXES.iter().any(|suffix| normalized.ends_with(suffix));
 
         if holds_credential(&decoded) {
-            "...".to_owned()
+            REDACTED.to_owned()
         } else if is_sensitive || holds_credential(&decode(value).unwrap_or(value.into())) {
-            format!("{name}=...")
+            format!("{name}={REDACTED}")
         } else {
             parameter.to_owned()
         }
@@ -61,7 +64,7 @@ pub fn redact_url(url: &str, credential_parameters: &BTreeSet<String>) -> String
 }
 
 /// Whether a word in `text` begins like a JWT or one of the gateway's API keys. A value may itself be a URL.
-pub(crate) fn holds_credential(text: &str) -> bool {
+pub fn holds_credential(text: &str) -> bool {
     let mut words = text.split(|char: char| !char.is_ascii_alphanumeric() && char != '_');
     words.any(|word| word.starts_with(JWT_PREFIX) || api_key::has_prefix(word))
 }

@@ -28,7 +28,7 @@ use quota::{QuotaError, QuotaRule, Violation};
 pub use self::account::{AccountRejection, AccountViolation};
 pub use self::auth_service::{AuthService, InvalidDecision};
 pub use self::contract::{ContractViolation, InputError};
-pub use self::expression::ExpressionRejection;
+pub use self::expression::{ExpressionRejection, RuleResponse};
 pub use self::meter::{AllowedModels, MeterError, excerpt};
 pub use self::problem_type::{GrpcCode, ProblemType};
 pub use self::quota_service::CallError;
@@ -273,12 +273,12 @@ impl Rejection {
             | Self::LoginRequired { .. }
             | Self::Idempotency(_)
             | Self::Contract(_)
-            | Self::Expression(_)
             | Self::Meter(_)
             | Self::OverQuota { .. }
             | Self::ReservationTooLarge { .. }
             | Self::TooManyKeys { .. } => Fault::Client,
             Self::Account(rejection) => rejection.fault(),
+            Self::Expression(rejection) => rejection.fault(),
             Self::UpstreamUnreachable { .. }
             | Self::NoEndpoints { .. }
             | Self::UpstreamBroken { .. }
@@ -408,9 +408,10 @@ impl Rejection {
     }
 
     pub fn status(&self) -> StatusCode {
-        match self.prepared_response() {
-            Some(response) => response.status(),
-            None => self.problem_type().status(),
+        match (self.prepared_response(), self.rule_response()) {
+            (Some(response), _) => response.status(),
+            (None, Some((_, response))) => response.status,
+            (None, None) => self.problem_type().status(),
         }
     }
 

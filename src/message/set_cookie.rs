@@ -1,5 +1,5 @@
-//! Rewrites the `Path` and `Domain` of an upstream's cookies, like nginx's `proxy_cookie_path` and
-//! `proxy_cookie_domain`. Pure.
+//! Rewrites the attributes of an upstream's cookies, like nginx's `proxy_cookie_path`, `proxy_cookie_domain`
+//! and `proxy_cookie_flags`. Pure.
 
 use config::headers::RewriteCookies;
 use http::header::{Entry, HeaderMap, HeaderValue, SET_COOKIE};
@@ -28,6 +28,25 @@ pub(super) fn rewrite(
         }
         if let Ok(rewritten) = HeaderValue::try_from(rewritten) {
             *cookie = rewritten;
+        }
+    }
+}
+
+/// Adds `Secure` to each cookie that lacks it.
+pub(super) fn add_secure(headers: &mut HeaderMap) {
+    let is_secure = |attribute: &[u8]| {
+        let name = attribute.split(|byte| *byte == b'=').next().unwrap_or_default();
+        name.trim_ascii().eq_ignore_ascii_case(b"secure")
+    };
+
+    let Entry::Occupied(mut cookies) = headers.entry(SET_COOKIE) else { return };
+    for cookie in cookies.iter_mut() {
+        let text = cookie.as_bytes();
+        if !text.split(|byte| *byte == b';').skip(1).any(is_secure)
+            && let Ok(secured) =
+                HeaderValue::try_from([text.strip_suffix(b";").unwrap_or(text), b"; Secure"].concat())
+        {
+            *cookie = secured;
         }
     }
 }
@@ -90,6 +109,7 @@ mod tests {
             let rules = RewriteCookies {
                 path: [(old.to_owned(), new.to_owned())].into(),
                 domain: Default::default(),
+                secure: false,
             };
             let cookie = HeaderValue::try_from(format!("s=1; Path={configured}")).expect("a header value");
             let mut headers = HeaderMap::from_iter([(SET_COOKIE, cookie)]);
@@ -99,11 +119,26 @@ mod tests {
     }
 
     #[test]
+    fn secure_is_added_once() {
+        for (sent, expected) in [
+            ("a=1", "a=1; Secure"),
+            ("secure=secure; Path=/secure;", "secure=secure; Path=/secure; Secure"),
+            ("a=1;SECURE ; Path=/", "a=1;SECURE ; Path=/"),
+            ("a=1; Secure=true", "a=1; Secure=true"),
+        ] {
+            let mut headers = HeaderMap::from_iter([(SET_COOKIE, HeaderValue::from_static(sent))]);
+            add_secure(&mut headers);
+            assert_eq!(headers[SET_COOKIE], expected);
+        }
+    }
+
+    #[test]
     fn only_matching_attributes_of_each_cookie_change() {
         let map = |pairs: [(&str, &str); 2]| pairs.map(|(old, new)| (old.to_owned(), new.to_owned())).into();
         let rules = RewriteCookies {
             path: map([("/", "/shop"), ("/app", "/")]),
             domain: map([("shop.internal", "shop.example"), ("localhost", "")]),
+            secure: false,
         };
         let cases = [
             ("a=1; Path=/; HttpOnly", "a=1; Path=/shop; HttpOnly"),

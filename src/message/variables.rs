@@ -4,7 +4,7 @@
 //! gone. The route's own `values` are added after authentication. Whatever the client controls is validated
 //! or percent-encoded, so it cannot end a header or leave its path segment.
 
-use config::action::NewPath;
+use config::action::{NewPath, Scheme};
 use config::route::Route;
 use config::template::{CertificateField, HeaderTemplate, Part, Variable};
 use http::HeaderValue;
@@ -25,11 +25,24 @@ pub struct Variables {
     pub kept_request_id: Option<HeaderValue>,
     /// The route's rewrite with its `values` filled in. `None` if it uses none.
     pub new_path: Option<NewPath>,
+    /// Whether the client's scheme is `https`.
+    pub is_https: bool,
 }
 
 impl Variables {
     /// `query` is the request's query without credentials.
     pub fn of(route: &Route, received: &Received, query: Option<&str>) -> Self {
+        let names = route.headers.templates().flat_map(HeaderTemplate::names);
+        Self::named(route, received, query, names.filter(|name| !route.values.contains_key(*name)))
+    }
+
+    /// Only the built-in variables and the captures that have these `names`.
+    pub fn named<'n>(
+        route: &Route,
+        received: &Received,
+        query: Option<&str>,
+        names: impl Iterator<Item = &'n str>,
+    ) -> Self {
         let kept_request_id = if route.keep_request_id { received.proxy_request_id() } else { None };
 
         let encoded = |text: &str| {
@@ -54,12 +67,17 @@ impl Variables {
         };
 
         let mut values: Vec<(String, String)> = Vec::new();
-        for name in route.headers.templates().flat_map(HeaderTemplate::names) {
-            if !route.values.contains_key(name) && values.iter().all(|(known, _)| known != name) {
+        for name in names {
+            if values.iter().all(|(known, _)| known != name) {
                 values.push((name.to_owned(), value(name)));
             }
         }
-        Self { values, kept_request_id: kept_request_id.and_then(|id| id.parse().ok()), new_path: None }
+        Self {
+            values,
+            kept_request_id: kept_request_id.and_then(|id| id.parse().ok()),
+            new_path: None,
+            is_https: received.scheme() == Scheme::Https,
+        }
     }
 
     /// Adds the route's own `values`.
@@ -77,6 +95,11 @@ impl Variables {
             self.new_path = Some(NewPath::Template(template.with_literals(encoded)));
         }
 
+        self.with_header_values(values)
+    }
+
+    /// Adds `values` that only headers use.
+    pub fn with_header_values(mut self, values: TemplateValues) -> Self {
         self.values.extend(values.into_iter().map(|(name, value)| (name, for_header(&value))));
         self
     }

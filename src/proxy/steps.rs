@@ -42,7 +42,7 @@ use tokio::sync::watch;
 use world::capacity::Owner;
 use world::{BoxFuture, World};
 
-pub use self::authentication::{PendingAuthentication, RouteLogin};
+pub use self::authentication::{PendingAuthentication, RouteLogin, SeenCredentials};
 use self::charging::Charging;
 pub use self::charging::{Charges, ModelCharges, PaidCharges, Receipt};
 pub use self::contract::Validated;
@@ -249,8 +249,8 @@ impl PreAuthLimited {
     /// limit.
     ///
     /// # Errors
-    /// The client's address is denied, the body is too large, the API version is retired, a quota is
-    /// exhausted or undecided, or the node is overloaded.
+    /// The client's address is denied, the body is too large, the API version is retired, a rule with
+    /// its own response is not met, a quota is exhausted or undecided, or the node is overloaded.
     pub async fn check(
         services: &StepServices,
         mut routed: Routed,
@@ -268,6 +268,9 @@ impl PreAuthLimited {
             return Err(Rejection::VersionGone { version: lifecycle.version.clone() });
         }
 
+        if routed.rule.expressions.is_some() {
+            routed.check_early_rules()?;
+        }
         if routed.rule.pre_auth_charges.is_empty() {
             return Ok(Self { routed, charged: None });
         }

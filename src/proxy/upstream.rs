@@ -180,8 +180,7 @@ fn reply(
     head.normalize_length().map_err(|why| broken(outgoing, why))?;
 
     // A forward-auth service redirects to its own login page.
-    if head.present.has(HeaderSet::LOCATION) && rule.route.rewrite_location && outgoing.auth_service.is_none()
-    {
+    if head.present.has(HeaderSet::LOCATION) && outgoing.auth_service.is_none() {
         rewrite_location(outgoing, connection.address(), &mut head.parts.headers);
     }
     connection.allow_large_reads(&outgoing.owner);
@@ -206,7 +205,7 @@ fn reply(
     Ok(Reply { response: Box::new(Response::from_parts(*head.parts, Content::Body(body))) })
 }
 
-/// Rewrites the URLs in `headers` that point at the endpoint, so that they point at the gateway.
+/// Rewrites the URLs in `headers` by which the upstream refers to itself, so that they lead to the route.
 fn rewrite_location(outgoing: &Outgoing, address: &Address, headers: &mut HeaderMap) {
     let endpoint_scheme = if outgoing.upstream.tls.is_some() { Scheme::Https } else { Scheme::Http };
     let endpoint = EndpointUrl {
@@ -218,7 +217,7 @@ fn rewrite_location(outgoing: &Outgoing, address: &Address, headers: &mut Header
         port: address.location.port,
         schemes: [endpoint_scheme, outgoing.client_scheme],
     };
-    location::rewrite(headers, &endpoint, &outgoing.rule.route);
+    location::rewrite(headers, &endpoint, outgoing.request.headers(), &outgoing.rule.route);
 }
 
 /// Decides whether a response is a stream, and if so counts its connection against `long_lived_max`.

@@ -30,7 +30,7 @@ use config::gateway::GatewayConfiguration;
 use config::identity::{Issuer, SecretSource};
 use config::ids::{ContractName, QuotaName, UpstreamName};
 use config::quota::{KeyPart, Quota};
-use config::route::{Accept, Access, Route};
+use config::route::{Accept, Access, Charge, Route};
 use config::upstream::Upstream;
 use gateway_io::unusable::{self, Unusable};
 use http::HeaderValue;
@@ -371,7 +371,14 @@ impl Compiler<'_> {
             responses: self.responses.clone(),
             verifiers: Arc::clone(self.verifiers),
             cookie_cipher: CookieCipher::new(self.source.secret),
-            credential_parameters: Arc::new(credential_parameters(document)),
+            credential_parameters: credential_names(document, |location| match location {
+                CredentialLocation::Query(name) => Some(name),
+                _ => None,
+            }),
+            credential_headers: credential_names(document, |location| match location {
+                CredentialLocation::Header(name) => Some(name),
+                _ => None,
+            }),
             named_quotas: NamedQuotas::compile(self.source, self.rules, routes),
         }
     }
@@ -558,8 +565,8 @@ impl Compiler<'_> {
         headers: &DecisionHeaders,
         expressions: Option<&RouteExpressions>,
     ) -> Result<(ChargePhase, ChargePhase), RouteError> {
-        let mut pre_auth = ChargePhase::default();
-        let mut post_auth = ChargePhase::default();
+        let mut all = ChargePhase::default();
+        let mut early = Vec::new();
 
         for (index, charge) in route.charges.iter().enumerate() {
             let quota = self.quotas.get(&charge.quota);
@@ -584,8 +591,8 @@ impl Compiler<'_> {
                     let is_first = is_open_to_strangers(route, quota)
                         && !needs_authentication(&bucket, expressions)
                         && !validates_first(route);
-                    let phase = if is_first { &mut pre_auth } else { &mut post_auth };
-                    phase.add_bucket(quota.mode, bucket);
+                    early.extend(is_first.then_some(&charge.quota));
+                    all.add_bucket(quota.mode, bucket);
                 }
                 None => {
                     let mut account = AccountRule::with_overflow(quota, &self.source.document);
@@ -593,11 +600,17 @@ impl Compiler<'_> {
                         account.wait.get_or_insert(Quota::QUEUE_WAIT_MAX);
                     }
                     let key = key.with_overflow(&self.source.document);
-                    post_auth.accounts.push(ChargeRule { quota: Arc::new(account), cost, key });
+                    all.accounts.push(ChargeRule { quota: Arc::new(account), cost, key });
                 }
             }
         }
-        Ok((pre_auth, post_auth))
+
+        // The quotas of a choice share the latest phase that any of them needs.
+        let entries = Charge::entries(&route.charges);
+        let early = entries.filter(|entry| entry.iter().all(|charge| early.contains(&&charge.quota)));
+        let early: BTreeSet<&QuotaName> = early.flatten().map(|charge| &charge.quota).collect();
+        let is_early = |quota: &Quota| early.contains(&quota.name);
+        Ok((all.filtered(|quota, _| is_early(quota)), all.filtered(|quota, _| !is_early(quota))))
     }
 }
 
@@ -616,14 +629,14 @@ fn validates_first(route: &Route) -> bool {
         && route.require.is_empty()
 }
 
-/// The query parameters from which any route reads a credential.
-fn credential_parameters(document: &GatewayConfiguration) -> BTreeSet<String> {
+/// The names of the locations, of the kind that `name_of` selects, from which any route reads a credential.
+fn credential_names(
+    document: &GatewayConfiguration,
+    name_of: impl Fn(&CredentialLocation) -> Option<&String>,
+) -> BTreeSet<String> {
     let accesses = document.routes.iter().filter_map(|route| route.access.credentials());
-    let parameters = accesses.flat_map(|access| &access.credential_from).filter_map(|place| match place {
-        CredentialLocation::Query(name) => Some(name.clone()),
-        _ => None,
-    });
-    parameters.collect()
+    let sources = accesses.flat_map(|access| &access.credential_from);
+    sources.filter_map(|source| name_of(&source.location)).cloned().collect()
 }
 
 /// The first feature of a route that works only for authenticated clients, as an error message names it.

@@ -76,7 +76,9 @@ pub struct Common {
     /// Encrypts session cookies.
     pub cookie_cipher: CookieCipher,
     /// The query parameters from which any route reads a credential.
-    pub credential_parameters: Arc<BTreeSet<String>>,
+    pub credential_parameters: BTreeSet<String>,
+    /// The headers from which any route reads one.
+    pub credential_headers: BTreeSet<String>,
     /// For the quota service.
     pub named_quotas: NamedQuotas,
 }

@@ -5,27 +5,26 @@
 //! [`redact`].
 
 mod billed;
+mod capture;
 mod line;
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Once, OnceLock};
+use std::sync::{Once, OnceLock};
 use std::time::{Duration, Instant};
 
 use config::node::{AccessLogFile, AccessLogFormat};
-use http::header::{self, HeaderName};
-use message::redaction::redact_url;
 use parking_lot::Mutex;
 use world::World;
 
 use self::billed::is_billed;
+pub use self::capture::{capture, redact};
 use self::line::LineEncoder;
-use super::exchange::{Exchange, ExchangeObserver, Target};
+use super::exchange::{Exchange, ExchangeObserver};
 
 /// The maximum size of the queue.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
@@ -149,36 +148,12 @@ impl Lines {
     }
 }
 
-/// Captures the parts of a request that the log needs. Returns `None` if no access log is configured.
-pub fn capture(parts: &http::request::Parts) -> Option<Box<Target>> {
-    LINES.get().map(|lines| Target::of(parts, lines.settings.format))
-}
-
-/// Access-log redaction: removes credentials from the URLs in `target`, if queries are logged.
-/// `credential_parameters` returns the query parameters from which any route reads a credential.
-pub fn redact(target: &mut Target, credential_parameters: impl FnOnce() -> Arc<BTreeSet<String>>) {
-    let has_query = target.uri.query().is_some() || target.referer.is_some();
-    if !has_query || !LINES.get().is_some_and(|lines| lines.settings.query) {
-        return;
-    }
-    let parameters = credential_parameters();
-    if let Some(query) = target.uri.query() {
-        let path = target.uri.path();
-        let redacted = redact_url(&format!("{path}?{query}"), &parameters);
-        // `...` may be longer than the value that it replaces, and the result too long for a URI.
-        target.uri = redacted.parse().or_else(|_| path.parse()).unwrap_or_default();
-    }
-    target.referer = target.referer.take().and_then(|referer| {
-        redact_url(&String::from_utf8_lossy(referer.as_bytes()), &parameters).try_into().ok()
-    });
-}
-
 /// The number of lines dropped because the queue was full.
 pub fn dropped() -> u64 {
     DROPPED.load(Ordering::Relaxed)
 }
 
-/// Enqueues a line for each exchange. Successful exchanges are sampled.
+/// Enqueues a line for each exchange. Successful exchanges are sampled, and their route may leave them out.
 pub struct AccessLog(pub World);
 
 impl ExchangeObserver for AccessLog {
@@ -186,6 +161,10 @@ impl ExchangeObserver for AccessLog {
         let Some(lines) = LINES.get() else { return };
         let settings = &lines.settings;
         let is_success = exchange.status < 400 && exchange.reason().is_none();
+        let is_left_out = exchange.rule.as_ref().is_some_and(|rule| !rule.route.access_log);
+        if is_left_out && is_success && !is_billed(exchange) {
+            return;
+        }
         if is_success && !settings.share.contains(exchange.arrival.id.point()) {
             if settings.format == AccessLogFormat::Json
                 && !SAMPLING_WARNING.is_completed()
@@ -267,25 +246,6 @@ impl Output {
     }
 }
 
-impl Target {
-    fn of(parts: &http::request::Parts, format: AccessLogFormat) -> Box<Self> {
-        let is_combined = format == AccessLogFormat::Combined;
-        let header = |name: HeaderName| if is_combined { parts.headers.get(name).cloned() } else { None };
-        let host = || {
-            // Omit any userinfo in a malformed target.
-            let named = parts.uri.authority().and_then(|it| it.as_str().rsplit('@').next());
-            named.or_else(|| parts.headers.get(header::HOST)?.to_str().ok()).map(Into::into)
-        };
-        Box::new(Self {
-            uri: parts.uri.clone(),
-            version: parts.version,
-            host: if is_combined { None } else { host() },
-            referer: header(header::REFERER),
-            user_agent: header(header::USER_AGENT),
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -293,7 +253,13 @@ mod tests {
     #[test]
     fn a_queue_that_is_full_of_other_lines_has_room_for_a_billed_one() {
         let share = config::units::Percentage::parse("100%").expect("a percentage");
-        let settings = AccessLogFile { format: AccessLogFormat::Json, file: None, query: false, share };
+        let settings = AccessLogFile {
+            format: AccessLogFormat::Json,
+            file: None,
+            query: false,
+            headers: Vec::new(),
+            share,
+        };
         let lines =
             Lines { settings, queue: Mutex::new(vec![0; QUEUE_BYTES_MAX]), is_idle: AtomicBool::new(false) };
         lines.enqueue(b"rejected", false);

@@ -28,6 +28,7 @@ use message::variables::Variables;
 use quota::cost::Measurement;
 use router::charging::settlement::{Settled, Settlement};
 use router::policy::challenge::Challenge;
+use router::policy::expressions::RetainedRequest;
 use router::{Cohort, RouteRule};
 use tokio::time::Instant;
 use world::capacity::Owner;
@@ -112,6 +113,8 @@ pub struct Exchange {
     pub rule: Option<Arc<RouteRule>>,
     /// `None`: the route has no header templates, and does not keep a proxy's request ID.
     pub variables: Option<Arc<Variables>>,
+    /// Set once the request has passed its rules, if a value of the route reads the response.
+    pub retained_request: Option<Arc<RetainedRequest>>,
     /// `None`: the route is public, or the request has no credential that the gateway knows.
     pub identity: Option<Arc<Identity>>,
     /// Whether the authentication step has rejected the request. `identity` then only names the credential's
@@ -155,6 +158,8 @@ pub struct Target {
     pub host: Option<Box<str>>,
     pub referer: Option<HeaderValue>,
     pub user_agent: Option<HeaderValue>,
+    /// One for each name in `access_log.headers`.
+    pub headers: Vec<Option<String>>,
 }
 
 /// The attempts to send a request to its upstream.
@@ -272,6 +277,7 @@ impl Exchange {
             cohort: None,
             rule: None,
             variables: None,
+            retained_request: None,
             identity: None,
             is_identity_rejected: false,
             challenge: None,

@@ -167,6 +167,8 @@ pub struct Tally {
     pub branches: BTreeMap<RouteName, Branches>,
     /// For routes with SLOs.
     pub objectives: SloCounters,
+    /// Credentials that `ignore_invalid` has removed.
+    pub ignored_credentials: BTreeMap<RouteName, u64>,
     /// Mirrored requests by outcome.
     pub mirrors: BTreeMap<RouteName, BTreeMap<&'static str, u64>>,
     pub model_calls: ModelCalls,
@@ -320,6 +322,11 @@ impl Recorder {
         self.tally.lock().callers.entry(key).or_default().record(tenant, now);
     }
 
+    /// Counts invalid credentials that were removed from a request.
+    pub fn credentials_ignored(&self, route: &RouteName, count: u64) {
+        *self.tally.lock().ignored_credentials.entry(route.clone()).or_default() += count;
+    }
+
     /// Counts a mirrored request that has finished or was skipped. `outcome` is the status class of its
     /// response, or the reason why there is none.
     pub fn mirrored(&self, route: &RouteName, outcome: &'static str) {
@@ -355,6 +362,7 @@ impl Recorder {
         tally.classes.retain(|(route, ..), _| route.as_ref().is_none_or(&mut keeps));
         tally.branches.retain(|route, _| keeps(route));
         tally.objectives.0.retain(|route, _| keeps(route));
+        tally.ignored_credentials.retain(|route, _| keeps(route));
         tally.mirrors.retain(|route, _| keeps(route));
         tally.callers.retain(|(route, _), _| keeps(route));
         kept
@@ -384,6 +392,9 @@ impl Recorder {
         }
         for (class, count) in &tally.classes {
             *sum.classes.entry(class.clone()).or_default() += count;
+        }
+        for (route, count) in &tally.ignored_credentials {
+            *sum.ignored_credentials.entry(route.clone()).or_default() += count;
         }
         for (error, count) in &tally.cost_errors {
             *sum.cost_errors.entry(error.clone()).or_default() += count;

@@ -1,6 +1,7 @@
 //! Rate limits, calendar quotas and LLM budgets.
 
 mod calendar_quotas;
+mod classes;
 mod exact_rate_limits;
 mod five_nodes;
 mod fixed_windows;

@@ -3,6 +3,7 @@
 
 mod actions;
 mod auth_services;
+mod authorization;
 mod charges;
 mod contracts;
 mod costs;
@@ -44,6 +45,7 @@ pub(crate) fn check(configuration: &PartialConfiguration, findings: &mut Finding
     routes::check(configuration, &names, findings);
     auth_services::check(configuration, &names, findings);
     ordered_routes::check(configuration, &names, findings);
+    authorization::check(configuration, &names, findings);
     templates::check(configuration, findings);
     expressions::check(configuration, &names, findings);
     contracts::check(configuration, findings);

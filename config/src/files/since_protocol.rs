@@ -31,6 +31,7 @@ impl GatewayConfiguration {
         self.record_login_features(&mut findings);
         self.record_path_features(&mut findings);
         self.record_route_features(&mut findings);
+        self.record_header_rule_features(&mut findings);
         self.record_quota_features(&mut findings);
         self.record_llm_features(&mut findings);
 
@@ -124,8 +125,13 @@ impl GatewayConfiguration {
             findings.needs_feature("authorization in copy_headers", Feature::CopiedAuthorization);
         }
         let of_issuers = self.issuers.iter().flat_map(|issuer| &issuer.service);
-        if services.chain(of_issuers).any(|service| service.ext_authz_prefix().is_some()) {
-            findings.needs_feature("{path} in the path of an auth service", Feature::HttpExtAuthz);
+        for service in services.chain(of_issuers) {
+            if service.ext_authz_prefix().is_some() {
+                findings.needs_feature("{path} in the path of an auth service", Feature::HttpExtAuthz);
+            }
+            if service.templates().next().is_some() {
+                findings.needs_feature("template in the headers of an auth service", Feature::HeaderRules);
+            }
         }
 
         if self.routes.iter().any(|route| route.matches.has_long_value()) {
@@ -135,6 +141,23 @@ impl GatewayConfiguration {
         let route_cors = self.routes.iter().filter_map(|route| route.cors.as_deref());
         if route_cors.chain(&self.cors).any(Cors::has_app_origin) {
             findings.needs_feature("origins with an app scheme", Feature::AppOrigins);
+        }
+    }
+
+    fn record_header_rule_features(&self, findings: &mut Findings<'_>) {
+        let is_ordered =
+            |route: &Route| route.matches.listeners.iter().any(|name| self.listener(name.as_str()).is_some());
+        let unordered = self.routes.iter().filter(|route| !is_ordered(route)).map(|route| &route.headers);
+        let mut headers = unordered.chain(self.route_defaults.iter().map(|defaults| &defaults.headers));
+        if headers.any(|headers| headers.request.set.contains_key("authorization")) {
+            findings.needs_feature("authorization from a template", Feature::HeaderRules);
+        }
+
+        // Older nodes cannot compile such an expression, and would close its route.
+        for (_, source) in self.expressions() {
+            if let Some(name) = source.name_since_header_rules() {
+                findings.needs_feature(name, Feature::HeaderRules);
+            }
         }
     }
 

@@ -15,6 +15,7 @@ use time::format_description::well_known::Rfc3339;
 use crate::amount::Unit;
 use crate::configuration::{self, GatewayConfiguration};
 use crate::cost::Cost;
+use crate::expressions::Rule;
 use crate::period::PeriodKind;
 use crate::printable;
 use crate::quota::{LimitValue, OnQuorumLoss};
@@ -70,6 +71,15 @@ pub fn inheritable_settings(route: &Route) -> BTreeMap<&'static str, String> {
     let lines = entries(&json!(route), &Shape::Section(Route::keys()));
     let value = |key: &str| lines.iter().find_map(|line| line.strip_prefix(key)?.strip_prefix(": "));
     DefaultKey::WORDS.into_iter().filter_map(|(key, _)| Some((key, value(key)?.to_owned()))).collect()
+}
+
+/// A rule as the value that a file would have.
+pub fn rule_value(rule: &Rule) -> Value {
+    let mut value = json!(rule);
+    if let Some(retry_after) = rule.response().and_then(|response| response.retry_after) {
+        value["retry_after"] = show_duration(retry_after).into();
+    }
+    value
 }
 
 /// The value of one key of `route`, as one line of YAML without secrets. `None`: the key is absent, or has

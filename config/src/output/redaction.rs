@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use crate::access::{Access, HtpasswdEntry};
 use crate::configuration::GatewayConfiguration;
-use crate::expressions::{ExpressionSource, NamedExpressions};
-use crate::headers::{EditValue, Headers};
+use crate::expressions::{ExpressionSource, NamedExpressions, Rule, Rules};
+use crate::headers::{EditValue, HeaderValues, Headers, Templated};
 use crate::matching::{Condition, Match};
 use crate::route::{Charge, Route};
+use crate::template::HeaderTemplate;
 
 /// Stands for a value that the reader may not see.
 pub const REDACTED: &str = "(redacted)";
@@ -21,16 +22,16 @@ pub fn redact_secrets(configuration: &mut GatewayConfiguration) {
         redact_credentials(route);
         redact_request_headers(&mut route.headers);
         redact_conditions(&mut route.matches, &mut placeholders);
-        redact_expressions([&mut route.require, &mut route.values], &mut route.charges);
+        redact_expressions(&mut route.require, &mut route.values, &mut route.charges);
     }
 
     if let Some(defaults) = &mut configuration.route_defaults {
         redact_request_headers(&mut defaults.headers);
-        redact_expressions([&mut defaults.require, &mut defaults.values], &mut defaults.charges);
+        redact_expressions(&mut defaults.require, &mut defaults.values, &mut defaults.charges);
     }
 
     for service in configuration.issuers.iter_mut().filter_map(|issuer| issuer.service.as_mut()) {
-        service.headers.values_mut().for_each(|value| *value = REDACTED.into());
+        redact_values(&mut service.headers);
     }
 }
 
@@ -43,17 +44,29 @@ pub(crate) fn redact_credentials(route: &mut Route) -> bool {
         basic_auth.users = vec![HtpasswdEntry::locked(REDACTED)];
         is_changed = true;
     }
-    for value in route.forward_auth.iter_mut().flat_map(|it| it.headers.values_mut()) {
-        *value = REDACTED.into();
-        is_changed = true;
+    if let Some(service) = &mut route.forward_auth {
+        redact_values(&mut service.headers);
+        is_changed |= !service.headers.is_empty();
     }
     is_changed
 }
 
 /// Clients see the response headers anyway.
 fn redact_request_headers(headers: &mut Headers) {
-    for value in headers.request.set.values_mut().chain(headers.request.add.values_mut()) {
-        *value = EditValue::Literal(REDACTED.into());
+    redact_values(&mut headers.request.set);
+    redact_values(&mut headers.request.add);
+}
+
+/// A template for `authorization` stays a template, because a literal is invalid there.
+fn redact_values(values: &mut HeaderValues) {
+    for (name, value) in values {
+        *value = match value.template().and_then(|template| template.names().next()) {
+            Some(variable) if name == "authorization" => {
+                let template = HeaderTemplate::parse(&format!("{REDACTED} {{{variable}}}"));
+                EditValue::Templated(Templated { template: template.expect("the name is from a template") })
+            }
+            _ => EditValue::Literal(REDACTED.into()),
+        };
     }
 }
 
@@ -70,9 +83,9 @@ fn redact_conditions(matches: &mut Match, placeholders: &mut BTreeMap<String, us
     }
 }
 
-fn redact_expressions(named: [&mut NamedExpressions; 2], charges: &mut [Charge]) {
+fn redact_expressions(rules: &mut Rules, values: &mut NamedExpressions, charges: &mut [Charge]) {
     let conditions = charges.iter_mut().filter_map(|charge| charge.when.as_mut());
-    for source in named.into_iter().flat_map(|named| named.values_mut()).chain(conditions) {
+    for source in rules.values_mut().map(Rule::expression_mut).chain(values.values_mut()).chain(conditions) {
         *source = ExpressionSource::parse(REDACTED).expect("it is neither empty nor long");
     }
 }

@@ -1,6 +1,7 @@
 //! Authentication and authorization of a route: `access` and `forward_auth`.
 
 mod basic_auth;
+mod credential_source;
 mod forward_auth;
 
 use std::collections::BTreeMap;
@@ -9,12 +10,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub use self::basic_auth::{BasicAccess, HashScheme, HtpasswdEntry};
+use self::credential_source::credential_source;
+pub use self::credential_source::{CredentialLocation, CredentialSource};
 pub use self::forward_auth::{AuthProtocol, ForwardAuth};
 use crate::declare::{choice, section};
 use crate::diagnostic::Expected;
 use crate::findings::{Findings, ValuePath};
 use crate::headers::parse_set;
-use crate::http::{parse_cookie_name, parse_header_name, parse_parameter_name, parse_subprotocol};
 use crate::identity::{Issuer, parse_claim_name, parse_client_name};
 use crate::ids::IssuerName;
 use crate::kind::{Boolean, DurationIn, Kind, Words, map, name, plain_text, short_or, text, texts};
@@ -95,10 +97,11 @@ section! {
         login_client: Option<String> =
             name(parse_client_name).optional("the client of `login` itself").since(4),
         /// Whether a request without a credential is served anonymously. It skips the quotas by tenant,
-        /// client or claim. An invalid credential still gets 401.
+        /// client or claim. An invalid credential still gets 401, unless its location has
+        /// `ignore_invalid`.
         optional: bool = Boolean.or("false").since(10),
         /// Where to look for the credential. The first location that has a value is used.
-        credential_from: Vec<CredentialLocation> = texts(place(), 8)
+        credential_from: Vec<CredentialSource> = texts(credential_source(), 8)
             .or_empty(
                 "`authorization`, and with `api_keys` also the header `x-api-key`, \
                  which comes first on a route without `issuers`",
@@ -155,9 +158,19 @@ fn check_access(access: &mut Partial<CredentialAccess>, fields: &Fields<'_>, dia
         }
     }
 
-    let lacks_authorization = access.credential_from.as_ref().is_some_and(|locations| {
-        !locations.is_empty() && !locations.iter().any(CredentialLocation::is_authorization)
-    });
+    let sources = access.credential_from.as_deref().unwrap_or_default();
+    if let Some(field) = fields.get("credential_from") {
+        for ignorable in sources.iter().filter(|source| source.ignore_invalid) {
+            if access.optional != Some(true) {
+                field.report_key(diagnostics, "`ignore_invalid`", "it only with `optional: true`");
+            } else if sources.contains(&ignorable.location.clone().into()) {
+                field.report_key(diagnostics, "a location with and without `ignore_invalid`", "it once");
+            }
+        }
+    }
+
+    let lacks_authorization =
+        !sources.is_empty() && !sources.iter().any(|source| source.location.is_authorization());
     if lacks_authorization && let Some(field) = fields.get("basic_auth") {
         field.report_key(diagnostics, "`basic_auth`", "it only with `authorization` in `credential_from`");
     }
@@ -201,7 +214,7 @@ impl CredentialAccess {
     /// Where credentials are read from.
     pub fn credential_locations(&self) -> Vec<CredentialLocation> {
         if !self.credential_from.is_empty() {
-            return self.credential_from.clone();
+            return self.credential_from.iter().map(|source| source.location.clone()).collect();
         }
         let key = self.api_keys.then(|| CredentialLocation::Header("x-api-key".to_owned()));
         let mut locations: Vec<_> = [CredentialLocation::Authorization].into_iter().chain(key).collect();
@@ -219,42 +232,6 @@ pub(crate) fn parse_target(text: &str) -> Result<String, Expected> {
         return Ok(text.to_owned());
     }
     Err("a path such as /verify".into())
-}
-
-choice! {
-    /// Where a request may carry its credential.
-    #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-    pub enum CredentialLocation {
-        /// `Authorization: Bearer …`. API keys may also use `Basic …`, with the key's name as the user.
-        Authorization,
-        /// The whole value of a header. In `authorization`, any scheme such as `Token` may precede it.
-        Header(String) = "header": text(parse_header_name),
-        /// A cookie. Set `SameSite` on it, because other sites can make a browser send it (CSRF).
-        Cookie(String) = "cookie": text(parse_cookie_name),
-        /// A query parameter. It may end up in other systems' logs.
-        Query(String) = "query": text(parse_parameter_name),
-        /// The WebSocket subprotocol that follows the one with this name: `new WebSocket(url, ["chat", NAME,
-        /// token])`.
-        WebsocketProtocol(String) = "websocket_protocol": text(parse_subprotocol),
-    }
-}
-
-impl CredentialLocation {
-    /// Whether it is `authorization` or `{header: authorization}`.
-    pub fn is_authorization(&self) -> bool {
-        *self == Self::Authorization || matches!(self, Self::Header(name) if name == "authorization")
-    }
-}
-
-fn place() -> impl Kind<Value = CredentialLocation> {
-    short_or(text(parse_place).like("^authorization$"), one_key())
-}
-
-fn parse_place(text: &str) -> Result<CredentialLocation, Expected> {
-    if text == "authorization" {
-        return Ok(CredentialLocation::Authorization);
-    }
-    Err("`authorization`, `{header: …}`, `{cookie: …}`, `{query: …}` or `{websocket_protocol: …}`".into())
 }
 
 choice! {

@@ -425,7 +425,7 @@ fn parse_by_tenant(text: &str) -> Result<PartitionBy, Expected> {
     Err("`tenant`, `{claim: …}` or `{header: …}`".into())
 }
 
-fn parse_part(text: &str) -> Result<String, Expected> {
+pub(crate) fn parse_part(text: &str) -> Result<String, Expected> {
     let plain = !text.chars().any(char::is_control) && text.trim() == text;
     if plain && (1..=256).contains(&text.len()) {
         return Ok(text.to_owned());

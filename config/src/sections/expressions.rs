@@ -4,6 +4,7 @@
 //! whatever the version of the CEL library.
 
 mod grants;
+mod rule;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -23,6 +24,8 @@ use crate::route_defaults::RouteDefaults;
 use crate::template::{HeaderTemplate, TargetTemplate};
 
 pub use self::grants::MissingGrant;
+pub(crate) use self::rule::rules;
+pub use self::rule::{Rule, RuleWithResponse, Rules};
 
 /// The source of a CEL expression. All routes that inherit a default share one copy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -48,6 +51,20 @@ impl ExpressionSource {
     pub fn as_str(&self) -> &str {
         &self.0
     }
+
+    /// The first variable or function in it that needs [`Feature::HeaderRules`](crate::protocol::Feature).
+    pub(crate) fn name_since_header_rules(&self) -> Option<&'static str> {
+        // A member of the body or of a claim may have the same name, as in `request.json.response.status`.
+        let is_variable = |name: &str| {
+            self.0.match_indices(name).any(|(start, _)| {
+                let is_in_name =
+                    |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '?' | '\'' | '"');
+                !self.0[..start].ends_with(is_in_name)
+            })
+        };
+        let variables = ["response.status", "response.headers", "request.all_cookies", "request.id"];
+        variables.into_iter().find(|name| is_variable(name)).or(self.0.contains(".join(").then_some("join"))
+    }
 }
 
 impl TryFrom<String> for ExpressionSource {
@@ -64,7 +81,7 @@ impl From<ExpressionSource> for String {
     }
 }
 
-/// The entries of `require` or `values`.
+/// The entries of `values`.
 pub type NamedExpressions = BTreeMap<String, ExpressionSource>;
 
 pub(crate) fn named_expressions() -> impl Kind<Value = NamedExpressions> {
@@ -72,7 +89,7 @@ pub(crate) fn named_expressions() -> impl Kind<Value = NamedExpressions> {
 }
 
 pub(crate) fn resembles_expression(text: &str) -> bool {
-    text.contains("request.") || text.contains("caller.")
+    ["request.", "caller.", "response."].iter().any(|variable| text.contains(variable))
 }
 
 /// The name of a rule or a value.
@@ -112,15 +129,15 @@ impl fmt::Display for ExpressionKey<'_> {
 }
 
 fn expressions<'a>(
-    require: &'a NamedExpressions,
+    require: &'a Rules,
     values: &'a NamedExpressions,
     charges: &'a [Charge],
 ) -> impl Iterator<Item = (ExpressionKey<'a>, &'a ExpressionSource)> {
-    let rules = require.iter().map(|(name, source)| (ExpressionKey::Rule(name), source));
+    let rules = require.iter().map(|(name, rule)| (ExpressionKey::Rule(name), rule.expression()));
     let values = values.iter().map(|(name, source)| (ExpressionKey::Value(name), source));
-    let charges = charges.iter().enumerate();
+    let entries = Charge::entries(charges).enumerate();
     let conditions =
-        charges.filter_map(|(index, charge)| Some((ExpressionKey::When(index), charge.when.as_ref()?)));
+        entries.filter_map(|(index, entry)| Some((ExpressionKey::When(index), entry[0].when.as_ref()?)));
     rules.chain(values).chain(conditions)
 }
 
@@ -131,20 +148,21 @@ impl GatewayConfiguration {
         defaults.chain(self.routes.iter().flat_map(|route| route.expressions()))
     }
 
-    /// The names of the values in the key and the cost of a charge.
+    /// The names of the values in the key, the cost and the choice of a charge.
     pub fn values_of<'a>(&'a self, charge: &'a Charge) -> impl Iterator<Item = &'a str> {
         let key = self.quota(charge.quota.as_str()).into_iter().flat_map(|quota| &quota.key);
         let cost = match &charge.cost {
             Cost::Computed(cost) => Some(cost.value.as_str()),
             _ => None,
         };
-        key.filter_map(KeyPart::value_name).chain(cost)
+        let class = charge.choice.as_ref().map(|choice| choice.value.as_str());
+        key.filter_map(KeyPart::value_name).chain(cost).chain(class)
     }
 
     /// The names of the values that a route's quotas and templates use. No other value is ever computed.
     pub fn values_used_by<'a>(&'a self, route: &'a Route) -> BTreeSet<&'a str> {
         let charged = route.charges.iter().flat_map(|charge| self.values_of(charge));
-        charged.chain(route.template_values()).collect()
+        charged.chain(route.template_values()).chain(route.forward_auth_values()).collect()
     }
 }
 
@@ -166,6 +184,13 @@ impl Route {
         let in_headers = self.headers.templates().flat_map(HeaderTemplate::names);
         let in_rewrite = self.rewrite_template().into_iter().flat_map(TargetTemplate::names);
         in_headers.chain(in_rewrite).filter(|name| self.values.contains_key(*name)).collect()
+    }
+
+    /// The names of the values in the `headers` of its `forward_auth`.
+    pub fn forward_auth_values(&self) -> BTreeSet<&str> {
+        let templates = self.forward_auth.iter().flat_map(|service| service.templates());
+        let names = templates.flat_map(|(_, template)| template.names());
+        names.filter(|name| self.values.contains_key(*name)).collect()
     }
 }
 

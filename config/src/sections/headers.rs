@@ -8,13 +8,14 @@ use crate::declare::section;
 use crate::findings::{Findings, ValuePath};
 use crate::host::parse_one_host;
 use crate::http::{parse_header_name, parse_header_value};
-use crate::kind::{Kind, map, short_or, text, texts};
+use crate::kind::{Boolean, Kind, list, map, short_or, text, texts};
 use crate::path::parse_exact;
 use crate::protocol::Feature;
 use crate::reader::{ConfigValue, Diagnostics, Expected};
 use crate::section::section;
 use crate::shape::Shape;
 use crate::template::HeaderTemplate;
+use crate::yaml::Value;
 
 /// Values by header name.
 pub type HeaderValues = BTreeMap<String, EditValue>;
@@ -43,7 +44,7 @@ impl Headers {
     }
 
     pub fn templates(&self) -> impl Iterator<Item = &HeaderTemplate> {
-        self.maps().into_iter().flat_map(|(.., map)| map.values()).filter_map(EditValue::template)
+        self.maps().into_iter().flat_map(|(.., map)| map.values()).flat_map(EditValue::templates)
     }
 }
 
@@ -68,15 +69,15 @@ section! {
         remove: Vec<String> = texts(text(parse_removed), 32).or_empty("none"),
         /// Sets headers, replacing existing values.
         set: HeaderValues = values().or_empty("none"),
-        /// Appends headers, keeping existing values.
-        add: HeaderValues = values().or_empty("none"),
+        /// Appends headers, keeping existing values. A list adds several of one name, such as `set-cookie`.
+        add: HeaderValues = map(parse_set, OneOrSeveral, 32).or_empty("none"),
         /// Like `set`, but also on the gateway's own error responses.
         always: HeaderValues = values().or_empty("none").since(7),
     }
 }
 
-/// Whether `authorization` may be set depends on the route's listeners, so it is checked later.
-fn request_values() -> impl Kind<Value = HeaderValues> {
+/// Whether `authorization` may be set depends on its value and on the route, so it is checked later.
+pub(crate) fn request_values() -> impl Kind<Value = HeaderValues> {
     map(parse_removed, EditValueKind.named("header-value"), 32)
 }
 
@@ -89,15 +90,30 @@ fn values() -> impl Kind<Value = HeaderValues> {
 #[serde(untagged)]
 pub enum EditValue {
     Literal(String),
+    /// Only in `headers.response.add`. No item is itself a list.
+    Several(Vec<EditValue>),
     Templated(Templated),
 }
 
 impl EditValue {
+    /// `None` for a literal or a list.
     pub fn template(&self) -> Option<&HeaderTemplate> {
         match self {
-            Self::Literal(_) => None,
+            Self::Literal(_) | Self::Several(_) => None,
             Self::Templated(value) => Some(&value.template),
         }
+    }
+
+    /// The value itself, or the items of a list.
+    pub fn items(&self) -> &[Self] {
+        match self {
+            Self::Several(items) => items,
+            single => std::slice::from_ref(single),
+        }
+    }
+
+    pub fn templates(&self) -> impl Iterator<Item = &HeaderTemplate> {
+        self.items().iter().filter_map(Self::template)
     }
 }
 
@@ -134,8 +150,11 @@ impl Kind for EditValueKind {
         Self::forms().shape()
     }
 
-    fn check(&self, value: &EditValue, _: &ValuePath<'_>, findings: &mut Findings<'_>) {
+    fn check(&self, value: &EditValue, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
         match value {
+            EditValue::Several(_) => {
+                findings.error(path, "a list", "one value");
+            }
             EditValue::Literal(text) if text.len() > 1 << 10 => {
                 findings.needs_feature("header value above 1 KiB", Feature::ExtendedHeaderValues);
             }
@@ -147,6 +166,39 @@ impl Kind for EditValueKind {
                 findings.needs_feature("header template", Feature::ExtendedHeaderValues);
             }
         }
+    }
+}
+
+struct OneOrSeveral;
+
+impl OneOrSeveral {
+    fn one() -> impl Kind<Value = EditValue> {
+        EditValueKind.named("header-value")
+    }
+
+    fn several() -> impl Kind<Value = Vec<EditValue>> {
+        list(Self::one(), 8).at_least(1, "at least one value")
+    }
+}
+
+impl Kind for OneOrSeveral {
+    type Value = EditValue;
+
+    fn read(&self, value: &ConfigValue<'_>, diagnostics: &mut Diagnostics) -> Option<EditValue> {
+        match value.value() {
+            Value::List(_) => Self::several().read(value, diagnostics).map(EditValue::Several),
+            _ => Self::one().read(value, diagnostics),
+        }
+    }
+
+    fn shape(&self) -> Shape {
+        Shape::Either(vec![Self::one().shape(), Self::several().shape()])
+    }
+
+    fn check(&self, value: &EditValue, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
+        let EditValue::Several(items) = value else { return Self::one().check(value, path, findings) };
+        findings.needs_feature("list of header values", Feature::HeaderRules);
+        Self::several().check(items, path, findings);
     }
 }
 
@@ -197,8 +249,9 @@ pub(crate) fn parse_set(name: &str) -> Result<String, Expected> {
     if Edits::may_set(&name) {
         return Ok(name);
     }
-    Err(Expected::from("a header other than `authorization`")
-        .with_help("it can be removed, but not set; to authenticate to an upstream, use its `credential`"))
+    Err(Expected::from("a header other than `authorization`").with_help(
+        "a request can `set` it only from a `template`; to authenticate to an upstream, use its `credential`",
+    ))
 }
 
 section! {
@@ -210,6 +263,8 @@ section! {
         /// Maps a cookie's `Domain` to its replacement. An empty string removes the attribute.
         domain: BTreeMap<String, String> =
             map(parse_cookie_domain, text(parse_new_domain), 16).or_empty("unchanged"),
+        /// Whether to add `Secure` to cookies that lack it, if the client's scheme is `https`.
+        secure: bool = Boolean.or("false").since(11),
     }
 }
 

@@ -176,7 +176,7 @@ pub fn template_parts(body: &str) -> Result<Vec<TemplatePart>, &str> {
     Ok(parts)
 }
 
-fn parse_template(text: &str) -> Result<String, Expected> {
+pub(crate) fn parse_template(text: &str) -> Result<String, Expected> {
     if !(1..=64 << 10).contains(&text.len()) {
         return Err("a string of 1 B to 64 KiB".into());
     }

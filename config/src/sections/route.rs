@@ -1,5 +1,6 @@
 //! Routes: which requests they match, who may send them, which quotas they charge, and how they are handled.
 
+pub(crate) mod charges;
 mod protections;
 
 use std::time::Duration;
@@ -7,20 +8,18 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::access::{AccessKind, ForwardAuth};
-use crate::action::{Action, Mirror, Partition, PartitionBy, Respond, Rewrite};
+use crate::action::{Action, Mirror, NewPath, Partition, PartitionBy, Respond, Rewrite};
 use crate::contract::{RouteContract, route_contract};
 use crate::cors::Cors;
-use crate::cost::{Cost, CostKind, OnDisconnect, StatusOrClass, StatusPattern};
+use crate::cost::{OnDisconnect, StatusOrClass, StatusPattern};
 use crate::declare::section;
-use crate::expressions::{ExpressionSource, NamedExpressions, named_expressions};
+use crate::expressions::{NamedExpressions, Rules, named_expressions, rules};
 use crate::flag::FlagName;
 use crate::headers::{Headers, RewriteCookies};
 use crate::http::parse_protocol;
-use crate::ids::{QuotaName, RouteName, UpstreamName};
+use crate::ids::{RouteName, UpstreamName};
 use crate::ip_restriction::IpRestriction;
-use crate::kind::{
-    Boolean, DurationIn, Kind, Number, Size, Words, list, name, short_or, text, texts, timeout,
-};
+use crate::kind::{Boolean, DurationIn, Kind, Number, Size, Words, list, name, text, texts, timeout};
 use crate::lifecycle::Lifecycle;
 use crate::meter::Meter;
 use crate::path::Path;
@@ -30,6 +29,8 @@ use crate::route_defaults::DefaultKey;
 use crate::section::{exactly_one, section};
 use crate::slo::Objectives;
 
+use self::charges::Charges;
+pub use self::charges::{Charge, QuotaChoice};
 pub use self::protections::{MissingAccess, Protections, Upgrades, has_rules_of};
 pub use crate::access::Access;
 pub use crate::matching::{Condition, Match};
@@ -75,14 +76,16 @@ section! {
         /// Validates requests against an OpenAPI contract, after authentication.
         contract: Option<Box<RouteContract>> = route_contract().boxed().optional("none").since(4),
         /// Access rules by name, as CEL expressions about the request and its caller. Unless all are `true`,
-        /// the response is 403.
-        require: NamedExpressions = named_expressions().or_empty("none").since(10),
-        /// Strings and numbers by name, as CEL expressions. They are for the `key` or `cost` of a quota, and
-        /// for header and rewrite templates. If one cannot be computed, the response is 400.
+        /// the response is 403, or the rule's own.
+        require: Rules = rules().or_empty("none").since(10),
+        /// Strings and numbers by name, as CEL expressions. They are for the `key`, `cost` or class of a
+        /// quota, and for header and rewrite templates. If one cannot be computed, the response is 400, or 502
+        /// if it reads the upstream's response.
         values: NamedExpressions = named_expressions().or_empty("none").since(10),
         /// The quotas that each request is charged to. Charging has two phases, before and after
         /// authentication. Each phase charges all of its quotas, or none if one is exhausted.
-        charges as "quotas": Vec<Charge> = list(charge(), 8).or_empty("none").always_stored(),
+        #[serde(with = "charges::stored")]
+        charges as "quotas": Vec<Charge> = Charges.or_empty("none").always_stored(),
         /// Measures the tokens or the money that each request costs, for the route's quotas with such a
         /// `unit`.
         meter: Option<Box<Meter>> = section().boxed().optional("none").since(4),
@@ -138,7 +141,10 @@ section! {
         /// Whether a `Location`, `Content-Location` or `Refresh` that names the endpoint is rewritten to
         /// point to the gateway.
         rewrite_location: bool = Boolean.or("true").since(4),
-        /// Rewrites the `Path` and `Domain` of the upstream's cookies.
+        /// Whether the prefix that `strip_prefix` or `rewrite.prefix` removes is restored in a `Location`,
+        /// `Content-Location` or `Refresh` that is a path, or a URL of the requested host.
+        restore_prefix: bool = Boolean.or("false").since(11),
+        /// Rewrites the `Path` and `Domain` of the upstream's cookies, and adds `Secure`.
         rewrite_cookies: Option<Box<RewriteCookies>> = section().boxed().optional("none").since(7),
         /// Whether the upstream and the client receive the `X-Request-Id` of a trusted proxy instead of the
         /// gateway's.
@@ -171,6 +177,8 @@ section! {
         /// node file.
         #[serde(rename = "objectives")]
         slo alias "objectives": Option<Objectives> = section().optional("none").since(3),
+        /// `false` leaves the route's requests out of the access log, unless they fail or are billed.
+        access_log: bool = Boolean.or("true").since(11),
         /// Feature flags to evaluate. The enabled ones are sent upstream in the `quorumgate-flags` header.
         flags: Vec<FlagName> = texts(name(FlagName::parse), 16).or_empty("none"),
     }
@@ -214,6 +222,14 @@ impl Route {
     /// Whether `upgrades` may list this protocol.
     pub fn can_upgrade_to(protocol: &str) -> bool {
         parse_protocol(protocol).is_ok()
+    }
+
+    /// The prefix that is replaced before forwarding, and its replacement, which may be empty.
+    pub fn replaced_prefix(&self) -> Option<(&str, &str)> {
+        match (&self.matches.path, self.rewrite.as_ref().and_then(|rewrite| rewrite.path.as_ref())) {
+            (Path::Prefix(matched), Some(NewPath::Prefix(new))) => Some((matched, new)),
+            _ => Some((self.prefix_to_strip()?, "")),
+        }
     }
 
     /// The prefix that is removed before forwarding.
@@ -295,25 +311,4 @@ impl Accept {
     pub fn as_str(self) -> &'static str {
         Self::WORDS.iter().find(|(_, accept)| *accept == self).map_or("", |(word, _)| word)
     }
-}
-
-section! {
-    /// A quota that a route charges.
-    stored pub struct Charge {
-        /// The quota's name.
-        quota: QuotaName = name(QuotaName::parse).required(),
-        /// The cost of a request in the quota's unit: a number, a reservation that the response settles, or
-        /// one of the route's `values`. For a rate limit, at most its smallest burst.
-        cost: Cost = CostKind.or_empty("`1`; for tokens and money, what the route's `meter` measures"),
-        /// A CEL expression. If it is `false`, the request skips this quota.
-        when: Option<ExpressionSource> = text(ExpressionSource::parse).optional("always").since(10),
-    }
-}
-
-/// `per-tenant`, or `{quota: per-tenant, cost: 2}`.
-pub(crate) fn charge() -> impl Kind<Value = Charge> {
-    short_or(
-        name(|name| QuotaName::parse(name).map(|quota| Charge { quota, cost: Cost::default(), when: None })),
-        section(),
-    )
 }

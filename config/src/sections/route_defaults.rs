@@ -4,17 +4,19 @@
 //! values. The section is stored too: only an operator without a team may change it, and it applies to
 //! requests that match no route.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::declare::section;
-use crate::expressions::{NamedExpressions, named_expressions};
+use crate::expressions::{NamedExpressions, Rules, named_expressions, rules};
 use crate::headers::{HeaderValues, Headers};
 use crate::http::parse_protocol;
-use crate::kind::{Boolean, DurationIn, Kind, Size, Words, list, text, texts, timeout};
+use crate::kind::{Boolean, DurationIn, Kind, Size, Words, text, texts, timeout};
 use crate::profile::Profile;
-use crate::route::{Accept, Charge, Route, charge};
+use crate::route::charges::{self, Charges};
+use crate::route::{Accept, Charge, Route};
 use crate::section::{Partial, defaults, section};
 use crate::slo::Objectives;
 
@@ -31,11 +33,12 @@ section! {
         /// Whether to read the whole request body before contacting the upstream.
         request_buffering: bool = Boolean.or("false").since(9),
         /// Access rules, in addition to those of each route. A route's rule replaces one of the same name.
-        require: NamedExpressions = named_expressions().or_empty("none").since(10),
+        require: Rules = rules().or_empty("none").since(10),
         /// Values, in addition to those of each route. A route's value replaces one of the same name.
         values: NamedExpressions = named_expressions().or_empty("none").since(10),
         /// The quotas of routes that list none.
-        charges as "quotas": Vec<Charge> = list(charge(), 8).or_empty("none"),
+        #[serde(with = "charges::stored")]
+        charges as "quotas": Vec<Charge> = Charges.or_empty("none"),
         /// Timeout from the request headers to the response headers.
         timeout: Option<Duration> = timeout().optional("none"),
         /// How long a response body, a gRPC stream or a WebSocket may be idle.
@@ -162,7 +165,7 @@ impl DefaultKey {
     }
 }
 
-fn add_expressions(own: &mut NamedExpressions, defaults: &NamedExpressions) {
+fn add_expressions<T: Clone>(own: &mut BTreeMap<String, T>, defaults: &BTreeMap<String, T>) {
     for (name, source) in defaults {
         own.entry(name.clone()).or_insert_with(|| source.clone());
     }

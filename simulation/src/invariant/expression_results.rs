@@ -1,5 +1,5 @@
-//! Rules and values decide as configured. A request that misses a rule, or has an invalid value, reaches no
-//! upstream. No other request gets `rule-not-met` or `invalid-value`, and one that skips all quotas of its
+//! Rules and values decide as configured. A request that misses a rule, or has an invalid value or an unlisted
+//! class, reaches no upstream. No other request gets `rule-not-met` or `invalid-value`, and one that skips all quotas of its
 //! route gets no 429.
 //!
 //! The results follow from the inputs that the client chose; see [`expressions`](crate::revision::expressions).
@@ -61,7 +61,7 @@ impl ExpressionResults {
         for (revision, route) in routes() {
             let evaluation = Evaluation { route, headers: &request.route.headers };
             possible.may_pass |= evaluation.passes(revision);
-            possible.may_miss_rule |= !evaluation.meets_rules();
+            possible.may_miss_rule |= !evaluation.meets_rules() || evaluation.has_unlisted_class(revision);
             possible.may_be_invalid |= !evaluation.has_valid_values(revision);
             possible.may_be_charged |= !charged_keys(revision, route, &requester).is_empty();
         }

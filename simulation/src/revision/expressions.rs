@@ -3,7 +3,7 @@
 //! Each reads one of a client's [inputs](crate::setup::client::Input), and has one of these forms:
 //!
 //! ```text
-//! request.headers['x-simulated-input-NAME']             a value in a quota's key
+//! request.headers['x-simulated-input-NAME']             a value in a quota's key, or a class
 //! int(request.headers['x-simulated-input-NAME'])        a cost; `double` allows fractions
 //! request.headers['x-simulated-input-NAME'] == 'TEXT'   a rule or a `when`; also with `!=`
 //! ```
@@ -14,8 +14,9 @@
 use config::amount::{Decimal, Unit};
 use config::cost::{ComputedCost, Cost};
 use config::expressions::ExpressionSource;
-use config::quota::{KeyPart, Quota};
-use config::route::{Charge, Route};
+use config::ids::QuotaName;
+use config::quota::{KeyPart, Mode, Quota};
+use config::route::{Charge, QuotaChoice, Route};
 use http::HeaderMap;
 
 use super::Revision;
@@ -94,7 +95,17 @@ pub struct Evaluation<'a> {
 impl<'a> Evaluation<'a> {
     /// A rule that fails is not met.
     pub fn meets_rules(self) -> bool {
-        self.route.require.values().all(|rule| self.condition(rule) == Ok(true))
+        self.route.require.values().all(|rule| self.condition(rule.expression()) == Ok(true))
+    }
+
+    /// Whether an enforced choice has no quota for the request's class, which gets 403.
+    pub fn has_unlisted_class(self, revision: &Revision) -> bool {
+        self.route.charges.iter().any(|charge| {
+            let Some(choice) = &charge.choice else { return false };
+            revision.quota(charge.quota.as_str()).is_some_and(|quota| quota.mode == Mode::Enforce)
+                && charge.when.as_ref().is_none_or(|when| self.condition(when) == Ok(true))
+                && self.key(&choice.value).is_ok_and(|class| quota_of(choice, class).is_none())
+        })
     }
 
     pub fn has_valid_values(self, revision: &Revision) -> bool {
@@ -105,13 +116,18 @@ impl<'a> Evaluation<'a> {
 
     /// Whether the request may go on to its quotas and its upstream.
     pub fn passes(self, revision: &Revision) -> bool {
-        self.meets_rules() && self.has_valid_values(revision)
+        self.meets_rules() && !self.has_unlisted_class(revision) && self.has_valid_values(revision)
     }
 
     /// The cost in a quota, with a computed one as a fixed one. `None` if the request skips the quota.
     pub fn cost(self, charge: &Charge, quota: &Quota) -> Result<Option<Cost>, InvalidValue> {
         if let Some(when) = &charge.when
             && !self.condition(when)?
+        {
+            return Ok(None);
+        }
+        if let Some(choice) = &charge.choice
+            && quota_of(choice, self.key(&choice.value)?) != Some(&charge.quota)
         {
             return Ok(None);
         }
@@ -167,6 +183,10 @@ impl<'a> Evaluation<'a> {
     fn header(self, name: &str) -> Result<&'a str, InvalidValue> {
         self.headers.get(name).and_then(|value| value.to_str().ok()).ok_or(InvalidValue)
     }
+}
+
+fn quota_of<'c>(choice: &'c QuotaChoice, class: &str) -> Option<&'c QuotaName> {
+    choice.quotas.get(class).or(choice.default.as_ref())
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use config::ids::QuotaName;
+use config::route::QuotaChoice;
 
 use super::{Revision, plain_quotas};
 
@@ -39,6 +40,9 @@ fn restore_names(revision: &mut Revision) {
     }
     for charge in document.routes.iter_mut().flat_map(|route| &mut route.charges) {
         charge.quota = first(&charge.quota);
+        if let Some(QuotaChoice { quotas, default, .. }) = charge.choice.as_mut().map(Arc::make_mut) {
+            quotas.values_mut().chain(default).for_each(|quota| *quota = first(quota));
+        }
     }
     let of_plans = document.plans.iter_mut().map(|plan| &mut plan.limits);
     for limits in of_plans.chain(document.tenants.iter_mut().map(|tenant| &mut tenant.limits)) {

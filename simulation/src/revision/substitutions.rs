@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use config::access::{IdentityPart, SessionToken};
 use config::action::Action;
 use config::cost::Cost;
+use config::expressions::Rule;
 use config::gateway::GatewayConfiguration;
 use config::ids::UpstreamName;
 use config::quota::{KeyPart, Quota};
@@ -167,8 +168,11 @@ impl Substitutions {
         );
         self.note(!route.upgrades.is_empty(), name, "WebSockets are replaced by ordinary requests");
         // Clients read the problem type from the body.
-        self.note(!route.error_responses.is_empty(), name, "Custom error responses are left out");
+        let has_rule_response = route.require.values().any(|rule| rule.response().is_some());
+        let has_custom_errors = has_rule_response || !route.error_responses.is_empty();
+        self.note(has_custom_errors, name, "Custom error responses are left out");
         route.error_responses.clear();
+        route.require.values_mut().for_each(|rule| *rule = Rule::Plain(rule.expression().clone()));
 
         // Requests and responses keep the header by which the simulator identifies them.
         let config::headers::Headers { request, response } = &mut route.headers;
@@ -187,8 +191,16 @@ impl Substitutions {
     fn expressions(&mut self, route: &mut Route) {
         let name = route.name.as_str();
         let rules = route.require.len();
-        route.require.retain(|_, rule| expressions::is_known_condition(rule));
+        route.require.retain(|_, rule| expressions::is_known_condition(rule.expression()));
         self.note(route.require.len() < rules, name, "Rules of `require` allow every request");
+
+        let charges = route.charges.len();
+        route.charges.retain_mut(|charge| {
+            let is_known = |value: &String| route.values.get(value).is_some_and(expressions::is_known_key);
+            let Some(choice) = charge.choice.take_if(|choice| !is_known(&choice.value)) else { return true };
+            choice.default.iter().chain(choice.quotas.values()).next() == Some(&charge.quota)
+        });
+        self.note(route.charges.len() < charges, name, "A choice of quotas is its `default`, or its first");
 
         for charge in &mut route.charges {
             let unknown = charge.when.take_if(|when| !expressions::is_known_condition(when));
@@ -212,7 +224,7 @@ impl Substitutions {
         for edits in
             [&mut request.set, &mut request.add, &mut response.set, &mut response.add, &mut response.always]
         {
-            edits.retain(|_, edit| !edit.template().is_some_and(|template| template.names().any(is_value)));
+            edits.retain(|_, edit| !edit.templates().any(|template| template.names().any(is_value)));
         }
     }
 

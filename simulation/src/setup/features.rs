@@ -26,7 +26,7 @@ struct Feature {
 }
 
 /// Each feature sees the ones before it. Those that change all routes or all quotas therefore come last.
-const FEATURES: [Feature; 19] = [
+const FEATURES: [Feature; 20] = [
     Feature { name: "upgrade from the last release", one_in: 3, add: upgrade_from_last_release },
     Feature { name: "money budget", one_in: 2, add: accounts::add_money_budget },
     Feature { name: "another rate limit", one_in: 2, add: rate_limits::add_rate_limit },
@@ -34,6 +34,7 @@ const FEATURES: [Feature; 19] = [
     Feature { name: "overruns in an outage", one_in: 1, add: rate_limits::add_overruns_in_outage },
     Feature { name: "computed costs", one_in: 3, add: expressions::add_computed_costs },
     Feature { name: "rules and computed keys", one_in: 5, add: expressions::add_rules_and_keys },
+    Feature { name: "classes of quotas", one_in: 5, add: expressions::add_classes },
     Feature { name: "stale responses", one_in: 6, add: upstream_failures::add_stale_responses },
     Feature { name: "hedging", one_in: 6, add: upstream_failures::add_hedging },
     Feature { name: "auth service", one_in: 4, add: callers::add_auth_service },

@@ -53,7 +53,9 @@ impl Replayable {
         configuration.route_defaults = None;
         for route in &mut configuration.routes {
             route.ignore_defaults.clear();
-            let used = BTreeSet::from_iter(route.template_values().into_iter().map(str::to_owned));
+            let used = BTreeSet::from_iter(
+                route.template_values().union(&route.forward_auth_values()).map(|it| it.to_string()),
+            );
             route.values.retain(|name, _| used.contains(name));
         }
         let text = config::export::to_yaml(&configuration);
@@ -81,5 +83,5 @@ fn fixed_charge(
         Cost::Computed(_) => Cost::Fixed(quota.unit.unscale(lowest)),
         other => other.clone(),
     };
-    Some(Charge { quota: charge.quota.clone(), cost, when: None })
+    Some(Charge::new(charge.quota.clone(), cost))
 }

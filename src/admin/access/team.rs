@@ -138,6 +138,8 @@ pub enum Violation {
          `route_defaults.{section}`. An owner can allow that with teams.{team}.{section}."
     )]
     HidesDefaultInput { team: TeamName, route: RouteName, section: &'static str, name: String },
+    #[error("Only an owner can leave route \"{route}\" out of the access log.")]
+    LeavesAccessLog { route: RouteName },
     #[error("Team \"{team}\" would have {used} {what}. The limit for one team is {max}.")]
     ShareExceeded { team: TeamName, what: &'static str, used: usize, max: usize },
 }
@@ -230,6 +232,7 @@ impl Scope {
             protections::check_unlocked(self, replaced)?;
         }
         protections::check_default_quotas(self, &before, &routes)?;
+        protections::check_access_log(&before, &routes)?;
         default_headers::check(self, &before, &routes)?;
         default_expressions::check(self, &before, &routes)?;
         protections::check_credentials(self, &before, &after)?;

@@ -32,7 +32,10 @@ impl Sample<'_> {
     pub(super) fn explain(&self, document: &GatewayConfiguration, explanation: &mut Explanation) {
         let is_matched = |route: &&Route| explanation.route.as_deref() == Some(route.name.as_str());
         let Some(route) = document.routes.iter().find(is_matched) else { return };
-        let Ok(Some(expressions)) = RouteExpressions::of_route(document, route) else { return };
+        // Its choices lack the classes whose quota needs an identity.
+        let anonymous = self.identity(document, route).is_none().then(|| document.anonymous_variant(route));
+        let compiled = RouteExpressions::of_route(document, anonymous.as_ref().unwrap_or(route));
+        let Ok(Some(expressions)) = compiled else { return };
         if explanation.is_rejected {
             return;
         }
@@ -71,6 +74,7 @@ impl Sample<'_> {
         explanation.rules = route.require.keys().cloned().collect();
 
         let mut values = ComputedValues::default();
+        evaluation.forward_auth_values(&mut values)?;
         let mut charged = Vec::new();
         for (charge, description) in route.charges.iter().zip(&explanation.charges) {
             let needs_caller = document.needs_identity(charge.quota.as_str());

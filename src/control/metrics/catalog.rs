@@ -61,6 +61,8 @@ catalog! {
             "Responses on routes with several upstreams, by selected upstream and status class.";
         VERSION_REQUESTS: Counter "quorumgate_version_requests_total" ["route", "version"]
             "Admitted requests by API version, on routes that have one.";
+        IGNORED_CREDENTIALS: Counter "quorumgate_ignored_credentials_total" ["route"]
+            "Invalid credentials that `ignore_invalid` has removed from requests.";
         MIRRORED_REQUESTS: Counter "quorumgate_mirrored_requests_total" ["route", "outcome"]
             "Mirrored requests by outcome."
             "`outcome` is the status class of the mirror's response, or `busy`, `too-large`, \

@@ -51,6 +51,11 @@ fn requests(scrape: &mut Scrape, tally: &Tally) {
         versions.add(&[route.as_str(), version.as_str()], callers.total());
     }
 
+    let ignored = scrape.family(&catalog::IGNORED_CREDENTIALS);
+    for (route, count) in &tally.ignored_credentials {
+        ignored.add(&[route.as_str()], *count);
+    }
+
     let mirrored = scrape.family(&catalog::MIRRORED_REQUESTS);
     for (route, outcomes) in &tally.mirrors {
         for (outcome, count) in outcomes {

@@ -1,4 +1,4 @@
-//! Checks selections: the fields of `request` and `caller`, and the elements of lists and maps.
+//! Checks selections: the fields of `request`, `caller` and `response`, and the elements of lists and maps.
 
 use cel::IdedExpr;
 use cel::common::ast::{Expr, LiteralValue, operators};
@@ -9,8 +9,21 @@ use crate::types::Type;
 use crate::value::Value;
 use crate::{CompileError, Field};
 
-const REQUEST_FIELDS: &[&str] =
-    &["method", "scheme", "host", "path", "params", "query", "headers", "cookies", "address", "json"];
+const REQUEST_FIELDS: &[&str] = &[
+    "id",
+    "method",
+    "scheme",
+    "host",
+    "path",
+    "params",
+    "query",
+    "headers",
+    "cookies",
+    "all_cookies",
+    "address",
+    "json",
+];
+const RESPONSE_FIELDS: &[&str] = &["status", "headers"];
 const CALLER_FIELDS: &[&str] = &["authenticated", "tenant", "client", "plan", "issuer", "scopes", "claims"];
 
 /// A group of attributes that is not a value itself. Its members are named in the source, because the names
@@ -21,7 +34,10 @@ pub(super) enum Namespace {
     Caller,
     Params,
     Headers,
+    AllCookies,
     Claims,
+    Response,
+    ResponseHeaders,
 }
 
 /// `a.b` or `a[b]`, with or without a `?`.
@@ -94,6 +110,7 @@ impl Checker<'_> {
             return match (name.as_str(), self.variable(name)) {
                 ("request", None) => Some(Namespace::Request),
                 ("caller", None) => Some(Namespace::Caller),
+                ("response", None) => Some(Namespace::Response),
                 _ => None,
             };
         }
@@ -109,7 +126,10 @@ impl Checker<'_> {
             Namespace::Caller => ("caller", ".tenant"),
             Namespace::Params => ("request.params", ".id"),
             Namespace::Headers => ("request.headers", "['user-agent']"),
+            Namespace::AllCookies => ("request.all_cookies", ".locale[?0]"),
             Namespace::Claims => ("caller.claims", ".email"),
+            Namespace::Response => ("response", ".status"),
+            Namespace::ResponseHeaders => ("response.headers", "['content-type']"),
         };
         self.error(syntax, format!("`{name}` must be followed by a constant name"))
             .with_help(format!("for example, write `{name}{example}`"))
@@ -121,6 +141,11 @@ impl Checker<'_> {
             return Err(self.incomplete(selection.syntax, nested));
         }
         let Key::Name(name) = selection.key else { return Err(self.incomplete(selection.syntax, namespace)) };
+
+        if namespace == Namespace::AllCookies && selection.access == Access::Presence {
+            let help = format!("write `size({}) > 0`", selection.label());
+            return Err(self.error(selection.syntax, "this list is always present").with_help(help));
+        }
 
         let (attribute, found) = self.attribute(selection.syntax, namespace, name)?;
         self.record(namespace, &attribute, self.offset(selection.syntax));
@@ -177,6 +202,7 @@ impl Checker<'_> {
         };
 
         match (namespace, name) {
+            (Namespace::Request, "id") => text(Field::Id),
             (Namespace::Request, "method") => text(Field::Method),
             (Namespace::Request, "scheme") => text(Field::Scheme),
             (Namespace::Request, "host") => text(Field::Host),
@@ -196,12 +222,21 @@ impl Checker<'_> {
             (Namespace::Caller, "scopes") => Ok((Attribute::Scopes, Type::list(Type::String))),
             (Namespace::Caller, _) => unknown(CALLER_FIELDS),
             (Namespace::Params, _) => Ok((Attribute::Param(name.into()), Type::String)),
-            (Namespace::Headers, _) => Ok((self.header(syntax, name)?, Type::String)),
+            (Namespace::Headers, _) => Ok((Attribute::Header(self.header_name(syntax, name)?), Type::String)),
+            (Namespace::AllCookies, _) => Ok((Attribute::AllCookies(name.into()), Type::list(Type::String))),
+            (Namespace::Response, "status") => Ok((Attribute::ResponseStatus, Type::Int)),
+            (Namespace::Response, _) => unknown(RESPONSE_FIELDS),
+            (Namespace::ResponseHeaders, "set-cookie") => Err(self
+                .error(syntax, "`set-cookie` cannot be read, because its values cannot be joined")
+                .with_help("change the upstream's cookies with `rewrite_cookies`")),
+            (Namespace::ResponseHeaders, _) => {
+                Ok((Attribute::ResponseHeader(self.header_name(syntax, name)?), Type::String))
+            }
             (Namespace::Claims, _) => Ok((Attribute::Claim(name.into()), Type::Dyn)),
         }
     }
 
-    fn header(&self, syntax: &IdedExpr, name: &str) -> Result<Attribute, CompileError> {
+    fn header_name(&self, syntax: &IdedExpr, name: &str) -> Result<Box<str>, CompileError> {
         let is_in_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
         if name.is_empty() || !name.bytes().all(is_in_token) {
             return Err(self.error(syntax, format!("`{}` is not a header name", name.escape_debug())));
@@ -210,12 +245,15 @@ impl Checker<'_> {
             let help = format!("write `{}`", name.to_ascii_lowercase());
             return Err(self.error(syntax, "header names must be in lower case").with_help(help));
         }
-        Ok(Attribute::Header(name.into()))
+        Ok(name.into())
     }
 
     fn record(&mut self, namespace: Namespace, attribute: &Attribute, offset: usize) {
         let reads = &mut self.reads;
         reads.caller |= matches!(namespace, Namespace::Caller | Namespace::Claims);
+        if let Attribute::Text(field) = attribute {
+            reads.fields.insert(*field);
+        }
         match attribute {
             Attribute::Text(Field::Plan) => reads.plan = true,
             Attribute::Text(Field::Client) => reads.client = true,
@@ -229,7 +267,12 @@ impl Checker<'_> {
             }
             Attribute::Query => reads.query = true,
             Attribute::Cookies => reads.cookies = true,
+            Attribute::AllCookies(_) => {
+                reads.cookies = true;
+                reads.all_cookies = true;
+            }
             Attribute::Json => reads.json = true,
+            Attribute::ResponseStatus | Attribute::ResponseHeader(_) => reads.response = true,
             Attribute::Header(name) => reads.headers.extend([name.to_string()]),
             Attribute::Claim(name) => reads.claims.extend([name.to_string()]),
             Attribute::Text(_) | Attribute::Authenticated => {}
@@ -241,7 +284,9 @@ fn nested(parent: Namespace, key: Key<'_>) -> Option<Namespace> {
     match (parent, key) {
         (Namespace::Request, Key::Name("params")) => Some(Namespace::Params),
         (Namespace::Request, Key::Name("headers")) => Some(Namespace::Headers),
+        (Namespace::Request, Key::Name("all_cookies")) => Some(Namespace::AllCookies),
         (Namespace::Caller, Key::Name("claims")) => Some(Namespace::Claims),
+        (Namespace::Response, Key::Name("headers")) => Some(Namespace::ResponseHeaders),
         _ => None,
     }
 }

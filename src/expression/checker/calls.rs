@@ -24,6 +24,7 @@ const USAGES: &[(&str, &str)] = &[
     ("filter", "list.filter(x, condition)"),
     ("size", "size(value)"),
     ("matches", "string.matches('pattern')"),
+    ("join", "list.join(separator)"),
     ("type", "type(value)"),
     ("dyn", "dyn(value)"),
     ("math.greatest", "math.greatest(number, ...)"),
@@ -70,6 +71,7 @@ impl Checker<'_> {
             ("matches", Some(text), [pattern]) | ("matches", None, [text, pattern]) => {
                 self.matches(text, pattern)
             }
+            ("join", Some(list), separator @ ([] | [_])) => self.join(syntax, list, separator.first()),
             ("dyn", None, [value]) => Ok((self.required(value)?.0, Type::Dyn)),
             ("type", None, [value]) => {
                 let (value, _) = self.required(value)?;
@@ -169,6 +171,15 @@ impl Checker<'_> {
         let caseless =
             if may_test_path { Pattern::caseless(source, &mut self.free_caseless_bytes) } else { None };
         Ok((self.apply(text, Function::Matches { pattern, caseless }, "matches", vec![node])?, Type::Bool))
+    }
+
+    fn join(&mut self, syntax: &IdedExpr, list: &IdedExpr, separator: Option<&IdedExpr>) -> Checked {
+        let list = self.expect(list, &Type::list(Type::String))?;
+        let separator = match separator {
+            Some(separator) => self.expect(separator, &Type::String)?,
+            None => Node::Constant("".into()),
+        };
+        Ok((self.apply(syntax, Function::Join, "join", vec![list, separator])?, Type::String))
     }
 
     /// Takes several numbers, or one list of them.
@@ -277,8 +288,8 @@ impl Checker<'_> {
         match name {
             "map" => unsupported.with_help("test the elements with `all`, `exists` or `filter`"),
             "bind" => unsupported.with_help("repeat the expression"),
-            "replace" | "join" | "format" | "quote" => {
-                unsupported.with_help("build the string with `+`, `split` and `substring`")
+            "replace" | "format" | "quote" => {
+                unsupported.with_help("build the string with `+`, `split`, `join` and `substring`")
             }
             "timestamp" | "duration" | "now" => unsupported.with_help("expressions have no clock"),
             "lower" | "toLower" | "toLowerCase" => unknown.with_help("did you mean `lowerAscii`?"),

@@ -30,6 +30,8 @@ const OPERATIONS: &[&str] = &[
     "s.indexOf('aab') == 0",
     "s.lastIndexOf(s.substring(0, 500) + 'b') == 0",
     "s.split('') == []",
+    "s.split('a', 500).join(s) == ''",
+    "['a', 'b', s].join(',') == ''",
     "s.reverse() == ''",
     "s.substring(1) == ''",
     "s.lowerAscii() == ''",

@@ -218,7 +218,8 @@ problem_types! {
     RuleNotMet("rule-not-met", FORBIDDEN, PermissionDenied) {
         title: "Access rule not met",
         cause: "A rule in the route's `require` is false for this request, or could not be evaluated. \
-            `detail` names the rule.",
+            `detail` names the rule. A rule can have a status of its own, such as 503. The route may also have \
+            no quota for the class of the request.",
         remedy: "Send a request that the rule allows. An operator sees the reason with `quorumgate explain`.",
     }
     InvalidValue("invalid-value", BAD_REQUEST, InvalidArgument) {
@@ -409,6 +410,12 @@ problem_types! {
         cause: "The connection failed before the response head, or the response was not valid HTTP. The \
             upstream may have executed the request.",
         remedy: "Retry if the request is idempotent. The log has the endpoint and the error.",
+    }
+    InvalidResponseValue("invalid-response-value", BAD_GATEWAY, Internal) {
+        title: "A response header could not be computed",
+        cause: "The route computes a header from the upstream's response, and the expression failed. The \
+            upstream has executed the request.",
+        remedy: "An operator sees the reason with `quorumgate explain`. Give the value a default with `orValue`.",
     }
     UpstreamSlow("upstream-slow", GATEWAY_TIMEOUT, DeadlineExceeded) {
         title: "The upstream service timed out",

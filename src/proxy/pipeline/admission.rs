@@ -13,7 +13,7 @@ use telemetry::exchange::Exchange;
 use super::{Gateway, login};
 use crate::steps::{
     Admitted, Authenticated, Estimated, Evaluated, PendingAuthentication, PreAuthLimited, Receipt, Routed,
-    Validated,
+    SeenCredentials, Validated,
 };
 
 /// Applies the IP lists and the body limit, and charges the quotas that need no identity.
@@ -57,12 +57,16 @@ async fn complete_authentication(
     exchange.challenge = Challenge::of(pending.routed().rule(), pending.routed().received());
 
     // The identity of a known credential is recorded even if the request is rejected.
-    let mut holder = None;
-    let result = pending
-        .complete(&gateway.services, &gateway.metered_bodies, &mut exchange.cookies, &mut holder)
-        .await;
+    let mut seen = SeenCredentials::default();
+    let result =
+        pending.complete(&gateway.services, &gateway.metered_bodies, &mut exchange.cookies, &mut seen).await;
     exchange.is_identity_rejected = result.is_err();
-    exchange.identity = holder.map(|identity| for_monitoring(gateway, identity));
+    exchange.identity = seen.holder.map(|identity| for_monitoring(gateway, identity));
+    if seen.ignored > 0
+        && let Some(route) = exchange.route()
+    {
+        gateway.recorder.credentials_ignored(route, seen.ignored);
+    }
 
     let authenticated = match (result, login) {
         (Ok(authenticated), _) => authenticated,
@@ -107,8 +111,7 @@ pub(super) async fn inspect(
 
     let evaluated = Evaluated::check(&gateway.services, validated, &gateway.metered_bodies).await?;
     if evaluated.has_expressions() {
-        exchange.variables = evaluated.variables().cloned();
-        exchange.step("evaluate");
+        record_evaluation(evaluated.routed(), exchange);
     }
 
     let estimated = Estimated::meter(&gateway.services, evaluated, &gateway.metered_bodies).await?;
@@ -129,9 +132,16 @@ pub(super) fn inspect_head(
     prepare_challenge(authenticated.routed(), exchange);
 
     let estimated = Estimated::from_head(&gateway.services, authenticated)?;
-    exchange.variables = estimated.routed().received().variables().cloned();
-    exchange.step("evaluate");
+    record_evaluation(estimated.routed(), exchange);
     Ok(estimated)
+}
+
+/// Keeps what the route's response headers need. The variables now include the route's `values`.
+#[inline]
+fn record_evaluation(routed: &Routed, exchange: &mut Exchange) {
+    exchange.variables = routed.received().variables().cloned();
+    exchange.retained_request = routed.retained_request().cloned();
+    exchange.step("evaluate");
 }
 
 /// An authenticated request can still be rejected, as when a contract's operation requires further scopes.

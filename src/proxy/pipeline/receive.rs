@@ -80,15 +80,12 @@ pub(super) fn begin_with(
         validate(present, parts, body, arrival)
     };
 
-    // Query parameters that carry credentials must not reach the access log.
+    // Credentials must not reach the access log.
     if let Some(target) = &mut exchange.target {
         access_log::redact(target, || {
             let routes = &gateway.services.routes;
             let cohort = received.as_ref().ok().and_then(|received| routes.cohort(received));
-            match routes.common(cohort.as_ref()) {
-                Some(common) => Arc::clone(&common.credential_parameters),
-                None => Arc::default(),
-            }
+            routes.common(cohort.as_ref())
         });
     }
 

@@ -1,6 +1,8 @@
 //! After the pipeline: builds the client's response, compresses it, and adds the rate limit headers, the
 //! route's headers, cookies, CORS and deprecation headers.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, header};
 use message::rejection::Rejection;
@@ -33,21 +35,22 @@ pub(super) fn respond(
     outcome: Result<Dispatched, Rejection>,
 ) -> Response<ResponseBody> {
     let id = exchange.arrival.id;
-    let (mut response, rejection) = match outcome {
+    let (mut response, mut rejection) = match outcome {
         Ok(Dispatched::Upstream(reply)) => (response::reply(id, reply), None),
         Ok(Dispatched::Recorded(recorded)) => (response::recorded(id, *recorded), None),
         Ok(Dispatched::Metered(response)) => (*response, None),
         Ok(Dispatched::Direct(direct)) => (response::direct(id, &exchange.method, *direct), None),
-        Err(rejection) => {
-            let response = match context.grpc.take() {
-                Some(content_type) => problem::grpc_response(id, content_type, &rejection),
-                None => {
-                    response::direct(id, &exchange.method, error_response(gateway, &exchange, &rejection))
-                }
-            };
-            (response, Some(rejection))
-        }
+        Err(rejection) => (reject(gateway, &exchange, context, &rejection), Some(rejection)),
     };
+
+    // A failure replaces the response, so this precedes the settlement.
+    if exchange.retained_request.is_some()
+        && is_regular_response(rejection.as_ref())
+        && let Err(failure) = add_response_values(&mut exchange, &response)
+    {
+        response = reject(gateway, &exchange, context, &failure);
+        rejection = Some(failure);
+    }
 
     if exchange.settlement.is_some() {
         settle(gateway, &mut exchange, &mut response, rejection.as_ref());
@@ -94,14 +97,44 @@ pub(super) fn respond(
     response
 }
 
+fn reject(
+    gateway: &Gateway,
+    exchange: &Exchange,
+    context: &ResponseContext,
+    rejection: &Rejection,
+) -> Response<ResponseBody> {
+    let id = exchange.arrival.id;
+    match context.grpc.clone() {
+        Some(content_type) => problem::grpc_response(id, content_type, rejection),
+        None => response::direct(id, &exchange.method, error_response(gateway, exchange, rejection)),
+    }
+}
+
+/// Whether the client gets an upstream's or the route's response, and not an error of the gateway.
+fn is_regular_response(rejection: Option<&Rejection>) -> bool {
+    rejection.is_none_or(stale_cache::is_served_stale)
+}
+
+/// Adds the route's values that read the response to the variables of `exchange`.
+fn add_response_values(exchange: &mut Exchange, response: &Response<ResponseBody>) -> Result<(), Rejection> {
+    let expressions = exchange.rule.as_ref().and_then(|rule| rule.expressions.as_deref());
+    let (Some(expressions), Some(request)) = (expressions, exchange.retained_request.take()) else {
+        return Ok(());
+    };
+
+    let values = expressions.response_values(&request, response.status(), response.headers())?;
+    let known = exchange.variables.take().map(Arc::unwrap_or_clone).unwrap_or_default();
+    exchange.variables = Some(Arc::new(known.with_header_values(values)));
+    Ok(())
+}
+
 fn edit_headers(
     rule: &RouteRule,
     variables: Option<&Variables>,
     rejection: Option<&Rejection>,
     headers: &mut HeaderMap,
 ) {
-    let is_regular_response = rejection.is_none_or(stale_cache::is_served_stale);
-    if is_regular_response {
+    if is_regular_response(rejection) {
         let is_own_cookie = |cookie: &HeaderValue| sticky_cookie::is_sticky(&rule.upstreams, cookie);
         rule.edits.apply_to_response(headers, variables, is_own_cookie);
     } else {
@@ -119,8 +152,8 @@ fn error_response(gateway: &Gateway, exchange: &Exchange, rejection: &Rejection)
     let common =
         if exchange.rule.is_none() { gateway.services.routes.common(exchange.cohort.as_ref()) } else { None };
     let custom_body = match (&exchange.rule, &common) {
-        (Some(rule), _) => rule.responses.error_body(rejection.problem_type()),
-        (None, Some(common)) => common.responses.error_body(rejection.problem_type()),
+        (Some(rule), _) => rule.responses.error_body(rejection),
+        (None, Some(common)) => common.responses.error_body(rejection),
         (None, None) => None,
     };
 

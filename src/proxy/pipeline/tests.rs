@@ -60,6 +60,7 @@ mod extended_connect;
 mod forward_auth;
 mod framing;
 mod header_edits;
+mod header_rules;
 mod http2;
 mod idempotency;
 mod interim;

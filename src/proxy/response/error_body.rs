@@ -11,7 +11,7 @@ pub(super) fn render(body: &ErrorBody, id: RequestId, rejection: &Rejection, hea
     let problem = rejection.problem_type();
     let content_type = body.content_type.to_str().unwrap_or_default();
     let value = |placeholder: Placeholder| match placeholder {
-        Placeholder::Status => problem.status().as_str().to_owned(),
+        Placeholder::Status => rejection.status().as_str().to_owned(),
         Placeholder::Type => problem.slug().to_owned(),
         Placeholder::Title => problem.title().to_owned(),
         Placeholder::Detail => rejection.detail().unwrap_or_default().into_owned(),

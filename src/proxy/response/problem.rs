@@ -44,7 +44,7 @@ pub fn http_response(id: RequestId, rejection: &Rejection, format: ErrorFormat<'
     }
 
     let mut response = Response::new(());
-    *response.status_mut() = rejection.problem_type().status();
+    *response.status_mut() = rejection.status();
     let headers = response.headers_mut();
     let content_type = match format {
         ErrorFormat::Custom(custom) => custom.content_type.clone(),
@@ -71,7 +71,7 @@ fn problem_document(id: RequestId, rejection: &Rejection) -> serde_json::Value {
     let mut problem = json!({
         "type": format!("urn:quorumgate:problem:{}", problem_type.slug()),
         "title": problem_type.title(),
-        "status": problem_type.status().as_u16(),
+        "status": rejection.status().as_u16(),
         "request_id": id.to_string(),
     });
 
@@ -128,6 +128,13 @@ fn grpc_code(rejection: &Rejection) -> GrpcCode {
                 GrpcCode::Unauthenticated
             }
             StatusCode::TOO_MANY_REQUESTS => GrpcCode::ResourceExhausted,
+            _ => GrpcCode::PermissionDenied,
+        },
+        Rejection::Expression(_) if rejection.rule_response().is_some() => match rejection.status() {
+            StatusCode::UNAUTHORIZED => GrpcCode::Unauthenticated,
+            StatusCode::NOT_FOUND => GrpcCode::Unimplemented,
+            StatusCode::TOO_MANY_REQUESTS => GrpcCode::ResourceExhausted,
+            status if status.is_server_error() => GrpcCode::Unavailable,
             _ => GrpcCode::PermissionDenied,
         },
         _ => rejection.problem_type().grpc_code(),
@@ -189,6 +196,9 @@ fn add_status_headers(headers: &mut HeaderMap, rejection: &Rejection) {
         _ => {}
     }
 
+    if let Some(retry_after) = rejection.rule_response().and_then(|(_, response)| response.retry_after) {
+        put(header::RETRY_AFTER, whole_seconds(retry_after).to_string());
+    }
     if let Some(error) = proxy_error(rejection) {
         put(PROXY_STATUS, format!("quorumgate; error={error}"));
     }

@@ -2,6 +2,7 @@
 //! services.
 
 mod anonymous;
+mod ignore_invalid;
 mod password;
 mod service;
 mod session;
@@ -31,6 +32,15 @@ pub struct PendingAuthentication {
     limited: PreAuthLimited,
     /// The result of verifying the request's own credential.
     identified: Identified,
+}
+
+/// What a request's credentials have turned out to be, even if the request is rejected.
+#[derive(Debug, Default)]
+pub struct SeenCredentials {
+    /// The identity of a credential that the gateway knows.
+    pub holder: Option<Arc<Identity>>,
+    /// How many `ignore_invalid` has removed.
+    pub ignored: u64,
 }
 
 impl Authenticated {
@@ -82,7 +92,7 @@ impl PendingAuthentication {
     /// service, introspection, new signing keys and anonymous access. Then calls the route's forward auth.
     ///
     /// The cookies of a renewed session and of approvals are added to `cookies`, even if the request is then
-    /// rejected. Likewise, `holder` is set to the identity of a known credential.
+    /// rejected. Likewise, `seen` is always filled in.
     ///
     /// # Errors
     /// The view is stale, the credential is rejected, its tenant is suspended, an auth service denies the
@@ -92,16 +102,16 @@ impl PendingAuthentication {
         services: &StepServices,
         buffers: &BufferBudget,
         cookies: &mut Vec<HeaderValue>,
-        holder: &mut Option<Arc<Identity>>,
+        seen: &mut SeenCredentials,
     ) -> Result<Authenticated, Rejection> {
         let visitor = match self.identified {
             Ok(Some(_)) => VisitorLimits::default(),
             Ok(None) | Err(_) => VisitorLimits::of(services, self.routed()),
         };
 
-        match self.try_remedies(services, buffers, &visitor, cookies, holder).await {
+        match self.try_remedies(services, buffers, &visitor, cookies, seen).await {
             Ok(authenticated) => Ok(authenticated),
-            Err(rejection) => Err(visitor.count(services, rejection, holder.as_deref()).await),
+            Err(rejection) => Err(visitor.count(services, rejection, seen.holder.as_deref()).await),
         }
     }
 
@@ -111,8 +121,9 @@ impl PendingAuthentication {
         buffers: &BufferBudget,
         visitor: &VisitorLimits,
         cookies: &mut Vec<HeaderValue>,
-        holder: &mut Option<Arc<Identity>>,
+        seen: &mut SeenCredentials,
     ) -> Result<Authenticated, Rejection> {
+        let SeenCredentials { holder, ignored } = seen;
         let Self { mut limited, mut identified } = self;
 
         if matches!(identified, Err(Rejection::StaleView))
@@ -127,48 +138,25 @@ impl PendingAuthentication {
             }
         }
 
-        // A browser may keep sending an outdated token that the user cannot remove, so fall back to its
-        // session.
-        if is_missing_or_invalid(&identified) && limited.routed.find_session(services) {
-            identified = limited.routed.identify(services);
-        }
-        if matches!(identified, Err(Rejection::Auth(AuthError::Expired))) && limited.routed.session.is_some()
-        {
-            let renewed = Box::pin(limited.routed.renew_session(services, cookies)).await;
-            identified = renewed.and_then(|()| limited.routed.identify(services));
-        }
-
         let mut calls = ServiceCalls { services, buffers, visitor, cookies, edits: None };
-        let needs_service = limited.routed.needs_issuer_service(services, &identified);
-        let is_costly = matches!(
-            identified,
-            Err(Rejection::Auth(AuthError::NeedsIntrospection | AuthError::WrongPassword))
-        );
-        if is_costly && !needs_service {
-            visitor.check(services).await?;
-        }
-        match identified {
-            _ if needs_service => match Box::pin(calls.identify(&mut limited.routed)).await {
-                Ok(identity) => {
-                    *holder = Some(Arc::clone(&identity));
-                    identified =
-                        Box::pin(limited.routed.authorize_service_identity(services, identity)).await;
-                }
-                Err(rejection) => identified = Err(rejection),
-            },
-            Err(Rejection::Auth(AuthError::NeedsIntrospection)) => {
-                Box::pin(limited.routed.introspect(services)).await?;
-                identified = limited.routed.identify(services);
+        // Each pass discards the credential of a later location, so there are at most eight.
+        let mut discarded = None;
+        loop {
+            (limited.routed, identified) = verify(&mut calls, limited.routed, identified, holder).await?;
+            let Err(rejection) = &identified else { break };
+            let Some(index) = limited.routed.ignorable_location(rejection).filter(|it| Some(*it) > discarded)
+            else {
+                break;
+            };
+
+            if holder.take().or_else(|| limited.routed.holder_of_rejected(services, rejection)).is_none() {
+                visitor.count_ignored(services).await;
             }
-            Err(Rejection::Auth(AuthError::WrongPassword)) => {
-                Box::pin(limited.routed.verify_password(services)).await?;
-                identified = limited.routed.identify(services);
-            }
-            Err(Rejection::Auth(AuthError::UnknownKey)) => {
-                limited.routed = Box::pin(limited.routed.wait_for_signing_key(services)).await?;
-                identified = limited.routed.identify(services);
-            }
-            _ => {}
+            limited.routed.discard_credential(index);
+            discarded = Some(index);
+            *ignored += 1;
+            calls.edits = None;
+            identified = limited.routed.identify(services);
         }
 
         if let Err(rejection) = identified {
@@ -189,6 +177,57 @@ impl PendingAuthentication {
         calls.forward_auth(&mut limited.routed, identity.as_deref()).await?;
         Ok(Authenticated { limited, identity, approved_edits: calls.edits })
     }
+}
+
+/// Tries the remedies for the request's first credential, given the result of verifying it locally.
+///
+/// # Errors
+/// The request cannot continue, whatever other credentials it has.
+async fn verify(
+    calls: &mut ServiceCalls<'_>,
+    mut routed: Routed,
+    mut identified: Identified,
+    holder: &mut Option<Arc<Identity>>,
+) -> Result<(Routed, Identified), Rejection> {
+    let services = calls.services;
+
+    // A browser may keep sending an outdated token that the user cannot remove, so fall back to its session.
+    if is_missing_or_invalid(&identified) && routed.find_session(services) {
+        identified = routed.identify(services);
+    }
+    if matches!(identified, Err(Rejection::Auth(AuthError::Expired))) && routed.session.is_some() {
+        let renewed = Box::pin(routed.renew_session(services, calls.cookies)).await;
+        identified = renewed.and_then(|()| routed.identify(services));
+    }
+
+    let needs_service = routed.needs_issuer_service(services, &identified);
+    let is_costly =
+        matches!(identified, Err(Rejection::Auth(AuthError::NeedsIntrospection | AuthError::WrongPassword)));
+    if is_costly && !needs_service {
+        calls.visitor.check(services).await?;
+    }
+
+    let identified = match identified {
+        _ if needs_service => match Box::pin(calls.identify(&mut routed)).await {
+            Ok(identity) => {
+                *holder = Some(Arc::clone(&identity));
+                Box::pin(routed.authorize_service_identity(services, identity)).await
+            }
+            Err(rejection) => Err(rejection),
+        },
+        Err(Rejection::Auth(AuthError::NeedsIntrospection)) => {
+            Box::pin(routed.introspect(services)).await.and_then(|()| routed.identify(services))
+        }
+        Err(Rejection::Auth(AuthError::WrongPassword)) => {
+            let verified = Box::pin(routed.verify_password(services)).await;
+            verified.map_err(Rejection::from).and_then(|()| routed.identify(services))
+        }
+        Err(Rejection::Auth(AuthError::UnknownKey)) => {
+            return Box::pin(routed.wait_for_signing_key(services)).await;
+        }
+        other => other,
+    };
+    Ok((routed, identified))
 }
 
 /// Whether the request has no credential or an invalid one. False for a credential that only lacks
@@ -228,8 +267,13 @@ impl Routed {
     }
 
     /// Handles a token with an unknown key id, which the provider may have just published.
-    async fn wait_for_signing_key(mut self, services: &StepServices) -> Result<Self, Rejection> {
-        let AccessRule::Credential(token) = &self.rule.access else { return Ok(self) };
+    async fn wait_for_signing_key(
+        mut self,
+        services: &StepServices,
+    ) -> Result<(Self, Identified), Rejection> {
+        let AccessRule::Credential(token) = &self.rule.access else {
+            return Err(AuthError::UnknownKey.into());
+        };
         // Only a leader fetches keys. The token may be valid, and a 401 would make its client discard it.
         if services.freshness.has_no_quorum() {
             return Err(Rejection::StaleView);
@@ -245,14 +289,16 @@ impl Routed {
             if self.rule.route.name != name {
                 return Err(AuthError::UnknownKey.into());
             }
-            if !matches!(self.identify(services), Err(Rejection::Auth(AuthError::UnknownKey))) {
-                return Ok(self);
+            let identified = self.identify(services);
+            if !matches!(identified, Err(Rejection::Auth(AuthError::UnknownKey))) {
+                return Ok((self, identified));
             }
         }
 
         // The key is still unknown. If an issuer's keys cannot be fetched, the error blames the provider.
         let issuers = self.rule.route.access.credentials().map(|access| access.issuers.as_slice());
-        Err(services.new_keys.rejection(issuers.unwrap_or_default()).into())
+        let error = services.new_keys.rejection(issuers.unwrap_or_default());
+        Ok((self, Err(error.into())))
     }
 
     /// The request's token or API key.

@@ -7,16 +7,17 @@
 use std::fmt;
 use std::sync::Arc;
 
+use auth::Identity;
 use bytes::Bytes;
 use config::ids::PlanName;
 use message::body_buffer::BufferBudget;
 use message::rejection::Rejection;
-use message::variables::Variables;
+use message::variables::{TemplateValues, Variables};
 use router::charging::charges::ChargePhase;
 use router::policy::approved_edits::ApprovedEdits;
 use router::policy::decision_headers::AuthResult;
 use router::policy::expressions::json_body::{self, INLINE_BODY_BYTES_MAX, NotJson};
-use router::policy::expressions::{Attributes, ComputedValues, Evaluation};
+use router::policy::expressions::{Attributes, ComputedValues, Evaluation, RetainedRequest};
 
 use super::buffering::{Buffered, is_rpc_stream, off_worker};
 use super::{Authenticated, Routed, StepServices, Validated, owner_of};
@@ -28,6 +29,7 @@ pub(super) struct ExpressionResults {
     /// These two replace the phases of the route. `None`: the route's phase applies as it is.
     pre_auth_charges: Option<ChargePhase>,
     charges: Option<ChargePhase>,
+    retained_request: Option<Arc<RetainedRequest>>,
 }
 
 /// Leaves out the values, which may be personal data.
@@ -49,6 +51,46 @@ impl Routed {
     #[inline]
     pub(super) fn charges(&self) -> &ChargePhase {
         self.results.as_ref().and_then(|results| results.charges.as_ref()).unwrap_or(&self.rule.charges)
+    }
+
+    /// What the values that read the response need from this request. `None`: the route has no such value.
+    #[inline]
+    pub fn retained_request(&self) -> Option<&Arc<RetainedRequest>> {
+        self.results.as_ref()?.retained_request.as_ref()
+    }
+
+    /// Checks the rules that come before authentication.
+    #[inline]
+    pub(super) fn check_early_rules(&self) -> Result<(), Rejection> {
+        let Some(expressions) = self.rule.expressions.as_deref().filter(|it| it.has_early_rules()) else {
+            return Ok(());
+        };
+        let attributes = Attributes::new(expressions, &self.received, AuthResult::default(), None, None);
+        Evaluation::new(expressions, &attributes).check_early_rules()
+    }
+
+    /// Computes the values in the `headers` of the route's `forward_auth`.
+    pub(super) fn evaluate_forward_auth_values(
+        &mut self,
+        services: &StepServices,
+        auth: AuthResult<'_>,
+    ) -> Result<TemplateValues, Rejection> {
+        let plan = self.plan_if_read(services, auth.identity);
+        let Self { received, rule, results, .. } = self;
+        let Some(expressions) = rule.expressions.as_deref() else { return Ok(TemplateValues::new()) };
+        expressions.check_connection(received)?;
+
+        let attributes = Attributes::new(expressions, received, auth, plan.as_ref(), None);
+        let values = &mut results.get_or_insert_default().values;
+        Evaluation::new(expressions, &attributes).forward_auth_values(values)
+    }
+
+    /// The caller's plan, which is looked up only if an expression reads it.
+    fn plan_if_read(&self, services: &StepServices, identity: Option<&Identity>) -> Option<PlanName> {
+        if !self.rule.expressions.as_deref()?.reads_plan() {
+            return None;
+        }
+        services.tenants.plan(identity?.tenant.as_ref()?)
     }
 
     /// Evaluates the conditions, keys and costs of the quotas that are charged before authentication.
@@ -118,9 +160,8 @@ impl Evaluated {
         self.0.routed().rule.expressions.is_some()
     }
 
-    /// They now include the route's `values`.
-    pub fn variables(&self) -> Option<&Arc<Variables>> {
-        self.0.routed().received.variables()
+    pub fn routed(&self) -> &Routed {
+        self.0.routed()
     }
 
     pub(super) fn into_inner(self) -> Authenticated {
@@ -147,12 +188,8 @@ impl Authenticated {
         }
     }
 
-    /// The caller's plan, which is looked up only if an expression reads it.
     pub(super) fn plan_if_read(&self, services: &StepServices) -> Option<PlanName> {
-        if !self.routed().rule.expressions.as_deref()?.reads_plan() {
-            return None;
-        }
-        services.tenants.plan(self.identity()?.tenant.as_ref()?)
+        self.routed().plan_if_read(services, self.identity.as_deref())
     }
 
     pub(super) fn evaluate(&mut self, plan: Option<&PlanName>, body: &[u8]) -> Result<(), Rejection> {
@@ -175,6 +212,7 @@ impl Authenticated {
 
             let results = results.get_or_insert_default();
             results.charges = evaluation.charges(&rule.charges, &mut results.values)?;
+            results.retained_request = expressions.retain_for_response(&attributes).map(Arc::new);
             evaluation.template_values(&mut results.values)?
         };
 

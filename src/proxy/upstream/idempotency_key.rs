@@ -42,10 +42,15 @@ impl RecordKeys {
 
         let mut parts =
             vec![&b"caller"[..], rule.route.name.as_str().as_bytes(), caller.as_bytes(), &*bare_key];
+        // The route may take the upstream's `Authorization` from any part of the request.
+        let variables = admitted.received().variables().map(AsRef::as_ref);
+        let authorization =
+            variables.and_then(|it| rule.edits.request.value_of(&header::AUTHORIZATION, Some(it)));
         let mut cookies = Vec::new();
         if caller.is_anonymous() {
             parts.extend(unverified_credentials(rule, headers));
             cookies.extend(headers.get_all(header::COOKIE).iter().map(|value| value.as_bytes()));
+            cookies.extend(authorization.iter().map(|value| value.as_bytes()));
         }
 
         // Nodes of protocol 3 take the value as it is, quotes included.

@@ -30,7 +30,7 @@ fn quota(name: &str, key: &[KeyPart]) -> Quota {
 }
 
 fn charge(name: &str) -> Charge {
-    Charge { quota: QuotaName::parse(name).expect("a name"), cost: Cost::ONE, when: None }
+    Charge::new(QuotaName::parse(name).expect("a name"), Cost::ONE)
 }
 
 /// One route `/api` with tokens of one issuer, counted by address and by tenant.

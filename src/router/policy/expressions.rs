@@ -2,9 +2,13 @@
 //!
 //! ```text
 //! programs    compiles each distinct expression once
+//! timing      rejects a value whose inputs do not exist when it is needed
+//! quotas      the conditions, keys and costs of the route's quotas
+//! choice      chooses a quota by the class of a request
 //! attributes  what expressions see as `request` and `caller`
 //! json_body   decides whether a body can be `request.json`
 //! evaluation  checks the rules of one request, and computes its charges and template values
+//! response    computes the values that read the response
 //! facts       the headers in which a route tells its upstream about the caller
 //! lint        the errors and warnings of `quorumgate check`
 //! ```
@@ -13,37 +17,40 @@
 //! replicated state know about expressions.
 
 mod attributes;
+mod choice;
 mod evaluation;
 mod facts;
 pub mod json_body;
 pub mod lint;
 mod programs;
+mod quotas;
+mod response;
+mod timing;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use config::amount::{Decimal, Unit};
-use config::cost::Cost;
 use config::expressions::ExpressionKey;
 use config::gateway::GatewayConfiguration;
 use config::ids::QuotaName;
-use config::quota::{KeyPart, Quota};
-use config::route::{Charge, Route};
-use config::template::Part;
+use config::route::Route;
+use config::template::{Part, TargetTemplate};
 use expression::{Expression, Reads};
+use http::StatusCode;
 use http::header::CONNECTION;
-use message::header_effect::is_same_header;
 use message::header_values;
 use message::received::Received;
-use message::rejection::Rejection;
+use message::rejection::{Rejection, RuleResponse};
 
 use self::attributes::AttributeSources;
 pub use self::attributes::Attributes;
 pub use self::evaluation::{ComputedValues, Evaluation};
 pub use self::facts::caller_facts;
 pub use self::programs::{InvalidExpression, Programs};
+use self::quotas::QuotaExpressions;
+pub use self::response::RetainedRequest;
 use super::trusted_headers::TrustedHeaders;
-use crate::charging::phases::{counts_by_address, is_address_header};
+use crate::charging::phases::is_address_header;
 use crate::error::RouteError;
 
 /// The limit of `request.json` on a route without `body_bytes_max`, a contract or a meter.
@@ -54,10 +61,14 @@ const JSON_BYTES_MAX: u64 = 64 << 20;
 #[derive(Debug)]
 pub struct RouteExpressions {
     /// In the order of their names.
-    rules: Vec<NamedProgram>,
+    rules: Vec<CompiledRule>,
+    has_early_rules: bool,
     /// Only the quotas that depend on an expression.
     quotas: Vec<QuotaExpressions>,
+    /// Those that are computed before the request is forwarded.
     template_values: Vec<TemplateValue>,
+    forward_auth_values: Vec<TemplateValue>,
+    response_values: Vec<NamedProgram>,
     sources: AttributeSources,
     /// `None`: no expression reads the body.
     json_bytes_max: Option<u64>,
@@ -73,30 +84,34 @@ struct NamedProgram {
 }
 
 #[derive(Debug)]
+struct CompiledRule {
+    rule: NamedProgram,
+    response: Option<RuleResponse>,
+}
+
+#[derive(Debug)]
 struct TemplateValue {
     value: NamedProgram,
-    /// Whether the route's rewrite puts it into the path.
-    is_in_path: bool,
+    place: Place,
 }
 
-#[derive(Debug)]
-struct QuotaExpressions {
-    quota: QuotaName,
-    when: Option<Arc<Expression>>,
-    /// In the order of the quota's key.
-    key: Vec<NamedProgram>,
-    cost: Option<CostExpression>,
-    /// Whether the quota counts by a header that the route fills from a value.
-    counts_templated_header: bool,
-    /// Whether its key may have the client's address, and needs no credential.
-    may_count_visitors: bool,
+/// The strictest of the places that a value is put into.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Place {
+    Header,
+    Query,
+    Path,
 }
 
-#[derive(Debug)]
-struct CostExpression {
-    value: NamedProgram,
-    unit: Unit,
-    max: Decimal,
+impl Place {
+    fn of(name: &str, rewrite: Option<&TargetTemplate>) -> Self {
+        let has_name = |parts: &[Part]| parts.iter().any(|part| part.name() == Some(name));
+        match rewrite {
+            Some(template) if has_name(template.path()) => Self::Path,
+            Some(template) if has_name(template.query()) => Self::Query,
+            _ => Self::Header,
+        }
+    }
 }
 
 impl RouteExpressions {
@@ -122,30 +137,42 @@ impl RouteExpressions {
         }
 
         let mut rules = Vec::new();
-        for (name, source) in &route.require {
-            let program = programs.get(ExpressionKey::Rule(name), source)?;
-            rules.push(NamedProgram { name: name.as_str().into(), program });
+        for (name, rule) in &route.require {
+            let program = programs.get(ExpressionKey::Rule(name), rule.expression())?;
+            let response = match rule.response() {
+                Some(own) => Some(RuleResponse {
+                    status: StatusCode::from_u16(own.status)
+                        .map_err(|_| RouteError::Status { status: own.status })?,
+                    retry_after: own.retry_after,
+                }),
+                None => None,
+            };
+            rules.push(CompiledRule { rule: NamedProgram { name: name.as_str().into(), program }, response });
         }
 
-        let mut quotas = Vec::new();
-        for (index, charge) in route.charges.iter().enumerate() {
-            let Some(quota) = document.quota(charge.quota.as_str()) else { continue };
-            let compiled = QuotaExpressions::compile(route, index, quota, programs)?;
-            if compiled.counts_templated_header || compiled.programs().next().is_some() {
-                quotas.push(compiled);
+        let quotas = QuotaExpressions::of_route(document, route, programs)?;
+
+        let mut template_values = Vec::new();
+        let mut response_values = Vec::new();
+        for name in route.template_values() {
+            let value = value_of(route, name, programs)?;
+            if value.program.reads().response {
+                response_values.push(value);
+            } else {
+                template_values
+                    .push(TemplateValue { value, place: Place::of(name, route.rewrite_template()) });
             }
         }
-
-        let new_path = route.rewrite_template().map(|template| template.path()).unwrap_or_default();
-        let mut template_values = Vec::new();
-        for name in route.template_values() {
-            let is_in_path = new_path.iter().filter_map(Part::name).any(|it| it == name);
-            template_values.push(TemplateValue { value: value_of(route, name, programs)?, is_in_path });
+        let mut forward_auth_values = Vec::new();
+        for name in route.forward_auth_values() {
+            forward_auth_values
+                .push(TemplateValue { value: value_of(route, name, programs)?, place: Place::Header });
         }
 
-        let named = rules.iter().chain(template_values.iter().map(|it| &it.value)).map(|it| &*it.program);
+        let in_templates = template_values.iter().chain(&forward_auth_values).map(|it| &it.value);
+        let named = rules.iter().map(|it| &it.rule).chain(in_templates).chain(&response_values);
         let used: Vec<&Expression> =
-            named.chain(quotas.iter().flat_map(QuotaExpressions::programs)).collect();
+            named.map(|it| &*it.program).chain(quotas.iter().flat_map(QuotaExpressions::programs)).collect();
         if used.is_empty() {
             return Ok(None);
         }
@@ -158,12 +185,16 @@ impl RouteExpressions {
         let access = route.access.credentials().into_iter();
         let access_scopes = access.flat_map(|access| access.scopes.iter().chain(&access.any_scope)).cloned();
 
+        let sources = AttributeSources::compile(document, route, headers, trusted)?;
         Ok(Some(Self {
             access_scopes: access_scopes.collect(),
+            has_early_rules: rules.iter().any(|rule| rule.is_early(&sources)),
             rules,
             quotas,
             template_values,
-            sources: AttributeSources::compile(document, route, headers, trusted)?,
+            forward_auth_values,
+            response_values,
+            sources,
             json_bytes_max: if reads_json { Some(json_bytes_max(route)) } else { None },
             reads_plan,
         }))
@@ -183,7 +214,13 @@ impl RouteExpressions {
     /// Whether the route has rules, and nothing else to evaluate.
     #[inline]
     pub fn has_only_rules(&self) -> bool {
-        self.quotas.is_empty() && self.template_values.is_empty()
+        self.quotas.is_empty() && self.template_values.is_empty() && self.response_values.is_empty()
+    }
+
+    /// Whether [`Evaluation::check_early_rules`] has any to check.
+    #[inline]
+    pub fn has_early_rules(&self) -> bool {
+        self.has_early_rules
     }
 
     /// Whether [`Evaluation::visitor_limits`] can find any.
@@ -223,13 +260,7 @@ impl RouteExpressions {
     /// Whether a quota must wait until the caller and the body are known.
     pub(crate) fn delays(&self, quota: &QuotaName) -> bool {
         let Some(expressions) = self.of_quota(quota) else { return false };
-        let is_late = |program: &Expression| {
-            let reads = program.reads();
-            reads.caller
-                || reads.json
-                || reads.headers.iter().any(|name| self.sources.is_authenticated(name))
-                || (reads.cookies && self.sources.is_authenticated("cookie"))
-        };
+        let is_late = |program: &Expression| self.sources.is_late(program.reads());
         expressions.counts_templated_header || expressions.programs().any(is_late)
     }
 
@@ -238,53 +269,17 @@ impl RouteExpressions {
     }
 }
 
-impl QuotaExpressions {
-    /// For the charge at `index` of the route's `quotas`.
-    fn compile(route: &Route, index: usize, quota: &Quota, programs: &Programs) -> Result<Self, RouteError> {
-        let Charge { cost, when, .. } = &route.charges[index];
-        let when =
-            when.as_ref().map(|source| programs.get(ExpressionKey::When(index), source)).transpose()?;
-        let key =
-            quota.key.iter().filter_map(KeyPart::value_name).map(|name| value_of(route, name, programs));
-        let key: Vec<NamedProgram> = key.collect::<Result<_, _>>()?;
-        let may_have_address =
-            counts_by_address(quota) || key.iter().any(|value| reads_address(value.program.reads()));
-        let cost = match cost {
-            Cost::Computed(cost) => {
-                let value = value_of(route, &cost.value, programs)?;
-                Some(CostExpression { value, unit: quota.unit, max: cost.max })
-            }
-            _ => None,
-        };
-        let is_templated =
-            |part: &KeyPart| matches!(part, KeyPart::Header(name) if fills_from_value(route, name));
-
-        Ok(Self {
-            quota: quota.name.clone(),
-            when,
-            key,
-            cost,
-            counts_templated_header: quota.key.iter().any(is_templated),
-            may_count_visitors: may_have_address && quota.is_pre_auth(),
-        })
-    }
-
-    fn programs(&self) -> impl Iterator<Item = &Expression> {
-        let values = self.key.iter().chain(self.cost.iter().map(|cost| &cost.value));
-        values.map(|value| &*value.program).chain(self.when.as_deref())
+impl CompiledRule {
+    /// A maintenance page is for every client, also for one without a credential or while the auth service is
+    /// down. So a rule with its own response comes first, if it can.
+    fn is_early(&self, sources: &AttributeSources) -> bool {
+        self.response.is_some() && !sources.is_late(self.rule.program.reads())
     }
 }
 
 fn value_of(route: &Route, name: &str, programs: &Programs) -> Result<NamedProgram, RouteError> {
     let source = route.values.get(name).ok_or_else(|| RouteError::undefined("value", name))?;
     Ok(NamedProgram { name: name.into(), program: programs.get(ExpressionKey::Value(name), source)? })
-}
-
-fn fills_from_value(route: &Route, header: &str) -> bool {
-    let edits = &route.headers.request;
-    let edited = edits.set.iter().chain(&edits.add).filter(|(name, _)| is_same_header(name, header));
-    let mut names = edited.filter_map(|(_, value)| value.template()).flat_map(|template| template.names());
-    names.any(|name| route.values.contains_key(name))
 }
 
 fn json_bytes_max(route: &Route) -> u64 {

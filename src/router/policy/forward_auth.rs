@@ -9,9 +9,11 @@ use std::sync::Arc;
 use auth::{AccessRule, CallerId, Identity};
 use bytes::Bytes;
 use config::access::{AuthProtocol, ForwardAuth};
+use config::headers::EditValue;
 use config::identity::Issuer;
 use config::profile::Profile;
 use config::route::Route;
+use config::template::HeaderTemplate;
 use config::upstream::{Protocol, Upstream};
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
@@ -23,6 +25,7 @@ use message::header_names::{PROXY, REWRITE_URL, lookalike_of};
 use message::received::{Arrival, Received};
 use message::rejection::{AuthService, Rejection};
 use message::request_id::X_REQUEST_ID;
+use message::variables::{TemplateValues, Variables};
 use message::{credential, forwarded, head, upgrade};
 use world::capacity::Owner;
 use world::{BoxFuture, UnixMs};
@@ -90,7 +93,9 @@ pub struct ForwardAuthRule {
     method: Method,
     /// Replaces the endpoint's `Host`.
     pub host: Option<HeaderValue>,
+    /// The literal `headers`.
     headers: HeaderMap,
+    templates: Box<[(HeaderName, HeaderTemplate)]>,
     /// The names in `copy_headers`.
     pub copied: Box<[HeaderName]>,
     /// Removes the client's headers that the service would trust as the gateway's.
@@ -122,9 +127,14 @@ impl ForwardAuthRule {
         };
         let host = forward_auth.host.as_ref().map(value).transpose()?;
         let mut headers = HeaderMap::new();
-        for (key, text) in &forward_auth.headers {
+        let mut templates = Vec::new();
+        for (key, configured) in &forward_auth.headers {
             let key: HeaderName = name(key)?;
-            headers.insert(key, value(text)?);
+            match configured {
+                EditValue::Literal(text) => drop(headers.insert(key, value(text)?)),
+                EditValue::Templated(own) => templates.push((key, own.template.clone())),
+                EditValue::Several(_) => return Err(RouteError::invalid("header", key.as_str())),
+            }
         }
 
         let needs_default_cache_by = forward_auth.cache_by.is_empty()
@@ -142,6 +152,7 @@ impl ForwardAuthRule {
             method,
             host,
             headers,
+            templates: templates.into(),
             copied,
             untrusted,
             edits: ForwardAuthEdits::default(),
@@ -174,12 +185,26 @@ impl ForwardAuthRule {
         Ok(self)
     }
 
+    pub fn has_templates(&self) -> bool {
+        !self.templates.is_empty()
+    }
+
+    /// What the templates in `headers` need. `values` are those of the route, which an issuer cannot use.
+    pub fn variables(&self, rule: &RouteRule, received: &Received, values: TemplateValues) -> Variables {
+        let is_value = |name: &str| self.issuer.is_none() && rule.route.values.contains_key(name);
+        let names = self.templates.iter().flat_map(|(_, template)| template.names());
+        let query = rule.query_to_show(received.query());
+        Variables::named(&rule.route, received, query.as_deref(), names.filter(|name| !is_value(name)))
+            .with_header_values(values)
+    }
+
     /// The head of the forward-auth request: the client's headers, its identity, and its method, host and
     /// target.
     ///
     /// - `verified`: the index of the location that holds the verified credential. Credentials in the route's
     ///   other locations are removed.
     /// - `path`: the client's path, with its [encoding normalized](message::paths::normalize_encoding).
+    /// - `variables`: see [`Self::variables`].
     pub fn request(
         &self,
         rule: &RouteRule,
@@ -187,6 +212,7 @@ impl ForwardAuthRule {
         identity: Option<&Identity>,
         verified: Option<usize>,
         path: &str,
+        variables: &Variables,
     ) -> Parts {
         let (mut parts, ()) = Request::new(()).into_parts();
         parts.headers.clone_from(received.headers());
@@ -207,6 +233,12 @@ impl ForwardAuthRule {
         // trusts.
         self.edits.apply(headers, received.variables().map(AsRef::as_ref));
         headers.extend(self.headers.clone());
+        for (name, template) in &self.templates {
+            match variables.fill(template) {
+                Some(value) => headers.insert(name, value),
+                None => headers.remove(name),
+            };
+        }
         let caller = &received.arrival().caller;
         let is_grpc = self.settings.protocol == AuthProtocol::Grpc;
         let is_for_envoy = is_grpc || self.settings.ext_authz_prefix().is_some();
@@ -272,7 +304,9 @@ impl ForwardAuthRule {
             .and_then(|target| Uri::try_from(target).ok())
             .ok_or(Rejection::Malformed { why: "the path is too long for the auth service" })?;
 
-        head::remove(headers, |name| ext_authz::is_envoy_header(name) && !self.headers.contains_key(name));
+        head::remove(headers, |name| {
+            ext_authz::is_envoy_header(name) && !self.settings.headers.contains_key(name.as_str())
+        });
         // As on a transparent route, a client must not direct the upstream's `credential` to another host.
         if Profile::Transparent.preserves_host(&self.upstream)
             && let Some(host) = headers.get(FORWARDED_HOST).cloned()
@@ -321,7 +355,9 @@ impl ForwardAuthRule {
             .map(|name| headers.get(name).map(|it| it.as_bytes().to_vec()).unwrap_or_default());
         let url = [received.scheme().as_str().as_bytes(), b"://", &host, &target].concat();
         // After a login, the browser returns to the URL that it has requested.
-        let redirect = self.headers.get(REDIRECT).or(headers.get(RAW_TARGET)).cloned();
+        let configured =
+            if self.settings.headers.contains_key(REDIRECT) { headers.get(REDIRECT) } else { None };
+        let redirect = configured.or(headers.get(RAW_TARGET)).cloned();
         let redirect = redirect.as_ref().map_or(&target[..], HeaderValue::as_bytes);
 
         for (name, value) in [

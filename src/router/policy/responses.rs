@@ -1,12 +1,14 @@
 //! How a route's responses are presented, compiled: compression, rate limit headers and custom error bodies.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use config::expressions::RuleWithResponse;
 use config::gateway::GatewayConfiguration;
 use config::response::{Compression, ErrorResponse, RateLimitHeaders, TemplatePart, template_parts};
 use config::route::Route;
-use http::HeaderValue;
-use message::rejection::ProblemType;
+use http::{HeaderValue, StatusCode};
+use message::rejection::{ProblemType, Rejection};
 
 use crate::error::RouteError;
 
@@ -18,6 +20,8 @@ pub struct ResponseRules {
     pub rate_limit_headers: RateLimitHeaders,
     /// The route's, then the top-level ones.
     error_bodies: Vec<Arc<ErrorBody>>,
+    /// The bodies of the route's `require`, by the name of their rule.
+    rule_bodies: BTreeMap<String, Arc<ErrorBody>>,
 }
 
 impl ResponseRules {
@@ -36,7 +40,14 @@ impl ResponseRules {
     /// # Errors
     /// An error body is invalid.
     pub fn for_route(&self, route: &Route) -> Result<Self, RouteError> {
-        self.overridden(route.compression.as_deref(), route.rate_limit_headers, &route.error_responses)
+        let mut rules =
+            self.overridden(route.compression.as_deref(), route.rate_limit_headers, &route.error_responses)?;
+        for (name, rule) in &route.require {
+            if let Some(RuleWithResponse { body: Some(body), content_type, .. }) = rule.response() {
+                rules.rule_bodies.insert(name.clone(), Arc::new(ErrorBody::new(body, content_type)?));
+            }
+        }
+        Ok(rules)
     }
 
     fn overridden(
@@ -53,19 +64,32 @@ impl ResponseRules {
             },
             rate_limit_headers: rate_limit_headers.unwrap_or(self.rate_limit_headers),
             error_bodies: own.chain(self.error_bodies.iter().cloned().map(Ok)).collect::<Result<_, _>>()?,
+            rule_bodies: BTreeMap::new(),
         })
     }
 
-    /// The first custom body that applies to an error.
-    pub fn error_body(&self, problem: ProblemType) -> Option<&ErrorBody> {
-        self.error_bodies.iter().map(Arc::as_ref).find(|body| body.problems.contains(&problem))
+    /// The body of the rule that has rejected a request, or else the first custom body that applies.
+    pub fn error_body(&self, rejection: &Rejection) -> Option<&ErrorBody> {
+        match rejection.rule_response().and_then(|(name, _)| self.rule_bodies.get(name)) {
+            Some(own) => Some(own),
+            None => self.first_match(rejection.problem_type(), rejection.status()),
+        }
+    }
+
+    fn first_match(&self, problem: ProblemType, status: StatusCode) -> Option<&ErrorBody> {
+        self.error_bodies.iter().map(Arc::as_ref).find(|body| {
+            (body.problems.is_empty() || body.problems.contains(&problem))
+                && (body.statuses.is_empty() || body.statuses.contains(&status.as_u16()))
+        })
     }
 }
 
 /// A custom error body.
 #[derive(Debug)]
 pub struct ErrorBody {
+    /// What it applies to. An empty list stands for all.
     problems: Vec<ProblemType>,
+    statuses: Vec<u16>,
     pub content_type: HeaderValue,
     pub parts: Vec<TemplatePart>,
 }
@@ -77,18 +101,20 @@ impl ErrorBody {
             let problem = ProblemType::ALL.iter().copied().find(|problem| problem.slug() == slug);
             problem.ok_or_else(|| RouteError::invalid("problem type", name))
         };
-        let mut problems = match error.types.as_slice() {
-            [] => ProblemType::ALL.to_vec(),
-            names => names.iter().map(named).collect::<Result<_, _>>()?,
-        };
-        problems.retain(|problem| {
-            error.statuses.is_empty() || error.statuses.contains(&problem.status().as_u16())
-        });
         Ok(Self {
-            problems,
-            content_type: HeaderValue::from_str(&error.content_type)
-                .map_err(|_| RouteError::invalid("content type", &error.content_type))?,
-            parts: template_parts(&error.body).map_err(|name| RouteError::invalid("placeholder", name))?,
+            problems: error.types.iter().map(named).collect::<Result<_, _>>()?,
+            statuses: error.statuses.clone(),
+            ..Self::new(&error.body, &error.content_type)?
+        })
+    }
+
+    fn new(body: &str, content_type: &str) -> Result<Self, RouteError> {
+        Ok(Self {
+            problems: Vec::new(),
+            statuses: Vec::new(),
+            content_type: HeaderValue::from_str(content_type)
+                .map_err(|_| RouteError::invalid("content type", content_type))?,
+            parts: template_parts(body).map_err(|name| RouteError::invalid("placeholder", name))?,
         })
     }
 }
@@ -120,7 +146,9 @@ mod tests {
         let top = "error_responses: [{statuses: [429, 404], body: x, content_type: a/top}]";
         let own = "error_responses: [{types: over-quota, body: x, content_type: a/own}]";
         let rules = rules(top, own).expect("valid");
-        let chosen = |problem| rules.error_body(problem).and_then(|body| body.content_type.to_str().ok());
+        let chosen = |problem: ProblemType| {
+            rules.first_match(problem, problem.status()).and_then(|body| body.content_type.to_str().ok())
+        };
         assert_eq!(chosen(ProblemType::OverQuota), Some("a/own"));
         assert_eq!(chosen(ProblemType::TooManyKeys), Some("a/top"));
         assert_eq!(chosen(ProblemType::UpstreamSlow), None);

@@ -4,6 +4,7 @@
 //! `std::fmt`.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::time::Duration;
 
@@ -33,7 +34,7 @@ impl LineEncoder {
             Some(target) => target,
             None => &Target::default(),
         };
-        let entry = Entry { exchange, target, time, logs_queries: settings.query };
+        let entry = Entry { exchange, target, time, settings };
 
         self.line.clear();
         match settings.format {
@@ -50,12 +51,12 @@ struct Entry<'e> {
     exchange: &'e Exchange,
     target: &'e Target,
     time: &'e [u8],
-    logs_queries: bool,
+    settings: &'e AccessLogFile,
 }
 
 impl Entry<'_> {
     fn write_json(&self, line: &mut Vec<u8>) {
-        let Self { exchange, target, time, .. } = *self;
+        let Self { exchange, target, time, settings } = *self;
         let us = |duration: Duration| duration.as_micros() as u64;
 
         line.extend_from_slice(b"{\"time\":");
@@ -81,7 +82,13 @@ impl Entry<'_> {
         json.field("upstream_us", exchange.attempts.waited.map(us));
         json.field("head_us", us(exchange.head_after));
         json.field("total_us", us(exchange.arrival.at.elapsed()));
+        json.string("user_agent", target.user_agent.as_ref().map(|it| shortened(it.as_bytes())).as_deref());
+        json.string("referer", self.referer().map(shortened).as_deref());
 
+        if !settings.headers.is_empty() {
+            let values = target.headers.iter().map(|value| value.as_ref().map(|it| shortened(it.as_bytes())));
+            json.field("headers", BTreeMap::from_iter(settings.headers.iter().zip(values)));
+        }
         if let Some(id) = exchange.variables.as_ref().and_then(|variables| variables.kept_request_id.as_ref())
         {
             json.field("proxy_request_id", id.to_str().ok());
@@ -110,7 +117,7 @@ impl Entry<'_> {
 
     /// `ADDRESS - CLIENT [TIME] "METHOD PATH VERSION" STATUS BYTES "REFERER" "USER_AGENT"`
     fn write_combined(&self, line: &mut Vec<u8>) {
-        let Self { exchange, target, time, logs_queries } = *self;
+        let Self { exchange, target, time, .. } = *self;
 
         line.extend_from_slice(&address(exchange));
         line.extend_from_slice(b" - ");
@@ -134,14 +141,10 @@ impl Entry<'_> {
         line.push(b' ');
         write_value(line, exchange.response_bytes);
 
-        let mut referer = header_or_dash(target.referer.as_ref());
-        if !logs_queries && let Some(query_start) = referer.iter().position(|byte| *byte == b'?') {
-            referer = &referer[..query_start];
-        }
         line.extend_from_slice(b" \"");
-        write_escaped(line, referer);
+        write_escaped(line, self.referer().unwrap_or(b"-"));
         line.extend_from_slice(b"\" \"");
-        write_escaped(line, header_or_dash(target.user_agent.as_ref()));
+        write_escaped(line, target.user_agent.as_ref().map_or(b"-", HeaderValue::as_bytes));
         line.push(b'"');
     }
 
@@ -149,11 +152,17 @@ impl Entry<'_> {
         self.exchange.identity.as_ref()?.client.as_deref()
     }
 
+    /// With its query only if queries are logged.
+    fn referer(&self) -> Option<&[u8]> {
+        let referer = self.target.referer.as_ref()?.as_bytes();
+        if self.settings.query { Some(referer) } else { referer.split(|byte| *byte == b'?').next() }
+    }
+
     /// The path, with the query if queries are logged.
     fn path(&self) -> Cow<'_, str> {
         let uri = &self.target.uri;
         match uri.query() {
-            Some(query) if self.logs_queries => Cow::Owned([uri.path(), query].join("?")),
+            Some(query) if self.settings.query => Cow::Owned([uri.path(), query].join("?")),
             _ => Cow::Borrowed(uri.path()),
         }
     }
@@ -170,8 +179,10 @@ fn address(exchange: &Exchange) -> Cow<'_, [u8]> {
     }
 }
 
-fn header_or_dash(value: Option<&HeaderValue>) -> &[u8] {
-    value.map_or(b"-".as_slice(), HeaderValue::as_bytes)
+/// A header's value for the JSON format. All clients share the queue, so none may write long lines.
+fn shortened(value: &[u8]) -> Cow<'_, str> {
+    const BYTES_MAX: usize = 1 << 10;
+    String::from_utf8_lossy(&value[..value.len().min(BYTES_MAX)])
 }
 
 /// Appends fields to a JSON object that already has one. serde_json would scan the constant names for
@@ -311,6 +322,7 @@ mod tests {
             host: Some("a\"b".into()),
             referer: Some(HeaderValue::from_static("/cart?step=1")),
             user_agent: None,
+            headers: Vec::new(),
         }
     }
 
@@ -344,7 +356,7 @@ mod tests {
         exchange.end = ResponseEnd::Complete;
 
         let share = Percentage::parse("100%").expect("a percentage");
-        let settings = AccessLogFile { format, file: None, query, share };
+        let settings = AccessLogFile { format, file: None, query, headers: Vec::new(), share };
         String::from_utf8(LineEncoder::default().encode(&settings, &exchange, NOW).to_vec()).expect("UTF-8")
     }
 
@@ -352,17 +364,17 @@ mod tests {
     fn a_json_line_has_its_fields_in_a_fixed_order() {
         let line = line_of(target(), None, AccessLogFormat::Json, false);
 
-        let (start, total_us) = line.rsplit_once(':').expect("a field");
+        let (start, end) = line.split_once(r#","total_us":"#).expect("a field");
         let expected = concat!(
             r#"{"time":"2026-12-23T22:17:55.023Z","id":"00000000000000000000000000000001","#,
             r#""trace":"00000000000000000000000000000001","address":"192.0.2.1","#,
             r#""tenant":null,"client":null,"#,
             r#""method":"GET","host":"a\"b","path":"/orders","route":null,"upstream":null,"endpoint":null,"#,
             r#""attempts":0,"status":200,"reason":null,"request_bytes":0,"response_bytes":100,"#,
-            r#""admitted_us":null,"upstream_us":null,"head_us":0,"total_us""#,
+            r#""admitted_us":null,"upstream_us":null,"head_us":0"#,
         );
         assert_eq!(start, expected);
-        assert!(total_us.ends_with("}\n"), "{line}");
+        assert!(end.ends_with(",\"user_agent\":null,\"referer\":\"/cart\"}\n"), "{line}");
     }
 
     #[test]

@@ -50,7 +50,15 @@ impl Context<'_> {
     pub(super) fn expression(&self, rejection: &ExpressionRejection) -> Option<SettingEffect> {
         let (key, error) = match rejection {
             ExpressionRejection::Rule { name, error, .. } => (format!("require.{name}"), error.as_ref()),
-            ExpressionRejection::Value { name, error } => (format!("values.{name}"), Some(error)),
+            ExpressionRejection::Value { name, error }
+            | ExpressionRejection::ResponseValue { name, error, .. } => {
+                (format!("values.{name}"), Some(error))
+            }
+            ExpressionRejection::UnlistedClass { name } => {
+                let setting = Setting::of_route(self.route?, &format!("values.{name}"), "(an expression)");
+                let cause = setting.cause("Its result is not a class that the route's `quotas` list.");
+                return Some(cause.with_remedy("List the class, or give the choice a `default`."));
+            }
             ExpressionRejection::Condition { quota, error } => (format!("quotas.{quota}.when"), Some(error)),
             ExpressionRejection::Body { .. } => return None,
         };

@@ -149,3 +149,50 @@ routes:
     ];
     assert_eq!(billed.collect::<Vec<_>>(), expected);
 }
+
+#[test]
+fn headers_are_logged_without_credentials_and_a_route_can_be_left_out() {
+    let routes = "
+upstreams: {shop: {endpoints: 'http://@UPSTREAM@'}}
+quotas: {monthly: {key: all, limit: 100, period: month}}
+routes:
+- {name: health, match: {path: /health}, upstream: shop, access: public, access_log: false,
+   require: {get: request.method == 'GET'}}
+- {name: billed, match: {path: /billed}, upstream: shop, access: public, access_log: false, quotas: monthly}
+- {name: keys, match: {path: /keys}, upstream: shop, access: {api_keys: true, credential_from: [{header: x-app}]}}
+";
+    let settings = "access_log: {file: access.log, headers: [x-app, x-region, x-url, x-user]}\n";
+    let mut cluster = Cluster::start_with(1, routes, settings);
+    let headers = [
+        ("user-agent", "Bot/1 \"x\""),
+        ("referer", "https://a.test/page?token=t"),
+        ("x-app", "secret"),
+        ("x-region", "eu"),
+        ("x-region", "us"),
+        ("x-url", "/a?api_key=k"),
+    ];
+    for (method, path) in [("GET", "/health"), ("POST", "/health"), ("GET", "/billed")] {
+        until_decided(|| {
+            support::request(cluster.nodes[0].http, method, path, &headers, "").expect("a response")
+        });
+    }
+    cluster.terminate(0);
+
+    let text = std::fs::read_to_string(cluster.folder.path().join("access.log")).expect("a log");
+    let parsed = text.lines().map(|line| serde_json::from_str::<Value>(line).expect("a line is JSON"));
+    let lines = Vec::from_iter(parsed.filter(|line| line["status"] != 503));
+    let requests = Vec::from_iter(lines.iter().map(|line| json!([line["route"], line["status"]])));
+    assert_eq!(json!(requests), json!([["health", 403], ["billed", 200]]));
+    assert_eq!(
+        json!([lines[0]["user_agent"], lines[0]["referer"], lines[0]["headers"]]),
+        json!([
+            "Bot/1 \"x\"",
+            "https://a.test/page",
+            {"x-app": "...", "x-region": "eu, us", "x-url": "/a?api_key=...", "x-user": null},
+        ])
+    );
+
+    cluster.edit_file(0, |text| text.replace("x-user", "X-Auth-Token"));
+    let refused = quorumgate(cluster.folder.path(), &["run", "--config", "node-1.yaml"]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("credential"), "{refused:?}");
+}

@@ -67,15 +67,18 @@ fn every_pattern_does_what_its_page_says() {
     let spellings = [r#"{"email": "ann@example.com"}"#, r#"{"email": " \u0041nn@Example.com"}"#, &padded];
     let log_in = |body: &str| client.send("POST", "/login", &[], body);
     let bearer = client.bearer("");
+    let bot = client.bearer("--claim class=bot");
     let counts = [
         admitted(|number| log_in(spellings[number % 3])),
         admitted(|_| log_in(r#"{"email": "bob@example.com"}"#)),
         admitted(|_| client.send("GET", "/search", &[], "")),
         admitted(|_| client.get("/search", &bearer)),
         admitted(|_| client.send("GET", "/status", &[], "")),
+        admitted(|_| client.get("/articles", &bot)),
+        admitted(|_| client.get("/articles", &bearer)),
     ];
     client.cluster.assert_no_election(&terms);
-    assert_eq!(counts, [5, 5, 10, 12, 12]);
+    assert_eq!(counts, [5, 5, 10, 12, 12, 10, 12]);
 
     for body in ["", "email=a", r#"{"email": "a", "Email": "b"}"#, r#"{"email": ["a"]}"#] {
         assert_eq!(log_in(body).status, 400, "{body}");
@@ -128,6 +131,16 @@ fn values_reach_the_upstream(client: &Client) {
         let response = client.send("GET", "/pages", &[header], "");
         assert!(response.body.contains(expected), "{response:?}");
     }
+
+    for (path, cookies, expected) in [
+        ("/pages", "locale=fr; locale=de", "x-locale: fr\r\n"),
+        ("/app", "access_token=a; access_token=b", "authorization: Bearer a\r\n"),
+        ("/blog", "tracking=1; a=1; tracking=2; b=2", "cookie: a=1; b=2\r\n"),
+    ] {
+        let response = client.send("GET", path, &[("cookie", cookies)], "");
+        assert!(response.body.contains(expected), "{response:?}");
+    }
+    assert_eq!(client.send("GET", "/uploads", &[], "").header("cache-control"), Some("max-age=60"));
 
     let response = client.get("/me/orders", &client.bearer("--client auth0|7"));
     assert!(response.body.contains("GET /users/auth0%7C7/orders "), "{response:?}");

@@ -27,6 +27,16 @@ pub(super) fn check(
 
     check_mirror(names, route, &path.key("mirror"), findings);
     check_rewrite(route, &path.key("rewrite"), findings);
+    check_restore_prefix(route, &path.key("restore_prefix"), findings);
+}
+
+fn check_restore_prefix(route: &Partial<Route>, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
+    let mut rewrite = route.rewrite.iter().flatten();
+    let replaces_prefix = route.strip_prefix == Some(true)
+        || rewrite.any(|rewrite| matches!(rewrite.path, Some(NewPath::Prefix(_))));
+    if route.restore_prefix == Some(true) && !replaces_prefix {
+        findings.key_error(path, "`restore_prefix`", "it only with `strip_prefix: true` or `rewrite.prefix`");
+    }
 }
 
 fn check_action(

@@ -21,7 +21,7 @@ pub(super) fn check(
     let charges = route.charges.as_deref().unwrap_or_default();
     let mut has_period = false;
     let mut forbids_hedging = false;
-    for (index, charge) in charges.iter().enumerate() {
+    for (index, charge) in Charge::indexed(charges) {
         let Some(quota) = names.quotas.get(charge.quota.as_str()) else { continue };
         let Some(kind) = kind_of(quota) else { continue };
         check_cost(route, charge, kind, quota.unit.unwrap_or_default(), &quotas.index(index), findings);
@@ -35,6 +35,10 @@ pub(super) fn check(
         has_period |= matches!(kind, QuotaKind::Calendar(_));
         let covers_one_attempt = kind == QuotaKind::Concurrency || matches!(charge.cost, Cost::Late(_));
         forbids_hedging |= covers_one_attempt && quota.mode != Some(Mode::Shadow);
+    }
+
+    for (index, entry) in Charge::entries(charges).enumerate() {
+        check_units(names, entry, &quotas.index(index), findings);
     }
 
     let mut warn_of_no_effect = |key: &str, reason: &str| {
@@ -53,6 +57,19 @@ pub(super) fn check(
         let reason =
             "with an enforced concurrency limit or a late cost, which cover only one upstream request";
         warn_of_no_effect("hedge_after", reason);
+    }
+}
+
+/// The quotas of a choice share one cost, so they need the same unit.
+fn check_units(names: &Names<'_>, entry: &[Charge], path: &ValuePath<'_>, findings: &mut Findings<'_>) {
+    let mut units = entry.iter().filter_map(|charge| {
+        Some((&charge.quota, names.quotas.get(charge.quota.as_str())?.unit.unwrap_or_default()))
+    });
+    let Some((first, unit)) = units.next() else { return };
+
+    if let Some((other, other_unit)) = units.find(|(_, other_unit)| *other_unit != unit) {
+        let found = format!("`{first}`, which counts {unit}, and `{other}`, which counts {other_unit}");
+        findings.error(path, found, "quotas of the same unit");
     }
 }
 

@@ -68,7 +68,7 @@ pub(super) fn check(configuration: &PartialConfiguration, findings: &mut Finding
         let route_path = routes.index(index);
         let contract_path = route_path.key("contract");
         let charges_path = route_path.key("quotas");
-        for (index, charge) in route.charges.iter().flatten().enumerate() {
+        for (index, charge) in Charge::indexed(route.charges.as_deref().unwrap_or_default()) {
             let quota = charge.quota.as_str();
             let Some(own_cost) = reserved_cost(route, charge) else { continue };
             let charge_path = charges_path.index(index);

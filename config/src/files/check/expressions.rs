@@ -6,11 +6,11 @@ use super::names::Names;
 use crate::action::NewPath;
 use crate::configuration::PartialConfiguration;
 use crate::cost::Cost;
-use crate::expressions::ExpressionSource;
+use crate::expressions::{ExpressionSource, Rule};
 use crate::findings::{Findings, ValuePath};
 use crate::quota::KeyPart;
 use crate::reader::nearest;
-use crate::route::Route;
+use crate::route::{Charge, Route};
 use crate::section::Partial;
 use crate::template::Part;
 use crate::yaml::quote;
@@ -23,9 +23,11 @@ pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, fin
         check_charges(route, names, &path.key("quotas"), findings);
         check_metered_rewrite(route, &path.key("rewrite"), findings);
 
-        let named = route.require.iter().chain(&route.values).flat_map(|entries| entries.values());
-        let conditions = route.charges.iter().flatten().filter_map(|charge| charge.when.as_ref());
-        let sources: Vec<&ExpressionSource> = named.chain(conditions).collect();
+        let rules = route.require.iter().flat_map(|rules| rules.values()).map(Rule::expression);
+        let values = route.values.iter().flat_map(|values| values.values());
+        let entries = Charge::entries(route.charges.as_deref().unwrap_or_default());
+        let conditions = entries.filter_map(|entry| entry[0].when.as_ref());
+        let sources: Vec<&ExpressionSource> = rules.chain(values).chain(conditions).collect();
         if sources.len() > ExpressionSource::PER_ROUTE_MAX {
             let expected = format!("at most {}, including the defaults", ExpressionSource::PER_ROUTE_MAX);
             findings.error(&path, format!("{} expressions", sources.len()), expected);
@@ -43,21 +45,23 @@ fn defines(route: &Partial<Route>, name: &str) -> bool {
     route.values.as_ref().is_some_and(|values| values.contains_key(name))
 }
 
-/// A route must define the values of its quotas' keys and costs.
+/// A route must define the values of its quotas' keys, costs and choices.
 fn check_charges(
     route: &Partial<Route>,
     names: &Names<'_>,
     path: &ValuePath<'_>,
     findings: &mut Findings<'_>,
 ) {
-    for (index, charge) in route.charges.iter().flatten().enumerate() {
+    let mut reported = BTreeSet::new();
+    for (index, charge) in Charge::indexed(route.charges.as_deref().unwrap_or_default()) {
         let Some(quota) = names.quotas.get(charge.quota.as_str()) else { continue };
         let mut used: Vec<&str> = quota.key.iter().flatten().filter_map(KeyPart::value_name).collect();
         if let Cost::Computed(cost) = &charge.cost {
             used.push(&cost.value);
         }
+        used.extend(charge.choice.as_ref().map(|choice| choice.value.as_str()));
 
-        for name in used.into_iter().filter(|name| !defines(route, name)) {
+        for name in used.into_iter().filter(|name| !defines(route, name) && reported.insert((index, *name))) {
             let found = format!("{}, which needs the value `{name}`", quote(charge.quota.as_str()));
             let defined = route.values.iter().flatten().map(|(name, _)| name.as_str());
             let help =

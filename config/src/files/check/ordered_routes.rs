@@ -7,16 +7,12 @@
 use super::names::Names;
 use crate::action::{Action, Redirect};
 use crate::configuration::PartialConfiguration;
-use crate::diagnostic::Expected;
 use crate::findings::{Findings, ValuePath};
-use crate::headers::{Headers, parse_set};
 use crate::route::{Match, Route};
 use crate::section::Partial;
 use crate::yaml::quote;
 
 pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, findings: &mut Findings<'_>) {
-    let defaults = configuration.route_defaults.as_ref().and_then(|defaults| defaults.headers.as_ref());
-    reject_authorization(defaults, &ValuePath::section("route_defaults"), findings);
     let routes = ValuePath::section("routes");
     for (index, route) in configuration.routes.iter().enumerate() {
         let Some(matches) = &route.matches else { continue };
@@ -72,19 +68,5 @@ fn check_unordered(
     {
         let expected = format!("at least one of `{}`", Redirect::TARGET_KEYS.join("`, `"));
         findings.error(&path.key("redirect"), "none of these keys", expected);
-    }
-    reject_authorization(route.headers.as_ref(), path, findings);
-}
-
-fn reject_authorization(headers: Option<&Headers>, path: &ValuePath<'_>, findings: &mut Findings<'_>) {
-    let Some(Headers { request, .. }) = headers else { return };
-    for (key, values) in [("set", &request.set), ("add", &request.add)] {
-        if let Some(name) = values.keys().find(|name| name.eq_ignore_ascii_case("authorization"))
-            && let Err(Expected { expected, help }) = parse_set(name)
-        {
-            findings
-                .key_error(&path.key("headers").key("request").key(key).key(name), quote(name), expected)
-                .help = help;
-        }
     }
 }

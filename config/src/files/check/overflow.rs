@@ -8,7 +8,7 @@ use crate::configuration::PartialConfiguration;
 use crate::findings::{Findings, ValuePath};
 use crate::period::PeriodKind;
 use crate::quota::{Mode, Quota, QuotaKind};
-use crate::route::Route;
+use crate::route::{Charge, Route};
 use crate::section::Partial;
 use crate::yaml::quote;
 
@@ -78,11 +78,14 @@ fn check_route(
     findings: &mut Findings<'_>,
 ) {
     let mut reached_by = BTreeMap::new();
-    for (index, charge) in route.charges.iter().flatten().enumerate() {
+    for (index, charge) in Charge::indexed(route.charges.as_deref().unwrap_or_default()) {
         let name = charge.quota.as_str();
         let credit = credits.get(name).copied().unwrap_or(name);
-        if let Some(first) = reached_by.insert(credit, name).filter(|first| *first != name) {
-            let found = format!("`{first}` and `{name}`, which both charge `{credit}`");
+        if let Some(first) = reached_by.insert(credit, charge)
+            && first.quota != charge.quota
+            && !first.is_alternative_to(charge)
+        {
+            let found = format!("`{}` and `{name}`, which both charge `{credit}`", first.quota);
             findings.error(&path.index(index), found, "only one of them").help =
                 Some("`overflow` charges its credit without an entry in the route's `quotas`".into());
         }

@@ -22,7 +22,7 @@ pub(super) fn check(configuration: &PartialConfiguration, names: &Names<'_>, fin
     for (index, route) in configuration.routes.iter().enumerate() {
         let route_path = routes.index(index);
         let path = route_path.key("quotas");
-        for (index, charge) in route.charges.iter().flatten().enumerate() {
+        for (index, charge) in Charge::indexed(route.charges.as_deref().unwrap_or_default()) {
             let name = charge.quota.as_str();
             let Some(quota) = names.quotas.get(name) else { continue };
             // Credit or an overdraft admits a request beyond the limit.

@@ -16,7 +16,7 @@ use crate::ids::UpstreamName;
 use crate::path::Path;
 use crate::path_normalization::decoded;
 use crate::pattern::Pattern;
-use crate::route::{Access, Match, Route, claims};
+use crate::route::{Access, Charge, Match, Route, claims};
 use crate::section::Partial;
 use crate::yaml::quote;
 
@@ -207,7 +207,7 @@ fn check_charges(
 ) {
     let quotas = path.key("quotas");
     let mut charged = BTreeSet::new();
-    for (index, charge) in route.charges.iter().flatten().enumerate() {
+    for (index, charge) in Charge::indexed(route.charges.as_deref().unwrap_or_default()) {
         let name = charge.quota.as_str();
         let path = quotas.index(index);
         if !charged.insert(name) {

@@ -7,6 +7,7 @@
 //! whatever the version of that library. So routes with a regex are checked only in files. At run time, an
 //! unknown group is an empty string.
 
+use crate::access::ForwardAuth;
 use crate::action::{Action, NewPath};
 use crate::configuration::PartialConfiguration;
 use crate::expressions::NamedExpressions;
@@ -14,10 +15,17 @@ use crate::findings::{Findings, ValuePath};
 use crate::headers::Headers;
 use crate::path::{Path, Segment};
 use crate::reader::nearest;
-use crate::template::{Part, Variable};
+use crate::template::{HeaderTemplate, Part, Variable};
 
 pub(super) fn check(configuration: &PartialConfiguration, findings: &mut Findings<'_>) {
     let are_default_headers_valid = check_default_headers(configuration, findings);
+
+    let issuers = ValuePath::section("issuers");
+    for issuer in &configuration.issuers {
+        if let (Some(name), Some(Some(service))) = (&issuer.name, &issuer.service) {
+            check_service(service, &[], &issuers.key(name.as_str()).key("service"), findings);
+        }
+    }
 
     let routes = ValuePath::section("routes");
     for (index, route) in configuration.routes.iter().enumerate() {
@@ -35,9 +43,12 @@ pub(super) fn check(configuration: &PartialConfiguration, findings: &mut Finding
             check_target(rewrite.path.as_ref(), &matches.path, &values, &path.key("rewrite"), findings);
         }
 
+        let captures_and_values = [matches.path.capture_names(), values].concat();
+        if let Some(Some(service)) = &route.forward_auth {
+            check_service(service, &captures_and_values, &path.key("forward_auth"), findings);
+        }
         // Routes have inherited the default headers, so each route would repeat an error in them.
         if are_default_headers_valid && let Some(headers) = &route.headers {
-            let captures_and_values = [matches.path.capture_names(), values].concat();
             check_headers(headers, &captures_and_values, &path, findings);
         }
     }
@@ -116,8 +127,7 @@ fn check_headers(
     section: &ValuePath<'_>,
     findings: &mut Findings<'_>,
 ) -> bool {
-    let mut defined: Vec<&str> = Variable::ALL.into_iter().map(|(name, _)| name).collect();
-    defined.extend_from_slice(captures_and_values);
+    let defined = with_variables(captures_and_values);
 
     let headers_path = section.key("headers");
     let mut is_valid = true;
@@ -125,13 +135,30 @@ fn check_headers(
         let direction_path = headers_path.key(direction);
         let operation_path = direction_path.key(operation);
         for (header, value) in values {
-            let Some(template) = value.template() else { continue };
-            for name in template.names() {
+            for name in value.templates().flat_map(HeaderTemplate::names) {
                 is_valid &= check_variable(name, &defined, &operation_path.key(header), findings);
             }
         }
     }
     is_valid
+}
+
+fn check_service(
+    service: &ForwardAuth,
+    captures_and_values: &[&str],
+    section: &ValuePath<'_>,
+    findings: &mut Findings<'_>,
+) {
+    let defined = with_variables(captures_and_values);
+    for (header, template) in service.templates() {
+        for name in template.names() {
+            check_variable(name, &defined, &section.key("headers").key(header), findings);
+        }
+    }
+}
+
+fn with_variables<'n>(captures_and_values: &[&'n str]) -> Vec<&'n str> {
+    Variable::ALL.into_iter().map(|(name, _)| name).chain(captures_and_values.iter().copied()).collect()
 }
 
 /// Returns whether `name` is defined exactly once.

@@ -35,7 +35,11 @@ fn check_route(text: &str, route: &Node, path: &str, diagnostics: &mut Vec<Diagn
         match route.get(section).map(|node| &node.value) {
             Some(Value::Map(entries)) => {
                 for (name, node) in entries {
-                    check_expression(text, node, format!("{path}.{section}.{}", name.text), diagnostics);
+                    let path = format!("{path}.{section}.{}", name.text);
+                    match node.get("expression") {
+                        Some(node) => check_expression(text, node, format!("{path}.expression"), diagnostics),
+                        None => check_expression(text, node, path, diagnostics),
+                    }
                 }
             }
             Some(_) => {

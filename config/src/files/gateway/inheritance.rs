@@ -8,7 +8,8 @@ use crate::diagnostic::Diagnostic;
 use crate::findings::{Findings, ValuePath};
 use crate::headers::Edits;
 use crate::profile::Profile;
-use crate::route::Route;
+use crate::route::charges::to_entries;
+use crate::route::{Charge, Route};
 use crate::route_defaults::{DefaultKey, RouteDefaults};
 use crate::section::{Partial, Section, names};
 use crate::units::show_duration;
@@ -46,7 +47,8 @@ pub(super) fn apply(configuration: &mut PartialConfiguration, findings: &mut Fin
         }
 
         // Stops before the copies take up much memory.
-        let copied = (&route.headers, &route.require, &route.values, &route.charges);
+        let copied =
+            (&route.headers, &route.require, &route.values, route.charges.as_deref().map(to_entries));
         copied_bytes += serde_json::to_vec(&copied).map_or(0, |json| json.len());
         if copied_bytes > GatewayConfiguration::JSON_BYTES_MAX {
             let found =
@@ -69,9 +71,9 @@ fn remove_unknown_quotas(
 ) {
     let known = || configuration.quotas.iter().filter_map(|quota| Some(quota.name.as_ref()?.as_str()));
     let section = ValuePath::section("route_defaults");
-    for (index, charge) in std::mem::take(&mut defaults.charges).into_iter().enumerate() {
+    for (index, charge) in Charge::indexed(&std::mem::take(&mut defaults.charges)) {
         if known().any(|name| name == charge.quota.as_str()) {
-            defaults.charges.push(charge);
+            defaults.charges.push(charge.clone());
         } else {
             findings.unknown(&section.key("quotas").index(index), charge.quota.as_str(), "a quota", known());
         }

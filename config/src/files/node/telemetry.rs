@@ -3,10 +3,14 @@
 use std::path::PathBuf;
 
 use super::values::FilePath;
+use crate::access::ForwardAuth;
 use crate::credentials::{Credentials, credentials};
 use crate::declare::section;
-use crate::kind::{Boolean, Kind, Words, any_text, text};
-use crate::section::defaults;
+use crate::diagnostic::Expected;
+use crate::http::parse_header_name;
+use crate::kind::{Boolean, Kind, Words, any_text, text, texts};
+use crate::reader::{Diagnostics, Fields};
+use crate::section::{Partial, defaults};
 use crate::units::Percentage;
 use crate::web_url::WebUrl;
 
@@ -69,7 +73,7 @@ pub enum AccessLogFormat {
 
 section! {
     /// The access log.
-    pub struct AccessLogFile {
+    pub struct AccessLogFile checked by check_access_log {
         /// One JSON object per line, or the combined log format of Apache and nginx.
         format: AccessLogFormat =
             Words(&[("json", AccessLogFormat::Json), ("combined", AccessLogFormat::Combined)]).or("json"),
@@ -77,9 +81,37 @@ section! {
         file: Option<PathBuf> = FilePath.optional("standard output"),
         /// Whether to log query strings. Values that look like secrets are redacted.
         query: bool = Boolean.or("false"),
+        /// Further request headers for the JSON format, beside `User-Agent` and `Referer`. Headers that carry
+        /// credentials are not allowed.
+        headers: Vec<String> = texts(text(parse_logged_header), 16).or_empty("none"),
         /// Percentage of requests with a status below 400 that are logged. All other requests are always
         /// logged.
         share as "sample_rate" alias "share": Percentage = text(Percentage::parse).or("100%"),
+    }
+}
+
+fn parse_logged_header(text: &str) -> Result<String, Expected> {
+    const PARTS: [&str; 7] = ["assertion", "credential", "jwt", "passwd", "password", "secret", "session"];
+    const SUFFIXES: [&str; 4] = ["-auth", "-key", "signature", "sec-websocket-protocol"];
+
+    let name = parse_header_name(text)?;
+    let plain = name.replace('_', "-");
+    let is_credential = ForwardAuth::is_credential_header(&plain)
+        || PARTS.iter().any(|part| plain.contains(part))
+        || SUFFIXES.iter().any(|suffix| plain.ends_with(suffix));
+    if is_credential && plain != "idempotency-key" {
+        return Err(Expected::from("a header name that does not suggest a credential")
+            .with_help("the fields `tenant` and `client` identify the caller"));
+    }
+    Ok(name)
+}
+
+fn check_access_log(log: &mut Partial<AccessLogFile>, fields: &Fields<'_>, diagnostics: &mut Diagnostics) {
+    if log.format == Some(AccessLogFormat::Combined)
+        && let Some(headers) = fields.get("headers")
+    {
+        headers.report_key(diagnostics, "`headers`", "it only with `format: json`").help =
+            Some("parsers of the combined format expect a fixed set of fields".into());
     }
 }
 

@@ -8,15 +8,16 @@ use serde::{Deserialize, Serialize};
 use super::parse_target;
 use crate::declare::section;
 use crate::diagnostic::Expected;
-use crate::headers::{parse_removed, parse_set};
+use crate::headers::{HeaderValues, parse_removed, parse_set, request_values};
 use crate::host::parse_host_header;
-use crate::http::{parse_header_name, parse_header_value, parse_method};
+use crate::http::{parse_header_name, parse_method};
 use crate::ids::UpstreamName;
 use crate::kind::{
     Boolean, DurationIn, Kind, Size, Words, any_text, map, name, plain_text, text, texts, timeout,
 };
 use crate::reader::{Diagnostics, Fields};
 use crate::section::Partial;
+use crate::template::HeaderTemplate;
 
 const BODY_BYTES_MAX: u64 = 8 << 20;
 const PATH_PLACEHOLDER: &str = "{path}";
@@ -51,9 +52,9 @@ section! {
         host: Option<String> =
             text(parse_host_header).optional("the endpoint's, or with `{path}` the client's").since(9),
         /// Further headers for the service, which replace the client's. Those that the gateway sets take
-        /// precedence.
-        headers: BTreeMap<String, String> =
-            map(parse_set, text(parse_header_value), 32).or_empty("none").since(9),
+        /// precedence. A `template` joins the key of `cache_for`. On a route, it can use the route's `values`.
+        /// `authorization` must be a `template`.
+        headers: HeaderValues = request_values().or_empty("none").since(9),
         /// Whether the service also gets the headers of ingress-nginx: `x-original-url`, `x-original-uri`,
         /// `x-original-method` and `x-auth-request-redirect`.
         original_request_headers: bool = Boolean.or("false").since(9),
@@ -95,6 +96,13 @@ fn check_forward_auth(
     fields: &Fields<'_>,
     diagnostics: &mut Diagnostics,
 ) {
+    let authorization = service.headers.as_ref().and_then(|headers| headers.get("authorization"));
+    if authorization.is_some_and(|value| value.template().is_none())
+        && let (Some(field), Err(error)) = (fields.get("headers"), parse_set("authorization"))
+    {
+        field.report_key(diagnostics, "a literal `authorization`", error.expected).help = error.help;
+    }
+
     if service.protocol == Some(AuthProtocol::Grpc) {
         for key in ["path", "method", "preserve_method", "original_request_headers"] {
             if let Some(field) = fields.get(key) {
@@ -126,6 +134,11 @@ fn check_forward_auth(
 }
 
 impl ForwardAuth {
+    /// The entries of `headers` that depend on the request.
+    pub fn templates(&self) -> impl Iterator<Item = (&String, &HeaderTemplate)> {
+        self.headers.iter().filter_map(|(name, value)| Some((name, value.template()?)))
+    }
+
     /// What precedes the client's path, if the service is called in the HTTP form of Envoy's ext_authz.
     pub fn ext_authz_prefix(&self) -> Option<&str> {
         ext_authz_prefix(&self.path)

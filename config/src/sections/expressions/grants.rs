@@ -1,10 +1,10 @@
 //! Finds the expressions of `route_defaults` that a route undoes. The admin API and the Kubernetes controller
 //! both require a grant of the route's team for that.
 
-use super::{ExpressionKey, ExpressionSource, NamedExpressions};
+use super::{ExpressionKey, ExpressionSource, NamedExpressions, Rules};
 use crate::access::CredentialLocation;
 use crate::configuration::GatewayConfiguration;
-use crate::route::Route;
+use crate::route::{Charge, Route};
 use crate::team::Team;
 
 /// A rule, value or quota of `route_defaults` that a team's route undoes. It names the grant that is missing.
@@ -20,7 +20,7 @@ impl GatewayConfiguration {
     /// without a grant. The route may keep the definitions of its `predecessor`.
     pub fn redefined_default(
         &self,
-        require: &NamedExpressions,
+        require: &Rules,
         values: &NamedExpressions,
         predecessor: Option<&Route>,
         team: Option<&Team>,
@@ -65,8 +65,9 @@ impl GatewayConfiguration {
         team: Option<&Team>,
     ) -> Option<MissingGrant> {
         let known = predecessor.and_then(|old| old.access.credentials());
-        let locations = route.access.credentials()?.credential_from.iter();
-        let mut added = locations.filter(|it| known.is_none_or(|old| !old.credential_from.contains(it)));
+        let known = known.into_iter().flat_map(|old| &old.credential_from).map(|source| &source.location);
+        let locations = route.access.credentials()?.credential_from.iter().map(|source| &source.location);
+        let mut added = locations.filter(|location| known.clone().all(|old| old != *location));
         added.find_map(|location| self.ungranted_default(team, |source| source.may_read(location)))
     }
 
@@ -77,17 +78,22 @@ impl GatewayConfiguration {
     ) -> Option<MissingGrant> {
         let defaults = self.route_defaults.as_ref()?;
         for (key, _) in defaults.expressions().filter(|(_, source)| is_affected(source)) {
-            let (section, name) = match key {
-                ExpressionKey::Rule(name) => ("require", name),
-                ExpressionKey::Value(name) => ("values", name),
-                ExpressionKey::When(index) => ("quotas", defaults.charges[index].quota.as_str()),
+            let (section, names) = match key {
+                ExpressionKey::Rule(name) => ("require", vec![name]),
+                ExpressionKey::Value(name) => ("values", vec![name]),
+                ExpressionKey::When(index) => {
+                    let charges = Charge::entries(&defaults.charges).nth(index).unwrap_or_default();
+                    ("quotas", charges.iter().map(|charge| charge.quota.as_str()).collect())
+                }
             };
-            let is_granted = team.is_some_and(|team| match key {
-                ExpressionKey::Rule(_) => team.require.iter().any(|granted| granted == name),
-                ExpressionKey::Value(_) => team.values.iter().any(|granted| granted == name),
-                ExpressionKey::When(_) => team.quotas.iter().any(|granted| granted.as_str() == name),
-            });
-            if !is_granted {
+            let is_granted = |name: &str| {
+                team.is_some_and(|team| match key {
+                    ExpressionKey::Rule(_) => team.require.iter().any(|granted| granted == name),
+                    ExpressionKey::Value(_) => team.values.iter().any(|granted| granted == name),
+                    ExpressionKey::When(_) => team.quotas.iter().any(|granted| granted.as_str() == name),
+                })
+            };
+            if let Some(name) = names.into_iter().find(|name| !is_granted(name)) {
                 return Some(MissingGrant { section, name: name.to_owned() });
             }
         }

@@ -10,7 +10,7 @@ use crate::access::{Access, CredentialAccess, ForwardAuth, HtpasswdEntry};
 use crate::action::{Action, Mirror, Rewrite};
 use crate::contract::RouteContract;
 use crate::cost::{OnDisconnect, StatusPattern};
-use crate::expressions::NamedExpressions;
+use crate::expressions::{NamedExpressions, Rules};
 use crate::headers::{Edits, Headers};
 use crate::ip_restriction::IpRestriction;
 use crate::meter::Meter;
@@ -23,7 +23,7 @@ pub struct Protections<'a> {
     pub access: &'a Access,
     pub ip_restriction: Option<&'a IpRestriction>,
     pub forward_auth: Option<&'a ForwardAuth>,
-    pub require: &'a NamedExpressions,
+    pub require: &'a Rules,
 
     // Which requests reach the upstream.
     pub matches: &'a Match,
@@ -70,8 +70,8 @@ impl Upgrades<'_> {
 }
 
 /// Whether `other` has every rule of `rules`, under any name.
-pub fn has_rules_of(other: &NamedExpressions, rules: &NamedExpressions) -> bool {
-    rules.values().all(|rule| other.values().any(|own| own == rule))
+pub fn has_rules_of(other: &Rules, rules: &Rules) -> bool {
+    rules.values().all(|rule| other.values().any(|own| own.expression() == rule.expression()))
 }
 
 impl Route {
@@ -115,6 +115,7 @@ impl Route {
             stale_if_error: _,
             fallback: _,
             rewrite_location: _,
+            restore_prefix: _,
             rewrite_cookies: _,
             keep_request_id: _,
             cors: _,
@@ -123,6 +124,7 @@ impl Route {
             error_responses: _,
             lifecycle: _,
             slo: _,
+            access_log: _,
             flags: _,
         } = self;
 

@@ -147,7 +147,7 @@ pub fn merge(configuration: &mut GatewayConfiguration, fragment: &GatewayConfigu
 }
 
 pub fn charge(quota: &str, cost: Cost) -> Charge {
-    Charge { quota: QuotaName::parse(quota).expect("a valid name"), cost, when: None }
+    Charge::new(QuotaName::parse(quota).expect("a valid name"), cost)
 }
 
 /// A cost that the response header `x-weight` settles.

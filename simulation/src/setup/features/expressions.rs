@@ -1,9 +1,12 @@
 //! Routes with [expressions](crate::revision::expressions), and clients whose inputs reach each result.
 
+use std::sync::Arc;
+
 use config::amount::Decimal;
 use config::cost::{ComputedCost, Cost};
-use config::expressions::ExpressionSource;
-use config::route::Route;
+use config::expressions::{ExpressionSource, Rule};
+use config::ids::QuotaName;
+use config::route::{Charge, QuotaChoice, Route};
 
 use super::draft::{Draft, charge};
 use crate::machine::random::Random;
@@ -59,7 +62,7 @@ pub fn add_rules_and_keys(draft: &mut Draft, random: &mut Random) -> Option<()> 
     let quota = format!("quotas: {{per-project: {{key: [tenant, {{value: project}}], limit: {limit}}}}}");
     let rule = format!("{} {}", input("role"), random.pick(&["== 'writer'", "!= 'reader'"]));
     draft.copy_route(&client.route, NAME, &quota, |route| {
-        route.require.insert("writers".to_owned(), source(&rule));
+        route.require.insert("writers".to_owned(), Rule::Plain(source(&rule)));
         route.values.insert("project".to_owned(), source(&input("project")));
         route.charges.push(charge("per-project", Cost::ONE));
     })?;
@@ -69,6 +72,35 @@ pub fn add_rules_and_keys(draft: &mut Draft, random: &mut Random) -> Option<()> 
         choice("project", &["red", "red", "red", "red", "green", "green", "blue", ""]),
     ];
     draft.add_client(ClientPlan { route: NAME.to_owned(), rate: every(190), inputs, ..client });
+    Some(())
+}
+
+/// A copy of a route chooses one of three quotas by the class that a client names. In half of the plans, an
+/// unlisted class is rejected.
+pub fn add_classes(draft: &mut Draft, random: &mut Random) -> Option<()> {
+    const NAME: &str = "classes";
+    const QUOTAS: &str = "quotas: {
+        class-bots: {key: tenant, limit: {rate: 10/min, burst: 10}},
+        class-editors: {key: tenant, limit: {rate: 1/s, burst: 2}},
+        class-others: {key: tenant, limit: 100/s}}";
+
+    let client = draft.copy_client_of(random, |_, route| route.expressions().next().is_none())?;
+    let name = |quota: &str| QuotaName::parse(quota).expect("a valid name");
+    let classes = [("bot", "class-bots"), ("editor", "class-editors"), ("reader", "class-others")];
+    let by_class = Arc::new(QuotaChoice {
+        value: "class".to_owned(),
+        quotas: classes.map(|(class, quota)| (class.to_owned(), name(quota))).into(),
+        default: random.one_in(2).then(|| name("class-others")),
+    });
+    draft.copy_route(&client.route, NAME, QUOTAS, |route| {
+        route.values.insert("class".to_owned(), source(&input("class")));
+        for (_, quota) in classes {
+            route.charges.push(Charge { choice: Some(Arc::clone(&by_class)), ..charge(quota, Cost::ONE) });
+        }
+    })?;
+
+    let inputs = vec![choice("class", &["editor", "editor", "editor", "bot", "bot", "reader", "guest", ""])];
+    draft.add_client(ClientPlan { route: NAME.to_owned(), rate: every(170), inputs, ..client });
     Some(())
 }
 

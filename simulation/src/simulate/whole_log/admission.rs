@@ -214,7 +214,10 @@ impl<'r> Admission<'r> {
             match rule.program.check_rule(&self.router.revision.written, passage.request) {
                 Ok(()) => {}
                 Err(Failure::Rejected(rejection)) => {
-                    return Err(Reason::new(rejection.problem_type(), Some(rule.name), Source::Policy));
+                    let mut reason = Reason::new(rejection.problem_type(), Some(rule.name), Source::Policy);
+                    // The rule may have a status of its own.
+                    reason.rejection.status = rejection.status().as_u16();
+                    return Err(reason);
                 }
                 Err(Failure::Unlogged(input)) => {
                     relies_on_log |= passage.fall_back(rule.is_unchanged, Gap::input(input, rule.name));

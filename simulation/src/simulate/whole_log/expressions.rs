@@ -8,12 +8,14 @@ use std::cell::Cell;
 use std::net::IpAddr;
 
 use auth::Identity;
-use config::expressions::{ExpressionSource, NamedExpressions};
+use config::access::ForwardAuth;
+use config::expressions::{NamedExpressions, Rule, Rules};
 use config::gateway::GatewayConfiguration;
 use config::headers::Headers;
 use config::ids::{QuotaName, TenantId};
 use config::route::{Charge, Route};
 use expression::{Field, Inputs, Json, Leniency, OtherPath, Pair};
+use message::redaction::REDACTED;
 use message::rejection::Rejection;
 use router::charging::charges::ChargeTerms;
 use router::policy::decision_headers::AuthResult;
@@ -21,9 +23,6 @@ use router::policy::expressions::{Attributes, ComputedValues, Evaluation, Progra
 
 use super::request::LoggedRequest;
 use crate::simulate::access_log::Format;
-
-/// What the access log has in place of a credential in a query.
-const REDACTED: &str = "...";
 
 /// The expressions of one rule or of one charge.
 pub(super) struct Program {
@@ -44,9 +43,9 @@ impl Program {
         configuration: &GatewayConfiguration,
         route: &Route,
         name: &str,
-        source: &ExpressionSource,
+        rule: &Rule,
     ) -> Option<Self> {
-        let require = [(name.to_owned(), source.clone())].into();
+        let require = [(name.to_owned(), rule.clone())].into();
         Self::compile(configuration, &Route { require, ..without_expressions(route) })
     }
 
@@ -56,14 +55,15 @@ impl Program {
         route: &Route,
         charge: &Charge,
     ) -> Option<Self> {
-        let values = values_of(configuration, route, charge);
+        // A choice needs all of its quotas, or the other classes would be unlisted.
+        let mut charges = route.charges.clone();
+        charges.retain(|other| other == charge || other.is_alternative_to(charge));
+        let values: NamedExpressions =
+            charges.iter().flat_map(|it| values_of(configuration, route, it)).collect();
         if values.is_empty() && charge.when.is_none() {
             return None;
         }
-        Self::compile(
-            configuration,
-            &Route { values, charges: vec![charge.clone()], ..without_expressions(route) },
-        )
+        Self::compile(configuration, &Route { values, charges, ..without_expressions(route) })
     }
 
     fn compile(configuration: &GatewayConfiguration, route: &Route) -> Option<Self> {
@@ -137,11 +137,15 @@ pub(super) fn values_of(
 
 fn without_expressions(route: &Route) -> Route {
     Route {
-        require: NamedExpressions::new(),
+        require: Rules::new(),
         values: NamedExpressions::new(),
         charges: Vec::new(),
         headers: Headers::default(),
         rewrite: None,
+        forward_auth: route
+            .forward_auth
+            .clone()
+            .map(|it| Box::new(ForwardAuth { headers: [].into(), ..*it })),
         ..route.clone()
     }
 }
@@ -167,6 +171,7 @@ impl Inputs for LoggedInputs<'_> {
         let is_anonymous = !self.is_authenticated();
         match field {
             Field::Method => {}
+            Field::Id => self.read("the request ID", false),
             Field::Scheme => self.read("the scheme", false),
             Field::Host => self.read("the host", entry.host.is_some()),
             Field::Path => self.read("the path", entry.path.is_some()),

@@ -68,11 +68,11 @@ impl<'r> Policy<'r> {
         first_route: Option<&'r Route>,
     ) -> Self {
         let configuration = &*revision.written;
-        let rules = route.require.iter().filter_map(|(name, source)| {
-            let is_unchanged = first_route.is_some_and(|it| it.require.values().any(|old| old == source));
+        let rules = route.require.iter().filter_map(|(name, rule)| {
+            let is_unchanged = first_route.is_some_and(|it| it.require.values().any(|old| old == rule));
             Some(RulePolicy {
                 name,
-                program: Program::of_rule(configuration, route, name, source)?,
+                program: Program::of_rule(configuration, route, name, rule)?,
                 is_unchanged,
             })
         });

@@ -168,6 +168,15 @@ fn find_weakened<'a>(before: &Routes<'_>, after: &Routes<'a>) -> Option<(&'a Rou
     })
 }
 
+/// The access log is the owner's record of all traffic. A route may keep an exemption that it has.
+pub fn check_access_log(before: &Split, changed: &[&Route]) -> Result<(), Violation> {
+    let was_exempt = |new: &Route| predecessor(&before.routes, new).is_some_and(|old| !old.access_log);
+    match changed.iter().find(|route| !route.access_log && !was_exempt(route)) {
+        Some(route) => Err(Violation::LeavesAccessLog { route: route.name.clone() }),
+        None => Ok(()),
+    }
+}
+
 /// The first key in which `new` may admit more than `old`, charge less, or send other requests.
 fn weakened_key(old: &Route, new: &Route) -> Option<&'static str> {
     let Protections {

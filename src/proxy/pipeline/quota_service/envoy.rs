@@ -154,7 +154,7 @@ fn describe(
 ) -> RateLimitResponse {
     let (error_headers, raw_body) = match denial {
         Some(denial) => {
-            let custom = revision.responses.error_body(denial.problem_type());
+            let custom = revision.responses.error_body(denial);
             let format = custom.map_or(ErrorFormat::Problem, ErrorFormat::Custom);
             let (head, body) = problem::http_response(exchange.arrival.id, denial, format).into_parts();
             (head.headers, body)

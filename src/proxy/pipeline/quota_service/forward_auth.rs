@@ -139,6 +139,8 @@ pub(super) async fn handle(
     // Never a gRPC error, even for a gRPC request: the proxy would take its status 200 for an approval.
     let mut context = ResponseContext { quotas: QuotaStatuses::new(), grpc: None };
     let outcome = decide(gateway, received, &mut exchange, &mut context.quotas).await;
+    // The upstream's response goes to the proxy, so no value can read it.
+    exchange.retained_request = None;
 
     // The response to a client's HEAD request has no body. If the proxy has called with another method, it
     // would wait for the body that `Content-Length` announces.
@@ -162,7 +164,7 @@ pub(super) async fn handle(
 
 /// `None`: the client is meant to get another body, or the document is too large.
 fn problem_header(exchange: &Exchange, rejection: &Rejection) -> Option<HeaderValue> {
-    let custom = exchange.rule.as_ref().and_then(|rule| rule.responses.error_body(rejection.problem_type()));
+    let custom = exchange.rule.as_ref().and_then(|rule| rule.responses.error_body(rejection));
     if custom.is_some() || rejection.prepared_response().is_some() {
         return None;
     }

@@ -10,9 +10,11 @@ use http::request::Parts;
 use message::auth_decision::{Approval, AuthDecision};
 use message::body_buffer::BufferBudget;
 use message::rejection::{AuthService, InvalidDecision, Rejection};
+use message::variables::{TemplateValues, Variables};
 use message::{header_values, paths};
 use router::RouteRule;
 use router::policy::approved_edits::ApprovedEdits;
+use router::policy::decision_headers::AuthResult;
 use router::policy::forward_auth::{AuthCall, CacheKey, ForwardAuthRule, NewApproval};
 use world::capacity::Owner;
 
@@ -149,10 +151,11 @@ impl ServiceCalls<'_> {
             None => Bytes::new(),
         };
 
+        let variables = self.variables(routed, service, identity)?;
         let verified = routed.verified_source();
         let whole_path = paths::normalize_encoding(routed.received.sent_path());
         let path = paths::without_parameters(&whole_path);
-        let head = service.request(&routed.rule, &routed.received, identity, verified, &path);
+        let head = service.request(&routed.rule, &routed.received, identity, verified, &path, &variables);
         let key = service.cache_key(&routed.rule, &routed.received, &head);
         let obtained = match key.and_then(|key| self.services.forward_auth.cached(&key, &head.headers)) {
             Some(approval) => Obtained { approval, miss: None },
@@ -169,10 +172,32 @@ impl ServiceCalls<'_> {
         // A servlet container reads `/users/ann;x` as `/users/ann`, and other servers as another user. The
         // service has to approve both.
         if whole_path != path {
-            let head = service.request(&routed.rule, &routed.received, identity, verified, &whole_path);
+            let head =
+                service.request(&routed.rule, &routed.received, identity, verified, &whole_path, &variables);
             Box::pin(self.call(routed, service, head, body, owner)).await?;
         }
         Ok(obtained)
+    }
+
+    /// What the templates in the service's `headers` need.
+    fn variables(
+        &self,
+        routed: &mut Routed,
+        service: &ForwardAuthRule,
+        identity: Option<&Identity>,
+    ) -> Result<Variables, Rejection> {
+        if !service.has_templates() {
+            return Ok(Variables::default());
+        }
+
+        let values = match service.role() {
+            AuthService::Issuer => TemplateValues::new(),
+            AuthService::ForwardAuth => {
+                let forward_auth = self.edits.as_deref().map(ApprovedEdits::copied);
+                routed.evaluate_forward_auth_values(self.services, AuthResult { identity, forward_auth })?
+            }
+        };
+        Ok(service.variables(&routed.rule, &routed.received, values))
     }
 
     /// Sends one request to the service. A denial is an error.

@@ -68,6 +68,12 @@ impl VisitorLimits {
         Ok(())
     }
 
+    /// Counts a wrong credential that the route ignores. The request pays for its visit later, like any other.
+    pub(super) async fn count_ignored(&self, services: &StepServices) {
+        // An empty bucket takes effect in `check`.
+        let _ = charge(services, &self.failures).await;
+    }
+
     /// Charges for a failed authentication, and returns its response: `rejection`, or 429 if a limit is used
     /// up.
     /// `holder` owns the credential, if that is a genuine one.

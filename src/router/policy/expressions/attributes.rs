@@ -14,7 +14,7 @@ use config::headers::Headers;
 use config::ids::PlanName;
 use config::path::{Path, Segment};
 use config::route::{Accept, Route};
-use expression::{Field, Inputs, Json, Leniency, OtherPath, Pair};
+use expression::{Field, Inputs, Json, Leniency, OtherPath, Pair, Reads};
 use http::Request;
 use http::header::{HOST, HeaderMap};
 use message::header_effect::is_same_header;
@@ -102,9 +102,13 @@ impl AttributeSources {
         })
     }
 
-    /// Whether the value of a header is known only after authentication.
-    pub(super) fn is_authenticated(&self, header: &str) -> bool {
-        self.decision_headers.is_authenticated(header)
+    /// Whether one of the inputs is known only after authentication.
+    pub(super) fn is_late(&self, reads: &Reads) -> bool {
+        let is_authenticated = |header: &str| self.decision_headers.is_authenticated(header);
+        reads.caller
+            || reads.json
+            || reads.headers.iter().any(|name| is_authenticated(name))
+            || (reads.cookies && is_authenticated("cookie"))
     }
 
     fn captures<'p>(&'p self, path: &'p str) -> Vec<(&'p str, &'p str)> {
@@ -196,10 +200,25 @@ impl<'r> Attributes<'r> {
     }
 }
 
+/// All values of a header.
+pub(super) fn joined<'h>(headers: &'h HeaderMap, name: &str) -> Option<Cow<'h, [u8]>> {
+    // HTTP/2 clients split one `Cookie` header into several.
+    let separator = if name == "cookie" { "; " } else { "," };
+
+    let mut values = headers.get_all(name).iter();
+    let mut joined = Cow::Borrowed(values.next()?.as_bytes());
+    for value in values {
+        joined.to_mut().extend_from_slice(separator.as_bytes());
+        joined.to_mut().extend_from_slice(value.as_bytes());
+    }
+    Some(joined)
+}
+
 impl Inputs for Attributes<'_> {
     fn text(&self, field: Field) -> Option<Cow<'_, str>> {
         let identity = self.auth.identity;
         let text = match field {
+            Field::Id => return Some(Cow::Owned(self.received.request_id().to_str().ok()?.to_owned())),
             Field::Method => self.received.method().as_str(),
             Field::Scheme => self.received.scheme().as_str(),
             Field::Host => self.received.host(),
@@ -230,16 +249,7 @@ impl Inputs for Attributes<'_> {
     }
 
     fn header(&self, name: &str) -> Option<Cow<'_, [u8]>> {
-        // HTTP/2 clients split one `Cookie` header into several.
-        let separator = if name == "cookie" { "; " } else { "," };
-
-        let mut values = self.visible_headers().get_all(name).iter();
-        let mut joined = Cow::Borrowed(values.next()?.as_bytes());
-        for value in values {
-            joined.to_mut().extend_from_slice(separator.as_bytes());
-            joined.to_mut().extend_from_slice(value.as_bytes());
-        }
-        Some(joined)
+        joined(self.visible_headers(), name)
     }
 
     fn query(&self) -> Vec<Pair<'_>> {

@@ -9,13 +9,19 @@ use std::sync::Arc;
 use config::amount::Decimal;
 use config::ids::QuotaName;
 use expression::{Evaluator, Expression, Inputs, Scalar, ValueResults};
+use http::StatusCode;
 use message::rejection::{ExpressionRejection, Rejection};
 use message::variables::TemplateValues;
 use quota::QuotaRule;
 
-use super::{CostExpression, NamedProgram, RouteExpressions, TemplateValue, reads_address};
+use super::choice::Choice;
+use super::quotas::{CostExpression, QuotaExpressions};
+use super::{CompiledRule, NamedProgram, Place, RouteExpressions, TemplateValue, reads_address};
 use crate::charging::charges::{ChargePhase, ChargeRule, ChargeTerms};
 use crate::charging::phases::counts_by_address;
+
+/// The limit of a value that is not only for headers.
+const SHORT_VALUE_BYTES_MAX: usize = 4 << 10;
 
 /// The values that one request has needed so far, by name.
 #[derive(Debug, Default)]
@@ -44,6 +50,8 @@ enum UnusableValue {
     Cost { max: Decimal },
     #[error("a part of the path must not be empty or only dots, or contain a slash or a control character")]
     PathSegment,
+    #[error("the expression returns more than {SHORT_VALUE_BYTES_MAX} bytes")]
+    TooLong,
 }
 
 /// One phase of one request. Its expressions share one budget of work.
@@ -51,12 +59,14 @@ pub struct Evaluation<'a> {
     expressions: &'a RouteExpressions,
     attributes: &'a dyn Inputs,
     evaluator: Evaluator<'a>,
+    /// The latest choice and its result, which all of its quotas need in turn.
+    chosen: Option<(&'a Arc<Choice>, Option<&'a QuotaName>)>,
 }
 
 impl<'a> Evaluation<'a> {
     #[inline]
     pub fn new(expressions: &'a RouteExpressions, attributes: &'a dyn Inputs) -> Self {
-        Self { expressions, attributes, evaluator: Evaluator::new(attributes) }
+        Self { expressions, attributes, evaluator: Evaluator::new(attributes), chosen: None }
     }
 
     /// # Errors
@@ -64,16 +74,32 @@ impl<'a> Evaluation<'a> {
     #[inline]
     pub fn check_rules(&mut self) -> Result<(), Rejection> {
         let expressions = self.expressions;
-        for NamedProgram { name, program } in &expressions.rules {
-            let error = match self.evaluator.holds(program) {
-                Ok(true) => continue,
-                Ok(false) => None,
-                Err(error) => Some(error.into()),
-            };
-            let scopes = self.scopes_to_request(program);
-            return Err(ExpressionRejection::Rule { name: name.to_string(), error, scopes }.into());
-        }
-        Ok(())
+        expressions.rules.iter().try_for_each(|rule| self.check_rule(rule))
+    }
+
+    /// Checks the rules that come before authentication. [`Self::check_rules`] includes them, because a request
+    /// may be routed again in between.
+    ///
+    /// # Errors
+    /// The first rule that is false or fails.
+    pub fn check_early_rules(&mut self) -> Result<(), Rejection> {
+        let RouteExpressions { rules, sources, .. } = self.expressions;
+        rules.iter().filter(|rule| rule.is_early(sources)).try_for_each(|rule| self.check_rule(rule))
+    }
+
+    #[inline]
+    fn check_rule(&mut self, rule: &'a CompiledRule) -> Result<(), Rejection> {
+        let CompiledRule { rule: NamedProgram { name, program }, response } = rule;
+        let error = match self.evaluator.holds(program) {
+            Ok(true) => return Ok(()),
+            Ok(false) => None,
+            Err(error) => Some(error.into()),
+        };
+
+        // A challenge would reveal what another status hides.
+        let is_forbidden = response.is_none_or(|response| response.status == StatusCode::FORBIDDEN);
+        let scopes = if is_forbidden { self.scopes_to_request(program) } else { Vec::new() };
+        Err(ExpressionRejection::Rule { name: name.to_string(), error, scopes, response: *response }.into())
     }
 
     /// A client replaces its token with one that has just these scopes, so they include the route's.
@@ -150,7 +176,7 @@ impl<'a> Evaluation<'a> {
     /// The key and the cost of this request in one of the route's quotas. `None` if it skips the quota.
     ///
     /// # Errors
-    /// The condition or a value fails, or the cost is out of range.
+    /// The condition or a value fails, the class has no quota, or the cost is out of range.
     pub fn terms(
         &mut self,
         quota: &QuotaName,
@@ -160,14 +186,12 @@ impl<'a> Evaluation<'a> {
         let all = self.expressions;
         let Some(expressions) = all.of_quota(quota) else { return Ok(Some(terms)) };
 
-        if let Some(when) = &expressions.when {
-            let applies = self.evaluator.may_hold(when).map_err(|error| ExpressionRejection::Condition {
-                quota: quota.clone(),
-                error: error.into(),
-            })?;
-            if !applies {
-                return Ok(None);
-            }
+        let applies = match &expressions.choice {
+            Some(choice) => self.choose(expressions, choice, values)? == Some(quota),
+            None => self.meets_condition(expressions)?,
+        };
+        if !applies {
+            return Ok(None);
         }
 
         if let Some(cost) = &expressions.cost {
@@ -178,7 +202,7 @@ impl<'a> Evaluation<'a> {
         }
 
         for value in &expressions.key {
-            let mut part = key_part(self.value(value, values)?);
+            let mut part = self.key_part(value, values)?;
             if let Some(text) = &mut part
                 && reads_address(value.program.reads())
                 && let Some(address) = self.attributes.address()
@@ -190,14 +214,71 @@ impl<'a> Evaluation<'a> {
         Ok(Some(terms))
     }
 
+    fn meets_condition(&mut self, expressions: &'a QuotaExpressions) -> Result<bool, Rejection> {
+        let Some(when) = &expressions.when else { return Ok(true) };
+        self.evaluator.may_hold(when).map_err(|error| {
+            ExpressionRejection::Condition { quota: expressions.quota.clone(), error: error.into() }.into()
+        })
+    }
+
+    /// The quota of `choice` that this request pays, if any. `expressions` are those of any of its quotas.
+    fn choose(
+        &mut self,
+        expressions: &'a QuotaExpressions,
+        choice: &'a Arc<Choice>,
+        values: &mut ComputedValues,
+    ) -> Result<Option<&'a QuotaName>, Rejection> {
+        if let Some((latest, quota)) = self.chosen
+            && Arc::ptr_eq(latest, choice)
+        {
+            return Ok(quota);
+        }
+
+        let mut quota = None;
+        if self.meets_condition(expressions)? {
+            quota = choice.quota_of(self.key_part(&choice.value, values)?.as_deref())?;
+        }
+        self.chosen = Some((choice, quota));
+        Ok(quota)
+    }
+
+    fn key_part(
+        &mut self,
+        value: &'a NamedProgram,
+        values: &mut ComputedValues,
+    ) -> Result<Option<String>, Rejection> {
+        let results = self.value(value, values)?;
+        value.check_length(results)?;
+        Ok(key_part(results))
+    }
+
     /// # Errors
     /// A value fails, or would change the structure of the upstream's path.
     pub fn template_values(&mut self, values: &mut ComputedValues) -> Result<TemplateValues, Rejection> {
-        let expressions = self.expressions;
+        self.for_templates(&self.expressions.template_values, values)
+    }
+
+    /// The values in the `headers` of the route's `forward_auth`.
+    ///
+    /// # Errors
+    /// A value fails.
+    pub fn forward_auth_values(&mut self, values: &mut ComputedValues) -> Result<TemplateValues, Rejection> {
+        self.for_templates(&self.expressions.forward_auth_values, values)
+    }
+
+    fn for_templates(
+        &mut self,
+        wanted: &'a [TemplateValue],
+        values: &mut ComputedValues,
+    ) -> Result<TemplateValues, Rejection> {
         let mut results = TemplateValues::new();
-        for TemplateValue { value, is_in_path } in &expressions.template_values {
-            let text = self.value(value, values)?.as_sent.as_ref().map(Scalar::to_string);
-            if *is_in_path && !text.as_deref().is_some_and(is_segment) {
+        for TemplateValue { value, place } in wanted {
+            let computed = self.value(value, values)?;
+            if *place != Place::Header {
+                value.check_length(computed)?;
+            }
+            let text = computed.as_sent.as_ref().map(Scalar::to_string);
+            if *place == Place::Path && !text.as_deref().is_some_and(is_segment) {
                 return Err(value.rejection(UnusableValue::PathSegment));
             }
             results.extend(text.map(|text| (value.name.to_string(), text)));
@@ -281,6 +362,15 @@ fn widen_to_network(key: &mut String, address: IpAddr) -> bool {
 }
 
 impl NamedProgram {
+    fn check_length(&self, results: &ValueResults) -> Result<(), Rejection> {
+        match &results.as_sent {
+            Some(Scalar::String(text)) if text.len() > SHORT_VALUE_BYTES_MAX => {
+                Err(self.rejection(UnusableValue::TooLong))
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn rejection(&self, error: impl std::error::Error + Send + Sync + 'static) -> Rejection {
         ExpressionRejection::Value { name: self.name.to_string(), error: Box::new(error) }.into()
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use config::access::CredentialLocation;
 use config::diagnostic::{DIAGNOSTICS_MAX, Diagnostic, Position};
-use config::expressions::{ExpressionKey, ExpressionSource};
+use config::expressions::{ExpressionKey, ExpressionSource, Rules};
 use config::gateway::GatewayConfiguration;
 use config::ids::UpstreamName;
 use config::reader::nearest;
@@ -22,8 +22,12 @@ use crate::policy::trusted_headers::identity_headers;
 /// The invalid expressions of `document`, at their positions in its source `text`.
 pub fn errors(document: &GatewayConfiguration, programs: &Programs, text: &str) -> Vec<Diagnostic> {
     let in_defaults = programs.errors_in_defaults(document);
-    let mut found: Vec<(String, CompileError)> =
-        in_defaults.iter().map(|it| (format!("route_defaults.{}", it.key), it.error.clone())).collect();
+    let mut found: Vec<(String, CompileError)> = Vec::new();
+    if let Some(defaults) = &document.route_defaults {
+        for InvalidExpression { key, error } in in_defaults.clone() {
+            found.push((format!("route_defaults.{}", source_path(&defaults.require, key)), error));
+        }
+    }
 
     for (index, route) in document.routes.iter().enumerate() {
         let own = programs.errors_in(document, route).into_iter().filter(|it| !in_defaults.contains(it));
@@ -36,7 +40,7 @@ pub fn errors(document: &GatewayConfiguration, programs: &Programs, text: &str) 
                      `ignore_defaults: [{section}]`"
                 ));
             }
-            found.push((format!("routes[{index}].{key}"), error));
+            found.push((format!("routes[{index}].{}", source_path(&route.require, key)), error));
         }
         if found.len() > DIAGNOSTICS_MAX {
             break;
@@ -57,6 +61,12 @@ pub fn errors(document: &GatewayConfiguration, programs: &Programs, text: &str) 
     }
     errors.sort_by_key(|error| (error.line, error.column));
     errors
+}
+
+/// A rule with its own response has its source one level below its `key`.
+fn source_path(rules: &Rules, key: String) -> String {
+    let rule = key.strip_prefix("require.").and_then(|name| rules.get(name));
+    if rule.is_some_and(|rule| rule.response().is_some()) { key + ".expression" } else { key }
 }
 
 /// Without positions; see [`config::diagnostic::locate`].

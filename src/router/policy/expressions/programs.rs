@@ -14,6 +14,8 @@ use config::route::Route;
 use expression::{CompileError, Expression, Purpose};
 use parking_lot::Mutex;
 
+use super::timing::unavailable_input;
+
 type ProgramId = (ExpressionSource, Purpose);
 type Compiled = Result<Arc<Expression>, CompileError>;
 
@@ -87,9 +89,9 @@ impl Programs {
             let error = match key {
                 // A default value may read a capture that only the routes which use it have.
                 ExpressionKey::Value(name) if !document.values_used_by(route).contains(name) => None,
-                ExpressionKey::Value(name) if is_cost(route, name) => {
-                    unknown_capture(&program, route).or_else(|| unusable_cost(&program))
-                }
+                ExpressionKey::Value(name) => unknown_capture(&program, route)
+                    .or_else(|| unavailable_input(document, route, name, program.reads()))
+                    .or_else(|| if is_cost(route, name) { unusable_cost(&program) } else { None }),
                 _ => unknown_capture(&program, route),
             };
             errors.extend(error.map(|error| InvalidExpression { key: key.to_string(), error }));

@@ -1,4 +1,5 @@
 mod guards;
+mod header_rules;
 
 use auth::Identity;
 use config::action::Scheme;
@@ -20,11 +21,11 @@ use crate::compile::{Source, compile};
 use crate::policy::decision_headers::AuthResult;
 
 const SECTIONS: &str = "upstreams: {u: {endpoints: 'http://u'}}
-quotas:
-  rate: {key: address, limit: 100/s}
-  by-value: {key: {value: v}, limit: 100/s}
-  by-header: {key: {header: x-v}, limit: 100/s}
-  money: {key: all, limit: 100, period: month, unit: USD}
+quotas: {
+  rate: {key: address, limit: 100/s}, by-tenant: {key: tenant, limit: 100/s},
+  by-value: {key: {value: v}, limit: 100/s}, shadow: {key: all, limit: 100/s, mode: shadow},
+  by-header: {key: {header: x-v}, limit: 100/s},
+  money: {key: all, limit: 100, period: month, unit: USD}}
 plans: {pro: {}}
 ";
 const API_KEYS: &str = "access: {api_keys: true, identity_headers: {x-user: client}}";

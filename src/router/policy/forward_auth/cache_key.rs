@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use auth::{AccessRule, CallerId, caller_id};
 use config::access::{CredentialLocation, ForwardAuth};
+use config::template::Variable;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName};
 use message::received::Received;
@@ -88,8 +89,11 @@ impl ForwardAuthRule {
         let mut parts = vec![rule.route.name.as_str().as_bytes(), &revision, caller.as_bytes(), &credentials];
 
         let origin = [FORWARDED_HOST, PROTO];
-        let set_by_gateway =
-            origin.iter().chain(rule.identity_headers.names()).chain(self.edits.keyed_names());
+        let set_by_gateway = origin
+            .iter()
+            .chain(rule.identity_headers.names())
+            .chain(self.edits.keyed_names())
+            .chain(self.keyed_templates());
         let mut names: Vec<&str> = set_by_gateway.map(HeaderName::as_str).collect();
         names.extend(self.settings.cache_by.iter().map(String::as_str));
         if self.needs_default_cache_by {
@@ -113,6 +117,12 @@ impl ForwardAuthRule {
         }
         let caller = caller_id::hash(&parts);
         Some(CacheKey { caller, request: extend(&caller, &REQUEST_LINE, &head.headers) })
+    }
+
+    /// The headers that are filled from a template. A request ID alone would make every key unique.
+    fn keyed_templates(&self) -> impl Iterator<Item = &HeaderName> {
+        let is_id = |name: &str| Variable::named(name) == Some(Variable::RequestId);
+        self.templates.iter().filter(move |(_, it)| !it.names().all(is_id)).map(|(name, _)| name)
     }
 
     fn has_configured_credential(&self, rule: &RouteRule, received: &Received) -> bool {

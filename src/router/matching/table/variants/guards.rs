@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use config::access::{CredentialAccess, ForwardAuth};
 use config::contract::RouteContract;
 use config::cost::Cost;
-use config::expressions::NamedExpressions;
+use config::expressions::{NamedExpressions, Rules};
 use config::ip_restriction::IpRestriction;
 use config::meter::Meter;
 use config::route::{Charge, MissingAccess, Protections, Route, has_rules_of};
@@ -22,7 +22,7 @@ pub(super) struct Guards<'a> {
     access: Option<&'a CredentialAccess>,
     ip_restriction: Option<&'a IpRestriction>,
     forward_auth: Option<&'a ForwardAuth>,
-    require: &'a NamedExpressions,
+    require: &'a Rules,
     contract: Option<&'a RouteContract>,
     body_limit: Option<u64>,
     charges: &'a [Charge],
@@ -94,7 +94,7 @@ impl<'a> Guards<'a> {
 
         is_blocking
             || access.is_some_and(|access| self.lack_access(access))
-            || forward_auth.is_some_and(|forward_auth| self.lack_forward_auth(forward_auth))
+            || forward_auth.is_some_and(|forward_auth| self.lack_forward_auth(forward_auth, values))
             || !has_rules_of(self.require, require)
             || self.lack_charges(charges, values)
             || (meter.is_some() && meter != self.meter)
@@ -107,8 +107,9 @@ impl<'a> Guards<'a> {
         self.access.is_none_or(|own| access.missing_in(own) != MissingAccess::default())
     }
 
-    fn lack_forward_auth(&self, forward_auth: &ForwardAuth) -> bool {
+    fn lack_forward_auth(&self, forward_auth: &ForwardAuth, values: &NamedExpressions) -> bool {
         self.forward_auth.is_none_or(|own| !own.has_same_policy(forward_auth))
+            || (forward_auth.templates().next().is_some() && redefines(self.values, values))
     }
 
     fn lack_charges(&self, charges: &[Charge], values: &NamedExpressions) -> bool {
@@ -130,7 +131,10 @@ fn redefines(own: &NamedExpressions, other: &NamedExpressions) -> bool {
 fn covers(own: &Charge, other: &Charge) -> bool {
     match (&own.cost, &other.cost) {
         (Cost::Fixed(cost), Cost::Fixed(other_cost)) => {
-            own.quota == other.quota && cost >= other_cost && (own.when.is_none() || own.when == other.when)
+            own.quota == other.quota
+                && cost >= other_cost
+                && (own.when.is_none() || own.when == other.when)
+                && (own.choice.is_none() || own.choice == other.choice)
         }
         _ => own == other,
     }

@@ -6,7 +6,7 @@ use config::expressions::{ExpressionKey, ExpressionSource};
 use config::gateway::GatewayConfiguration;
 use config::quota::KeyPart;
 use config::route::{Accept, Route};
-use expression::Reads;
+use expression::{Field, Reads};
 use message::header_names::lookalike_of;
 
 use super::super::{JSON_BYTES_MAX, json_bytes_max};
@@ -23,17 +23,22 @@ pub(super) fn check(
     path: &str,
 ) -> Vec<Diagnostic> {
     let mut found = vec![invalid_address(reads), capped_body(route, reads)];
-    match key {
-        ExpressionKey::Rule(_) => found.extend([header_spelling(reads), unnamed_scope(route, source, reads)]),
-        ExpressionKey::When(_) => found.push(header_spelling(reads)),
-        ExpressionKey::Value(name) if is_key(document, route, name) => {
-            found.extend([
-                header_spelling(reads),
-                key_by_path(route, source, reads),
-                key_by_name(route, reads),
-            ]);
+    let is_decision = match key {
+        ExpressionKey::Rule(_) | ExpressionKey::When(_) => true,
+        ExpressionKey::Value(name) => {
+            route.charges.iter().flat_map(|charge| document.values_of(charge)).any(|used| used == name)
         }
-        ExpressionKey::Value(_) => {}
+    };
+    if is_decision {
+        found.extend([header_spelling(reads), one_of_several_cookies(reads)]);
+    }
+    match key {
+        ExpressionKey::Rule(_) => found.push(unnamed_scope(route, source, reads)),
+        ExpressionKey::When(_) => {}
+        ExpressionKey::Value(name) if is_key(document, route, name) => {
+            found.extend([key_by_path(route, source, reads), key_by_name(route, reads), key_by_id(reads)]);
+        }
+        ExpressionKey::Value(name) => found.push(approvals_by_id(route, name, reads)),
     }
 
     found.into_iter().flatten().map(|(sentence, help)| Diagnostic::warning_at(path, sentence, help)).collect()
@@ -77,6 +82,31 @@ fn header_spelling(reads: &Reads) -> Warning {
         format!("Some upstreams read the header {other} as {name}, but this expression does not."),
         format!("read both: `request.headers[?'{other}'].or(request.headers[?'{name}'])`"),
     ))
+}
+
+fn one_of_several_cookies(reads: &Reads) -> Warning {
+    reads.all_cookies.then(|| {
+        let sentence =
+            "If a client repeats a cookie, the upstream may use another value than this expression.";
+        (sentence.to_owned(), "read `request.cookies`, which fails for different values".to_owned())
+    })
+}
+
+fn key_by_id(reads: &Reads) -> Warning {
+    reads.fields.contains(&Field::Id).then(|| {
+        let sentence = "Each request has its own ID, so each gets a limit of its own.";
+        (sentence.to_owned(), "count by something that the requests of a client share".to_owned())
+    })
+}
+
+fn approvals_by_id(route: &Route, name: &str, reads: &Reads) -> Warning {
+    let is_cached = !route.forward_auth.as_ref()?.cache_for.is_zero();
+    (is_cached && reads.fields.contains(&Field::Id) && route.forward_auth_values().contains(name)).then(
+        || {
+            let sentence = "This value differs for each request, so `cache_for` never reuses an approval.";
+            (sentence.to_owned(), "write `{template: \"{request_id}\"}`, which is not in the key".to_owned())
+        },
+    )
 }
 
 /// The challenge names only the scopes that a rule tests with `in`.

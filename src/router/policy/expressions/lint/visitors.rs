@@ -126,7 +126,7 @@ impl Visitors<'_> {
     /// An anonymous caller has no plan, so a customer gets around its plan by leaving out its credential.
     fn reserved_model(&self, path: &str) -> Option<Diagnostic> {
         let meter = self.route.meter.as_ref()?;
-        if self.route.require.values().any(|rule| rule.as_str().contains("model")) {
+        if self.route.require.values().any(|rule| rule.expression().as_str().contains("model")) {
             return None;
         }
 
