@@ -15,6 +15,7 @@ mod direct_response;
 mod external_auth;
 mod headers;
 mod host_paths;
+mod nested_locations;
 mod protections;
 mod rate_limits;
 mod regex_path;

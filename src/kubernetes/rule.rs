@@ -49,6 +49,8 @@ pub(crate) struct Rule {
     pub failure: Option<String>,
     /// Whether it may restrict access by other means than `policy`.
     pub is_restricted: bool,
+    /// Whether its own response keeps requests from the Services of other rules.
+    pub hides_paths: bool,
     /// Whether it only leads to another rule, so that it does not make its object count as served.
     pub is_auxiliary: bool,
     /// Whether headers with `_` in their names are dropped although the profile accepts them.

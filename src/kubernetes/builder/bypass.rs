@@ -50,7 +50,7 @@ struct Protection {
 impl UnroutedRules {
     /// Ignores a rule that protects no Service.
     pub(crate) fn insert(&mut self, object: &ObjectKey, rule: &Rule) {
-        if !rule.is_protected() || rule.responds_itself() || rule.hosts.is_empty() {
+        if !rule.is_protected() || (rule.responds_itself() && !rule.hides_paths) || rule.hosts.is_empty() {
             return;
         }
 
@@ -59,20 +59,23 @@ impl UnroutedRules {
         let has_unknown =
             rule.backends.is_empty() || rule.backends.iter().any(|(backend, _)| backend.is_none());
 
+        // No policy makes up for a hidden path.
+        let policy = if rule.hides_paths { None } else { rule.policy.as_ref() };
+
         // The key `None` stands for a workload that is unknown, or for which the table has no room.
         for workload in rule.workloads().map(Some).chain(has_unknown.then_some(None)) {
             let workload = if by_workload.len() < WORKLOADS_MAX { workload } else { None };
             let protection = by_workload.entry(workload).or_insert_with(|| Protection {
                 listeners: BTreeSet::new(),
                 hosts: BTreeMap::new(),
-                policy: rule.policy.clone(),
+                policy: policy.cloned(),
             });
 
             protection.listeners.extend(rule.hosts.keys().cloned());
             for host in listed.iter().flat_map(|host| hosts::enclosing(host)) {
                 protection.hosts.entry(host).or_insert_with(|| object.clone());
             }
-            if protection.policy != rule.policy {
+            if protection.policy.as_ref() != policy {
                 protection.policy = None;
             }
         }

@@ -33,8 +33,9 @@ const UNKNOWN_PROTECTION: &str = "It looks like a protection, but ingress-nginx 
 pub(super) const BACKEND_TLS: &str =
     "Write `backend-protocol` with HTTP, HTTPS, GRPC or GRPCS, and use a port with that protocol.";
 pub(super) const SNIPPET: &str = "Only the snippets of ingress-nginx that consist of `more_set_headers`, \
-    `add_header`, `proxy_set_header` and `return` are translated. Write other rules as annotations, or as \
-    an HTTPRoute with a RoutePolicy. An HTTPRoute does not inherit the protections of this Ingress.";
+    `add_header`, `proxy_set_header`, `return`, and `location` with `deny all` or `return` are translated. \
+    Write other rules as annotations, or as an HTTPRoute with a RoutePolicy. An HTTPRoute does not inherit \
+    the protections of this Ingress.";
 
 /// `name` has no prefix. A `*` in the lists stands for any suffix.
 pub(super) fn classify(name: &str, value: &str) -> Handling {

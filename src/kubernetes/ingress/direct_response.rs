@@ -14,6 +14,10 @@ pub(super) enum DirectResponse {
 }
 
 impl DirectResponse {
+    pub fn uses_groups(&self) -> bool {
+        matches!(self, Self::Redirect { location, .. } if location.uses_groups())
+    }
+
     /// The keys of a route.
     pub fn settings(&self, path: &PathVariables) -> Map<String, Value> {
         let respond = match self {

@@ -12,6 +12,7 @@ use super::annotations::AnnotationParser;
 use super::basic_auth::BasicAuth;
 use super::catalog::Handling;
 use super::external_auth::{AuthUrlError, ExternalAuth};
+use super::nested_locations::NestingError;
 use super::rate_limits::RateLimits;
 use super::{AdmittedIngresses, Ingress};
 use crate::budget::{LimitExceeded, Portion, Resource};
@@ -45,6 +46,8 @@ pub(super) enum ProtectionError {
     ClientCaConflict(String),
     #[error(transparent)]
     AuthUrl(#[from] AuthUrlError),
+    #[error(transparent)]
+    Location(#[from] NestingError),
     #[error(transparent)]
     Policy(#[from] PolicyError),
     #[error("Both an annotation and the RoutePolicy set `{0}`. Remove one of them.")]

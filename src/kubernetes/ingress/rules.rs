@@ -3,6 +3,8 @@
 //! A path that cannot be served keeps its rule, which responds with 500. Otherwise its requests would reach a
 //! shorter path of the host, without the protection that they should have.
 
+mod locations;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, json};
@@ -11,19 +13,25 @@ use super::annotations::HttpsRedirect;
 use super::direct_response::{is_url, redirect_to, rewrite_to_url};
 use super::protections::{ProtectionError, ResolvedProtections};
 use super::regex_path::{RegexPath, RegexPathError, has_operators, is_prefix_like, string_prefix};
+use super::snippet::LOCATIONS_MAX;
 use super::spec::{IngressBackend, IngressPath, PathType};
 use super::variables::PathVariables;
 use super::virtual_hosts::{IngressHost, IngressHosts};
-use super::{AdmittedIngresses, Ingress, backend_tls, backends, headers};
+use super::{AdmittedIngresses, Ingress, backend_tls, backends, headers, nested_locations};
 use crate::builder::Builder;
 use crate::rule::{PathMatch, Rule, RuleMatch};
 
-// The lowest tier wins. That of a prefix or an expression is its negative length.
+// The lowest tier wins. That of a prefix or an expression is its negative length, in steps.
 const SOLVER_TIER: i32 = i32::MIN;
 const CLOSED_HOST_TIER: i32 = i32::MIN + 1;
 const APP_ROOT_TIER: i32 = i32::MIN + 2;
-const EXACT_TIER: i32 = i32::MIN + 3;
-const DEFAULT_BACKEND_TIER: i32 = 1;
+const FIRST_LOCATION_TIER: i32 = i32::MIN + 3;
+const EXACT_TIER: i32 = FIRST_LOCATION_TIER + TIER_STEP;
+const DEFAULT_BACKEND_TIER: i32 = TIER_STEP;
+/// Leaves room ahead of each path: a half for the nested locations of two snippets, and before it a half for
+/// those of the host.
+const TIER_STEP: i32 = 256;
+const _: () = assert!(4 * LOCATIONS_MAX <= TIER_STEP as usize);
 
 /// Returns whether any path of the Ingress is served.
 pub(super) fn add(
@@ -98,13 +106,14 @@ impl HostTranslator<'_, '_> {
             self.rules.push(Rule { settings: redirect_to(302, &json!(root)), ..rule });
         }
 
+        self.add_server_locations(!paths.is_empty() || ingress.spec.default_backend.is_some());
         self.serve_paths(paths, all);
     }
 
     /// Adds the rules of the paths and of the default backend, with the protections of the Ingress.
     fn serve_paths(&mut self, paths: &[IngressPath], all: &AdmittedIngresses) {
         let ingress = self.ingress;
-        let protections = match self.resolve_protections(all) {
+        let protections = match self.resolve_protections(paths, all) {
             Ok(protections) => Some(protections),
             Err(error) => {
                 self.builder.error(
@@ -127,12 +136,14 @@ impl HostTranslator<'_, '_> {
             if path.is_implicit {
                 rule.tier = DEFAULT_BACKEND_TIER;
             }
+            self.add_nested_locations(&rule, path, &variables);
             self.serve(rule, &path.backend, &variables, protections.as_ref(), !path.is_acme_challenge());
         }
 
         if let Some(backend) = &ingress.spec.default_backend {
             let rule = self.rule(" (defaultBackend)", everything(), DEFAULT_BACKEND_TIER);
             let variables = self.variables(backend);
+            self.add_nested_locations(&rule, &IngressPath::implicit(), &variables);
             self.serve(rule, backend, &variables, protections.as_ref(), true);
         }
     }
@@ -326,8 +337,10 @@ impl HostTranslator<'_, '_> {
 
     fn resolve_protections(
         &mut self,
+        paths: &[IngressPath],
         all: &AdmittedIngresses,
     ) -> Result<ResolvedProtections, ProtectionError> {
+        nested_locations::check(self.nested_locations(), self.ingress, paths)?;
         if let Some(own) = &self.ingress.annotations.client_auth
             && self.host.client_auth.as_ref().is_none_or(|of_host| of_host.settings != own.settings)
         {
@@ -356,5 +369,5 @@ fn everything() -> PathMatch {
 }
 
 fn length_tier(len: usize) -> i32 {
-    -i32::from(u16::try_from(len).unwrap_or(u16::MAX))
+    -i32::from(u16::try_from(len).unwrap_or(u16::MAX)) * TIER_STEP
 }

@@ -1,8 +1,10 @@
-//! `configuration-snippet` and `server-snippet`, if they only set headers or return a response.
+//! `configuration-snippet` and `server-snippet`, if they only set headers, return a response or deny paths.
 //!
 //! A snippet is translated as a whole or not at all, because any other statement may be a protection.
 
 mod directive;
+mod location;
+mod location_regex;
 mod syntax;
 
 use std::collections::BTreeMap;
@@ -10,6 +12,7 @@ use std::collections::BTreeMap;
 use config::headers::Edits;
 
 pub(super) use self::directive::{Directive, SnippetHeader};
+pub(super) use self::location::{LOCATIONS_MAX, Location, Selector};
 use super::annotations::AnnotationParser;
 use super::catalog::{Handling, SNIPPET};
 use super::direct_response::DirectResponse;
@@ -33,10 +36,18 @@ const SINGLE_VALUED: [&str; 7] = [
 pub(super) enum SnippetError {
     #[error("more than 8 KiB")]
     TooLong,
-    #[error("a missing or misplaced `;` or quote")]
+    #[error("a missing or misplaced `;`, brace or quote")]
     Syntax,
-    #[error("a block, such as `if` or `location`")]
+    #[error("a block, such as `if` or a nested `location`")]
     Block,
+    #[error("the directive `{0:.64}` in a `location`")]
+    InLocation(String),
+    #[error("an empty `location`")]
+    EmptyLocation,
+    #[error("the location `{0:.64}`")]
+    LocationPath(String),
+    #[error("more than {LOCATIONS_MAX} locations")]
+    TooManyLocations,
     #[error("the directive `{0:.64}`")]
     Directive(String),
     #[error("the arguments of `{0}`")]
@@ -64,6 +75,8 @@ pub(super) struct Snippet {
     pub added_headers: BTreeMap<String, NginxString>,
     /// Of the first `return`.
     pub response: Option<DirectResponse>,
+    /// In order of precedence.
+    pub locations: Vec<Location>,
     /// Whether it allows caching with a header that nginx would leave out of error responses.
     caches_errors: bool,
     /// Whether the Service also gets the password that `auth-secret` has verified.
@@ -88,6 +101,11 @@ impl Snippet {
 
     pub fn changes_request(&self) -> bool {
         !self.request_headers.is_empty() || self.upstream_host.is_some()
+    }
+
+    pub fn has_only_locations(&self) -> bool {
+        let edits_response = !self.response_headers.is_empty() || !self.added_headers.is_empty();
+        !self.locations.is_empty() && self.response.is_none() && !edits_response
     }
 
     fn read(parser: &mut AnnotationParser<'_>, name: &str, if_invalid: Handling) -> Option<Self> {
@@ -118,8 +136,14 @@ impl Snippet {
                 Directive::Return(response) => {
                     snippet.response.get_or_insert(response);
                 }
+                Directive::Location(location) => snippet.locations.push(location),
             }
         }
+
+        if snippet.locations.len() > LOCATIONS_MAX {
+            return Err(SnippetError::TooManyLocations);
+        }
+        snippet.locations = location::by_precedence(&snippet.locations);
         Ok(snippet)
     }
 

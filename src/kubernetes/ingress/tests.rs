@@ -2,6 +2,7 @@
 
 mod annotations;
 mod installation;
+mod locations;
 mod protections;
 mod redirects;
 mod routing;

@@ -36,6 +36,7 @@ enum Piece {
 }
 
 /// The variables that are fixed for one path of an Ingress.
+#[derive(Clone)]
 pub(super) struct PathVariables {
     pub namespace: String,
     pub service_name: String,
@@ -54,6 +55,10 @@ impl NginxString {
             pieces.push(Piece::Literal(rest.to_owned()));
         }
         Ok(Self(pieces))
+    }
+
+    pub fn uses_groups(&self) -> bool {
+        self.0.iter().any(|piece| matches!(piece, Piece::Group(_)))
     }
 
     /// Appends another value of the same header.

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use config::ids::ListenerName;
 
-use super::Ingress;
 use super::client_certificates::ClientAuth;
 use super::direct_response::DirectResponse;
 use super::regex_path::literal_prefix;
 use super::snippet::Snippet;
-use super::spec::{IngressPath, IngressTls};
+use super::spec::{IngressPath, IngressTls, PathType};
 use super::tls::tls_entries;
+use super::{Ingress, nested_locations};
 use crate::budget::LimitExceeded;
 use crate::builder::Builder;
 use crate::hosts::{ANY, enclosing, wildcard_of};
@@ -27,6 +27,8 @@ pub(super) struct IngressHost {
     pub client_auth: Option<ClientAuth>,
     /// `server-snippet`.
     pub snippet: Option<Arc<Snippet>>,
+    /// The Ingress that has that snippet.
+    pub snippet_source: Option<ObjectKey>,
     certificate: Option<String>,
     /// An Ingress that relies on the certificate of another.
     without_secret: Option<Arc<Object>>,
@@ -37,6 +39,8 @@ pub(super) struct IngressHost {
     pub closed_by: Option<ObjectKey>,
     /// The literal prefixes of the paths with access restrictions, in lower case.
     restricted: BTreeSet<String>,
+    /// The paths that are not exact.
+    prefixes: BTreeSet<String>,
 }
 
 pub(super) struct IngressHosts {
@@ -78,7 +82,7 @@ impl IngressHosts {
             if self.is_available(host, &object.key.namespace, builder) {
                 let shared = self.hosts.entry(host.clone()).or_insert_with(|| IngressHost::new(object));
                 shared.add_paths(ingress, paths);
-                shared.add_snippet(ingress, builder);
+                shared.add_snippet(ingress, paths, builder);
                 if let Some(tls) = entries.get(host) {
                     shared.add_tls(object, host, tls, builder);
                 }
@@ -196,18 +200,22 @@ impl IngressHost {
             owner: Arc::clone(owner),
             client_auth: None,
             snippet: None,
+            snippet_source: None,
             certificate: None,
             without_secret: None,
             has_tls: false,
             has_regex: false,
             closed_by: None,
             restricted: BTreeSet::new(),
+            prefixes: BTreeSet::new(),
         }
     }
 
     fn add_paths(&mut self, ingress: &Ingress, paths: &[IngressPath]) {
         let annotations = &ingress.annotations;
         self.has_regex |= paths.iter().any(|path| annotations.makes_regex(path.text()));
+        let prefixes = paths.iter().filter(|path| path.path_type != PathType::Exact);
+        self.prefixes.extend(prefixes.map(|path| path.text().to_owned()));
         if annotations.is_restricted() {
             self.restricted.extend(paths.iter().map(|path| literal_prefix(path.text()).to_ascii_lowercase()));
         }
@@ -221,17 +229,33 @@ impl IngressHost {
     }
 
     /// The oldest `server-snippet` applies, as in ingress-nginx. Only the namespace that owns the host may
-    /// redirect all of its paths, or set their headers.
-    fn add_snippet(&mut self, ingress: &Ingress, builder: &mut Builder<'_>) {
+    /// redirect all of its paths, or set their headers. The locations of any other snippet apply to the paths
+    /// of its own Ingress.
+    fn add_snippet(&mut self, ingress: &Ingress, paths: &[IngressPath], builder: &mut Builder<'_>) {
         let Some(snippet) = &ingress.annotations.server_snippet else { return };
         let object = &ingress.object;
         match &self.snippet {
             Some(older) if older == snippet => {}
-            Some(_) => {
+            Some(_) if snippet.locations.is_empty() => {
                 let message = "`server-snippet` is ignored on a host that has one from an older Ingress.";
                 builder.warn(object, "IgnoredAnnotation", message);
             }
-            None if object.key.namespace == self.owner.key.namespace => self.snippet = Some(snippet.clone()),
+            Some(_) => {
+                let message = "The host has a `server-snippet` from an older Ingress. Of this one, only the \
+                               locations apply, and only to the paths of this Ingress.";
+                builder.warn(object, "IgnoredAnnotation", message);
+            }
+            None if object.key.namespace == self.owner.key.namespace => {
+                self.snippet = Some(snippet.clone());
+                self.snippet_source = Some(object.key.clone());
+            }
+            None if snippet.has_only_locations()
+                && nested_locations::check(&snippet.locations, ingress, paths).is_ok() =>
+            {
+                let message = "The host belongs to another namespace, so the locations of `server-snippet` \
+                               apply only to the paths of this Ingress.";
+                builder.warn(object, "IgnoredAnnotation", message);
+            }
             None => {
                 let message = format!(
                     "`server-snippet` would affect a host of another namespace. Write \
@@ -269,6 +293,22 @@ impl IngressHost {
             }
             Err(error) => builder.error(object, "InvalidCertificateRef", error),
         }
+    }
+
+    /// Whether a path that is not exact extends `prefix`.
+    pub fn has_path_below(&self, prefix: &str) -> bool {
+        let mut after = self.prefixes.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        after.next().is_some_and(|path| path.starts_with(prefix))
+    }
+
+    /// The length of the longest expression whose literal prefix encloses `prefix`, or 0.
+    pub fn longest_regex_above(&self, prefix: &str) -> usize {
+        if !self.has_regex || prefix == "/" {
+            return 0;
+        }
+        let prefix = prefix.to_ascii_lowercase();
+        let encloses = |path: &&String| prefix.starts_with(&literal_prefix(path).to_ascii_lowercase());
+        self.prefixes.iter().filter(encloses).map(String::len).max().unwrap_or(0)
     }
 
     /// The length of the shortest restricted path that extends the literal prefix of `regex`.

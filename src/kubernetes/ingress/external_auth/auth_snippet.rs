@@ -31,6 +31,7 @@ fn headers(snippet: &str, parser: &mut AnnotationParser<'_>) -> Result<AuthHeade
             Directive::MoreSetHeader(_) | Directive::AddHeader { .. } => continue,
             // It would decide in place of the service.
             Directive::Return(_) => return Err(SnippetError::Directive("return".to_owned())),
+            Directive::Location(_) => return Err(SnippetError::Directive("location".to_owned())),
         };
 
         if header.name == "x-forwarded-proto" && header.value == "https" {

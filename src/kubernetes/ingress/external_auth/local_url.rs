@@ -7,6 +7,7 @@ use config::web_url::WebUrl;
 
 use crate::hosts::wildcard_of;
 use crate::ingress::regex_path::{has_operators, literal_prefix};
+use crate::ingress::snippet::Location;
 use crate::ingress::spec::{IngressPath, PathType};
 use crate::ingress::{AdmittedIngresses, Ingress};
 use crate::object::ObjectKey;
@@ -80,8 +81,11 @@ pub(super) fn claimants<'a>(url: &WebUrl, from: &ObjectKey, all: &'a AdmittedIng
         let of_host = ingress.paths.get(&url.host);
         let has_whole_host =
             of_host.is_some() && (key.namespace == from.namespace || ingress.spec.default_backend.is_some());
+        let mut locations = ingress.annotations.server_snippet.iter().flat_map(|snippet| &snippet.locations);
+        let may_approve = (of_host.is_some() || ingress.paths.contains_key(&wildcard))
+            && locations.any(Location::is_success);
         let mut paths = of_host.into_iter().chain(ingress.paths.get(&wildcard)).flatten();
-        if has_whole_host || paths.any(|path| may_claim(path, &url.path)) {
+        if has_whole_host || may_approve || paths.any(|path| may_claim(path, &url.path)) {
             namespaces.insert(key.namespace.as_str());
         }
     }

@@ -1,8 +1,8 @@
-//! The four directives that a snippet may have, and their arguments.
+//! The directives that a snippet may have, and their arguments.
 
 use config::action::{Redirect, Respond};
 
-use super::{SnippetError, syntax};
+use super::{Location, SnippetError, syntax};
 use crate::ingress::direct_response::{DirectResponse, is_url};
 use crate::ingress::variables::NginxString;
 
@@ -18,6 +18,7 @@ pub(in crate::ingress) enum Directive {
     },
     ProxySetHeader(SnippetHeader),
     Return(DirectResponse),
+    Location(Location),
 }
 
 pub(in crate::ingress) struct SnippetHeader {
@@ -35,8 +36,10 @@ impl Directive {
 
         let mut directives = Vec::new();
         for statement in syntax::statements(snippet)? {
-            let words: Vec<&str> = statement.iter().map(String::as_str).collect();
-            if let ["more_set_headers", lines @ ..] = words.as_slice() {
+            let words: Vec<&str> = statement.words.iter().map(String::as_str).collect();
+            if let Some(block) = &statement.block {
+                directives.extend(Location::parse(&words[1..], block)?.into_iter().map(Self::Location));
+            } else if let ["more_set_headers", lines @ ..] = words.as_slice() {
                 for &line in lines {
                     let (name, value) = line.split_once(':').unwrap_or((line, ""));
                     directives.push(Self::MoreSetHeader(SnippetHeader::new(name, value)?));
@@ -48,7 +51,7 @@ impl Directive {
         Ok(directives)
     }
 
-    fn parse(words: &[&str]) -> Result<Self, SnippetError> {
+    pub(super) fn parse(words: &[&str]) -> Result<Self, SnippetError> {
         match *words {
             ["add_header", name, value] | ["add_header", name, value, "always"] => {
                 Ok(Self::AddHeader { header: SnippetHeader::new(name, value)?, always: words.len() == 4 })

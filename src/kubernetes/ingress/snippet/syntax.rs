@@ -5,22 +5,37 @@ use std::str::Chars;
 
 use super::SnippetError;
 
-/// A block, such as `if` or `location`, is an error.
-pub(super) fn statements(text: &str) -> Result<Vec<Vec<String>>, SnippetError> {
+pub(super) struct Statement {
+    pub words: Vec<String>,
+    /// The words of each statement between its braces.
+    pub block: Option<Vec<Vec<String>>>,
+}
+
+/// Any block other than an outermost `location` is an error.
+pub(super) fn statements(text: &str) -> Result<Vec<Statement>, SnippetError> {
     let mut statements = Vec::new();
+    let mut open: Option<Statement> = None;
     let mut words: Vec<String> = Vec::new();
     let mut chars = text.chars().peekable();
     while let Some(first) = chars.next() {
         match first {
             '#' => while chars.next_if(|next| *next != '\n').is_some() {},
-            ';' => statements.push(std::mem::take(&mut words)),
-            '{' | '}' => return Err(SnippetError::Block),
+            ';' => match &mut open {
+                Some(location) => location.block.get_or_insert_default().push(std::mem::take(&mut words)),
+                None => statements.push(Statement { words: std::mem::take(&mut words), block: None }),
+            },
+            '{' if open.is_none() && words.first().is_some_and(|name| name == "location") => {
+                open = Some(Statement { words: std::mem::take(&mut words), block: Some(Vec::new()) });
+            }
+            '{' => return Err(SnippetError::Block),
+            '}' if words.is_empty() => statements.push(open.take().ok_or(SnippetError::Syntax)?),
+            '}' => return Err(SnippetError::Syntax),
             _ if first.is_ascii_whitespace() => {}
             '"' | '\'' => words.push(quoted_word(first, &mut chars)?),
             _ => words.push(bare_word(first, &mut chars)),
         }
     }
-    if words.is_empty() { Ok(statements) } else { Err(SnippetError::Syntax) }
+    if words.is_empty() && open.is_none() { Ok(statements) } else { Err(SnippetError::Syntax) }
 }
 
 fn quoted_word(quote: char, chars: &mut Peekable<Chars<'_>>) -> Result<String, SnippetError> {

@@ -68,7 +68,7 @@ fn any_other_statement_fails_closed_and_is_named() {
         ("add_header X-A a#b; deny all;", "`deny`"),
         (r#"add_header X-A "a\\"; deny all; #";"#, "`deny`"),
         (r#"if ($host = "a") { return 403; }"#, "a block"),
-        ("} location /x {", "a block"),
+        ("} location /x {", "brace"),
         ("return 403", "`;`"),
         ("add_header X-A 'a;", "quote"),
         ("add_header X-A a\ndeny all;", "arguments of `add_header`"),
