@@ -3,6 +3,7 @@
 
 mod actions;
 mod auth_services;
+mod authorization;
 mod charges;
 mod contracts;
 mod costs;
@@ -47,6 +48,7 @@ pub(crate) fn check(configuration: &PartialConfiguration, findings: &mut Finding
     tcp_routes::check(configuration, &names, findings);
     auth_services::check(configuration, &names, findings);
     ordered_routes::check(configuration, &names, findings);
+    authorization::check(configuration, &names, findings);
     templates::check(configuration, findings);
     expressions::check(configuration, &names, findings);
     contracts::check(configuration, findings);

@@ -95,7 +95,7 @@ impl TcpRoute {
     /// connection as one request of that route.
     pub fn to_route(&self) -> Route {
         let TcpMatch { listeners, hosts } = self.matches.clone();
-        let charge = |quota: &QuotaName| Charge { quota: quota.clone(), cost: Cost::ONE, when: None };
+        let charge = |quota: &QuotaName| Charge::new(quota.clone(), Cost::ONE);
         let partial = Partial::<Route> {
             name: Some(self.name.clone()),
             matches: Some(Match { listeners, hosts, ..Match::of(Path::Prefix("/".into())) }),
