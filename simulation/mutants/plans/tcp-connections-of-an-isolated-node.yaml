@@ -2,11 +2,11 @@
 nodes: 5
 network: {delay: 1ms to 2ms}
 disk: {sync: 1ms to 4ms}
-for: 20s
+for: 28s
 calm: 6s
 traffic:
   - {route: api, tenant: acme, rate: 1/s}
-faults: ["at 2s isolate node-2 node-3 for 12s"]
+faults: ["at 10s isolate node-4 node-5 for 12s"]
 gateway:
   - |
     listeners: {simulated-database: {port: 8102, protocol: tcp}}
